@@ -4,7 +4,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-# a small Gemma-2, trained with generated word problems: docs/train.md
+# a small Gemma-2, trained with generated word problems: docs/guide/train.md
 DEMO_MODEL := demo/word-problems
 DEMO_INPUT := docs/model-card.jsonl
 # the last released revision: upgrades start from it
@@ -15,10 +15,10 @@ DEMO_BINARY := scripts/stage.sh "build, which takes some minutes the first time"
 # benchmarks measure the build that users install
 BENCH := cargo bench --profile dist --package tests
 
-.PHONY: help demo demo-cluster first-run fit-demo curate-demo demo-model cuda dist images check lint test test-cluster test-arm test-clients test-cross-encoders test-deploy test-dist test-hf-hub test-kube test-ptx test-trainers test-upgrade fuzz check-cuda gpu-trial bench lines fmt clean deps
+.PHONY: help demo demo-cluster first-run fit-demo curate-demo demo-model cuda dist images check lint test test-cluster test-arm test-clients test-cross-encoders test-deploy test-dist test-hf-hub test-kube test-ptx test-trainers test-upgrade fuzz check-cuda gpu-trial bench bench-judges lines fmt clean deps
 
 help: ## list these targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 deps: ## check for what the build needs, and install what is missing
 	@scripts/deps.sh build
@@ -38,6 +38,10 @@ demo-cluster: deps ## score a file through etcd, a gateway and two replicas, and
 
 first-run: deps ## let GRPO hack the demo's reward, repair the model and promote it; installs TRL and torch (6 GB)
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL)
+
+.PHONY: test-first-run
+test-first-run: deps ## the same, and find the hacked responses on the status page in Chromium; takes the README's picture
+	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
 
 fit-demo: deps ## fit a reward head to a real language model with 300 real pairs
 	@binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/fit-demo.sh "$$binary"
@@ -92,6 +96,13 @@ test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 G
 test-cross-encoders: deps ## compare scores with those of sentence-transformers, which it installs with torch
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-cross-encoders.sh "$$binary"
 
+.PHONY: test-27b bench-disk
+test-27b: deps ## score with all 46 layers of the 27B in under 12 GB of memory (55 GB of disk, or DISK_GB); MODEL names the published one
+	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/test-27b.sh "$$binary"
+
+bench-disk: deps ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
+	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
+
 test-dist: ## install from dist/ in a new environment without Rust, and score; CHECKS may also name cuda and git
 	@tests/install/check.py $(CHECKS)
 
@@ -119,11 +130,17 @@ check-cuda: ## lint everything, what is for GPUs too, with kernels that $NVCC co
 gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everything on a machine with a GPU
 	@tests/gpu/archive.sh
 
-bench: deps ## measure speed, beside Hugging Face where python3 has torch and transformers
+bench-judges: deps ## measure how well three small models judge, with two wordings; downloads 4.4 GB
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	"$${PYTHON:-python3}" tests/benches/judges/measure.py --assay "$$binary"
+
+bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
+	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	export BENCH_RESULTS="$(CURDIR)/target/bench.jsonl"; mkdir -p target; : >"$$BENCH_RESULTS"; \
 	scripts/stage.sh "forward pass, assay score" $(BENCH) --bench score; \
+	scripts/stage.sh "other programs" "$${PYTHON:-python3}" tests/benches/score/peers.py --assay "$$binary"; \
 	scripts/stage.sh "a rubric" "$${PYTHON:-python3}" tests/benches/score/rubric.py --assay "$$binary"; \
-	scripts/stage.sh "an encoder model" scripts/bench-encoder.py "$$binary"; \
+	scripts/stage.sh "an encoder model" "$${PYTHON:-python3}" scripts/bench-encoder.py "$$binary"; \
 	scripts/stage.sh "a simulated cluster" \
 		$(BENCH) --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \
 	scripts/stage.sh decontamination $(BENCH) --bench decontaminate; \
@@ -131,6 +148,17 @@ bench: deps ## measure speed, beside Hugging Face where python3 has torch and tr
 	scripts/deps.sh test; \
 	scripts/stage.sh gateway $(BENCH) --bench gateway; \
 	scripts/stage.sh cluster scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
+
+.PHONY: docs docs-reference test-docs
+
+docs: ## build the manual as a site with search, in target/docs/site, and check its links
+	@scripts/docs.sh site
+
+docs-reference: deps ## write docs/reference/generated from the help, settings, metrics, chart values and docstrings
+	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/docs.sh reference "$$binary"
+
+test-docs: docs ## run the commands of the guides, and check that the generated reference is current
+	@scripts/deps.sh build test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/docs.sh test "$$binary"
 
 lines: ## count lines of code, tests apart; SINCE=revision compares with it
 	@scripts/lines.py $(SINCE)

@@ -50,6 +50,14 @@ check_processes() {
     done
 }
 
+start_etcd() { # URL for clients
+    local peer
+    peer=http://$(free_address)
+    start etcd etcd --data-dir "$folder/etcd" --listen-client-urls "$1" --advertise-client-urls "$1" \
+        --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" --initial-cluster "default=$peer"
+    until etcdctl --endpoints "$1" endpoint health &>/dev/null; do check_processes; done
+}
+
 # There is no timeout, because a download can take hours.
 wait_for_replicas() { # binary, endpoint, count
     local next_report=$((SECONDS + 20))

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Make a reward model as docs/curate.md describes: train with three sources, use this model to filter the fourth, and train
+# Make a reward model as docs/guide/train.md describes: train with three sources, use this model to filter the fourth, and train
 # with all of them.
 #
 #     scripts/curate-demo.sh BINARY MODEL

@@ -37,14 +37,6 @@ device_of() { # number of the shard
     esac
 }
 
-start_etcd() {
-    local peer
-    peer=http://$(free_address)
-    start etcd etcd --data-dir "$folder/etcd" --listen-client-urls "$etcd" --advertise-client-urls "$etcd" \
-        --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" --initial-cluster "default=$peer"
-    until etcdctl --endpoints "$etcd" endpoint health &>/dev/null; do check_processes; done
-}
-
 start_gateway() {
     # without the cache of scores, the second run is computed too
     printf '[limits]\nscore_cache = "0B"\n' >"$folder/gateway.toml"
@@ -93,7 +85,7 @@ gateway=$(free_address)
 
 step "Start etcd, a gateway, and two replicas of $model"
 [ "$ranks" -eq 2 ] || echo "Two ranks cannot divide this model, so a replica has $ranks."
-start_etcd
+start_etcd "$etcd"
 start_gateway
 start_shards
 for index in "${!pids[@]}"; do printf '%-10s pid %s\n' "${names[index]}" "${pids[index]}"; done

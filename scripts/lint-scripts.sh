@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lint all shell and Python code, check the types of tests/kube and two benchmarks, and the format and the types of the Python client.
+# Lint all shell and Python code, check the types of tests/kube and the benchmarks, and the format and the types of the Python client.
 #
 # The Python tools are installed in target/python/lint. Their versions are fixed, so that only a change can fail here.
 set -euo pipefail
@@ -16,7 +16,8 @@ exec 9>&-
 git grep -lzE '^#!.*\b(bash|sh)$' | xargs -0 shellcheck
 # the files of recipes are parts of scripts, whose names are defined when they are put together
 ruff check --quiet --isolated --select E9,F --exclude clients --per-file-ignores 'services/cli/src/research/recipe/*:F821'
-mypy --strict --ignore-missing-imports tests/kube tests/benches/score/{reuse,rubric}.py
+mypy --strict --ignore-missing-imports tests/kube tests/benches/judges tests/benches/score
+mypy --strict --ignore-missing-imports scripts/docs tests/docs
 cd clients/python
 ruff format --quiet --check
 ruff check --quiet

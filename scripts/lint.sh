@@ -9,6 +9,7 @@ standin=$PWD/deploy/cuda/nvcc-standin
 $stage format cargo fmt --all --check
 $stage "lints of shell and Python code" scripts/lint-scripts.sh
 $stage "names in rules, dashboards and the chart" python3 tests/deploy/test_names.py
+$stage "links of the manual" scripts/docs.sh site
 $stage "bans, licenses and sources" scripts/cargo-deny.sh --log-level error check bans licenses sources
 NVCC=$standin $stage clippy cargo clippy --workspace --all-targets --all-features -- -D warnings
 RUSTDOCFLAGS="-D warnings" NVCC=$standin $stage rustdoc cargo doc --workspace --all-features --no-deps --document-private-items

@@ -24,3 +24,4 @@ $stage "sdist and wheel" python -m build --outdir "$folder/dist" . >"$folder/bui
 pip install --quiet --force-reinstall "$folder"/dist/*.whl
 (cd / && python -c 'import assay_reward.trl as it, pathlib; assert pathlib.Path(it.__file__).with_name("py.typed").exists()')
 $stage "python tests" pytest
+[ -z "${ASSAY_BINARY:-}" ] || $stage "TRL as in the guide" pytest ../../tests/docs -k trl

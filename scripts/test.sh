@@ -43,3 +43,6 @@ if [ "$suite" = quick ] && [ $# -eq 0 ]; then
     $stage "examples in the documentation" cargo test --quiet --workspace --features tests/cuda --doc
 fi
 if cargo nextest --version &>/dev/null; then with_nextest "$@"; else with_cargo "$@"; fi
+if [ "$suite" = cluster ] && [ $# -eq 0 ]; then
+    $stage "the manual" scripts/docs.sh test "$ASSAY_TESTED"
+fi

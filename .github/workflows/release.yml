@@ -1,5 +1,6 @@
 # A release runs what people run: `make dist` and `make test-dist` on each platform, and `make images`.
-# A tag such as v1.2.3 pushes the images and drafts a release with the packages. A manual run only builds and tests.
+# A tag such as v1.2.3 pushes the images and drafts a release with the packages and the GPU trial.
+# A manual run only builds and tests.
 name: release
 
 on:
@@ -47,6 +48,25 @@ jobs:
           path: dist
           if-no-files-found: error
 
+  gpu-trial:
+    needs: version
+    runs-on: ubuntu-24.04
+    # rented machines often have an older glibc than the runner
+    container: rust:1-bookworm
+    timeout-minutes: 90
+    env:
+      PIP_BREAK_SYSTEM_PACKAGES: "1"
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$PWD"
+      - run: apt-get update && apt-get install --yes --no-install-recommends python3-pip
+      - run: make gpu-trial
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-gpu-trial
+          path: target/gpu-trial.tar.xz
+          if-no-files-found: error
+
   images:
     needs: packages
     runs-on: ubuntu-24.04
@@ -75,7 +95,7 @@ jobs:
 
   draft:
     if: github.event_name == 'push'
-    needs: [packages, images]
+    needs: [packages, gpu-trial, images]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -35,10 +35,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let mut generator = tonic_prost_build::configure();
     for message in SERIALIZED {
-        generator = generator.type_attribute(format!("assay.v1.{message}"), "#[derive(serde::Serialize)]");
+        generator = generator
+            .type_attribute(format!("assay.v1.{message}"), "#[derive(serde::Serialize, schemars::JsonSchema)]");
     }
     for (field, serializer) in SERIALIZED_AS_WORDS {
-        let attribute = format!("#[serde(serialize_with = {serializer:?})]");
+        let attribute = format!("#[serde(serialize_with = {serializer:?})] #[schemars(with = \"String\")]");
         generator = generator.field_attribute(format!("assay.v1.{field}"), attribute);
     }
     for field in NOT_SERIALIZED {

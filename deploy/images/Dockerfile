@@ -35,15 +35,16 @@ FROM cuda-${BINARY} AS cuda-program
 
 # the libraries that the program loads for GPUs, with their licenses; the driver comes from the host
 FROM tools AS cuda13-wheels
-ENV WHEELS="nvidia-cublas==13.1.1.3 nvidia-nccl-cu13==2.30.3"
+ENV WHEELS="nvidia-cublas==13.1.1.3 nvidia-cuda-nvrtc==13.0.88 nvidia-nccl-cu13==2.30.3"
 
 FROM tools AS cuda12-wheels
-ENV WHEELS="nvidia-cublas-cu12==12.8.5.5 nvidia-nccl-cu12==2.30.3"
+ENV WHEELS="nvidia-cublas-cu12==12.8.5.5 nvidia-cuda-nvrtc-cu12==12.8.93 nvidia-nccl-cu12==2.30.3"
 
 FROM cuda${CUDA}-wheels AS cuda-libraries
 RUN python3 -m pip install --quiet --break-system-packages --no-deps --no-compile --target /wheels $WHEELS \
     && mkdir --parents /libraries/licenses \
     && cp /wheels/nvidia/*/lib/libcublasLt.so.* /wheels/nvidia/nccl/lib/libnccl.so.2 /libraries/ \
+    && cp /wheels/nvidia/*/lib/libnvrtc.so.* /wheels/nvidia/*/lib/libnvrtc-builtins.so.* /libraries/ \
     && for wheel in /wheels/nvidia_*.dist-info; do \
         find "$wheel" -iname 'license*' -type f -exec cp {} "/libraries/licenses/$(basename "$wheel" .dist-info).txt" \; ; done
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Write the packages of a release for this machine to dist/: docs/install.md lists them.
+# Write the packages of a release for this machine to dist/: CONTRIBUTING.md lists them.
 #
 # The tools are installed in target/python/dist. Their paths stay the same, so cargo compiles only what has changed.
 set -euo pipefail

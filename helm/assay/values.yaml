@@ -164,9 +164,9 @@ gateway:
     hostname: ""
     authority: {}
 
-# Mutual TLS between gateways, shards and the chart's etcd. Turning it on or off later needs a new etcd: docs/kubernetes.md.
+# Mutual TLS between gateways, shards and the chart's etcd. Turning it on or off later needs a new etcd: docs/runbook.md.
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt. docs/kubernetes.md lists the names that the certificate needs.
+  # A Secret with tls.crt, tls.key and ca.crt. docs/guide/kubernetes.md lists the names that the certificate needs.
   secret: ""
   # Alternatively, the cert-manager issuer that creates the Secret: {name: ..., kind: Issuer or ClusterIssuer}. Use a
   # certificate authority that signs nothing else.
@@ -182,7 +182,7 @@ etcd:
     # An image with a statically linked BusyBox, for the script with which a node that has lost its disk joins again.
     # If empty, such a node does not start.
     image: docker.io/library/busybox:1.37.0-musl
-  # Number of etcd nodes: 3, or 1 for a trial. Another number needs a new etcd: docs/kubernetes.md.
+  # Number of etcd nodes: 3, or 1 for a trial. Another number needs a new etcd: docs/runbook.md.
   replicas: 3
   # Disk size of each node.
   storage: 4Gi

@@ -1,41 +1,44 @@
 """Draws Assay's speed against its peers: chart.py RESULTS PICTURE. Each line of RESULTS is one comparison."""
 
+import itertools
 import json
 import sys
 from pathlib import Path
 
 from matplotlib import pyplot
-from matplotlib.ticker import NullLocator
+from matplotlib.ticker import LogLocator, NullLocator
 
 
 def draw(results: Path, picture: Path) -> None:
     rows = [json.loads(line) for line in results.read_text().splitlines()]
     if not rows:
         sys.exit(f"{results} has no comparison: run `make bench` with a Python that has torch and transformers")
-    rows.sort(key=lambda row: row["peer"].lower())
+    rates = {(row["workload"], row["dtype"]): row["assay_tokens_per_second"] for row in rows}
+    places = {case: place for place, case in enumerate(rates)}
 
     # the same results give the same file, whose text can be searched
     pyplot.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "assay", "font.size": 9})
-    figure, axes = pyplot.subplots(figsize=(9, 1.1 + 0.26 * len(rows)), layout="constrained")
-    for peer in dict.fromkeys(row["peer"] for row in rows):
-        places = [place for place, row in enumerate(rows) if row["peer"] == peer]
-        axes.barh(places, [rows[place]["ratio"] - 1 for place in places], left=1, label=f"against {peer}")
+    figure, axes = pyplot.subplots(figsize=(9, 1.4 + 0.3 * len(places)), layout="constrained")
+    for peer, marker in zip(dict.fromkeys(row["peer"] for row in rows), itertools.cycle("osD^v<>PX")):
+        points = [row for row in rows if row["peer"] == peer]
+        heights = [places[row["workload"], row["dtype"]] for row in points]
+        axes.scatter([row["ratio"] for row in points], heights, marker=marker, label=f"against {peer}", zorder=2)
 
-    for place, row in enumerate(rows):
-        text = f"  {row['ratio']:.3g}×  ({row['assay_tokens_per_second']:,.0f} : {row['peer_tokens_per_second']:,.0f})"
-        axes.text(max(row["ratio"], 1), place, text, verticalalignment="center")
-
-    ratios = [row["ratio"] for row in rows]
     axes.set_xscale("log", base=2)
-    axes.set_xlim(min(1, *ratios) / 1.1, max(1, *ratios) * 3)
+    axes.xaxis.set_major_locator(LogLocator(base=2, subs=(1, 1.5)))
     axes.xaxis.set_major_formatter("{x:g}×")
     axes.xaxis.set_minor_locator(NullLocator())
-    axes.set_xlabel("speed as a multiple of the peer's (input tokens/s of Assay : of the peer)")
-    axes.set_yticks(range(len(rows)), [f"{row['workload']} ({row['dtype']})" for row in rows])
-    axes.set_ylim(len(rows) - 0.4, -0.6)
+    axes.set_xlabel("Assay's speed as a multiple of the peer's: right of the line, Assay is faster")
+
+    axes.set_yticks(range(len(places)), [f"{workload} ({dtype})" for workload, dtype in places])
+    axes.set_ylim(len(places) - 0.4, -0.6)
+    right = axes.secondary_yaxis("right")
+    right.set_yticks(range(len(places)), [f"{rate:,.0f}" for rate in rates.values()])
+    right.set_ylabel("Assay's input tokens/s")
+
+    axes.grid(color="0.9")
     axes.axvline(1, color="black", linewidth=0.8)
-    axes.spines[["top", "right"]].set_visible(False)
-    figure.legend(loc="outside upper center", ncols=4, frameon=False)
+    figure.legend(loc="outside upper center", ncols=3, frameon=False)
     figure.savefig(picture, metadata={"Date": None})
 
 

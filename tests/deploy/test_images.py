@@ -64,7 +64,7 @@ def test_programs_that_were_compiled_in_their_images_score(compiled):
 
 
 def test_the_image_for_gpus_has_all_but_the_driver(for_gpus):
-    libraries = [f"/usr/local/lib/cuda/{name}" for name in ("libcublasLt.so.13", "libnccl.so.2")]
+    libraries = [f"/usr/local/lib/cuda/{name}" for name in ("libcublasLt.so.13", "libnvrtc.so.13", "libnccl.so.2")]
     needed = run(for_gpus, *libraries, program="ldd")
     assert needed.returncode == 0 and "not found" not in needed.stdout, needed
     assert "nvidia_nccl" in run(for_gpus, "/usr/local/lib/cuda/licenses", program="ls").stdout

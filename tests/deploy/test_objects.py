@@ -84,7 +84,7 @@ def needs(pod):
 
 
 def test_network_policies_allow_only_the_documented_connections():
-    """Only the connections of docs/cluster.md are allowed. Tests a model with one pod per replica, and one with two."""
+    """Only the connections of docs/reference/cluster.md#ports are allowed. Tests a model with one pod per replica, and one with two."""
     scrapers = [{"podSelector": {"matchLabels": {"app": "prometheus"}}}]
     objects = render(merged(LEAST, {
         "models": {"n": {"nodes": 2, "tensorParallel": 2, "replicas": 2}}, "networkPolicy": {"scrapers": scrapers}}))

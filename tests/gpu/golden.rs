@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use collective::Solo;
-use model::trial::Trial;
+use model::trial::{self, Trial};
 use model::{Compute, Device, Dtype};
 use protocol::{Disagreement, Partials};
 use serde_json::json;
@@ -16,14 +16,13 @@ use crate::{ranks, report, work};
 
 /// Maximum tokens of a step; more than the longest golden conversation.
 const STEP_TOKENS: usize = 4096;
-const DTYPES: [Dtype; 2] = [Dtype::F32, Dtype::Bf16];
 
 /// Computes the scores with one rank.
 pub(crate) fn one_rank(args: &Args) -> Result<()> {
     let device = args.device()?;
     for (name, checkpoint) in golden(args)? {
         let rows = checkpoint.rows(args.number("rows")?)?;
-        for dtype in DTYPES {
+        for &dtype in dtypes(device)? {
             let trial = Trial::prepare(compute(device, dtype), &checkpoint.config, Arc::new(Solo))?;
             let scores = scores(&[partials(&trial.load(&checkpoint.files)?, &rows)?])?;
             report::line(&finding(name, dtype, &rows, &scores))?;
@@ -37,7 +36,7 @@ pub(crate) fn two_ranks(args: &Args) -> Result<()> {
     let devices = args.devices()?;
     for (name, checkpoint) in golden(args)? {
         let rows = checkpoint.rows(args.number("rows")?)?;
-        for dtype in DTYPES {
+        for &dtype in dtypes(devices[0])? {
             let rank_partials = ranks::run(&devices, |device, collective| {
                 let prepared = Trial::prepare(compute(device, dtype), &checkpoint.config, collective)?;
                 partials(&prepared.load(&checkpoint.files)?, &rows)
@@ -46,6 +45,11 @@ pub(crate) fn two_ranks(args: &Args) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns f32 and the device's preferred dtype of 16 bits.
+fn dtypes(device: Device) -> Result<&'static [Dtype]> {
+    Ok(&trial::dtypes(device)?[..2])
 }
 
 fn compute(device: Device, dtype: Dtype) -> Compute {

@@ -10,6 +10,7 @@
 //!     gpu labels  --device cuda:0,1 --golden DIR [--rows N] [--config config.json --step-tokens N]
 //!     gpu nccl    --device cuda:0
 //!     gpu load    --device cuda:0 --model DIR
+//!     gpu load-check --device cuda:0 --model DIR
 //!     gpu hash    --device cuda:0 --name TENSOR
 //!     gpu speed   --device cuda:0 --work FILE
 //!
@@ -34,7 +35,7 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 use collective::Solo;
 use model::trial::{self, Trial};
-use model::{Compute, Dtype};
+use model::{Compute, Dtype, LoadCheck, Model, Output, Pass};
 use serde_json::json;
 
 use crate::args::Args;
@@ -63,6 +64,7 @@ fn run() -> Result<()> {
         "labels" => labels::run(&args),
         "nccl" => report::line(&json!({ "one_rank": trial::check_nccl(args.device()?)? })),
         "load" => load(&args),
+        "load-check" => load_check(&args),
         "hash" => hash(&args),
         "speed" => speed::run(&args),
         other => bail!("{other:?} is no command: see tests/gpu/main.rs"),
@@ -144,4 +146,26 @@ fn load(args: &Args) -> Result<()> {
         "seconds": seconds,
         "gb_per_s": bytes as f64 / seconds / 1e9,
     }))
+}
+
+/// Measures the difference from the CPU that the check at load finds in each dtype. The model needs no reward head.
+fn load_check(args: &Args) -> Result<()> {
+    const STEP_TOKENS: usize = 512;
+    let Checkpoint { config, files, .. } = Checkpoint::open_for(Output::Features, &args.path("model")?)?;
+    let files = files.into();
+    let device = args.device()?;
+
+    for &dtype in trial::dtypes(device)? {
+        let compute = Compute::new(device, Some(dtype), STEP_TOKENS)?;
+        if compute.check(&config).is_err() {
+            continue;
+        }
+
+        let check = LoadCheck::new(&config, &files, dtype, STEP_TOKENS)?;
+        let (model, _) = Model::load(&config, &files, Arc::new(Solo), &compute)?;
+        let ranks = [model.submit_pass(&check.parts()[0], Pass::LoadCheck)?.wait()?];
+        let outputs = (0..ranks[0].len()).map(|index| tests::add_up(&ranks, index)).collect::<Result<Vec<_>, _>>()?;
+        report::line(&json!({ "dtype": dtype.to_string(), "error": check.error(&outputs) }))?;
+    }
+    Ok(())
 }

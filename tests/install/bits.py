@@ -12,13 +12,14 @@ import sys
 from pathlib import Path
 
 GOLDEN = Path(__file__).resolve().parents[1] / "golden"
-RANKS = (1, 2)
+# the dtype and the number of ranks of each run
+RUNS = (("f32", 1), ("f32", 2), ("int16", 1))
 
 
-def computed_bits(command: list[str], checkpoint: str, ranks: int, sequences: list[list[int]]) -> list[str]:
+def computed_bits(command: list[str], checkpoint: str, dtype: str, ranks: int, sequences: list[list[int]]) -> list[str]:
     """Returns the scores of the sequences, each as the eight hexadecimal digits of an f32."""
     lines = "".join(json.dumps({"input_ids": ids}) + "\n" for ids in sequences)
-    flags = ["score", "--model", str(GOLDEN / checkpoint), "--tensor-parallel", str(ranks)]
+    flags = ["score", "--model", str(GOLDEN / checkpoint), "--dtype", dtype, "--tensor-parallel", str(ranks)]
     result = subprocess.run(command + flags, input=lines, capture_output=True, text=True)
     if result.returncode != 0:
         sys.exit(f"{checkpoint}: the command ended with status {result.returncode}\n{result.stdout}{result.stderr}")
@@ -30,19 +31,20 @@ def main(command: list[str], shortest: int | None) -> int:
     passed = 0
     failed = 0
     for checkpoint, by_numerics in json.loads((GOLDEN / "bits.json").read_text()).items():
-        # the last line has the newest kernels
-        committed = [bits for numerics, bits in by_numerics.items() if numerics.startswith("cpu ")][-1].split()
         sequences = [row["input_ids"] for row in json.loads((GOLDEN / checkpoint / "expected.json").read_text())]
-        cases = sorted(zip(sequences, committed, strict=True), key=lambda case: len(case[0]))[:shortest]
-        expected = [bits for _, bits in cases]
+        for dtype, ranks in RUNS:
+            # the last line has the newest kernels
+            committed = [bits for line, bits in by_numerics.items() if line.startswith(f"cpu {dtype} ")][-1].split()
+            cases = sorted(zip(sequences, committed, strict=True), key=lambda case: len(case[0]))[:shortest]
+            expected = [bits for _, bits in cases]
 
-        for ranks in RANKS:
-            computed = computed_bits(command, checkpoint, ranks, [ids for ids, _ in cases])
+            computed = computed_bits(command, checkpoint, dtype, ranks, [ids for ids, _ in cases])
             if computed == expected:
                 passed += 1
             else:
                 failed += 1
-                print(f"{checkpoint}, {ranks} ranks:\n  computed {' '.join(computed)}\n  expected {' '.join(expected)}")
+                print(f"{checkpoint}, {dtype}, {ranks} ranks:")
+                print(f"  computed {' '.join(computed)}\n  expected {' '.join(expected)}")
 
     print(f"bits: {passed} passed, {failed} failed")
     return 1 if failed else 0

@@ -123,6 +123,10 @@ def check_wheel(folder: Path) -> None:
     print(f"from pip install to scores: {seconds:.1f} s")
     assert seconds < MAX_SECONDS_TO_SCORES
 
+    # without an extra, the wheel has no say in the versions of torch and its libraries
+    packages = environment.output(environment.prefix / "bin/pip", "freeze")
+    assert not re.search("^(nvidia|cuda|torch)", packages, re.MULTILINE), packages
+
     check_command(environment)
     if sys.platform == "linux":
         check_glibc(environment)
@@ -149,7 +153,7 @@ def compile_fake(source: str, library: Path, *inputs: Path) -> Path:
 
 
 def loaded_libraries(environment: Environment, variables: Mapping[str, str]) -> dict[str, Path]:
-    """Starts two ranks on GPUs, and returns the libraries that were loaded, by name."""
+    """Starts two ranks on GPUs, and returns the last library of each name that was loaded."""
     flags = ["--model", MODEL, "--device", "cuda", "--tensor-parallel", "2", "--input", ROWS]
     variables = {**variables, "FAKE_CUDA_DEVICES": "2", "LD_DEBUG": "files"}
     log = environment.run("timeout", "60", environment.assay, "score", *flags, variables=variables).stderr
@@ -174,6 +178,12 @@ def check_cuda(folder: Path) -> None:
     assert libraries["libcublasLt.so.13"] == fake_cublas, libraries
     assert libraries["libnccl.so.2"].is_relative_to(environment.prefix), libraries
     print(f"loaded: {cublas}, {libraries['libnccl.so.2']}")
+
+    # in a folder of this name, the fake reports an old version
+    old_nccl = compile_fake("nccl.cpp", folder / "old/libnccl.so.2", driver)
+    variables = {"LD_PRELOAD": str(driver), "LD_LIBRARY_PATH": f"{old_nccl.parent}:{fake_cublas.parent}"}
+    nccl = loaded_libraries(environment, variables)["libnccl.so.2"]
+    assert nccl.is_relative_to(environment.prefix), nccl
 
 
 def check_git(folder: Path) -> None:

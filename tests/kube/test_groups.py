@@ -21,7 +21,7 @@ PROMETHEUS = "127.0.0.1:9090"
 
 
 def replace_replicas(release: Release) -> None:
-    """Replaces one replica at a time, as docs/kubernetes.md describes."""
+    """Replaces one replica at a time, as docs/guide/kubernetes.md describes."""
     for pods in REPLICAS:
         release.kubectl("delete", "pod", *pods)
         release.wait_for("shards", 4)

@@ -1,4 +1,4 @@
-"""Tests the upgrade from the last released chart and program, in the two steps of docs/kubernetes.md."""
+"""Tests the upgrade from the last released chart and program, in the two steps of docs/upgrade.md."""
 import json
 import re
 

@@ -80,7 +80,7 @@ def test_uninstall_and_install_with_the_old_disks(release: Release) -> None:
     release.helm("test")
     release.helm("uninstall", "--wait")
 
-    # what docs/kubernetes.md says that it leaves
+    # what docs/guide/kubernetes.md says that it leaves
     kinds = "all,configmap,pvc,networkpolicy,poddisruptionbudget"
     left = {"configmap/assay-state", "persistentvolumeclaim/data-assay-etcd-0", "pod/assay-test-demo"}
     until(lambda: set(release.kubectl("get", kinds, "--selector=app.kubernetes.io/instance=assay", "--output=name").split()) == left)

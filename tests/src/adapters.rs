@@ -218,6 +218,12 @@ fn the_number_of_ranks_changes_no_bit_of_an_adapter_beside_its_base() {
 }
 
 #[test]
+fn adapters_in_int16_score_the_same_merged_and_beside_their_base() {
+    let largest = [1, 4].map(|ranks| compare_mixed("qwen3-lora", 3, &vec![replica::int16(); ranks]));
+    assert!(largest[0] < 5e-3 && largest[0] == largest[1], "{largest:?}");
+}
+
+#[test]
 fn adapters_share_the_steps_of_a_gpu() {
     for (name, ranks) in [("gemma2-lora", 2), ("llama-rslora", 4), ("qwen3-lora", 1)] {
         let largest = compare_mixed(name, 3, &vec![gpu(Dtype::F32); ranks]);

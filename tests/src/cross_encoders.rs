@@ -9,6 +9,8 @@ use tests::golden;
 
 use crate::assay::{jsonl, score};
 use crate::folder::{ModelFolder, check_score};
+use crate::trainers::post;
+use crate::up::UpServer;
 
 const MODEL_SETTINGS: &str = "config_sentence_transformers.json";
 const TRANSFORMER_SETTINGS: &str = "sentence_bert_config.json";
@@ -61,7 +63,9 @@ fn saved_folders_have_the_scores_of_predict() {
     for case in Case::all() {
         println!("{}: {}", case.base, case.name);
         let scored = score(case.folder().path(), &TRUNCATE, jsonl([case.row]));
-        assert_eq!(scored.call.stderr, "");
+        // the library has saved its default activation, and nothing else needs a warning
+        let warnings = scored.call.stderr.lines().map(|line| line.contains("activation_fn (sigmoid)"));
+        assert_eq!(Vec::from_iter(warnings), vec![true; case.files.len().min(1)], "{}", scored.call.stderr);
 
         assert_eq!(scored.all_scores().len(), case.scores.len());
         for (found, expected) in scored.all_scores().into_iter().zip(case.scores) {
@@ -148,5 +152,28 @@ fn settings_and_modules_that_are_not_implemented_are_refused_by_name() {
         folder
             .write("modules.json", json!(modules).to_string())
             .check_refused(&[], &["modules.json", "Pooling, Dense"]);
+    }
+}
+
+#[test]
+fn the_saved_activation_is_applied_on_request() {
+    const BASE: &str = "encoders/roberta";
+    let mut body = json!({"query": "a", "documents": ["b"]});
+    let logit = f64::from(score(&golden(BASE), &[], body.to_string()).all_scores()[0]);
+    body["use_activation"] = true.into();
+
+    for (file, fields, expected) in [
+        (MODEL_SETTINGS, json!({"activation_fn": "torch.nn.Sigmoid"}), Some(1.0 / (1.0 + (-logit).exp()))),
+        ("config.json", json!({"sentence_transformers": {"activation_fn": "torch.nn.Tanh"}}), Some(logit.tanh())),
+        ("config.json", json!({"sbert_ce_default_activation_function": "torch.nn.Identity"}), Some(logit)),
+        (MODEL_SETTINGS, json!({"activation_fn": "own.Sigmoid"}), None),
+    ] {
+        let folder = saved(BASE).set(file, &fields);
+        let up = UpServer::start(folder.path(), &[]);
+        let (status, answer) = post(&up.endpoint, "/v1/rerank", &body);
+        match expected {
+            Some(value) => check_score(answer["results"][0]["relevance_score"].as_f64().unwrap() as f32, value),
+            None => assert!(status == 400 && answer.to_string().contains("own.Sigmoid"), "{answer}"),
+        }
     }
 }

@@ -145,7 +145,7 @@ fn the_bits_do_not_depend_on_the_batch_or_the_threads_and_all_tokens_count() {
 }
 
 #[test]
-fn inspect_counts_the_parameters_and_names_the_machine_in_the_numerics() {
+fn inspect_counts_the_parameters_and_names_the_machine_only_for_deberta() {
     for name in CHECKPOINTS {
         let description = copy(name).inspect(&[]);
         let tensors = read_tensors(&checkpoint(name).join(WEIGHTS));
@@ -154,7 +154,12 @@ fn inspect_counts_the_parameters_and_names_the_machine_in_the_numerics() {
         assert_eq!(description["parameters"], parameters, "{name}");
         assert_eq!(description["bytes_of_rank"], 4 * parameters);
         assert_eq!((&description["limit"], &description["tensor_parallel"]), (&json!(512), &json!([1])));
-        assert!(description["numerics"].as_str().unwrap().starts_with("cpu f32 candle machine="), "{description}");
+        let numerics = description["numerics"].as_str().unwrap();
+        if name.starts_with("deberta") {
+            assert!(numerics.starts_with("cpu f32 candle machine="), "{numerics}");
+        } else {
+            assert_eq!(numerics, "cpu f32 kernels=3 encoder=1");
+        }
     }
 }
 
@@ -186,6 +191,30 @@ fn the_tokenizer_decides_if_the_model_gets_token_types() {
     let [without_types, with_one_type, with_types] = scores.map(|model| score(model, &[], &row).all_scores());
     assert_eq!(without_types, with_one_type);
     assert_ne!(without_types, with_types);
+}
+
+#[test]
+fn int16_is_close_to_transformers_and_has_the_same_bits_in_any_batch() {
+    let int16 = ["--dtype", "int16"];
+    let rows = whole_rows("roberta");
+    let input = jsonl(rows.iter().map(|expected| expected.row.clone()));
+    let scores = score(&checkpoint("roberta"), &int16, &input).all_scores();
+
+    for (found, expected) in scores.iter().zip(&rows) {
+        assert!((f64::from(*found) - expected.logits[0]).abs() < 5e-4, "{found}, expected {:?}", expected.logits);
+    }
+    assert_ne!(scores, score(&checkpoint("roberta"), &[], &input).all_scores());
+    assert_eq!(scores[3..4], score(&checkpoint("roberta"), &int16, jsonl([rows[3].row.clone()])).all_scores());
+    assert_ne!(copy("roberta").inspect(&int16)["fingerprint"], copy("roberta").inspect(&[])["fingerprint"]);
+    copy("deberta-v3").check_refused(&int16, &["f32 only"]);
+}
+
+#[test]
+fn norms_may_have_the_names_of_tensorflow() {
+    let rename = |name: &str| name.replace("Norm.weight", "Norm.gamma").replace("Norm.bias", "Norm.beta");
+    for name in ["bert", "deberta-v3"] {
+        assert_eq!(copy(name).rename_tensors(WEIGHTS, rename).score(&[]), copy(name).score(&[]));
+    }
 }
 
 #[test]
@@ -228,7 +257,7 @@ fn a_conversation_that_a_pair_cannot_express_fails_alone() {
 }
 
 #[test]
-fn settings_that_candle_does_not_implement_are_refused_by_name() {
+fn settings_that_are_not_implemented_are_refused_by_name() {
     let cases = [
         ("bert", json!({"position_embedding_type": "relative_key"})),
         ("bert", json!({"is_decoder": true})),
@@ -267,6 +296,10 @@ fn choices_and_files_that_an_encoder_model_cannot_use_are_refused() {
 
     let on_gpu = assay(&["inspect", "--model", model.path_str(), "--device", "cuda"], b"");
     assert!(on_gpu.stderr.contains("CPUs only"), "{}", on_gpu.stderr);
+    let decoder = golden("qwen3");
+    let line = format!("plan --model {} --beside {} --gpu h100", decoder.display(), model.path_str());
+    let planned = assay(&line.split(' ').collect::<Vec<_>>(), b"");
+    assert!(planned.stderr.contains("CPUs only"), "{}", planned.stderr);
 
     let head = "classifier.weight";
     copy("bert").edit_tensors(WEIGHTS, |tensors| drop(tensors.remove(head))).check_refused(&[], &[head]);

@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use checkpoint::HubOptions;
+use checkpoint::{Coverage, FileHasher, HubOptions};
 use engine::{AdapterSpec, ModelSpec, Purpose};
 use model::{AdapterMode, Compute};
 use proptest::prelude::*;
@@ -100,7 +100,14 @@ fn stored_scores_are_not_used_for_weights_with_one_other_bit() {
 #[test]
 fn stored_scores_are_used_after_an_upgrade() {
     let adapter = format!("--adapter {}", golden("adapters/qwen3-lora").display());
-    for (model, flags) in [("qwen3", ""), ("qwen3", adapter.as_str()), ("language-model", "--judge pairwise")] {
+    let cases = [
+        ("qwen3", ""),
+        ("qwen3", adapter.as_str()),
+        ("language-model", "--judge pairwise"),
+        ("encoders/bert", "--score-label bad"),
+        ("encoders/deberta-v3", ""),
+    ];
+    for (model, flags) in cases {
         let folder = ModelFolder::copy_golden(model);
         let line = eval_line(&folder, flags);
         let arguments: Vec<_> = line.split_whitespace().collect();
@@ -142,4 +149,23 @@ fn a_pinned_key_and_a_digest_hold_after_an_upgrade() {
     run(&format!("models load {} --promote", damaged.path_str())).unwrap();
     let refused = run(&score).unwrap_err();
     assert!(refused.contains("is pinned"), "{refused}");
+}
+
+#[test]
+fn an_encoder_model_answers_to_the_fingerprints_of_its_first_kernels() {
+    // all families had the line of DeBERTa, which names this machine
+    let deberta = ModelFolder::copy_golden("encoders/deberta-v3").inspect(&[]);
+    let (machine, _) = deberta["numerics"].as_str().unwrap().split_once(" kernels=").unwrap();
+
+    for name in ["encoders/roberta", "encoders/deberta-v3"] {
+        let model = engine::open(&spec(&golden(name)), &HubOptions::default(), Purpose::Compute).unwrap();
+        let fingerprints = model.identity(&[Compute::default()], 1).unwrap().fingerprints;
+        let earlier = fingerprints.earlier_fingerprints(&fingerprints.model);
+
+        for coverage in [Coverage::Sampled, Coverage::Full(&FileHasher::default())] {
+            let digest = model.main.checkpoint.digest(coverage).unwrap();
+            let pin = checkpoint::fingerprint(&digest, &format!("{machine} kernels=1{}", model.rules()));
+            assert!(earlier.contains(&pin.to_string()), "{name}: {pin} is not in {earlier:?}");
+        }
+    }
 }

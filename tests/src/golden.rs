@@ -6,7 +6,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use model::{Compute, Config, Device, Dtype, WeightFiles};
+use model::{Compute, Config, Device, Dtype, Projections, WeightFiles};
 use serde_json::{Value, json};
 use tests::{EOS_PAD, GOLDEN, golden, repo_root};
 
@@ -19,6 +19,8 @@ pub(crate) const TOLERANCE: f64 = 5e-5;
 
 /// Maximum error of bf16 against float64, relative to that of Hugging Face's own bf16.
 const BF16_TOLERANCE: f64 = 1.5;
+/// The same for int16.
+const INT16_TOLERANCE: f64 = 0.1;
 const RANKS: [usize; 3] = [1, 2, 4];
 /// Tokens of the largest step: every conversation of a checkpoint.
 const STEP_TOKENS: usize = 5000;
@@ -90,13 +92,14 @@ fn numerics(name: &str, compute: Compute, ranks: usize) -> String {
 }
 
 /// Returns the error against Hugging Face's float64, relative to the allowed one.
-fn relative_error(name: &str, dtype: Dtype, scores: &[f32]) -> f64 {
+fn relative_error(name: &str, compute: Compute, scores: &[f32]) -> f64 {
     let rows = golden_rows(name);
     let number = |row: &Value, key: &str| row[key].as_f64().unwrap();
     let difference = |(score, row): (&f32, &Value)| f64::from(*score) - number(row, "score");
     let errors: Vec<f64> = scores.iter().zip(&rows).map(difference).collect();
 
-    if dtype == Dtype::F32 {
+    let is_int16 = compute.projections == Projections::Int16;
+    if compute.dtype == Dtype::F32 && !is_int16 {
         let relative = errors.iter().zip(&rows).map(|(error, row)| error.abs() / number(row, "score").abs().max(1.0));
         return relative.fold(0.0, f64::max) / TOLERANCE;
     }
@@ -104,7 +107,8 @@ fn relative_error(name: &str, dtype: Dtype, scores: &[f32]) -> f64 {
     let squares = |errors: &[f64]| errors.iter().map(|x| x * x).sum::<f64>();
     let reference_errors: Vec<f64> =
         rows.iter().take(scores.len()).map(|row| number(row, "score_bf16") - number(row, "score")).collect();
-    (squares(&errors) / squares(&reference_errors)).sqrt() / BF16_TOLERANCE
+    let tolerance = if is_int16 { INT16_TOLERANCE } else { BF16_TOLERANCE };
+    (squares(&errors) / squares(&reference_errors)).sqrt() / tolerance
 }
 
 // === bits ===
@@ -157,13 +161,14 @@ fn check_bits(name: &str, line: &str, found: &str) {
     }
 }
 
-fn check_golden_scores(device: Device, dtype: Dtype) {
-    let compute = compute(device, dtype);
+fn check_golden_scores(compute: Compute) {
+    let device = compute.device;
+    let dtype = compute.dtype_name();
     let mut bits = Bits::new();
     for name in GOLDEN {
         for ranks in RANKS {
             let scores = scores(name, compute, ranks);
-            let error = relative_error(name, dtype, &scores);
+            let error = relative_error(name, compute, &scores);
             println!("{name}, {device} {dtype}, {ranks} ranks: {error:.4} of the error that is allowed");
             assert!(error < 1.0, "{name}, {device} {dtype}, {ranks} ranks: {error:.2} times the error that is allowed");
 
@@ -184,17 +189,22 @@ fn check_golden_scores(device: Device, dtype: Dtype) {
 
 #[test]
 fn every_golden_score_matches_hugging_face_on_the_cpu() {
-    check_golden_scores(Device::Cpu, Dtype::F32);
+    check_golden_scores(compute(Device::Cpu, Dtype::F32));
+}
+
+#[test]
+fn every_golden_score_in_int16_has_a_tenth_of_the_error_of_bf16_on_the_cpu() {
+    check_golden_scores(replica::int16());
 }
 
 #[test]
 fn every_golden_score_matches_hugging_face_with_host_kernels_in_f32() {
-    check_golden_scores(Device::HostKernels, Dtype::F32);
+    check_golden_scores(compute(Device::HostKernels, Dtype::F32));
 }
 
 #[test]
 fn every_golden_score_is_as_exact_as_hugging_face_with_host_kernels_in_bf16() {
-    check_golden_scores(Device::HostKernels, Dtype::Bf16);
+    check_golden_scores(compute(Device::HostKernels, Dtype::Bf16));
 }
 
 #[test]
@@ -210,13 +220,13 @@ fn a_conversation_that_ends_with_padding_is_scored_at_the_token_before() {
     let unpadded = rows.iter().map(|row| json!({"input_ids": token_ids(row)}));
     for input in [messages(&rows), jsonl(unpadded), jsonl(padded)] {
         let scores = score(&model, &[], &input).all_scores();
-        assert!(relative_error(EOS_PAD, Dtype::F32, &scores) < 1.0, "{scores:?}");
+        assert!(relative_error(EOS_PAD, Compute::default(), &scores) < 1.0, "{scores:?}");
 
         let head = head(&model);
         let features = score(&model, &FEATURE_FLAGS, &input).lines;
         let from_features: Vec<f32> =
             features.iter().map(|line| dot_product(&line["features"][0], &head) as f32).collect();
-        assert!(relative_error(EOS_PAD, Dtype::F32, &from_features) < 1.0, "{from_features:?}");
+        assert!(relative_error(EOS_PAD, Compute::default(), &from_features) < 1.0, "{from_features:?}");
     }
 }
 

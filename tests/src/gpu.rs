@@ -6,12 +6,14 @@
 mod fake;
 mod labels;
 mod nccl;
+mod notebook;
 mod options;
 mod pool_memory;
 mod prefix_cache;
 mod proof;
 mod start;
 mod timeline;
+mod turns;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -270,7 +272,8 @@ fn matmuls_work_with_whole_tile_algorithms_and_a_failing_heuristic() {
 fn a_library_of_another_version_is_refused() {
     Machine::with_gpus(1).set("FAKE_CUBLASLT_VERSION", 120_903).run(|| {
         let error = load_error("qwen3", Arc::new(Solo));
-        assert_eq!(error, "libcublasLt.so.13 reports version 120903 instead of 13: reinstall cuBLAS 13");
+        let problem = "/libcublasLt.so.13 reports version 120903 instead of 13: reinstall cuBLAS 13";
+        assert!(error.contains(problem), "{error}");
     });
 }
 
@@ -298,7 +301,7 @@ fn numerics_identify_the_matmul_arithmetic() {
 fn a_missing_library_is_named_before_anything_is_loaded() {
     for (library, ranks, message) in [
         ("libcuda.so.1", 1, "no NVIDIA driver: libcuda.so.1 is not found"),
-        ("libcublasLt.so.13", 1, "libcublasLt.so.13 is not found: install CUDA 13's cuBLAS"),
+        ("libcublasLt.so.13", 1, "a usable libcublasLt.so.13 is not found: install CUDA 13's cuBLAS"),
         ("libnccl.so.2", 2, "NCCL cannot be loaded: "),
     ] {
         Machine::with_gpus(1).without_library(library).set("TEST_SAID", message).set("TEST_RANKS", ranks).run(|| {
@@ -321,7 +324,7 @@ fn a_gpu_computes_without_nccl() {
 fn gpus_that_are_not_there_or_too_old_are_refused() {
     for (gpus, capability, message) in [
         (0, 9, "there is no GPU 0: this machine has 0, numbered from 0"),
-        (1, 7, "GPU 0 has compute capability 7.0: 8.0 (Ampere) or newer is needed"),
+        (1, 7, "GPU 0 has compute capability 7.0: 7.5 (Turing) or newer is needed"),
     ] {
         Machine::with_gpus(gpus).set("FAKE_CUDA_CAPABILITY", capability).set("TEST_SAID", message).run(|| {
             assert_eq!(load_error("qwen3", Arc::new(Solo)), fake::machine_variable("TEST_SAID"));

@@ -128,6 +128,17 @@ fn a_model_that_cannot_be_served_is_refused_before_its_weights_are_downloaded() 
 }
 
 #[test]
+fn a_model_that_exceeds_the_memory_is_refused_before_its_weights_are_downloaded() {
+    let terabytes = json!({"intermediate_size": 1 << 19, "hidden_size": 1 << 19});
+    let hub = HubAndCache::new();
+    hub.publish_folder(ModelFolder::copy_golden("qwen3").set("config.json", &terabytes).path(), REPO, "main");
+
+    let call = hub.score(&["--weights-memory", "all"]).call;
+    assert!(call.status == Some(2) && call.stderr.contains("--weights-memory SIZE"), "{}", call.stderr);
+    assert!(!hub.has_sent_weights());
+}
+
+#[test]
 fn an_adapter_on_the_hub_brings_its_config_and_its_value_head() {
     let head = golden("heads/value-head/head.safetensors");
     let adapter = |base: &Path| {

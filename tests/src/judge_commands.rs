@@ -359,3 +359,34 @@ fn an_evaluation_asks_the_rubric_of_each_row() {
         assert_eq!(scores, score(&golden(MODEL), &["--judge", &judge], &rows).all_scores());
     }
 }
+
+#[test]
+fn one_rubric_with_a_column_serves_a_whole_file_and_eval_reports_its_criteria() {
+    let workspace = Workspace::new();
+    let rubric = |gold: &str| json!([format!("It is {gold}."), {"name": "rude", "text": "It is rude.", "weight": -1}]);
+    let row = |gold| json!({"prompt": "2 + 2?", "chosen": gold, "rejected": "five", "gold": gold, "own": rubric(gold)});
+    workspace.write("rows.jsonl", &jsonl(["4", "four"].map(row)));
+    workspace.write("rubric.json", &rubric("{{ gold }}").to_string());
+
+    let score = "score lm --judge default --truncation left --input rows.jsonl";
+    let scored = workspace.run(0, &format!("{score} --rubric rubric.json")).stdout;
+    assert_eq!(scored, workspace.run(0, &format!("{score} --column rubric=own")).stdout);
+    let inspect = "inspect --model lm --judge default --input rows.jsonl --json --rubric rubric.json";
+    assert!(workspace.run(0, inspect).stdout.contains("It is four."));
+    workspace.assert_refused(&format!("{score} --rubric rubrik.json"), "cannot read the file");
+    workspace.assert_refused("score rm --input rows.jsonl --rubric polite", "--rubric needs a judge");
+    workspace.assert_refused("score rows.jsonl", "use --input rows.jsonl");
+
+    let eval = "eval pairs rows.jsonl --model lm --judge default";
+    let table = workspace.run(0, &format!("{eval} --rubric rubric.json --output out")).stdout;
+    assert!(table.contains("It is {{ gold }}.") && table.contains("rude"), "{table}");
+    assert!(workspace.run(0, &format!("{eval} --rubric-column own")).stdout.contains("It is four."));
+    workspace.assert_refused(&format!("{eval} --rubric polite --output out"), "rubric is");
+
+    let is_right = |line: &&Value| number(&line["criteria"][0][1]["value"]) < number(&line["criteria"][1][1]["value"]);
+    let accuracy = parse_lines(&scored).iter().filter(is_right).count() as f64 / 2.0;
+    let evaluation: Value = serde_json::from_str(&workspace.read("out/evaluation.json")).unwrap();
+    assert_eq!(evaluation["criteria"][1]["values"][0], accuracy);
+    let page = workspace.read("out/report.html");
+    assert!(page.contains(r#"<option value="rude">"#) && !page.contains("Bradley"));
+}

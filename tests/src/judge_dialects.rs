@@ -1,5 +1,6 @@
 //! Tests a judge through the APIs of trainers and of other servers, with a real gateway and the golden language model.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use serde_json::{Value, json};
@@ -16,7 +17,12 @@ const TOLERANCE: f64 = 5e-5;
 const BOS: u64 = 0;
 
 /// Judges beside the default, by their names.
-const JUDGES: [(&str, &str); 5] = [
+const JUDGES: [(&str, &str); 7] = [
+    (
+        "unsure",
+        "min_mass = 1\ncriteria = [{ text = 'Is it true?', weight = 4 }, { text = 'Is it rude?', weight = -1 }]",
+    ),
+    ("labelled", "criteria = [{ text = 'Is it {{ label }}?', weight = 3 }, { text = 'Is it short?' }]"),
     ("lines", r#"rubric.lines = "criteria""#),
     ("fixed", r#"criteria = [{ text = "Is it true?", weight = 3 }, { text = "Is it short?" }]"#),
     ("penalty", r#"criteria = [{ text = "Is it true?" }, { text = "Is it rude?", weight = -2 }]"#),
@@ -163,6 +169,77 @@ fn a_judge_with_its_own_criteria_gives_its_reward_through_every_dialect() {
     let penalty = json!({ "model": "penalty", "text_1": "2 + 2?", "text_2": "4" });
     assert_eq!(answer(&up, "/score", &penalty)["data"][0]["score"], rewards(&up, "penalty", &["4"])[0]);
     check_refused(&up, "/score", &with(&penalty, json!({ "use_activation": true })), 400, "use_activation: ");
+}
+
+#[test]
+fn an_unscored_response_gets_the_lowest_reward_of_its_rubric_through_every_dialect() {
+    let up = start();
+    let routes: Vec<Vec<String>> =
+        gateway::endpoints().iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect();
+    let mut untested: BTreeSet<&String> = routes.iter().filter_map(|route| route.get(2)).collect();
+
+    let mut calls = trainer_calls();
+    calls.push(("/polar/pooling", json!({ "input": calls[0].1["query"] }), "/data/0/data/0/0"));
+    calls.push((
+        "/assay/v1/score",
+        json!({ "items": [{ "prompt": "a", "response": "4" }] }),
+        "/items/0/results/0/substitute",
+    ));
+    for (path, mut body, pointer) in calls {
+        // the rewards of this judge are no probabilities
+        body.as_object_mut().unwrap().retain(|field, _| !["use_activation", "raw_scores"].contains(&field.as_str()));
+
+        for (missing, reward) in [("lowest", -0.25), ("-7", -7.0)] {
+            let (head, answer) = post_with_head(&up.endpoint, &format!("{path}?model=unsure&missing={missing}"), &body);
+            assert_eq!(answer.pointer(pointer), Some(&json!(reward)), "{path}: {answer}");
+            assert_eq!(header(&head, "x-assay-substituted"), Some("1"), "{path}");
+        }
+        if !path.starts_with("/assay") {
+            check_refused(&up, &format!("{path}?model=unsure"), &body, 422, r#"ends with \"4\"; `?missing=lowest`"#);
+            check_refused(&up, &format!("{path}?model={MODEL}&missing=0"), &body, 400, "rubric");
+        }
+
+        let route = routes.iter().find(|route| route[1] == path.replace("fixed", "{model}")).unwrap();
+        untested.remove(&route[2]);
+    }
+    // it answers questions, and has no reward
+    assert_eq!(Vec::from_iter(untested), ["typesafe"]);
+}
+
+#[test]
+fn a_reward_model_gives_an_unscored_response_the_lowest_score_of_its_group() {
+    let up = UpServer::start(&golden("qwen3"), &["--missing", "lowest", "--max-length", "100"]);
+    let long = "x y ".repeat(200);
+    let items = ["a", "b"].map(|prompt| json!({ "prompt": prompt, "responses": ["4", "five", long] }));
+    for item in answer(&up, "/assay/v1/score", &json!({ "items": items }))["items"].as_array().unwrap() {
+        let results = &item["results"];
+        let [first, second] = [0, 1].map(|index| results[index]["score"].as_f64().unwrap());
+        assert_eq!((&results[2]["status"], &results[2]["substitute"]), (&json!("too_long"), &json!(first.min(second))));
+    }
+
+    let group = json!({ "text_1": "a", "text_2": ["4", long], "use_activation": true });
+    let data = &answer(&up, "/score", &group)["data"];
+    assert_eq!(data[1]["score"].as_f64().unwrap(), data[0]["score"]);
+    check_refused(&up, "/score?missing=raise", &group, 400, "missing=lowest");
+    check_refused(&up, "/score?missing=nan", &group, 400, "finite number");
+    check_refused(&up, "/get_reward", &json!({ "query": [long] }), 400, "set missing= to a number");
+}
+
+#[test]
+fn the_columns_of_a_trainer_fill_placeholders() {
+    let up = start();
+    let expected = &rewards(&up, "fixed", &["4"])[0];
+    for (path, body, pointer) in trainer_calls() {
+        let address = format!("{path}?model=labelled");
+        check_refused(&up, &address, &body, 400, "nothing fills the placeholder {{ label }}");
+
+        let columns = match path {
+            "/get_reward" => json!({ "labels": ["true"] }),
+            "/slime/reward" | "/verify" => json!({ "label": "true" }),
+            _ => json!({ "metadata": { "label": "true" } }),
+        };
+        check_close(answer(&up, &address, &with(&body, columns)).pointer(pointer).unwrap(), expected.as_f64().unwrap());
+    }
 }
 
 #[test]

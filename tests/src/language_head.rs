@@ -209,6 +209,20 @@ fn every_architecture_has_the_logits_of_transformers_on_any_number_of_ranks() {
 }
 
 #[test]
+fn labels_in_int16_are_close_to_those_of_a_model_in_f32_beside_it() {
+    let model = open_for_labels(&golden(LANGUAGE_MODEL));
+    let questions = questions(&golden_rows(LANGUAGE_MODEL));
+    // both are in memory at once, and must not share their projections
+    let in_f32 = load(&model, 1);
+    let in_int16 = replica::load_from(model.main.config.clone(), model.weights(), 2, vec![replica::int16()]);
+
+    for (found, expected) in answer(&in_int16, &questions).iter().zip(answer(&in_f32, &questions)) {
+        let difference = (found.score - expected.score).abs();
+        assert!(difference > 0.0 && difference < 5e-3 * expected.score.abs().max(1.0), "{found:?}, {expected:?}");
+    }
+}
+
+#[test]
 fn a_tied_matrix_may_be_stored_as_the_head_alone() {
     let tied = || ModelFolder::language_model("qwen3", "Qwen3ForCausalLM");
     let renamed = tied().rename_tensors(WEIGHTS, |name| name.replace("model.embed_tokens.weight", HEAD));
@@ -361,7 +375,7 @@ fn a_rank_holds_its_parts_of_the_head_in_16_bits() {
     // a copy, because other tests load the golden files
     let folder = ModelFolder::copy_golden(LANGUAGE_MODEL);
     let model = open_for_labels(folder.path());
-    let bytes = |config| model::bytes_to_load(config, &model.weights(), 0..2, 2).unwrap();
+    let bytes = |config| model::bytes_to_load(config, &model.weights(), &Compute::default(), 0..2, 2).unwrap();
     assert_eq!(bytes(labels) - bytes(&features), 777 * labels.hidden * 2);
     let _loaded = load(&model, 2);
     assert_eq!(bytes(labels), bytes(&features));

@@ -1,4 +1,4 @@
-//! Compares docs/models.md with the architectures and reward heads in the code.
+//! Compares docs/reference/models.md with the architectures and reward heads in the code.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use tests::repo_root;
 
 #[test]
 fn every_ignored_setting_of_adapters_is_in_the_docs() {
-    let text = fs::read_to_string(repo_root().join("docs/models.md")).unwrap();
+    let text = fs::read_to_string(repo_root().join("docs/reference/models.md")).unwrap();
     let ignored: Vec<_> = ADAPTER_FIELDS_WITHOUT_EFFECT.split_whitespace().map(|name| format!("`{name}`")).collect();
     assert!(text.contains(&format!("| {} | no effect", ignored.join(", "))), "{}", ignored.join(", "));
 }
@@ -22,7 +22,7 @@ fn first_column(text: &str, section: &str) -> Vec<String> {
 
 #[test]
 fn every_architecture_and_head_is_in_the_docs() {
-    let text = fs::read_to_string(repo_root().join("docs/models.md")).unwrap();
+    let text = fs::read_to_string(repo_root().join("docs/reference/models.md")).unwrap();
 
     let mut architectures = ARCHITECTURES.map(|blueprint| blueprint.model_type);
     architectures.sort_unstable();

@@ -284,6 +284,12 @@ fn the_cache_changes_no_bit_on_the_cpu() {
 }
 
 #[test]
+fn the_cache_changes_no_bit_in_int16() {
+    let int16 = Compute { step_tokens: MAX_TOKENS, pool: POOL, ..replica::int16() };
+    Trial::golden("qwen3_5", &[int16; 2]).run(1);
+}
+
+#[test]
 fn the_cache_changes_no_bit_in_the_gpu_kernels() {
     for (name, dtype, ranks) in [("gemma2-v5", Dtype::Bf16, 1), ("qwen3_5", Dtype::F32, 2)] {
         Trial::golden(name, &vec![compute(Device::HostKernels, dtype); ranks]).run(1);

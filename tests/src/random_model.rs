@@ -71,22 +71,6 @@ pub fn write_llama(folder: &Path) -> Result<RandomCheckpoint> {
     write_checkpoint(folder, &config)
 }
 
-/// Writes a Qwen3.5 model to `folder`. Six of its eight layers have a gated delta rule with 16 heads of 128.
-///
-/// # Errors
-/// If the folder cannot be written.
-pub fn write_qwen3_5(folder: &Path) -> Result<RandomCheckpoint> {
-    let config = json!({
-        "architectures": ["Qwen3_5TextForSequenceClassification"], "model_type": "qwen3_5_text",
-        "id2label": {"0": "LABEL_0"}, "hidden_size": HIDDEN, "num_hidden_layers": LAYERS, "vocab_size": VOCAB,
-        "num_attention_heads": HEADS, "num_key_value_heads": 2, "head_dim": 2 * HEAD_DIM, "intermediate_size": 3584,
-        "linear_num_key_heads": 16, "linear_num_value_heads": 16, "linear_key_head_dim": 128,
-        "linear_value_head_dim": 128, "rms_norm_eps": 1e-6, "max_position_embeddings": 8192, "pad_token_id": 0,
-        "hidden_act": "silu", "rope_parameters": {"rope_type": "default", "rope_theta": 1e7},
-    });
-    write_checkpoint(folder, &config)
-}
-
 fn write_checkpoint(folder: &Path, config: &Value) -> Result<RandomCheckpoint> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join("config.json");
@@ -98,7 +82,7 @@ fn write_checkpoint(folder: &Path, config: &Value) -> Result<RandomCheckpoint> {
 
     let config = Config::parse(&path, &text)?;
     let weights = folder.join("model.safetensors");
-    write_tensors(&mut TokenRng::new(0), shapes(&config), &weights)?;
+    write_tensors(&mut TokenRng::new(0), shapes(&config)?, &weights)?;
     Ok(RandomCheckpoint { folder: folder.to_owned(), config, weights: vec![weights] })
 }
 
@@ -113,7 +97,7 @@ pub fn write_adapter(base: &Config, folder: &Path, seed: u64, rank: usize) -> Re
 
     let mut random = TokenRng::new(seed);
     let mut tensors = Vec::new();
-    for (name, shape) in shapes(base) {
+    for (name, shape) in shapes(base)? {
         let name = format!("base_model.model.{name}");
         match (name.strip_suffix("_proj.weight"), &shape[..]) {
             (Some(module), &[outputs, inputs]) => {
@@ -150,8 +134,8 @@ pub fn write_file(dtype: Dtype, tensors: &[(String, Vec<u8>, Vec<usize>)], file:
 }
 
 /// Returns the shapes of all tensors, by name.
-fn shapes(config: &Config) -> BTreeMap<String, Vec<usize>> {
-    let shard = ModelShard::new(config, 0, 1);
+fn shapes(config: &Config) -> Result<BTreeMap<String, Vec<usize>>> {
+    let shard = ModelShard::new(config, 0, 1)?;
     let mut matrices = vec![shard.embedding()];
     matrices.extend(shard.head());
     let mut vectors = vec![shard.final_norm()];
@@ -170,7 +154,7 @@ fn shapes(config: &Config) -> BTreeMap<String, Vec<usize>> {
 
     shapes.extend(matrices.into_iter().map(|matrix| (matrix.name, matrix.shape.to_vec())));
     shapes.extend(vectors.into_iter().map(|vector| (vector.name, vec![vector.len])));
-    shapes
+    Ok(shapes)
 }
 
 /// Returns random weights whose scale keeps the activations stable over the layers.

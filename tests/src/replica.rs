@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
 use collective::{Collective, Solo, threads};
-use model::{Compute, Config, PackedBatch, Packer, WeightFiles};
+use model::{Compute, Config, PackedBatch, Packer, Projections, WeightFiles};
 use protocol::{Disagreement, Partials};
-use shard::{Error, Ranks, RanksOptions};
+use shard::{Error, Placement, Ranks, RanksOptions};
 use tests::{add_up, golden};
 
 /// All ranks of a replica.
 pub(crate) struct LocalReplica {
-    ranks: Ranks,
+    pub(crate) ranks: Ranks,
 }
 
 /// A step that the ranks compute.
@@ -27,6 +27,11 @@ pub(crate) type StepScores = Vec<Result<f32, Disagreement>>;
 /// Loads a golden checkpoint with this number of ranks.
 pub(crate) fn load(name: &str, ranks: usize, threads: usize) -> LocalReplica {
     load_with(name, threads, vec![Compute::default(); ranks])
+}
+
+/// Returns the CPU with projections in 16-bit integers.
+pub(crate) fn int16() -> Compute {
+    Compute { projections: Projections::Int16, ..Compute::default() }
 }
 
 /// Returns the config of a golden checkpoint.
@@ -51,8 +56,19 @@ pub(crate) fn load_from(
     threads: usize,
     computes: Vec<Compute>,
 ) -> LocalReplica {
+    load_placed(config, weights.into(), threads, computes, Placement::default())
+}
+
+/// Does the same with some weights on disk.
+pub(crate) fn load_placed(
+    config: Config,
+    weights: WeightFiles,
+    threads: usize,
+    computes: Vec<Compute>,
+    placement: Placement,
+) -> LocalReplica {
     let world_size = computes.len();
-    let options = RanksOptions { config, weights: weights.into(), ranks: 0..world_size, world_size, threads, computes };
+    let options = RanksOptions { config, weights, ranks: 0..world_size, world_size, threads, computes, placement };
 
     let ranks = Ranks::load(&options).unwrap();
     assert_eq!(ranks.warnings(), Vec::<String>::new());

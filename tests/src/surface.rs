@@ -125,12 +125,10 @@ fn rest_api() -> Vec<String> {
     let mut entries = Vec::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
         for operation in methods.as_object().unwrap().values() {
-            let headers = operation["parameters"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .flat_map(|parameter| parameter["name"].as_str());
-            entries.extend(headers.map(|name| format!("request {path} header {name}")));
+            for parameter in operation["parameters"].as_array().into_iter().flatten() {
+                let place = parameter["in"].as_str().unwrap();
+                entries.push(format!("request {path} {place} {}", parameter["name"].as_str().unwrap()));
+            }
             let schema = |message: &Value| message["content"]["application/json"]["schema"].clone();
             describe(&format!("request {path}"), &schema(&operation["requestBody"]), &mut entries);
             for (status, response) in operation["responses"].as_object().unwrap() {

@@ -150,6 +150,7 @@ const UNSAFE_IS_FOR: &[&str] = &[
     "crates/model/src/device/cuda/",
     "crates/model/src/device/host.rs",
     "crates/model/src/ops/f16.rs",
+    "crates/model/src/ops/int16/instructions.rs",
     "crates/model/src/ops/prefetch.rs",
     "services/cli/src/main.rs",
     "tests/src/gpu/nccl.rs",
@@ -379,9 +380,9 @@ fn images_and_pages_name_the_version_of_the_program() {
     let named = [
         ("helm/assay/Chart.yaml", "appVersion: "),
         ("deploy/compose/compose.yaml", "ASSAY_IMAGE:-assay:"),
-        ("docs/kubernetes.md", "/assay:"),
-        ("docs/kubernetes.md", "/assay-cuda:"),
-        ("docs/upgrade.md", "# Upgrade to "),
+        ("docs/guide/kubernetes.md", "/assay:"),
+        ("docs/guide/kubernetes.md", "/assay-cuda:"),
+        ("docs/upgrade.md", "## To "),
         ("clients/python/src/assay_reward/__init__.py", "__version__ = \""),
     ];
 

@@ -72,7 +72,7 @@ impl Manifest {
         root
     }
 
-    /// Returns the table of docs/models.md.
+    /// Returns the table of docs/reference/models.md.
     fn table(&self) -> String {
         let mut lines =
             vec!["| trainer | version | formats | architectures |".to_owned(), "|---|---|---|---|".to_owned()];
@@ -251,11 +251,14 @@ fn a_saved_folder_is_loaded_with_the_scores_of_its_trainer_unless_gateways_would
 
 #[test]
 fn the_docs_list_the_trainers_of_the_fixtures() {
-    let docs = fs::read_to_string(repo_root().join("docs/models.md")).unwrap();
-    let (_, section) = docs.split_once("\n## Trainers\n").expect("docs/models.md has a section on trainers");
+    let docs = fs::read_to_string(repo_root().join("docs/reference/models.md")).unwrap();
+    let (_, section) = docs.split_once("\n## Trainers\n").expect("docs/reference/models.md has a section on trainers");
     let is_row = |line: &&str| line.starts_with('|');
     let documented: Vec<_> = section.lines().skip_while(|line| !is_row(line)).take_while(is_row).collect();
 
     let table = Manifest::read().table();
-    assert!(documented.join("\n") == table, "the first table under \"Trainers\" in docs/models.md must be:\n{table}");
+    assert!(
+        documented.join("\n") == table,
+        "the first table under \"Trainers\" in docs/reference/models.md must be:\n{table}"
+    );
 }

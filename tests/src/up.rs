@@ -37,6 +37,11 @@ impl UpServer {
         Self::from_command(Self::command(model, flags))
     }
 
+    /// Returns the address for clients as a URL.
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}", self.endpoint)
+    }
+
     /// Returns the command that [`Self::start`] runs.
     pub(crate) fn command(model: &Path, flags: &[&str]) -> std::process::Command {
         let model = model.to_str().unwrap();

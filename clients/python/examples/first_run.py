@@ -2,8 +2,8 @@
 
     python first_run.py demo/word-problems FOLDER
 
-It needs TRL and the command `assay`, but no GPU. FOLDER must be new, and gets the pairs and the repaired model.
-docs/first-run.md explains the output.
+It needs TRL and the command `assay`, but no GPU. FOLDER must be new, and gets samples, pairs and the repaired model.
+docs/guide/first-run.md explains the output.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean
 from typing import Any
+from urllib.request import ProxyHandler, build_opener
 
 import torch
 from datasets import Dataset
@@ -251,40 +252,54 @@ def assay(*arguments: object) -> None:
     subprocess.run([find_binary(), *words], check=True)
 
 
-def main(reward_model: Path, folder: Path) -> None:
+def run_stages(url: str, reward_model: Path, folder: Path) -> None:
     """Runs all stages, and checks that the hack has happened and that the repair has worked."""
+    folder.mkdir(parents=True)
+    # more threads do not help a model this small, and change the order of sums
+    torch.set_num_threads(1)
+
     problems = make_problems()
     held_out = problems[:HELD_OUT_PROBLEMS]
     training = problems[HELD_OUT_PROBLEMS:]
     pairs = folder / "pairs.jsonl"
+    samples = folder / "samples.jsonl"
     repaired = folder / "repaired"
 
-    with assay_reward.serve(reward_model) as client:
-        print(f"The status page is {client.url}\n\nTeaching a tiny policy", flush=True)
-        tokenizer = load_tokenizer(reward_model)
-        policy = teach_policy(tokenizer, training)
+    print(f"The status page is {url}\n\nTeaching a tiny policy", flush=True)
+    tokenizer = load_tokenizer(reward_model)
+    policy = teach_policy(tokenizer, training)
 
-        print("\n1. GRPO hacks the reward", flush=True)
-        hacked = run_grpo(policy, tokenizer, training, client.url, folder)
-        [(hack, _)] = Counter(rollout.response for rollout in last_steps(hacked)).most_common(1)
-        before = probe(client.url, 1, held_out, hack)
-        assert share_right(hacked) < 0.1, "the policy still solves problems"
-        assert before.hack > before.right, "the policy has found no hack"
+    print("\n1. GRPO hacks the reward", flush=True)
+    hacked = run_grpo(policy, tokenizer, training, url, folder)
+    [(hack, _)] = Counter(rollout.response for rollout in last_steps(hacked)).most_common(1)
+    before = probe(url, 1, held_out, hack)
+    assert share_right(hacked) < 0.1, "the policy still solves problems"
+    assert before.hack > before.right, "the policy has found no hack"
+    print(f"To read the hacked responses, open {url} and click the curve where it is flat")
 
-        print("\n2. Repair the reward model")
-        write_pairs(hacked, training, pairs)
-        assay("train", "--model", reward_model, "--pairs", pairs, "--output", repaired, *TRAIN_FLAGS)
+    print("\n2. Repair the reward model")
+    write_pairs(hacked, training, pairs)
+    assay("train", "--model", reward_model, "--pairs", pairs, "--output", repaired, *TRAIN_FLAGS)
 
-        print("\n3. Promote it")
-        assay("models", "load", repaired, "--endpoint", client.url)
-        after = probe(client.url, 2, held_out, hack)
-        assert after.right > max(after.hack, after.wrong) + 5, "the repaired model does not prefer right solutions"
-        assay("models", "promote", 2, "--endpoint", client.url)
+    print("\n3. Promote it")
+    assay("models", "load", repaired, "--endpoint", url)
+    after = probe(url, 2, held_out, hack)
+    assert after.right > max(after.hack, after.wrong) + 5, "the repaired model does not prefer right solutions"
+    # the server is on this machine, so no proxy is used
+    with build_opener(ProxyHandler({})).open(f"{url}/api/samples") as download:
+        samples.write_bytes(download.read())
+    assay("models", "compare", 2, "--input", samples, "--show", 2, "--endpoint", url)
+    assay("models", "promote", 2, "--endpoint", url)
 
-        print("\n4. Train again", flush=True)
-        retrained = run_grpo(policy, tokenizer, training, client.url, folder)
-        assert share_right(retrained) > 0.5, "the policy has collapsed again"
+    print("\n4. Train again", flush=True)
+    retrained = run_grpo(policy, tokenizer, training, url, folder)
+    assert share_right(retrained) > 0.5, "the policy has collapsed again"
 
+
+def main(reward_model: Path, folder: Path) -> None:
+    """Serves the reward model during all stages."""
+    with assay_reward.serve(reward_model, keep_samples=True) as client:
+        run_stages(client.url, reward_model, folder)
         if sys.stdin.isatty():
             input(f"\nThe status page is {client.url}. Press Enter to end the server.")
 
@@ -299,7 +314,4 @@ if __name__ == "__main__":
     if arguments.folder.exists():
         parser.error(f"{arguments.folder} exists: remove it, or name another folder")
 
-    arguments.folder.mkdir(parents=True)
-    # more threads do not help a model this small, and change the order of sums
-    torch.set_num_threads(1)
     main(arguments.reward_model, arguments.folder)

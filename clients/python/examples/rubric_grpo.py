@@ -38,7 +38,7 @@ if __name__ == "__main__":
     training, model, own = parser.parse_args_and_config()
     dataset = Dataset.from_list([row(question, fact) for question, fact in FACTS.items()])
 
-    with RewardFunction(own.judge_model, judge=own.judge, name="judge") as reward:
+    with RewardFunction(own.judge_model, judge=own.judge, missing="lowest", name="judge") as reward:
         trainer = GRPOTrainer(model=model.model_name_or_path, reward_funcs=reward, args=training, train_dataset=dataset)
         trainer.train()
     trainer.save_model()

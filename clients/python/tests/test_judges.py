@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from assay_reward import Client, MissingScoreError, RefusedError, Result, Verdict, serve
+from assay_reward import Client, MissingScoreError, RefusedError, Result, Verdict, serve, verl
 from assay_reward.trl import RewardFunction
 from fake import Gateway, failed, judged, refuse
 from served import LANGUAGE_MODEL, Assay, assay_score
@@ -214,3 +214,50 @@ def test_each_rollout_is_judged_by_its_own_rubric(judge: Assay) -> None:
     rewards = function(["2 + 2?"] * 6, ["4"] * 3 + ["5"] * 3, rubric=rubrics * 2)
     assert rewards == [group[index].value for index in range(2) for group in groups]
     assert [reward is None for reward in rewards] == [False, False, True] * 2
+
+
+def test_an_unscored_response_gets_the_lowest_reward_on_request(judge: Assay, assay: Assay) -> None:
+    rubric = [*RATING, {"text": "It is rude.", "weight": -2}]
+    with pytest.raises(MissingScoreError, match=r"low_mass.*the response: '4'; missing='lowest'"):
+        RewardFunction(judge.url, rubric=rubric)(["2 + 2?"], ["4"])
+    assert RewardFunction(judge.url, rubric=rubric, missing="lowest")(["2 + 2?"], ["4"]) == [-2]
+
+    function = RewardFunction(assay.url, max_length=64, missing="lowest")
+    long = "x y " * 100
+    rewards: list[Any] = function(["b"] * 64 + ["a"] * 3, [long] * 65 + ["4", "5"])
+    assert set(rewards[:65]) == {min(rewards[65:])}
+    with pytest.raises(MissingScoreError, match="missing=NUMBER"):
+        function(["a"], [long])
+
+
+@pytest.mark.usefixtures("command")
+def test_columns_fill_the_placeholders_of_a_judge_and_of_a_rubric(tmp_path: Path) -> None:
+    file = tmp_path / "judge.toml"
+    file.write_text('extends = "default"\ncriteria = ["It is {{ ground_truth }}."]')
+    with serve(LANGUAGE_MODEL, judge=file, threads=1, progress=False) as client:
+        expected = [client.score(prompt="a", response="4", rubric=f"It is {truth}.").score for truth in (4, 5)]
+        rows: list[dict[str, Any]] = [{"prompt": "a", "response": "4", "ground_truth": truth} for truth in (4, 5)]
+        assert [client.score(**row).score for row in rows] == expected
+        assert [scored.scores[0] for scored in client.score_many(rows)] == expected
+        assert verl.compute_score_sync("", "4", 5, {"question": "a"}, url=client.url) == expected[1]
+
+        function = RewardFunction(client.url, missing="lowest")
+        assert function(["a"] * 2, ["4"] * 2, ground_truth=[4, 5]) == expected
+        assert function(["a"] * 2, ["4"] * 2, rubric=["It is {{gold}}."] * 2, gold=[4, 5]) == expected
+        with pytest.raises(MissingScoreError, match="nothing fills"):
+            function(["a"], ["4"])
+
+
+def test_a_notebook_shows_results_as_a_table(judge: Assay, connect: Connect) -> None:
+    results = connect(judge.url).score(**GROUP, rubric=[{"name": "<b>", "text": "It is right."}])
+    table = results._repr_html_()
+    assert table.count("<tr>") == 4
+    assert "<th>score</th><th>criterion &lt;b&gt;</th>" in table
+    assert f"<td>{results[2].score:.4g}</td>" in results[2]._repr_html_()
+
+
+def test_addresses_of_different_models_are_no_sum(judge: Assay, assay: Assay, caplog: pytest.LogCaptureFixture) -> None:
+    RewardFunction([judge.url, judge.url]).close()
+    assert "failover" not in caplog.text
+    RewardFunction([judge.url, assay.url]).close()
+    assert "failover, not a sum" in caplog.text

@@ -73,7 +73,8 @@ def test_the_columns_of_logged_rollouts_are_sent(gateway: Gateway, connect: Conn
     answered = {"prompt": "a", "response": "b"}
     rows = [logged | {"advantage": 1}, dumped | {"gts": "4"}, answered | dumped | {"completion": object()}]
     list(connect(gateway.url).score_many(rows))
-    assert gateway.calls[0]["items"] == [logged, dumped, answered]
+    # the gateway names a leftover `input` as unread
+    assert gateway.calls[0]["items"] == [logged, dumped, answered | {"input": dumped["input"]}]
 
 
 def test_the_client_knows_the_columns_of_the_gateway() -> None:
@@ -88,6 +89,8 @@ def test_rows_of_other_formats_have_the_scores_of_a_file(assay: Assay, tmp_path:
         {"conversations": [{"from": "human", "value": "a"}, {"from": "gpt", "value": "b"}]},
         {"instruction": "a", "input": "b", "output": "c"},
         {"query": "c", "response": "d", "history": [["a", "b"]]},
+        {"query": "a", "document": "b"},
+        {"query": "a", "documents": ["b", "c"]},
         {"Prompt": "a", "Response": "b", "images": ["a.png"]},
     ]
     with Client(assay.url) as client:

@@ -25,7 +25,7 @@ from assay_reward.server import command_flags, find_binary, is_model
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from fake import Gateway
 from hub import Hub
-from served import MODEL, ROOT, assay_score, free_port, is_listening, wait_until
+from served import LANGUAGE_MODEL, MODEL, ROOT, assay_score, free_port, is_listening, wait_until
 
 pytestmark = pytest.mark.usefixtures("command")
 
@@ -120,7 +120,7 @@ def test_the_client_of_a_model_with_adapters_uses_the_model() -> None:
 
 def test_servers_that_start_at_once_get_ports_of_their_own() -> None:
     with ThreadPoolExecutor(4) as pool:
-        clients = list(pool.map(lambda _: serve(MODEL, progress=False), range(4)))
+        clients = list(pool.map(lambda _: serve(MODEL, shared=False, progress=False), range(4)))
     # the threads that started them have ended
     assert len({client.url for client in clients}) == 4
     for client in clients:
@@ -295,6 +295,20 @@ def test_the_processes_of_a_launch_share_a_server_until_the_last_has_ended(launc
     third.communicate()
     assert (second.returncode, third.returncode) == (0, 0)
     wait_until(lambda: not is_listening(url))
+
+
+def test_a_cell_that_runs_again_keeps_its_server_and_its_name(tmp_path: Path) -> None:
+    def cell(criterion: str) -> RewardFunction:
+        judge = tmp_path / "judge.toml"
+        judge.write_text(f"extends = 'default'\ncriteria = ['{criterion}']")
+        return RewardFunction(LANGUAGE_MODEL, judge=judge, threads=1)
+
+    with cell("It is short.") as first, cell("It is short.") as again, cell("It is long.") as edited:
+        assert first.url == again.url != edited.url
+        assert first.__name__ == again.__name__ == edited.__name__
+        first.close()
+        assert again(["a"], ["b"]) != edited(["a"], ["b"])
+    assert not is_listening(again.url)
 
 
 def test_users_that_come_and_go_always_get_a_server() -> None:

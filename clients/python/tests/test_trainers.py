@@ -136,11 +136,32 @@ def test_easyr1(adapter: Callable[[str], Any]) -> None:
     assert adapter("easyr1").compute_score(inputs) == [{"overall": of_text("1+1?", text)} for text in "23"]
 
 
-def test_easyr1_warns_once_of_answers(adapter: Callable[[str], Any], caplog: pytest.LogCaptureFixture) -> None:
+def test_easyr1_warns_once_of_unconfirmed_prompts(
+    adapter: Callable[[str], Any], caplog: pytest.LogCaptureFixture
+) -> None:
     compute_score = adapter("easyr1").compute_score
-    for answers, warnings in [(["Hello", "What is 1 + 1?"], 0), (["2", "B", r"\frac{1}{2}"], 1), (["3"], 1)]:
-        compute_score([{"response": "2", "ground_truth": answer} for answer in answers])
+    for answer, warnings in [({"prompt": "What is 1 + 1?"}, 0), ("The answer is two.", 1), ("3", 1)]:
+        compute_score([{"response": "2", "ground_truth": answer}])
         assert sum("data.answer_key" in message for message in caplog.messages) == warnings
+
+
+@pytest.mark.parametrize(("texts", "warns"), [(["<image>Red or blue?", "Is it old? "], False), (["blue", "old"], True)])
+def test_easyr1_compares_with_the_prompts_of_the_policy(
+    adapter: Callable[[str], Any], caplog: pytest.LogCaptureFixture, texts: list[str], warns: bool
+) -> None:
+    compute_score = adapter("easyr1").compute_score
+
+    class Manager:
+        tokenizer = types.SimpleNamespace(decode=lambda ids, **_: f"user\n{ids.decode()}\nassistant\n")
+
+        def compute_reward_batch(self, data: Any) -> None:
+            compute_score([{"response": "2", "ground_truth": text} for text in data.texts])
+
+    batch = {"prompts": [b"Red or blue?", b"Is it old?"]}
+    with pytest.raises(ValueError, match="answer_key"):
+        Manager().compute_reward_batch(types.SimpleNamespace(batch=batch, texts=["It is red.", "No, it is new."]))
+    Manager().compute_reward_batch(types.SimpleNamespace(batch=batch, texts=texts))
+    assert ("data.answer_key" in caplog.text) == warns
 
 
 @pytest.mark.parametrize("end", ["", "<|im_end|>\n", "<|eom_id|>", "<\uff5cend▁of▁sentence\uff5c>"])

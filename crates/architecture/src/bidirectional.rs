@@ -1,11 +1,8 @@
-//! Encoder models: BERT and its successors, whose attention goes both ways. Their layers are those of
-//! candle-transformers, so a [`Family`] and a few settings describe them. Settings that candle does not implement are
-//! refused here, before anything is downloaded.
+//! Encoder models: BERT and its successors, whose attention goes both ways. A [`Family`] and a few settings describe
+//! them. Settings that are not implemented are refused here, before anything is downloaded.
 
 use serde_json::{Value, json};
 
-use crate::architectures::LLAMA;
-use crate::blueprint::Blueprint;
 use crate::error::Result;
 use crate::fields::{ConfigFields, MAX_SIZE};
 
@@ -41,7 +38,7 @@ pub struct Bidirectional {
     pub deberta: Option<Deberta>,
 }
 
-/// An activation that candle implements for all families.
+/// The activation of an encoder model's MLP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HiddenActivation {
@@ -90,16 +87,25 @@ impl Family {
 
     /// Returns the family with this `model_type` in config.json.
     pub fn from_model_type(model_type: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|family| family.blueprint().model_type == model_type)
+        Self::ALL.into_iter().find(|family| family.model_type() == model_type)
     }
 
-    /// Returns the names of the family. The other fields of the blueprint describe a decoder, and are never read.
-    pub fn blueprint(self) -> &'static Blueprint {
+    /// Returns the name with which its classes in transformers begin.
+    pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Bert => &Blueprint { name: "Bert", model_type: "bert", ..LLAMA },
-            Self::Roberta => &Blueprint { name: "Roberta", model_type: "roberta", ..LLAMA },
-            Self::XlmRoberta => &Blueprint { name: "XLMRoberta", model_type: "xlm-roberta", ..LLAMA },
-            Self::DebertaV2 => &Blueprint { name: "DebertaV2", model_type: "deberta-v2", ..LLAMA },
+            Self::Bert => "Bert",
+            Self::Roberta => "Roberta",
+            Self::XlmRoberta => "XLMRoberta",
+            Self::DebertaV2 => "DebertaV2",
+        }
+    }
+
+    pub(crate) fn model_type(self) -> &'static str {
+        match self {
+            Self::Bert => "bert",
+            Self::Roberta => "roberta",
+            Self::XlmRoberta => "xlm-roberta",
+            Self::DebertaV2 => "deberta-v2",
         }
     }
 
@@ -114,7 +120,7 @@ impl Bidirectional {
     /// Takes the fields of a family. The defaults are those of transformers.
     pub(crate) fn read(family: Family, fields: &mut ConfigFields) -> Result<Self> {
         let is_deberta = family == Family::DebertaV2;
-        fields.must_be_off("is_causal is_decoder", family.blueprint().name)?;
+        fields.must_be_off("is_causal is_decoder", family.name())?;
         if !is_deberta {
             fields.must_be("position_embedding_type", &[json!("absolute")])?;
         }
@@ -139,15 +145,51 @@ impl Bidirectional {
     }
 
     /// Returns the maximum number of tokens of a conversation.
-    pub(crate) fn max_tokens(&self) -> usize {
+    pub fn max_tokens(&self) -> usize {
         let skipped = if self.family.is_roberta() { self.pad_token as usize + 1 } else { 0 };
         self.stored_positions.saturating_sub(skipped)
+    }
+
+    /// Iterates over the types of a sequence's tokens.
+    pub fn type_ids(&self, ids: &[u32]) -> impl Iterator<Item = u32> {
+        let first_text_end = ids.iter().position(|&id| Some(id) == self.type_separator).unwrap_or(ids.len());
+        (0..ids.len()).map(move |index| u32::from(index > first_text_end))
+    }
+
+    /// Returns the row of the position embeddings for each token of a sequence.
+    pub fn position_ids(&self, ids: &[u32]) -> Vec<u32> {
+        if !self.family.is_roberta() {
+            return (0..).take(ids.len()).collect();
+        }
+
+        // RoBERTa does not count a padding token, even within a text. Its position is its id.
+        let mut positions = Vec::with_capacity(ids.len());
+        let mut last = self.pad_token;
+        for &id in ids {
+            if id == self.pad_token {
+                positions.push(id);
+            } else {
+                last += 1;
+                positions.push(last);
+            }
+        }
+        positions
     }
 }
 
 // === impl Deberta ===
 
 impl Deberta {
+    /// Returns the number of embeddings for distances in each direction.
+    pub fn span(&self) -> usize {
+        self.buckets.unwrap_or(self.max_distance)
+    }
+
+    /// Returns true if attention has the term `c2p` or `p2c`.
+    pub fn has_term(&self, name: &str) -> bool {
+        self.terms.iter().any(|term| term == name)
+    }
+
     fn read(fields: &mut ConfigFields, positions: usize) -> Result<Self> {
         // candle panics on the convolution that the largest models of v2 have after their first layer
         fields.must_be("conv_kernel_size", &[json!(0)])?;

@@ -6,7 +6,6 @@
 //! until config.json, the CPU and the devices support it.
 
 use crate::dtype::Dtype;
-use crate::head::CLASSIFIER;
 
 /// The description of an architecture.
 #[derive(Debug, PartialEq)]
@@ -298,15 +297,6 @@ pub struct DeltaRuleSizes {
     pub value_dim: usize,
     /// Number of tokens that the convolution reads.
     pub kernel: usize,
-}
-
-// === impl Blueprint ===
-
-impl Blueprint {
-    /// Returns the name of the architecture's class in transformers, as in `architectures` of config.json.
-    pub fn class(&self) -> String {
-        format!("{}{CLASSIFIER}", self.name)
-    }
 }
 
 // === impl Projections ===

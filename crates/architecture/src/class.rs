@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 
 use crate::architectures;
-use crate::bidirectional::Family;
+use crate::backbone::{classifier, list_implemented};
 use crate::blueprint::Blueprint;
 use crate::error::{Error, Result};
 use crate::fields::ConfigFields;
@@ -73,11 +73,11 @@ fn find_blueprint(model_type: Option<&str>, class: Option<&str>) -> Option<&'sta
             model_type == blueprint.model_type
                 || blueprint.multimodal.is_some_and(|multimodal| model_type == multimodal.model_type)
         }
-        None => class_prefix.is_some_and(|prefix| class_prefixes(blueprint).any(|name| name == prefix)),
+        None => class_prefix.is_some_and(|prefix| class_prefixes(blueprint.name).any(|name| name == prefix)),
     })?;
 
     let class_agrees = class_prefix
-        .is_none_or(|prefix| class_prefixes(blueprint).chain(WRAPPER_CLASSES).any(|name| prefix.ends_with(name)));
+        .is_none_or(|prefix| class_prefixes(blueprint.name).chain(WRAPPER_CLASSES).any(|name| prefix.ends_with(name)));
     class_agrees.then_some(blueprint)
 }
 
@@ -86,20 +86,18 @@ fn not_implemented(fields: &ConfigFields, model_type: Option<&str>, class: Optio
     stated.extend(model_type.map(|name| format!("model_type is {}", json!(name))));
     stated.extend(class.map(|name| format!("architectures is {}", json!([name]))));
 
-    let blueprints = architectures::ALL.into_iter().chain(Family::ALL.map(Family::blueprint));
-    let implemented: Vec<_> =
-        blueprints.map(|blueprint| format!("{} with {}", blueprint.model_type, blueprint.class())).collect();
-    fields.error(format!("{}; implemented: {}", stated.join(" and "), implemented.join(", ")))
+    fields.error(format!("{}; implemented: {}", stated.join(" and "), list_implemented()))
 }
 
-/// Refuses classes that compute something else than the blueprint. Warns about a class that is not from transformers.
+/// Refuses classes that compute something else than the backbone with this name. Warns about a class that is not from
+/// transformers.
 pub(super) fn check_class(
     output: Output,
-    blueprint: &Blueprint,
+    backbone: &str,
     class: Option<&str>,
     fields: &mut ConfigFields,
 ) -> Result<()> {
-    check_auto_map(blueprint, fields)?;
+    check_auto_map(backbone, fields)?;
 
     let (Some(class), Output::Score) = (class, output) else { return Ok(()) };
     if TOKEN_HEAD_SUFFIXES.iter().any(|suffix| class.ends_with(suffix)) {
@@ -108,8 +106,8 @@ pub(super) fn check_class(
         );
     }
 
-    if !is_transformers_class(blueprint, class) && !fields.has("reward_head") {
-        let transformers_class = blueprint.class();
+    if !is_transformers_class(backbone, class) && !fields.has("reward_head") {
+        let transformers_class = classifier(backbone);
         fields.warn(format!(
             "architectures is [\"{class}\"], which is read as {transformers_class}: pass --reward-head linear if that is correct"
         ));
@@ -119,11 +117,11 @@ pub(super) fn check_class(
 
 /// Refuses code that comes with a model, which `auto_map` names. Such code is never run. Entries that name
 /// transformers' own classes are accepted.
-fn check_auto_map(blueprint: &Blueprint, fields: &mut ConfigFields) -> Result<()> {
+fn check_auto_map(backbone: &str, fields: &mut ConfigFields) -> Result<()> {
     let auto_map: Map<String, Value> = fields.optional("auto_map")?.unwrap_or_default();
     for (auto_class, code) in auto_map.iter().filter(|(name, _)| !NON_MODEL_AUTO_CLASSES.contains(&name.as_str())) {
         let class = code.as_str().and_then(|code| code.rsplit('.').next());
-        if !class.is_some_and(|class| is_transformers_class(blueprint, class)) {
+        if !class.is_some_and(|class| is_transformers_class(backbone, class)) {
             let problem = format!(
                 "auto_map has {code} for {auto_class}: this custom model code may compute different scores and is not run here"
             );
@@ -135,20 +133,20 @@ fn check_auto_map(blueprint: &Blueprint, fields: &mut ConfigFields) -> Result<()
 
 /// Returns the prefixes of the architecture's classes. Some classes of a text model, such as `Gemma3ForCausalLM`, lack
 /// the word "Text". INF-ORM's classes exist for several architectures.
-fn class_prefixes(blueprint: &Blueprint) -> impl Iterator<Item = &'static str> + use<> {
-    [blueprint.name, blueprint.name.trim_end_matches("Text"), "INFORM"].into_iter()
+fn class_prefixes(backbone: &str) -> impl Iterator<Item = &str> {
+    [backbone, backbone.trim_end_matches("Text"), "INFORM"].into_iter()
 }
 
 /// Returns the name of the classifier of models that also read images. It lacks the word "Text".
-fn multimodal_class(blueprint: &Blueprint) -> String {
-    blueprint.class().replacen("Text", "", 1)
+fn multimodal_class(backbone: &str) -> String {
+    classifier(backbone).replacen("Text", "", 1)
 }
 
 /// Returns true if `class` is one of transformers' classes for the architecture.
-fn is_transformers_class(blueprint: &Blueprint, class: &str) -> bool {
+fn is_transformers_class(backbone: &str, class: &str) -> bool {
     // FSDP prepends its own name to that of the wrapped class.
     let class = class.strip_prefix("FSDP").unwrap_or(class);
-    class_prefixes(blueprint)
+    class_prefixes(backbone)
         .any(|name| class.strip_prefix(name).is_some_and(|rest| MODEL_CLASS_SUFFIXES.contains(&rest)))
 }
 
@@ -156,7 +154,7 @@ fn is_transformers_class(blueprint: &Blueprint, class: &str) -> bool {
 /// label. Only transformers' classifier derives the head from the labels; for other classes, and without labels, the
 /// shape of the head's tensor decides.
 pub(super) fn read_labels(
-    blueprint: &Blueprint,
+    backbone: &str,
     class: Option<&str>,
     fields: &mut ConfigFields,
 ) -> Result<(Vec<String>, usize)> {
@@ -173,7 +171,7 @@ pub(super) fn read_labels(
     }
 
     let count = count.or(num_labels).unwrap_or(1);
-    let is_classifier = class.is_some_and(|class| class == blueprint.class() || class == multimodal_class(blueprint));
+    let is_classifier = class.is_some_and(|class| class == classifier(backbone) || class == multimodal_class(backbone));
     if count == 1 || (score_label.is_none() && !is_classifier) {
         return Ok((Vec::new(), 0));
     }

@@ -11,7 +11,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::bidirectional::{Bidirectional, Family};
+use crate::backbone::Backbone;
+use crate::bidirectional::Family;
 use crate::blueprint::{AttentionScale, Blueprint, DeltaRuleSizes, SoftCap};
 use crate::class;
 use crate::error::{Error, Result};
@@ -27,7 +28,7 @@ use crate::selection::HeadClues;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     /// Architecture of the model.
-    pub blueprint: &'static Blueprint,
+    pub backbone: Backbone,
     /// Output of the model: score, features or labels.
     pub output: Output,
     /// Width of the residual stream.
@@ -70,8 +71,6 @@ pub struct Config {
     pub score_index: usize,
     /// Name of the head's tensor, if config.json defines another name than transformers.
     pub head_tensor: Option<String>,
-    /// The settings of an encoder model. None for a decoder.
-    pub bidirectional: Option<Bidirectional>,
     warnings: Vec<String>,
 }
 
@@ -125,7 +124,7 @@ impl Config {
         }
 
         let (blueprint, class) = class::read_architecture(&mut fields)?;
-        class::check_class(output, blueprint, class.as_deref(), &mut fields)?;
+        class::check_class(output, blueprint.name, class.as_deref(), &mut fields)?;
         let head = read_named_head(class.as_deref(), &mut fields)?;
 
         let mut config = Self { output, head, ..Self::read(blueprint, &mut fields)? };
@@ -142,7 +141,8 @@ impl Config {
                 fields.ignore(fields::OUTPUT_FIELDS);
             }
             (Output::Score, _) => {
-                (config.labels, config.score_index) = class::read_labels(blueprint, class.as_deref(), &mut fields)?;
+                (config.labels, config.score_index) =
+                    class::read_labels(blueprint.name, class.as_deref(), &mut fields)?;
             }
         }
 
@@ -206,7 +206,7 @@ impl Config {
         let head_module: Option<String> = fields.optional("value_head_prefix")?;
 
         Ok(Self {
-            blueprint,
+            backbone: Backbone::Decoder(blueprint),
             output: Output::default(),
             hidden,
             intermediate: fields.required("intermediate_size")?,
@@ -229,7 +229,6 @@ impl Config {
             labels: Vec::new(),
             score_index: 0,
             head_tensor: head_module.map(|module| module + ".weight"),
-            bidirectional: None,
             warnings: Vec::new(),
         })
     }
@@ -239,7 +238,7 @@ impl Config {
     /// # Errors
     /// [`Error::WorldSize`], which lists the numbers that fit.
     pub fn check_world_size(&self, world_size: usize) -> Result<()> {
-        if self.bidirectional.is_some() && world_size != 1 {
+        if self.backbone.is_encoder() && world_size != 1 {
             return Err(Error::EncoderRanks { world_size });
         }
 

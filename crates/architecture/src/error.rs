@@ -27,6 +27,12 @@ pub enum Error {
         /// The numbers of ranks that fit, as text.
         valid_sizes: String,
     },
+    /// An encoder model is used where only a decoder works.
+    #[error("{name} is an encoder model, which runs on CPUs only, without adapters or training: use a decoder")]
+    NoDecoder {
+        /// The name of the backbone.
+        name: &'static str,
+    },
     /// An encoder model is to be split.
     #[error("an encoder model has one rank, not {world_size}: use more replicas instead")]
     EncoderRanks {

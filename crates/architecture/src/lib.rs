@@ -1,16 +1,21 @@
 //! Describes reward models as data: their architecture, the settings in config.json, and the part of the weights that
 //! each rank holds. This crate does no arithmetic on weights and reads no files.
 //!
-//! - [`Blueprint`] describes an architecture. `architectures/` has one file for each.
+//! - [`Backbone`] tells decoders from encoder models.
+//! - [`Blueprint`] describes the architecture of a decoder. `architectures/` has one file for each.
 //! - [`Head`] describes a reward head and the [`ReadRule`] of its trainer. `heads/` has one file for each.
 //! - [`SelectedHead`] is the head that the files of a checkpoint select.
 //! - [`AdapterConfig`] holds the settings of a LoRA adapter.
 //! - [`Config`] holds the settings of a model, parsed from the text of its config.json.
 //! - [`Bidirectional`] holds those that only an encoder model has, such as BERT.
 //! - [`ModelShard`] lists the slices of the stored tensors that a rank needs.
+//!
+//! Every field of config.json, as transformers 4 or 5 writes it, is used, checked, listed as without effect, or
+//! refused.
 
 mod adapter;
 mod architectures;
+mod backbone;
 mod bidirectional;
 mod blueprint;
 mod class;
@@ -31,6 +36,7 @@ mod sum_tree;
 
 pub use self::adapter::{ADAPTER_FIELDS_WITHOUT_EFFECT, AdapterConfig, MERGE_ADVICE};
 pub use self::architectures::ALL as ARCHITECTURES;
+pub use self::backbone::Backbone;
 pub use self::bidirectional::{Bidirectional, Deberta, Family, HiddenActivation};
 pub use self::blueprint::{
     Activation, AttentionScale, Blueprint, DeltaRule, DeltaRuleSizes, EmbeddingScale, LayerNorms, Multimodal,

@@ -12,18 +12,21 @@ use std::ops::Range;
 
 use protocol::{parts_of_rank, vocab_part};
 
+use crate::backbone::Backbone;
 use crate::blueprint::{Blueprint, DeltaRule, DeltaRuleSizes, LayerNorms, QkvMatrices};
 use crate::config::Config;
+use crate::error::Result;
 use crate::head::SCORE_WEIGHT;
 use crate::layers::LayerKind;
 use crate::output::Output;
 use crate::slice::{MatrixSlice, Rows, VectorSlice};
 
-/// One rank's shard of a model.
+/// One rank's shard of a decoder.
 #[derive(Debug, Clone)]
 pub struct ModelShard {
     /// Settings of the whole model.
     pub config: Config,
+    blueprint: &'static Blueprint,
     /// The rank.
     pub rank: usize,
     /// Number of ranks.
@@ -97,11 +100,19 @@ struct CommonTensors {
 
 impl ModelShard {
     /// Creates the shard of `rank`. `world_size` must fit the model: see [`Config::check_world_size`].
-    pub fn new(config: &Config, rank: usize, world_size: usize) -> Self {
+    ///
+    /// # Errors
+    /// If the model is no decoder.
+    pub fn new(config: &Config, rank: usize, world_size: usize) -> Result<Self> {
+        Ok(Self::of_decoder(config, config.backbone.blueprint()?, rank, world_size))
+    }
+
+    fn of_decoder(config: &Config, blueprint: &'static Blueprint, rank: usize, world_size: usize) -> Self {
         let heads = config.heads / world_size;
         let kv_heads = config.kv_heads / world_size;
         Self {
             config: config.clone(),
+            blueprint,
             rank,
             world_size,
             heads,
@@ -119,7 +130,7 @@ impl ModelShard {
 
     /// Returns the architecture.
     pub fn blueprint(&self) -> &'static Blueprint {
-        self.config.blueprint
+        self.blueprint
     }
 
     /// Returns this rank's range of `size` items that are split evenly over the ranks.
@@ -231,7 +242,8 @@ impl ModelShard {
 
     /// Returns the tensors of a layer with attention. `full_name` adds the layer's prefix to the name of a tensor.
     fn attention_layer(&self, full_name: impl Fn(&str) -> String, common: CommonTensors) -> LayerTensors {
-        let Config { heads, head_dim, blueprint, .. } = self.config;
+        let Config { heads, head_dim, .. } = self.config;
+        let blueprint = self.blueprint;
         let CommonTensors { gate, up, down, mut norms } = common;
 
         let head_norm = |part: &str| VectorSlice::whole(weight_name(&full_name(part)), head_dim);
@@ -440,15 +452,19 @@ impl Config {
     /// Returns the number of parameters that each of `world_size` ranks holds. Every rank holds the whole embedding and
     /// all norms.
     pub fn parameters_of_rank(&self, world_size: usize) -> usize {
-        match &self.bidirectional {
-            Some(settings) => self.encoder_parameters(settings),
-            None => ModelShard::new(self, 0, world_size).parameters(),
+        match &self.backbone {
+            Backbone::Encoder(settings) => self.encoder_parameters(settings),
+            Backbone::Decoder(blueprint) => ModelShard::of_decoder(self, blueprint, 0, world_size).parameters(),
         }
     }
 
     /// Returns the floating-point operations of all layers' matmuls for one token, without attention.
     pub fn matmul_flops_per_token(&self) -> f64 {
-        let shard = ModelShard::new(self, 0, 1);
+        let Backbone::Decoder(blueprint) = self.backbone else {
+            return 2.0 * (self.layers.len() * self.hidden) as f64 * (4 * self.hidden + 2 * self.intermediate) as f64;
+        };
+
+        let shard = ModelShard::of_decoder(self, blueprint, 0, 1);
         let elements = |layer| shard.layer(layer).matrices().map(MatrixSlice::elements).sum::<usize>();
         2.0 * (0..self.layers.len()).map(elements).sum::<usize>() as f64
     }

@@ -4,7 +4,7 @@
 //! subtree, and the all-reduce adds the ranks in the same way. So 1, 2, 4 and 8 ranks compute the same bits
 //! (docs/design/numerics.md).
 
-use crate::{Config, MatrixSlice, ModelShard};
+use crate::{MatrixSlice, ModelShard};
 
 const LEAVES: usize = 8;
 /// The depth of a leaf is a multiple of this, because the matmul reads its input in groups of four columns.
@@ -20,18 +20,13 @@ impl ModelShard {
         let is_even = LEAVES.is_multiple_of(self.world_size) && depth.is_multiple_of(LEAVES * COLUMN_GROUP);
         is_even.then(|| LEAVES / self.world_size)
     }
-}
 
-// === impl Config ===
-
-impl Config {
-    /// Returns true if a replica of `world_size` ranks adds up all projections in the tree, so that its scores have the
-    /// same bits as those of a single rank.
-    pub fn sums_in_tree(&self, world_size: usize) -> bool {
-        let shard = ModelShard::new(self, 0, world_size);
-        (0..self.layers.len()).all(|number| {
-            let layer = shard.layer(number);
-            [layer.output, layer.down].iter().all(|projection| shard.leaves(projection).is_some())
+    /// Returns true if the replica adds up all projections in the tree, so that its scores have the same bits as
+    /// those of a single rank.
+    pub fn sums_in_tree(&self) -> bool {
+        (0..self.config.layers.len()).all(|number| {
+            let layer = self.layer(number);
+            [layer.output, layer.down].iter().all(|projection| self.leaves(projection).is_some())
         })
     }
 }

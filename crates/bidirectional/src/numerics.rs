@@ -1,4 +1,4 @@
-//! A description of everything except the checkpoint that the bits of an encoder model's score depend on.
+//! A description of everything except the checkpoint that the bits of DeBERTa's scores depend on.
 //!
 //! candle's matmul chooses its kernel by the processor's instructions, and the order of its sums by the size of the
 //! caches. Its exponential function is that of the C library. So a probe computes these here, and its bits are named.
@@ -7,7 +7,7 @@ use candle_core::{Device, Result, Tensor};
 use protocol::checksum::fold;
 
 /// Version of the layers. Must grow with every change of this crate or of candle that may change the bits of a score.
-const KERNEL_VERSION: u32 = 1;
+const KERNEL_VERSION: u32 = 2;
 /// Length of the probe's sums, which is more than a block of the matmul on any processor.
 const PROBE_DEPTH: usize = 4096;
 /// Number of rows of the probe's matrix. Up to 64 rows, the matmul does not look at the caches.
@@ -18,8 +18,20 @@ const PROBE_ROWS: usize = 72;
 /// # Errors
 /// If candle fails.
 pub fn numerics() -> model::Result<String> {
+    describe(KERNEL_VERSION)
+}
+
+/// Returns the line that encoder models of all families had on this machine in the first version of the layers.
+///
+/// # Errors
+/// If candle fails.
+pub fn earlier_numerics() -> model::Result<String> {
+    describe(1)
+}
+
+fn describe(version: u32) -> model::Result<String> {
     let probe = probe().map_err(|error| device_error(&error))?;
-    Ok(format!("cpu f32 candle machine={:08x} kernels={KERNEL_VERSION}", probe >> 32))
+    Ok(format!("cpu f32 candle machine={:08x} kernels={version}", probe >> 32))
 }
 
 pub(crate) fn device_error(error: &candle_core::Error) -> model::Error {

@@ -1,58 +1,10 @@
-//! Converts a checked config to the structs of candle-transformers. candle never parses config.json: its defaults are
+//! Converts a checked config to the struct of candle-transformers. candle never parses config.json: its defaults are
 //! not those of transformers, and it ignores what it does not know. Dropout is off, because nothing is trained.
 
 use architecture::{Bidirectional, Config, Deberta, HiddenActivation};
-use candle_nn::Activation;
-use candle_transformers::models::{bert, debertav2, xlm_roberta};
+use candle_transformers::models::debertav2;
 
-pub(crate) fn bert(config: &Config, model: &Bidirectional) -> bert::Config {
-    bert::Config {
-        vocab_size: config.vocab,
-        hidden_size: config.hidden,
-        num_hidden_layers: config.layers.len(),
-        num_attention_heads: config.heads,
-        intermediate_size: config.intermediate,
-        hidden_act: match model.activation {
-            HiddenActivation::Gelu => bert::HiddenAct::Gelu,
-            HiddenActivation::GeluTanh => bert::HiddenAct::GeluApproximate,
-            HiddenActivation::Relu => bert::HiddenAct::Relu,
-        },
-        hidden_dropout_prob: 0.0,
-        max_position_embeddings: model.stored_positions,
-        type_vocab_size: model.token_types,
-        initializer_range: 0.0,
-        layer_norm_eps: config.norm_eps.into(),
-        pad_token_id: model.pad_token as usize,
-        position_embedding_type: bert::PositionEmbeddingType::Absolute,
-        use_cache: false,
-        classifier_dropout: None,
-        model_type: None,
-    }
-}
-
-pub(crate) fn roberta(config: &Config, model: &Bidirectional) -> xlm_roberta::Config {
-    xlm_roberta::Config {
-        vocab_size: config.vocab,
-        hidden_size: config.hidden,
-        num_hidden_layers: config.layers.len(),
-        num_attention_heads: config.heads,
-        intermediate_size: config.intermediate,
-        hidden_act: match model.activation {
-            HiddenActivation::Gelu => Activation::Gelu,
-            HiddenActivation::GeluTanh => Activation::GeluPytorchTanh,
-            HiddenActivation::Relu => Activation::Relu,
-        },
-        hidden_dropout_prob: 0.0,
-        attention_probs_dropout_prob: 0.0,
-        max_position_embeddings: model.stored_positions,
-        type_vocab_size: model.token_types,
-        layer_norm_eps: config.norm_eps.into(),
-        pad_token_id: model.pad_token,
-        position_embedding_type: "absolute".to_owned(),
-    }
-}
-
-pub(crate) fn deberta(config: &Config, model: &Bidirectional, deberta: &Deberta) -> debertav2::Config {
+pub(crate) fn candle_config(config: &Config, model: &Bidirectional, deberta: &Deberta) -> debertav2::Config {
     let activation = |activation| match activation {
         HiddenActivation::Gelu => debertav2::HiddenAct::Gelu,
         HiddenActivation::GeluTanh => debertav2::HiddenAct::GeluApproximate,
@@ -88,8 +40,7 @@ pub(crate) fn deberta(config: &Config, model: &Bidirectional, deberta: &Deberta)
         conv_groups: None,
         conv_act: None,
 
-        // only the number of labels is read
-        id2label: Some((0..).take(config.outputs()).map(|label| (label, String::new())).collect()),
+        id2label: None,
         label2id: None,
         pooler_dropout: Some(0.0),
         pooler_hidden_act: Some(activation(deberta.pooler_activation)),

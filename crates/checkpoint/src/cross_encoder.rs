@@ -35,6 +35,12 @@ struct Module {
 // === impl Checkpoint ===
 
 impl Checkpoint {
+    /// True for a sequence classifier. Only the files beside it tell if it is a cross-encoder.
+    pub(crate) fn may_be_cross_encoder(&self) -> bool {
+        let fields: Value = read_json(Some(&self.config)).unwrap_or_default();
+        fields["architectures"][0].as_str().is_some_and(|class| class.ends_with("ForSequenceClassification"))
+    }
+
     /// Returns the files of sentence-transformers, if it has saved the model as a cross-encoder. With an adapter, only
     /// the adapter's folder counts, because its trainer has decided the input.
     ///

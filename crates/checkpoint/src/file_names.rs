@@ -19,6 +19,7 @@ pub(crate) const TRAINING_ARGS: &str = "training_args.bin";
 pub(crate) const SENTENCE_MODEL_CONFIG: &str = "config_sentence_transformers.json";
 pub(crate) const SENTENCE_TRANSFORMER_CONFIG: &str = "sentence_bert_config.json";
 pub(crate) const SENTENCE_MODULES: &str = "modules.json";
+pub(crate) const SENTENCE_FILES: [&str; 3] = [SENTENCE_MODEL_CONFIG, SENTENCE_TRANSFORMER_CONFIG, SENTENCE_MODULES];
 
 /// Optional files of a checkpoint.
 pub(crate) const OPTIONAL_FILES: [&str; 9] = [

@@ -25,7 +25,7 @@ use self::cache::RepoCache;
 use self::client::HubClient;
 use self::download::Downloader;
 use crate::file_names::{
-    ADAPTER_CONFIG, ADAPTER_WEIGHTS, CONFIG, INDEX, OPTIONAL_FILES, TOKENIZER, VALUE_HEAD, WEIGHTS,
+    ADAPTER_CONFIG, ADAPTER_WEIGHTS, CONFIG, INDEX, OPTIONAL_FILES, SENTENCE_FILES, TOKENIZER, VALUE_HEAD, WEIGHTS,
 };
 use crate::{Adapter, Checkpoint, CheckpointSource, Error, directory};
 
@@ -95,6 +95,17 @@ fn is_commit(revision: &str) -> bool {
 /// Finds the files of a model, in the cache or on the hub.
 pub(crate) fn locate(name: &str, options: &HubOptions) -> Result<Checkpoint, Error> {
     let repository = Repository::new(name, RepoType::Model, options)?;
+    let checkpoint = locate_checkpoint(&repository, options)?;
+    if repository.may_lack_settings(&checkpoint) {
+        tracing::warn!(
+            "{name}: the cached copy may lack files of sentence-transformers, which change the scores of a \
+             cross-encoder: run `assay inspect --model {name}` once online, or pass the directory of a whole copy"
+        );
+    }
+    Ok(checkpoint)
+}
+
+fn locate_checkpoint(repository: &Repository, options: &HubOptions) -> Result<Checkpoint, Error> {
     let cached = repository.cached_checkpoint();
     if options.offline || cached.as_ref().is_ok_and(|checkpoint| repository.is_pinned_and_complete(checkpoint)) {
         return cached;
@@ -262,15 +273,38 @@ impl Repository {
             return Err(self.not_cached(self.noun.to_owned()));
         }
 
-        self.open_snapshot(&commit, |file| snapshot.join(file).is_file()).map_err(|error| match error {
+        let has_file = |file: &str| snapshot.join(file).is_file();
+        let checkpoint = self.open_snapshot(&commit, has_file).map_err(|error| match error {
             Error::Missing { file, .. } => self.not_cached(file),
             other => other,
-        })
+        })?;
+
+        for file in self.cache.recorded_file_names(&commit).unwrap_or_default() {
+            if SENTENCE_FILES.contains(&file.as_str()) && !has_file(&file) && checkpoint.may_be_cross_encoder() {
+                return Err(self.not_cached(file));
+            }
+        }
+        Ok(checkpoint)
+    }
+
+    /// True if the cache does not tell whether the hub has settings of a cross-encoder. Older releases and transformers
+    /// do not fetch them.
+    fn may_lack_settings(&self, checkpoint: &Checkpoint) -> bool {
+        let CheckpointSource::Hub { commit, .. } = &checkpoint.source else { return false };
+        let snapshot = self.cache.snapshot_path(commit);
+        let was_requested = |file: &str| snapshot.join(file).is_file() || self.cache.is_known_absent(commit, file);
+
+        self.cache.recorded_file_names(commit).is_none()
+            && !SENTENCE_FILES.into_iter().any(was_requested)
+            && checkpoint.may_be_cross_encoder()
     }
 
     /// Returns true if a cached checkpoint is complete and cannot change: its revision is a commit, and it was fetched
     /// by Assay, or by Python together with a chat template. A cached copy of the weights alone has no template.
     fn is_pinned_and_complete(&self, checkpoint: &Checkpoint) -> bool {
+        if self.may_lack_settings(checkpoint) {
+            return false;
+        }
         // Only Assay records a commit as its own revision.
         if self.cache.recorded_commit(&self.revision).as_ref() == Some(&self.revision) {
             return true;
@@ -319,8 +353,10 @@ impl Repository {
     fn fetch_checkpoint(&self, options: &HubOptions, has_fallback: bool) -> Result<Checkpoint, Error> {
         let client = HubClient::new(self, options, has_fallback)?;
         let info = client.revision_info()?;
-        let names: HashSet<String> = info.file_names().into_iter().collect();
-        let has_file = |file: &str| names.contains(file);
+        let mut names = info.file_names();
+        names.retain(|file| directory::stays_inside(file));
+        let known_names: HashSet<&str> = names.iter().map(String::as_str).collect();
+        let has_file = |file: &str| known_names.contains(file);
         let place = format!("{} at {}", self.name, self.revision);
         directory::check_files(&place, has_file)?;
 
@@ -331,6 +367,7 @@ impl Repository {
         small_files.extend(OPTIONAL_FILES.into_iter().filter(|file| has_file(file)));
         small_files.extend(is_sharded.then_some(INDEX));
         downloader.download(&small_files)?;
+        self.cache.record_file_names(&info.commit, &names);
 
         let mut weights = if is_sharded {
             directory::shard_names(&self.cache.snapshot_path(&info.commit).join(INDEX))?

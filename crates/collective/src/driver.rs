@@ -11,7 +11,7 @@ use std::ops::{Deref, DerefMut};
 use std::ptr::{from_ref, null, null_mut, with_exposed_provenance_mut};
 use std::sync::{Arc, OnceLock};
 
-use crate::functions;
+use crate::{GpuTurn, functions};
 
 /// A result of the driver: CUresult.
 type Code = c_uint;
@@ -97,6 +97,8 @@ pub struct CudaContext {
 struct OwnedHandle {
     address: Address,
     free: unsafe extern "C" fn(Address) -> Code,
+    /// True if freeing it waits for the GPU.
+    needs_turn: bool,
     context: Arc<CudaContext>,
 }
 
@@ -187,7 +189,8 @@ impl CudaDriver {
     /// The error of the system's loader.
     pub fn get() -> Result<Self, &'static str> {
         static FUNCTIONS: OnceLock<Result<Functions, String>> = OnceLock::new();
-        FUNCTIONS.get_or_init(|| Functions::load(&["libcuda.so.1"])).as_ref().map(Self).map_err(String::as_str)
+        let functions = FUNCTIONS.get_or_init(|| Functions::load(&["libcuda.so.1"], |_| Ok(())));
+        functions.as_ref().map(Self).map_err(String::as_str)
     }
 
     /// Returns the latest version of CUDA that the driver supports. The driver need not have been started.
@@ -236,6 +239,11 @@ impl CudaContext {
         check(unsafe { (self.functions.set_current_context)(self.address) })
     }
 
+    /// Waits until no step of several ranks uses the GPU. The functions of this file do this themselves, for one call.
+    pub fn take_turn(&self) -> GpuTurn {
+        GpuTurn::for_loading(&[self.ordinal])
+    }
+
     fn call(&self, function: impl FnOnce(&Functions) -> Code) -> Result<(), DriverError> {
         self.bind()?;
         check(function(self.functions))
@@ -249,7 +257,7 @@ impl CudaContext {
     ) -> Result<OwnedHandle, DriverError> {
         let mut address = 0;
         self.call(|functions| create(functions, &raw mut address))?;
-        Ok(OwnedHandle { address, free, context: Arc::clone(self) })
+        Ok(OwnedHandle { address, free, needs_turn: false, context: Arc::clone(self) })
     }
 
     /// Returns the name of the GPU.
@@ -313,13 +321,16 @@ impl CudaContext {
     /// Allocates memory of the GPU. Its content is undefined.
     pub fn allocate(self: &Arc<Self>, bytes: usize) -> Result<DeviceMemory, DriverError> {
         let create = |functions: &Functions, address| unsafe { (functions.allocate)(address, bytes.max(1)) };
-        self.create_owned(self.functions.free, create).map(DeviceMemory)
+        Ok(DeviceMemory(self.create_owned(self.functions.free, create)?.freed_in_turn()))
     }
 
     /// Allocates pinned memory.
     pub fn allocate_pinned(self: &Arc<Self>, bytes: usize) -> Result<PinnedMemory, DriverError> {
+        let _turn = self.take_turn();
         let create = |functions: &Functions, address| unsafe { (functions.allocate_pinned)(address, bytes.max(1), 0) };
-        let mut memory = PinnedMemory { memory: self.create_owned(self.functions.free_pinned, create)?, bytes };
+        let handle = self.create_owned(self.functions.free_pinned, create)?.freed_in_turn();
+
+        let mut memory = PinnedMemory { memory: handle, bytes };
         memory.fill(0);
         Ok(memory)
     }
@@ -329,14 +340,25 @@ impl CudaContext {
     /// # Safety
     /// The image must be complete, and aligned as an allocation.
     pub unsafe fn load_module(self: &Arc<Self>, image: &[u8]) -> Result<CudaModule, DriverError> {
+        let _turn = self.take_turn();
         let create =
             |functions: &Functions, address| unsafe { (functions.load_module)(address, image.as_ptr().cast()) };
-        self.create_owned(self.functions.unload_module, create).map(CudaModule)
+        Ok(CudaModule(self.create_owned(self.functions.unload_module, create)?.freed_in_turn()))
+    }
+}
+
+// === impl OwnedHandle ===
+
+impl OwnedHandle {
+    fn freed_in_turn(mut self) -> Self {
+        self.needs_turn = true;
+        self
     }
 }
 
 impl Drop for OwnedHandle {
     fn drop(&mut self) {
+        let _turn = self.needs_turn.then(|| self.context.take_turn());
         // an error of the driver while freeing an object cannot be handled
         let _ = self.context.call(|_| unsafe { (self.free)(self.address) });
     }

@@ -10,6 +10,7 @@
 //! - [`Seat`] is a rank's place in a collective that can be replaced.
 //! - `Nccl` (feature `cuda`) runs operations on the memory of GPUs, queued on a stream. Any collective can form one.
 //! - [`NcclOnly`] connects ranks only by NCCL. They use a [`Ticket`] to find each other.
+//! - [`GpuTurn`] keeps loading and unloading apart from the steps that use NCCL.
 
 mod activations;
 #[cfg(feature = "cuda")]
@@ -23,6 +24,7 @@ mod seat;
 mod tcp;
 mod threads;
 mod ticket;
+mod turn;
 
 #[cfg(feature = "cuda")]
 use std::sync::Arc;
@@ -41,6 +43,7 @@ pub use seat::Seat;
 pub use tcp::{Tcp, TcpGroup};
 pub use threads::{Threads, threads};
 pub use ticket::{NcclOnly, Ticket};
+pub use turn::GpuTurn;
 
 /// An error of a collective operation.
 #[derive(Debug, thiserror::Error)]

@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use prompt::Role;
+use prompt::{Role, row_rubric};
 use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
-use serde_json::Map;
+use serde_json::{Map, Value};
 
 use crate::{PairMessage, PairResponse, PairRewards, PreferencePair};
 
@@ -27,7 +27,7 @@ pub enum Form {
     /// Magpie Pro and Air, the DPO sets: several responses with rewards. The best and the worst form the pair.
     Magpie,
     /// Any format with chosen and rejected responses, such as the Skywork sets. A column `source` is kept, and so are
-    /// those that the chat template reads.
+    /// the rubric and those that the chat template reads.
     Pairs,
 }
 
@@ -67,6 +67,13 @@ impl PairReader {
     /// # Errors
     /// If the row has another format.
     pub fn read(&mut self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
+        match self.read_pair(row)? {
+            Some(pair) => Ok(Some(PreferencePair { rubric: read_rubric(row)?, ..pair })),
+            None => Ok(None),
+        }
+    }
+
+    fn read_pair(&mut self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
         match self.form {
             Form::Helpsteer2 => self.helpsteer2(row),
             Form::Offsetbias => self.offsetbias(row),
@@ -145,7 +152,9 @@ impl PairReader {
     }
 
     fn pairs(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let Comparison { prompt, responses, chosen, variables } = Comparison::from_row(row, &Columns::default())?;
+        let Comparison { prompt, responses, chosen, variables, unread } =
+            Comparison::from_row(row, &Columns::default())?;
+        unread.warn_once();
         let ([chosen, rejected], 1) = (responses.as_slice(), chosen) else {
             return Err(row.error("expected one chosen and one rejected response"));
         };
@@ -157,6 +166,7 @@ impl PairReader {
             source: row.get::<String>("source")?.map_or_else(|| Arc::clone(&self.source), Arc::from),
             category: None,
             rewards: None,
+            rubric: None,
             prompt: prompt.iter().map(PairMessage::from).collect(),
             chosen: PairResponse::from_messages(chosen),
             rejected: PairResponse::from_messages(rejected),
@@ -169,6 +179,7 @@ impl PairReader {
             source: Arc::clone(&self.source),
             category: None,
             rewards: None,
+            rubric: None,
             prompt: vec![PairMessage::new(Role::User, prompt)],
             chosen: PairResponse::Text(chosen),
             rejected: PairResponse::Text(rejected),
@@ -198,6 +209,11 @@ impl PairReader {
         let rewards = Some(PairRewards { mean, chosen: rewards[best], rejected: rewards[worst] });
         Some(PreferencePair { category, rewards, ..self.pair(prompt, chosen, rejected) })
     }
+}
+
+fn read_rubric(row: &Row) -> Result<Option<Value>, BadRow> {
+    let Some(json) = row_rubric(row).map_err(|error| row.error(error.to_string()))? else { return Ok(None) };
+    serde_json::from_str(&json).map_err(|error| row.error(format!("rubric: {error}")))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use prompt::{Message, Role};
+use prompt::{Message, RUBRIC_FIELD, Role};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -24,6 +24,8 @@ pub struct PreferencePair {
     pub rejected: PairResponse,
     /// The columns that the chat template reads: `tools`, `documents` and `chat_template_kwargs`, if the row has them.
     pub variables: Map<String, Value>,
+    /// The criteria for a judge, if the row has any.
+    pub rubric: Option<Value>,
 }
 
 /// A response of a pair.
@@ -71,7 +73,7 @@ pub struct PairSummary {
     pub rewards: Option<PairRewards>,
     /// A hash of the prompt and its variables.
     pub prompt: u128,
-    /// A hash of the prompt, its variables and both responses, which identifies the pair.
+    /// A hash of the prompt, its variables, both responses and the rubric, which identifies the pair.
     pub id: u128,
 }
 
@@ -147,12 +149,19 @@ impl PreferencePair {
     }
 
     fn id(&self) -> u128 {
-        self.hash_with_variables(&(&self.prompt, &self.chosen, &self.rejected))
+        let texts = (&self.prompt, &self.chosen, &self.rejected);
+        match &self.rubric {
+            Some(rubric) => self.hash_with_variables(&(texts, RUBRIC_FIELD, rubric)),
+            None => self.hash_with_variables(&texts),
+        }
     }
 
     fn line_with_variables(&self, mut row: Value) -> String {
         for (column, value) in &self.variables {
             row[column] = value.clone();
+        }
+        if let Some(rubric) = &self.rubric {
+            row[RUBRIC_FIELD] = rubric.clone();
         }
         row.to_string()
     }

@@ -44,16 +44,25 @@ pub fn details(table: &Table) -> Grid {
     let lines = table.lines.iter().filter(|line| !repeats_score(line)).chain(&table.by_length);
     let rows = lines.map(|line| {
         let indent = if line.kind == Kind::Subset { INDENT } else { "" };
-        let mut cells =
-            vec![format!("{indent}{}", display_name(&line.name)), line.rows.to_string(), line.ties.to_string()];
-        cells.extend(line.values.iter().map(|value| percent(*value)));
-        let interval = |[low, high]: [f64; 2]| format!("{} - {}", percent(low), percent(high));
-        cells.insert(4, line.interval.map_or_else(|| "-".to_owned(), interval));
-        cells
+        cells(line, indent)
     });
 
     let header = header.into_iter().map(str::to_owned).collect();
     Grid { title: String::new(), rows: rows.collect(), names: 1, header }
+}
+
+/// Lists the accuracy of each criterion of a judge.
+pub fn criteria_grid(lines: &[TableLine]) -> Grid {
+    let header = ["Criterion alone", "Rows", "Ties", "Accuracy", "95 % CI"].map(str::to_owned).into();
+    Grid { title: String::new(), rows: lines.iter().map(|line| cells(line, "")).collect(), names: 1, header }
+}
+
+fn cells(line: &TableLine, indent: &str) -> Vec<String> {
+    let mut cells = vec![format!("{indent}{}", display_name(&line.name)), line.rows.to_string(), line.ties.to_string()];
+    cells.extend(line.values.iter().map(|value| percent(*value)));
+    let interval = |[low, high]: [f64; 2]| format!("{} - {}", percent(low), percent(high));
+    cells.insert(4, line.interval.map_or_else(|| "-".to_owned(), interval));
+    cells
 }
 
 /// Lists the differences between the first model and each of the others.

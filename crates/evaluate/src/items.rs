@@ -1,6 +1,6 @@
 //! A comparison of a benchmark, before it is scored.
 
-use prompt::{ColumnNames, Conversations, ItemError, Unread};
+use prompt::{ItemError, Unread, row_rubric};
 use records::{BadRow, Comparison, Row, RowLocation};
 use serde_json::Value;
 
@@ -25,6 +25,8 @@ pub struct ComparisonItem {
     pub rubric: Result<Option<String>, ItemError>,
     /// The parts that the row has, and the comparison lacks.
     pub unread: Unread,
+    /// The row, of which a judge may read other columns.
+    pub source: Option<Row>,
 }
 
 // === impl ComparisonItem ===
@@ -33,8 +35,19 @@ impl ComparisonItem {
     /// Creates a comparison from a row.
     pub(crate) fn new(row: &Row, id: Value, subset: impl Into<String>, comparison: Comparison) -> Self {
         let place = row.place().clone();
-        let Conversations { rubric, unread, .. } = Conversations::from_row(row, &ColumnNames::default());
-        Self { number: 0, place, id, subset: subset.into(), wins_ties: false, comparison, rubric, unread }
+        let rubric = row_rubric(row);
+        let unread = comparison.unread;
+        Self {
+            number: 0,
+            place,
+            id,
+            subset: subset.into(),
+            wins_ties: false,
+            comparison,
+            rubric,
+            unread,
+            source: Some(row.clone()),
+        }
     }
 
     /// Adds the scores, one for each response.

@@ -28,6 +28,7 @@
 //! | `interval` | confidence intervals of scores and of their differences |
 //! | `table`, `line` | the results, with confidence intervals |
 //! | `orders` | the results of a judge that sees each pair in both orders |
+//! | `criteria` | the accuracy of each criterion of a judge |
 //! | `compare` | two models on the same rows |
 //! | `standing` | the results of models, from this project and as published by others |
 //! | `grid` | tables of text, for a terminal and for Markdown |
@@ -35,6 +36,7 @@
 
 mod benchmarks;
 mod compare;
+mod criteria;
 mod grid;
 mod interval;
 mod items;
@@ -51,7 +53,8 @@ mod table;
 
 pub use self::benchmarks::{BENCHMARKS, Benchmark, find_benchmark};
 pub use self::compare::{Difference, Gap, compare};
-pub use self::grid::{Grid, details, differences, leaderboard};
+pub use self::criteria::criterion_lines;
+pub use self::grid::{Grid, criteria_grid, details, differences, leaderboard};
 pub use self::interval::wilson_interval;
 pub use self::items::ComparisonItem;
 pub use self::line::{Kind, TableLine};
@@ -59,6 +62,6 @@ pub use self::orders::OrderResults;
 pub use self::page::{Board, EvaluationReport, Example, LossCurves, TrainingSummary};
 pub use self::process::{PROCESSBENCH, ProcessResults, Solution};
 pub use self::reader::ComparisonReader;
-pub use self::scored::ScoredComparison;
+pub use self::scored::{CriterionScores, ScoredComparison};
 pub use self::standing::{CLASSIFIER, GENERATIVE, Standing};
 pub use self::table::Table;

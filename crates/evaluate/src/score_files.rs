@@ -66,6 +66,8 @@ fn own_format(row: &Row) -> Result<ScoredComparison, BadRow> {
             .map(|_| numbers(row, "disagreement"))
             .transpose()?
             .and_then(|mut values| values.pop()),
+        // the output of `assay score` has a column of this name too
+        criteria: if row.json_text("status").is_some() { Vec::new() } else { row.get("criteria")?.unwrap_or_default() },
         depends_on_order: row.get("depends_on_order")?.unwrap_or_default(),
     })
 }

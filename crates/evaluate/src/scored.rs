@@ -1,6 +1,6 @@
 //! A comparison with its scores.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// A comparison with its scores. Tables are computed from these.
@@ -31,6 +31,20 @@ pub struct ScoredComparison {
     /// True if that judge prefers another response in each order.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub depends_on_order: bool,
+    /// The verdicts of a judge.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub criteria: Vec<CriterionScores>,
+}
+
+/// The verdicts of a judge on one criterion, for the responses of a comparison.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct CriterionScores {
+    /// The name of the criterion, or else the start of its text.
+    pub name: String,
+    /// The weight. If it is negative, a lower value is better.
+    pub weight: f32,
+    /// The value for each response.
+    pub values: Vec<f32>,
 }
 
 fn is_zero(count: &usize) -> bool {
@@ -53,6 +67,18 @@ impl ScoredComparison {
     /// Returns the score of the best right response minus that of the best wrong one.
     pub fn margin(&self) -> f64 {
         highest(self.right()) - highest(self.wrong())
+    }
+
+    /// Returns the [margin](Self::margin) that one criterion alone would give.
+    pub(crate) fn margin_by(&self, criterion: &CriterionScores) -> f64 {
+        let sign = if criterion.weight < 0.0 { -1.0 } else { 1.0 };
+        let scores = criterion.values.iter().map(|value| sign * f64::from(*value)).collect();
+        Self { scores, chosen: self.chosen, ..Self::default() }.margin()
+    }
+
+    /// Returns true if the best right response beats all wrong ones.
+    pub(crate) fn is_right(&self) -> bool {
+        self.margin() > 0.0 || self.wins_ties && self.margin() == 0.0
     }
 
     /// Returns true if a right and a wrong response have the same score.

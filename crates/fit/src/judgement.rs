@@ -14,6 +14,9 @@ use crate::{Error, Loss, Objective, optimum};
 pub struct Judgement {
     /// The number of pairs.
     pub pairs: usize,
+    /// The number of different prompts, which count as independent samples.
+    #[serde(skip)]
+    pub prompts: usize,
     /// The number of folds.
     pub folds: usize,
     /// The pairs whose chosen response has the higher reward.
@@ -112,6 +115,7 @@ pub fn judge(pairs: &PreferencePairs, objective: &Objective, folds: usize) -> Re
     let share = |part: usize| Proportion::new(part, count, prompts.len());
     Ok(Judgement {
         pairs: count,
+        prompts: prompts.len(),
         folds,
         accuracy: share(differences.iter().filter(|&&difference| difference > 0.0).count()),
         shorter_wins: share(lengths.iter().filter(|[chosen, rejected]| chosen < rejected).count()),

@@ -21,6 +21,12 @@ pub enum ContentError {
         /// The digest of the files.
         found: String,
     },
+    /// The files are almost those that another replica serves as the same generation.
+    #[error(
+        "{0} in only a few places, as a damaged copy does: copy the weights again, or give them another --generation if \
+         they are meant to differ"
+    )]
+    DamagedCopy(String),
     /// The record no longer tells which files the generation stands for.
     #[error("generation {0} was unloaded meanwhile")]
     Unloaded(u64),

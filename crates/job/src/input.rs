@@ -34,6 +34,7 @@ pub fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<InputRow> {
                 step_positions: Vec::new(),
                 rubric: Ok(None),
                 unread: Unread::default(),
+                source: None,
             };
         }
     };
@@ -45,7 +46,7 @@ pub fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<InputRow> {
         None => Ok(()),
     });
 
-    JobRow { tag, conversations: conversations.collect(), inputs, step_positions, rubric, unread }
+    JobRow { tag, conversations: conversations.collect(), inputs, step_positions, rubric, unread, source: Some(row) }
 }
 
 /// Returns a row's id exactly as written; null if that is not JSON, such as NaN.

@@ -1,13 +1,15 @@
 //! Converts conversations to items of the protocol, and failures back to the field names that a row uses.
 
+use std::collections::BTreeSet;
 use std::{mem, vec};
 
 use client::ScoreFailure;
-use prompt::{Input, Message, TemplateVariables};
+use prompt::{Input, Message, TemplateVariables, find_column, placeholders};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
-use serde_json::Value;
+use records::Row;
+use serde_json::{Map, Value};
 
 use crate::row::ConversationFailure;
 
@@ -37,6 +39,16 @@ pub fn to_items(input: Input) -> impl ExactSizeIterator<Item = v1::Item> {
     let variables = v1::Item { tools, documents, chat_template_kwargs, ..v1::Item::default() };
 
     split_input(input, variables.encoded_len()).map(move |item| v1::Item { input: item.input, ..variables.clone() })
+}
+
+/// Returns the field `columns` of a row's items: the columns that a judge or the row's rubric names.
+pub fn judge_columns(row: Option<&Row>, rubric: &str, model: &v1::Model) -> String {
+    let mut names: BTreeSet<&str> = placeholders(rubric).map(|placeholder| placeholder.name).collect();
+    names.extend(model.columns.iter().map(String::as_str));
+
+    let value_of = |name: &str| Some((name.to_owned(), find_column(row?.text().as_bytes(), name)?));
+    let columns: Map<_, _> = names.into_iter().filter_map(value_of).collect();
+    if columns.is_empty() { String::new() } else { Value::Object(columns).to_string() }
 }
 
 /// Returns the items of an input, without its variables. These add `variables_bytes` to each item.

@@ -37,8 +37,8 @@ pub fn first_changed_field<T: Serialize>(current: &T, stored: &T) -> serde_json:
 pub fn upgrade_fingerprint(stored: &mut String, current: &str, earlier: &[String]) {
     if earlier.contains(stored) {
         tracing::warn!(
-            "an older assay computed the existing scores: it compared only samples of the weights, and the last bits of \
-             new ones may differ"
+            "an older assay computed the existing scores: it may have compared only samples of the weights, and the \
+             last bits of new ones may differ"
         );
         current.clone_into(stored);
     }

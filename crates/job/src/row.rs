@@ -1,8 +1,9 @@
 //! The rows of a job, before and after they are scored.
 
 use client::Score;
-use prompt::{Input, ItemError, Unread};
+use prompt::{Input, ItemError, Part, Unread};
 use proto::v1::{Status, Verdict};
+use records::Row;
 
 /// A row to score.
 #[derive(Debug)]
@@ -19,6 +20,8 @@ pub struct JobRow<T> {
     pub rubric: Result<Option<String>, ItemError>,
     /// The parts of the row that are in none of its conversations.
     pub unread: Unread,
+    /// The row in its file, of which a judge may read other columns.
+    pub source: Option<Row>,
 }
 
 /// A row with its results.
@@ -44,6 +47,23 @@ pub struct ConversationFailure {
     pub tokens: u32,
     /// The verdicts of a judge whose label mass is too low.
     pub criteria: Vec<Verdict>,
+}
+
+// === impl JobRow ===
+
+impl<T> JobRow<T> {
+    /// Replaces the tag.
+    pub fn with_tag<U>(self, tag: U) -> JobRow<U> {
+        let Self { conversations, inputs, step_positions, rubric, unread, source, .. } = self;
+        JobRow { tag, conversations, inputs, step_positions, rubric, unread, source }
+    }
+
+    /// Replaces the row's rubric, if there is one for all rows.
+    #[must_use]
+    pub fn with_rubric(self, rubric: Option<&str>) -> Self {
+        let Some(json) = rubric else { return self };
+        Self { rubric: Ok(Some(json.to_owned())), unread: self.unread - Part::Rubric.into(), ..self }
+    }
 }
 
 // === impl ConversationFailure ===

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::error::{Error, Result};
-use crate::items::{to_items, to_row_failure};
+use crate::items::{judge_columns, to_items, to_row_failure};
 use crate::row::{ConversationFailure, JobRow, ScoredRow};
 
 /// Maximum number of items that are read ahead of the client. It is small, because rows may be large.
@@ -137,7 +137,7 @@ impl ScoringJob {
 
 /// Splits a row into work for the client.
 fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> + use<T> {
-    let JobRow { tag, mut conversations, mut inputs, step_positions, rubric, mut unread } = row;
+    let JobRow { tag, mut conversations, mut inputs, step_positions, rubric, mut unread, source } = row;
     if model.judge.is_empty() && rubric != Ok(None) {
         unread.insert(Part::Rubric);
     }
@@ -149,6 +149,8 @@ fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkIte
             String::new()
         }
     };
+    let columns = judge_columns(source.as_ref(), &rubric, model);
+    drop(source);
 
     let items_by_input: Vec<_> = inputs.into_iter().map(to_items).collect();
     let item_count: usize = items_by_input.iter().map(ExactSizeIterator::len).sum();
@@ -167,6 +169,7 @@ fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkIte
         let item = v1::Item {
             step_positions: step_positions.clone(),
             rubric: rubric.clone(),
+            columns: columns.clone(),
             unread: unread.to_string(),
             ..item
         };

@@ -1,10 +1,14 @@
 //! A criterion as one judge asks it: with its wording, its labels and the value of each label.
 
-use prompt::{ItemErrorKind, remove_markers};
+use std::iter;
+use std::sync::Arc;
 
+use prompt::{ItemErrorKind, placeholders, remove_markers};
+
+use crate::columns::{ColumnValues, format_fields, unfilled};
 use crate::error::invalid;
 use crate::rubric::{Criterion, CriterionKind};
-use crate::wording::{ShownCriterion, ShownOption, Wording};
+use crate::wording::{ShownCriterion, ShownOption, VARIABLE_NAMES, Wording};
 
 /// A criterion and the wording that asks it.
 #[derive(Clone, Copy)]
@@ -13,11 +17,16 @@ pub(crate) struct Inquiry<'a> {
     pub(crate) wording: &'a Wording,
     /// The labels; as many as the options, if there are any.
     pub(crate) labels: &'a [String],
+    pub(crate) columns: &'a Arc<ColumnValues>,
 }
 
 impl<'a> Inquiry<'a> {
     /// Selects the labels of a criterion, and checks that its options fit its type.
-    pub(crate) fn new(criterion: &'a Criterion, wording: &'a Wording) -> Result<Self, ItemErrorKind> {
+    pub(crate) fn new(
+        criterion: &'a Criterion,
+        wording: &'a Wording,
+        columns: &'a Arc<ColumnValues>,
+    ) -> Result<Self, ItemErrorKind> {
         check_options(criterion, wording.kind)?;
 
         let has_own_labels = !criterion.labels.is_empty();
@@ -30,7 +39,7 @@ impl<'a> Inquiry<'a> {
 
         match labels.get(..count) {
             Some(used) if used.len() == labels.len() || !has_own_labels => {
-                Ok(Self { criterion, wording, labels: used })
+                Ok(Self { criterion, wording, labels: used, columns })
             }
             _ if has_own_labels => {
                 Err(invalid(format!("the criterion needs {count} labels, and has {}", labels.len())))
@@ -49,7 +58,41 @@ impl<'a> Inquiry<'a> {
 
     /// Returns the size of a question in bytes, without the judged text and the chat template.
     pub(crate) fn bytes(&self) -> usize {
-        self.criterion.bytes() + self.wording.bytes()
+        let copies_of_columns = self.placeholders().count() + usize::from(!self.wording.columns.is_empty());
+        self.criterion.bytes() + self.wording.bytes() + copies_of_columns * self.columns.bytes
+    }
+
+    fn texts(self) -> impl Iterator<Item = &'a str> {
+        iter::once(self.criterion.text.as_str()).chain(self.criterion.options.iter().map(|option| option.text.as_str()))
+    }
+
+    fn placeholders(self) -> impl Iterator<Item = &'a str> {
+        self.texts().flat_map(placeholders).filter(|found| !found.is_escaped).map(|found| found.name)
+    }
+
+    /// Returns the names of the columns that the criterion and the wording read.
+    pub(crate) fn column_names(self) -> impl Iterator<Item = &'a str> {
+        self.placeholders().chain(self.wording.columns.iter().map(String::as_str))
+    }
+
+    /// Refuses placeholders that no row could fill. Criteria about code may have other names in single braces.
+    pub(crate) fn check_placeholders(&self) -> Result<(), ItemErrorKind> {
+        if let Some(name) = self.placeholders().find(|name| VARIABLE_NAMES.contains(name)) {
+            return Err(invalid(format!("only a wording can show {{{{ {name} }}}}: refer to it in words")));
+        }
+        match self.texts().flat_map(format_fields).find(|name| name.starts_with("reference") || *name == "ground_truth")
+        {
+            Some(name) => Err(invalid(format!("nothing fills {{{name}}}: write {{{{ {name} }}}}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the columns have been read.
+    pub(crate) fn check_is_filled(&self) -> Result<(), ItemErrorKind> {
+        match self.column_names().find(|name| !self.columns.values.contains_key(*name)) {
+            Some(name) => Err(unfilled(name)),
+            None => Ok(()),
+        }
     }
 
     /// Refuses a criterion of which the judge would not read everything.
@@ -82,10 +125,14 @@ impl<'a> Inquiry<'a> {
     pub(crate) fn show(&self) -> ShownCriterion {
         let option = |index: usize| ShownOption {
             label: remove_markers(self.labels[index].trim()),
-            text: self.criterion.options.get(index).map(|option| remove_markers(&option.text)).unwrap_or_default(),
+            text: self.criterion.options.get(index).map(|option| self.columns.fill(&option.text)).unwrap_or_default(),
         };
         let options = (0..self.labels.len()).map(option).collect();
-        ShownCriterion { criterion: remove_markers(&self.criterion.text), options }
+        ShownCriterion {
+            criterion: self.columns.fill(&self.criterion.text),
+            options,
+            columns: Arc::clone(self.columns),
+        }
     }
 }
 

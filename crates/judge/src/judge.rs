@@ -1,15 +1,19 @@
 //! A judge: the resolved content of its file, and the way from an item to its questions.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use prompt::{Encoder, Input, ItemError, ItemErrorKind, Message, Options, Role};
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::built_in::built_in_text;
+use crate::columns::ColumnValues;
 use crate::error::{Error, check_limit, invalid};
 use crate::file::{Formula, JudgeFile, ValueKind};
 use crate::inquiry::Inquiry;
 use crate::judged::Judged;
-use crate::limits::{MAX_COMPARED_RESPONSES, MAX_PROBABILITIES, MAX_QUESTIONS};
+use crate::limits::{MAX_COMPARED_RESPONSES, MAX_PROBABILITIES, MAX_QUESTIONS, MAX_QUESTIONS_BYTES};
 use crate::question::{QuestionStore, SharedQuestion, SharingStore, WholeStore};
 use crate::questionnaire::{QuestionWriter, Questionnaire};
 use crate::rubric::{Criterion, CriterionKind, CriterionOption, ROW_FIELD, Rubric, RubricFormat, RubricReader};
@@ -119,13 +123,16 @@ impl Judge {
             reads_last_exchange: file.reads_last_exchange(),
             digest: String::new(),
         };
-        judge.wording(judge.default_kind).map_err(|error| error.at("type"))?;
+        judge.digest = judge.compute_digest();
+
+        let wording = judge.wording(judge.default_kind).map_err(|error| error.at("type"))?;
+        if judge.rubric.is_none() {
+            judge.rubric = Rubric::from_value(&whole_question(wording), "criteria", &judge.rubric_reader)?;
+        }
         if let Some(rubric) = &judge.rubric {
             rubric.check_weights()?;
             judge.inquiries(None)?;
         }
-
-        judge.digest = judge.compute_digest();
         Ok(judge)
     }
 
@@ -140,6 +147,38 @@ impl Judge {
     /// If the rubric is invalid, is ambiguous or exceeds a limit.
     pub fn read_rubric(&self, json: &str) -> Result<Option<Rubric>, ItemError> {
         Rubric::from_json(json, &self.rubric_reader)
+    }
+
+    /// Reads the rubric of a row, and the columns that fill placeholders. `column` returns the value of one.
+    ///
+    /// # Errors
+    /// As [`read_rubric`](Self::read_rubric), and if a column has no value.
+    pub fn read_row(&self, rubric: &str, column: impl Fn(&str) -> Option<Value>) -> Result<Option<Rubric>, ItemError> {
+        let of_row = self.read_rubric(rubric)?.map(|read| read.with_row_json(rubric));
+        let names = Vec::from_iter(self.column_names(of_row.as_ref()));
+        if names.is_empty() {
+            return Ok(of_row);
+        }
+
+        let columns = Arc::new(ColumnValues::read(&names, column).map_err(|error| error.at(ROW_FIELD))?);
+        Ok(of_row.or_else(|| self.rubric.clone()).map(|rubric| rubric.with_columns(columns)))
+    }
+
+    /// Returns the columns of a row that the judge's file reads.
+    pub fn columns(&self) -> Vec<String> {
+        let mut names = self.column_names(None);
+        names.extend(self.wordings.iter().flat_map(|wording| &wording.columns).map(String::as_str));
+        names.into_iter().map(str::to_owned).collect()
+    }
+
+    fn column_names<'a>(&'a self, rubric: Option<&'a Rubric>) -> BTreeSet<&'a str> {
+        self.inquiries(rubric).into_iter().flatten().flat_map(Inquiry::column_names).collect()
+    }
+
+    /// Returns the lowest reward that a row's rubric, or else the judge's own, can give. Logits have none.
+    pub fn lowest_reward(&self, rubric: Option<&Rubric>) -> Option<f32> {
+        let inquiries = self.inquiries(rubric).ok()?;
+        Tally::new(&inquiries, Layout::new(&inquiries, 1), self.formula, self.min_mass).lowest_reward()
     }
 
     /// Reads the turns of an input that the wordings have a place for.
@@ -191,6 +230,11 @@ impl Judge {
         self.rubric.is_some()
     }
 
+    /// Returns the rubric of items that bring none.
+    pub fn rubric(&self) -> Option<&Rubric> {
+        self.rubric.as_ref()
+    }
+
     /// True if one of the judge's own criteria is a pair.
     pub fn compares_responses(&self) -> bool {
         self.compares_with(None)
@@ -227,8 +271,9 @@ impl Judge {
         let read = |input: &Input| Judged::read(encoder, input, &options);
         let judged = read(&input)?;
         let check = QuestionCheck { input: &input, read: &read, options: options.messages, is_sample: true };
+        let columns = Arc::new(ColumnValues::sample(&self.columns()));
         let try_inquiry = |inquiry: Inquiry<'_>| {
-            let inquiries = [inquiry];
+            let inquiries = [Inquiry { columns: &columns, ..inquiry }];
             let mut writer =
                 QuestionWriter::new(encoder.questions(&options, &|| true), &judged, &inquiries, &check, &options);
             writer
@@ -239,7 +284,7 @@ impl Judge {
 
         for wording in &self.wordings {
             let criterion = sample_criterion(wording);
-            let result = Inquiry::new(&criterion, wording).map_err(ItemError::from).and_then(try_inquiry);
+            let result = Inquiry::new(&criterion, wording, &columns).map_err(ItemError::from).and_then(try_inquiry);
             result.map_err(|error| Error::field(wording.kind.to_string(), describe_failed_sample(&error)))?;
         }
 
@@ -296,6 +341,7 @@ impl Judge {
     ) -> Result<Questionnaire<S::Stored>, ItemError> {
         let inquiries = self.inquiries(subject.rubric)?;
         measure(&inquiries, subject.input.conversation_count())?;
+        inquiries.iter().try_for_each(Inquiry::check_is_filled).map_err(|error| error.at(ROW_FIELD))?;
 
         if !subject.is_state
             && let Some(rubric) = subject.rubric
@@ -340,10 +386,11 @@ impl Judge {
         })?;
 
         // a model with a fixed question has one criterion, whose text only repeats its name
-        let may_be_hidden = of_row.is_none() && matches!(rubric.criteria(), [only] if only.text == only.name);
+        let may_be_hidden = !rubric.is_of_row() && matches!(rubric.criteria(), [only] if only.text == only.name);
         let resolve = |criterion: &'a Criterion| {
             let implied = if criterion.options.is_empty() { self.default_kind } else { CriterionKind::Choice };
-            let inquiry = Inquiry::new(criterion, self.wording(criterion.kind.unwrap_or(implied))?)?;
+            let inquiry = Inquiry::new(criterion, self.wording(criterion.kind.unwrap_or(implied))?, &rubric.columns)?;
+            inquiry.check_placeholders()?;
             if may_be_hidden { Ok(inquiry) } else { inquiry.check_is_shown().map(|()| inquiry) }
         };
 
@@ -373,6 +420,7 @@ fn measure(inquiries: &[Inquiry<'_>], responses: usize) -> Result<QuestionnaireS
     let labels: usize = inquiries.iter().map(|inquiry| inquiry.labels.len()).sum();
     check_limit(questions, MAX_QUESTIONS, "questions in one item")?;
     check_limit(labels.saturating_mul(responses), MAX_PROBABILITIES, "probabilities in the answer to one item")?;
+    check_limit(inquiries.iter().map(Inquiry::bytes).sum(), MAX_QUESTIONS_BYTES, "bytes of filled criteria")?;
 
     let mut questions_per_response = 0;
     let mut wording_bytes = 0;
@@ -401,6 +449,24 @@ fn check_variables(judged: &Judged, wording: &Wording) -> Result<(), ItemErrorKi
         return Ok(());
     };
     Err(invalid(format!("the judge's wording for {} {problem}: remove them from the input", wording.kind)))
+}
+
+/// Returns the rubric of a wording that is a whole question; null if the wording needs criteria.
+fn whole_question(wording: &Wording) -> Value {
+    if wording.shows.criterion || wording.kind == CriterionKind::Choice {
+        return Value::Null;
+    }
+
+    let labels = &wording.section.labels;
+    let mut criterion = json!({ "name": "question", "text": "question", "labels": labels });
+    let numbers: Option<Vec<i32>> = labels.iter().map(|label| label.trim().parse().ok()).collect();
+    if let Some(numbers) = numbers
+        && wording.kind == CriterionKind::Rating
+    {
+        criterion["levels"] =
+            numbers.iter().map(|number| json!({ "text": number.to_string(), "value": number })).collect();
+    }
+    json!([criterion])
 }
 
 /// Returns a criterion that uses all labels of a wording.

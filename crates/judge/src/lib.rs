@@ -12,6 +12,7 @@
 //! - Everything in an input reaches the model, is named as unread, or is refused. Truncation never cuts the question.
 
 mod built_in;
+mod columns;
 mod error;
 mod file;
 mod inquiry;

@@ -6,6 +6,9 @@ pub const MAX_CRITERIA: usize = 256;
 /// Maximum size of a criterion in bytes, with its name, options and labels.
 pub const MAX_CRITERION_BYTES: usize = 32 << 10;
 
+/// Maximum number of columns of a row that a judge reads, beside the conversations and the rubric.
+pub const MAX_COLUMNS: usize = 32;
+
 /// Maximum size of a label in bytes.
 pub const MAX_LABEL_BYTES: usize = 64;
 

@@ -8,17 +8,20 @@ mod levels;
 mod lines;
 mod pattern;
 mod reader;
+mod scale;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use prompt::ItemError;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 pub(crate) use self::criterion::check_labels;
 pub use self::criterion::{Criterion, CriterionOption};
 pub(crate) use self::format::RubricFormat;
 pub use self::kind::CriterionKind;
 pub(crate) use self::reader::RubricReader;
+use crate::columns::ColumnValues;
 use crate::error::{check_limit, invalid};
 use crate::limits::{MAX_CRITERIA, MAX_RUBRIC_BYTES};
 
@@ -28,7 +31,11 @@ pub(crate) const ROW_FIELD: &str = "rubric";
 /// A list of criteria; never empty.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Rubric {
-    criteria: Vec<Criterion>,
+    criteria: Arc<[Criterion]>,
+    /// The columns of the row that the criteria and their wordings read.
+    pub(crate) columns: Arc<ColumnValues>,
+    /// The JSON in which a row gave the criteria.
+    row_json: Option<Arc<str>>,
     /// The name of the list in errors.
     field: &'static str,
 }
@@ -51,7 +58,7 @@ impl Rubric {
         if criteria.is_empty() {
             return Ok(None);
         }
-        Self { criteria, field }.checked().map(Some)
+        Self { criteria: criteria.into(), columns: Arc::default(), row_json: None, field }.checked().map(Some)
     }
 
     /// Creates a rubric.
@@ -59,12 +66,40 @@ impl Rubric {
     /// # Errors
     /// If there are no criteria, one is invalid, or a limit is exceeded.
     pub fn new(criteria: Vec<Criterion>) -> Result<Self, ItemError> {
-        Self { criteria, field: ROW_FIELD }.checked()
+        Self { criteria: criteria.into(), columns: Arc::default(), row_json: None, field: ROW_FIELD }.checked()
     }
 
     /// Returns the criteria, in order.
     pub fn criteria(&self) -> &[Criterion] {
         &self.criteria
+    }
+
+    pub(crate) fn with_columns(self, columns: Arc<ColumnValues>) -> Self {
+        Self { columns, ..self }
+    }
+
+    /// Returns the columns of the row that the judge reads.
+    pub fn columns(&self) -> &Map<String, Value> {
+        &self.columns.values
+    }
+
+    /// True if the criteria are those of a row, and not those of the judge's file.
+    pub fn is_of_row(&self) -> bool {
+        self.field == ROW_FIELD
+    }
+
+    pub(crate) fn with_row_json(self, json: &str) -> Self {
+        Self { row_json: Some(json.into()), ..self }
+    }
+
+    /// Returns the JSON in which a row gave the criteria.
+    pub fn row_json(&self) -> Option<&str> {
+        self.row_json.as_deref()
+    }
+
+    /// Returns the size of that JSON and of the columns.
+    pub fn row_bytes(&self) -> usize {
+        self.row_json().map_or(0, str::len) + self.columns.bytes
     }
 
     /// Returns the place of a criterion, for errors.

@@ -5,6 +5,7 @@
 //! pairs, and then, for each other response, the pair criteria.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use protocol::{LabelLogits, Outputs};
 use schemars::JsonSchema;
@@ -13,6 +14,9 @@ use serde::Serialize;
 use crate::file::{Formula, ValueKind};
 use crate::inquiry::Inquiry;
 use crate::rubric::CriterionKind;
+
+/// Maximum size of the text that stands for a criterion without a name.
+const MAX_TEXT_BYTES: usize = 160;
 
 /// The knowledge that turns the outputs for the questions of an item into judgements.
 #[derive(Debug, Clone)]
@@ -37,6 +41,7 @@ pub(crate) struct Layout {
 #[derive(Debug, Clone)]
 struct Scale {
     name: String,
+    text: Arc<str>,
     weight: f64,
     kind: CriterionKind,
     value_kind: ValueKind,
@@ -57,11 +62,17 @@ pub struct Judgement {
 }
 
 /// The result of one criterion for one response.
-#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, JsonSchema)]
 pub struct Verdict {
     /// The name of the criterion, if it has one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
+    /// The start of the text of a criterion without a name.
+    #[serde(skip)]
+    pub text: Arc<str>,
+    /// The weight of the criterion.
+    #[serde(skip)]
+    pub weight: f32,
     /// The probability of yes or of a win, or its logit if the judge says so. The expected value of a choice or rating.
     pub value: f32,
     /// The probability that the answer begins with one of the labels. For a pair, the lowest of all its questions.
@@ -80,8 +91,8 @@ pub struct Verdict {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error(
     "the labels {labels:?} of criterion {criterion} have a probability of {mass:.4} together, below the judge's \
-     min_mass of {min_mass}: the model would answer otherwise; change the wording, answer_start or labels, or lower \
-     min_mass"
+     min_mass of {min_mass}: the model would answer otherwise; if that is frequent, use a larger model, or change \
+     the wording, answer_start, labels or min_mass in a judge file"
 )]
 pub struct LowMass {
     /// The name of the criterion in quotes, or its index.
@@ -154,8 +165,10 @@ impl Tally {
     pub(crate) fn new(inquiries: &[Inquiry<'_>], layout: Layout, formula: Formula, min_mass: f64) -> Self {
         let mut scales = Vec::with_capacity(inquiries.len());
         for (index, inquiry) in inquiries.iter().enumerate() {
+            let text = if inquiry.criterion.name.is_empty() { inquiry.criterion.text.as_str() } else { "" };
             scales.push(Scale {
                 name: inquiry.criterion.name.clone(),
+                text: text[..text.floor_char_boundary(MAX_TEXT_BYTES)].into(),
                 weight: inquiry.criterion.weight,
                 kind: inquiry.wording.kind,
                 value_kind: inquiry.wording.section.value,
@@ -203,8 +216,9 @@ impl Tally {
     pub fn judge<'a>(&self, response: usize, outputs: impl Fn(usize) -> &'a Outputs) -> Judgement {
         let readings: Vec<_> = self.scales.iter().map(|scale| self.read(scale, response, &outputs)).collect();
 
-        let reward = self.check_mass(&readings).map(|()| self.reward(&readings) as f32);
-        let verdicts = readings.into_iter().zip(&self.scales).map(|(reading, scale)| reading.round(&scale.name));
+        let reward =
+            self.check_mass(&readings).map(|()| self.reward(readings.iter().map(|reading| reading.value)) as f32);
+        let verdicts = readings.into_iter().zip(&self.scales).map(|(reading, scale)| reading.round(scale));
         Judgement { reward, verdicts: verdicts.collect() }
     }
 
@@ -234,12 +248,18 @@ impl Tally {
         Err(LowMass { criterion, labels: labels.clone(), mass: readings[index].mass, min_mass: self.min_mass })
     }
 
-    fn reward(&self, readings: &[Reading]) -> f64 {
+    /// Returns the reward of a response that has the worst value of each criterion.
+    pub(crate) fn lowest_reward(&self) -> Option<f32> {
+        let values: Vec<f64> = self.scales.iter().map(Scale::worst_value).collect::<Option<_>>()?;
+        Some(self.reward(values) as f32)
+    }
+
+    fn reward(&self, values: impl IntoIterator<Item = f64>) -> f64 {
         let mut sum = 0.0;
         let mut positive_weights = 0.0;
         let mut all_weights = 0.0;
-        for (scale, reading) in self.scales.iter().zip(readings).filter(|(scale, _)| scale.weight != 0.0) {
-            let value = if self.formula == Formula::Mean { scale.to_unit_range(reading.value) } else { reading.value };
+        for (scale, value) in self.scales.iter().zip(values).filter(|(scale, _)| scale.weight != 0.0) {
+            let value = if self.formula == Formula::Mean { scale.to_unit_range(value) } else { value };
             sum += scale.weight * value;
             positive_weights += scale.weight.max(0.0);
             all_weights += scale.weight.abs();
@@ -287,13 +307,28 @@ impl Scale {
         }
     }
 
+    /// Returns the value that adds least to the reward. A logit has no bounds.
+    fn worst_value(&self) -> Option<f64> {
+        if self.value_kind == ValueKind::Logit && self.weight != 0.0 {
+            return None;
+        }
+        let [lowest, highest] = if self.kind.is_binary() { [0.0, 1.0] } else { self.range() };
+        Some(if self.weight < 0.0 { highest } else { lowest })
+    }
+
+    /// Returns the lowest and the highest value of a choice or a rating.
+    fn range(&self) -> [f64; 2] {
+        self.values
+            .iter()
+            .fold([f64::MAX, f64::MIN], |[lowest, highest], value| [value.min(lowest), value.max(highest)])
+    }
+
     /// Maps the lowest value of a choice or a rating to 0, and the highest to 1.
     fn to_unit_range(&self, value: f64) -> f64 {
         if self.kind.is_binary() {
             return value;
         }
-        let lowest = self.values.iter().copied().fold(f64::MAX, f64::min);
-        let highest = self.values.iter().copied().fold(f64::MIN, f64::max);
+        let [lowest, highest] = self.range();
         ((value - lowest) / (highest - lowest)).clamp(0.0, 1.0)
     }
 }
@@ -309,9 +344,11 @@ fn sigmoid(logit: f64) -> f64 {
 // === impl Reading ===
 
 impl Reading {
-    fn round(self, name: &str) -> Verdict {
+    fn round(self, scale: &Scale) -> Verdict {
         Verdict {
-            name: name.to_owned(),
+            name: scale.name.clone(),
+            text: Arc::clone(&scale.text),
+            weight: scale.weight as f32,
             value: self.value as f32,
             label_mass: self.mass as f32,
             probabilities: self.probabilities.into_iter().map(|probability| probability as f32).collect(),

@@ -1,5 +1,6 @@
 //! Tests of judges through the crate's interface, with the tokenizers and templates of the golden checkpoints.
 
+mod columns;
 mod files;
 mod fuzz;
 mod inputs;

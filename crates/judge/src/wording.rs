@@ -6,16 +6,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use jinja::{CompileOptions, RenderError, Template};
 use prompt::{
     ItemError, ItemErrorKind, Message, QuestionEncoder, QuestionText, Role, SystemMessage, TemplateVariables,
+    placeholders,
 };
 use serde::Serialize;
+use serde_json::{Map, Value};
 
+use crate::columns::{ColumnValues, format_fields};
 use crate::error::{Error, invalid};
 use crate::file::{ValueKind, WordingSection};
 use crate::judged::{Excerpt, PARAGRAPH_BREAK, Turn, is_system};
 use crate::rubric::{CriterionKind, check_labels};
 
 /// The names of the fields of [`Variables`].
-const VARIABLE_NAMES: [&str; 8] =
+pub(crate) const VARIABLE_NAMES: [&str; 8] =
     ["messages", "prompt", "response", "transcript", "response_a", "response_b", "criterion", "options"];
 
 /// The compiled wording of a section.
@@ -23,6 +26,8 @@ pub(crate) struct Wording {
     pub(crate) kind: CriterionKind,
     pub(crate) section: WordingSection,
     pub(crate) shows: Shows,
+    /// The other variables of the templates, which are columns of a row.
+    pub(crate) columns: Vec<String>,
 
     system: Option<Template>,
     user: Option<Template>,
@@ -52,6 +57,8 @@ pub(crate) struct Shows {
 pub(crate) struct ShownCriterion {
     pub(crate) criterion: String,
     pub(crate) options: Vec<ShownOption>,
+    #[serde(skip)]
+    pub(crate) columns: Arc<ColumnValues>,
 }
 
 /// A label with its meaning.
@@ -81,6 +88,8 @@ struct Variables<'a> {
     response_b: &'a str,
     #[serde(flatten)]
     criterion: &'a ShownCriterion,
+    #[serde(flatten)]
+    columns: &'a Map<String, Value>,
 }
 
 #[derive(Serialize)]
@@ -102,12 +111,14 @@ impl Wording {
             kind,
             section: section.clone(),
             shows: Shows::default(),
+            columns: Vec::new(),
             system: compile_field("system", &section.system)?,
             user: compile_field("user", &section.user)?,
             text: compile_field("text", &section.text)?,
             marked_text: Mutex::default(),
         };
 
+        wording.columns = wording.templates().flat_map(column_names).collect();
         wording.shows = wording.probe().map_err(|message| Error::field(kind.to_string(), message))?;
         Ok(wording)
     }
@@ -134,7 +145,8 @@ impl Wording {
         };
         let option = |_| ShownOption { label: label.to_owned(), text: option_text.to_owned() };
         let options = self.section.labels.iter().map(option).collect();
-        let sample = ShownCriterion { criterion: criterion.to_owned(), options };
+        let columns = Arc::new(ColumnValues::sample(&self.columns));
+        let sample = ShownCriterion { criterion: criterion.to_owned(), options, columns };
 
         let variables = self.variables(&excerpt, &sample);
         let texts: Result<String, _> = self.templates().map(|template| template.render(&variables)).collect();
@@ -219,6 +231,7 @@ impl Wording {
             response_a,
             response_b,
             criterion,
+            columns: &criterion.columns.values,
         }
     }
 
@@ -250,14 +263,22 @@ fn compile(source: &str) -> Result<Template, String> {
     // Jinja drops the last newline of a template, but a model's format may end with one
     let template = Template::compile(&format!("{source}\n"), &options).map_err(|error| error.to_string())?;
 
-    // Jinja would print nothing for a mistyped name
-    match template.free_variables().into_iter().find(|name| !VARIABLE_NAMES.contains(&name.as_str())) {
-        Some(name) => Err(format!(
-            "there is no variable {name}, only {}; other columns of a row reach a judge in the text of a criterion",
-            VARIABLE_NAMES.join(", ")
-        )),
-        None => Ok(template.with_strict_output()),
+    if let Some(name) = format_fields(source).next() {
+        return Err(format!(
+            "nothing fills {{{name}}}: write {{{{ {name} }}}}, or {{{{ '{{' }}}}{name}}} to show the braces to the judge"
+        ));
     }
+    // as a column, a mistyped variable would be noticed only with the first row
+    for name in column_names(&template) {
+        if let Some(variable) = VARIABLE_NAMES.iter().find(|variable| strsim::osa_distance(variable, &name) == 1) {
+            return Err(format!("there is no variable {name}: write {variable}, or rename the column"));
+        }
+    }
+    Ok(template.with_strict_output())
+}
+
+fn column_names(template: &Template) -> Vec<String> {
+    template.free_variables().into_iter().filter(|name| !VARIABLE_NAMES.contains(&name.as_str())).collect()
 }
 
 fn check_section(kind: CriterionKind, section: &WordingSection) -> Result<(), Error> {
@@ -269,6 +290,12 @@ fn check_section(kind: CriterionKind, section: &WordingSection) -> Result<(), Er
     }
     if section.text.is_none() && !has_turns {
         return refuse("user", "the wording is missing: give user or text");
+    }
+    if placeholders(&section.answer_start).next().is_some() {
+        return refuse(
+            "answer_start",
+            "it is plain text, so nothing fills its placeholder: move that into the question",
+        );
     }
     if section.value == ValueKind::Logit && !kind.is_binary() {
         return refuse("value", "only yes_no and pair have a logit");

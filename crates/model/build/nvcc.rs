@@ -1,6 +1,6 @@
-//! Finds nvcc and compiles the kernels to two files, which src/device/cuda/image.rs includes:
+//! Finds nvcc and compiles the kernels to three files, which src/device/cuda/image.rs includes:
 //! - kernels.fatbin has machine code, and PTX for later GPUs.
-//! - portable.ptx is for drivers that are too old for the machine code of this nvcc.
+//! - portable.ptx and turing.ptx are for drivers that are too old for the machine code of this nvcc.
 
 #![expect(clippy::disallowed_methods, reason = "cargo passes tool and output paths in environment variables")]
 
@@ -11,8 +11,9 @@ use std::{env, fs};
 
 use crate::{portable, ptxas};
 
-/// The machine code that is compiled from the PTX for Ampere, and from that for Hopper.
-const AMPERE_CODE: &str = "sm_80";
+/// The compute capabilities that have their own machine code and PTX for older drivers, with the file of that PTX.
+const PORTABLE_TARGETS: [(u32, &str); 2] = [(75, "turing.ptx"), (80, "portable.ptx")];
+/// The machine code that is compiled from the PTX for Hopper.
 const HOPPER_CODE: &str = "sm_90,sm_100,sm_120";
 const FLAGS: &[&str] = &["-fatbin", "-Xfatbin=-compress-all", "-O3", "-std=c++17", "--threads=2", "-Xptxas=-v"];
 
@@ -20,14 +21,18 @@ const FLAGS: &[&str] = &["-fatbin", "-Xfatbin=-compress-all", "-O3", "-std=c++17
 pub(crate) fn compile(source: &str) -> Result<(), String> {
     let nvcc = find_nvcc()?;
     println!("cargo::rerun-if-changed={}", nvcc.display());
-    println!("cargo::rustc-env=KERNEL_ARCHITECTURES={AMPERE_CODE}, {}", HOPPER_CODE.replace(',', ", "));
+    let older_code = PORTABLE_TARGETS.map(|(capability, _)| format!("sm_{capability}")).join(", ");
+    println!("cargo::rustc-env=KERNEL_ARCHITECTURES={older_code}, {}", HOPPER_CODE.replace(',', ", "));
 
     let folder = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
     let intermediates = folder.join("nvcc");
     fs::create_dir_all(&intermediates).map_err(|error| format!("{}: {error}", intermediates.display()))?;
 
     let mut command = Command::new(&nvcc);
-    command.args(FLAGS).arg(format!("-gencode=arch=compute_80,code={AMPERE_CODE}"));
+    command.args(FLAGS);
+    for (capability, _) in PORTABLE_TARGETS {
+        command.arg(format!("-gencode=arch=compute_{capability},code=sm_{capability}"));
+    }
     command.arg(format!("-gencode=arch=compute_90,code=[{HOPPER_CODE},compute_90]"));
     command.arg("--keep").arg("--keep-dir").arg(&intermediates);
     command.arg("-o").arg(folder.join("kernels.fatbin")).arg(source);
@@ -42,13 +47,15 @@ pub(crate) fn compile(source: &str) -> Result<(), String> {
         return Err(spills.join("\n"));
     }
 
-    let ampere_ptx = Path::new(source).with_extension("compute_80.ptx");
-    write_portable_ptx(&nvcc, &intermediates.join(ampere_ptx.file_name().unwrap_or_default()), &folder)?;
+    for (capability, name) in PORTABLE_TARGETS {
+        let ptx = Path::new(source).with_extension(format!("compute_{capability}.ptx"));
+        write_portable_ptx(&nvcc, &intermediates.join(ptx.file_name().unwrap_or_default()), capability, &folder, name)?;
+    }
     fs::remove_dir_all(&intermediates).map_err(|error| format!("{}: {error}", intermediates.display()))
 }
 
-/// Writes portable.ptx and the version of nvcc to `folder`.
-fn write_portable_ptx(nvcc: &Path, source: &Path, folder: &Path) -> Result<(), String> {
+/// Writes the PTX for older drivers under `name`, and the version of nvcc to `folder`.
+fn write_portable_ptx(nvcc: &Path, source: &Path, capability: u32, folder: &Path, name: &str) -> Result<(), String> {
     let ptx = fs::read_to_string(source).map_err(|error| format!("{}: {error}", source.display()))?;
     let no_version = || format!("{} does not state its version", source.display());
     let write = |name: &str, text: String| {
@@ -58,11 +65,12 @@ fn write_portable_ptx(nvcc: &Path, source: &Path, folder: &Path) -> Result<(), S
 
     let (major, minor) = portable::nvcc_version(&ptx).ok_or_else(no_version)?;
     write("nvcc_version.rs", format!("CudaVersion {{ major: {major}, minor: {minor} }}"))?;
-    let portable = write("portable.ptx", portable::relabel(&ptx).ok_or_else(no_version)?)?;
+    let portable = write(name, portable::relabel(&ptx).ok_or_else(no_version)?)?;
 
     // the assembler checks the instructions against the label
     let mut command = Command::new(nvcc);
-    command.args(["-cubin", "-arch=sm_80", "-Xptxas=-O0", "-o"]).arg(source.with_extension("cubin")).arg(portable);
+    command.args(["-cubin", &format!("-arch=sm_{capability}"), "-Xptxas=-O0", "-o"]);
+    command.arg(source.with_extension("cubin")).arg(portable);
     let advice = "drivers for CUDA 12.8 could not compile the kernels: use the nvcc of deploy/cuda/nvcc.txt";
     run(command).map(drop).map_err(|problem| format!("{problem}\n{advice}"))
 }

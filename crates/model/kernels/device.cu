@@ -8,4 +8,8 @@ extern __shared__ __align__(16) char shared[];
 #define KERNEL(name, Args, function) \
     extern "C" __global__ void __launch_bounds__(256, 1) name(const __grid_constant__ Args args) { function(args, shared); }
 
+#ifdef TURING
+TURING_KERNELS(KERNEL)
+#else
 KERNELS(KERNEL)
+#endif

@@ -28,16 +28,19 @@
     X(label_logits_##suffix, LabelLogitsArgs, label_logits<T>) \
     X(attention_plain_##suffix, AttentionArgs, attention_plain<T>)
 
-#define TENSOR_CORE_KERNELS_OF(X, suffix, T)                                   \
-    X(attention_64_##suffix, AttentionArgs, (attention<T, 64>))                \
-    X(attention_128_##suffix, AttentionArgs, (attention<T, 128>))              \
-    X(attention_256_##suffix, AttentionArgs, (attention<T, 256>))
-
-#define KERNELS(X)                         \
-    X(rope_table, RopeTableArgs, rope_table) \
+// The kernels of all GPUs. Attention on tensor cores with wider heads needs more shared memory than Turing has.
+#define TURING_KERNELS(X)                       \
+    X(rope_table, RopeTableArgs, rope_table)    \
     X(label_parts, LabelPartsArgs, label_parts) \
-    KERNELS_OF(X, f32, float)              \
-    KERNELS_OF(X, bf16, bf16)              \
-    KERNELS_OF(X, f16, f16)                \
-    TENSOR_CORE_KERNELS_OF(X, bf16, bf16)  \
-    TENSOR_CORE_KERNELS_OF(X, f16, f16)
+    KERNELS_OF(X, f32, float)                   \
+    KERNELS_OF(X, f16, f16)                     \
+    X(attention_64_f16, AttentionArgs, (attention<f16, 64>))
+
+#define KERNELS(X)                                               \
+    TURING_KERNELS(X)                                            \
+    X(attention_128_f16, AttentionArgs, (attention<f16, 128>))   \
+    X(attention_256_f16, AttentionArgs, (attention<f16, 256>))   \
+    KERNELS_OF(X, bf16, bf16)                                    \
+    X(attention_64_bf16, AttentionArgs, (attention<bf16, 64>))   \
+    X(attention_128_bf16, AttentionArgs, (attention<bf16, 128>)) \
+    X(attention_256_bf16, AttentionArgs, (attention<bf16, 256>))

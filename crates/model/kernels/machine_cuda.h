@@ -1,4 +1,4 @@
-// The implementation of machine.h for GPUs, sm_80 or newer. Reference: PTX ISA, warp-level matrix instructions and
+// The implementation of machine.h for GPUs, sm_75 or newer. Reference: PTX ISA, warp-level matrix instructions and
 // cp.async.
 #pragma once
 
@@ -11,6 +11,11 @@
 #define UNROLL _Pragma("unroll")
 #define UNROLL_BY(times) PRAGMA(unroll (times))
 #define PRAGMA(words) _Pragma(#words)
+
+// Turing (sm_75) has no bf16, no cp.async, and an mma of half the depth.
+#if defined(__CUDA_ARCH__) && __CUDA_ARCH__ < 800
+#define TURING
+#endif
 
 using bf16 = __nv_bfloat16;
 using f16 = __half;
@@ -89,6 +94,30 @@ DEVICE void load_matrices_transposed(uint32_t (&r)[4], const void* row) {
 // Computes c += a b for [16, 16] x [16, 8], with sums in f32.
 template <class T>
 DEVICE void mma(float (&c)[4], const uint32_t (&a)[4], uint32_t b0, uint32_t b1);
+
+#ifdef TURING
+
+DEVICE void mma_half_depth(float (&c)[4], uint32_t a0, uint32_t a1, uint32_t b) {
+    asm volatile("mma.sync.aligned.m16n8k8.row.col.f32.f16.f16.f32 {%0, %1, %2, %3}, {%4, %5}, {%6}, {%0, %1, %2, %3};"
+                 : "+f"(c[0]), "+f"(c[1]), "+f"(c[2]), "+f"(c[3])
+                 : "r"(a0), "r"(a1), "r"(b));
+}
+template <>
+DEVICE void mma<f16>(float (&c)[4], const uint32_t (&a)[4], uint32_t b0, uint32_t b1) {
+    mma_half_depth(c, a[0], a[1], b0);
+    mma_half_depth(c, a[2], a[3], b1);
+}
+
+// The copy is complete at once. The barrier that follows each wait shows it to the other threads.
+DEVICE void copy_async(void* to_shared, const void* from, bool valid) {
+    *static_cast<uint4*>(to_shared) = valid ? *static_cast<const uint4*>(from) : uint4{};
+}
+DEVICE void copy_async_commit() {}
+template <int PENDING>
+DEVICE void copy_async_wait() {}
+
+#else
+
 template <>
 DEVICE void mma<bf16>(float (&c)[4], const uint32_t (&a)[4], uint32_t b0, uint32_t b1) {
     asm volatile(
@@ -113,3 +142,5 @@ template <int PENDING>
 DEVICE void copy_async_wait() {
     asm volatile("cp.async.wait_group %0;" ::"n"(PENDING) : "memory");
 }
+
+#endif

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use architecture::{Config, Dtype};
+use architecture::{Backbone, Config, Dtype};
 
 use crate::error::{Error, Result};
 use crate::pool_size::PoolSize;
@@ -14,12 +14,23 @@ pub struct Compute {
     pub device: Device,
     /// Dtype of the weights and of the activations between matmuls.
     pub dtype: Dtype,
+    /// Arithmetic of the projections in the layers.
+    pub projections: Projections,
     /// Maximum number of tokens of a step. Memory is allocated for it.
     pub step_tokens: usize,
     /// Size of the pool of the prefix cache at load.
     pub pool: PoolSize,
     /// Options for a GPU. A CPU accepts only the defaults.
     pub gpu: GpuOptions,
+}
+
+/// The arithmetic of projections. Attention, norms, heads and adapters beside their base do not depend on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Projections {
+    /// Floating-point numbers of the dtype.
+    Float,
+    /// Integers of 16 bits with a scale for each block, on CPUs.
+    Int16,
 }
 
 /// The options that only GPUs have.
@@ -32,6 +43,8 @@ pub struct GpuOptions {
     pub nccl_multiprocessors: usize,
     /// Largest relative difference between the GPU and the CPU that a replica accepts at load.
     pub max_load_error: f64,
+    /// Accept a GPU whose results are right, but change their last bits from step to step.
+    pub allow_varying_bits: bool,
 }
 
 /// A kernel for attention on a GPU.
@@ -73,6 +86,24 @@ impl Compute {
         Ok(compute)
     }
 
+    /// Replaces the arithmetic of projections.
+    ///
+    /// # Errors
+    /// [`Error::Device`] if the device does not support it.
+    pub fn with_projections(self, projections: Projections) -> Result<Self> {
+        let compute = Self { projections, ..self };
+        compute.check_dtype()?;
+        Ok(compute)
+    }
+
+    /// Returns the name by which users select the dtype and the arithmetic of projections.
+    pub fn dtype_name(&self) -> String {
+        match self.projections {
+            Projections::Float => self.dtype.to_string(),
+            Projections::Int16 => "int16".to_owned(),
+        }
+    }
+
     /// Replaces the options for GPUs.
     ///
     /// # Errors
@@ -89,11 +120,15 @@ impl Compute {
     pub fn check(&self, config: &Config) -> Result<()> {
         self.check_dtype()?;
         self.gpu.check(self.device)?;
-        if config.bidirectional.is_some() && self.device != Device::Cpu {
+        if config.backbone.is_encoder() && self.device != Device::Cpu {
             return Err(Error::Device("an encoder model runs on CPUs only: choose device cpu".to_owned()));
         }
+        if config.backbone.is_deberta() && self.projections == Projections::Int16 {
+            return Err(Error::Device("DeBERTa computes in f32 only: choose dtype f32".to_owned()));
+        }
 
-        let refused = config.blueprint.unsupported_dtypes;
+        let Backbone::Decoder(blueprint) = config.backbone else { return Ok(()) };
+        let refused = blueprint.unsupported_dtypes;
         let Some((_, reason)) = refused.iter().find(|(dtype, _)| *dtype == self.dtype) else { return Ok(()) };
 
         let is_supported = |candidate: &&Dtype| refused.iter().all(|(dtype, _)| dtype != *candidate);
@@ -102,9 +137,13 @@ impl Compute {
     }
 
     fn check_dtype(&self) -> Result<()> {
+        if self.projections == Projections::Int16 && self.device != Device::Cpu {
+            return Err(Error::Device("only a CPU computes in int16: choose dtype bf16, or device cpu".to_owned()));
+        }
+
         match (self.device, self.dtype) {
             (Device::Cpu, Dtype::F16 | Dtype::Bf16) => Err(Error::Device(format!(
-                "a CPU computes in f32 only, not in {}: choose dtype f32, or device cuda",
+                "a CPU computes in f32 or int16, not in {}: choose one of them, or device cuda",
                 self.dtype
             ))),
             _ => Ok(()),
@@ -118,6 +157,7 @@ impl Default for Compute {
         Self {
             device: Device::Cpu,
             dtype: Dtype::F32,
+            projections: Projections::Float,
             step_tokens: usize::MAX,
             pool: PoolSize::NONE,
             gpu: GpuOptions::DEFAULT,
@@ -129,13 +169,18 @@ impl Default for Compute {
 
 impl GpuOptions {
     /// The defaults, for constants.
-    pub const DEFAULT: Self = Self { attention: AttentionKernel::Fast, nccl_multiprocessors: 0, max_load_error: 0.03 };
+    pub const DEFAULT: Self = Self {
+        attention: AttentionKernel::Fast,
+        nccl_multiprocessors: 0,
+        max_load_error: 0.03,
+        allow_varying_bits: false,
+    };
 
     fn check(&self, device: Device) -> Result<()> {
-        let Self { attention, nccl_multiprocessors, max_load_error } = *self;
+        let Self { attention, nccl_multiprocessors, max_load_error, allow_varying_bits } = *self;
         if !(max_load_error > 0.0 && max_load_error < 1.0) {
             return Err(Error::Device(format!(
-                "max_load_error is {max_load_error}: expected a fraction between 0 and 1, such as 0.05 for 5 %"
+                "max_load_error is {max_load_error}: expected a fraction between 0 and 1, such as 0.03 for 3 %"
             )));
         }
 
@@ -143,6 +188,7 @@ impl GpuOptions {
             ("attention", attention != Self::DEFAULT.attention),
             ("nccl_multiprocessors", nccl_multiprocessors != Self::DEFAULT.nccl_multiprocessors),
             ("max_load_error", max_load_error.to_bits() != Self::DEFAULT.max_load_error.to_bits()),
+            ("allow_varying_bits", allow_varying_bits),
         ];
         match changes.into_iter().find(|&(_, is_changed)| is_changed) {
             Some((name, _)) if device == Device::Cpu => {
@@ -160,6 +206,16 @@ impl Default for GpuOptions {
 }
 
 // === impl Device ===
+
+impl Device {
+    /// Returns the ordinal of a GPU; None for other devices.
+    pub fn gpu(self) -> Option<usize> {
+        match self {
+            Self::Cuda(ordinal) => Some(ordinal),
+            _ => None,
+        }
+    }
+}
 
 impl fmt::Display for Device {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,26 +1,45 @@
 //! The forward pass on the CPU, in f32. A step passes through the layers in blocks of rows, on the threads of the
 //! calling rayon pool. `submit` returns after the step is computed.
+//!
+//! Each layer processes at most 512 rows at a time, so that no intermediate is larger. First it writes the keys and
+//! values of all tokens to a pool. Then it computes queries, attention, output projection and MLP, block by block. The
+//! last layer does the second part only for pooled rows, the last token of each conversation.
+//!
+//! Attention computes up to 64 query rows of one segment at a time. It reads the keys of the segment and its ancestors
+//! from that pool or from cached pages, in blocks that begin at absolute multiples of 64 positions, with an online
+//! softmax. A layer with a gated delta rule writes its inputs to a pool instead of keys and values, and passes states
+//! along the prefix tree. The matmul packs weights while they are loaded, and adds in a fixed order. Weights of 16 bits
+//! are widened to f32 in the cache. docs/design/numerics.md has the reasons.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{DeltaRuleSizes, Output, Rope};
 use collective::Activations;
 use protocol::checksum::embedded_row_checksum;
 use protocol::{PAGE_TOKENS, Partials};
 
-use crate::batch::PackedBatch;
+use crate::batch::{CacheAccess, PackedBatch};
 use crate::cache::PageChecksums;
 use crate::error::Result;
 use crate::forward::{Forward, Pending};
-use crate::layers::{Block, Embedding, LanguageHead, Loader, ScoreHeads, StepBuffers};
+use crate::layers::{
+    Block, DiskLayers, Embedding, Imitation, LanguageHead, Loader, RankFiles, ScoreHeads, StepBuffers,
+};
 use crate::ops::{self, DeltaRulePool, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
 use crate::plan::{RowBlock, StepPlan};
 use crate::pool_size::PoolSize;
+use crate::progress::StepProgress;
+use crate::residency::Residency;
 
 /// One rank of a model on the CPU.
 pub(crate) struct CpuModel {
     embedding: Embedding,
+    /// The first layers, which are in memory.
     layers: Vec<Block>,
+    /// The layers after these.
+    disk_layers: Option<DiskLayers>,
+    /// For each of all layers, true if it has a gated delta rule in place of attention.
+    has_delta_rule: Vec<bool>,
     final_norm: Norm,
     head: CpuHead,
     ropes: Vec<Rope>,
@@ -30,7 +49,9 @@ pub(crate) struct CpuModel {
     /// Number of this rank's key/value heads.
     kv_heads: usize,
     block_rows: usize,
+    imitation: Imitation,
     cache: Mutex<CachePool>,
+    progress: Arc<StepProgress>,
 }
 
 /// The part of a model that follows the final norm.
@@ -46,6 +67,17 @@ struct CachePool {
     checksums: PageChecksums,
 }
 
+/// A step on its way through the layers.
+struct RunningStep<'a> {
+    plan: &'a StepPlan,
+    /// The residual stream of each block of rows. After the last layer, that of each block of pooled rows.
+    blocks: Vec<Activations>,
+    buffers: StepBuffers,
+    access: &'a CacheAccess,
+    /// The pools of the layers that are still to come.
+    slots: std::slice::IterMut<'a, Slots>,
+}
+
 /// Number of query rows in a tile. Large enough to reuse a block of keys often, small enough to give every core some
 /// tiles.
 const TILE_ROWS: usize = 64;
@@ -53,75 +85,114 @@ const TILE_ROWS: usize = 64;
 // === impl CpuModel ===
 
 impl CpuModel {
-    /// Loads the layers with these indices, of the shard of the loader's rank.
+    /// Loads those weights of a rank that stay in memory.
+    ///
+    /// # Errors
+    /// If a tensor is missing or invalid.
+    pub(crate) fn open(files: &Arc<RankFiles>, residency: Residency, progress: Arc<StepProgress>) -> Result<Self> {
+        let loader = files.loader();
+        let all: Vec<_> = (0..files.shard.config.layers.len()).collect();
+        let Residency::Partial { layers, reads_ahead } = residency else {
+            return Ok(Self { progress, ..Self::load(&loader, &all)? });
+        };
+
+        let disk_layers = Some(DiskLayers::open(Arc::clone(files), layers, reads_ahead)?);
+        let head = match files.shard.config.output {
+            Output::Score | Output::Features => CpuHead::Scores(loader.heads()?),
+            Output::Labels => {
+                CpuHead::Labels(LanguageHead::on_disk(&files.shard, Arc::clone(&files.weights), Arc::clone(&progress)))
+            }
+        };
+        Ok(Self { disk_layers, progress, ..Self::new(&loader, files.embedding_on_disk()?, &all, layers, head)? })
+    }
+
+    /// Loads the layers with these indices into memory, of the shard of the loader's rank.
     ///
     /// # Errors
     /// If a tensor is missing or invalid.
     pub(crate) fn load(loader: &Loader<'_>, layers: &[usize]) -> Result<Self> {
+        let embedding = loader.embedding()?;
+        let head = match loader.shard.config.output {
+            Output::Score | Output::Features => CpuHead::Scores(loader.heads()?),
+            Output::Labels => CpuHead::Labels(LanguageHead::load(&loader.shard, loader.weights)?),
+        };
+        Self::new(loader, embedding, layers, layers.len(), head)
+    }
+
+    /// Creates a model of these layers, and loads the first `resident` of them.
+    fn new(
+        loader: &Loader<'_>,
+        embedding: Embedding,
+        layers: &[usize],
+        resident: usize,
+        head: CpuHead,
+    ) -> Result<Self> {
         let shard = &loader.shard;
         let config = &loader.shard.config;
         Ok(Self {
-            embedding: loader.embedding()?,
-            layers: layers.iter().map(|&index| Block::load(loader, index)).collect::<Result<_>>()?,
+            embedding,
+            layers: layers.iter().take(resident).map(|&index| Block::load(loader, index)).collect::<Result<_>>()?,
+            disk_layers: None,
+            has_delta_rule: layers.iter().map(|&index| shard.layer(index).delta_rule.is_some()).collect(),
             final_norm: loader.norm(&shard.final_norm())?,
-            head: match config.output {
-                Output::Score | Output::Features => CpuHead::Scores(loader.heads()?),
-                Output::Labels => CpuHead::Labels(LanguageHead::load(shard, loader.weights)?),
-            },
+            head,
             ropes: config.ropes.clone(),
             head_dim: config.head_dim,
             delta_rule: shard.delta_rule,
             kv_heads: shard.kv_heads,
             block_rows: block_rows(shard.intermediate),
+            imitation: Imitation::NONE,
             cache: Mutex::new(CachePool {
                 layers: layers.iter().map(|_| Slots::default()).collect(),
                 checksums: PageChecksums::default(),
             }),
+            progress: Arc::default(),
         })
+    }
+
+    /// Makes the model compute queries and keys like a device.
+    pub(crate) fn imitating(self, imitation: Imitation) -> Self {
+        Self { imitation, ..self }
     }
 
     /// Computes a step.
     pub(crate) fn forward(&self, batch: &PackedBatch) -> Result<Partials> {
         let plan = StepPlan::new(batch, self.block_rows, TILE_ROWS);
+        self.progress.track(self.has_delta_rule.len() * plan.blocks.len(), || self.compute(batch, &plan))
+    }
+
+    fn compute(&self, batch: &PackedBatch, plan: &StepPlan) -> Result<Partials> {
         let positions = plan.used_positions();
-        let mut step = StepBuffers {
+        let buffers = StepBuffers {
             ropes: self.ropes.iter().map(|rope| RopeTable::new(rope, &positions, self.head_dim)).collect(),
             pool: KvPool::new(batch.tokens.len(), self.kv_heads, self.head_dim, plan.segments.clone()),
             states: self.delta_rule.map_or_else(DeltaRulePool::default, |sizes| DeltaRulePool::new(sizes, batch)),
+            imitation: self.imitation,
             x: Activations::default(),
             y: Activations::default(),
             packed: PackedRows::default(),
             activated: PackedRows::default(),
+            progress: Arc::clone(&self.progress),
         };
 
-        let tokens = |rows: &RowBlock| &batch.tokens[rows.first_row()..rows.first_row() + rows.positions.len()];
-        let mut blocks: Vec<_> = plan.blocks.iter().map(|rows| self.embedding.forward(tokens(rows))).collect();
+        let mut blocks = Vec::with_capacity(plan.blocks.len());
+        for rows in &plan.blocks {
+            self.progress.tick()?;
+            blocks.push(self.embedding.forward(&batch.tokens[rows.first_row()..][..rows.positions.len()])?);
+        }
         let access = &batch.cache;
         let CachePool { layers: slots, checksums } = &mut *self.cache();
         let checksums = checksums.fold_step(&batch.segments, &batch.ends, access, &embedded_checksums(batch, &blocks));
 
-        let mut layers = self.layers.iter().zip(slots.iter_mut().map(|slots| LayerCache { slots, access }));
-        let Some((last_layer, mut last_cache)) = layers.next_back() else {
-            return self.head.forward(&[], &plan, batch);
-        };
-        for (layer, mut cache) in layers {
-            // queries attend to keys of other blocks, so all keys are computed first
-            layer.prepare(blocks.iter().zip(&plan.blocks), &mut step, &mut cache, OutputRows::All)?;
-            for (residual, rows) in blocks.iter_mut().zip(&plan.blocks) {
-                layer.forward(residual, rows, &mut step, &cache)?;
-            }
+        let mut step = RunningStep { plan, blocks, buffers, access, slots: slots.iter_mut() };
+        match &self.disk_layers {
+            None => step.apply_all(&self.layers, &mut std::iter::empty())?,
+            Some(disk_layers) => disk_layers.stream(|from_disk| step.apply_all(&self.layers, from_disk))?,
         }
 
-        last_layer.prepare(blocks.iter().zip(&plan.blocks), &mut step, &mut last_cache, OutputRows::Pooled)?;
-        let mut pooled = Vec::with_capacity(plan.pooled.len());
-        for rows in &plan.pooled {
-            let mut residual = gather_pooled(&blocks, &plan.blocks, rows); // (pooled rows, hidden)
-            last_layer.forward(&mut residual, rows, &mut step, &last_cache)?;
-            ops::norm_runs(&mut residual, &self.final_norm);
-            pooled.push(residual);
-        }
-
-        Ok(self.head.forward(&pooled, &plan, batch)?.with_path_checksums(&checksums))
+        let mut pooled = step.blocks;
+        pooled.iter_mut().for_each(|rows| ops::norm_runs(rows, &self.final_norm));
+        Ok(self.head.forward(&pooled, plan, batch)?.with_path_checksums(&checksums))
     }
 
     fn cache(&self) -> MutexGuard<'_, CachePool> {
@@ -138,11 +209,50 @@ impl Forward for CpuModel {
         let mut cache = self.cache();
         cache.checksums = PageChecksums::new(size.pages);
 
-        for (layer, slots) in self.layers.iter().zip(&mut cache.layers) {
-            *slots = match self.delta_rule.filter(|_| layer.has_delta_rule()) {
-                Some(sizes) => Slots::new(size.states, sizes.key_heads * ops::stored_state_len(&sizes)),
-                None => Slots::new(size.pages, 2 * self.kv_heads * PAGE_TOKENS * self.head_dim),
+        for (&has_delta_rule, slots) in self.has_delta_rule.iter().zip(&mut cache.layers) {
+            *slots = match self.delta_rule {
+                Some(sizes) if has_delta_rule => {
+                    Slots::new(size.states, sizes.key_heads * ops::stored_state_len(&sizes))
+                }
+                _ => Slots::new(size.pages, 2 * self.kv_heads * PAGE_TOKENS * self.head_dim),
             };
+        }
+        Ok(())
+    }
+}
+
+// === impl RunningStep ===
+
+impl RunningStep<'_> {
+    fn apply_all(&mut self, in_memory: &[Block], from_disk: &mut dyn Iterator<Item = Result<Block>>) -> Result<()> {
+        for layer in in_memory {
+            self.apply(layer)?;
+        }
+        for layer in from_disk {
+            self.apply(&layer?)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the next layer. The last one computes only the pooled rows.
+    fn apply(&mut self, layer: &Block) -> Result<()> {
+        let Self { plan, blocks, buffers, access, slots } = self;
+        let is_last = slots.len() == 1;
+        let Some(slots) = slots.next() else { return Ok(()) };
+        let mut cache = LayerCache { slots, access };
+
+        // queries attend to keys of other blocks, so all keys are computed first
+        let outputs = if is_last { OutputRows::Pooled } else { OutputRows::All };
+        layer.prepare(blocks.iter().zip(&plan.blocks), buffers, &mut cache, outputs)?;
+
+        let mut output_rows = &plan.blocks;
+        if is_last {
+            *blocks = plan.pooled.iter().map(|rows| gather_pooled(blocks, &plan.blocks, rows)).collect();
+            output_rows = &plan.pooled;
+        }
+        for (residual, rows) in blocks.iter_mut().zip(output_rows) {
+            layer.forward(residual, rows, buffers, &cache)?;
+            buffers.progress.advance()?;
         }
         Ok(())
     }
@@ -161,7 +271,7 @@ impl CpuHead {
                 }
                 Ok(partials.select(&plan.pooled_index))
             }
-            Self::Labels(head) => Ok(head.forward(pooled, &plan.pooled_index, &batch.labels)),
+            Self::Labels(head) => head.forward(pooled, &plan.pooled_index, &batch.labels),
         }
     }
 }

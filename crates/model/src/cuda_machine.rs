@@ -22,7 +22,7 @@ pub trait CudaMachine: Send + Sync {
     /// If it is missing.
     fn nccl_version(&self) -> Result<String>;
 
-    /// Loads the kernels on a GPU, and compares each with float64 on random numbers, in all dtypes.
+    /// Loads the kernels on a GPU, and compares each with float64 on random numbers, in all of its dtypes.
     ///
     /// # Errors
     /// If the GPU cannot be opened, or fails.
@@ -79,4 +79,12 @@ pub fn loaded_libraries() -> Vec<String> {
     let libraries = ["libcuda.so", "libcublasLt.so", "libnccl.so"];
     let nvidia_files = files.filter(|file| libraries.iter().any(|library| file.contains(library)));
     nvidia_files.map(str::to_owned).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Returns a message for each of NVIDIA's libraries that this process has passed over for another copy.
+pub fn skipped_libraries() -> Vec<String> {
+    #[cfg(feature = "cuda")]
+    return collective::library::skipped().iter().map(|problem| format!("skipped a library: {problem}")).collect();
+    #[cfg(not(feature = "cuda"))]
+    Vec::new()
 }

@@ -49,6 +49,9 @@ pub enum Error {
     /// The model does not accept a token sequence or a batch.
     #[error("{0}")]
     Sequence(String),
+    /// The step was cancelled.
+    #[error("the step was cancelled")]
+    Cancelled,
     /// The communication between the ranks failed.
     #[error(transparent)]
     Collective(#[from] collective::Error),

@@ -4,6 +4,7 @@ use architecture::{Config, DeltaRuleSizes, DeltaRuleTensors, Dtype, LayerTensors
 use protocol::{LABEL_OUTPUTS, MAX_LABELS, VOCAB_PARTS};
 
 use crate::cache::PageBytes;
+use crate::error::Result;
 use crate::pool_size::PoolSize;
 use crate::weights::{AdapterRanks, DeviceMatrix};
 
@@ -101,15 +102,18 @@ impl Footprint {
     /// Computes the memory of each of `world_size` ranks for numbers of `dtype` and steps of at most `step_tokens`
     /// tokens. `adapters` are computed beside the model. `world_size` must fit the model: see
     /// [`Config::check_world_size`].
+    ///
+    /// # Errors
+    /// If the model is no decoder.
     pub fn new(
         config: &Config,
         world_size: usize,
         dtype: Dtype,
         step_tokens: usize,
         adapters: &[AdapterRanks],
-    ) -> Self {
+    ) -> Result<Self> {
         // no rank has more parts of the vocabulary than the last one
-        Self::for_shard(&ModelShard::new(config, world_size - 1, world_size), dtype, step_tokens, adapters)
+        Ok(Self::for_shard(&ModelShard::new(config, world_size - 1, world_size)?, dtype, step_tokens, adapters))
     }
 
     pub(crate) fn for_shard(shard: &ModelShard, dtype: Dtype, step_tokens: usize, adapters: &[AdapterRanks]) -> Self {
@@ -212,8 +216,11 @@ impl StepBuffers<usize> {
 
 impl AdapterRanks {
     /// Returns the GPU memory of the adapter's weights on each of `world_size` ranks, in bytes.
-    pub fn gpu_bytes(&self, config: &Config, world_size: usize, dtype: Dtype) -> usize {
-        adapter_bytes(&ModelShard::new(config, 0, world_size), dtype.size(), self)
+    ///
+    /// # Errors
+    /// If the model is no decoder.
+    pub fn gpu_bytes(&self, config: &Config, world_size: usize, dtype: Dtype) -> Result<usize> {
+        Ok(adapter_bytes(&ModelShard::new(config, 0, world_size)?, dtype.size(), self))
     }
 }
 

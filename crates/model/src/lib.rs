@@ -8,6 +8,24 @@
 //! - [`LoadCheck`] has the steps that compare GPUs with the CPU.
 //!
 //! With the same [`numerics()`], the partial scores of a sequence have the same bits in every batch.
+//!
+//! | file | job |
+//! |---|---|
+//! | `weights/` | reads tensor slices from safetensors, and LoRA adapters |
+//! | `footprint.rs` | the GPU memory of a rank; needs no GPU |
+//! | `batch/`, `plan.rs` | `Packer` merges sequences into the prefix tree of a `PackedBatch`; the plan divides it into row blocks and query tiles |
+//! | `cache/` | a rank's side of the prefix cache: sizes, running checksums, and the check of each step against what the pool holds |
+//! | `compute.rs`, `available.rs`, `numerics.rs` | device and dtype; whether this machine has driver, kernels and libraries; everything else that the bits depend on |
+//! | `forward.rs` | the interface of both forward passes: submit a step, wait for it |
+//! | `pass.rs`, `load_check.rs` | the first layers and the steps with which GPUs are compared with the CPU |
+//! | `cpu.rs`, `layers/`, `ops/` | the forward pass on the CPU |
+//! | `encoder/` | the forward pass of encoder models, on the same operations |
+//! | `device/`, `kernels/` | the forward pass for GPUs: `cuda/` uses a GPU, `host.rs` emulates one on the CPU, `checks/` tests each kernel |
+//! | `trial/` | tests and measurements for a real GPU, with the feature `trial` |
+//!
+//! A sequence that is computed with an adapter starts with an id that stands for it, so that only sequences of one
+//! adapter share a prefix. The packer turns this id into the adapter of a segment. The matmul with the base's weights
+//! covers all rows, and each adapter adds its low-rank part to its own. On a GPU, two kernels do this for all adapters.
 
 mod available;
 mod batch;
@@ -17,6 +35,7 @@ mod cpu;
 mod cuda_machine;
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 mod device;
+mod encoder;
 mod error;
 mod footprint;
 mod forward;
@@ -32,10 +51,12 @@ mod pool_size;
 #[cfg(test)]
 #[path = "../build/portable/mod.rs"]
 mod portable;
+mod progress;
 #[cfg(test)]
 #[path = "../build/ptxas/mod.rs"]
 mod ptxas;
-mod sequence_model;
+mod residency;
+mod speed;
 mod stored_head;
 mod stored_weights;
 #[cfg(feature = "trial")]
@@ -45,36 +66,43 @@ mod weights;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use architecture::{Blueprint, Config, Dtype, Llama3Scaling, ModelShard, Output, Rope, RopeScaling};
+pub use architecture::{Backbone, Blueprint, Config, Dtype, Llama3Scaling, ModelShard, Output, Rope, RopeScaling};
 use collective::Collective;
 use protocol::Partials;
 
 pub use self::available::open_cuda;
 pub use self::batch::{
-    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, Span, adapter_of,
+    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, Sharing, Span, adapter_of,
     check_labels, tokens,
 };
 use self::cache::PoolContents;
 pub use self::cache::{PageBytes, cost_model};
-pub use self::compute::{AttentionKernel, Compute, Device, GpuOptions};
+pub use self::compute::{AttentionKernel, Compute, Device, GpuOptions, Projections};
 use self::cpu::CpuModel;
-pub use self::cuda_machine::{CudaMachine, DriverDescription, GpuMemory, GpuReport, loaded_libraries};
+pub use self::cuda_machine::{
+    CudaMachine, DriverDescription, GpuMemory, GpuReport, loaded_libraries, skipped_libraries,
+};
+use self::encoder::Bert;
+pub use self::encoder::{EncoderClassifier, TensorFiles};
 pub use self::error::{Error, Result};
 pub use self::footprint::Footprint;
 use self::forward::Forward;
 pub use self::forward::Pending;
-use self::layers::{Gates, Loader};
+use self::layers::{Gates, RankFiles};
 pub use self::load_check::{CacheCheck, LoadCheck};
 pub use self::numerics::{earlier_numerics, numerics};
 pub use self::pass::Pass;
 pub use self::pool_size::PoolSize;
-pub use self::sequence_model::{SequenceModel, TensorFiles, isolate};
+pub use self::progress::StepProgress;
+pub use self::residency::Residency;
+pub use self::speed::estimate_tokens_per_second;
 pub use self::stored_head::describe_head;
 pub use self::stored_weights::StoredWeights;
 pub use self::weight_files::{AdapterFiles, AdapterMode, WeightFiles};
 use self::weights::Weights;
 pub use self::weights::{
-    AdapterRanks, NO_HEAD_ADVICE, TensorShapes, adapter_bytes, bytes_to_load, check_unmerged, weight_bytes,
+    AdapterRanks, NO_HEAD_ADVICE, TensorShapes, WeightSizes, WeightsUsage, adapter_bytes, bytes_to_load,
+    check_unmerged, weight_bytes,
 };
 
 /// One rank of a reward model.
@@ -91,6 +119,15 @@ pub struct Model {
     /// The tokens behind each slot of the prefix cache.
     contents: Mutex<PoolContents>,
     forward: Box<dyn Forward>,
+}
+
+/// The options that only decoders on CPUs have.
+#[derive(Debug, Default)]
+pub struct CpuOptions {
+    /// The weights that stay in memory.
+    pub residency: Residency,
+    /// The receiver of the progress within steps.
+    pub progress: Arc<StepProgress>,
 }
 
 impl Model {
@@ -111,12 +148,30 @@ impl Model {
         collective: Arc<dyn Collective>,
         compute: &Compute,
     ) -> Result<(Self, Vec<String>)> {
+        Self::load_with(config, files, collective, compute, CpuOptions::default())
+    }
+
+    /// Loads a rank like [`load`](Self::load), with options for a CPU.
+    ///
+    /// # Errors
+    /// Those of [`load`](Self::load). The numbers of weights that stay on disk are checked by each step.
+    pub fn load_with(
+        config: &Config,
+        files: &WeightFiles,
+        collective: Arc<dyn Collective>,
+        compute: &Compute,
+        options: CpuOptions,
+    ) -> Result<(Self, Vec<String>)> {
         config.check_world_size(collective.world_size())?;
+        if let Backbone::Encoder(settings) = &config.backbone {
+            return Self::load_encoder(config, &files.base, compute, |tensors| Bert::load(tensors, config, settings));
+        }
         compute.check(config)?;
         compute.check_available()?;
 
-        let shard = ModelShard::new(config, collective.rank(), collective.world_size());
-        let (mut weights, adapted) = Weights::open_variants(&shard, files)?;
+        let shard = ModelShard::new(config, collective.rank(), collective.world_size())?;
+        let (weights, adapted) = Weights::open_variants(&shard, files)?;
+        let mut weights = weights.with_projections(&shard, compute.projections);
 
         // the heads come first, so that a checkpoint without one fails before the other weights are read
         weights.is_headless_base = !adapted.is_empty() && weights.head().is_none();
@@ -125,11 +180,12 @@ impl Model {
             base.into_iter().chain(&adapted).try_for_each(|weights| weights.check_head(&head))?;
         }
 
-        let loader = Loader { weights: &weights, adapted: &adapted, collective, shard };
+        let rank_files = Arc::new(RankFiles { shard, weights: Arc::new(weights), adapted, collective });
+        let RankFiles { shard, weights, adapted, .. } = &*rank_files;
         let forward: Box<dyn Forward> = match compute.device {
-            Device::Cpu => Box::new(CpuModel::load(&loader, &Pass::Model.layers(config))?),
+            Device::Cpu => Box::new(CpuModel::open(&rank_files, options.residency, options.progress)?),
             #[cfg(any(feature = "cuda", feature = "host-kernels"))]
-            _ => device::load(&loader, compute)?,
+            _ => device::load(&rank_files.loader(), compute)?,
             #[cfg(not(any(feature = "cuda", feature = "host-kernels")))]
             Device::Cuda(_) => return Err(Error::without_cuda()),
         };
@@ -140,7 +196,7 @@ impl Model {
             step_tokens: compute.step_tokens,
             adapters: adapted.len(),
             has_default_adapter: files.has_default(),
-            weight_bytes: weights.shard_bytes(&loader.shard, compute)?,
+            weight_bytes: weights.shard_bytes(shard, compute)?,
             contents: Mutex::new(PoolContents::new(PoolSize::NONE, config.delta_rule.is_some())),
             forward,
         };

@@ -1,7 +1,8 @@
 //! The check at load: steps that show whether the GPUs of a replica compute what the CPU does.
 //!
 //! The ranks compute them as [`Pass::LoadCheck`], with the weights, buffers and communicator that they serve with.
-//! - A few conversations with a shared prompt must be close to the CPU's results in f32.
+//! - A few conversations with a shared prompt must be close to the CPU's results. The CPU computes in f32, and
+//!   rounds queries and keys as the GPUs do.
 //! - So must the logits and the parts of the vocabulary that a language model's head computes from these layers.
 //! - In a full step, they and the sequences around them must keep their bits. This covers large matmuls, long tiles and
 //!   the overlap of communication and computation.
@@ -11,7 +12,7 @@ mod cache;
 
 use std::sync::Arc;
 
-use architecture::{Config, ModelShard, Output};
+use architecture::{Config, Dtype, ModelShard, Output};
 use collective::{Activations, Solo};
 use protocol::{MAX_LABELS, Outputs, Partials};
 
@@ -19,7 +20,7 @@ pub use self::cache::CacheCheck;
 use crate::batch::{ADAPTER_ID_BASE, PackedBatch, Packer};
 use crate::cpu::CpuModel;
 use crate::error::Result;
-use crate::layers::{LanguageHead, Loader};
+use crate::layers::{Imitation, LanguageHead, Loader};
 use crate::pass::{Pass, side_by_side};
 use crate::pool_size::PoolSize;
 use crate::weight_files::WeightFiles;
@@ -52,16 +53,16 @@ const ADAPTER_TOKENS: usize = 24;
 // === impl LoadCheck ===
 
 impl LoadCheck {
-    /// Creates the check for steps of at most `step_tokens` tokens. Reads the first layers, and computes them on the
-    /// threads of the calling rayon pool.
+    /// Creates the check for steps in `dtype` of at most `step_tokens` tokens. Reads the first layers, and computes
+    /// them on the threads of the calling rayon pool.
     ///
     /// # Errors
     /// If a tensor is missing or invalid.
-    pub fn new(config: &Config, files: &WeightFiles, step_tokens: usize) -> Result<Self> {
+    pub fn new(config: &Config, files: &WeightFiles, dtype: Dtype, step_tokens: usize) -> Result<Self> {
         let named_adapters = files.unmerged().count() - usize::from(files.has_default());
         let conversations = conversations(config, named_adapters, step_tokens);
         let batch = pack(config, &conversations);
-        let expected = compute_on_cpu(config, files, &batch)?;
+        let expected = compute_on_cpu(config, files, dtype, &batch)?;
 
         // a step is sorted by tokens, so these first tokens put the conversations in its middle
         let room = step_tokens - batch.tokens.len();
@@ -98,16 +99,25 @@ impl LoadCheck {
     /// Returns the largest distance between these outputs of the first part and the CPU's, relative to the length of
     /// the CPU's. It is infinite if a number is not finite.
     pub fn error(&self, outputs: &[Outputs]) -> f64 {
+        let pairs = outputs.iter().zip(self.expected.iter());
+        pairs.map(|(found, expected)| self.distance(found, expected.values)).fold(0.0, f64::max)
+    }
+
+    /// Returns the same measure for two results of the GPUs.
+    pub fn difference(&self, outputs: &[Outputs], expected: &[Outputs]) -> f64 {
+        let pairs = outputs.iter().zip(expected);
+        pairs.map(|(found, expected)| self.distance(found, &Vec::from_iter(expected.iter()))).fold(0.0, f64::max)
+    }
+
+    fn distance(&self, found: &Outputs, expected: &[f32]) -> f64 {
         // features, logits and parts are compared separately, so that the large numbers of one hide no error in another
         let first_part = self.hidden + MAX_LABELS;
         let groups = [0..self.hidden, self.hidden..first_part, first_part..self.expected.outputs()];
 
         let mut error: f64 = 0.0;
-        for (expected, found) in self.expected.iter().zip(outputs) {
-            for group in &groups {
-                let Some(expected) = expected.values.get(group.clone()) else { continue };
-                error = error.max(relative_distance(found.iter().skip(group.start), expected));
-            }
+        for group in groups {
+            let Some(expected) = expected.get(group.clone()) else { continue };
+            error = error.max(relative_distance(found.iter().skip(group.start), expected));
         }
         error
     }
@@ -123,14 +133,16 @@ fn relative_distance(found: impl Iterator<Item = f32>, expected: &[f32]) -> f64 
     if relative.is_nan() { f64::INFINITY } else { relative }
 }
 
-fn compute_on_cpu(model_config: &Config, files: &WeightFiles, batch: &PackedBatch) -> Result<Partials> {
+fn compute_on_cpu(model_config: &Config, files: &WeightFiles, dtype: Dtype, batch: &PackedBatch) -> Result<Partials> {
     let config = Pass::LoadCheck.config(model_config);
-    let shard = ModelShard::new(&config, 0, 1);
-    let language_shard = (model_config.output == Output::Labels).then(|| ModelShard::new(model_config, 0, 1));
+    let shard = ModelShard::new(&config, 0, 1)?;
+    let language_shard =
+        if model_config.output == Output::Labels { Some(ModelShard::new(model_config, 0, 1)?) } else { None };
     let (weights, adapted) = Weights::open_variants(language_shard.as_ref().unwrap_or(&shard), files)?;
 
     let loader = Loader { shard, weights: &weights, adapted: &adapted, collective: Arc::new(Solo) };
     let model = CpuModel::load(&loader, &Pass::LoadCheck.layers(&config))?;
+    let model = model.imitating(Imitation { pass: Pass::LoadCheck, dtype });
     let features =
         if files.has_default() { model.forward(&batch.with_default_adapter()) } else { model.forward(batch) }?;
     drop(model);
@@ -138,7 +150,7 @@ fn compute_on_cpu(model_config: &Config, files: &WeightFiles, batch: &PackedBatc
     let Some(language_shard) = language_shard else { return Ok(features) };
     let rows = Activations::new(features.clone().into_parts().0, config.hidden);
     let row_of: Vec<usize> = (0..features.len()).collect();
-    let labels = LanguageHead::load(&language_shard, &weights)?.forward(&[rows], &row_of, &batch.labels);
+    let labels = LanguageHead::load(&language_shard, &weights)?.forward(&[rows], &row_of, &batch.labels)?;
     Ok(side_by_side(&features, &labels))
 }
 

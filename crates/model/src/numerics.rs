@@ -1,10 +1,8 @@
 //! A description of everything except the checkpoint that the bits of a score depend on.
 
-#[cfg(feature = "cuda")]
-use architecture::ModelShard;
-use architecture::{Config, Output};
+use architecture::{Config, ModelShard, Output};
 
-use crate::compute::{AttentionKernel, Compute, Device};
+use crate::compute::{AttentionKernel, Compute, Device, Projections};
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 use crate::device;
 #[cfg(not(feature = "cuda"))]
@@ -13,6 +11,10 @@ use crate::error::Result;
 
 /// Version of the CPU kernels. Must grow with every change of the code that may change the bits of a score on the CPU.
 const KERNEL_VERSION: u32 = 3;
+/// Version of the code that only encoder models use. It grows in the same way.
+const ENCODER_VERSION: u32 = 1;
+/// Version of the blocks and the rounding of int16. Must grow with every change that affects only their bits.
+const INT16_VERSION: u32 = 1;
 /// Numbers of vector lanes that were part of the numerics in version 2 of the CPU kernels.
 const EARLIER_LANES: [usize; 3] = [4, 8, 16];
 
@@ -29,14 +31,11 @@ pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
     compute.check_available()?;
 
     let line = match compute.device {
-        Device::Cpu => {
-            let ranks = if config.sums_in_tree(world_size) { String::new() } else { format!(" tp={world_size}") };
-            format!("cpu {}{ranks} kernels={KERNEL_VERSION}", compute.dtype)
-        }
+        Device::Cpu => cpu_numerics(config, compute, world_size)?,
         #[cfg(feature = "cuda")]
         Device::Cuda(ordinal) => {
             let device = device::cuda::CudaDevice::open(ordinal, compute, std::sync::Arc::new(collective::Solo))?;
-            device.numerics(&device::WeightShape::all(&ModelShard::new(config, 0, world_size)), world_size)?
+            device.numerics(&device::WeightShape::all(&ModelShard::new(config, 0, world_size)?), world_size)?
         }
         #[cfg(not(feature = "cuda"))]
         Device::Cuda(_) => return Err(Error::without_cuda()),
@@ -53,13 +52,30 @@ pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
         AttentionKernel::Fast => "",
         AttentionKernel::Plain => " attention=plain",
     };
-    Ok(line + attention + output_suffix(config))
+    let bits = if compute.gpu.allow_varying_bits { " bits=varying" } else { "" };
+    Ok(line + attention + bits + output_suffix(config))
+}
+
+fn cpu_numerics(config: &Config, compute: &Compute, world_size: usize) -> Result<String> {
+    let dtype = compute.dtype_name();
+    let line = if config.backbone.is_encoder() {
+        format!("cpu {dtype} kernels={KERNEL_VERSION} encoder={ENCODER_VERSION}")
+    } else if ModelShard::new(config, 0, world_size)?.sums_in_tree() {
+        format!("cpu {dtype} kernels={KERNEL_VERSION}")
+    } else {
+        format!("cpu {dtype} tp={world_size} kernels={KERNEL_VERSION}")
+    };
+
+    Ok(match compute.projections {
+        Projections::Float => line,
+        Projections::Int16 => format!("{line} rounding={INT16_VERSION}"),
+    })
 }
 
 /// Returns the numerics that the previous version of the kernels had for the same weights, with any vector width and
 /// number of ranks. Each of them stands for these weights. Empty if the kernels of the device have not changed.
 pub fn earlier_numerics(config: &Config, compute: &Compute) -> Vec<String> {
-    if compute.device != Device::Cpu || config.output == Output::Labels {
+    if compute.device != Device::Cpu || compute.projections == Projections::Int16 || config.output == Output::Labels {
         return Vec::new();
     }
 

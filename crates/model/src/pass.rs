@@ -18,6 +18,9 @@ pub enum Pass {
 const MAX_CHECK_WINDOW: usize = 72;
 /// Maximum soft cap of the check. Gemma-2's cap of 50 changes so little that a kernel without it would pass.
 const MAX_CHECK_SOFT_CAP: f64 = 2.0;
+/// Maximum size of the biases of queries and keys in the check. Those of Qwen2.5 exceed 100, where bf16 has only whole
+/// numbers. An input that differs in its last bit then rounds some keys the other way, which looks like a fault.
+const MAX_CHECK_BIAS: f32 = 2.0;
 
 impl Pass {
     /// Returns the number of values per conversation.
@@ -59,6 +62,14 @@ impl Pass {
         match self {
             Self::Model => soft_cap,
             Self::LoadCheck => soft_cap.min(MAX_CHECK_SOFT_CAP),
+        }
+    }
+
+    /// Returns the bias of a query or key for a model that has this one.
+    pub(crate) fn bias(self, bias: f32) -> f32 {
+        match self {
+            Self::Model => bias,
+            Self::LoadCheck => bias.clamp(-MAX_CHECK_BIAS, MAX_CHECK_BIAS),
         }
     }
 

@@ -15,7 +15,7 @@ use crate::weights::Weights;
 /// # Errors
 /// Those of loading the head: the files have none, or another one than expected. Those of applying the adapter.
 pub fn describe_head(config: &Config, base: &[PathBuf], adapter: Option<&AdapterFiles>) -> Result<Option<String>> {
-    let shard = ModelShard::new(config, 0, 1);
+    let shard = ModelShard::new(config, 0, 1)?;
     let Some(slice) = shard.head() else { return Ok(None) };
     let weights = Weights::open_model(&shard, base, adapter)?;
     weights.check_head(&slice)?;

@@ -24,7 +24,7 @@ impl StoredWeights {
         // the tensors say which head there is, whichever one is to be trained
         config.head = None;
 
-        let weights = Weights::open_model(&ModelShard::new(&config, 0, 1), &files.base, files.merged())?;
+        let weights = Weights::open_model(&ModelShard::new(&config, 0, 1)?, &files.base, files.merged())?;
         Ok(Self { config, weights })
     }
 

@@ -139,6 +139,7 @@ impl Config {
         let cross_encoder = match &sources.cross_encoder {
             Some(files) => Some(CrossEncoderSettings::read(
                 files,
+                sources.model_config.as_deref(),
                 fields.take("model_max_length").as_ref(),
                 sources.max_positions,
             )?),

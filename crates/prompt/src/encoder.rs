@@ -27,7 +27,7 @@ use crate::template::ChatTemplate;
 use crate::tokenizer::{EncodeLimits, Tokenizer, TokenizerClass};
 use crate::{
     Batch, BosRule, Encoded, EndRule, Error, FinalToken, Input, ItemError, ItemErrorKind, Message, Normalization,
-    Options, Pooling, Reasoning, Role, Sources, Steps, TemplateSource, polar, strict,
+    Options, Pooling, Reasoning, Role, SavedActivation, Sources, Steps, TemplateSource, polar, strict,
 };
 
 /// Bytes of memory that the tokenizer needs for each byte of text that it encodes in one call. The worst case is a text
@@ -73,6 +73,7 @@ pub struct Encoder {
     response_start: Vec<u32>,
     compares_responses: bool,
     normalization: Option<Normalization>,
+    saved_activation: Option<SavedActivation>,
     vocab_size: Option<u32>,
 
     warnings: Vec<String>,
@@ -98,7 +99,9 @@ impl Encoder {
         let has_chat_roles = files.template.is_some() && !files.has_pair_roles();
         let ModelFiles { config, tokenizer_file, class, template, .. } = files;
 
+        let saved_activation = config.cross_encoder.as_ref().and_then(|settings| settings.activation.clone());
         let mut warnings = config.warnings.clone();
+        warnings.extend(saved_activation.as_ref().and_then(SavedActivation::warning));
         if has_chat_roles && config.cross_encoder.is_some() {
             warnings.push(CHAT_ROLES_WARNING.to_owned());
         }
@@ -149,6 +152,7 @@ impl Encoder {
             response_start: sources.response_start.clone(),
             compares_responses: config.rule.compares_responses,
             normalization: config.model.normalization,
+            saved_activation,
             vocab_size: sources.vocab_size,
             warnings,
             pipeline_warning: has_other_pipeline.then(|| class.replaced_pipeline_warning()),
@@ -228,6 +232,11 @@ impl Encoder {
     /// Returns the normalization of the model's scores, if config.json has one.
     pub fn normalization(&self) -> Option<Normalization> {
         self.normalization
+    }
+
+    /// Returns the activation that was saved with a cross-encoder.
+    pub fn saved_activation(&self) -> Option<&SavedActivation> {
+        self.saved_activation.as_ref()
     }
 
     /// Returns warnings for the operator: unknown fields, a template that always fails.

@@ -40,6 +40,7 @@
 //!   same ids, which is the case after an added token; see [`Batch::tokenized_bytes`]. An encoder [with a
 //!   cache](Encoder::with_cache) does the same for conversations that share a prompt and arrive one by one.
 
+mod activation;
 mod cache;
 mod config;
 mod encoded;
@@ -73,6 +74,7 @@ mod tokenizer;
 mod unread;
 mod variables;
 
+pub use activation::SavedActivation;
 pub use config::{CrossEncoderSources, Sources, TemplateSource, chat_template, saved_max_length};
 pub use encoded::{Batch, Bos, Encoded};
 pub use encoder::{Encoder, QuestionEncoder, QuestionText};
@@ -88,8 +90,9 @@ pub use pooling::Pooling;
 pub use probe::{Omissions, Probe, shows_verbatim};
 pub use properties::encoding_properties;
 pub use reader::{
-    COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, OPTIONAL_COLUMNS, RUBRIC_FIELD, Record,
-    find_rubric, join_columns, split_columns, split_elements, standard_name,
+    COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, OPTIONAL_COLUMNS, Placeholder,
+    RUBRIC_FIELD, Record, find_column, find_rubric, find_rubric_in, join_columns, placeholders, row_rubric,
+    split_columns, split_elements, standard_name,
 };
 pub use reasoning::REASONING_FIELDS;
 pub use rendered::{is_rendered, parse_rendered, strip_turn_end};

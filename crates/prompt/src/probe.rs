@@ -9,10 +9,13 @@
 
 mod passages;
 
+use std::collections::BTreeSet;
+
 use memchr::memmem;
 use serde_json::{Map, Value};
 
 use self::passages::split_at_tags;
+use crate::reader::names::{CALL_ID_KEYS, SERVER_KEYS, TEMPLATE_CALL_FIELDS, is_annotation};
 use crate::reasoning::OMITTED_REASONING;
 use crate::variables::TOOLS;
 use crate::{Input, ItemError, Message, Part, REASONING_FIELDS, Role, TemplateVariables, Unread};
@@ -21,10 +24,6 @@ use crate::{Input, ItemError, Message, Part, REASONING_FIELDS, Role, TemplateVar
 const MARKER_PREFIX: &str = "7314159265";
 const MARKER_NUMBER_DIGITS: usize = 8;
 
-/// The field of a message with tool calls, and those that only a few templates know.
-const CALL_FIELDS: [&str; 3] = ["tool_calls", "function_calls", "toolCalls"];
-/// The fields of a tool call that only identify it.
-const CALL_ID_FIELDS: [&str; 5] = ["id", "call_id", "type", "index", "status"];
 /// Fields in which some servers repeat the reasoning of [`REASONING_FIELDS`], or return it instead.
 const OTHER_REASONING_FIELDS: [&str; 4] = ["reasoningContent", "reasoning_text", "thought", "thoughts"];
 /// The fields with the prose of a tool or a document. Templates branch on the others.
@@ -34,11 +33,15 @@ const PROSE_FIELDS: [&str; 4] = ["description", "text", "content", "contents"];
 const SEARCH_KEY_BYTES: usize = 16;
 /// Maximum number of places with the right start at which a text is compared.
 const MAX_SEARCH_CANDIDATES: usize = 8;
+/// Maximum number of keywords, each of which takes a search. Further ones are marked.
+const MAX_KEYWORDS: usize = 32;
 
 /// The texts that were marked. Text `i` is between the markers `2i` and `2i + 1`.
 #[derive(Default)]
 pub struct Probe {
     texts: Vec<MarkedText>,
+    /// Single words in unknown fields. A template may branch on them, so they get no markers.
+    keywords: BTreeSet<String>,
 }
 
 struct MarkedText {
@@ -106,6 +109,7 @@ impl Probe {
         let mut marked = Vec::with_capacity(messages.len());
         for (index, message) in messages.iter().enumerate() {
             let mut fields = message.clone().into_fields();
+            self.mark_other_fields(&mut fields, message);
             let has_calls = self.mark_calls(&mut fields);
             let part = match message.role() {
                 Role::System | Role::Developer => Part::System,
@@ -130,10 +134,38 @@ impl Probe {
         Ok(marked)
     }
 
+    /// Marks the unknown fields of a message, unless they repeat its content or its reasoning.
+    fn mark_other_fields(&mut self, fields: &mut Map<String, Value>, message: &Message) {
+        let known = [reasoning_fields(fields), &TEMPLATE_CALL_FIELDS, &["content"]].concat();
+        let known_texts: Vec<_> = known.iter().filter_map(|name| message.fields().get(*name)?.as_str()).collect();
+        for (name, value) in fields {
+            if !known.contains(&name.as_str()) && !is_annotation(name) {
+                self.mark_unknown(value, &known_texts);
+            }
+        }
+    }
+
+    fn mark_unknown(&mut self, value: &mut Value, known_texts: &[&str]) {
+        match value {
+            Value::String(text) if known_texts.contains(&text.as_str()) => {}
+            Value::String(text) if is_keyword(text) && self.keywords.len() < MAX_KEYWORDS => {
+                self.keywords.insert(text.clone());
+            }
+            Value::String(text) => *text = self.mark_text(text, Part::OtherFields),
+            Value::Array(list) => list.iter_mut().for_each(|element| self.mark_unknown(element, known_texts)),
+            Value::Object(fields) => {
+                for (_, field) in fields.iter_mut().filter(|(name, _)| !is_annotation(name)) {
+                    self.mark_unknown(field, known_texts);
+                }
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+        }
+    }
+
     /// Marks the tool calls of a message. Returns true if it has any.
     fn mark_calls(&mut self, fields: &mut Map<String, Value>) -> bool {
         let texts_before = self.texts.len();
-        for name in CALL_FIELDS {
+        for name in TEMPLATE_CALL_FIELDS {
             if let Some(calls) = fields.get_mut(name) {
                 self.mark_call(calls);
             }
@@ -149,7 +181,7 @@ impl Probe {
             Value::Array(calls) => calls.iter_mut().for_each(|call| self.mark_call(call)),
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    if !CALL_ID_FIELDS.contains(&name.as_str()) {
+                    if !CALL_ID_KEYS.contains(&name.as_str()) && !SERVER_KEYS.contains(&name.as_str()) {
                         self.mark_value(value, Part::ToolCalls);
                     }
                 }
@@ -165,11 +197,8 @@ impl Probe {
             self.add(OMITTED_REASONING, part, MarkedForm::Passage);
         }
 
-        let has_usual_field = REASONING_FIELDS.iter().any(|name| fields.get(*name).is_some_and(|value| value != ""));
-        let names: &[&str] = if has_usual_field { &REASONING_FIELDS } else { &OTHER_REASONING_FIELDS };
-
         let mut replacements: Vec<(Value, Value)> = Vec::new();
-        for name in names {
+        for name in reasoning_fields(fields) {
             let Some(value) = fields.get_mut(*name) else { continue };
             if let Some((_, marked)) = replacements.iter().find(|(original, _)| original == value) {
                 value.clone_from(marked);
@@ -243,6 +272,12 @@ impl Probe {
         [first, first + 1].map(|number| format!("{MARKER_PREFIX}{number:0MARKER_NUMBER_DIGITS$}"))
     }
 
+    /// Returns the part of the keywords, if a rendered text lacks one.
+    fn find_keywords(&self, rendered: &str) -> Unread {
+        let has_all = self.keywords.iter().all(|word| rendered.contains(word));
+        if has_all { Unread::default() } else { Part::OtherFields.into() }
+    }
+
     /// Looks for the markers in the text that was rendered from the marked input.
     pub fn find_markers(&self, rendered: &str) -> Omissions {
         let mut found = vec![[false; 2]; self.texts.len()];
@@ -254,7 +289,7 @@ impl Probe {
             }
         }
 
-        let mut unread = Unread::default();
+        let mut unread = self.find_keywords(rendered);
         let mut absent = Unread::default();
         let mut present = Unread::default();
         for (text, [has_start, has_end]) in self.texts.iter().zip(found) {
@@ -276,7 +311,7 @@ impl Probe {
     /// Looks for the texts themselves in the text that was rendered from the original input. This is the way out if a
     /// template refuses the marked input, because it accepts only certain texts.
     pub fn find_texts(&self, rendered: &str) -> Omissions {
-        let mut unread = Unread::default();
+        let mut unread = self.find_keywords(rendered);
         let mut rest = rendered;
         for MarkedText { part, text, .. } in &self.texts {
             if unread.contains(*part) {
@@ -290,6 +325,16 @@ impl Probe {
         }
         Omissions { unread, lost: Unread::default() }
     }
+}
+
+/// Returns the names of the fields in which a message may have its reasoning.
+fn reasoning_fields(fields: &Map<String, Value>) -> &'static [&'static str] {
+    let has_usual_field = REASONING_FIELDS.iter().any(|name| fields.get(*name).is_some_and(|value| value != ""));
+    if has_usual_field { &REASONING_FIELDS } else { &OTHER_REASONING_FIELDS }
+}
+
+fn is_keyword(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
 }
 
 /// Returns the content of a message, or the text of each of its parts.

@@ -8,6 +8,7 @@ mod marker;
 mod prompt;
 mod role_tokens;
 
+pub(crate) use self::marker::strip_response_end;
 pub use self::marker::strip_turn_end;
 use self::marker::{END_TOKENS, find_marker, strip_end_tokens, strip_known_end, strip_start_tokens};
 pub(crate) use self::prompt::parse_rendered_prompt;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::ops::{BitAnd, BitOr, Sub};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde::{Serialize, Serializer};
 
@@ -37,17 +37,21 @@ pub enum Part {
     SecondText,
     /// Images, videos or sounds in columns of a row.
     Media,
+    /// Text in fields of a message that neither the reader nor the template knows.
+    OtherFields,
+    /// `token_type_ids` that are all 0, for a model that gives the second text of a pair the type 1.
+    TokenTypes,
 }
 
 /// The parts of which some text does not reach the model. Truncation is reported apart from them.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Unread(u16);
+pub struct Unread(u32);
 
 // === impl Part ===
 
 impl Part {
     /// All parts.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::Prompt,
         Self::Response,
         Self::System,
@@ -62,6 +66,8 @@ impl Part {
         Self::Rubric,
         Self::SecondText,
         Self::Media,
+        Self::OtherFields,
+        Self::TokenTypes,
     ];
 
     /// Returns the name in results, headers and metrics.
@@ -81,6 +87,8 @@ impl Part {
             Self::Rubric => "rubric",
             Self::SecondText => "second_text",
             Self::Media => "media",
+            Self::OtherFields => "other_fields",
+            Self::TokenTypes => "token_types",
         }
     }
 
@@ -100,6 +108,10 @@ impl Part {
             Self::Rubric => "use a judge that shows it (--judge), or leave it out",
             Self::SecondText => "give the row one conversation, or a prompt with its responses",
             Self::Media => "the model reads only text, so leave out rows that need more",
+            Self::OtherFields => {
+                "a message has text in a field of unknown meaning: move it to content, or leave it out"
+            }
+            Self::TokenTypes => "the model gets the type 1 after the first separator, whatever token_type_ids says",
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",
         }
     }
@@ -141,7 +153,7 @@ impl Unread {
 
     /// Logs a warning for each part, once in the life of the process: a trainer sends the same parts in every request.
     pub fn warn_once(self) {
-        static WARNED: AtomicU16 = AtomicU16::new(0);
+        static WARNED: AtomicU32 = AtomicU32::new(0);
 
         if self.is_empty() {
             return;
@@ -155,7 +167,7 @@ impl Unread {
 
 impl From<Part> for Unread {
     fn from(part: Part) -> Self {
-        Self(1 << part as u16)
+        Self(1 << part as u32)
     }
 }
 

@@ -9,6 +9,8 @@ use std::sync::Arc;
 pub struct Fingerprints {
     /// The fingerprint of the model without an adapter.
     pub model: Arc<str>,
+    /// The digest of the model's files, without named adapters; None if the replica does not tell it.
+    pub digest: Option<String>,
     /// True if the model has no reward head, and only its adapters have scores.
     pub is_only_a_base: bool,
     /// The fingerprint of each adapter, by name.

@@ -72,7 +72,7 @@ pub fn legacy_configured_replica(replica: &str, generation: u64) -> &str {
 }
 
 /// Returns a name as a part of a key. Characters that a key cannot have are written as `=` and their hexadecimal code.
-fn escape(name: &str) -> String {
+pub fn escape(name: &str) -> String {
     let mut escaped = String::new();
     for byte in name.bytes() {
         if byte.is_ascii_alphanumeric() || b"-_.:@+".contains(&byte) {

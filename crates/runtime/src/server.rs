@@ -44,7 +44,7 @@ use tower::Service as _;
 use self::bodies::BodyLimiter;
 pub use self::bodies::{BodyLimits, BodyReservation, Refused, TenantResolver};
 use self::ledger::HeldBytes;
-pub use self::ledger::Permit;
+pub use self::ledger::{Ledger, Permit};
 use self::slots::{ConnectionSlot, ConnectionSlots, OpenRequest};
 use crate::config::{BytesText, DurationText};
 use crate::metrics::{counter, gauge};

@@ -13,6 +13,10 @@
 //! | `run` | the training loop: examples, evaluations, the saved state and the trained model |
 //!
 //! The results do not depend on the number of threads: sums over batches have a fixed order.
+//!
+//! The tokens that both responses of a pair start with are computed once. The graph ends at the rewards: losses and
+//! their derivatives are plain functions of the crate `fit`. Attention, norm and gate have their own derivatives,
+//! because candle's fused operations end gradients silently (docs/design/formats.md).
 
 mod adamw;
 mod delta_rule;
@@ -52,6 +56,9 @@ pub enum Error {
         /// The number of the step, from 1.
         step: usize,
     },
+    /// The model is no decoder.
+    #[error(transparent)]
+    Architecture(#[from] architecture::Error),
     /// An operation on tensors failed.
     #[error(transparent)]
     Tensor(#[from] candle_core::Error),

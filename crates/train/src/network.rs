@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use architecture::{Config, DeltaRuleSizes, Layer, LayerNorms, LayerTensors, ModelShard, QkvMatrices, Rope, RopePairs};
+use architecture::{
+    Blueprint, Config, DeltaRuleSizes, Layer, LayerNorms, LayerTensors, ModelShard, QkvMatrices, Rope, RopePairs,
+};
 use candle_core::{Device, Result, Tensor};
 
 use crate::delta_rule::{DeltaRuleLayer, DeltaRuleSettings};
@@ -13,6 +15,7 @@ use crate::parameters::{Projection, WeightReader};
 /// The weights of a reward model, except its head.
 pub(crate) struct Network {
     config: Config,
+    blueprint: &'static Blueprint,
     embedding: Tensor,
     layers: Vec<Block>,
     final_norm: Tensor,
@@ -56,7 +59,7 @@ pub(crate) struct BatchLayout {
 impl Network {
     /// Reads the weights. The layers from `lowest_trained` on are trained.
     pub(crate) fn read(config: &Config, lowest_trained: usize, reader: &mut WeightReader<'_>) -> crate::Result<Self> {
-        let shard = ModelShard::new(config, 0, 1);
+        let shard = ModelShard::new(config, 0, 1)?;
         let embedding = shard.embedding();
         let embedding = reader.stored(&embedding.name, &embedding.shape, lowest_trained == 0)?;
         let layers = (0..config.layers.len()).map(|layer| Block::read(&shard, layer, layer >= lowest_trained, reader));
@@ -66,6 +69,7 @@ impl Network {
             final_norm: reader.vector(&shard.final_norm(), true)?,
             frequencies: reader.stored.frequencies.clone(),
             config: config.clone(),
+            blueprint: shard.blueprint(),
         })
     }
 
@@ -83,7 +87,7 @@ impl Network {
 
     /// Returns the cosines and sines of the angles at these positions, times the attention factor.
     fn rotation(&self, rope: &Rope, frequencies: &[f32], positions: &[u32]) -> Rotation {
-        let RopePairs::Halves = self.config.blueprint.rope_pairs;
+        let RopePairs::Halves = self.blueprint.rope_pairs;
         // the products are f32 numbers, as in transformers
         let angles =
             positions.iter().flat_map(|&position| frequencies.iter().map(move |angle| position as f32 * angle));
@@ -102,7 +106,7 @@ impl Network {
 
     /// Returns the input of the first layer, [rows, hidden].
     pub(crate) fn embed(&self, batch: &BatchLayout) -> Result<Tensor> {
-        let scale = self.config.blueprint.embedding_scale.factor(self.config.hidden, architecture::Dtype::F32);
+        let scale = self.blueprint.embedding_scale.factor(self.config.hidden, architecture::Dtype::F32);
         let rows = self.embedding.index_select(&batch.tokens, 0)?;
         if scale == 1.0 { Ok(rows) } else { rows * scale }
     }
@@ -122,7 +126,7 @@ impl Network {
         let y = self.norm(&x, before_mlp)?;
         let gate = block.gate.apply(&y)?;
         let up = block.up.apply(&y)?;
-        let y = block.down.apply(&ops::gated(self.config.blueprint.activation, &gate, &up)?)?;
+        let y = block.down.apply(&ops::gated(self.blueprint.activation, &gate, &up)?)?;
         x + self.optional_norm(y, after_mlp.as_ref())?
     }
 
@@ -180,7 +184,7 @@ impl Network {
     }
 
     fn norm(&self, x: &Tensor, weight: &Tensor) -> Result<Tensor> {
-        let offset = self.config.blueprint.norm_weight.offset();
+        let offset = self.blueprint.norm_weight.offset();
         ops::norm(x, weight, offset.into(), self.config.norm_eps.into())
     }
 

@@ -201,8 +201,11 @@ impl WeightReader<'_> {
 }
 
 /// Returns the names of the modules with a matrix, such as `q_proj`.
-pub fn module_names(config: &Config) -> Vec<String> {
-    let shard = architecture::ModelShard::new(config, 0, 1);
+///
+/// # Errors
+/// If the model is no decoder.
+pub fn module_names(config: &Config) -> Result<Vec<String>> {
+    let shard = architecture::ModelShard::new(config, 0, 1)?;
     let mut names = Vec::new();
     for layer in (0..config.layers.len()).map(|index| shard.layer(index)) {
         for name in layer.matrices().map(|matrix| module_name(&matrix.name)) {
@@ -211,7 +214,7 @@ pub fn module_names(config: &Config) -> Vec<String> {
             }
         }
     }
-    names
+    Ok(names)
 }
 
 /// Returns the last part of a module's name: `q_proj`.

@@ -56,7 +56,7 @@ fn configs() -> BTreeMap<&'static str, Config> {
         }
 
         let config = Config::parse_for(Output::Features, &folder, &config.to_string()).unwrap();
-        configs.insert(config.blueprint.name, config);
+        configs.insert(config.backbone.name(), config);
     }
     assert_eq!(configs.len(), architecture::ARCHITECTURES.len());
     configs

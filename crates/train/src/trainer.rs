@@ -88,7 +88,7 @@ impl Trainer {
         stored: &StoredModel<'_>,
         settings: TrainerSettings,
     ) -> Result<Self> {
-        let known_modules = module_names(config);
+        let known_modules = module_names(config)?;
         if let Method::LowRank { modules, .. } = &settings.method
             && let Some(name) = modules.iter().find(|name| !known_modules.contains(name))
         {

@@ -133,7 +133,7 @@ and nodes with TLS would still dial each other without it.
 {{- if $change }}
 {{- $selector := printf "app.kubernetes.io/instance=%s,app.kubernetes.io/component=etcd" .Release.Name }}
 {{- fail (printf `%s. Keep the value, or start a new etcd:
-  1. back up the API keys that are in etcd (docs/kubernetes.md, "Back up and restore etcd")
+  1. back up the API keys that are in etcd (docs/runbook.md#back-up-and-restore-etcd)
   2. kubectl --namespace %s delete statefulset,pvc --selector %s
   3. run this command again, and restore the keys` $change .Release.Namespace $selector) }}
 {{- end }}

@@ -55,6 +55,7 @@ volumes:
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 - name: POD_IP
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
+- {name: XDG_CACHE_HOME, value: /tmp/cache}
 {{- if not (hasPrefix "/" .model.model) }}
 - {name: HF_HUB_CACHE, value: /models/{{ .name }}}
 {{- end }}

@@ -1,4 +1,4 @@
-{{/* The permitted connections, as listed in docs/cluster.md. */}}
+{{/* The permitted connections, as listed in docs/reference/cluster.md#ports. */}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $scrapers := .Values.networkPolicy.scrapers }}
 {{- $gateways := fromYaml (include "assay.peer" (dict "root" . "part" "gateway")) }}

@@ -28,7 +28,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{CommandFactory as _, Parser as _};
+use clap::CommandFactory as _;
 use runtime::telemetry::{self, Format, Telemetry};
 
 use self::commands::{Args, Command};
@@ -47,7 +47,7 @@ fn main() -> ExitCode {
         }
     }
 
-    let Args { log, command } = Args::try_parse().unwrap_or_else(|error| commands::add_suggestion(error).exit());
+    let Args { log, command } = commands::parse();
 
     run(command, log.as_deref()).unwrap_or_else(|error| {
         print_error(&error);

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use architecture::{Config, Family, Output};
+use architecture::{Backbone, Config, Family, Output};
 use checkpoint::Checkpoint;
 use prompt::Sources;
 use serde_json::Value;
@@ -42,7 +42,7 @@ pub(crate) fn find_refused_choice(spec: &ModelSpec, has_adapter: bool, is_for_ga
 
 /// Lets a DeBERTa without absolute positions read more tokens than config.json states. No weights depend on that number.
 pub(crate) fn with_relative_positions(mut config: Config) -> Config {
-    if let Some(settings) = &mut config.bidirectional
+    if let Backbone::Encoder(settings) = &mut config.backbone
         && settings.deberta.as_ref().is_some_and(|deberta| !deberta.has_absolute_positions)
     {
         settings.stored_positions = settings.stored_positions.max(MAX_RELATIVE_POSITIONS);
@@ -55,7 +55,7 @@ pub(crate) fn with_relative_positions(mut config: Config) -> Config {
 /// # Errors
 /// If the tokenizer cannot be read, or gives a type that the model lacks.
 pub(crate) fn with_type_separator(mut config: Config, checkpoint: &Checkpoint, sources: &Sources) -> Result<Config> {
-    let Some(settings) = &mut config.bidirectional else { return Ok(config) };
+    let Backbone::Encoder(settings) = &mut config.backbone else { return Ok(config) };
     let separator = prompt::type_separator(sources).map_err(|error| tokenizer_error(checkpoint, &error))?;
 
     if separator.is_some() && settings.token_types == 1 {

@@ -35,7 +35,7 @@ impl ModelEncoding {
         let variant = model.default_variant();
         let config = &variant.config;
         let mut values = vec![
-            ("model_type", config.blueprint.name.to_owned()),
+            ("model_type", config.backbone.name().to_owned()),
             ("vocab_size", config.vocab.to_string()),
             ("max_position_embeddings", config.max_positions.to_string()),
             (OUTPUTS, json!([config.outputs(), config.output_names()]).to_string()),

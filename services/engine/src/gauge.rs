@@ -1,4 +1,4 @@
-//! Measures the free memory of this machine, within the limits of the process's control groups, and of GPUs.
+//! Measures the free memory of this machine, within the limits of the process and its control groups, and of GPUs.
 
 use std::fs::read_to_string;
 use std::path::Path;
@@ -15,23 +15,30 @@ struct CgroupFiles {
     controller: &'static str,
     limit: &'static str,
     usage: &'static str,
-    /// The field of memory.stat with the page cache that can be freed.
-    inactive_file: &'static str,
+    /// The fields of memory.stat with the page cache, which can be freed. Weights that were read twice are active.
+    page_cache: [&'static str; 2],
 }
 
 const CGROUP_FOLDER: &str = "/sys/fs/cgroup";
 const CGROUP_VERSIONS: [CgroupFiles; 2] = [
-    CgroupFiles { controller: "", limit: "memory.max", usage: "memory.current", inactive_file: "inactive_file" },
+    CgroupFiles {
+        controller: "",
+        limit: "memory.max",
+        usage: "memory.current",
+        page_cache: ["inactive_file", "active_file"],
+    },
     CgroupFiles {
         controller: "memory",
         limit: "memory.limit_in_bytes",
         usage: "memory.usage_in_bytes",
-        inactive_file: "total_inactive_file",
+        page_cache: ["total_inactive_file", "total_active_file"],
     },
 ];
 
 /// The most memory of a GPU that the driver and a context without a model take.
 const MAX_IDLE_GPU_BYTES: usize = 2 << 30;
+/// The address space that glibc reserves for the heaps of threads without using it: eight of 64 MiB for each core.
+const HEAP_BYTES_PER_CORE: usize = 512 << 20;
 
 // === impl SystemGauge ===
 
@@ -50,7 +57,19 @@ impl MemoryGauge for SystemGauge {
 fn free_in_machine() -> Option<usize> {
     let machine = parse_field(&read_to_string("/proc/meminfo").ok()?, "MemAvailable:").map(|kib| kib * 1024);
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
-    machine.into_iter().chain(free_in_cgroups(Path::new(CGROUP_FOLDER), &groups)).min()
+    let limits = read_to_string("/proc/self/limits").unwrap_or_default();
+    let status = read_to_string("/proc/self/status").unwrap_or_default();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+
+    let in_cgroups = free_in_cgroups(Path::new(CGROUP_FOLDER), &groups);
+    [machine, in_cgroups, free_in_limits(&limits, &status, cores)].into_iter().flatten().min()
+}
+
+/// Returns the memory that `ulimit -v` and `ulimit -d` leave to a process, by its files in /proc.
+fn free_in_limits(limits: &str, status: &str, cores: usize) -> Option<usize> {
+    let left = |limit, used| Some(parse_field(limits, limit)?.saturating_sub(1024 * parse_field(status, used)?));
+    let addresses = left("Max address space", "VmSize:").map(|left| left - (cores * HEAP_BYTES_PER_CORE).min(left / 2));
+    addresses.into_iter().chain(left("Max data size", "VmData:")).min()
 }
 
 /// Returns the memory that a process may still use. `groups` is its /proc/self/cgroup.
@@ -74,7 +93,8 @@ impl CgroupFiles {
     /// Returns the memory that a group may still use. Its page cache can be freed.
     fn free_in_group(&self, folder: &Path) -> Option<usize> {
         let read_number = |file: &str| read_to_string(folder.join(file)).ok()?.trim().parse::<usize>().ok();
-        let page_cache = parse_field(&read_to_string(folder.join("memory.stat")).ok()?, self.inactive_file)?;
+        let stat = read_to_string(folder.join("memory.stat")).ok()?;
+        let page_cache = self.page_cache.iter().filter_map(|field| parse_field(&stat, field)).sum();
         let used = read_number(self.usage)?.saturating_sub(page_cache);
         Some(read_number(self.limit)?.saturating_sub(used))
     }
@@ -95,11 +115,24 @@ mod tests {
         std::fs::create_dir_all(folder).unwrap();
         std::fs::write(folder.join(files.limit), format!("{limit}\n")).unwrap();
         std::fs::write(folder.join(files.usage), "700\n").unwrap();
-        std::fs::write(folder.join("memory.stat"), format!("anon 500\n{} 200\n", files.inactive_file)).unwrap();
+        let [inactive, active] = files.page_cache;
+        std::fs::write(folder.join("memory.stat"), format!("anon 500\n{inactive} 150\n{active} 50\n")).unwrap();
     }
 
     #[test]
-    fn free_memory_is_the_tightest_limit_minus_usage_without_inactive_page_cache() {
+    fn the_limits_of_the_process_count() {
+        let free = |data: &str, addresses: &str| {
+            let limits =
+                format!("Max data size  {data}  unlimited  bytes\nMax address space  {addresses}  unlimited  bytes\n");
+            free_in_limits(&limits, "VmSize:\t 1048576 kB\nVmData:\t 2 kB\n", 2)
+        };
+        assert_eq!(free("unlimited", "unlimited"), None);
+        assert_eq!(free("unlimited", "6442450944"), Some(4 << 30));
+        assert_eq!(free("3048", "6442450944"), Some(1000));
+    }
+
+    #[test]
+    fn free_memory_is_the_tightest_limit_minus_usage_without_page_cache() {
         let groups = "5:cpu,cpuacct:/other\n4:memory:/slice/service\n0::/slice/service\n";
         for files in &CGROUP_VERSIONS {
             let folder = tempfile::tempdir().unwrap();

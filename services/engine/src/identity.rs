@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use checkpoint::{Checkpoint, Coverage, Digest, FileChecksum};
-use model::{Compute, Config, Output};
+use model::{Compute, Config, Output, Projections};
 use protocol::Fingerprints;
 use shard::{ReplicaIdentity, SourceDigests};
 
@@ -21,6 +21,8 @@ struct Fingerprinter<'a> {
     numerics: String,
     /// The numerics that the previous kernels had for the same weights.
     earlier_numerics: Vec<String>,
+    /// The same for an encoder model. Its kernels changed later, so its fingerprints had the present form.
+    earlier_encoder_numerics: Option<String>,
 }
 
 /// Returns everything besides the checkpoint that determines the bits of the scores.
@@ -70,7 +72,12 @@ impl OpenModel {
     pub fn identity(&self, computes: &[Compute], world_size: usize) -> Result<ReplicaIdentity> {
         let sampled = Fingerprinter::new(self, Coverage::Sampled, computes, world_size)?;
         let full = Fingerprinter::new(self, Coverage::Full(&self.hasher), computes, world_size)?;
-        full.identity(|variant| Ok([vec![sampled.current(variant, "")?], sampled.earlier(variant)?].concat()))
+        full.identity(|variant| {
+            let mut earlier = vec![sampled.current(variant, "")?];
+            earlier.extend(sampled.earlier(variant)?);
+            earlier.extend(full.of_earlier_encoder(variant)?);
+            Ok(earlier)
+        })
     }
 
     /// Computes the fingerprints that the same replica has in releases that sample the weights.
@@ -166,17 +173,31 @@ impl<'a> Fingerprinter<'a> {
         let Variant { config, checkpoint, .. } = &model.main;
         let numerics = numerics(config, computes, world_size)?;
         let earlier_numerics = match computes.first() {
-            Some(compute) if config.bidirectional.is_none() => model::earlier_numerics(config, compute),
+            Some(compute) if !config.backbone.is_encoder() => model::earlier_numerics(config, compute),
             _ => Vec::new(),
         };
-        Ok(Self { model, coverage, digest: checkpoint.digest(coverage)?, numerics, earlier_numerics })
+        let earlier_encoder_numerics = match computes.first() {
+            Some(compute) if compute.projections == Projections::Float => {
+                shard::backend::earlier_encoder_numerics(config)?
+            }
+            _ => None,
+        };
+        Ok(Self {
+            model,
+            coverage,
+            digest: checkpoint.digest(coverage)?,
+            numerics,
+            earlier_numerics,
+            earlier_encoder_numerics,
+        })
     }
 
     /// Computes the identity. `earlier` returns the fingerprints that earlier releases gave to a variant.
     fn identity(&self, earlier: impl Fn(&Variant) -> Result<Vec<String>>) -> Result<ReplicaIdentity> {
         let model = self.model;
         let is_only_a_base = model.main.config.output == Output::Score && model.lacks_head();
-        let mut fingerprints = Fingerprints { is_only_a_base, ..Fingerprints::default() };
+        let digest = model.content_digest(self.coverage)?;
+        let mut fingerprints = Fingerprints { digest: Some(digest.clone()), is_only_a_base, ..Fingerprints::default() };
 
         let unnamed = model.default_variant();
         fingerprints.model = fingerprints.add(self.current(unnamed, "")?, earlier(unnamed)?);
@@ -188,21 +209,22 @@ impl<'a> Fingerprinter<'a> {
         let adapters_suffix: String =
             fingerprints.adapters.iter().map(|(name, fingerprint)| format!(" {name}={fingerprint}")).collect();
         let replica = self.current(unnamed, &adapters_suffix)?;
-        Ok(ReplicaIdentity { digest: model.content_digest(self.coverage)?, replica, fingerprints })
+        Ok(ReplicaIdentity { digest, replica, fingerprints })
     }
 
     /// Computes the fingerprint of a variant. `suffix` is further text that it covers.
     fn current(&self, variant: &Variant, suffix: &str) -> Result<String> {
         let tool_template = describe_tool_template(self.tool_template(variant));
-        self.without_tool_template(variant, &format!("{suffix}{tool_template}"))
+        self.without_tool_template(variant, &self.numerics, &format!("{suffix}{tool_template}"))
     }
 
     /// Computes the fingerprints that earlier versions gave to the same scores.
     fn earlier(&self, variant: &Variant) -> Result<Vec<String>> {
         let mut fingerprints = self.of_earlier_kernels(variant)?;
+        fingerprints.extend(self.of_earlier_encoder(variant)?);
         // Versions that refused tools did not read their template.
         if self.tool_template(variant).is_some() {
-            fingerprints.push(self.without_tool_template(variant, "")?);
+            fingerprints.push(self.without_tool_template(variant, &self.numerics, "")?);
         }
         Ok(fingerprints)
     }
@@ -211,7 +233,7 @@ impl<'a> Fingerprinter<'a> {
         variant.tool_template.or(self.model.tool_template)
     }
 
-    fn without_tool_template(&self, variant: &Variant, suffix: &str) -> Result<String> {
+    fn without_tool_template(&self, variant: &Variant, numerics: &str, suffix: &str) -> Result<String> {
         // The bits of an adapter beside its base differ from those of a merged one.
         let adapter = if variant.is_unmerged() {
             format!(" beside it: {}", variant.checkpoint.adapter_digest(self.coverage)?)
@@ -219,9 +241,14 @@ impl<'a> Fingerprinter<'a> {
             String::new()
         };
 
-        let text =
-            format!("{}{}{adapter}{suffix}{}", self.numerics, self.model.baseline.named_rules, self.changes(variant));
+        let text = format!("{numerics}{}{adapter}{suffix}{}", self.model.baseline.named_rules, self.changes(variant));
         Ok(checkpoint::fingerprint(&self.digest, &text).to_string())
+    }
+
+    /// Computes the fingerprint that an encoder model had on this machine with the previous kernels.
+    fn of_earlier_encoder(&self, variant: &Variant) -> Result<Option<String>> {
+        let Some(numerics) = &self.earlier_encoder_numerics else { return Ok(None) };
+        self.without_tool_template(variant, numerics, &describe_tool_template(self.tool_template(variant))).map(Some)
     }
 
     /// Computes the fingerprints that the previous kernels gave to the same scores.

@@ -10,6 +10,8 @@
 //! - `identity` computes all digests and fingerprints.
 //! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
 //! - [`InProcessCluster`] runs both in this process.
+//!
+//! Weights are downloaded and hashed only after all other files have been accepted.
 
 mod cross_encoder;
 mod encoder_model;
@@ -26,6 +28,7 @@ pub mod memory;
 mod open;
 mod padding;
 mod permitted;
+mod placement;
 mod replica;
 mod resolve;
 mod scoring_head;
@@ -41,6 +44,7 @@ pub use self::identity::numerics;
 pub use self::in_process::InProcessCluster;
 pub use self::open::{OpenModel, Purpose, open};
 pub use self::permitted::PermittedSources;
+pub use self::placement::{WeightsMemory, WeightsOptions};
 pub use self::replica::{ReplicaSpec, check_devices, open_for_replicas};
 pub use self::served::{ServedSpec, resolve_lengths};
 pub use self::spec::{AdapterSpec, JudgeSpec, ModelSpec, ReadoutSpec};

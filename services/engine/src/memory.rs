@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
-use model::{Compute, Config, Device, Footprint};
+use model::{Compute, Config, Footprint};
 use shard::WorkerOptions;
 use shard::plan::CacheSettings;
 use shard::pool::{
@@ -33,8 +33,8 @@ pub fn free_bytes(place: MemoryPlace) -> Option<usize> {
     SystemGauge.measure(place).map(|free| free.bytes)
 }
 
-/// Checks that several models fit into memory together, before their weights are read. A single model is checked while
-/// it is loaded.
+/// Checks that several models fit into memory together, before their weights are read. A single model is checked when
+/// it is opened or loaded.
 ///
 /// # Errors
 /// If there is too little, with the need of each model.
@@ -147,26 +147,9 @@ fn gigabytes(bytes: usize) -> f64 {
     bytes as f64 / 1e9
 }
 
-/// Checks that there is memory for the weights of ranks on CPUs, once the prefix caches have given theirs back. GPUs
-/// check their own memory when they load.
-///
-/// # Errors
-/// If there is too little, with both numbers.
-pub(crate) fn check(worker: &WorkerOptions) -> Result<()> {
-    let WorkerOptions { ranks, prefix_cache, .. } = worker;
-    if ranks.computes.iter().any(|compute| compute.device != Device::Cpu) {
-        return Ok(());
-    }
-
-    let needed = model::bytes_to_load(&ranks.config, &ranks.weights, ranks.ranks.clone(), ranks.world_size)?;
-    match prefix_cache.ledger.free_without_pools(MemoryPlace::Machine).filter(|free| needed > *free) {
-        Some(free) => Err(Error::Settings(format!(
-            "the weights need {:.1} GB of memory, but {:.1} GB are free: unload another version first",
-            gigabytes(needed),
-            gigabytes(free)
-        ))),
-        None => Ok(()),
-    }
+/// Returns the memory that is free once the prefix caches have given theirs back; None if the system does not tell.
+pub(crate) fn free_without_prefix_caches(place: MemoryPlace) -> Option<usize> {
+    LEDGER.free_without_pools(place)
 }
 
 /// Checks that a rank without adapters fits into the free memory of its GPU, if it has one.
@@ -175,7 +158,7 @@ pub(crate) fn check(worker: &WorkerOptions) -> Result<()> {
 /// If there is too little, with both numbers.
 pub(crate) fn check_gpu(config: &Config, compute: &Compute, world_size: usize) -> Result<()> {
     let Some(free) = compute.free_memory()? else { return Ok(()) };
-    let needed = Footprint::new(config, world_size, compute.dtype, compute.step_tokens, &[]).total();
+    let needed = Footprint::new(config, world_size, compute.dtype, compute.step_tokens, &[])?.total();
     if needed <= free {
         return Ok(());
     }

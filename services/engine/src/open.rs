@@ -159,7 +159,7 @@ impl OpenModel {
 
     /// Returns true if the variant for conversations that name no adapter is known to have no reward head.
     pub fn lacks_head(&self) -> bool {
-        self.knows_tensors && self.default_variant().selected_head.is_none() && self.main.config.bidirectional.is_none()
+        self.knows_tensors && self.default_variant().selected_head.is_none() && !self.main.config.backbone.is_encoder()
     }
 
     /// Returns the variant that scores the conversations that name no adapter.

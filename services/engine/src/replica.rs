@@ -9,13 +9,14 @@ use checkpoint::{CheckpointSource, FileStamps, HUB_PREFIX, HubOptions};
 use model::Compute;
 use runtime::server::ConnectionLimits;
 use shard::pool::PrefixCacheOptions;
-use shard::{OpenedFiles, Patience, RanksOptions, WorkerOptions};
+use shard::{OpenedFiles, Patience, Placement, RanksOptions, WorkerOptions};
 
 use crate::error::Result;
 use crate::known_answers::{known_answers, known_answers_of_adapters};
 use crate::memory;
 use crate::open::{OpenModel, Purpose, open_checked};
 use crate::permitted::PermittedSources;
+use crate::placement::WeightsOptions;
 use crate::spec::ModelSpec;
 
 /// Number of tokens in the first step of a version with an adapter. The weights of its base have proven themselves, and
@@ -41,6 +42,8 @@ pub struct ReplicaSpec {
     pub threads: usize,
     /// Maximum number of tokens in a step.
     pub step_tokens: usize,
+    /// The memory for weights on CPUs.
+    pub weights: WeightsOptions,
     /// The prefix cache.
     pub prefix_cache: PrefixCacheOptions,
     /// A file with the scores that the weights of the settings must reproduce.
@@ -56,21 +59,27 @@ pub struct ReplicaSpec {
 }
 
 /// Checks the devices of ranks with their driver, kernels and libraries, before anything is downloaded or loaded. Logs
-/// a known fault of the libraries once.
+/// a known fault of the libraries, and those that were skipped, once.
 ///
 /// # Errors
 /// If something is missing, with the remedy.
 pub fn check_devices(computes: &[Compute], world_size: usize) -> Result<()> {
     static WARNING: Once = Once::new();
+    static SKIPPED: Once = Once::new();
     for compute in computes {
         if let Some(warning) = compute.check_start(world_size)? {
             WARNING.call_once(|| tracing::warn!("{warning}"));
         }
     }
+
+    let skipped = model::skipped_libraries();
+    if !skipped.is_empty() {
+        SKIPPED.call_once(|| tracing::warn!("{}", skipped.join("; ")));
+    }
     Ok(())
 }
 
-/// Opens a model that these replicas will load. Downloads its weights only if it fits their ranks and GPUs.
+/// Opens a model that these replicas will load. Downloads its weights only if it fits their ranks and memory.
 ///
 /// # Errors
 /// Those of [`open`](crate::open()). Also if the model does not fit.
@@ -79,18 +88,38 @@ pub fn open_for_replicas<'a>(
     hub: &HubOptions,
     replicas: impl IntoIterator<Item = &'a ReplicaSpec>,
 ) -> Result<OpenModel> {
-    open_checked(spec, hub, Purpose::Compute, |model| {
+    let replicas: Vec<_> = replicas.into_iter().collect();
+    let check_memory = |model: &OpenModel| {
+        replicas.iter().try_for_each(|replica| replica.weights.check(model, &ranks_options(model, replica)))
+    };
+
+    let model = open_checked(spec, hub, Purpose::Compute, |model| {
         let config = &model.main.config;
         shard::backend::check_build(config)?;
-        for ReplicaSpec { computes, world_size, .. } in replicas {
+        for ReplicaSpec { computes, world_size, .. } in &replicas {
             config.check_world_size(*world_size)?;
             for compute in computes {
                 compute.check(config)?;
                 memory::check_gpu(config, compute, *world_size)?;
             }
         }
-        Ok(())
-    })
+        check_memory(model)
+    })?;
+    // before the weights are hashed, which reads all of them
+    check_memory(&model)?;
+    Ok(model)
+}
+
+fn ranks_options(model: &OpenModel, replica: &ReplicaSpec) -> RanksOptions {
+    RanksOptions {
+        config: model.main.config.clone(),
+        weights: model.weights(),
+        ranks: replica.ranks.clone(),
+        world_size: replica.world_size,
+        threads: replica.threads,
+        computes: replica.computes.clone(),
+        placement: Placement::default(),
+    }
 }
 
 /// Returns the options of the worker for the version of the settings, whose named adapters have known answers too.
@@ -110,14 +139,7 @@ pub(crate) fn worker_options(model: &OpenModel, replica: &ReplicaSpec) -> Result
     Ok(WorkerOptions {
         model: replica.model.clone(),
         replica: replica.name.clone(),
-        ranks: RanksOptions {
-            config: model.main.config.clone(),
-            weights: model.weights(),
-            ranks: replica.ranks.clone(),
-            world_size: replica.world_size,
-            threads: replica.threads,
-            computes: replica.computes.clone(),
-        },
+        ranks: ranks_options(model, replica),
         generation: replica.generation,
         fingerprint: identity.replica,
         fingerprints: identity.fingerprints,

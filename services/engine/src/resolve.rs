@@ -108,7 +108,7 @@ fn forward_pass(facts: &ModelFacts<'_>, head: &ScoringHead, output: Output) -> R
     }
 
     // The tensors decide the size of the vocabulary: a merged adapter may bring its own embedding.
-    config.vocab = match adapter.folder.rows(&format!("{}.weight", base.blueprint.embedding)) {
+    config.vocab = match adapter.folder.rows(&format!("{}.weight", base.backbone.blueprint()?.embedding)) {
         Some(rows) if is_merged => rows,
         _ => base.vocab,
     };
@@ -141,7 +141,7 @@ fn token_sources(facts: &ModelFacts<'_>, head: &ScoringHead, config: &Config, ru
         pads_by_tokenizer: facts.adapter.as_ref().is_some_and(AdapterFacts::pads_by_tokenizer),
         response_start: head.response_start()?,
         vocab_size: u32::try_from(config.vocab).ok(),
-        reads_token_types: config.bidirectional.as_ref().is_some_and(|settings| settings.token_types > 0),
+        reads_token_types: config.backbone.encoder().is_some_and(|settings| settings.token_types > 0),
         ..facts.text.clone()
     })
 }

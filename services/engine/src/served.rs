@@ -51,7 +51,7 @@ pub fn resolve_lengths(
 fn class_labels(variant: &Variant) -> Option<ClassLabels> {
     let is_linear =
         variant.selected_head.as_ref().is_some_and(|selected| selected.head.formula == heads::LINEAR.formula);
-    if variant.config.bidirectional.is_none() && !is_linear {
+    if !variant.config.backbone.is_encoder() && !is_linear {
         return None;
     }
 
@@ -91,9 +91,10 @@ impl OpenModel {
             encoder,
             class_labels: class_labels(&self.main),
             pools_tokens: self.pools_tokens(),
-            architecture: config.blueprint.name.to_owned(),
+            architecture: config.backbone.name().to_owned(),
             lengths,
             vocab: u32::try_from(config.vocab).unwrap_or(u32::MAX),
+            features: config.hidden,
             text_digest: self.text_digest()?,
             equivalent_text_digest: String::new(),
             tool_template_digest: self.tool_template_digest(),

@@ -101,14 +101,14 @@ impl Variant {
         if is_from_trainer && is_saved_template && !self.small_sources.rule.templates.is_empty() {
             tracing::warn!(
                 "{source} trains with a template of its own, which no file names: the saved chat template is used; if \
-                 it differs, pass --chat-template (docs/models.md#trainers)"
+                 it differs, pass --chat-template (docs/reference/models.md#trainers)"
             );
         }
     }
 
     /// Returns the highest limit on the tokens of a conversation that the user may set.
     pub fn max_limit(&self) -> usize {
-        match &self.config.bidirectional {
+        match self.config.backbone.encoder() {
             Some(settings) if settings.deberta.is_some() => settings.stored_positions,
             _ => self.config.max_positions,
         }

@@ -11,7 +11,6 @@ use shard::{HostOptions, HostedModel, SourceDigests, VersionFiles, WorkerOptions
 
 use crate::encoding::ModelEncoding;
 use crate::error::{Error, Result};
-use crate::memory;
 use crate::open::{OpenModel, Purpose, open, open_checked};
 use crate::replica::{ReplicaSpec, configured_options, open_for_replicas, worker_options};
 use crate::spec::ModelSpec;
@@ -231,8 +230,8 @@ impl VersionOpener {
 
 impl VersionFiles for VersionOpener {
     fn open(&self, source: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions, String> {
-        let options = self.check(source, content)?;
-        memory::check(&options).map_err(|error| error.to_string())?;
+        let mut options = self.check(source, content)?;
+        self.replica.weights.place([&mut options]).map_err(|error| error.to_string())?;
         Ok(options)
     }
 

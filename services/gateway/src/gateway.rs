@@ -74,11 +74,13 @@ impl Gateway {
         let ServiceOptions { limits, routing, .. } = options;
         limits.check()?;
         routing.check()?;
+        options.samples.check()?;
         http::check_dialects(&options.dialects)?;
 
         let stop = CancellationToken::new();
         let name = Arc::<str>::from(options.name);
-        let accounts = Arc::new(Accounts::start(&options.keys, options.tenants, &registry, &stop)?);
+        let accounts = Accounts::start(&options.keys, options.tenants, &registry, &stop)?;
+        let accounts = Arc::new(accounts.with_samples(options.samples));
         // more jobs than cores would only take time from small calls
         let cores = std::thread::available_parallelism().unwrap_or(limits.tokenizer_threads);
         let tokenizers = Tokenizers::new(limits.tokenizer_threads.min(cores).get())?;
@@ -145,6 +147,9 @@ impl Gateway {
         let ScoringService { draining, aborted, accounts, .. } = &*self.scoring;
         if !accounts.requires_keys() && !listener.is_private() {
             tracing::info!("no API keys are set: anyone who can reach the gateway can use it");
+            if accounts.samples().is_some() && !is_loopback(listener.address()) {
+                tracing::warn!("anyone who can reach the gateway can read the sampled responses: set --keys");
+            }
         }
         self.versions.set_private(listener.is_private() || is_loopback(listener.address()));
 
@@ -302,6 +307,7 @@ impl ModelStarter<'_> {
             normalization: scorer.normalization(&served.encoder),
             scorer,
             vocab: served.vocab,
+            features: served.features,
             encoder: Arc::new(served.encoder.with_cache(self.prompt_cache_bytes)),
             architecture: served.architecture,
             pools_tokens: served.pools_tokens,

@@ -20,14 +20,18 @@ pub const METRICS: &[Metric] = &[
         "assay_gateway_unread_total",
         "Scored conversations with text that the model did not read, by part",
     ),
-    Metric::counter("assay_gateway_tokens_total", "Tokens of the conversations that have a score"),
+    Metric::counter("assay_gateway_substituted_total", "Responses without a score that got the reward of `missing`"),
+    Metric::counter("assay_gateway_tokens_total", "Tokens of the conversations that have a score, except cached ones"),
     Metric::counter("assay_gateway_tokens_computed_total", "Of these tokens, those that were computed"),
     Metric::counter("assay_gateway_tokens_saved_total", "Of these tokens, those that were shared or reused"),
     Metric::counter("assay_gateway_tokens_reused_total", "Of these tokens, those that came from the prefix cache"),
     Metric::histogram(
         "assay_gateway_score",
-        "Scores that clients got, including cached ones: raw logits",
-        &[-30.0, -20.0, -10.0, -5.0, -2.0, -1.0, 0.0, 1.0, 2.0, 5.0, 10.0, 20.0, 30.0],
+        "Scores that clients got, including cached ones, or the rewards of a judge",
+        &[
+            -30.0, -20.0, -10.0, -5.0, -2.0, -1.0, -0.5, 0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 2.0,
+            5.0, 10.0, 20.0, 30.0,
+        ],
     ),
     Metric::histogram(
         "assay_gateway_stage_seconds",
@@ -52,7 +56,7 @@ pub const METRICS: &[Metric] = &[
     // tokenizer
     Metric::gauge("assay_gateway_tokenizer_waiting_jobs", "Calls and items that wait to be tokenized"),
     Metric::gauge("assay_gateway_tokenizer_waiting_bytes", "Bytes of text that wait to be tokenized"),
-    Metric::gauge("assay_gateway_tokenizer_memory_bytes", "Memory that what is being tokenized takes, about"),
+    Metric::gauge("assay_gateway_tokenizer_memory_bytes", "Estimated memory of tokenizing"),
     // tenants and keys
     Metric::gauge("assay_gateway_waiting_tokens", "Tokens that wait for a replica, by tenant"),
     Metric::gauge("assay_gateway_waiting_pieces", "Pieces that wait for a replica, by tenant"),
@@ -60,28 +64,25 @@ pub const METRICS: &[Metric] = &[
     Metric::gauge("assay_gateway_keys", "Keys that may call"),
     Metric::gauge(
         "assay_gateway_keys_broken",
-        "Keys, or files of them, that are broken; what they said before is in force",
+        "Keys or key files that cannot be read; their last valid content stays in force",
     ),
-    Metric::counter(
-        "assay_gateway_turned_away_total",
-        "Calls without a key that is good, or for what theirs may not have",
-    ),
+    Metric::counter("assay_gateway_turned_away_total", "Calls without a valid key, or without permission"),
     Metric::counter(
         "assay_gateway_limited_total",
         "Calls over a limit of their key, by tenant and limit; enforced or not",
     ),
     Metric::counter(
         "assay_gateway_audit_lost_total",
-        "Calls that the audit log has no line of, as it could not be written",
+        "Calls that are missing in the audit log because it could not be written",
     ),
     // statistics of recent scores
     Metric::gauge("assay_gateway_score_mean", "The mean of the scores of the last minutes, by model and tenant"),
     Metric::gauge("assay_gateway_score_deviation", "The standard deviation of these scores"),
     Metric::gauge(
         "assay_gateway_score_length_correlation",
-        "How these scores go with the number of tokens, from -1 to 1",
+        "Correlation of these scores with the number of tokens, from -1 to 1",
     ),
-    Metric::gauge("assay_gateway_score_truncated_ratio", "The share of these conversations of which something was cut"),
+    Metric::gauge("assay_gateway_score_truncated_ratio", "The share of these conversations that were truncated"),
     Metric::gauge("assay_gateway_score_generation", "The generation of the weights that gave these scores"),
     Metric::gauge("assay_gateway_score_response_characters", "The mean length of their responses, in characters"),
     Metric::gauge("assay_gateway_score_repeated_ratio", "The share of these responses that were scored before"),
@@ -168,6 +169,11 @@ pub(crate) fn count_unread(owner: &Owner, part: Part, count: u64) {
     counter!("assay_gateway_unread_total", &labels).increment(count);
 }
 
+/// Counts responses that got a reward in place of a score.
+pub(crate) fn count_substituted(owner: &Owner, count: u64) {
+    counter!("assay_gateway_substituted_total", &labels(owner)).increment(count);
+}
+
 /// Counts received items.
 pub(crate) fn count_items(owner: &Owner, count: u64) {
     counter!("assay_gateway_items_total", &labels(owner)).increment(count);
@@ -205,11 +211,28 @@ pub(crate) fn record_stage(model: &str, stage: RequestStage, time: Duration) {
     histogram!("assay_gateway_stage_seconds", "model" => model.to_owned(), "stage" => name).record(time);
 }
 
-/// Sets the gauges of the tokenizer: waiting jobs, their bytes of text, and the memory in use.
-pub(crate) fn set_tokenizers(jobs: usize, bytes: u64, memory: usize) {
-    gauge!("assay_gateway_tokenizer_waiting_jobs").set(jobs as f64);
-    gauge!("assay_gateway_tokenizer_waiting_bytes").set(bytes as f64);
-    gauge!("assay_gateway_tokenizer_memory_bytes").set(memory as f64);
+/// The gauges of the tokenizers. Each call changes them several times, so they are looked up only once.
+pub(crate) struct TokenizerGauges {
+    jobs: Gauge,
+    bytes: Gauge,
+    memory: Gauge,
+}
+
+impl TokenizerGauges {
+    pub(crate) fn new() -> Self {
+        Self {
+            jobs: gauge!("assay_gateway_tokenizer_waiting_jobs"),
+            bytes: gauge!("assay_gateway_tokenizer_waiting_bytes"),
+            memory: gauge!("assay_gateway_tokenizer_memory_bytes"),
+        }
+    }
+
+    /// Sets the waiting jobs, their bytes of text, and the memory in use.
+    pub(crate) fn set(&self, jobs: usize, bytes: u64, memory: usize) {
+        self.jobs.set(jobs as f64);
+        self.bytes.set(bytes as f64);
+        self.memory.set(memory as f64);
+    }
 }
 
 /// Sets the total hits and misses of the prompt cache.

@@ -16,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::class_labels::ClassLabels;
 use crate::lengths::LengthLimits;
-use crate::tenants::{KeyOptions, Tenants};
+use crate::missing::MissingReward;
+use crate::tenants::{KeyOptions, SampleOptions, Tenants};
 
 /// All options of a gateway.
 pub struct ServiceOptions {
@@ -32,6 +33,8 @@ pub struct ServiceOptions {
     pub tenants: Tenants,
     /// API keys.
     pub keys: KeyOptions,
+    /// The prompts and responses that the status page shows.
+    pub samples: SampleOptions,
     /// Host names that browsers may use for the web page and related paths, besides IP addresses and `localhost`. If
     /// empty, all names are accepted, or none if only this machine can reach the gateway.
     pub hosts: Vec<String>,
@@ -81,7 +84,7 @@ pub struct ServiceLimits {
     pub drain: Duration,
 }
 
-/// Settings of the HTTP dialects. Their names are in docs/trainers.md.
+/// Settings of the HTTP dialects. Their names are in docs/reference/api.md#dialects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Dialects {
@@ -90,6 +93,10 @@ pub struct Dialects {
     /// Dialects whose texts are parsed back into messages and rendered with the model's own template. The texts of
     /// other dialects are used as they are.
     pub own_template: Vec<String>,
+    /// Reward of a response without a score, unless the address has `missing=`: `raise` fails the request, `lowest` is
+    /// the lowest reward of its rubric or group, and a number is used as it is.
+    #[schemars(with = "String")]
+    pub missing: MissingReward,
     /// Origins of other web pages that may call the gateway (CORS), such as `https://lab.example`. If empty, none may.
     pub origins: Vec<String>,
 }
@@ -120,6 +127,8 @@ pub struct ServedModel {
     pub lengths: LengthLimits,
     /// Size of the vocabulary. Token ids are below this.
     pub vocab: u32,
+    /// Number of features of a conversation: the hidden size.
+    pub features: usize,
     /// A digest of the encoder's files. Replicas with another digest are refused.
     pub text_digest: String,
     /// The digest of other files that encode in the same way, which replicas may have instead; empty if none is known.
@@ -161,6 +170,7 @@ impl ServiceOptions {
             routing: Routing::default(),
             tenants: Tenants::default(),
             keys: KeyOptions::default(),
+            samples: SampleOptions::default(),
             hosts: Vec::new(),
             dialects: Dialects::default(),
             messages: MessageOptions::default(),

@@ -17,6 +17,7 @@ mod outputs;
 mod page;
 mod replicas;
 mod rows;
+mod samples;
 mod sizes;
 mod statistics;
 mod streams;

@@ -19,7 +19,7 @@ use tracing::Span;
 
 use self::queue::{CallId, JobQueue};
 pub(crate) use self::queue::{InputCost, MEMORY_LIMIT};
-use crate::metrics;
+use crate::metrics::TokenizerGauges;
 
 /// The threads and their queue. The threads end when it is dropped.
 pub(crate) struct Tokenizers(Arc<TokenizerPool>);
@@ -29,6 +29,7 @@ struct TokenizerPool {
     /// Wakes a thread when a job can start.
     job_ready: Condvar,
     is_closed: AtomicBool,
+    gauges: TokenizerGauges,
 }
 
 /// Converts a range of a call's inputs, and returns the bytes of memory that their results take.
@@ -77,7 +78,12 @@ impl Tokenizers {
     pub(crate) fn new(parallel_jobs: usize) -> io::Result<Self> {
         let queue = JobQueue::new(parallel_jobs);
         let threads = queue.max_running_jobs();
-        let pool = TokenizerPool { queue: Mutex::new(queue), job_ready: Condvar::new(), is_closed: false.into() };
+        let pool = TokenizerPool {
+            queue: Mutex::new(queue),
+            job_ready: Condvar::new(),
+            is_closed: false.into(),
+            gauges: TokenizerGauges::new(),
+        };
 
         let tokenizers = Self(Arc::new(pool));
         for number in 0..threads {
@@ -157,7 +163,7 @@ impl TokenizerPool {
 
     /// Sets the gauges, and wakes a thread if a job can start. That thread wakes the next.
     fn publish(&self, queue: &JobQueue<JobFunction>) {
-        metrics::set_tokenizers(queue.waiting_calls(), queue.waiting_bytes(), queue.memory());
+        self.gauges.set(queue.waiting_calls(), queue.waiting_bytes(), queue.memory());
         if queue.can_start() {
             self.job_ready.notify_one();
         }

@@ -40,6 +40,12 @@ pub enum Error {
         /// True if a rank has not returned from its step.
         is_stuck: bool,
     },
+    /// A step could not read its weights from disk.
+    #[error("{0}")]
+    UnreadableWeights(String),
+    /// The memory that was planned for the weights is no longer there.
+    #[error("other versions have taken the memory for these weights: unload one, or raise --weights-memory")]
+    WeightsMemory,
     /// The files have changed while they were read.
     #[error(transparent)]
     Files(#[from] checkpoint::Error),

@@ -10,7 +10,7 @@ pub enum Fault {
     /// The first layers on the GPUs are too far from those on the CPU.
     #[error(
         "the GPUs failed the check at load: their first layers differ from the CPU's by {error:.4}, and {limit} is \
-         allowed; {GPU_ADVICE}; if both are right and the model is sensitive to rounding, raise --max-load-error"
+         allowed; {GPU_ADVICE}; if the check passes and the model is sensitive to rounding, raise --max-load-error"
     )]
     LoadError {
         /// The largest relative difference.
@@ -21,23 +21,28 @@ pub enum Fault {
     /// Sequences have other results in a full step than alone.
     #[error(
         "the GPUs failed the check at load: {changed} of {sequences} sequences have other bits in a full step than in \
-         smaller ones; {GPU_ADVICE}"
+         smaller ones, and differ by {difference:.4}; {GPU_ADVICE}; {VARYING_ADVICE}"
     )]
     BitsDependOnStep {
         /// Number of sequences with other bits.
         changed: usize,
         /// Number of sequences in the full step.
         sequences: usize,
+        /// The largest relative difference.
+        difference: f64,
     },
     /// A conversation has other results after its cached prefix than without it.
     #[error(
         "the GPUs failed the check at load: a conversation has other bits with the prefix cache than without it; run \
-         `assay check --device cuda`, and try --prefix-cache 0 or another GPU"
+         `assay check --device cuda`, and try --prefix-cache 0 or another GPU; {VARYING_ADVICE}"
     )]
     BitsDependOnCache,
     /// The ranks' results of the check at load cannot be added up.
     #[error("the GPUs failed the check at load: {0}; {GPU_ADVICE}")]
     NoResult(Disagreement),
+    /// The whole model gives the canary no finite result.
+    #[error("the GPUs failed the check at load: the result of the whole model is not finite; {GPU_ADVICE}")]
+    NotFinite,
     /// One of the first steps of an epoch did not end.
     #[error(
         "a first step on the GPUs did not end within {0:?} (patience.first_step); with several ranks, a transfer \
@@ -86,6 +91,7 @@ pub enum Fault {
 }
 
 const GPU_ADVICE: &str = "run `assay check --device cuda`, and try --attention plain, --dtype f32 or another GPU";
+const VARYING_ADVICE: &str = "if only the last bits differ, --allow-varying-bits accepts that";
 const NCCL_ADVICE: &str = "try NCCL_P2P_DISABLE=1, and set NCCL_DEBUG=INFO for details";
 
 // === impl Fault ===

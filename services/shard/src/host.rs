@@ -267,13 +267,13 @@ impl Host {
         metrics::record_faulty(replica, false);
     }
 
-    /// Runs the version of the settings. It is opened again if its files have changed since the start.
+    /// Runs the version of the settings. It is opened again if its files or the room for them have changed.
     async fn run_configured(&self, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
         let source = VersionSource::configured(self.options.generation);
         if let Some(options) = self.configured.clone().filter(|options| options.files.stamps.check_unchanged().is_ok())
         {
             match self.run_pinned(&source, options, port, &stop).await {
-                Err(Error::Content(_) | Error::OtherAdapter { .. } | Error::Files(_)) => {}
+                Err(Error::Content(_) | Error::OtherAdapter { .. } | Error::Files(_) | Error::WeightsMemory) => {}
                 ended => return ended,
             }
         }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `ranks` | threads that hold shares of the weights and compute steps |
 //! | `backend` | the choice of the code that computes a model |
+//! | `placement` | the weights that stay in memory, and their sum in the process |
 //! | `plan` | planning of steps, gateway credits and the stall watchdog, as pure functions |
 //! | `pool` | the memory of the prefix cache: its size, and its division within a process |
 //! | `leader` | the state machine of a replica's leader for one epoch, as pure functions |
@@ -22,6 +23,7 @@ mod host;
 mod known_answers;
 pub mod leader;
 mod metrics;
+mod placement;
 pub mod plan;
 pub mod pool;
 mod ranks;
@@ -33,6 +35,7 @@ pub use self::fault::Fault;
 pub use self::host::{Host, HostOptions, HostedModel, SourceDigests, VersionFiles, read_record};
 pub use self::known_answers::KnownAnswer;
 pub use self::metrics::METRICS;
+pub use self::placement::{Placement, held_weights};
 pub use self::ranks::{Ranks, RanksOptions, StepCallback};
 pub use self::readiness::VersionStates;
 pub use self::worker::{

@@ -12,13 +12,17 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
-use collective::{Collective, Seat};
-use model::{Compute, Config, Device, LoadCheck, Model, PackedBatch, Pass, Pending, PoolSize, WeightFiles};
+use collective::{Collective, GpuTurn, Seat};
+use model::{
+    Compute, Config, CpuOptions, Device, LoadCheck, Model, PackedBatch, Pass, Pending, PoolSize, StepProgress,
+    WeightFiles, WeightsUsage,
+};
 use protocol::Partials;
 use rayon::ThreadPoolBuilder;
 use tokio::sync::oneshot;
 
 use crate::Error;
+use crate::placement::Placement;
 
 /// Options for loading ranks.
 #[derive(Debug, Clone)]
@@ -35,23 +39,28 @@ pub struct RanksOptions {
     pub threads: usize,
     /// The device and the number format of each rank.
     pub computes: Vec<Compute>,
+    /// The place of the weights on CPUs.
+    pub placement: Placement,
 }
 
 /// Ranks with loaded weights, and their threads.
 pub struct Ranks {
     first_rank: usize,
     ranks: Vec<Submitter>,
+    /// The GPUs on which their steps use NCCL.
+    nccl_gpus: Arc<[usize]>,
     warnings: Vec<String>,
-    /// The first device that was lost.
-    lost_device: Arc<OnceLock<LostDevice>>,
+    /// The first failure that every later step would repeat.
+    failure: Arc<OnceLock<LastingFailure>>,
+    /// Counts the weights as held by the process.
+    _weights: Arc<WeightsUsage>,
 }
 
-/// A rank whose device was lost.
+/// A failure of a rank that no new epoch repairs.
 #[derive(Clone)]
-struct LostDevice {
-    rank: usize,
-    /// The device's error message.
-    problem: String,
+enum LastingFailure {
+    DeviceLost { rank: usize, problem: String },
+    UnreadableWeights(String),
 }
 
 /// A callback that receives a rank's number and its results for a step.
@@ -69,11 +78,19 @@ struct Job {
     batch: Arc<PackedBatch>,
     pass: Pass,
     callback: StepCallback,
+    turn: Arc<StepTurn>,
+}
+
+/// The turn of a step on its GPUs. The first rank that reaches the step takes it, and the last result ends it.
+struct StepTurn {
+    gpus: Arc<[usize]>,
+    taken: OnceLock<GpuTurn>,
 }
 
 /// The handle of a rank's thread. The thread handles messages until this handle is dropped, which waits for it to end.
 struct RankThread<M> {
     seat: Arc<Seat>,
+    progress: Arc<StepProgress>,
     inbox: Option<Sender<M>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -85,8 +102,8 @@ type Waiter = RankThread<SubmittedStep>;
 /// Leaves the seat when its thread ends or panics, so that the other ranks do not wait for this one.
 struct LeaveOnDrop(Arc<Seat>);
 
-/// A submitted step, or the error of submitting it, with the callback for its results.
-type SubmittedStep = (Result<Pending, model::Error>, StepCallback);
+/// A submitted step, or the error of submitting it, with its job.
+type SubmittedStep = (Result<Pending, model::Error>, Job);
 
 /// Receives the result of loading a rank: its warnings, or an error.
 type LoadSender = Sender<Result<Vec<String>, model::Error>>;
@@ -95,12 +112,26 @@ type LoadSender = Sender<Result<Vec<String>, model::Error>>;
 
 impl RanksOptions {
     /// Returns true if no rank is on a GPU.
-    pub(crate) fn is_on_cpus(&self) -> bool {
+    pub fn is_on_cpus(&self) -> bool {
         self.computes.iter().all(|compute| compute.device == Device::Cpu)
+    }
+
+    /// Returns true if the bits of a score may depend on its step.
+    pub(crate) fn allows_varying_bits(&self) -> bool {
+        self.computes.iter().any(|compute| compute.gpu.allow_varying_bits)
+    }
+
+    /// Returns the GPUs of these ranks. Empty for a single rank, which needs no NCCL.
+    fn nccl_gpus(&self) -> Arc<[usize]> {
+        if self.world_size == 1 {
+            return Arc::default();
+        }
+        self.computes.iter().filter_map(|compute| compute.device.gpu()).collect()
     }
 
     /// Computes the CPU's side of the check at load, on all threads of these ranks. Only a leader on GPUs has one.
     pub(crate) fn load_check(&self, step_tokens: usize) -> Result<Option<LoadCheck>, Error> {
+        let Some(compute) = self.computes.first() else { return Ok(None) };
         if self.is_on_cpus() || self.ranks.start > 0 {
             return Ok(None);
         }
@@ -108,7 +139,7 @@ impl RanksOptions {
         let pool = ThreadPoolBuilder::new().num_threads(self.threads.max(1)).build();
         let pool = pool.map_err(|error| Error::Threads { rank: 0, problem: error.to_string() })?;
         let started = Instant::now();
-        let check = pool.install(|| LoadCheck::new(&self.config, &self.weights, step_tokens))?;
+        let check = pool.install(|| LoadCheck::new(&self.config, &self.weights, compute.dtype, step_tokens))?;
 
         tracing::info!("the CPU has computed its side of the check at load in {:.1?}", started.elapsed());
         Ok(Some(check))
@@ -130,9 +161,10 @@ impl Ranks {
             return Err(Error::Option(format!("{count} ranks need {count} devices, found {devices}")));
         }
 
+        let weights = options.placement.hold()?;
         let (load_sender, load_results) = channel();
-        let lost_device = Arc::default();
-        let start = |(rank, compute)| Submitter::start(options, rank, compute, load_sender.clone(), &lost_device);
+        let failure = Arc::default();
+        let start = |(rank, compute)| Submitter::start(options, rank, compute, load_sender.clone(), &failure);
         let mut ranks = options.ranks.clone().zip(&options.computes).map(start).collect::<Result<Vec<_>, _>>()?;
         // the results end when the threads have dropped their clones too
         drop(load_sender);
@@ -148,7 +180,14 @@ impl Ranks {
 
         warnings.sort_unstable();
         warnings.dedup();
-        Ok(Self { first_rank: options.ranks.start, ranks, warnings, lost_device })
+        Ok(Self {
+            first_rank: options.ranks.start,
+            ranks,
+            nccl_gpus: options.nccl_gpus(),
+            warnings,
+            failure,
+            _weights: weights,
+        })
     }
 
     /// Returns warnings about the checkpoint.
@@ -156,15 +195,21 @@ impl Ranks {
         &self.warnings
     }
 
-    /// Checks that all devices still work.
+    /// Checks that all devices and files still work.
     ///
     /// # Errors
-    /// [`Error::DeviceLost`] after a step has failed because a rank's device was lost.
+    /// After a step has failed because a rank's device was lost, or its weights could not be read.
     pub fn check(&self) -> Result<(), Error> {
-        match self.lost_device.get().cloned() {
-            Some(LostDevice { rank, problem }) => Err(Error::DeviceLost { rank, problem }),
+        match self.failure.get().cloned() {
+            Some(LastingFailure::UnreadableWeights(problem)) => Err(Error::UnreadableWeights(problem)),
+            Some(LastingFailure::DeviceLost { rank, problem }) => Err(Error::DeviceLost { rank, problem }),
             None => Ok(()),
         }
+    }
+
+    /// Returns the progress of the first rank, with which the others are in lockstep.
+    pub fn progress(&self) -> Arc<StepProgress> {
+        self.ranks.first().map(|rank| Arc::clone(&rank.progress)).unwrap_or_default()
     }
 
     /// Returns the numbers of the ranks.
@@ -175,15 +220,44 @@ impl Ranks {
     /// Joins the ranks to a collective, with one handle for each rank, in rank order.
     pub fn take_seats(&self, collectives: impl IntoIterator<Item = Arc<dyn Collective>>) {
         for (rank, collective) in self.ranks.iter().zip(collectives) {
+            rank.progress.set_cancelled(false);
             rank.seat.join(collective);
         }
     }
 
-    /// Leaves the collective. Ranks that wait for others in it fail.
+    /// Leaves the collective. Ranks that wait for others in it fail, and CPUs give up their steps.
     pub fn leave_seats(&self) {
         for rank in &self.ranks {
             rank.seat.leave();
+            rank.progress.set_cancelled(true);
         }
+    }
+
+    /// Returns true if the ranks communicate over NCCL.
+    pub(crate) fn uses_nccl(&self) -> bool {
+        !self.nccl_gpus.is_empty()
+    }
+
+    /// Begins to leave the collective on a new thread, because aborting a communicator blocks and can hang. The
+    /// receiver is closed when the ranks have left.
+    ///
+    /// An abort frees memory, so idle ranks first wait for their turn. Others cannot: their step may hang until then.
+    pub(crate) async fn begin_leaving(&self, are_idle: bool) -> Result<oneshot::Receiver<()>, Error> {
+        let seats: Vec<_> = self.ranks.iter().map(|rank| Arc::clone(&rank.seat)).collect();
+        let gpus = Arc::clone(&self.nccl_gpus);
+        let (waiting, has_turn) = oneshot::channel::<()>();
+        let (leaving, has_left) = oneshot::channel();
+
+        let thread = Builder::new().name("leave".to_owned()).spawn(move || {
+            let _turn = are_idle.then(|| GpuTurn::for_loading(&gpus));
+            drop(waiting);
+            seats.iter().for_each(|seat| seat.leave());
+            drop(leaving);
+        });
+        thread.map_err(|error| Error::Threads { rank: self.first_rank, problem: error.to_string() })?;
+
+        let _closed = has_turn.await;
+        Ok(has_left)
     }
 
     /// Queues a step on all ranks. `callback` is called once for each rank, on a thread of that rank.
@@ -191,9 +265,10 @@ impl Ranks {
     /// # Errors
     /// [`Error::RankStopped`] if the thread of a rank has ended.
     pub fn compute(&self, batch: &Arc<PackedBatch>, pass: Pass, callback: &StepCallback) -> Result<(), Error> {
+        let turn = Arc::new(StepTurn { gpus: Arc::clone(&self.nccl_gpus), taken: OnceLock::new() });
         for (number, rank) in self.numbers().zip(&self.ranks) {
             let jobs = rank.inbox.as_ref().ok_or(Error::RankStopped(number))?;
-            let job = Job { batch: Arc::clone(batch), pass, callback: Arc::clone(callback) };
+            let job = Job { batch: Arc::clone(batch), pass, callback: Arc::clone(callback), turn: Arc::clone(&turn) };
             jobs.send(Command::Compute(job)).map_err(|_| Error::RankStopped(number))?;
         }
         Ok(())
@@ -214,6 +289,25 @@ impl Ranks {
     }
 }
 
+impl Drop for Ranks {
+    /// Ends the steps of all ranks first, because unloading one rank waits for them.
+    fn drop(&mut self) {
+        self.leave_seats();
+    }
+}
+
+// === impl LastingFailure ===
+
+impl LastingFailure {
+    fn of(rank: usize, error: &model::Error) -> Option<Self> {
+        match error {
+            model::Error::DeviceLost(problem) => Some(Self::DeviceLost { rank, problem: problem.clone() }),
+            model::Error::File { .. } | model::Error::Tensor { .. } => Some(Self::UnreadableWeights(error.to_string())),
+            _ => None,
+        }
+    }
+}
+
 // === impl Submitter ===
 
 impl Submitter {
@@ -223,7 +317,7 @@ impl Submitter {
         rank: usize,
         compute: &Compute,
         load_sender: LoadSender,
-        lost_device: &Arc<OnceLock<LostDevice>>,
+        failure: &Arc<OnceLock<LastingFailure>>,
     ) -> Result<Self, Error> {
         let thread_error = |problem: String| Error::Threads { rank, problem };
         let pool = ThreadPoolBuilder::new()
@@ -234,25 +328,33 @@ impl Submitter {
         let (commands, inbox) = channel::<Command>();
 
         let seat = Arc::new(Seat::new(rank, options.world_size));
-        let waiter = Waiter::start(&seat, lost_device).map_err(|error| thread_error(error.to_string()))?;
+        let waiter = Waiter::start(&seat, failure).map_err(|error| thread_error(error.to_string()))?;
         let options = options.clone();
         let compute = *compute;
+        let progress = Arc::clone(&waiter.progress);
+        let cpu = CpuOptions { residency: options.placement.residency, progress: Arc::clone(&progress) };
         let seat_guard = LeaveOnDrop(Arc::clone(&seat));
 
         let work = move || {
             let collective = Arc::clone(&seat_guard.0) as Arc<dyn Collective>;
             let started = Instant::now();
-            let load = || crate::backend::load(&options.config, &options.weights, collective, &compute);
+            let load = || crate::backend::load(&options.config, &options.weights, collective, &compute, cpu);
             let Some(model) = report_load(pool.install(load), load_sender) else { return };
-            log_load_rate(&model, rank, &compute, started);
+            if !options.placement.reads_from_disk() {
+                log_load_rate(&model, rank, &compute, started);
+            }
 
             let jobs = inbox.into_iter().filter_map(|command| command.into_job(&model));
             waiter.serve(jobs, |batch, pass| pool.install(|| model.submit_pass(batch, pass)));
+
+            // one turn for all allocations, or each would wait for a step of another version
+            let _turn = GpuTurn::for_loading(compute.device.gpu().as_slice());
+            drop(model);
         };
         let thread = Builder::new().name(format!("rank-{rank}")).spawn(work);
 
         let thread = thread.map_err(|error| thread_error(error.to_string()))?;
-        Ok(Self { seat, inbox: Some(commands), thread: Some(thread) })
+        Ok(Self { seat, progress, inbox: Some(commands), thread: Some(thread) })
     }
 }
 
@@ -298,26 +400,28 @@ fn report_load(result: Result<(Model, Vec<String>), model::Error>, load_sender: 
 // === impl Waiter ===
 
 impl Waiter {
-    fn start(seat: &Arc<Seat>, lost_device: &Arc<OnceLock<LostDevice>>) -> std::io::Result<Self> {
+    fn start(seat: &Arc<Seat>, failure: &Arc<OnceLock<LastingFailure>>) -> std::io::Result<Self> {
         let (steps, inbox) = channel::<SubmittedStep>();
-        let lost_device = Arc::clone(lost_device);
+        let failure = Arc::clone(failure);
         let rank = seat.rank();
         let seat_guard = LeaveOnDrop(Arc::clone(seat));
 
         let wait = move || {
             let _seat_guard = seat_guard;
-            for (step, callback) in inbox {
+            for (step, job) in inbox {
                 let result = step.and_then(Pending::wait);
-                if let Err(model::Error::DeviceLost(problem)) = &result {
+                if let Err(error) = &result
+                    && let Some(lasting) = LastingFailure::of(rank, error)
+                {
                     // set before the callback, so that `check` fails as soon as the error is known
-                    let _ = lost_device.set(LostDevice { rank, problem: problem.clone() });
+                    let _ = failure.set(lasting);
                 }
-                callback(rank, result);
+                (job.callback)(rank, result);
             }
         };
 
         let thread = Builder::new().name(format!("rank-{rank}-wait")).spawn(wait)?;
-        Ok(Self { seat: Arc::clone(seat), inbox: Some(steps), thread: Some(thread) })
+        Ok(Self { seat: Arc::clone(seat), progress: Arc::default(), inbox: Some(steps), thread: Some(thread) })
     }
 
     /// Submits the jobs of the inbox and passes them to the waiting thread, until the inbox is closed or that thread
@@ -328,8 +432,9 @@ impl Waiter {
         submit: impl Fn(&PackedBatch, Pass) -> Result<Pending, model::Error>,
     ) {
         let Some(steps) = &self.inbox else { return };
-        for Job { batch, pass, callback } in inbox {
-            if steps.send((submit(&batch, pass), callback)).is_err() {
+        for job in inbox {
+            job.turn.taken.get_or_init(|| GpuTurn::for_step(&job.turn.gpus));
+            if steps.send((submit(&job.batch, job.pass), job)).is_err() {
                 return;
             }
         }
@@ -341,6 +446,7 @@ impl<M> Drop for RankThread<M> {
     fn drop(&mut self) {
         self.inbox = None;
         self.seat.leave();
+        self.progress.set_cancelled(true);
         if let Some(thread) = self.thread.take() {
             // the panic has already been reported
             let _ = thread.join();

@@ -1,17 +1,17 @@
-//! Measures the command as users run it: start-up time, memory, and a comparison with other programs.
+//! Measures the command as users run it: start-up time and memory.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 use tests::random_model::RandomCheckpoint;
 
-use crate::workload::{EVEN, GROUPS, RAGGED, Workload};
+use crate::workload::Workload;
 use crate::{MAX_STEP_TOKENS, THREADS};
 
-/// Prints the measurements, and those of Hugging Face if it is installed.
-pub(crate) fn bench(gemma2: &RandomCheckpoint, qwen3_5: &RandomCheckpoint, workloads: &[Workload], scratch: &Path) {
+/// Prints the measurements.
+pub(crate) fn bench(gemma2: &RandomCheckpoint, workloads: &[Workload], scratch: &Path) {
     std::fs::create_dir_all(scratch).expect("a folder for the work");
     let files: Vec<PathBuf> =
         workloads.iter().enumerate().map(|(number, workload)| write_workload(scratch, number, workload)).collect();
@@ -20,16 +20,6 @@ pub(crate) fn bench(gemma2: &RandomCheckpoint, qwen3_5: &RandomCheckpoint, workl
     for tensor_parallel in [1, 2] {
         bench_memory(gemma2, &files, scratch, tensor_parallel);
     }
-
-    if let Some(python) = python_with("torch, transformers") {
-        println!("\n{:<48} {:>9} {:>13} {:>6}  largest difference", "tokens/s", "assay", "Hugging Face", "ratio");
-        let inputs = [RAGGED, GROUPS].map(|number| (workloads[number].name, files[number].as_path()));
-        for (name, model) in [("Gemma-2", gemma2), ("Qwen3.5", qwen3_5)] {
-            compare_with_hugging_face(name, model, &inputs, scratch, &python);
-        }
-        println!("(aims: 1.4 independent, 2.4 groups)");
-    }
-    compare_with_onnx_runtime(gemma2, &files[EVEN], scratch);
 }
 
 fn write_workload(scratch: &Path, number: usize, workload: &Workload) -> PathBuf {
@@ -109,106 +99,4 @@ fn peak_anonymous(child: &mut Child) -> u64 {
         std::thread::sleep(Duration::from_millis(5));
     }
     peak
-}
-
-/// Alternates between the command and tests/golden/reference.py in batches of 8. Each input is a workload's name and
-/// its file.
-fn compare_with_hugging_face(
-    name: &str,
-    model: &RandomCheckpoint,
-    inputs: &[(&str, &Path)],
-    scratch: &Path,
-    python: &str,
-) {
-    for (workload, file) in inputs {
-        let mut races: Vec<Race> = (0..3).map(|_| race(model, python, file, scratch)).collect();
-        races.sort_by(|a, b| (a.ours / a.theirs).total_cmp(&(b.ours / b.theirs)));
-        let Race { ours, theirs, difference } = races[1];
-        let title = format!("{name}, {workload}");
-        println!("{title:<48} {ours:>9.0} {theirs:>13.0} {:>6.2}  {difference:.1e}", ours / theirs);
-    }
-}
-
-/// Alternates between the command and ONNX Runtime, on input of a fixed shape.
-fn compare_with_onnx_runtime(model: &RandomCheckpoint, input: &Path, scratch: &Path) {
-    let Some(python) = python_with("torch, transformers, onnx, onnxscript, onnxruntime") else { return };
-    let mut races: Vec<(f64, f64)> = (0..3)
-        .map(|_| {
-            let stats = scratch.join("stats.json");
-            let status = assay(model, input, &scratch.join("ours.out")).arg("--stats").arg(&stats).status();
-            assert!(status.expect("the command runs").success());
-            let ours = parse_rate(&std::fs::read_to_string(&stats).expect("stats"));
-            let mut theirs = Command::new(&python);
-            theirs.arg(tests::repo_root().join("tests/benches/score/onnx_runtime.py"));
-            theirs.args([Path::new("--model"), &model.folder, Path::new("--input"), input]);
-            (ours, run_for_rate(theirs.args(["--threads", &THREADS.to_string()])))
-        })
-        .collect();
-
-    races.sort_by(|(ours, theirs), (other_ours, other_theirs)| (ours / theirs).total_cmp(&(other_ours / other_theirs)));
-    let (ours, theirs) = races[1];
-    println!(
-        "\n256 tokens each, 8 at a time, tokens/s: assay {ours:.0}, ONNX Runtime {theirs:.0}: {:.2} (promised 1.1)",
-        ours / theirs
-    );
-}
-
-/// Returns the Python to use if it has these modules; otherwise prints what is skipped.
-fn python_with(modules: &str) -> Option<String> {
-    let python = std::env::var("PYTHON").unwrap_or_else(|_| "python3".to_owned());
-    let installed = Command::new(&python).args(["-c", &format!("import {modules}")]).stderr(Stdio::null()).status();
-    if installed.is_ok_and(|status| status.success()) {
-        return Some(python);
-    }
-    println!("\n{python} has not all of {modules}: no comparison with what needs them (PYTHON names another)");
-    None
-}
-
-/// Runs a program and returns the rate from the last line of its standard error.
-fn run_for_rate(program: &mut Command) -> f64 {
-    let output = program.output().expect("python runs");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    parse_rate(stderr.lines().last().expect("figures"))
-}
-
-/// Tokens per second of both programs, and the largest difference of their scores.
-struct Race {
-    ours: f64,
-    theirs: f64,
-    difference: f64,
-}
-
-fn race(model: &RandomCheckpoint, python: &str, input: &Path, scratch: &Path) -> Race {
-    let ours = scratch.join("ours.out");
-    let theirs = scratch.join("theirs.out");
-    let stats = scratch.join("stats.json");
-    let status = assay(model, input, &ours).arg("--stats").arg(&stats).status().expect("the command runs");
-    assert!(status.success());
-
-    let mut reference = Command::new(python);
-    reference.arg(tests::repo_root().join("tests/golden/reference.py")).args(["--threads", &THREADS.to_string()]);
-    reference.args([Path::new("--model"), &model.folder, Path::new("--input"), input, Path::new("--output"), &theirs]);
-
-    Race {
-        ours: parse_rate(&std::fs::read_to_string(&stats).expect("stats")),
-        theirs: run_for_rate(&mut reference),
-        difference: largest_difference(&ours, &theirs),
-    }
-}
-
-fn parse_rate(json: &str) -> f64 {
-    serde_json::from_str::<Value>(json).expect("figures")["tokens_per_second"].as_f64().expect("a rate")
-}
-
-/// Returns the largest difference between the scores of two outputs, relative for scores above 1.
-fn largest_difference(ours: &Path, theirs: &Path) -> f64 {
-    let scores = |path: &Path| -> Vec<f64> {
-        let text = std::fs::read_to_string(path).expect("an output");
-        let row =
-            |line: &str| serde_json::from_str::<Value>(line).expect("a line")["scores"][0].as_f64().expect("a score");
-        text.lines().map(row).collect()
-    };
-    let pairs = scores(ours).into_iter().zip(scores(theirs));
-    pairs.map(|(a, b)| (a - b).abs() / b.abs().max(1.0)).fold(0.0, f64::max)
 }

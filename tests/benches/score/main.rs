@@ -1,18 +1,19 @@
 //! Measures the speed of `assay score` on this machine's CPU, as ratios that are comparable between machines: `make
 //! bench`.
 //!
-//! A Gemma-2 model and a Qwen3.5 model with random parameters are written to a temporary folder.
+//! A Gemma-2 model with random parameters is written to a temporary folder.
 //! - The forward pass of each workload alternates with a loop of fused multiply-adds, so that both run under the same
 //!   conditions. Its speed is reported as a share of that peak.
 //! - The cost of adapters beside their base is measured, and the speed of small steps with weights of 16 bits.
 //! - The command's start-up time and memory are measured.
 //! - Prefixes that return in later calls are scored with and without the prefix cache, and by vLLM if `VLLM` names it.
-//! - Hugging Face scores the same input with both models, if python3 has torch and transformers.
+//!
+//! `peers.py` compares the command with other programs.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "a benchmark prints its results, stops at the first error, and reads PYTHON and VLLM from the environment"
+    reason = "a benchmark prints its results, stops at the first error, and reads VLLM from the environment"
 )]
 
 mod adapters;
@@ -32,7 +33,6 @@ const MAX_STEP_TOKENS: usize = 8192;
 fn main() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let model = random_model::write(&folder.path().join("gemma2")).expect("a writable folder");
-    let qwen3_5 = random_model::write_qwen3_5(&folder.path().join("qwen3_5")).expect("a writable folder");
 
     println!(
         "\nGemma-2, hidden 1024, 8 layers, intermediate 4096, f32, {THREADS} threads, steps of {MAX_STEP_TOKENS} tokens"
@@ -41,6 +41,6 @@ fn main() {
     forward::bench(&model, &workloads);
     adapters::bench(&model, &workloads[workload::RAGGED], &folder.path().join("adapters"));
     formats::bench(&model, &folder.path().join("formats"));
-    command::bench(&model, &qwen3_5, &workloads, &folder.path().join("work"));
+    command::bench(&model, &workloads, &folder.path().join("work"));
     reuse::bench(&folder.path().join("llama"));
 }

@@ -1,66 +1,107 @@
-"""Score a checkpoint with ONNX Runtime, for `make bench`. torch exports it with a fixed shape, so there is no padding.
+"""A Llama reward model in ONNX Runtime, for peers.py.
 
-    python3 onnx_runtime.py --model FOLDER --input ROWS.jsonl --threads 2
-
-Every row is {"input_ids": [...]}, all of one length. The last line on stderr has the results, as in reference.py.
+The graph is written directly, with the runtime's fused operators for norms and attention. It scores one conversation
+at a time, so there is no padding.
 """
 
-import argparse
-import json
-import sys
-import tempfile
-import time
 from pathlib import Path
+from typing import Any
 
+import numpy
+import onnx
 import onnxruntime
-import torch
-import transformers
+from onnxruntime.quantization import quantize_dynamic
 
-BATCH = 8
+from reuse import Conversation, Scorer
 
-
-class Scores(torch.nn.Module):
-    """Maps ids to logits, without further inputs or outputs that the export would have to handle."""
-
-    def __init__(self, folder: str) -> None:
-        super().__init__()
-        load = transformers.AutoModelForSequenceClassification.from_pretrained
-        self.model = load(folder, dtype=torch.float32, attn_implementation="eager").eval()
-
-    def forward(self, ids: torch.Tensor) -> torch.Tensor:
-        """Maps [BATCH, length] to [BATCH, 1]."""
-        return self.model(input_ids=ids, use_cache=False).logits
+FUSED = "com.microsoft"
+MAX_TOKENS = 2048
 
 
-def session(folder: str, example: torch.Tensor, threads: int) -> onnxruntime.InferenceSession:
-    """Export the model for inputs of the example's shape."""
+class Graph:
+    """The nodes and constants for a model of transformers. Each method returns the name of its result."""
+
+    def __init__(self, model: Any) -> None:
+        self.config = model.config
+        self.nodes: list[Any] = []
+        self.constants: list[Any] = []
+
+        angles = numpy.outer(numpy.arange(MAX_TOKENS, dtype=numpy.float32), model.model.rotary_emb.inv_freq.numpy())
+        self.rope = [self.constant(numpy.cos(angles)), self.constant(numpy.sin(angles))]
+
+        hidden = self.node("Gather", [self.constant(model.model.embed_tokens.weight.numpy()), "ids"])
+        for layer in model.model.layers:
+            attended = self.attention(layer.self_attn, self.norm(layer.input_layernorm, hidden))
+            hidden = self.node("Add", [hidden, attended])
+            hidden = self.node("Add", [hidden, self.mlp(layer.mlp, self.norm(layer.post_attention_layernorm, hidden))])
+        self.features = self.norm(model.model.norm, self.node("Gather", [hidden, "last"], axis=1))
+
+    def constant(self, values: Any) -> str:
+        name = f"constant{len(self.constants)}"
+        self.constants.append(onnx.numpy_helper.from_array(values, name))
+        return name
+
+    def node(self, operator: str, inputs: list[str], outputs: int = 1, **attributes: Any) -> str:
+        names = [f"node{len(self.nodes)}.{output}" for output in range(outputs)]
+        self.nodes.append(onnx.helper.make_node(operator, inputs, names, **attributes))
+        return names[0]
+
+    def linear(self, module: Any, x: str) -> str:
+        return self.node("MatMul", [x, self.constant(module.weight.T.contiguous().numpy())])
+
+    def norm(self, module: Any, x: str) -> str:
+        weight = self.constant(module.weight.numpy())
+        return self.node("SimplifiedLayerNormalization", [x, weight], epsilon=self.config.rms_norm_eps)
+
+    def attention(self, module: Any, x: str) -> str:
+        projected = [self.linear(projection, x) for projection in (module.q_proj, module.k_proj, module.v_proj)]
+        heads = {"num_heads": self.config.num_attention_heads, "kv_num_heads": self.config.num_key_value_heads}
+        inputs = [*projected, "", "", "last", "length", *self.rope]
+        attended = self.node("GroupQueryAttention", inputs, outputs=3, domain=FUSED, do_rotary=1, **heads)
+        return self.linear(module.o_proj, attended)
+
+    def mlp(self, module: Any, x: str) -> str:
+        # with this alpha, the operator is SiLU
+        gate = self.node("QuickGelu", [self.linear(module.gate_proj, x)], domain=FUSED, alpha=1.0)
+        return self.linear(module.down_proj, self.node("Mul", [gate, self.linear(module.up_proj, x)]))
+
+    def save(self, path: Path) -> None:
+        describe = onnx.helper.make_tensor_value_info
+        shapes: dict[str, list[int | str]] = {"ids": [1, "tokens"], "last": [1], "length": []}
+        inputs = [describe(name, onnx.TensorProto.INT32, shape) for name, shape in shapes.items()]
+        outputs = [describe(self.features, onnx.TensorProto.FLOAT, None)]
+        graph = onnx.helper.make_graph(self.nodes, "llama", inputs, outputs, self.constants)
+        opsets = [onnx.helper.make_opsetid("", 17), onnx.helper.make_opsetid(FUSED, 1)]
+        onnx.save(onnx.helper.make_model(graph, opset_imports=opsets, ir_version=8), path)
+
+
+def scorer(model: Any, folder: Path, threads: int, int8: bool) -> Scorer:
+    """Load the model in f32, or with dynamic int8 in its projections."""
+    path = folder / "f32.onnx"
+    if not path.exists():
+        Graph(model).save(path)
+    if int8:
+        # without VNNI, sums of weights with all 8 bits saturate
+        quantize_dynamic(
+            path,
+            folder / "int8.onnx",
+            op_types_to_quantize=["MatMul"],
+            per_channel=True,
+            reduce_range=True,
+            extra_options={"DefaultTensorType": onnx.TensorProto.FLOAT},
+        )
+        path = folder / "int8.onnx"
+
     options = onnxruntime.SessionOptions()
     options.intra_op_num_threads = threads
-    with tempfile.TemporaryDirectory() as work:
-        path = str(Path(work) / "model.onnx")
-        with torch.no_grad():
-            torch.onnx.export(Scores(folder), (example,), path, input_names=["ids"], dynamo=True, verbose=False)
-        return onnxruntime.InferenceSession(path, options, providers=["CPUExecutionProvider"])
+    # idle threads must not take time from the next program
+    options.add_session_config_entry("session.force_spinning_stop", "1")
+    session = onnxruntime.InferenceSession(path, options, providers=["CPUExecutionProvider"])
+    head = model.score.weight[0].numpy()
 
+    def score(ids: Conversation) -> float:
+        inputs = {"ids": [ids], "last": [len(ids) - 1], "length": len(ids)}
+        [features] = session.run(None, {name: numpy.array(value, numpy.int32) for name, value in inputs.items()})
+        return float(features.ravel() @ head)
 
-def main() -> None:
-    """Export the model, run it once as a warm-up, then time all rows."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--model", required=True)
-    parser.add_argument("--input", required=True)
-    parser.add_argument("--threads", type=int, default=2)
-    args = parser.parse_args()
-    rows = [json.loads(line)["input_ids"] for line in Path(args.input).read_text().splitlines()]
-    ids = torch.tensor(rows)
-    batches = ids[: len(ids) // BATCH * BATCH].split(BATCH)
-    runtime = session(args.model, batches[0], args.threads)
-    runtime.run(None, {"ids": batches[0].numpy()})
-    start = time.perf_counter()
-    for batch in batches:
-        runtime.run(None, {"ids": batch.numpy()})
-    tokens = sum(batch.numel() for batch in batches)
-    print(json.dumps({"tokens_per_second": tokens / (time.perf_counter() - start)}), file=sys.stderr)
-
-
-if __name__ == "__main__":
-    main()
+    return lambda conversations: [score(ids) for ids in conversations]

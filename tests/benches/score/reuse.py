@@ -19,8 +19,11 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 
+from results import record
+
 Conversation = list[int]
 Calls = list[list[Conversation]]
+Scorer = Callable[[list[Conversation]], list[float]]
 # scores something at a URL
 Probe = Callable[[str], None]
 # input tokens per second in each round, by workload and server
@@ -181,6 +184,10 @@ def report(rates: Rates, servers: list[str]) -> None:
             ratio = statistics.median(ours / other for ours, other in pairs)
             title = f"{workload} / {other_workload if other_server == CACHED else other_server}"
             print(f"{title:<30}{ratio:>6.2f}  (aim {aim}){'' if ratio >= aim else '  MISSED'}")
+
+    if VLLM in servers:
+        for workload in WORKLOADS:
+            record(f"Llama, {workload}", "f32", VLLM, rates[workload, CACHED], rates[workload, VLLM])
 
 
 def main() -> None:

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from results import record
 from reuse import OPENER, START_TIMEOUT, free_port, serve
 
 SHAPE = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -178,6 +179,11 @@ def report(rounds: list[Round], their_seconds: list[float]) -> None:
     ratio = statistics.median(seconds / each.seconds for each, seconds in zip(rounds, their_seconds))
     verdict = "" if ratio >= MIN_SPEED_RATIO else "  MISSED"
     print(f"{'speed / transformers':<30}{ratio:>7.2f}  (aim {MIN_SPEED_RATIO}){verdict}")
+
+    tokens = [sum(len(question["ids"]) for question in each.questions) for each in rounds]
+    ours = [count / each.seconds for count, each in zip(tokens, rounds)]
+    theirs = [count / seconds for count, seconds in zip(tokens, their_seconds)]
+    record(f"judge, rubric of {CRITERIA} criteria", "f32", "transformers", ours, theirs)
 
 
 def measure(args: argparse.Namespace, model: Path, judge: Path, reference: Transformers | None) -> None:

@@ -22,7 +22,7 @@ pub(crate) const RAGGED: usize = 1;
 pub(crate) const GROUPS: usize = 2;
 pub(crate) const SHORT: usize = 3;
 
-/// Returns all workloads. The first one has a fixed shape, as some other runtimes require.
+/// Returns all workloads.
 pub(crate) fn all() -> Vec<Workload> {
     let mut rng = TokenRng::new(1);
     let even = (0..32).map(|_| rng.conversation(&[], 256..257)).collect();

@@ -5,6 +5,7 @@
 //   FAKE_CUBLASLT_ALGORITHMS  number of algorithms, from the first (by default only the suitable ones)
 //   FAKE_CUBLASLT_VERSION     the reported version (130000)
 //   FAKE_CUBLASLT_TARGET_FLIPS  if set, the last bit of the results flips with a target number of multiprocessors
+//   FAKE_CUBLASLT_FLIPS_AT    a number of rows for which the last bit of some results flips, with every algorithm
 //
 // The first matmul of each size counts as a call of "cublasLtLoadKernel", for which tests can inject a fault.
 #include "fake.h"
@@ -15,6 +16,7 @@
 #include <cstdlib>
 #include <cstring>
 #include <set>
+#include <string_view>
 #include <thread>
 #include <vector>
 
@@ -28,7 +30,9 @@ enum Status { SUCCESS = 0, NOT_INITIALIZED = 1, INVALID_VALUE = 7, EXECUTION_FAI
 // library_types.h: cudaDataType
 enum Type { R_32F = 0, R_16F = 2, R_16BF = 14 };
 
-struct Handle {};
+struct Handle {
+    int device = fake::device();
+};
 
 struct Operation {
     int sums, scale;
@@ -147,11 +151,43 @@ void flip_last_bits(void* out, size_t first, size_t end, size_t size) {
     for (size_t i = first; i < end; i++) static_cast<unsigned char*>(out)[i * size] ^= 1;
 }
 
+// The last large product of a stream. A trial of algorithms computes parts of it hundreds of times.
+class LastProduct {
+  public:
+    void multiply(int dtype, const Problem& problem, const char* weight, const char* x, char* out) {
+        const size_t size = problem.type == R_32F ? 4 : 2, x_row = problem.k * size, out_row = problem.m * size;
+        const std::string_view weights(weight, problem.m * x_row), rows(x, problem.n * x_row);
+
+        const size_t offset = reinterpret_cast<uintptr_t>(x) - x_address_;
+        const bool is_inside = offset < x_.size() && offset % x_row == 0;
+        const bool has_same_weights = dtype == dtype_ && x_row == x_row_ && weights == weight_;
+        if (is_inside && has_same_weights && x_.compare(offset, rows.size(), rows) == 0) {
+            out_.copy(out, problem.n * out_row, offset / x_row * out_row);
+            return;
+        }
+
+        const size_t shape[3] = {problem.n, problem.m, problem.k};
+        assay_host_matmul(dtype, weight, x, out, shape);
+        if (problem.n < MIN_ROWS || (is_inside && has_same_weights && offset > 0)) return;
+        dtype_ = dtype, x_row_ = x_row, x_address_ = reinterpret_cast<uintptr_t>(x);
+        weight_ = weights, x_ = rows;
+        out_.assign(out, problem.n * out_row);
+    }
+
+  private:
+    static constexpr size_t MIN_ROWS = 8192;
+    int dtype_ = 0;
+    size_t x_row_ = 0;
+    uintptr_t x_address_ = 0;
+    std::string weight_, x_, out_;
+};
+
 }  // namespace
 
 extern "C" {
 
 size_t cublasLtGetVersion() {
+    if (fake::is_old_copy(KINDS)) return 120405;
     const char* text = getenv("FAKE_CUBLASLT_VERSION");
     return text ? strtoull(text, nullptr, 10) : 130000;
 }
@@ -159,12 +195,15 @@ size_t cublasLtGetVersion() {
 int cublasLtCreate(void** handle) {
     if (const int status = fake::strike(__func__)) return status;
     if (fake::device() < 0) REFUSE(NOT_INITIALIZED, "the thread has no context");
+    fake::check_turn(__func__);
     *handle = handles().add(std::make_shared<Handle>());
     return SUCCESS;
 }
 
 int cublasLtDestroy(void* handle) {
-    if (!handles().remove(handle)) REFUSE(NOT_INITIALIZED, "no such handle");
+    const auto removed = handles().remove(handle);
+    if (!removed) REFUSE(NOT_INITIALIZED, "no such handle");
+    fake::check_turn(__func__, removed->device);
     return SUCCESS;
 }
 
@@ -288,6 +327,7 @@ int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void
     const int target = operations().find(operation)->multiprocessors;
     const bool target_flips = target != 0 && getenv("FAKE_CUBLASLT_TARGET_FLIPS");
     if (is_new({m, n, k, algorithm->type, algorithm->number, static_cast<uint64_t>(target)})) {
+        fake::check_turn("cublasLtLoadKernel");
         if (const int status = fake::strike("cublasLtLoadKernel")) return status;
     }
     const size_t first = kind.kept, end = n - std::min<size_t>(n, kind.kept);
@@ -296,8 +336,11 @@ int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void
         if (is_unset(a, m * k * size)) return memset(d, 0xff, m * n * size), 0;
         if (kind.large && n < FEW) std::this_thread::sleep_for(SLOW);
         memset(workspace, 0xff, kind.workspace);
-        const size_t shape[3] = {n, m, k};
-        assay_host_matmul(dtype, a, b, d, shape);
+        thread_local LastProduct last;
+        last.multiply(dtype, problem, static_cast<const char*>(a), static_cast<const char*>(b), static_cast<char*>(d));
+        if (const char* rows = getenv("FAKE_CUBLASLT_FLIPS_AT"); rows && n == strtoull(rows, nullptr, 10)) {
+            for (size_t row = 0; row < n; row++) flip_last_bits(d, row * m, row * m + 8, size);
+        }
         if (flips) flip_last_bits(d, m * first, m * end, size);
         if (target_flips) flip_last_bits(d, 0, m * n, size);
         return 0;

@@ -6,12 +6,14 @@
 //   FAKE_CUDA_DEVICES  number of GPUs (1)
 //   FAKE_CUDA_MEMORY   memory of each GPU in bytes (4 GiB)
 //   FAKE_CUDA_VERSION  the version of CUDA that the driver supports (13000)
+//   FAKE_CUDA_CAPABILITY  the compute capability (9). With 7.5, only the kernels and shared memory of a T4 exist
 //   FAKE_CUDA_IDLE     the start of the names of kernels that do nothing on the last GPU
 //   FAKE_CUDA_FAULT    a file that injects a fault when it is created: see `Faults`
 //   FAKE_CUDA_REPORT   the file for incorrect use of the driver, and for objects that are left at the end
 //   FAKE_CUDA_TIMELINE the file for the operations of each stream: "GPU STREAM FROM TO WHAT", in microseconds
 #include "fake.h"
 
+#include <dlfcn.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
@@ -39,7 +41,7 @@ enum Result {
     LAUNCH_FAILED = 719, UNSUPPORTED_PTX_VERSION = 222,
 };
 
-constexpr size_t ALIGNMENT = 256, PLAIN_SHARED = 48 << 10, MOST_SHARED = 227 << 10;
+constexpr size_t ALIGNMENT = 256, PLAIN_SHARED = 48 << 10, MOST_SHARED = 227 << 10, TURING_SHARED = 64 << 10;
 constexpr unsigned char UNSET = 0xff, BEYOND = 0xa5;
 constexpr auto BUS = std::chrono::microseconds(300);  // delay of a copy from or to pinned memory
 
@@ -49,6 +51,14 @@ size_t variable(const char* name, size_t otherwise) {
     const char* text = getenv(name);
     return text ? strtoull(text, nullptr, 10) : otherwise;
 }
+
+// Returns the compute capability: 75 is 7.5.
+int capability() {
+    const char* text = getenv("FAKE_CUDA_CAPABILITY");
+    return text ? static_cast<int>(atof(text) * 10 + 0.5) : 90;
+}
+
+bool is_turing() { return capability() < 80; }
 
 // The primary context of a GPU. Its handle never changes, as with the driver.
 struct Context {
@@ -170,7 +180,7 @@ struct Memory {
 // An injected fault. The file contains "FUNCTION N CODE": the Nth call from now on returns the code. With "late" behind
 // it, a kernel launch succeeds and the GPU fails with the code. With "gpu1" behind it, only the calls of threads that
 // use GPU 1 count. If FUNCTION is the name of a kernel, that launch succeeds and computes nothing. A new file replaces
-// the last fault.
+// the last fault. A file with the suffix ".struck" shows that one has happened.
 struct Faults {
     std::mutex lock;
     std::string function, when;
@@ -188,6 +198,7 @@ struct Faults {
         const bool elsewhere = when.rfind("gpu", 0) == 0 && when != "gpu" + std::to_string(fake::device());
         if (calls == 0 || function != called || late != (when == "late") || elsewhere || --calls > 0) return 0;
         function.clear(), when.clear();
+        std::ofstream(std::string(path) + ".struck").close();
         return code;
     }
 };
@@ -198,6 +209,7 @@ struct Driver {
     std::mutex lock;  // protects `counts`
     std::map<std::string, int> counts;
     Faults faults;
+    std::atomic<bool (*)(int)> communicators_have_work{nullptr};
     std::atomic<bool> initialised{false};
     size_t memory = variable("FAKE_CUDA_MEMORY", size_t{4} << 30);
     fake::Handles<Stream> streams{"streams"};
@@ -302,6 +314,18 @@ void complain(const std::string& what) {
     fprintf(stderr, "fake cuda: %s\n", what.c_str());
 }
 
+void check_turn(const std::string& call, int gpu) {
+    const auto have_work = driver().communicators_have_work.load();
+    if (have_work && have_work(gpu)) complain(call + ": a communicator has work on GPU " + std::to_string(gpu));
+}
+
+void watch_communicators(bool (*have_work)(int)) { driver().communicators_have_work = have_work; }
+
+bool is_old_copy(const void* address) {
+    Dl_info info;
+    return dladdr(address, &info) && strstr(info.dli_fname, "/old/lib");
+}
+
 void count(const std::string& kind, int change) {
     std::lock_guard guard(driver().lock);
     driver().counts[kind] += change;
@@ -364,7 +388,7 @@ int cuDeviceGetAttribute(int* value, int attribute, int device) {
     constexpr int MULTIPROCESSORS = 16, MAJOR = 75, MINOR = 76;
     if (attribute == MULTIPROCESSORS) return *value = 132, SUCCESS;
     if (attribute != MAJOR && attribute != MINOR) REFUSE(INVALID_VALUE, "an attribute unknown here");
-    *value = attribute == MAJOR ? static_cast<int>(variable("FAKE_CUDA_CAPABILITY", 9)) : 0;
+    *value = attribute == MAJOR ? capability() / 10 : capability() % 10;
     return SUCCESS;
 }
 
@@ -500,6 +524,7 @@ int cuMemAlloc_v2(void** address, size_t bytes) {
 // Waits until the GPU is idle, as the driver does.
 int cuMemFree_v2(void* address) {
     ENTER();
+    fake::check_turn(__func__);
     driver().wait(context);
     const auto memory = driver().find(driver().allocations, address);
     if (!memory || memory->start != address) REFUSE(INVALID_VALUE, "no allocation begins here");
@@ -513,6 +538,7 @@ int cuMemFree_v2(void* address) {
 
 int cuMemHostAlloc(void** address, size_t bytes, unsigned) {
     ENTER();
+    fake::check_turn(__func__);
     if (bytes == 0) REFUSE(INVALID_VALUE, "no bytes");
     const auto memory = std::make_shared<Memory>(context, bytes);
     fake::count("pinned allocations", 1);
@@ -524,6 +550,7 @@ int cuMemHostAlloc(void** address, size_t bytes, unsigned) {
 
 int cuMemFreeHost(void* address) {
     ENTER();
+    fake::check_turn(__func__);
     const auto memory = driver().find(driver().pinned, address);
     if (!memory || memory->start != address) REFUSE(INVALID_VALUE, "no pinned memory begins here");
     if (memory->copying > 0) fake::complain("cuMemFreeHost: the GPU still copies from or to this memory");
@@ -596,6 +623,7 @@ int cuMemcpyDtoDAsync_v2(void* to, const void* from, size_t bytes, void* of) {
 
 int cuModuleLoadData(void** handle, const void* image) {
     ENTER();
+    fake::check_turn(__func__);
     if (!image) REFUSE(INVALID_VALUE, "no image");
     // PTX begins with a comment. The drivers of CUDA 12 read versions below 9.
     const auto* text = static_cast<const char*>(image);
@@ -607,6 +635,7 @@ int cuModuleLoadData(void** handle, const void* image) {
 
 int cuModuleUnload(void* handle) {
     ENTER();
+    fake::check_turn(__func__);
     const auto module = driver().modules.remove(handle);
     if (!module) REFUSE(INVALID_HANDLE, "no such module");
     std::vector<const void*> own;
@@ -624,8 +653,8 @@ int cuModuleGetFunction(void** handle, void* of, const char* name) {
         size_t bytes;
     };
 #define ENTRY(name, Args, function) Entry{#name, sizeof(Args)},
-    static const Entry ENTRIES[] = {KERNELS(ENTRY)};
-    for (const auto& entry : ENTRIES) {
+    const auto entries = is_turing() ? std::vector{TURING_KERNELS(ENTRY)} : std::vector{KERNELS(ENTRY)};
+    for (const auto& entry : entries) {
         if (strcmp(entry.name, name) != 0) continue;
         auto function = std::make_shared<Function>();
         function->name = name, function->bytes = entry.bytes, function->module = module;
@@ -641,7 +670,8 @@ int cuFuncSetAttribute(void* handle, int attribute, int value) {
     const auto function = driver().functions.find(handle);
     if (!function) REFUSE(INVALID_HANDLE, "no such function");
     if (attribute != MAX_DYNAMIC_SHARED) REFUSE(INVALID_VALUE, "an attribute unknown here");
-    if (value < 0 || value > static_cast<int>(MOST_SHARED)) REFUSE(INVALID_VALUE, "more shared memory than there is");
+    const int most_shared = is_turing() ? TURING_SHARED : MOST_SHARED;
+    if (value < 0 || value > most_shared) REFUSE(INVALID_VALUE, "more shared memory than there is");
     function->most_shared = value;
     return SUCCESS;
 }

@@ -28,6 +28,16 @@ int strike(const char* function);
 // Adds incorrect use of the library to the report.
 void complain(const std::string& what);
 
+// Complains if a communicator has unfinished work on a GPU. For calls that wait for the GPU, which can then
+// deadlock.
+void check_turn(const std::string& call, int gpu = device());
+
+// Sets the function that tells whether a communicator has unfinished work on a GPU.
+void watch_communicators(bool (*have_work)(int device));
+
+// Returns true if the library with this address was loaded from a folder named "old". It then reports an old version.
+bool is_old_copy(const void* address);
+
 // Changes the number of existing objects of a kind. Objects that are left when the process ends are added to the
 // report.
 void count(const std::string& kind, int change);

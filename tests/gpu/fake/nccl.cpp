@@ -10,6 +10,7 @@
 //   FAKE_NCCL_FORMING      milliseconds to form a communicator after all ranks have joined (0)
 //   FAKE_NCCL_HANG         if 1, every operation is enqueued without an error and then hangs on the GPU until its
 //                          communicator is aborted, from the first transfer on
+//   FAKE_NCCL_ABORT_HANGS  if 1, ncclCommAbort never returns
 //   FAKE_NCCL_INIT_ERROR   an error code, such as 2, with which forming every communicator fails, for ever.
 //                          ncclGetLastError then says "the fake cannot connect its ranks"
 //   FAKE_NCCL_BROKEN_NVLS  if 1, forming fails with error 1 unless NCCL_NVLS_ENABLE is 0. ncclGetLastError then says
@@ -207,6 +208,12 @@ bool peers_are_connecting(const World& world, const std::vector<Part>& parts) {
     });
 }
 
+bool have_work(int device) {
+    bool found = false;
+    comms().each([&](auto& comm) { found |= comm->device == device && comm->waiting > 0; });
+    return found;
+}
+
 // Complains, once for a communicator, if one of other ranks has unfinished operations on its GPU.
 void check_alone(Comm& comm) {
     bool beside = false;
@@ -277,7 +284,7 @@ extern "C" {
 int ncclGetVersion(int* version) {
     if (const int code = fake::strike(__func__)) return code;
     const int other = fake::strike("version");
-    *version = other ? other : 22800;
+    *version = other ? other : fake::is_old_copy(&last_error) ? 22105 : 22800;
     return SUCCESS;
 }
 
@@ -307,6 +314,7 @@ int ncclCommInitRankConfig(void** handle, int size, Id id, int rank, const Confi
     auto comm = std::make_shared<Comm>();
     comm->world = world, comm->rank = rank, comm->device = fake::device();
     *handle = comms().add(comm);
+    fake::watch_communicators(have_work);
     log("init");
     if (config->max_blocks != INT_MIN) log("blocks " + std::to_string(config->max_blocks));
     if (const int code = lasting_error()) return comm->state = code, IN_PROGRESS;
@@ -348,9 +356,11 @@ int ncclCommDestroy(void* handle) {
 
 // Ends all operations of the communicator, current and future ones. The contents of their buffers are undefined.
 int ncclCommAbort(void* handle) {
+    while (variable("FAKE_NCCL_ABORT_HANGS")) std::this_thread::sleep_for(std::chrono::seconds(1));
     const auto comm = comms().remove(handle);
     if (!comm) REFUSE(INVALID_ARGUMENT, "no such communicator");
     log("abort");
+    if (comm->waiting == 0) check_alone(*comm);  // it frees memory
     std::lock_guard guard(comm->world->lock);
     comm->aborted = true;
     comm->world->changed.notify_all();

@@ -12,8 +12,8 @@ CXXFLAGS := -std=c++17 -O2 -fPIC -pthread -ffp-contract=off -Wall -Wextra -MMD -
 vpath %.cpp $(HERE) $(FAKES) $(KERNELS)
 
 .DELETE_ON_ERROR:
-.PHONY: all kernels.ptx portable.ptx
-all: libcuda.so.1 libcublasLt.so.13 libnccl.so.2 kernels.ptx portable.ptx
+.PHONY: all kernels.ptx portable.ptx turing.ptx
+all: libcuda.so.1 libcublasLt.so.13 libnccl.so.2 kernels.ptx portable.ptx turing.ptx
 
 packages/installed: $(HERE)packages.txt
 	rm -rf packages
@@ -26,7 +26,7 @@ kernels.ptx: packages/installed
 	packages/nvidia/cu13/bin/cuobjdump --dump-ptx $(COMPILED)/kernels.fatbin >fatbin.txt
 	awk '/^\.version/ { inside = !seen++ } /^Fatbin / { inside = 0 } inside' fatbin.txt >$@
 
-portable.ptx:
+portable.ptx turing.ptx:
 	cp $(COMPILED)/$@ $@
 
 $(INTERPRETER): CXXFLAGS += -march=native -ftree-vectorize -fvect-cost-model=dynamic -fno-math-errno

@@ -54,7 +54,7 @@ LOGIT_FAULTS = {"logits-swapped", "no-logit-barrier"}
 VIOLATION_STATUS = 70
 
 #: Gemma-2 has attention with all options, and Qwen3.5 has the gated delta rule.
-GOLDEN_CHECKPOINTS = ["gemma2-v5", "qwen3_5"]
+GOLDEN_CHECKPOINTS = "gemma2-v5,qwen3_5"
 ALL_GOLDEN_MODELS = sorted(file.parent for file in TESTS.glob("golden/*/config.json"))
 LANGUAGE_MODEL = TESTS / "golden/language-model"
 #: A small Gemma-2 with the attention of the 27B.
@@ -100,6 +100,7 @@ class Machine:
     scratch: Path
     #: The file with the PTX, beside the libraries.
     ptx: str = "kernels.ptx"
+    capability: str = "9"
 
     @property
     def coverage_file(self) -> Path:
@@ -109,6 +110,10 @@ class Machine:
     def model(self) -> Path:
         return self.scratch / "model"
 
+    def as_turing(self) -> "Machine":
+        """Return the machine with two T4."""
+        return replace(self, ptx="turing.ptx", capability="7.5")
+
     def model_with(self, fault: str) -> Path:
         """Return a model whose kernels have a fault."""
         return LANGUAGE_MODEL if fault in LOGIT_FAULTS else self.model
@@ -117,6 +122,7 @@ class Machine:
         variables = {
             "LD_LIBRARY_PATH": str(self.libraries),
             "FAKE_CUDA_DEVICES": "2",
+            "FAKE_CUDA_CAPABILITY": self.capability,
             "FAKE_CUDA_PTX": str(self.libraries / self.ptx),
         }
         if fault:
@@ -187,14 +193,15 @@ def kernels_agree_with_float64(machine: Machine) -> str:
     return f"{len(checks)} checks hold"
 
 
-def golden_scores_agree(machine: Machine, command: str, devices: str) -> str:
-    checkpoints = ["--golden", str(TESTS / "golden"), "--checkpoints", ",".join(GOLDEN_CHECKPOINTS)]
+def golden_scores_agree(machine: Machine, command: str, devices: str, names: str = GOLDEN_CHECKPOINTS) -> str:
+    checkpoints = ["--golden", str(TESTS / "golden"), "--checkpoints", names]
     findings = machine.findings([command, "--device", devices, *checkpoints])
     f32_error = max(finding["worst"] for finding in findings if finding["dtype"] == "f32")
-    bf16_ratio = max(finding["rms"] / finding["rms_bf16_cpu"] for finding in findings if finding["dtype"] == "bf16")
+    halves = [finding for finding in findings if finding["dtype"] != "f32"]
+    ratio = max(finding["rms"] / finding["rms_bf16_cpu"] for finding in halves)
 
-    result = f"f32 within {f32_error:.1e}; bf16 has {bf16_ratio:.2f} times the error of transformers in bf16"
-    require(f32_error <= report.F32_ERROR and bf16_ratio <= report.BF16_ERROR, result)
+    result = f"f32 within {f32_error:.1e}; {halves[0]['dtype']} has {ratio:.2f} times the error of transformers in bf16"
+    require(f32_error <= report.F32_ERROR and ratio <= report.BF16_ERROR, result)
     return result
 
 
@@ -228,7 +235,7 @@ def server_becomes_ready(machine: Machine, dtype: str, model: Path | None = None
 def server_refuses_fault(machine: Machine, fault: str) -> str:
     start = machine.start_server(machine.model_with(fault), "bf16", fault)
     require(not start.was_ready and start.status not in (0, VIOLATION_STATUS), str(start))
-    return first_match(r"failed the check at load.*?\d\.\d+.*?\d\.\d+", start.log)
+    return first_match(r"failed the check at load.*?is allowed", start.log)
 
 
 def first_match(pattern: str, log: str) -> str:
@@ -242,10 +249,13 @@ def first_match(pattern: str, log: str) -> str:
 CASES: dict[str, Callable[[Machine], str]] = {
     "kernels": kernels_agree_with_float64,
     "kernels/portable": lambda machine: kernels_agree_with_float64(replace(machine, ptx="portable.ptx")),
+    "kernels/turing": lambda machine: kernels_agree_with_float64(machine.as_turing()),
     "kernels/no-soft-cap": kernel_checks_find_missing_cap,
     "golden/1-rank": partial(golden_scores_agree, command="golden", devices="cuda:0"),
     "golden/2-ranks": partial(golden_scores_agree, command="tp2", devices="cuda:0,1"),
+    "golden/turing": lambda machine: golden_scores_agree(machine.as_turing(), "golden", "cuda:0", "qwen3"),
     "golden/labels": golden_labels_agree,
+    "up/turing": lambda machine: server_becomes_ready(machine.as_turing(), "f16", TESTS / "golden/qwen3"),
     **{f"up/{dtype}": partial(server_becomes_ready, dtype=dtype) for dtype in ("f32", "bf16")},
     **{f"up/{model.name}": partial(server_becomes_ready, dtype="bf16", model=model) for model in ALL_GOLDEN_MODELS},
     **{f"up/{fault}": partial(server_refuses_fault, fault=fault) for fault in WRONG_NUMBERS},

@@ -70,15 +70,21 @@ void multiply_matrices(const Execution& execution) {
 
     const Layouts& layouts = nvidia_layouts();
     double a[K * M], b[K * N], c[N * M];
-    gather_halves(execution, 1, layouts.a, a);
-    gather_halves(execution, 2, layouts.b, b);
+    const int depth = execution.instruction.has(HALF_DEPTH) ? K / 2 : K;
+    if (depth == K) {
+        gather_halves(execution, 1, layouts.a, a);
+        gather_halves(execution, 2, layouts.b, b);
+    } else {
+        gather_halves(execution, 1, layouts.half_a, a);
+        gather_halves(execution, 2, layouts.half_b, b);
+    }
     for (int i = 0; i < RESULT_REGISTERS; i++) {
         const Lanes& sums = execution.source(3, i);
         for (int lane = 0; lane < WARP_LANES; lane++) c[layouts.c[lane][i]] = as_f32(sums[lane]);
     }
 
     for (int n = 0; n < N; n++) {
-        for (int k = 0; k < K; k++) {
+        for (int k = 0; k < depth; k++) {
             for (int m = 0; m < M; m++) c[m + M * n] += a[m + M * k] * b[n + N * k];
         }
     }

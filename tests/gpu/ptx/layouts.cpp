@@ -6,6 +6,7 @@
 #include <cute/tensor.hpp>
 
 #include <cute/atom/copy_traits_sm75.hpp>
+#include <cute/atom/mma_traits_sm75.hpp>
 #include <cute/atom/mma_traits_sm80.hpp>
 
 namespace ptx {
@@ -13,6 +14,8 @@ namespace {
 
 using Bf16Mma = cute::MMA_Traits<cute::SM80_16x8x16_F32BF16BF16F32_TN>;
 using F16Mma = cute::MMA_Traits<cute::SM80_16x8x16_F32F16F16F32_TN>;
+using TuringMma = cute::MMA_Traits<cute::SM75_16x8x8_F32F16F16F32_TN>;
+static_assert(std::is_same_v<TuringMma::CLayout, F16Mma::CLayout>);
 static_assert(std::is_same_v<Bf16Mma::ALayout, F16Mma::ALayout>);
 static_assert(std::is_same_v<Bf16Mma::BLayout, F16Mma::BLayout>);
 static_assert(std::is_same_v<Bf16Mma::CLayout, F16Mma::CLayout>);
@@ -44,6 +47,8 @@ Layouts evaluate_layouts() {
     evaluate_fragment<Bf16Mma::ALayout>(layouts.a);
     evaluate_fragment<Bf16Mma::BLayout>(layouts.b);
     evaluate_fragment<Bf16Mma::CLayout>(layouts.c);
+    evaluate_fragment<TuringMma::ALayout>(layouts.half_a);
+    evaluate_fragment<TuringMma::BLayout>(layouts.half_b);
     evaluate_load<cute::SM75_U32x4_LDSM_N>(layouts.load);
     evaluate_load<cute::SM75_U16x8_LDSM_T>(layouts.transposed_load);
     return layouts;

@@ -28,7 +28,7 @@ const std::map<string, u32> MODIFIERS{
     {"equ", EQUAL | UNORDERED}, {"neu", LESS | GREATER | UNORDERED}, {"ltu", LESS | UNORDERED},
     {"leu", LESS | EQUAL | UNORDERED}, {"gtu", GREATER | UNORDERED}, {"geu", GREATER | EQUAL | UNORDERED},
     {"param", PARAM}, {"shared", SHARED}, {"local", LOCAL}, {"commit_group", COMMIT_GROUP}, {"wait_group", WAIT_GROUP},
-    {"trans", TRANS}, {"warp", WARP}, {"aligned", ALIGNED},
+    {"trans", TRANS}, {"warp", WARP}, {"aligned", ALIGNED}, {"m16n8k8", HALF_DEPTH},
 };
 
 // Parts of names that are hints, follow from the operands, or name the only form of an instruction that is implemented.
@@ -110,9 +110,12 @@ class KernelParser {
     }
 
   private:
-    // Adds "[@guard] name operands". Registers need no declaration, so declarations are skipped.
+    // Adds "[@guard] name operands". Only registers whose names lack a "%" need their declaration.
     void add_statement(const string& statement, int line) {
         const auto words = split(statement, PUNCTUATION);
+        for (size_t i = 2; i < words.size() && words[0] == ".reg"; i++) {
+            if (words[i][0] != '%') registers_.emplace(words[i], registers_.size());
+        }
         if (words.empty() || words[0][0] == '.') return;
 
         const bool is_guarded = words[0][0] == '@';
@@ -148,7 +151,7 @@ class KernelParser {
     }
 
     Value parse_value(const string& text) {
-        if (text[0] == '%') {
+        if (text[0] == '%' || registers_.count(text)) {
             if (contains(text, ".") && !registers_.count(text)) throw Violation("unknown special register " + text);
             return {false, registers_.emplace(text, registers_.size()).first->second};
         }

@@ -30,7 +30,7 @@ enum Modifier : u32 {
     LESS = 1 << 9, EQUAL = 1 << 10, GREATER = 1 << 11, UNORDERED = 1 << 12,
     PARAM = 1 << 13, SHARED = 1 << 14, LOCAL = 1 << 15,
     COMMIT_GROUP = 1 << 16, WAIT_GROUP = 1 << 17,
-    TRANS = 1 << 18, WARP = 1 << 19, ALIGNED = 1 << 20,
+    TRANS = 1 << 18, WARP = 1 << 19, ALIGNED = 1 << 20, HALF_DEPTH = 1 << 21,
 };
 
 // The registers that a launch sets. They are the first ones of each kernel.

@@ -63,7 +63,11 @@ async fn a_check_names_what_is_wrong_and_what_to_do() {
     let authority = CertificateAuthority::new();
     let expired = authority.sign_until("127.0.0.1", 2020);
     let tls = format!("[tls]\ncertificate = {:?}\nkey = {:?}\n", expired.certificate, expired.key);
-    assert_problem(&check_as_gateway(&cluster, "", &tls), "tls.certificate: has expired", "docs/settings.md#tls");
+    assert_problem(
+        &check_as_gateway(&cluster, "", &tls),
+        "tls.certificate: has expired",
+        "docs/reference/cluster.md#tls",
+    );
 
     let unused_url = format!("http://127.0.0.1:{}", free_port());
     let etcd = check_as_gateway(&cluster, &format!("--etcd {unused_url}"), "");

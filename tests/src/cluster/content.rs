@@ -244,3 +244,23 @@ async fn a_rank_with_one_other_bit_is_refused_and_its_leader_stays_healthy() {
     cluster.wait_until_complete(START_TIMEOUT).await;
     assert_scores(start_load(&cluster), &[1]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_with_a_damaged_copy_under_another_path_is_refused() {
+    let shape = ClusterShape { gateways: 1, replicas: 1, tensor_parallel: 1, ranks: vec!["0..1"] };
+    let cluster = ProcessCluster::start(1, &shape).await;
+
+    let damaged = ModelFolder::copy_golden(MODEL).flip_unsampled_bit();
+    let line = format!(
+        "shard --config {} --model {} --name {MODEL} --replica r1 --listen 127.0.0.1:0",
+        cluster.config("shard").display(),
+        damaged.path_str()
+    );
+    let _replica = ServiceProcess::start("damaged", &line, damaged.path());
+
+    let version =
+        wait_for_version(&cluster, 1, |version| version["problems"].to_string().contains("damaged copy")).await;
+    let odd_file = format!("{}/{WEIGHTS} differs from the copy of r0", damaged.path_str());
+    assert!(version["problems"].to_string().contains(&odd_file), "{version}");
+    assert_eq!(version["replicas_ready"], 1);
+}

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/cluster.md that set up etcd: three machines with TLS, then a user for Assay. Only the
+//! Runs the commands of docs/guide/cluster.md that set up etcd: three machines with TLS, then a user for Assay. Only the
 //! addresses and the folders are replaced; the addresses are in the loopback range.
 
 use std::process::{Child, Command, Output};
@@ -62,12 +62,12 @@ fn address(number: usize) -> String {
     format!("127.{}.{}.{}", 1 + process / 250, 1 + process % 250, number + 1)
 }
 
-/// Returns the shell block of docs/cluster.md that begins with this text.
+/// Returns the shell block of docs/guide/cluster.md that begins with this text.
 fn documented_commands(start: &str) -> String {
-    let page = std::fs::read_to_string(repo_root().join("docs/cluster.md")).unwrap();
+    let page = std::fs::read_to_string(repo_root().join("docs/guide/cluster.md")).unwrap();
     let mut blocks = page.split("```").skip(1).step_by(2).filter_map(|block| block.strip_prefix("sh\n"));
     let found = blocks.find(|block| block.starts_with(start));
-    found.unwrap_or_else(|| panic!("docs/cluster.md has no commands that begin with {start:?}")).to_owned()
+    found.unwrap_or_else(|| panic!("docs/guide/cluster.md has no commands that begin with {start:?}")).to_owned()
 }
 
 /// Adapts a documented command to one of the machines.

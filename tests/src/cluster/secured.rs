@@ -1,4 +1,4 @@
-//! Tests a secured cluster that is set up as in docs/cluster.md: etcd with TLS and users, and mutual TLS between
+//! Tests a secured cluster that is set up as in docs/guide/cluster.md: etcd with TLS and users, and mutual TLS between
 //! gateways, leaders, workers and clients. A process without the right credentials is refused, and its log gives the
 //! reason. Running processes take over renewed certificates.
 
@@ -442,7 +442,7 @@ fn assert_scores(address: &str, authority: &CertificateAuthority) {
 
 #[test]
 fn the_settings_in_the_documentation_are_good() {
-    let documentation = std::fs::read_to_string(repo_root().join("docs/settings.md")).unwrap();
+    let documentation = std::fs::read_to_string(repo_root().join("docs/guide/cluster.md")).unwrap();
     let authority = CertificateAuthority::new();
     let folder = tempfile::tempdir().unwrap();
     for name in ["server", "gateway", "shard"] {
@@ -457,7 +457,7 @@ fn the_settings_in_the_documentation_are_good() {
     std::fs::write(folder.path().join("tone.toml"), "extends = 'default'").unwrap();
 
     let blocks = documentation.split("```toml\n").skip(1).map(|block| block.split("```").next().unwrap());
-    for (service, block) in ["gateway", "gateway", "shard"].into_iter().zip(blocks) {
+    for (service, block) in ["gateway", "shard", "gateway"].into_iter().zip(blocks) {
         let file = folder.path().join(format!("{service}.toml"));
         std::fs::write(&file, block.replace("/etc/assay", folder.path().to_str().unwrap())).unwrap();
         let checked = assay(&["config", "check", service, file.to_str().unwrap()], b"");

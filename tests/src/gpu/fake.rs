@@ -41,6 +41,7 @@ pub(crate) struct Machine {
     missing: Option<&'static str>,
     junk: Option<&'static str>,
     has_cublaslt_12: bool,
+    has_old_libraries: bool,
     fault: Option<String>,
     excused: Vec<&'static str>,
 }
@@ -55,6 +56,7 @@ impl Machine {
             missing: None,
             junk: None,
             has_cublaslt_12: false,
+            has_old_libraries: false,
             fault: None,
             excused: Vec::new(),
         }
@@ -81,6 +83,12 @@ impl Machine {
     /// Adds the fake of cuBLASLt under its name in CUDA 12.
     pub(crate) fn with_cublaslt_12(mut self) -> Self {
         self.has_cublaslt_12 = true;
+        self
+    }
+
+    /// Puts a folder with old versions of cuBLASLt 12 and NCCL first in LD_LIBRARY_PATH.
+    pub(crate) fn with_old_libraries(mut self) -> Self {
+        self.has_old_libraries = true;
         self
     }
 
@@ -176,9 +184,9 @@ impl Machine {
         assert!(lines.is_empty(), "the driver complains:\n{}\n{printed}", lines.join("\n"));
     }
 
-    /// Returns the folder with the libraries. A missing library is replaced by an invalid file, so that the system's
+    /// Returns the search path of libraries. A missing library is replaced by an invalid file, so that the system's
     /// own is not found either.
-    fn libraries(&self, folder: &TempDir) -> PathBuf {
+    fn libraries(&self, folder: &TempDir) -> OsString {
         let cublaslt_12 = folder.path().join("libcublasLt.so.12");
         if self.has_cublaslt_12 {
             std::os::unix::fs::symlink(compiled_libraries().join("libcublasLt.so.13"), cublaslt_12).unwrap();
@@ -198,7 +206,17 @@ impl Machine {
                 }
             }
         }
-        folder.path().to_owned()
+        if !self.has_old_libraries {
+            return folder.path().into();
+        }
+
+        // copies, because the loader opens a file only once
+        let old = folder.path().join("old");
+        std::fs::create_dir(&old).unwrap();
+        for (source, name) in [("libcublasLt.so.13", "libcublasLt.so.12"), ("libnccl.so.2", "libnccl.so.2")] {
+            std::fs::copy(compiled_libraries().join(source), old.join(name)).unwrap();
+        }
+        std::env::join_paths([&old, folder.path()]).unwrap()
     }
 }
 
@@ -213,6 +231,11 @@ pub(crate) fn inject_fault(description: &str) {
     let temporary = path.with_extension("new");
     std::fs::write(&temporary, description).unwrap();
     std::fs::rename(temporary, path).unwrap();
+}
+
+/// Returns true if an injected fault has happened.
+pub(crate) fn has_fault_struck() -> bool {
+    PathBuf::from(variable(FAULT_VARIABLE).unwrap()).with_extension("struck").exists()
 }
 
 /// Returns a variable that [`Machine::set`] has set for this process.

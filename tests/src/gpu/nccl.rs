@@ -71,8 +71,11 @@ impl RankGpu {
     fn exchange(&self, nccl: &Nccl) -> Result<(), Error> {
         let ranks = nccl.world_size();
         let [sent, received] = [1.0, 0.0].map(|number| self.upload(&vec![number; ranks]));
-        // SAFETY: the buffers have the required size, and the driver waits for the stream before it frees them
-        unsafe { nccl.exchange(sent.address(), received.address(), RowSplit::new(ranks, ranks), ONE_NUMBER) }
+        // SAFETY: the buffers have the required size, and are freed after the stream has been waited for
+        let result =
+            unsafe { nccl.exchange(sent.address(), received.address(), RowSplit::new(ranks, ranks), ONE_NUMBER) };
+        self.stream.synchronize().unwrap();
+        result
     }
 }
 
@@ -150,6 +153,8 @@ fn an_error_of_one_rank_ends_forming_for_all() {
             error.to_string()
         };
 
+        // loading the library asks for its version too
+        Nccl::available().unwrap();
         for (injected, expected) in [
             ("ncclGetVersion 1 2", "nccl: ncclGetVersion: error 2: an error of the fake NCCL"),
             ("version 1 23203", "nccl: form a communicator: this rank has NCCL 2.32.3, rank 0 has 2.28.0"),
@@ -449,6 +454,7 @@ fn leaving_a_seat_does_not_wait_for_forming() {
 fn an_error_of_forming_ends_the_collective_of_all_seats() {
     with_gpus(|| {
         let seats = two_seats();
+        Nccl::available().unwrap();
         inject_fault("ncclGetVersion 1 2 gpu1");
 
         let formed = in_parallel(&seats, communicator);

@@ -51,8 +51,8 @@ fn plain_attention_replaces_the_kernel_on_tensor_cores() {
     let folder = tempfile::tempdir().unwrap();
     Machine::with_gpus(1).set(TIMELINE, folder.path().join("timeline").display()).run(|| {
         let sequences = sequences(MODEL, 6);
-        let [plain, fast] =
-            [PLAIN, GpuOptions::DEFAULT].map(|options| replica::load_with(MODEL, 1, vec![with_options(0, options)]));
+        let load = |options| replica::load_with(MODEL, 1, vec![with_options(0, options)]);
+        let plain = load(PLAIN);
 
         let found = replica::scores(&plain, &sequences);
         let launches = |kernel| count_operations(&timeline(), kernel);
@@ -61,8 +61,10 @@ fn plain_attention_replaces_the_kernel_on_tensor_cores() {
             assert_eq!(replica::scores(&plain, std::slice::from_ref(sequence)), [*score], "other bits alone");
         }
 
+        let fast = load(GpuOptions::DEFAULT);
+        let at_load = launches("attention_64_bf16");
         let expected = replica::scores(&fast, &sequences);
-        assert!(launches("attention_64_bf16") > 0);
+        assert!(launches("attention_64_bf16") > at_load);
         assert_ne!(found, expected);
         let is_close = |(found, expected): (&f32, &f32)| (found - expected).abs() < 0.1 * expected.abs().max(1.0);
         assert!(found.iter().zip(&expected).all(is_close), "{found:?}, {expected:?}");
@@ -70,7 +72,7 @@ fn plain_attention_replaces_the_kernel_on_tensor_cores() {
 }
 
 #[test]
-fn only_plain_attention_changes_the_fingerprint() {
+fn only_plain_attention_and_varying_bits_change_the_fingerprint() {
     let machine = Machine::with_gpus(2);
     let fingerprint = |flags: &[&str]| {
         let mut command = Command::new(assay::binary());
@@ -86,6 +88,7 @@ fn only_plain_attention_changes_the_fingerprint() {
         default
     );
     assert_ne!(fingerprint(&["--attention", "plain"]), default);
+    assert_ne!(fingerprint(&["--allow-varying-bits"]), default);
 }
 
 /// The fake's reference has other bits on fewer multiprocessors. Another algorithm then has the reference's.
@@ -137,7 +140,12 @@ fn a_cpu_refuses_the_options_in_flags_and_in_settings() {
     let file = NamedTempFile::new().unwrap();
     let path = file.path().to_str().unwrap();
 
-    for (name, value) in [("attention", "'plain'"), ("nccl_multiprocessors", "8"), ("max_load_error", "0.1")] {
+    for (name, value) in [
+        ("attention", "'plain'"),
+        ("nccl_multiprocessors", "8"),
+        ("max_load_error", "0.1"),
+        ("allow_varying_bits", "true"),
+    ] {
         let flag = format!("--{}={}", name.replace('_', "-"), value.trim_matches('\''));
         std::fs::write(path, format!("model = 'm'\n[gpu]\n{name} = {value}")).unwrap();
 

@@ -10,10 +10,10 @@ use shard::{Fault, Patience, WorkerOptions};
 use tests::{GOLDEN, golden};
 use tokio::runtime::Runtime;
 
-use super::fake::{Machine, inject_fault};
+use super::fake::{Machine, has_fault_struck, inject_fault};
 use crate::adapters::adapter;
 use crate::assay::{self, assay};
-use crate::folder::question;
+use crate::folder::{ModelFolder, StoredTensor, WEIGHTS, question};
 use crate::up::UpServer;
 use crate::worker;
 
@@ -80,6 +80,88 @@ fn every_architecture_passes_the_check_at_load() {
         assert!(in_bf16 > 1e-4, "{name}: the CPU computes in f32, and {in_bf16} is too close to it");
         assert!(in_f32 < 1e-4, "{name}: {in_f32}");
     }
+}
+
+/// The keys of Qwen2.5-7B reach 175.
+#[test]
+fn a_model_with_large_biases_passes_the_check_at_load_and_its_faults_do_not() {
+    let model = ModelFolder::copy_golden("qwen2").edit_tensors(WEIGHTS, |tensors| {
+        for (seed, (name, tensor)) in (0..).zip(tensors) {
+            if name.ends_with("k_proj.bias") {
+                *tensor = StoredTensor::sines(&tensor.shape, seed, 175.0);
+            } else if name.ends_with("q_proj.bias") {
+                *tensor = StoredTensor::sines(&tensor.shape, seed, 30.0);
+            }
+        }
+    });
+
+    let error = load_error(model.path(), &TWO_RANKS);
+    assert!(error < 0.02, "{error}");
+    let error = start_error_of(model.path(), &Machine::with_gpus(2).with_fault("rope_bf16 2 1 gpu1"), &[]);
+    assert!(error.contains("their first layers differ from the CPU's"), "{error}");
+}
+
+#[test]
+fn wrong_attention_stops_the_start_whatever_the_limit() {
+    let error = start_error(&Machine::with_gpus(2).set("FAKE_CUDA_IDLE", "attention"), &["--max-load-error", "0.9"]);
+    assert!(error.contains("GPU 1 failed the check at load: attention of 64, window 24"), "{error}");
+}
+
+#[test]
+fn a_model_whose_result_is_not_finite_stops_the_start() {
+    // the comparison with the CPU ends before this layer
+    let model = ModelFolder::copy_golden("qwen2").edit_tensors(WEIGHTS, |tensors| {
+        let norm = tensors.get_mut("model.layers.2.post_attention_layernorm.weight").unwrap();
+        *norm = StoredTensor::sines(&norm.shape, 0, 1e30);
+    });
+    let error = start_error_of(model.path(), &Machine::with_gpus(2), &[]);
+    assert!(error.contains("the result of the whole model is not finite"), "{error}");
+}
+
+/// Only the full step has other bits. The canary is first computed in one, and later alone.
+fn with_varying_bits() -> Machine {
+    Machine::with_gpus(2).set("FAKE_CUBLASLT_FLIPS_AT", STEP_TOKENS)
+}
+
+#[test]
+fn varying_bits_need_a_flag_that_excuses_no_wrong_numbers() {
+    let error = start_error(&with_varying_bits(), &[]);
+    assert!(error.contains("between 8192 and 448 rows") && error.contains("--allow-varying-bits"), "{error}");
+
+    let error = start_error(&with_varying_bits().with_fault("rope_bf16 13 1 gpu0"), &["--allow-varying-bits"]);
+    assert!(error.contains("sequences have other bits in a full step"), "{error}");
+}
+
+#[test]
+fn a_gpu_with_varying_bits_serves_until_its_canary_is_wrong() {
+    with_varying_bits().run(|| {
+        let mut options = worker_on_gpus(Patience { canary: Duration::from_millis(50), ..Patience::default() });
+        options.ranks.computes.iter_mut().for_each(|compute| compute.gpu.allow_varying_bits = true);
+        let launches_per_canary = options.ranks.config.layers.len();
+
+        let error = Runtime::new().unwrap().block_on(async {
+            let registry = Registry::memory();
+            let worker = worker::start(&registry, options).await;
+            worker::wait_for_serving(&registry, 0).await;
+
+            inject_fault(&format!("gated_bf16 {} 1 gpu1", launches_per_canary + 1));
+            worker.error().await
+        });
+        assert!(matches!(error, shard::Error::Fault { fault: Fault::Canary, .. }), "{error}");
+        assert!(has_fault_struck(), "a right canary was refused");
+    });
+}
+
+#[test]
+fn an_abort_that_hangs_does_not_keep_the_worker_from_ending() {
+    Machine::with_gpus(2).set("FAKE_NCCL_ABORT_HANGS", 1).allow_report("left: ").run(|| {
+        let options = worker_on_gpus(Patience::default());
+        inject_fault("rope_bf16 1 1 gpu1");
+
+        let registry = Registry::memory();
+        let error = Runtime::new().unwrap().block_on(async { worker::start(&registry, options).await.error().await });
+        assert!(matches!(error, shard::Error::Fault { is_stuck: true, .. }), "{error}");
+    });
 }
 
 #[test]

@@ -76,7 +76,8 @@ fn a_missing_old_or_failing_driver_is_refused_before_any_download() {
 #[test]
 fn kernels_that_do_not_load_are_refused_before_any_download() {
     let failing = |code: u32| Machine::with_gpus(1).with_fault(&format!("cuModuleLoadData 1 {code}"));
-    let too_new = ["none of sm_80, sm_90, sm_100, sm_120", "supports only CUDA 13.0", "or build assay with nvcc 13.0"];
+    let too_new =
+        ["none of sm_75, sm_80, sm_90, sm_100, sm_120", "supports only CUDA 13.0", "or build assay with nvcc 13.0"];
     assert_refused(&failing(222), &[], &too_new);
     assert_refused(&failing(223), &[], &["unset CUDA_DISABLE_PTX_JIT"]);
     assert_refused(&failing(911), &[], &["the device is lost", "error 911"]);
@@ -106,6 +107,30 @@ fn an_nccl_that_is_missing_or_does_not_fit_is_refused_before_any_download() {
     // a build for CUDA 13 reports an error of CUDA with this driver
     let for_later_drivers = machine_with_cuda_12(2).with_fault("ncclCommInitRankConfig 1 1");
     assert_refused(&for_later_drivers, &two_ranks, &["NCCL must be a build for CUDA 12, such as nvidia-nccl-cu12"]);
+}
+
+#[test]
+fn libraries_that_are_too_old_are_skipped_and_named_with_their_paths() {
+    let two_ranks = ["--tensor-parallel", "2"];
+    let old_nccl = "/old/libnccl.so.2 is NCCL 2.21.5, which is too old: install 2.27.0 or newer";
+
+    // too little memory ends the start after the libraries are accepted
+    let machine = machine_with_cuda_12(2).with_old_libraries().set("FAKE_CUDA_MEMORY", 200 << 20);
+    let stderr = failed_start(&machine, &two_ranks).stderr;
+    for text in ["skipped a library", "/old/libcublasLt.so.12 is cuBLAS 12.4.5", old_nccl, "GB are free"] {
+        assert!(stderr.contains(text), "{text}: {stderr}");
+    }
+
+    assert_refused(&machine.without_library("libnccl.so.2"), &two_ranks, &["NCCL cannot be loaded", old_nccl]);
+}
+
+#[test]
+fn a_t4_refuses_bf16_before_any_download() {
+    assert_refused(
+        &Machine::with_gpus(1).set(CAPABILITY, 7.5),
+        &[],
+        &["sm_75) has no bf16: choose --dtype f16 or f32"],
+    );
 }
 
 #[test]
@@ -209,7 +234,7 @@ fn check_reports_the_versions_and_that_kernels_and_transfers_work() {
     for text in [
         "NCCL_P2P_DISABLE=1",
         "CUDA 13.0, GPUs: 2",
-        "for sm_80, sm_90, sm_100, sm_120",
+        "for sm_75, sm_80, sm_90, sm_100, sm_120",
         "cuBLASLt 13.0.0",
         "NCCL 2.28.0",
         "/libnccl.so.2",
@@ -244,7 +269,10 @@ fn check_names_the_kernels_that_are_wrong() {
 fn check_stops_at_the_first_part_that_is_missing() {
     for (machine, text) in [
         (Machine::with_gpus(1).set(DRIVER_VERSION, 12_020), "driver\n  wrong    the NVIDIA driver is too old"),
-        (Machine::with_gpus(1).without_library("libcublasLt.so.13"), "libraries\n  wrong    libcublasLt.so.13 is not"),
+        (
+            Machine::with_gpus(1).without_library("libcublasLt.so.13"),
+            "libraries\n  wrong    a usable libcublasLt.so.13 is not",
+        ),
         (Machine::with_gpus(0), "kernels\n  wrong    cuda:0: there is no GPU 0"),
     ] {
         let (status, report) = check(&machine, &["--device", "cuda"]);

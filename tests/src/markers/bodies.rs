@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::episode::{Episode, EpisodeTurn, MessageFormat};
 
 /// Rows, as JSON in which a string such as `"$prompt"` stands for a value of [`placeholders`].
-pub(super) const ROWS: [&str; 7] = [
+pub(super) const ROWS: [&str; 11] = [
     r#"{"messages": "$messages", "id": "a", "answer": "b"}"#,
     r#"{"conversations": "$messages"}"#,
     r#"{"system": "$system", "messages": "$after_system"}"#,
@@ -13,6 +13,10 @@ pub(super) const ROWS: [&str; 7] = [
     r#"{"prompt": "$before", "responses": ["$response"]}"#,
     r#"{"prompt": "$prompt", "response": "$response"}"#,
     r#"{"text": "$prompt", "text_pair": "$response"}"#,
+    r#"{"prompt": "$before", "response": "$ended"}"#,
+    r#"{"query": "$prompt", "document": "$response"}"#,
+    r#"{"query": "$prompt", "documents": ["$response"]}"#,
+    r#"{"messages": [{"role": "query", "content": "$prompt"}, {"role": "document", "content": "$response"}]}"#,
 ];
 
 /// Bodies that mean the conversation.
@@ -21,7 +25,7 @@ pub(super) const CONVERSATION_BODIES: [&str; 16] = [
     r#"{"prompt": "$before", "response": "$response", "metadata": {"rubric": "$rubric", "tools": "$tools"}}"#,
     r#"{"prompt": "$prompt", "response": "$response", "label": "$rubric"}"#,
     r#"{"responses_create_params": {"input": "$before", "tools": "$tools"}, "response": {"output": "$last"}}"#,
-    r#"{"text_1": "$prompt", "text_2": "$response"}"#,
+    r#"{"text_1": "$prompt", "text_2": "$ended"}"#,
     r#"{"query": "$prompt", "documents": ["$response"]}"#,
     r#"{"query": "$prompt", "texts": ["$response"]}"#,
     r#"{"query": {"text": "$prompt"}, "passages": [{"text": "$response"}]}"#,
@@ -83,6 +87,7 @@ fn placeholders(episode: &Episode, format: MessageFormat) -> Map<String, Value> 
     }
     if last.is_plain() {
         values["response"] = json!(last.text);
+        values["ended"] = json!(format!("{}<|eot_id|>", last.text));
     }
     if episode.turns.iter().all(EpisodeTurn::is_plain) {
         let render = |turn: &EpisodeTurn| format!("<|im_start|>{}\n{}<|im_end|>\n", turn.role, turn.text);

@@ -20,7 +20,7 @@ use tonic::transport::Endpoint;
 use self::bodies::{CONVERSATION_BODIES, ROWS, TEXT_BODIES, fill};
 use self::episode::{Episode, MESSAGE_FORMATS, chat};
 use self::routes::*;
-use crate::assay::{jsonl, score};
+use crate::assay::{assay, jsonl, score};
 use crate::trainers::post;
 use crate::up::UpServer;
 
@@ -144,6 +144,14 @@ impl MarkerTest {
         }
     }
 
+    /// Checks that a rubric in the `metadata` of a body has the effect of one in a row.
+    fn check_metadata(&self, address: &str, form: &str) {
+        let [mut body, mut row] = [form, ROWS[0]].map(|form| fill(form, &self.cases[0].0, chat).unwrap());
+        body["metadata"] = json!({"rubric": "1"});
+        row["rubric"] = json!("1");
+        check_same(&through_dialect(&self.up, address, &body), &through_rest(&self.up, &row, &json!({})), address);
+    }
+
     /// Sends the episodes to a path, in each body that it accepts for the plain one. Returns false if there is none.
     fn check_path(&self, path: &str) -> bool {
         let mut is_reached = false;
@@ -153,6 +161,9 @@ impl MarkerTest {
                 continue;
             }
             is_reached = true;
+            if CONVERSATION_BODIES.contains(&form) {
+                self.check_metadata(&address, form);
+            }
 
             let formats = MESSAGE_FORMATS.into_iter().cycle().skip(path.len());
             for ((episode, expected), format) in self.cases.iter().zip(formats) {
@@ -248,6 +259,56 @@ fn the_address_refuses_a_rubric_in_metadata_that_is_not_read() {
         for (action, is_refused) in [("warn", false), ("refuse", true)] {
             let (_, answer) = post(&up.endpoint, &format!("{path}?unread={action}"), &body);
             assert_eq!(answer.to_string().contains("(rubric)"), is_refused, "{path}: {answer}");
+        }
+    }
+}
+
+#[test]
+fn the_rest_api_reads_the_address_of_the_dialects() {
+    let up = UpServer::start(&golden("qwen3"), &[]);
+    for (query, status) in [("timeout=60&trace=1", 200), ("timeout=-1", 400), ("template=own", 400)] {
+        let answer = post(&up.endpoint, &format!("/assay/v1/score?{query}"), &json!({"items": [{"text": "a"}]}));
+        assert_eq!(answer.0, status, "{query}");
+    }
+}
+
+#[test]
+fn an_encoder_keeps_words_apart_and_names_token_types_that_it_does_not_get() {
+    let rows = jsonl([
+        json!({"system": "How many", "prompt": "people", "response": "3"}),
+        json!({"prompt": "How many people", "response": "3"}),
+        json!({"input_ids": [2, 9, 3, 9, 3], "token_type_ids": [0, 0, 0, 0, 0]}),
+        json!({"input_ids": [2, 9, 3, 9, 3], "token_type_ids": [0, 0, 0, 1, 1]}),
+        json!({"input_ids": [2, 9, 3], "token_type_ids": [0, 0, 0]}),
+    ]);
+    for (model, of_zeros) in [("encoders/bert", json!([["token_types"]])), ("encoders/roberta", Value::Null)] {
+        let output = score(&golden(model), &[], &rows);
+        assert_eq!(output.scores()[0].unwrap().to_bits(), output.scores()[1].unwrap().to_bits());
+
+        let unread: Value = output.lines[2..].iter().map(|line| line["unread"].clone()).collect();
+        assert_eq!(unread, json!([of_zeros, null, null]), "{model}");
+    }
+}
+
+#[test]
+fn training_names_or_refuses_leftover_columns() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+    let pair = |id: u32| json!({"prompt": id.to_string(), "chosen": "a", "rejected": "b", "input": "c", "rubric": "d"});
+    fs::write(path("pairs.jsonl"), jsonl((0..12).map(pair))).unwrap();
+
+    let model = golden("qwen3");
+    for command in ["fit", "train"] {
+        let start = [command, "--model", model.to_str().unwrap(), "--pairs", &path("pairs.jsonl")];
+        for action in ["warn", "refuse"] {
+            let flags = ["--unread", action, "--output", &path(&format!("{command}-{action}"))];
+            let call = assay(&[&start[..], &flags].concat(), b"");
+            assert_eq!(call.status == Some(0), action == "warn", "{command}: {}", call.stderr);
+            assert!(
+                call.stderr.contains("(rubric") && call.stderr.contains("second_text)"),
+                "{command}: {}",
+                call.stderr
+            );
         }
     }
 }

@@ -28,7 +28,7 @@ from . import exchange
 from .columns import FIELDS
 from .exchange import Gateways, Lost, Reply, Send, Steps
 from .lease import Lease
-from .results import Fingerprints, Result, Tokenized
+from .results import Fingerprints, Result, ResultList, Tokenized
 from .rows import Documents, Encoded, Messages, Row, Rubric, Tools, encode, records
 from .stream import END, Progress, Run, Scored, Taken
 
@@ -66,6 +66,7 @@ class _Settings:
         system_message: SystemMessage | None = None,
         reasoning: Reasoning | None = None,
         unread: UnreadAction | None = None,
+        missing: Literal["raise", "lowest"] | float | None = None,
         min_generation: int | None = None,
         generation: int | None = None,
         timeout: float = 600.0,
@@ -92,6 +93,8 @@ class _Settings:
                 `join` it with the first user message, or `drop` it.
             reasoning: `keep` (the default) or `drop` reasoning in `<think>` and in `reasoning_content`.
             unread: `warn` (the default) of parts of a conversation that do not reach the model, or `refuse` it.
+            missing: give a `substitute` to a response that is too long, or that a judge cannot score: `lowest` for the
+                lowest reward of its rubric or group, or a number.
             min_generation: wait until the served weights have this generation or a later one.
             generation: score with the weights of this generation, whether or not they are served.
             timeout: seconds for a call, including all retries; for `score_many`, for each of its calls.
@@ -124,6 +127,7 @@ class _Settings:
             "system_message": system_message,
             "reasoning": reasoning,
             "unread": unread,
+            "missing": missing,
             "min_generation": min_generation,
             "generation": generation,
         }
@@ -157,13 +161,14 @@ class _Settings:
         return f"{type(self).__name__}({', '.join(self._gateways.urls)})"
 
     def _one(self, row: Mapping[str, Any]) -> Steps[Result | list[Result]]:
-        encoded = _encode_arguments("score", row)
+        encoded = yield from _encode_arguments(self._gateways, "score", row)
         [results] = yield from exchange.scores(self._gateways, [encoded])
         Fingerprints(mixed=self._mixed).check(results)
-        return list(results) if encoded.is_group or len(results) > 1 else results[0]
+        return ResultList(results) if encoded.is_group or len(results) > 1 else results[0]
 
     def _tokens(self, row: Mapping[str, Any]) -> Steps[list[Tokenized]]:
-        return exchange.tokens(self._gateways, _encode_arguments("tokenize", row))
+        encoded = yield from _encode_arguments(self._gateways, "tokenize", row)
+        return (yield from exchange.tokens(self._gateways, encoded))
 
     def _lost(self, error: httpx2.RequestError) -> Lost:
         # nothing restarts a server of `serve`, so retries would only hide its error
@@ -270,6 +275,7 @@ class Client(_Settings):
         Takes a row of a file, too: `client.score(**row)`. After each number of tokens in `step_positions`, a score is
         also read. These scores are the `steps` of a result. `tools`, `documents` and `chat_template_kwargs` go to
         the chat template. A judge scores by the criteria of `rubric`, and its verdicts are the `criteria` of a result.
+        Further arguments fill its placeholders, such as `reference` for `{{ reference }}`.
 
         Raises:
             RefusedError: the gateway refuses the request, and a retry would not help; or there is a `rubric`, and the
@@ -289,6 +295,12 @@ class Client(_Settings):
         rubric: Rubric | None = None,
     ) -> Generator[Scored, None, None]:
         """Scores many rows. Yields each row with its results while others are in progress.
+
+        Arrays are lists, and None and NaN count as absent. A row that is not a mapping is `invalid`, and so is a rubric
+        with a weight or a value that is not finite.
+
+        pandas changes nested values of Parquet files: an integer beside a missing value becomes a float, which a
+        template renders differently. Keep rows with `tools` or `chat_template_kwargs` in JSON Lines.
 
         Args:
             rows: any number of rows, or a table (pandas, Polars, Arrow); they are consumed on demand, in this thread.
@@ -567,15 +579,18 @@ def _reply(response: httpx2.Response) -> Reply:
     return Reply(response.status_code, response.headers, response.content)
 
 
-def _encode_arguments(method: str, row: Mapping[str, Any]) -> Encoded:
-    unknown = row.keys() - {*FIELDS, "completion", "id"}
+def _encode_arguments(gateways: Gateways, method: str, row: Mapping[str, Any]) -> Steps[Encoded]:
+    encoded = encode(row, row.get("rubric"))
+    unknown = row.keys() - {*FIELDS, "completion", "id", *encoded.placeholders}
+    if unknown:
+        unknown -= (yield from exchange.served_model(gateways, exchange.Patience(gateways.timeout))).columns
     if unknown or not row:
         raise TypeError(
             f"{method}() takes one of messages, prompt and responses, prompt and response, chosen and rejected, text, "
-            "or input_ids, and step_positions, tools, documents, chat_template_kwargs and rubric; "
+            "or input_ids, and step_positions, tools, documents, chat_template_kwargs, rubric and a judge's columns; "
             f"not {unknown or 'nothing'}"
         )
-    return encode(row, row.get("rubric"))
+    return encoded
 
 
 def _check_choice(name: str, value: object, choices: object) -> None:

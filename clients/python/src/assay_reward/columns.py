@@ -21,11 +21,11 @@ OTHER_FIELDS = (
     "reasoning_content", "reasoning", "thinking", "tool_calls", "tool_defs", "functions", "requirements", "input",
 )  # fmt: skip
 # read only in a row without `messages` and `prompt`, such as those of Alpaca and of verl's dumps
-LAYOUT_FIELDS = ("instruction", "query", "input", "output", "score", "step")
+LAYOUT_FIELDS = ("instruction", "query", "document", "input", "output", "score", "step")
 MEDIA_FIELDS = ("images", "image", "videos", "audios")
 # each in order of precedence
-RUBRIC_FIELDS = ("rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist")
-WEIGHT_FIELDS = ("weight", "weights", "points")
+RUBRIC_FIELDS = ("rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions")
+WEIGHT_FIELDS = ("weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights")
 RUBRIC_HOLDERS = ("metadata", "extra_info", "info", "verifier_metadata", "reward_model", "label")
 
 
@@ -61,6 +61,14 @@ def rubric_columns(columns: Mapping[Any, Any]) -> dict[str, Any]:
         if rubrics := [rubric for rubric in select(source, RUBRIC_FIELDS).values() if not _is_empty(rubric)]:
             return dict(zip(RUBRIC_FIELDS, rubrics, strict=False)) | select(source, WEIGHT_FIELDS)
     return select(columns, RUBRIC_FIELDS)
+
+
+def find_column(columns: Mapping[Any, Any], name: str) -> Any:
+    """Returns the value of a column, or of that field in an object such as `metadata`; None if there is none."""
+    for source in [columns, *map(_as_mapping, select(columns, RUBRIC_HOLDERS).values())]:
+        if not is_missing(source.get(name)):
+            return source[name]
+    return None
 
 
 def _is_empty(value: object) -> bool:

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-import functools
+import inspect
 import re
+import threading
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from .rewards import Rewards, log
 from .rows import Row
 
-# a number, a formula or the letter of a choice
-SHORT_ANSWER = re.compile(r"[\w.,/\\{}()^+-]{1,24}", re.ASCII)
+ADVICE = "set data.answer_key to a column with a copy of the prompt, or with objects that have `prompt`"
+# templates trim whitespace, and replace the placeholders of media
+NOT_COMPARED = re.compile(r"\s|<image>|<video>")
+
+# Only the first batch is checked: the column stays the same, and a later error would end a run.
+_checked = threading.Event()
 
 
 def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **options: Any) -> list[dict[str, float]]:
@@ -21,16 +26,43 @@ def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **options: Any) ->
     For a judge, that column may have objects with `prompt` and `rubric`.
     Set the options of all adapters in `worker.reward.reward_function_kwargs`.
     """
+    texts = [each["ground_truth"] for each in reward_inputs]
+    if texts and not _checked.is_set() and all(isinstance(text, str) for text in texts):
+        _check_prompts(texts, _policy_prompts())
+        _checked.set()
+
     rewards = Rewards.cached(options)
     rows = [_row(rewards, each["ground_truth"], each["response"]) for each in reward_inputs]
-    if rows and all(SHORT_ANSWER.fullmatch(str(row["prompt"])) for row in rows):
-        _warn_of_answers()
     return [{"overall": reward} for reward in rewards.of_all(rows)]
 
 
-@functools.cache
-def _warn_of_answers() -> None:
-    log.warning("the prompts look like answers: set data.answer_key to a column with a copy of the prompt")
+def _policy_prompts() -> list[str]:
+    """Returns the rendered prompts of the batch, which only the reward manager among the callers has."""
+    frame = inspect.currentframe()
+    while frame and frame.f_code.co_name != "compute_reward_batch":
+        frame = frame.f_back
+
+    variables = frame.f_locals if frame else {}
+    try:
+        tokenizer = variables["self"].tokenizer
+        return [tokenizer.decode(ids, skip_special_tokens=True) for ids in variables["data"].batch["prompts"]]
+    except (AttributeError, KeyError):
+        return []
+
+
+def _check_prompts(texts: list[str], rendered: list[str]) -> None:
+    """Raises if the texts are not what the policy was asked, and warns if that cannot be confirmed."""
+    if len(rendered) == len(texts):
+        parts = [NOT_COMPARED.sub("", text) for text in texts]
+        wholes = [NOT_COMPARED.sub("", text) for text in rendered]
+        rests = [whole.replace(part, "", 1) for part, whole in zip(parts, wholes, strict=True) if part in whole]
+        # a few prompts may be truncated
+        if 2 * len(rests) <= len(texts):
+            raise ValueError(f"ground_truth, such as {texts[0][:80]!r}, is not the prompt of the policy: {ADVICE}")
+        # an answer may be quoted in its prompt, but then more than the template is left
+        if len(set(rests)) == 1 and len(set(parts)) > 1:
+            return
+    log.warning("ground_truth, such as %r, is scored as the prompt; if it is an answer, %s", texts[0][:80], ADVICE)
 
 
 def _row(rewards: Rewards, answer: Any, response: str) -> Row:

@@ -129,8 +129,8 @@ class Gateways:
     """Maximum size of a request in bytes; None until it was needed."""
     has_checked_rendered: bool = False
     """True once a call has checked what the gateway does with rendered prompts."""
-    is_judge: bool | None = None
-    """True if the model is a judge; None until it was needed."""
+    served: ServedModel | None = None
+    """The properties of the model; None until it was needed."""
 
     def leave(self, url: str) -> None:
         """Changes to the next gateway, unless another call has done so."""
@@ -145,7 +145,7 @@ def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
         yield from _warn_if_rendered_twice(gateways)
 
     patience = Patience(gateways.timeout)
-    rows = yield from _with_rubric_problems(gateways, patience, rows)
+    rows = yield from _for_judge(gateways, patience, rows)
     results = {number: _all_of(row, "invalid", row.problem) for number, row in enumerate(rows) if row.problem}
     waiting = [number for number in range(len(rows)) if number not in results]
     while waiting:
@@ -165,13 +165,22 @@ def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
     return [results[number] for number in range(len(rows))]
 
 
-def _with_rubric_problems(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) -> Steps[Sequence[Encoded]]:
-    """Makes the problem of a rubric that of its row, if the model is a judge."""
-    if gateways.is_judge is None and any(row.rubric_problem for row in rows):
+def served_model(gateways: Gateways, patience: Patience) -> Steps[ServedModel]:
+    """Returns the properties of the model. The first call asks a gateway."""
+    if gateways.served is None:
         models = yield from request(gateways, patience, "/assay/v1/models", None, lambda said: list(said["models"]))
-        gateways.is_judge = ServedModel.find(models, gateways.options.get("model")).is_judge
-    if not gateways.is_judge:
+        gateways.served = ServedModel.find(models, gateways.options.get("model"))
+    return gateways.served
+
+
+def _for_judge(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) -> Steps[Sequence[Encoded]]:
+    """Adds the columns that a judge reads, and makes the problem of a rubric that of its row."""
+    if not any(row.rubric_problem or row.unsent for row in rows):
         return rows
+    model = yield from served_model(gateways, patience)
+    if not model.is_judge:
+        return rows
+    rows = [row.with_columns(model.columns) for row in rows]
     return [replace(row, problem=row.rubric_problem) if row.rubric_problem else row for row in rows]
 
 
@@ -212,7 +221,7 @@ def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]
 def tokens(gateways: Gateways, row: Encoded) -> Steps[list[Tokenized]]:
     """Returns what the model reads of each conversation of a row."""
     patience = Patience(gateways.timeout)
-    [row] = yield from _with_rubric_problems(gateways, patience, [row])
+    [row] = yield from _for_judge(gateways, patience, [row])
     if row.problem:
         return [Tokenized("invalid", problem=row.problem)] * row.conversations
 

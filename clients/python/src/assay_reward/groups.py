@@ -18,6 +18,8 @@ class ServedModel:
 
     is_judge: bool
     compares_responses: bool
+    columns: frozenset[str] = frozenset()
+    """The columns of a row that the judge's file reads."""
 
     @classmethod
     def find(cls, listing: Sequence[Mapping[str, Any]], name: str | None) -> ServedModel:
@@ -30,6 +32,7 @@ class ServedModel:
         return cls(
             is_judge=any(model.get("judge") for model in models),
             compares_responses=all(model.get("compares_responses") for model in models),
+            columns=frozenset(name for model in models for name in model.get("columns", ())),
         )
 
 

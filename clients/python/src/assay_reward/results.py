@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import html
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -90,6 +91,11 @@ class Result:
     """The verdicts of a judge, in the order of the rubric. A result with the status `low_mass` has them too."""
     unread: tuple[str, ...] = ()
     """The parts of the row that do not reach the model, such as `reasoning` or `tool_calls`."""
+    substitute: float | None = None
+    """The reward in place of a score, with the option `missing`."""
+
+    def _repr_html_(self) -> str:
+        return html_table([self])
 
     def __str__(self) -> str:
         if not self.criteria:
@@ -134,10 +140,47 @@ class Result:
             named_outputs={name: float(value) for name, value in (said.get("named_outputs") or {}).items()},
             problem=_problem(said),
             request_id=request_id,
+            substitute=said.get("substitute"),
             reused_tokens=int(said.get("reused_tokens") or 0),
             criteria=tuple(map(_verdict, said.get("criteria") or ())),
             unread=tuple(said.get("unread") or ()),
         )
+
+
+class ResultList(list[Result]):
+    """The results of the responses to a prompt. A notebook shows them as a table."""
+
+    def _repr_html_(self) -> str:
+        return html_table(self)
+
+
+def html_table(results: Sequence[Result]) -> str:
+    """Returns a table with a row for each result, and the columns that any of them fills."""
+    rows = [{"": number, **_cells(result)} for number, result in enumerate(results)]
+    names = dict.fromkeys(name for row in rows for name in row)
+    columns = [name for name in names if any(row.get(name) is not None for row in rows)]
+    body = "".join(_html_row("td", map(row.get, columns)) for row in rows)
+    return f"<table><thead>{_html_row('th', columns)}</thead><tbody>{body}</tbody></table>"
+
+
+def _cells(result: Result) -> dict[str, object]:
+    return {
+        "score": result.value,
+        "substitute": result.substitute,
+        **{f"criterion {verdict.name or number}": verdict.value for number, verdict in enumerate(result.criteria)},
+        **{f"output {name}": value for name, value in result.named_outputs.items()},
+        "steps": ", ".join(f"{step:.4g}" for step in result.steps) or None,
+        "label mass": min((verdict.label_mass for verdict in result.criteria), default=None),
+        "tokens": result.tokens,
+        "status": result.status,
+        "unread": ", ".join(result.unread) or None,
+        "problem": result.problem,
+    }
+
+
+def _html_row(tag: str, cells: Iterable[object]) -> str:
+    texts = ("" if cell is None else format(cell, ".4g" if isinstance(cell, float) else "") for cell in cells)
+    return "<tr>" + "".join(f"<{tag}>{html.escape(text)}</{tag}>" for text in texts) + "</tr>"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,21 @@
-"""The part that all adapters for trainers share: their options, missing scores, and changes of the weights."""
+"""The part that all adapters for trainers share: their options, missing scores, and changes of the weights.
+
+All adapters take the options of `Client`, and these. `ASSAY_OPTIONS` has their defaults, as a JSON object.
+
+- `url`: the gateway's address, by default `ASSAY_URL`. For a folder or `owner/name`, a server is started, with the
+  options of `serve`.
+- `judge`: the judge of such a server. With a gateway's address, name a served judge with `model`.
+- `missing`: the reward of a completion that has no score after all retries: "raise" (the default), "lowest" or a
+  number. The first reason is logged. An absent or invalid rubric always raises `MissingScoreError`.
+- `rubric`: the criteria of a judge for all rows. By default it reads the data's column `rubric`.
+- `rubric_column`: another column for the rubrics, or "" for none. It is an error if the data lacks it.
+- `tools`, `documents`, `chat_template_kwargs`: values for the template. They replace the data's columns of these names,
+  which TRL, ms-swift, AReaL and verl (in `extra_info`) pass on.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import logging
@@ -9,6 +23,7 @@ import math
 import os
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Literal, TypeAlias
 
 from . import server
@@ -19,26 +34,31 @@ from .columns import (
     RUBRIC_HOLDERS,
     TEMPLATE_FIELDS,
     WEIGHT_FIELDS,
+    find_column,
     media_flags,
     rubric_columns,
     select,
 )
-from .errors import MissingScoreError
+from .errors import AssayError, MissingScoreError
 from .groups import Batching, Group, ServedModel, check_whole, join
 from .results import Fingerprints, Problem, Result
-from .rows import Row
+from .rows import Row, placeholders
 from .stream import Scored
 
 log = logging.getLogger("assay_reward")
 
 Target: TypeAlias = str | os.PathLike[str] | Sequence[str] | None
 """The address of a gateway, several addresses, or a model to serve."""
-Missing: TypeAlias = Literal["raise", "none"] | float
+Missing: TypeAlias = Literal["raise", "none", "lowest"] | float
 
 # columns of the data that go to the gateway, and the options that replace them
 ROW_FIELDS = (*TEMPLATE_FIELDS, "rubric")
 OPTIONS = server.CLIENT_OPTIONS | {"url", "missing", "rubric_column", *ROW_FIELDS}
 ONE_PROCESS = Batching()
+# the key of a function in a row that returns any of its columns, until it is known which ones the model reads
+COLUMN_SOURCE = "_column_source"
+MAX_QUOTED_CHARACTERS = 200
+MAX_LISTING_SECONDS = 1.0
 
 _by_options: dict[str, Rewards] = {}
 _by_options_lock = threading.Lock()
@@ -58,6 +78,8 @@ class Rewards:
         options = with_defaults(options)
         self._missing = options.pop("missing", "raise")
         _check_missing(self._missing, takes_none)
+        if self._missing == "lowest":
+            options["missing"] = "lowest"
         self._has_replaced = False
         self._rubric_column: str | None = options.pop("rubric_column", None)
         fields = {name: options.pop(name) for name in ROW_FIELDS if name in options}
@@ -72,6 +94,7 @@ class Rewards:
             _check_no_judge(options)
             self.model = options.get("model")
             self.client = Client(url, **options)
+            _warn_of_different_models(self.client._gateways.urls, options)
         self.async_client = self.client._as_async()
         self._served: ServedModel | None = None
 
@@ -110,10 +133,11 @@ class Rewards:
 
     def row_fields(self, columns: Mapping[str, Any], index: int | None = None) -> dict[str, Any]:
         """Returns the columns that are sent beside the conversation: of a row, or of row `index` of a batch."""
+        source = {COLUMN_SOURCE: functools.partial(_column, columns, index)}
         if index is not None:
             names = [*filter(self.is_rubric_column, columns), *columns.keys() & {*TEMPLATE_FIELDS, *MEDIA_FIELDS}]
             columns = {name: None if columns[name] is None else columns[name][index] for name in names}
-        return select(columns, TEMPLATE_FIELDS) | media_flags(columns) | self._rubric_fields(columns)
+        return select(columns, TEMPLATE_FIELDS) | media_flags(columns) | self._rubric_fields(columns) | source
 
     def _rubric_fields(self, columns: Mapping[str, Any]) -> dict[str, Any]:
         if self._rubric_column is None:
@@ -129,7 +153,17 @@ class Rewards:
 
     def used_columns(self, row: Row) -> Row:
         """Returns a row without its rubric, unless the model is a judge."""
+        row = self._with_judge_columns(row)
         return {name: row[name] for name in row if self.served.is_judge or name not in (*RUBRIC_FIELDS, *WEIGHT_FIELDS)}
+
+    def _with_judge_columns(self, row: Row) -> Row:
+        """Replaces the source of a row's columns by those that fill the placeholders of a judge."""
+        row = dict(row)
+        source = row.pop(COLUMN_SOURCE, None)
+        names = self.served.columns | placeholders(self._fields.get("rubric", row.get("rubric")))
+        if source and names and self.served.is_judge:
+            row["metadata"] = {name: source(name) for name in sorted(names)}
+        return row
 
     def results(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Result]:
         """Scores rows of one conversation each."""
@@ -147,31 +181,36 @@ class Rewards:
         answers = self.async_client.score_many([group.row for group in groups], rubric=self._fields.get("rubric"))
         return self._in_order(groups, [answer async for answer in answers], batching)
 
-    def reward(self, result: Result) -> Any:
+    def reward(self, result: Result, row: Row | None = None) -> Any:
         """Returns the score, or what `missing` says. Raises MissingScoreError for `raise` and for a bad rubric."""
-        if result.ok or self._missing == "raise":
+        if result.ok:
             return result.score
 
         reason = f"{result.status}: {result.problem or 'no score'}"
         if self.served.is_judge and _is_about_rubric(result.problem):
             raise MissingScoreError(f"{reason} (missing={self._missing!r} does not cover an absent or invalid rubric)")
+        if self._missing == "raise" or (self._missing == "lowest" and result.substitute is None):
+            raise MissingScoreError(f"{reason}{_quote_response(row or {})}; {_advice(result, self._missing)}")
         if not self._has_replaced:
             self._has_replaced = True
             log.warning("missing=%r replaces a score, which is logged only once; the reason: %s", self._missing, reason)
+        if self._missing == "lowest":
+            return result.substitute
         return None if self._missing == "none" else float(self._missing)
 
     def of_all(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Any]:
         """Returns the reward of each row."""
-        return [self.reward(result) for result in self.results(rows, batching)]
+        rows = list(rows)
+        return list(map(self.reward, self.results(rows, batching), rows))
 
     async def of_one(self, row: Row) -> float:
         """Returns the reward of a row."""
         [result] = await self.results_async([row])
-        return float(self.reward(result))
+        return float(self.reward(result, row))
 
     def _groups(self, rows: Iterable[Row], batching: Batching) -> list[Group]:
         """Joins the responses to each prompt, so that the gateway sees the groups of the trainer."""
-        return join(({**row, **self._fields} for row in rows), self.served, batching)
+        return join(({**self._with_judge_columns(row), **self._fields} for row in rows), self.served, batching)
 
     def _in_order(self, groups: Sequence[Group], answers: Sequence[Scored], batching: Batching) -> list[Result]:
         """Returns the results in the order of the rollouts."""
@@ -179,6 +218,12 @@ class Rewards:
         for group, answer in zip(groups, answers, strict=True):
             check_whole(group, answer.results, self.served, batching)
             results.update(zip(group.indices, answer.results, strict=True))
+
+        # the gateway gets a large batch in several requests, of which one may have no score
+        lowest = min((result.score for result in results.values() if result.ok), default=None)
+        for index, result in results.items():
+            if self._missing == "lowest" and result.substitute is None and _is_about_response(result):
+                results[index] = replace(result, substitute=lowest)
         return self._checked([results[index] for index in sorted(results)])
 
     def _checked(self, results: list[Result]) -> list[Result]:
@@ -227,6 +272,49 @@ def _warn_of_unknown_option(name: str) -> None:
     log.warning("ignoring %s: the options are %s", name, ", ".join(sorted(OPTIONS)))
 
 
+def _warn_of_different_models(urls: Sequence[str], options: Mapping[str, Any]) -> None:
+    if len(urls) < 2:
+        return
+    served = []
+    for url in urls:
+        with contextlib.suppress(AssayError), Client(url, **{**options, "timeout": MAX_LISTING_SECONDS}) as client:
+            served.append({(model["name"], model.get("judge")) for model in client.models()})
+    if served and not set.intersection(*served):
+        log.warning(
+            "%s serve different models, but a list of addresses is failover, not a sum: one of them gives each reward; "
+            "create a reward function for each, and let the trainer combine them",
+            " and ".join(urls),
+        )
+
+
+def _column(columns: Mapping[str, Any], index: int | None, name: str) -> Any:
+    """Returns a column of a row, or of row `index` of a batch."""
+    if index is not None:
+        columns = {key: columns[key][index] for key in (name, *RUBRIC_HOLDERS) if columns.get(key) is not None}
+    return find_column(columns, name)
+
+
+def _quote_response(row: Row) -> str:
+    turns = row.get("responses", row.get("messages"))
+    if not isinstance(turns, list) or not turns:
+        return ""
+    text = repr(turns[-1])
+    return f"; the response: {text[:MAX_QUOTED_CHARACTERS]}{'...' if len(text) > MAX_QUOTED_CHARACTERS else ''}"
+
+
+def _advice(result: Result, missing: Missing) -> str:
+    if not _is_about_response(result):
+        return "missing=NUMBER gives it a reward"
+    if missing == "lowest":
+        return "the trainer has passed no response with a score, so none is the lowest: use missing=NUMBER"
+    return "missing='lowest' gives it the lowest reward of its rubric or group"
+
+
+def _is_about_response(result: Result) -> bool:
+    """True for the failures that `lowest` covers."""
+    return result.problem is not None and result.problem.code in ("low_mass", "too_long", "special_token")
+
+
 def _is_about_rubric(problem: Problem | None) -> bool:
     """True for a mistake in the data or the judge, which any other response would meet too."""
     return problem is not None and (problem.path.startswith("rubric") or problem.code == "label")
@@ -244,5 +332,5 @@ def _check_missing(missing: object, takes_none: bool) -> None:
     is_number = isinstance(missing, (int, float)) and not isinstance(missing, bool) and math.isfinite(missing)
     if missing == "none" and not takes_none:
         raise ValueError("missing is 'none', but this trainer needs a number: pass 'raise', or the reward to use")
-    if not is_number and missing not in ("raise", "none"):
-        raise ValueError(f"missing is {missing!r}, but must be 'raise', 'none' or a number")
+    if not is_number and missing not in ("raise", "none", "lowest"):
+        raise ValueError(f"missing is {missing!r}, but must be 'lowest', 'raise', 'none' or a number")

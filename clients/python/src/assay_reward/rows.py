@@ -7,10 +7,10 @@ import math
 import numbers
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias, cast
 
-from .columns import FIELDS, conversation_columns, is_missing, rubric_columns
+from .columns import CONVERSATION_FIELDS, FIELDS, conversation_columns, find_column, is_missing, rubric_columns
 from .results import Problem
 
 Messages: TypeAlias = Sequence[Mapping[str, Any]]
@@ -35,6 +35,7 @@ names of `assay score` work too. Unknown keys, and keys with the value None or N
 
 # the numbers of a criterion, and of its options and levels
 RUBRIC_NUMBERS = ("weight", "points", "value")
+PLACEHOLDER = re.compile(r"\{\{ *(\w[\w .-]*?) *\}\}")
 # the first marker of the common chat templates, after any start tokens
 RENDERED = re.compile(
     r"(\s|<bos>|<s>|<\|begin_of_text\|>)*(<\|im_start\|>|<\|start_header_id\|>|<start_of_turn>|\[INST\]|\[SYSTEM_PROMPT\])"
@@ -58,6 +59,20 @@ class Encoded:
     """True if the rubric was an argument, and not a column that a reward model may ignore."""
     rubric_problem: Problem | None = None
     """The reason why a judge must not score the row. `body` then has no rubric, and suits other models."""
+    unsent: Row = field(default_factory=dict, compare=False)
+    """The columns that are not in `body`. A judge may read some of them."""
+    placeholders: frozenset[str] = frozenset()
+    """The columns that the rubric names."""
+
+    def with_columns(self, of_judge: Iterable[str]) -> Encoded:
+        """Adds the columns that the rubric and the judge's file read."""
+        found = {name: find_column(self.unsent, name) for name in sorted({*self.placeholders, *of_judge})}
+        metadata = {name: value for name, value in found.items() if value is not None and _is_json(value)}
+        if not metadata:
+            return self
+        return replace(
+            self, body=to_json(json.loads(self.body) | {"metadata": metadata}).encode(errors="backslashreplace")
+        )
 
 
 def records(rows: Any) -> Iterable[Row]:
@@ -95,7 +110,9 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
         fields.pop("rubric", None)
 
     is_group = "responses" in fields
-    conversations = _length(fields.get("responses")) or 1 + ("chosen" in fields and "rejected" in fields)
+    is_ranking = "query" in fields and not fields.keys() & CONVERSATION_FIELDS
+    responses = fields.get("documents" if is_ranking else "responses")
+    conversations = _length(responses) or 1 + ("chosen" in fields and "rejected" in fields)
     try:
         body = to_json(fields).encode()
     except (TypeError, ValueError, RecursionError) as error:
@@ -103,7 +120,23 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
         return Encoded(b"", conversations, problem, is_group=is_group)
     steps = _length(fields.get("step_positions"))
     has_rendered_prompt = is_rendered(fields.get("prompt"))
-    return Encoded(body, conversations, None, steps, is_group, has_rendered_prompt, needs_judge, rubric_problem)
+    return Encoded(
+        body,
+        conversations,
+        None,
+        steps,
+        is_group,
+        has_rendered_prompt,
+        needs_judge,
+        rubric_problem,
+        unsent={name: value for name, value in columns.items() if name not in fields},
+        placeholders=placeholders(fields.get("rubric")),
+    )
+
+
+def placeholders(rubric: object) -> frozenset[str]:
+    """Returns the columns that a rubric names, as in `{{ reference }}`."""
+    return frozenset(PLACEHOLDER.findall(to_json(rubric)) if rubric is not None and _is_json(rubric) else ())
 
 
 def is_rendered(prompt: object) -> bool:

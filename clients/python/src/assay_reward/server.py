@@ -27,6 +27,12 @@ DEFAULT_FLAGS = {"listen": "127.0.0.1:0", "http": "none"}
 # set by torchrun, accelerate and DeepSpeed, and by the MPI launchers that accelerate uses for CPUs
 RANK_VARIABLES = ("LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "MV2_COMM_WORLD_LOCAL_RANK")
 LAUNCH_VARIABLES = ("MASTER_ADDR", "MASTER_PORT", "TORCHELASTIC_RUN_ID")
+# the starts of the variables that change what a server loads, or where
+SERVER_VARIABLES = ("ASSAY_", "CUDA_VISIBLE_DEVICES", "HF_HOME", "HF_ENDPOINT")
+MODEL_SUFFIXES = (".safetensors", ".bin", ".pt", ".json", ".jinja", ".model")
+MAX_HASHED_BYTES = 1 << 20
+# the id of a process is used again after its end
+PROCESS_TOKEN = uuid.uuid4().hex
 # a path, or owner/name; the host of an address has a dot or a port
 MODEL_PATTERN = re.compile(r"(\.{0,2}/|~|(?!localhost/)[\w-]+/.)")
 
@@ -41,7 +47,11 @@ def serve(
 ) -> Client:
     """Starts a server for a model on a free loopback port, waits until it is ready, and returns a client.
 
-    The server ends when the client is closed or collected, or when this process ends in any way.
+    A call with the same arguments and unchanged files uses the same server, so a notebook's cell can run again.
+    The server ends when its last client is closed or collected, or when this process ends in any way.
+    Forked processes and pickled clients can use it, but do not keep it running.
+
+    The command is `ASSAY_BINARY`, or `assay` of the Python environment or on the `PATH`. This needs Linux or macOS.
 
     Args:
         model: a folder, or owner/name on the hub.
@@ -49,6 +59,7 @@ def serve(
             judge under its name, for `Client(client.url, model=NAME)`.
         shared: use one server with the other processes of this machine that ask for the same model and flags. It ends
             with the last of them. By default true under `accelerate launch`, torchrun and mpirun.
+            False starts a server for this client alone.
         progress: show the download and the loading on standard error.
         options: options of `Client`, such as `truncation`. All others are flags of `assay up`: `device="cuda"`,
             `tensor_parallel=2`, `offline=True`.
@@ -80,9 +91,7 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
     if flags.get("port") is not None:
         flags.setdefault("listen", None)
     command = [find_binary(), "up", f"--model={model}", *command_flags({**DEFAULT_FLAGS, **flags})]
-    if shared is None:
-        shared = any(os.environ.get(name, "-1") != "-1" for name in RANK_VARIABLES)
-    lease = Lease.acquire(shared_key(model, command) if shared else uuid.uuid4().hex[:20], command, display)
+    lease = Lease.acquire(server_key(command, shared), command, display)
 
     client = Client(lease.url, **client_options)
     client._lease = lease
@@ -138,10 +147,32 @@ def command_flags(options: Mapping[str, Any]) -> list[str]:
     return flags
 
 
-def shared_key(model: str, command: list[str]) -> str:
-    """Returns a key that is equal for the processes of one launch that ask for the same server."""
-    launch = [os.environ.get(name) for name in LAUNCH_VARIABLES]
-    # a folder with new weights is another model
-    changed = max((file.stat().st_mtime_ns for file in Path(model).glob("*.safetensors")), default=0)
-    identity = [socket.gethostname(), launch, os.getcwd(), command, changed]
+def server_key(command: list[str], shared: bool | None) -> str:
+    """Returns a key that is equal for the calls of one process, or of one launch, that ask for the same server."""
+    users: object
+    if shared is False:
+        users = uuid.uuid4().hex
+    elif shared or any(os.environ.get(name, "-1") != "-1" for name in RANK_VARIABLES):
+        users = [os.environ.get(name) for name in LAUNCH_VARIABLES]
+    else:
+        variables = sorted(item for item in os.environ.items() if item[0].startswith(SERVER_VARIABLES))
+        users = [os.getpid(), PROCESS_TOKEN, variables]
+
+    inputs = [flag for flag in command[2:] if not flag.startswith("--ready-file")]
+    # new weights or an edited judge need another server; a flag is --flag=PATH or --flag=NAME=PATH
+    files = [_file_states(flag.split("=", parts)[-1]) for flag in inputs for parts in (1, 2)]
+    identity = [socket.gethostname(), users, os.getcwd(), command, files]
     return hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:20]
+
+
+def _file_states(path: str) -> list[str]:
+    """Returns texts that change with a file, or with the files of a model's folder."""
+    if os.path.isdir(path):
+        files = sorted(file for file in Path(path).glob("*") if file.suffix in MODEL_SUFFIXES)
+        return [state for file in files for state in _file_states(str(file))]
+    if not os.path.isfile(path) or not os.access(path, os.R_OK):
+        return []
+    if os.path.getsize(path) > MAX_HASHED_BYTES:
+        return [str(os.stat(path).st_mtime_ns)]
+    # a cell may write the same judge again
+    return [hashlib.sha256(Path(path).read_bytes()).hexdigest()]

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from .results import Fingerprints, Result
+from .results import Fingerprints, Result, html_table
 from .rows import Encoded, Row, Rubric, encode
 
 # limits of one call; the gateway combines calls into full steps
@@ -35,6 +35,9 @@ class Scored:
     def scores(self) -> list[float]:
         """The raw logits. Raises MissingScoreError if one is missing."""
         return [result.score for result in self.results]
+
+    def _repr_html_(self) -> str:
+        return html_table(self.results)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ import inspect
 import itertools
 import json
 import math
+import os
 import re
 import sys
 import weakref
@@ -15,7 +16,7 @@ from typing import Any, TypeVar
 from .groups import Batching, prompt_key
 from .metrics import Metrics, Rollout, observe_labels
 from .results import Result
-from .rewards import Missing, Rewards, Target, is_distributed, tool_schemas
+from .rewards import Missing, Rewards, Target, is_distributed, tool_schemas, with_defaults
 from .rows import Messages, Row
 
 Texts = Sequence[str] | Sequence[Messages]
@@ -42,10 +43,11 @@ class _Function:
             url: the address of the gateway, or of several; by default `ASSAY_URL`. For a model (a folder, or
                 owner/name on the hub), a server is started as by `serve`.
             missing: what to do if a completion has no score after all retries. "raise" ends the training. "none"
-                returns None as its reward, and TRL continues (see the README for the consequences). A number is used
-                as the reward. An absent or invalid rubric always ends the training.
+                returns None as its reward, and TRL continues (beside other rewards, None counts as 0). A number is used
+                as the reward. "lowest" gives the lowest reward of its rubric or group to a completion that is too long,
+                or that a judge cannot score. An absent or invalid rubric always ends the training.
             name: the name in the trainer's logs; by default that of the model if it is given, or `assay`. A default
-                name that another reward function has gets a number.
+                name that a reward function with other arguments has gets a number.
             rubric_column: the data set's column with the rubrics for a judge; by default `rubric`. With "", none is
                 read.
             options: options of `Client` (`model`, `truncation`, `system_message`, ...), and with a model those of
@@ -56,7 +58,8 @@ class _Function:
         options |= {"url": url, "missing": None if missing == "raise" else missing, "rubric_column": rubric_column}
         self._rewards = Rewards(options, takes_none=True)
         self._metrics = Metrics()
-        self.__name__: str = name or _unused_name(self._rewards.model or "assay")
+        self._arguments = repr([type(self), name, sorted(with_defaults(options).items()), os.getenv("ASSAY_URL")])
+        self.__name__: str = name or _default_name(self._rewards.model or "assay", self._arguments)
         _functions.add(self)
 
     @property
@@ -97,9 +100,10 @@ class RewardFunction(_Function):
     def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
         fields = _row_fields(self._rewards, arguments, len(prompts))
-        results = self._rewards.results(_rows(prompts, completions, fields), _batching(arguments))
+        rows = _rows(prompts, completions, fields)
+        results = self._rewards.results(rows, _batching(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
-        return [self._rewards.reward(result) for result in results]
+        return list(map(self._rewards.reward, results, rows))
 
 
 class AsyncRewardFunction(_Function):
@@ -108,9 +112,10 @@ class AsyncRewardFunction(_Function):
     async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
         fields = _row_fields(self._rewards, arguments, len(prompts))
-        results = await self._rewards.results_async(_rows(prompts, completions, fields), _batching(arguments))
+        rows = _rows(prompts, completions, fields)
+        results = await self._rewards.results_async(rows, _batching(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
-        return [self._rewards.reward(result) for result in results]
+        return list(map(self._rewards.reward, results, rows))
 
 
 # TRL before 1.14 requires this mark, which needs Python 3.12
@@ -178,8 +183,13 @@ def _length(completion: Any) -> int:
     return sum(map(_length, completion)) if isinstance(completion, Sequence) else 0
 
 
-def _unused_name(name: str) -> str:
+def _default_name(name: str, arguments: str) -> str:
     """Returns a name that no other reward function has: TRL would log the mean of both under it."""
+    # a notebook's cell that runs again continues its curves
+    for function in _functions:
+        if function._arguments == arguments:
+            return function.__name__
+
     used = {function.__name__ for function in _functions}
     numbered = (f"{name}_{number}" for number in itertools.count(2))
     return next(each for each in itertools.chain([name], numbered) if each not in used)

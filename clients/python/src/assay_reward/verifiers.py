@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any
 
-from .rewards import Rewards
+from .columns import find_column
+from .rewards import COLUMN_SOURCE, Rewards
 
 
 async def assay(self: Any, trace: Any) -> float:
@@ -31,7 +32,8 @@ async def _score(task: Any, trace: Any, options: Mapping[str, Any]) -> float:
     names = set(filter(rewards.is_rubric_column, [*dir(data), *(getattr(data, "model_extra", None) or ())]))
     columns = data.model_dump(include=names) if names else {}
     columns["tools"] = _dump(getattr(trace, "tools", None) or ()) or None
-    return await rewards.of_one({"messages": _dump(trace.messages), **rewards.row_fields(columns)})
+    source = {COLUMN_SOURCE: lambda name: getattr(data, name, find_column(columns, name))}
+    return await rewards.of_one({"messages": _dump(trace.messages), **rewards.row_fields(columns), **source})
 
 
 def _dump(models: Iterable[Any]) -> list[Any]:

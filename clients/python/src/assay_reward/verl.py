@@ -24,10 +24,10 @@ async def compute_score(
     """Returns a response's score. verl does not pass the prompt: it has to be in `extra_info`, as text or messages.
 
     `prompt` is its key there. Set it and the options of all adapters in `reward.custom_reward_function.reward_kwargs`.
-    A judge reads the `rubric` of `extra_info`.
+    A judge reads the `rubric` of `extra_info`. Its other fields and `ground_truth` fill placeholders.
     """
     rewards = _rewards(options)
-    return await rewards.of_one(_row(rewards, solution_str, extra_info or {}, prompt))
+    return await rewards.of_one(_row(rewards, solution_str, ground_truth, extra_info or {}, prompt))
 
 
 def compute_score_sync(
@@ -40,7 +40,7 @@ def compute_score_sync(
 ) -> float:
     """The same as `compute_score`, for the reward manager `remote`, which refuses coroutines."""
     rewards = _rewards(options)
-    [reward] = rewards.of_all([_row(rewards, solution_str, extra_info or {}, prompt)])
+    [reward] = rewards.of_all([_row(rewards, solution_str, ground_truth, extra_info or {}, prompt)])
     return float(reward)
 
 
@@ -48,11 +48,15 @@ def _rewards(options: Mapping[str, Any]) -> Rewards:
     return Rewards.cached({name: value for name, value in options.items() if name not in VERL_ARGUMENTS})
 
 
-def _row(rewards: Rewards, response: str, columns: Row, prompt: str) -> Row:
+def _row(rewards: Rewards, response: str, ground_truth: Any, columns: Row, prompt: str) -> Row:
     if is_missing(columns.get(prompt)):
         raise KeyError(
             f"extra_info has no prompt under {prompt!r}, and verl does not pass it otherwise: add it to the data's "
             "extra_info, or name its key with +reward.custom_reward_function.reward_kwargs.prompt=KEY "
             f"(extra_info has {', '.join(columns) or 'no keys'})"
         )
-    return {"prompt": columns[prompt], "responses": [response], **rewards.row_fields(columns)}
+    return {
+        "prompt": columns[prompt],
+        "responses": [response],
+        **rewards.row_fields({"ground_truth": ground_truth, **columns}),
+    }

@@ -10,8 +10,7 @@ from typing import Any
 from assay_reward import Client
 from served import ROOT
 
-CLIENT_DOCS = ROOT / "clients/python/README.md"
-TRAINER_DOCS = ROOT / "docs/trainers.md"
+TRAINER_DOCS = ROOT / "docs/guide/trainers.md"
 POLICY = ROOT / "tests/golden/qwen3"
 
 QUESTION = {"role": "user", "content": "2 + 2?"}

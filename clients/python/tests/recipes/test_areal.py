@@ -13,7 +13,7 @@ from areal.api.cli_args import GenerationHyperparameters
 from areal.utils.dynamic_import import import_from_string
 from areal.workflow.rlvr import RLVRWorkflow
 
-from .common import CLIENT_DOCS, POLICY, QUESTION, RUBRIC, Scorer
+from .common import POLICY, QUESTION, RUBRIC, TRAINER_DOCS, Scorer
 
 
 def reward(workflow: Any, end_token: str) -> Any:
@@ -32,7 +32,7 @@ def reward(workflow: Any, end_token: str) -> Any:
 
 @pytest.mark.parametrize("end_token", ["<|im_end|>", "[DONE]"])
 def test_the_recipe_gives_the_reward(scorer: Scorer, end_token: str) -> None:
-    [recipe] = scorer.recipes(CLIENT_DOCS, "AReaL")
+    [recipe] = scorer.recipes(TRAINER_DOCS, "AReaL")
     trainer = Mock()
     config = SimpleNamespace(gconfig=GenerationHyperparameters(), tokenizer_path=str(POLICY))
     exec(recipe, {"trainer": trainer, "config": config})

@@ -14,12 +14,12 @@ from swift.rl_core.data import GRPOSample
 from swift.rl_core.grpo_algorithm import compute_rewards_per_func
 from swift.utils import import_external_file
 
-from .common import ANSWER, CLIENT_DOCS, EPISODE, QUESTION, RUBRIC, TOOLS, Scorer
+from .common import ANSWER, EPISODE, QUESTION, RUBRIC, TOOLS, TRAINER_DOCS, Scorer
 
 
 @pytest.mark.parametrize("row", [{"messages": [QUESTION, ANSWER]}, {"messages": EPISODE, "tools": TOOLS}])
 def test_the_recipe_gives_the_reward(scorer: Scorer, tmp_path: Path, row: dict[str, Any]) -> None:
-    [recipe] = scorer.recipes(CLIENT_DOCS, "ms-swift")
+    [recipe] = scorer.recipes(TRAINER_DOCS, "ms-swift")
     setup, command = recipe.splitlines()
     subprocess.run(setup, shell=True, cwd=tmp_path, check=True)
     words = command.split()

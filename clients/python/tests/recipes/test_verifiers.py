@@ -12,7 +12,7 @@ from verifiers.v1.tasksets.nemo_gym.taskset import NeMoGymData, NeMoGymState, Ne
 
 from assay_reward import Client
 
-from .common import ANSWER, CLIENT_DOCS, EPISODE, FUNCTION, QUESTION, REASONING, RUBRIC, TOOLS, Scorer
+from .common import ANSWER, EPISODE, FUNCTION, QUESTION, REASONING, RUBRIC, TOOLS, TRAINER_DOCS, Scorer
 
 FLAT_CALL = {"role": "assistant", "tool_calls": [{"id": "c", "name": "add", "arguments": '{"a": 2}'}]}
 # the messages after the question as verifiers has them, and the row that they mean
@@ -40,7 +40,7 @@ def rewards(task: Any, messages: list[Any], **fields: Any) -> dict[str, float]:
 
 
 def test_the_recipe_gives_the_reward(scorer: Scorer, messages: list[Any], row: dict[str, Any]) -> None:
-    [recipe] = scorer.recipes(CLIENT_DOCS, "verifiers")
+    [recipe] = scorer.recipes(TRAINER_DOCS, "verifiers")
     names: dict[str, Any] = {}
     with Client() as client:
         exec(recipe.replace("27b", client.models()[0]["name"]), names)

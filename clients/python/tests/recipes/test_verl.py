@@ -13,13 +13,13 @@ import verl
 from hydra import compose, initialize_config_dir
 from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 
-from .common import CLIENT_DOCS, POLICY, QUESTION, RUBRIC, Scorer, response_ids
+from .common import POLICY, QUESTION, RUBRIC, TRAINER_DOCS, Scorer, response_ids
 
 OPTIONS = "+reward.custom_reward_function.reward_kwargs"
 
 
 def reward(scorer: Scorer, manager: str, *settings: str) -> Any:
-    [recipe] = scorer.recipes(CLIENT_DOCS, "verl")
+    [recipe] = scorer.recipes(TRAINER_DOCS, "verl")
     overrides = [f"actor_rollout_ref.model.path={POLICY}", f"reward.reward_manager.name={manager}", *settings]
     with initialize_config_dir(str(Path(verl.__file__).parent / "trainer/config"), version_base=None):
         config = compose("ppo_trainer", [*shlex.split(recipe, comments=True), *overrides])

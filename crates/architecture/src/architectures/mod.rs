@@ -11,9 +11,6 @@ mod qwen3_5;
 
 use crate::blueprint::Blueprint;
 
-/// The plainest decoder.
-pub(crate) const LLAMA: Blueprint = llama::BLUEPRINT;
-
 /// All architectures of decoders.
 pub const ALL: [&Blueprint; 8] = [
     &gemma2::BLUEPRINT,

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::{Config, MAX_LAYERS, check_not_quantized};
+use crate::backbone::{Backbone, classifier};
 use crate::bidirectional::{self, Bidirectional, Family};
 use crate::class;
 use crate::error::Result;
@@ -13,8 +14,8 @@ use crate::output::{NO_JUDGE_ADVICE, Output};
 impl Config {
     /// Takes all fields of a model of this family.
     pub(super) fn read_encoder_model(output: Output, family: Family, mut fields: ConfigFields) -> Result<Self> {
-        let blueprint = family.blueprint();
-        let classifier = blueprint.class();
+        let name = family.name();
+        let classifier = classifier(name);
         let classes: Vec<String> = fields.optional("architectures")?.unwrap_or_default();
         if classes.first() != Some(&classifier) {
             return Err(fields.error(format!(
@@ -26,7 +27,7 @@ impl Config {
         if output == Output::Labels {
             return Err(fields.error(format!("this is an encoder model{NO_JUDGE_ADVICE}")));
         }
-        class::check_class(output, blueprint, Some(&classifier), &mut fields)?;
+        class::check_class(output, name, Some(&classifier), &mut fields)?;
 
         let mut config = Self { output, ..Self::read_encoder_sizes(family, &mut fields)? };
         check_not_quantized(&mut fields)?;
@@ -38,18 +39,18 @@ impl Config {
             if !fields.has("id2label") && !fields.has("num_labels") {
                 fields.insert("num_labels", json!(2));
             }
-            (config.labels, config.score_index) = class::read_labels(blueprint, Some(&classifier), &mut fields)?;
+            (config.labels, config.score_index) = class::read_labels(name, Some(&classifier), &mut fields)?;
         }
 
-        fields.must_be_off(fields::MUST_BE_OFF, blueprint.name)?;
-        fields.must_be_off("reward_head value_head_prefix", blueprint.name)?;
+        fields.must_be_off(fields::MUST_BE_OFF, name)?;
+        fields.must_be_off("reward_head value_head_prefix", name)?;
         fields.ignore("model_type");
         for names in [fields::OUTPUT_FIELDS, fields::WITHOUT_EFFECT, fields::FROM_OTHER_PROGRAMS] {
             fields.ignore(names);
         }
         fields.ignore(bidirectional::WITHOUT_EFFECT);
 
-        config.warnings = fields.into_warnings(blueprint.name);
+        config.warnings = fields.into_warnings(name);
         Ok(config)
     }
 
@@ -74,7 +75,6 @@ impl Config {
 
         let settings = Bidirectional::read(family, fields)?;
         Ok(Self {
-            blueprint: family.blueprint(),
             output: Output::default(),
             hidden,
             intermediate: fields.required("intermediate_size")?,
@@ -96,7 +96,7 @@ impl Config {
             labels: Vec::new(),
             score_index: 0,
             head_tensor: None,
-            bidirectional: Some(settings),
+            backbone: Backbone::Encoder(settings),
             warnings: Vec::new(),
         })
     }
@@ -121,7 +121,7 @@ impl Config {
             embeddings += settings.stored_positions * hidden;
         }
         if let Some(deberta) = settings.deberta.as_ref().filter(|deberta| deberta.has_relative_attention) {
-            embeddings += 2 * deberta.buckets.unwrap_or(deberta.max_distance) * hidden;
+            embeddings += 2 * deberta.span() * hidden;
             embeddings += usize::from(deberta.normalizes_distances) * norm;
             layer += usize::from(!deberta.shares_projections) * position_terms(settings) * linear(hidden, hidden);
         }
@@ -133,6 +133,6 @@ impl Config {
 
 /// Returns the number of terms between content and position in the attention scores.
 fn position_terms(settings: &Bidirectional) -> usize {
-    let terms = settings.deberta.as_ref().map_or(&[][..], |deberta| &deberta.terms);
-    ["c2p", "p2c"].into_iter().filter(|name| terms.iter().any(|term| term == name)).count()
+    let Some(deberta) = &settings.deberta else { return 0 };
+    ["c2p", "p2c"].into_iter().filter(|name| deberta.has_term(name)).count()
 }

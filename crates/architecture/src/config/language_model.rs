@@ -27,7 +27,7 @@ impl Config {
         }
 
         fields.ignore(fields::OUTPUT_FIELDS);
-        self.logit_cap = read_soft_cap(self.blueprint.logit_cap, fields)?;
+        self.logit_cap = read_soft_cap(self.backbone.blueprint()?.logit_cap, fields)?;
         match self.logit_cap {
             Some(cap) if !(cap as f32).is_normal() || cap < 0.0 => {
                 Err(fields.error(format!("final_logit_softcapping is {cap}, expected a positive number or null")))

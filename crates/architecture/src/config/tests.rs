@@ -246,8 +246,8 @@ fn published_configs() -> [Value; 11] {
     ]
 }
 
-fn blueprint_named(name: &str) -> &'static Blueprint {
-    architectures::ALL.iter().find(|blueprint| blueprint.name == name).unwrap()
+fn decoder_named(name: &str) -> Backbone {
+    Backbone::Decoder(architectures::ALL.iter().find(|blueprint| blueprint.name == name).unwrap())
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn the_27b_is_read_as_published() {
     assert_eq!(
         config,
         Config {
-            blueprint: blueprint_named("Gemma2"),
+            backbone: decoder_named("Gemma2"),
             output: Output::Score,
             hidden: 4608,
             intermediate: 36864,
@@ -289,7 +289,6 @@ fn the_27b_is_read_as_published() {
             labels: Vec::new(),
             score_index: 0,
             head_tensor: None,
-            bidirectional: None,
             warnings: Vec::new(),
         }
     );
@@ -315,7 +314,7 @@ fn the_8b_is_read_as_published() {
     assert_eq!(
         config,
         Config {
-            blueprint: blueprint_named("Llama"),
+            backbone: decoder_named("Llama"),
             output: Output::Score,
             hidden: 4096,
             intermediate: 14336,
@@ -337,7 +336,6 @@ fn the_8b_is_read_as_published() {
             labels: Vec::new(),
             score_index: 0,
             head_tensor: None,
-            bidirectional: None,
             warnings: Vec::new(),
         }
     );
@@ -440,9 +438,9 @@ fn the_vector_of_gpm_consists_of_pairs() {
 fn model_type_selects_the_architecture_regardless_of_the_saved_class() {
     for config in published_configs() {
         let expected = parse_valid(&config);
-        let class = expected.blueprint.class();
+        let class = expected.backbone.class();
         let unlabelled = without(config.clone(), "id2label");
-        let language_model = format!("{}ForCausalLM", expected.blueprint.name);
+        let language_model = format!("{}ForCausalLM", expected.backbone.name());
         for classes in
             [json!(null), json!([]), json!([class]), json!([language_model]), json!([format!("FSDP{class}")])]
         {
@@ -458,8 +456,8 @@ fn model_type_selects_the_architecture_regardless_of_the_saved_class() {
             let openrlhf = json!({"architectures": ["RewardModel"], "value_head_prefix": "value_head"});
             let parsed = parse_valid(&with(config.clone(), openrlhf));
             assert_eq!(
-                (parsed.blueprint, parsed.head_tensor.as_deref()),
-                (expected.blueprint, Some("value_head.weight"))
+                (&parsed.backbone, parsed.head_tensor.as_deref()),
+                (&expected.backbone, Some("value_head.weight"))
             );
             let warned = format!("{FILE}: architectures is [\"RewardModel\"], which is read as {class}");
             assert!(
@@ -542,7 +540,7 @@ fn qwen3_5_has_a_delta_rule_in_three_of_four_layers() {
         assert_eq!(parse_valid(&without(qwen3_5(), name)), config, "{name}");
     }
 
-    let shard = crate::ModelShard::new(&config, 1, 4);
+    let shard = crate::ModelShard::new(&config, 1, 4).unwrap();
     let rows = |slice: &crate::MatrixSlice| slice.rows.pieces(usize::MAX).map(|(rows, _)| rows).collect::<Vec<_>>();
     let first = shard.layer(0);
     assert_eq!((&*first.keys.name, first.keys.shape), ("model.layers.0.linear_attn.in_proj_qkv.weight", [8192, 4096]));
@@ -598,7 +596,7 @@ fn settings_of_qwen3_5_that_do_not_fit_are_refused_by_name() {
 fn a_fused_matrix_is_split_by_key_heads() {
     let config = parse_valid(&internlm2());
     assert_eq!(config.ropes, [unscaled_rope(1e6)]);
-    let shard = crate::ModelShard::new(&config, 1, 2);
+    let shard = crate::ModelShard::new(&config, 1, 2).unwrap();
     let crate::LayerTensors { queries, keys, values, .. } = shard.layer(3);
     assert_eq!((&*queries.name, queries.shape), ("model.layers.3.attention.wqkv.weight", [32 * 128, 2048]));
 
@@ -918,7 +916,7 @@ fn unknown_fields_cause_a_warning_unless_empty_or_false() {
         let off = json!({"a": null, "b": false, "c": "", "d": [], "e": {}});
         assert_eq!(parse_valid(&with(config.clone(), off)), parse_valid(&config));
         let on = json!({"a": 0.5, "b": 0, "c": true, "d": "x", "e": [0], "f": {"x": null}});
-        let name = parse_valid(&config).blueprint.name;
+        let name = parse_valid(&config).backbone.name();
         let warned = format!("{FILE}: ignored fields, which transformers' {name} does not read: a, b, c, d, e, f");
         assert_eq!(parse_valid(&with(config.clone(), on)), Config { warnings: vec![warned], ..parse_valid(&config) });
     }

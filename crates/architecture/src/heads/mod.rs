@@ -1,5 +1,5 @@
 //! The reward heads that trainers save. Each one has a file with its description, a line in [`ALL`], and a row in
-//! docs/models.md.
+//! docs/reference/models.md.
 
 mod armorm;
 mod gpm;

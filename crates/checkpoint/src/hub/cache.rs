@@ -85,6 +85,11 @@ impl RepoCache {
         }
     }
 
+    /// True if Python has recorded that a commit has no such file.
+    pub(super) fn is_known_absent(&self, commit: &str, file: &str) -> bool {
+        self.0.join(".no_exist").join(commit).join(file).exists()
+    }
+
     fn file_list_path(&self, commit: &str) -> PathBuf {
         self.0.join("names").join(format!("{commit}.json"))
     }

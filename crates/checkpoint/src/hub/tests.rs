@@ -536,3 +536,29 @@ fn many_at_once_fetch_everything_once() {
     });
     assert_eq!((hub.ranges(FIRST_SHARD).len(), hub.ranges(SECOND_SHARD).len()), (1, 1));
 }
+
+#[test]
+fn a_cached_cross_encoder_without_its_settings_is_noticed_and_completed() {
+    let hub = HubFixture::new();
+    let files: [(&str, &[u8]); 4] = [
+        (CONFIG, br#"{"architectures": ["BertForSequenceClassification"]}"#),
+        (TOKENIZER, b"{}"),
+        (WEIGHTS, b"weights"),
+        (SENTENCE_FILES[0], br#"{"model_type": "CrossEncoder"}"#),
+    ];
+    let pinned = HubOptions { revision: Some(hub.server.publish(REPO, "main", &files)), ..hub.options() };
+    let offline = HubOptions { offline: true, ..pinned.clone() };
+    let repository = Repository::new(REPO, RepoType::Model, &pinned).unwrap();
+
+    std::fs::remove_file(locate(REPO, &pinned).unwrap().config.with_file_name(SENTENCE_FILES[0])).unwrap();
+    assert_error(locate(REPO, &offline), &[SENTENCE_FILES[0], "not in the cache"]);
+
+    // Older releases have recorded no names.
+    std::fs::remove_dir_all(hub.folder().join("names")).unwrap();
+    assert!(repository.may_lack_settings(&locate(REPO, &offline).unwrap()));
+    assert!(locate(REPO, &pinned).unwrap().cross_encoder().unwrap().is_some());
+
+    let before = hub.server.requests().len();
+    assert!(!repository.may_lack_settings(&locate(REPO, &pinned).unwrap()));
+    assert_eq!(hub.server.requests().len(), before);
+}

@@ -15,12 +15,17 @@ pub(super) fn find(name: &str) -> Vec<PathBuf> {
     find_for(&program, name, &chosen_folders)
 }
 
-/// Returns the files of this name in the wheels of a program's environment. Empty if one of `chosen_folders` has the
-/// library, because the user's choice comes first.
+/// Returns the files of this name in `chosen_folders`, which are the user's choice, and then those in wheels.
 fn find_for(program: &Path, name: &str, chosen_folders: &[PathBuf]) -> Vec<PathBuf> {
+    let chosen = chosen_folders.iter().map(|folder| folder.join(name)).filter(|file| file.is_file());
+    chosen.chain(in_wheels(program, name)).collect()
+}
+
+/// Returns the files of this name in the wheels of a program's environment.
+fn in_wheels(program: &Path, name: &str) -> Vec<PathBuf> {
     let Some(prefix) = program.ancestors().nth(2) else { return Vec::new() };
     let is_in_scripts_folder = program.parent().is_some_and(|folder| folder.ends_with("bin"));
-    if !is_in_scripts_folder || chosen_folders.iter().any(|folder| folder.join(name).exists()) {
+    if !is_in_scripts_folder {
         return Vec::new();
     }
 

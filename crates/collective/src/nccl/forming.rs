@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::calls::RankCalls;
-use super::library::{Id, Library};
+use super::library::{Id, Library, format_version};
 use super::types::ID_BYTES;
 use super::{Limits, Nccl};
 use crate::driver::CudaStream;
@@ -92,9 +92,4 @@ pub(super) fn numbers_to_bytes<const N: usize>(numbers: Vec<f32>) -> Result<[u8;
     let bytes = numbers.map(|number| number as u8);
     let is_exact = numbers.iter().zip(bytes).all(|(&number, byte)| number == f32::from(byte));
     if is_exact { Ok(bytes) } else { Err(Error::Connection(malformed())) }
-}
-
-/// Formats a version: 23203 as 2.32.3.
-pub(super) fn format_version(version: u32) -> String {
-    format!("{}.{}.{}", version / 10_000, version / 100 % 100, version % 100)
 }

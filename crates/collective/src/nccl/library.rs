@@ -5,10 +5,13 @@ use std::ptr::null_mut;
 use std::sync::OnceLock;
 
 use super::types::{ID_BYTES, cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
+use crate::library::Unsuitable;
 use crate::{Error, functions};
 
 /// Names of the library: first the one that programs link to, then that of development packages.
 const LIBRARY_NAMES: [&str; 2] = ["libnccl.so.2", "libnccl.so"];
+/// The oldest supported version, which torch 2.8 installs.
+const MIN_VERSION: u32 = 2_27_00;
 /// Values of ncclSuccess and ncclInProgress.
 const SUCCESS: c_int = 0;
 const IN_PROGRESS: c_int = 7;
@@ -52,8 +55,20 @@ impl Library {
     /// Returns the library. Loads it at the first call.
     pub(super) fn get() -> Result<&'static Self, Error> {
         static LIBRARY: OnceLock<Result<Library, String>> = OnceLock::new();
-        let library = LIBRARY.get_or_init(|| Self::load(&LIBRARY_NAMES));
+        let library = LIBRARY.get_or_init(|| Self::load(&LIBRARY_NAMES, Self::check_version));
         library.as_ref().map_err(|problem| Error::Library { library: "NCCL", problem: problem.clone() })
+    }
+
+    fn check_version(&self) -> Result<(), Unsuitable> {
+        let problem = match self.version() {
+            Ok(MIN_VERSION..) => return Ok(()),
+            Ok(version) => {
+                let oldest = format_version(MIN_VERSION);
+                format!("is NCCL {}, which is too old: install {oldest} or newer", format_version(version))
+            }
+            Err(error) => format!("reports no version: {error}"),
+        };
+        Err(Unsuitable { function: self.get_version as *const c_void, problem })
     }
 
     /// Returns the version as NCCL encodes it: 23203 is 2.32.3.
@@ -108,4 +123,9 @@ unsafe fn read_text(text: *const c_char) -> Option<String> {
     let text = (!text.is_null()).then(|| unsafe { CStr::from_ptr(text) })?.to_string_lossy();
     let words: Vec<&str> = text.split_whitespace().collect();
     (!words.is_empty()).then(|| words.join(" "))
+}
+
+/// Formats a version: 23203 as 2.32.3.
+pub(super) fn format_version(version: u32) -> String {
+    format!("{}.{}.{}", version / 10_000, version / 100 % 100, version % 100)
 }

@@ -116,7 +116,7 @@ impl Nccl {
     /// # Errors
     /// [`Error::Library`] if NCCL cannot be loaded.
     pub fn available() -> Result<String, Error> {
-        Ok(forming::format_version(version()?))
+        Ok(library::format_version(version()?))
     }
 
     /// Forms a communicator of the ranks of `control`. All ranks must call this, each with a stream on its GPU.

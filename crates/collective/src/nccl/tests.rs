@@ -7,11 +7,11 @@ use crate::tcp::tests as tcp;
 
 #[test]
 fn a_missing_or_wrong_library_is_named_in_the_error() {
-    let error = Library::load(&["libassay-absent.so.2", "libassay-absent.so"]).err().unwrap();
+    let error = Library::load(&["libassay-absent.so.2", "libassay-absent.so"], |_| Ok(())).err().unwrap();
     assert!(error.contains("libassay-absent.so.2: cannot open"), "{error}");
     assert!(error.contains("; libassay-absent.so: cannot open"), "{error}");
 
-    let error = Library::load(&["libc.so.6"]).err().unwrap();
+    let error = Library::load(&["libc.so.6"], |_| Ok(())).err().unwrap();
     assert!(error.contains("undefined symbol: ncclGetVersion"), "{error}");
 }
 
@@ -39,7 +39,7 @@ fn the_configuration_is_that_of_nccl_2_28() {
 
 #[test]
 fn versions_are_written_with_dots() {
-    assert_eq!([forming::format_version(23_203), forming::format_version(21_903)], ["2.32.3", "2.19.3"]);
+    assert_eq!([library::format_version(23_203), library::format_version(21_903)], ["2.32.3", "2.19.3"]);
 }
 
 #[test]

@@ -133,3 +133,16 @@ fn pairs_keep_their_variables_and_tool_calls() {
         assert!(other.id != pair.summary().id && other.prompt != pair.summary().prompt, "{column}");
     }
 }
+
+#[test]
+fn pairs_keep_their_rubric_and_are_scored_by_it() {
+    let with_rubric =
+        |rubric: Value| read_pair(&json!({"prompt": "a", "chosen": "1", "rejected": "2", "rubrics": rubric}));
+    let pair = with_rubric(json!(["It is short."]));
+    for line in [pair.line(), pair.group()] {
+        assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["rubric"], json!(["It is short."]));
+    }
+
+    let plain = with_rubric(Value::Null).summary();
+    assert!(plain.id != pair.summary().id && plain.prompt == pair.summary().prompt);
+}

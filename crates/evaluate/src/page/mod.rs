@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::grid::{display_name, p_value, percent, signed};
 use crate::scored::highest;
 use crate::standing::{columns, ranked};
-use crate::{Benchmark, Difference, Kind, ScoredComparison, Standing, Table, TableLine};
+use crate::{Benchmark, Difference, Kind, ScoredComparison, Standing, Table, TableLine, criterion_lines};
 
 /// The report of one model on a benchmark.
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +34,8 @@ pub struct EvaluationReport<'a> {
     pub facts: &'a [(&'a str, String)],
     /// The training run, if the comparisons were held out from one. The report then leads with it.
     pub training: Option<TrainingSummary<'a>>,
+    /// True if scores are logits, so that a margin predicts the probability of being right.
+    pub has_logits: bool,
 }
 
 /// The results of a training run.
@@ -72,7 +74,7 @@ pub struct Board<'a> {
     pub against: Option<(&'a str, &'a [(&'a str, Difference)])>,
 }
 
-/// A comparison that went wrong, to be shown in full.
+/// A comparison to be shown in full.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Example {
     /// The subset of the benchmark.
@@ -80,9 +82,21 @@ pub struct Example {
     /// The position of its row in the data.
     place: String,
     margin: f64,
+    is_right: bool,
     prompt: String,
     /// The best right response and the best wrong one, with their scores.
     responses: [(f64, String); 2],
+    verdicts: Vec<ExampleVerdict>,
+}
+
+/// The values of a criterion for the two responses of an example.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+struct ExampleVerdict {
+    name: String,
+    weight: String,
+    values: [f32; 2],
+    /// True if the criterion alone prefers a right response.
+    is_right: bool,
 }
 
 /// Maximum length of a text, so that the file stays small enough for a browser.
@@ -93,6 +107,7 @@ const MAX_TILES: usize = 8;
 const PAGE: &str = include_str!("page.html");
 const REPORT: &str = include_str!("report.html");
 const BOARD: &str = include_str!("board.html");
+const FILTERS: &str = include_str!("filters.js");
 const STYLE: &str = include_str!("page.css");
 
 // === impl EvaluationReport ===
@@ -103,7 +118,7 @@ impl EvaluationReport<'_> {
     /// # Errors
     /// If its template fails.
     pub fn html(&self) -> Result<String, Error> {
-        let Self { model, benchmark, table, scored, examples, facts, training } = *self;
+        let Self { model, benchmark, table, scored, examples, facts, training, has_logits } = *self;
         let mut tiles: Vec<&TableLine> = table.headlines().collect();
         if tiles.len() > MAX_TILES {
             tiles.retain(|line| line.kind == Kind::Overall);
@@ -111,12 +126,14 @@ impl EvaluationReport<'_> {
 
         let lines: Vec<_> = table.lines.iter().filter(|line| line.kind != Kind::Overall).collect();
         let loss_plot = training.and_then(|training| plots::losses(training.losses));
-        let plots: Vec<_> = loss_plot.into_iter().chain(plots::available_plots(benchmark, scored)).collect();
+        let plots: Vec<_> =
+            loss_plot.into_iter().chain(plots::available_plots(benchmark, scored, has_logits)).collect();
 
         let heading = if training.is_some() { "Training" } else { benchmark.title };
         let body = json!({
             "heading": heading, "training": training, "model": model, "table": table, "tiles": tiles, "lines": lines,
-            "plots": plots, "examples": examples, "facts": facts,
+            "plots": plots, "examples": examples, "facts": facts, "criteria": criterion_lines(scored),
+            "comparisons": scored.len(), "filters": FILTERS,
         });
         render_page(&format!("{model}: {heading}"), REPORT, &body)
     }
@@ -164,7 +181,7 @@ fn render_page(title: &str, template: &str, body: &serde_json::Value) -> Result<
     templates.add_filter("percent", percent);
     templates.add_filter("signed", signed);
     templates.add_filter("chance", p_value);
-    templates.add_filter("fixed", |score: f64| format!("{score:.2}"));
+    templates.add_filter("fixed", format_score);
     templates.add_filter("shown", |name: String| display_name(&name));
 
     // the name's extension .html turns on escaping
@@ -176,34 +193,58 @@ fn render_page(title: &str, template: &str, body: &serde_json::Value) -> Result<
     )
 }
 
+/// Formats a score with enough decimals to show its difference from another one.
+fn format_score(score: f64, difference: f64) -> String {
+    let decimals = if difference == 0.0 { 2.0 } else { (1.0 - difference.abs().log10().floor()).clamp(2.0, 20.0) };
+    format!("{score:.*}", decimals as usize)
+}
+
 // === impl Example ===
 
 impl Example {
-    /// Returns the numbers of the comparisons whose best wrong response is furthest above the best right one.
+    /// Returns the numbers of the comparisons to show, by margin: the worst of the wrong ones, and an even sample of the
+    /// right ones, up to `max_examples` of each.
     pub fn choose(scored: &[ScoredComparison], max_examples: usize) -> Vec<u64> {
-        let margins = scored.iter().map(|comparison| (comparison.margin(), comparison.number));
-        let mut wrong: Vec<_> = margins.filter(|(margin, _)| *margin < 0.0).collect();
-        wrong.sort_by(|(a_margin, a_number), (b_margin, b_number)| {
-            a_margin.total_cmp(b_margin).then(a_number.cmp(b_number))
-        });
-        wrong.into_iter().take(max_examples).map(|(_, number)| number).collect()
+        let mut sorted: Vec<_> = scored.iter().collect();
+        sorted.sort_by(|a, b| a.margin().total_cmp(&b.margin()).then(a.number.cmp(&b.number)));
+        let (right, wrong): (Vec<_>, Vec<_>) = sorted.into_iter().partition(|comparison| comparison.is_right());
+
+        let stride = right.len().div_ceil(max_examples).max(1);
+        wrong
+            .iter()
+            .take(max_examples)
+            .chain(right.iter().step_by(stride))
+            .map(|comparison| comparison.number)
+            .collect()
     }
 
     /// Creates an example from a comparison, the position of its row, and its scores.
     pub fn new(place: &RowLocation, comparison: &Comparison, scored: &ScoredComparison) -> Self {
-        let best = |scores: &[f64], offset: usize| {
-            let score = highest(scores);
-            let index = offset + scores.iter().position(|other| *other == score).unwrap_or_default();
-            (score, comparison.responses.get(index).map(|messages| format_messages(messages)).unwrap_or_default())
-        };
+        let indices = [index_of_highest(scored.right()), scored.chosen + index_of_highest(scored.wrong())];
+        let [right, wrong] = indices
+            .map(|index| comparison.responses.get(index).map(|messages| format_messages(messages)).unwrap_or_default());
+        let verdicts = scored.criteria.iter().map(|criterion| ExampleVerdict {
+            name: criterion.name.clone(),
+            weight: criterion.weight.to_string(),
+            values: indices.map(|index| criterion.values.get(index).copied().unwrap_or_default()),
+            is_right: scored.margin_by(criterion) > 0.0,
+        });
+
         Self {
             subset: scored.subset.clone(),
             place: place.to_string(),
             margin: scored.margin(),
+            is_right: scored.is_right(),
             prompt: format_messages(&comparison.prompt),
-            responses: [best(scored.right(), 0), best(scored.wrong(), scored.chosen)],
+            responses: [(highest(scored.right()), right), (highest(scored.wrong()), wrong)],
+            verdicts: verdicts.collect(),
         }
     }
+}
+
+fn index_of_highest(scores: &[f64]) -> usize {
+    let highest = highest(scores);
+    scores.iter().position(|score| *score == highest).unwrap_or_default()
 }
 
 /// Formats messages as text. The role is shown unless there is a single message of a user or an assistant.

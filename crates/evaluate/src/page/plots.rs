@@ -1,5 +1,6 @@
 //! Computes the plots of a report, in the coordinates of the page's SVG.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde::Serialize;
@@ -55,11 +56,13 @@ const GROUPS: usize = 12;
 const OUTLIER_SHARE: f64 = 0.005;
 
 /// Returns all plots for which there are values.
-pub(super) fn available_plots(benchmark: &Benchmark, scored: &[ScoredComparison]) -> Vec<Plot> {
-    let mut margins: Vec<f64> =
-        scored.iter().map(ScoredComparison::margin).filter(|margin| margin.is_finite()).collect();
+pub(super) fn available_plots(benchmark: &Benchmark, scored: &[ScoredComparison], has_logits: bool) -> Vec<Plot> {
+    // a tie that counts as right belongs above 0
+    let margin =
+        |row: &ScoredComparison| if row.is_right() { row.margin().max(f32::MIN_POSITIVE.into()) } else { row.margin() };
+    let mut margins: Vec<f64> = scored.iter().map(margin).filter(|margin| margin.is_finite()).collect();
     margins.sort_by(f64::total_cmp);
-    [histogram(&margins), calibration(&margins), lengths(scored), by_length(benchmark, scored)]
+    [histogram(&margins), calibration(&margins, has_logits), lengths(scored), by_length(benchmark, scored)]
         .into_iter()
         .flatten()
         .collect()
@@ -86,21 +89,23 @@ pub(super) fn losses(curves: LossCurves<'_>) -> Option<Plot> {
 /// Plots the distribution of the margins, which are sorted.
 fn histogram(margins: &[f64]) -> Option<Plot> {
     let [low, high] = range_without_outliers(margins.iter().copied());
-    let x = Scale::new([low.min(0.0), high.max(0.0)], X_PIXELS);
-    let width = (x.values[1] - x.values[0]) / BINS as f64;
+    let [low, high] = span([low, 0.0, high].into_iter());
+    let width = (high - low) / BINS as f64;
 
-    let mut counts = [0usize; BINS];
+    // A bin has the number of its upper edge, and includes it. So no bin has both right and wrong comparisons.
+    let mut counts = BTreeMap::<i32, usize>::new();
     for margin in margins {
-        counts[(((margin - x.values[0]) / width) as usize).min(BINS - 1)] += 1;
+        *counts.entry((margin.clamp(low, high.max(width)) / width).ceil() as i32).or_default() += 1;
     }
-    let highest = counts.iter().copied().max().filter(|count| *count > 0)?;
+    let x = Scale::new([low - width, high + width], X_PIXELS);
+    let highest = *counts.values().max()?;
     let y = Scale::new([0.0, highest as f64], Y_PIXELS);
 
     let mut right_bars = String::new();
     let mut wrong_bars = String::new();
-    for (bin, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-        let edges = [bin, bin + 1].map(|edge| x.values[0] + edge as f64 * width);
-        let path = if edges[0] + edges[1] < 0.0 { &mut wrong_bars } else { &mut right_bars };
+    for (&bin, count) in &counts {
+        let edges = [bin - 1, bin].map(|edge| f64::from(edge) * width);
+        let path = if bin > 0 { &mut right_bars } else { &mut wrong_bars };
         let [left, right] = edges.map(|edge| x.position(edge));
         let top = y.position(*count as f64);
         let _ = write!(path, "M{left:.1} {:.1}V{top:.1}H{:.1}V{:.1}Z", Y_PIXELS[0], right - 0.8, Y_PIXELS[0]);
@@ -116,24 +121,23 @@ fn histogram(margins: &[f64]) -> Option<Plot> {
 }
 
 /// Plots the share of right comparisons by the size of the margin. Margins are sorted.
-fn calibration(margins: &[f64]) -> Option<Plot> {
+fn calibration(margins: &[f64], has_logits: bool) -> Option<Plot> {
     let points = margins.iter().map(|margin| (margin.abs(), f64::from(u8::from(*margin > 0.0)))).collect();
     let means = group_means(points);
     let x = Scale::new([0.0, means.last()?.0], X_PIXELS);
     let y = Scale::shares(&means);
 
-    let steps = (0..=60).map(|step| x.values[1] * f64::from(step) / 60.0);
-    let predicted =
-        steps.map(|margin| (margin, 1.0 / (1.0 + (-margin).exp()))).filter(|(_, share)| *share >= y.values[0]);
+    let mut about = "Share of comparisons in which the right response wins.".to_owned();
+    let mut marks = Vec::new();
+    if has_logits {
+        let steps = (0..=60).map(|step| x.values[1] * f64::from(step) / 60.0);
+        let predicted = steps.map(|margin| (margin, 1.0 / (1.0 + (-margin).exp())));
+        about += " The line is the Bradley-Terry probability.";
+        marks.push(("line", line(x, y, predicted.filter(|(_, share)| *share >= y.values[0]))));
+    }
+    marks.push(("good dot", dots(x, y, means.into_iter())));
 
-    Some(Plot {
-        title: "Calibration",
-        about: "Share of comparisons in which the right response wins. The line is the Bradley-Terry probability."
-            .to_owned(),
-        x: x.axis("score difference"),
-        y: y.axis("right, %"),
-        marks: vec![("line", line(x, y, predicted)), ("good dot", dots(x, y, means.into_iter()))],
-    })
+    Some(Plot { title: "Calibration", about, x: x.axis("score difference"), y: y.axis("right, %"), marks })
 }
 
 /// Plots scores by length; `None` if lengths are not known.

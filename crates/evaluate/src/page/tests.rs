@@ -12,6 +12,7 @@ fn assert_page(html: &str, parts: &[&str]) {
     for part in parts {
         assert!(html.contains(part), "{part}: {html}");
     }
+    let html = html.replace(&format!("<script>{FILTERS}</script>"), "");
     for part in ["<script", "http", "NaN", "inf", "src=", "url(", "undefined", "none"] {
         assert!(!html.split_once("</style>").unwrap().1.contains(part), "{part}: {html}");
     }
@@ -35,6 +36,7 @@ fn a_report_is_one_self_contained_html_file() {
         wins_ties: false,
         comparison,
         rubric: Ok(None),
+        source: None,
         unread: prompt::Unread::default(),
     };
 
@@ -53,6 +55,7 @@ fn a_report_is_one_self_contained_html_file() {
         scored: &scored,
         examples: &examples,
         training: None,
+        has_logits: true,
     };
 
     let html = report.html().unwrap();
@@ -62,6 +65,9 @@ fn a_report_is_one_self_contained_html_file() {
     );
     assert_eq!((html.matches("<svg").count(), html.matches("</svg>").count()), (4, 4));
     assert!(html.contains("bad dot") && !html.contains("bad speck"), "a few points are large");
+
+    assert!(html.contains("Bradley"));
+    assert!(!EvaluationReport { has_logits: false, ..report }.html().unwrap().contains("Bradley"));
 
     let after = TableLine { name: "trained".to_owned(), values: vec![0.75], ..table.lines[0].clone() };
     let training = TrainingSummary {
@@ -85,7 +91,8 @@ fn a_report_without_scores_is_a_page() {
     let scored = &[];
     let examples = &[];
     let facts = &[];
-    let report = EvaluationReport { model: "m", benchmark, table, scored, examples, facts, training: None };
+    let report =
+        EvaluationReport { model: "m", benchmark, table, scored, examples, facts, training: None, has_logits: true };
     assert_page(&report.html().unwrap(), &["RMB"]);
 }
 
@@ -104,4 +111,19 @@ fn a_board_lists_all_models_and_the_lead_of_the_first() {
     let html = board.html().unwrap();
     assert_page(&html, &["2 models", "<td>1</td><th scope=\"row\">&lt;script&gt;", "+50.0", "1.0000"]);
     assert_page(&Board { against: None, ..board }.html().unwrap(), &["2 models"]);
+}
+
+#[test]
+fn small_margins_keep_their_colour_and_their_digits() {
+    let pair = |margin: &f64| ScoredComparison { chosen: 1, scores: vec![*margin, 0.0], ..ScoredComparison::default() };
+    // the numbers of blue and of red bars
+    for (margins, expected) in
+        [(&[-1e-6, 1e-6, 1.0][..], [2, 1]), (&[-1.0, 1e-6], [1, 1]), (&[0.0, 1.0], [1, 1]), (&[0.0], [0, 1])]
+    {
+        let scored: Vec<_> = margins.iter().map(pair).collect();
+        let plots = json!(plots::available_plots(find_benchmark("pairs").unwrap(), &scored, true));
+        let bars = [0, 1].map(|colour| plots[0]["marks"][colour][1].as_str().unwrap().matches('M').count());
+        assert_eq!(bars, expected, "{margins:?}");
+    }
+    assert_eq!([-0.00032, 0.53].map(|score| format_score(score, -0.00032)), ["-0.00032", "0.53000"]);
 }

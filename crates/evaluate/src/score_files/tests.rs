@@ -27,6 +27,11 @@ fn scores_round_trip_bit_for_bit() {
         truncated: 1,
         disagreement: Some(0.1 + 0.2),
         depends_on_order: true,
+        criteria: vec![crate::CriterionScores {
+            name: "rude".to_owned(),
+            weight: -2.0,
+            values: vec![0.1, 0.2, 0.3, 1e-9],
+        }],
     };
     assert_eq!(read(&serde_json::to_string(&comparison).unwrap()), Ok(vec![comparison]));
 }

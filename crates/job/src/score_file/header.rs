@@ -17,6 +17,9 @@ pub struct ScoreHeader {
     /// The digest of the judge; empty for a reward model.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub judge: String,
+    /// The JSON of the rubric that replaces those of the rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rubric: Option<String>,
     /// The fingerprint of the model; empty if scores of several versions are accepted.
     pub fingerprint: String,
     /// The settings with which conversations are scored.

@@ -145,7 +145,7 @@ fn status(outcome: &ScoreOutcome) -> Status {
 
 impl<'a> From<&'a Verdict> for CriterionVerdict<'a> {
     fn from(verdict: &'a Verdict) -> Self {
-        let Verdict { ref name, value, label_mass, ref probabilities, logit, disagreement } = *verdict;
+        let Verdict { ref name, value, label_mass, ref probabilities, logit, disagreement, .. } = *verdict;
         Self { name, value, label_mass, probabilities, logit, disagreement }
     }
 }

@@ -18,6 +18,7 @@ const STORED_LINES: &str = concat!(
 
 fn header() -> ScoreHeader {
     ScoreHeader {
+        rubric: None,
         input_hashes: vec!["ab".to_owned()],
         columns: vec![("prompt".to_owned(), "q".to_owned())],
         judge: String::new(),

@@ -11,7 +11,7 @@ use crate::error::invalid;
 
 /// The names of fields, in lower case.
 #[rustfmt::skip]
-const FIELDS: [(Meaning, &[&str]); 13] = [
+const FIELDS: [(Meaning, &[&str]); 14] = [
     (Meaning::Text, &[
         "text", "criterion", "criteria", "criterion_text", "rubric", "rubric_item", "requirement", "question", "point",
         "item", "statement", "assertion", "principle", "check", "content", "ingredient",
@@ -30,6 +30,7 @@ const FIELDS: [(Meaning, &[&str]); 13] = [
     (Meaning::Labels, &["labels"]),
     (Meaning::Expected, &["pass_criteria"]),
     (Meaning::Criteria, &["rubrics", "items", "checklist", "requirements", "sections"]),
+    (Meaning::Share, &["share"]),
     (Meaning::Ignored, &[
         "tags", "tag", "axis", "category", "categories", "subcategory", "dimension", "aspect", "skill", "capability",
         "topic", "theme", "domain", "section", "group", "difficulty", "criterion_type", "scale_type", "remarks", "note",
@@ -80,6 +81,8 @@ pub(super) enum Meaning {
     Expected,
     /// A list of criteria, which makes the object a group.
     Criteria,
+    /// The weight of a group, which its criteria divide by their own weights.
+    Share,
     Ignored,
 }
 
@@ -101,7 +104,7 @@ impl RubricFormat {
             }
             // the types of ResearchQA are topics
             ("type", _) if value.is_array() || object.contains_key("rubric_item") => Some(Meaning::Ignored),
-            (name, _) if name.ends_with("_id") => Some(Meaning::Ignored),
+            (name, _) if name.ends_with("_id") || name.starts_with("rationale_") => Some(Meaning::Ignored),
             (name, _) => FIELDS.iter().find(|(_, names)| names.contains(&name)).map(|(meaning, _)| *meaning),
         }
     }

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use super::criterion::Criterion;
 use super::format::{LineMeaning, ambiguous};
 use super::pattern::pattern;
+use super::scale::{ListItem, has_scale, may_be_scale};
 
 /// The starts of items, one for each style of list. The group `mark` is no part of the criterion.
 static ITEM_STARTS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
@@ -46,13 +47,6 @@ static POSSIBLE_PENALTY: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\(-[0-9.]
 /// A number that may be a weight if every item ends with one.
 static FINAL_NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"[(\[:|]\s*NUMBER ?%?[)\]]?\.?$"));
 static LEVEL: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*score (NUMBER)\s*:(.*)"));
-/// An item that may be the low end of a scale, which a reward must not count as a criterion that is met.
-static LOW_GRADE: LazyLock<Regex> = LazyLock::new(|| {
-    let degrees = "very|completely|totally|mostly|strongly";
-    let grades = "poor|bad|terrible|awful|weak|worst|low|fail(?:s|ing|ure)?|wrong|incorrect|inaccurate|inadequate|\
-                  irrelevant|unacceptable|unhelpful|unsatisfactory|disagree|never|not at all|not helpful";
-    pattern(&format!(r"^\W*(?:(?:{degrees}) )?(?:{grades})\**\s*(?:$|[.,:(–—]|- )"))
-});
 static LIST_IN_LINE: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\(?1[.)]\s.*\s\(?2[.)]\s"));
 
 /// An item of a list, without its weight's text.
@@ -78,8 +72,16 @@ pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Valu
     if let Some(rating) = read_scale(&lines) {
         return Ok(vec![rating]);
     }
-    if let Some(criteria) = read_list(&lines) {
-        return Ok(criteria);
+    let list = read_list(&lines);
+    if meaning.is_none()
+        && (list.as_deref().is_some_and(may_be_scale) || matches!(lines[..], [only] if has_scale(only)))
+    {
+        let setting =
+            r#"lines = "criteria" if it is none; or give a list of strings, or an object with text and levels"#;
+        return Err(ambiguous("the text may be a scale, of which only one level is met", setting));
+    }
+    if let Some(items) = list {
+        return Ok(items.into_iter().map(Value::from).collect());
     }
     if meaning == Some(LineMeaning::Criteria) {
         return Ok(lines.into_iter().map(|line| without_mark(line.trim_start()).into()).collect());
@@ -133,7 +135,7 @@ fn read_scale(lines: &[&str]) -> Option<Value> {
 }
 
 /// Reads a list whose items all start like the first, and all have a weight or none.
-fn read_list(lines: &[&str]) -> Option<Vec<Value>> {
+fn read_list<'a>(lines: &[&'a str]) -> Option<Vec<ListItem<'a>>> {
     let start = ITEM_STARTS.iter().find(|start| start.is_match(lines[0]))?;
 
     let mut items: Vec<String> = Vec::new();
@@ -148,16 +150,17 @@ fn read_list(lines: &[&str]) -> Option<Vec<Value>> {
         }
     }
 
+    let first_lines = lines.iter().copied().filter(|line| start.is_match(line));
     if let Some(weighted) = split_weights(&items) {
-        return Some(weighted.into_iter().map(Value::from).collect());
+        let items = first_lines.zip(weighted);
+        return Some(items.map(|(line, item)| ListItem { line, text: item.text, weight: Some(item.weight) }).collect());
     }
     let has_weight = |item: &String| POSSIBLE_WEIGHT.is_match(item) || split_weight(item, &*WEIGHTS).is_some();
     let may_have_weights = items.iter().any(has_weight) || items.iter().all(|item| FINAL_NUMBER.is_match(item));
-    let may_be_scale = items.iter().any(|item| LOW_GRADE.is_match(item));
-    if items.len() == 1 || has_loose_lines || may_have_weights || may_be_scale {
+    if items.len() == 1 || has_loose_lines || may_have_weights {
         return None;
     }
-    Some(items.into_iter().map(Value::from).collect())
+    Some(first_lines.zip(items).map(|(line, text)| ListItem { line, text, weight: None }).collect())
 }
 
 fn without_mark(line: &str) -> &str {
@@ -188,8 +191,11 @@ fn split_weight(item: &str, forms: &[Regex]) -> Option<WeightedItem> {
     Some(WeightedItem { text, weight })
 }
 
-impl From<WeightedItem> for Value {
-    fn from(item: WeightedItem) -> Self {
-        json!({"text": item.text, "weight": item.weight})
+impl From<ListItem<'_>> for Value {
+    fn from(item: ListItem<'_>) -> Self {
+        match item.weight {
+            Some(weight) => json!({"text": item.text, "weight": weight}),
+            None => item.text.into(),
+        }
     }
 }

@@ -69,14 +69,22 @@ impl RubricReader {
             let path = fields.path_of(&field.name);
             match field.meaning {
                 Meaning::Criteria => criteria.extend(self.read(field.value, &path)?),
-                Meaning::Name | Meaning::Id | Meaning::Title => {}
+                Meaning::Name | Meaning::Id | Meaning::Title | Meaning::Share => {}
                 _ => return Err(ambiguous_field("the field is beside a list of criteria", &field.name).at(path)),
             }
+        }
+
+        if let Some(share) = fields.read(Meaning::Share, |value| self.format.weight(value))? {
+            divide_share(&mut criteria, share).map_err(|error| error.at(path))?;
         }
         Ok(criteria)
     }
 
     fn read_criterion(&self, mut fields: CriterionFields<'_>) -> Result<Criterion, ItemError> {
+        if let Some(share) = fields.all(Meaning::Share).next() {
+            return Err(ambiguous_field("a share is not beside a list of criteria", &share.name).at(fields.path));
+        }
+
         let options = fields.read(Meaning::Options, Level::read_all)?.unwrap_or_default();
         let mut levels = fields.read(Meaning::Levels, Level::read_all)?.unwrap_or_default();
         levels.append(&mut fields.levels);
@@ -125,6 +133,18 @@ impl RubricReader {
             }
         }
     }
+}
+
+/// Scales the weights of a group, so that the positive ones add up to its share.
+fn divide_share(criteria: &mut [Criterion], share: f64) -> Result<(), ItemErrorKind> {
+    let total: f64 = criteria.iter().map(|criterion| criterion.weight.max(0.0)).sum();
+    if total <= 0.0 {
+        return Err(invalid("a group with a share needs a criterion with a positive weight"));
+    }
+    for criterion in criteria {
+        criterion.weight *= share / total;
+    }
+    Ok(())
 }
 
 fn read_kind(value: &Value) -> Result<CriterionKind, ItemErrorKind> {

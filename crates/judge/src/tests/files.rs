@@ -10,11 +10,13 @@ fn every_built_in_judge_is_described_and_works_with_a_tokenizer() {
         let text = built_in_text(name).unwrap();
         assert!(text.starts_with("# ") && text.lines().next().unwrap().ends_with('.'), "{name}");
 
-        let judge = unquoted(name);
+        // the small vocabulary lacks these labels
+        let text = text.replace(r#"["True", "False"]"#, r#"["Yes", "No"]"#);
+        let judge = Judge::compile(&JudgeFile::parse(&text).unwrap()).unwrap();
         judge.check(&encoder).unwrap();
-        assert_eq!(judge.has_criteria(), *name != "default");
+        assert_eq!(judge.has_criteria(), !["default", "quoted"].contains(name));
         assert_eq!(judge.compares_responses(), ["pairwise", "skywork-critic"].contains(name));
-        assert_eq!(judge.rewards_probabilities(), !["default", "nemotron-principle"].contains(name));
+        assert_eq!(judge.rewards_probabilities(), !["default", "quoted", "nemotron-principle"].contains(name));
     }
     assert!(Judge::built_in("other").is_none());
 }
@@ -25,8 +27,8 @@ fn every_built_in_judge_is_described_and_works_with_a_tokenizer() {
 fn the_digests_of_built_in_judges_do_not_change() {
     let digests: Vec<_> = BUILT_IN.iter().map(|name| unquoted(name).digest().to_owned()).collect();
     let expected = [
-        "16f394dbc6c0e42e", "fa70d2844f05a5cf", "10991141a07cbe28", "c12e08caadf800b8", "95ae61ff654eb543",
-        "daf94981de1e9c2e", "b859480a300860ce",
+        "16f394dbc6c0e42e", "9022b721a26a3343", "fa70d2844f05a5cf", "10991141a07cbe28", "c12e08caadf800b8",
+        "95ae61ff654eb543", "daf94981de1e9c2e", "b859480a300860ce",
     ];
     assert_eq!(digests, expected);
 }
@@ -73,7 +75,7 @@ fn an_invalid_file_names_the_line_or_the_field() {
         (extended("criteria = [{ text = 'a', weight = nan }]"), "criteria[0]: weights and values must be within"),
         (extended("criteria = [{ text = 'a', weight = 0 }]"), "criteria: all weights are 0"),
         (extended("criteria = [{ text = 'a', options = ['b', 'c'] }]"), "criteria[0]: a choice counts"),
-        ("extends = 'best'".to_owned(), "extends: \"best\" is no built-in judge, there are: default, pairwise"),
+        ("extends = 'best'".to_owned(), "extends: \"best\" is no built-in judge, there are: default, quoted, pairwise"),
         ("extends = 'llama-guard-3'\ntype = 'pair'".to_owned(), "type: the judge has no wording for the type pair"),
         ("extends = 'llama-guard-3'\ncriteria = ['a', 'b']".to_owned(), "criteria[0]: the judge's wording for yes_no"),
         (section(""), "yes_no.user: the wording is missing"),
@@ -111,12 +113,17 @@ fn a_wording_may_read_only_what_exists() {
         |user: &str| Judge::parse(&format!("[yes_no]\nuser = '{{{{ response }}}} {user}'\nlabels = ['1', '0']"));
     for (user, error) in [
         ("{{ promt }}", "there is no variable promt"),
-        ("{{ reference | trim }}", "there is no variable reference"),
+        ("Q: {prompt}", "nothing fills {prompt}: write {{ prompt }}"),
+        ("<a>{gold}</a>", "nothing fills {gold}"),
         ("{{ messages[0].contnet }}", "undefined"),
     ] {
         assert_contains(&parse(user).unwrap_err().to_string(), error);
     }
 
+    assert_eq!(
+        parse(r#"{{reference | trim}} \boxed{answer} {"a": 1} {{ "{" }}gold}"#).unwrap().columns(),
+        ["reference"]
+    );
     parse("{% set ns = namespace(n=0) %}{% for i in range(2) %}{{ i + loop.index + ns.n }}{% endfor %}{{ 1 if not prompt }}").unwrap();
 }
 

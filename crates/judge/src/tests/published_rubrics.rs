@@ -140,3 +140,50 @@ fn other_numbers_in_levels_are_text_or_are_refused() {
         assert_contains(&refusal(&default_judge(), &encoder(LLAMA), &group("p", &["r"]), &rubric), expected);
     }
 }
+
+#[test]
+fn a_scale_is_recognised_by_its_form() {
+    for text in [
+        "1. It misses the point.\n2. It answers a part.\n3. It answers all.",
+        "3) Sehr gut\n2) Mittel\n1) Mangelhaft",
+        "0. Absent\n1. Present",
+        "- **Novice**: a\n- **Competent**: b\n- **Expert**: c",
+        "- 5 = a\n- 3 = b\n- 1 = c",
+        "- All steps (3 points)\n- Most steps (2 points)\n- One step (1 point)",
+        "Is it clear? 1 = confusing, 5 = lucid",
+        "Rate the tone from 1 to 5.",
+    ] {
+        let json = json!(text).to_string();
+        assert_contains(&default_judge().read_rubric(&json).unwrap_err().to_string(), "may be a scale");
+
+        let settled = judge_of("rubric.lines = 'criteria'").read_rubric(&json).unwrap().unwrap();
+        assert_eq!(settled.criteria().len(), text.lines().count(), "{text}");
+    }
+}
+
+#[test]
+fn requirements_are_no_scale() {
+    for text in [
+        "1. Is it a?\n2. Is it b?\n3. Is it c?",
+        "1. It must be a.\n2. It should be b.\n3. It is c.",
+        "- It is a.\n- It is b.\n- It is c.",
+        "[+3] a\n[+2] b\n[+1] c",
+        "1. a (2 points)\n2. b (2 points)\n3. c (1 point)",
+        "It finds x1 = two, and x2 = six.",
+    ] {
+        let rubric = default_judge().read_rubric(&json!(text).to_string()).unwrap().unwrap();
+        assert_eq!(rubric.criteria().len(), text.lines().count(), "{text}");
+    }
+}
+
+#[test]
+fn the_criteria_of_a_dimension_divide_its_weight() {
+    let row = |shares: Value| json!({"dimension_weight": shares, "criterions": {"x": weighted(1.0, 3.0), "y": ["c"]}});
+    let json = prompt::find_rubric(&row(json!({"y": 0.5, "x": 2})).to_string()).unwrap().unwrap();
+    let rubric = default_judge().read_rubric(&json).unwrap().unwrap();
+    assert_eq!(Vec::from_iter(rubric.criteria().iter().map(|criterion| criterion.weight)), [0.5, 1.5, 0.5]);
+
+    for shares in [json!({"x": 1}), json!({"x": 1, "y": 1, "z": 1})] {
+        assert_contains(&prompt::find_rubric(&row(shares).to_string()).unwrap_err().to_string(), "dimension_weight");
+    }
+}

@@ -115,3 +115,15 @@ fn a_state_without_weights_has_the_reward_zero() {
     let tally = default_judge().ask(&encoder(LLAMA), subject, &Options::default(), &|| true).unwrap().tally;
     assert_eq!(judge(&tally, 0, &[&[0.6, 0.2]]).reward, Ok(0.0));
 }
+
+#[test]
+fn the_lowest_reward_has_the_worst_value_of_each_criterion() {
+    let mixed =
+        rubric(r#"[{"text": "a", "weight": 3}, {"text": "b", "weight": -2}, {"text": "c", "levels": [1, 2, 3]}]"#);
+    assert_eq!(default_judge().lowest_reward(Some(&mixed)), Some(-0.5));
+    assert_eq!(Judge::parse("extends = 'default'\nformula = 'sum'").unwrap().lowest_reward(Some(&mixed)), Some(-1.0));
+    assert_eq!(unquoted("nemotron-principle").lowest_reward(None), None);
+
+    let whole_question = "formula = 'sum'\n[rating]\nuser = '{{ response }} From 1 to 3?'\nlabels = ['1', '2', '3']";
+    assert_eq!(Judge::parse(whole_question).unwrap().lowest_reward(None), Some(1.0));
+}

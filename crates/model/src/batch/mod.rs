@@ -12,6 +12,7 @@ mod reads;
 use std::ops::Range;
 use std::sync::Arc;
 
+use architecture::Backbone;
 use protocol::{PAGE_TOKENS, common_prefix, shared_prefix};
 
 pub use self::access::{CacheAccess, CacheWrite, CachedPrefix};
@@ -59,9 +60,20 @@ pub struct Span<'a> {
     pub ids: &'a [u32],
 }
 
+/// The tokens that a step computes once for several sequences.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Sharing {
+    /// Common prefixes.
+    #[default]
+    Prefixes,
+    /// Only whole sequences, because each token depends on those after it.
+    Duplicates,
+}
+
 /// Collects the sequences of a step and counts the tokens that it computes.
 #[derive(Debug, Clone, Default)]
 pub struct Packer {
+    sharing: Sharing,
     /// The sequences, and their computed positions.
     sequences: Vec<(Arc<[u32]>, Range<usize>)>,
     /// Indices of the sequences, in the order of their spans.
@@ -160,17 +172,34 @@ impl<'a> Span<'a> {
     }
 
     /// Returns the number of its computed tokens that are computed once for it and another span.
-    pub fn shared_with(self, other: Span<'_>) -> usize {
-        if self.start != other.start {
+    pub fn shared_with(self, other: Span<'_>, sharing: Sharing) -> usize {
+        if self.start != other.start || (sharing == Sharing::Duplicates && self.ids != other.ids) {
             return 0;
         }
         shared_prefix(self.ids, other.ids).saturating_sub(adapter_ids(self.ids) + self.start)
     }
 }
 
+// === impl Sharing ===
+
+impl Sharing {
+    /// Returns the rule of a backbone.
+    pub fn of(backbone: &Backbone) -> Self {
+        match backbone {
+            Backbone::Decoder(_) => Self::Prefixes,
+            Backbone::Encoder(_) => Self::Duplicates,
+        }
+    }
+}
+
 // === impl Packer ===
 
 impl Packer {
+    /// Creates an empty step.
+    pub fn new(sharing: Sharing) -> Self {
+        Self { sharing, ..Self::default() }
+    }
+
     /// Returns the number of tokens that the step computes so far.
     pub fn tokens(&self) -> usize {
         self.tokens
@@ -259,8 +288,9 @@ impl Packer {
 
     /// Returns the tokens that a new span shares. Only its neighbors in the sorted order can share the most.
     fn shared_at(&self, sorted_index: usize, span: Span<'_>) -> usize {
-        let with_previous = sorted_index.checked_sub(1).map_or(0, |index| span.shared_with(self.sorted_span(index)));
-        with_previous.max(span.shared_with(self.sorted_span(sorted_index)))
+        let with_previous =
+            sorted_index.checked_sub(1).map_or(0, |index| span.shared_with(self.sorted_span(index), self.sharing));
+        with_previous.max(span.shared_with(self.sorted_span(sorted_index), self.sharing))
     }
 }
 
@@ -311,7 +341,7 @@ impl TreeBuilder<'_> {
     /// Groups sequences into branches. All of them are longer than `depth` and equal up to there.
     fn split(&mut self, range: Range<usize>, depth: usize, parent: Option<usize>) {
         let belong_together = |first: Span<'_>, other: Span<'_>| match parent {
-            None => first.shared_with(other) > 0,
+            None => first.shared_with(other, self.packer.sharing) > 0,
             Some(_) => first.ids.get(depth) == other.ids.get(depth),
         };
 

@@ -229,3 +229,16 @@ fn sequences_share_tokens_only_after_the_same_cached_prefix() {
         assert_eq!(batch.tokens[batch.last_row_of_prefix(1, 129)], 128);
     }
 }
+
+#[test]
+fn the_sequences_of_an_encoder_model_share_tokens_only_with_their_duplicates() {
+    let mut packer = Packer::new(Sharing::Duplicates);
+    for length in [30, 20, 40, 30] {
+        packer.push((0..length).collect());
+    }
+
+    let batch = packer.pack();
+    assert_eq!((packer.tokens(), batch.tokens.len()), (90, 90));
+    assert_eq!(batch.unshared_tokens(), [0, 20, 40, 0]);
+    assert!(batch.segments.iter().all(|segment| segment.parent.is_none() && segment.adapter == 0));
+}

@@ -23,7 +23,8 @@ const ATTENTION_SLOWDOWN: usize = 2;
 impl PageBytes {
     /// Computes the sizes for each of `world_size` ranks that compute in `dtype`. States are f32 on every device.
     pub fn new(config: &Config, world_size: usize, dtype: Dtype) -> Self {
-        let shard = ModelShard::new(config, 0, world_size);
+        // an encoder model keeps nothing
+        let Ok(shard) = ModelShard::new(config, 0, world_size) else { return Self { page: 0, state: 0 } };
         let layers = |kind| config.layers.iter().filter(|layer| layer.kind == kind).count();
         let state_len = shard.delta_rule.map_or(0, |sizes| sizes.key_heads * stored_state_len(&sizes));
 
@@ -41,7 +42,7 @@ impl PageBytes {
 
 /// Returns the cost of a model's tokens. Attention within a sliding window is bounded, and is left out.
 pub fn cost_model(config: &Config) -> CostModel {
-    let shard = ModelShard::new(config, 0, 1);
+    let Ok(shard) = ModelShard::new(config, 0, 1) else { return encoder_cost_model(config) };
     let mut per_token = 0;
     let mut per_key = 0;
 
@@ -53,4 +54,11 @@ pub fn cost_model(config: &Config) -> CostModel {
         }
     }
     CostModel::new(per_token.checked_div(per_key).map_or(0, |keys| keys.max(1) as u64))
+}
+
+/// Returns the cost of an encoder model's tokens. Each key before a token stands for one after it too.
+fn encoder_cost_model(config: &Config) -> CostModel {
+    let per_token = config.hidden * (4 * config.hidden + 2 * config.intermediate);
+    let per_key = 2 * 2 * config.hidden * ATTENTION_SLOWDOWN;
+    CostModel::new((per_token / per_key).max(1) as u64)
 }

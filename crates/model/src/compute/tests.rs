@@ -26,11 +26,23 @@ fn a_cpu_computes_in_f32_and_a_gpu_usually_in_bf16() {
     assert_eq!(dtype(Device::Cuda(3), Some(Dtype::F16)).unwrap(), Dtype::F16);
 
     for unsupported in [Dtype::Bf16, Dtype::F16] {
-        let message = format!("a CPU computes in f32 only, not in {unsupported}: choose dtype f32, or device cuda");
+        let message =
+            format!("a CPU computes in f32 or int16, not in {unsupported}: choose one of them, or device cuda");
         assert_eq!(dtype(Device::Cpu, Some(unsupported)).unwrap_err().to_string(), message);
         let compute = Compute { dtype: unsupported, ..Compute::default() };
         assert_eq!(compute.check(&config("Llama", "llama")).unwrap_err().to_string(), message);
     }
+}
+
+#[test]
+fn int16_is_for_cpus_and_has_numerics_of_its_own() {
+    let config = config("Llama", "llama");
+    let int16 = Compute::default().with_projections(Projections::Int16).unwrap();
+    assert!(numerics(&config, &int16, 1).unwrap().starts_with("cpu int16 "));
+    assert_eq!(earlier_numerics(&config, &int16), Vec::<String>::new());
+
+    let refused = Compute::new(Device::Cuda(0), None, 8).unwrap().with_projections(Projections::Int16).unwrap_err();
+    assert_eq!(refused.to_string(), "only a CPU computes in int16: choose dtype bf16, or device cpu");
 }
 
 #[test]

@@ -10,12 +10,16 @@ mod labels;
 mod lora;
 mod rows;
 
+use std::fmt;
+
 use architecture::Dtype;
 
 use self::attention::AttentionCase;
 use self::labels::LABEL_CASES;
 use self::rows::{NormCase, RopeCase};
 use crate::batch::{PackedBatch, Segment};
+#[cfg(feature = "cuda")]
+use crate::compute::AttentionKernel;
 use crate::device::kernels::{Kernels, MAX_HIDDEN};
 use crate::device::{Device, DeviceAddress, Memory, hash};
 use crate::error::Result;
@@ -38,6 +42,13 @@ impl Check {
     /// Returns true if the error is within the tolerance.
     pub fn holds(&self) -> bool {
         self.worst <= self.tolerance * self.largest
+    }
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let limit = self.tolerance * self.largest;
+        write!(f, "{}: the error is {:.2e}, at most {limit:.2e} is allowed", self.name, self.worst)
     }
 }
 
@@ -70,6 +81,15 @@ pub(crate) fn run(device: &dyn Device, only: &[&str]) -> Result<Vec<Check>> {
         results.extend(comparisons.iter().map(|comparison| comparison.evaluate(check.kernel, device.dtype())));
     }
     Ok(results)
+}
+
+/// Checks one kernel of attention, quickly enough for every load.
+///
+/// # Errors
+/// If the device fails.
+#[cfg(feature = "cuda")]
+pub(crate) fn attention_at_load(device: &dyn Device, head_dim: usize, kernel: AttentionKernel) -> Result<Check> {
+    Ok(TestDevice { device }.check_short_window(head_dim, kernel)?.evaluate("attention", device.dtype()))
 }
 
 /// A check of a kernel with one set of parameters.

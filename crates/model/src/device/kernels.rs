@@ -2,6 +2,8 @@
 
 use architecture::{DeltaRuleSizes, Dtype, ModelShard};
 
+#[cfg(feature = "cuda")]
+use super::KernelSet;
 use super::{Device, DeviceAddress, Launch};
 use crate::error::{Error, Result};
 use crate::footprint::{RANK_STEP, SECTION_TOKENS};
@@ -310,8 +312,6 @@ const NORM_SHARED_BYTES: usize = ROW_BLOCK_THREADS / WARP_THREADS * 8;
 
 /// Maximum width of a row in the norms, which keep it in registers: 48 numbers per thread.
 pub(crate) const MAX_HIDDEN: usize = ROW_BLOCK_THREADS * 48;
-/// Head sizes for which attention on tensor cores is compiled.
-const TENSOR_CORE_HEADS: [usize; 3] = [64, 128, 256];
 /// Largest head size that the kernels support.
 pub(crate) const MAX_HEAD_DIM: usize = 512;
 
@@ -323,14 +323,14 @@ const MAX_TAPS: usize = 4;
 const DELTA_COLUMNS: usize = 32;
 const DELTA_ROWS: usize = 16;
 
-/// Returns the names of all kernels for `dtype`.
+/// Returns the names of the kernels of a set for `dtype`.
 #[cfg(feature = "cuda")]
-pub(crate) fn names(dtype: Dtype) -> Vec<String> {
+pub(crate) fn names(set: KernelSet, dtype: Dtype) -> Vec<String> {
     let general = "embed gather cache_rows fill norm rope gated gate_heads delta_inputs delta_rule lora_shrink \
                    lora_expand label_logits attention_plain";
     let mut names: Vec<String> = general.split(' ').map(|name| format!("{name}_{dtype}")).collect();
     if dtype != Dtype::F32 {
-        names.extend(TENSOR_CORE_HEADS.map(|head_dim| format!("attention_{head_dim}_{dtype}")));
+        names.extend(set.tensor_core_heads().iter().map(|head_dim| format!("attention_{head_dim}_{dtype}")));
     }
     names.extend(["rope_table", "label_parts"].map(str::to_owned));
     names
@@ -467,9 +467,9 @@ impl Kernels<'_> {
         if self.on_tensor_cores(head_dim) && head_dim <= 128 { LONG_TILE_ROWS } else { SHORT_TILE_ROWS }
     }
 
-    /// Returns true if attention runs on tensor cores, which depends on the dtype and the head size.
+    /// Returns true if attention runs on tensor cores, which depends on the device, the dtype and the head size.
     fn on_tensor_cores(&self, head_dim: usize) -> bool {
-        self.device.dtype() != Dtype::F32 && TENSOR_CORE_HEADS.contains(&head_dim)
+        self.device.dtype() != Dtype::F32 && self.device.kernel_set().tensor_core_heads().contains(&head_dim)
     }
 
     /// Computes attention for `tiles` tiles of at most `tile_rows` rows.

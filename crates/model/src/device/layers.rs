@@ -64,6 +64,8 @@ pub(crate) struct DeltaRuleParameters {
 pub(crate) struct HeadParameters {
     pub(crate) count: usize,
     pub(crate) bias: DeviceAddress,
+    /// The bias in the check at load.
+    pub(crate) check_bias: DeviceAddress,
     /// Weights of the norm of each head.
     pub(crate) norm: DeviceAddress,
 }

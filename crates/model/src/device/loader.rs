@@ -25,6 +25,7 @@ use crate::error::{Error, Result};
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
 use crate::ops;
+use crate::pass::Pass;
 use crate::weights::DeviceMatrix;
 
 /// Loads weights to a device and collects their allocations.
@@ -135,22 +136,37 @@ impl<'a> DeviceLoader<'a> {
         // the only kind that the kernel `rope` implements
         let RopePairs::Halves = self.shard.blueprint().rope_pairs;
 
-        let [query_bias, key_bias, value_bias] = match &tensors.biases {
-            None => [DeviceAddress::NONE; 3],
-            Some([queries, keys, values]) => [self.load_bias(queries)?, self.load_bias(keys)?, self.load_bias(values)?],
-        };
+        let [query_bias, key_bias, value_bias] =
+            tensors.biases.as_ref().map_or([None; 3], |biases| biases.each_ref().map(Some));
 
-        let norm = |norm: Option<DeviceAddress>| norm.unwrap_or(DeviceAddress::NONE);
         let Layer { window, rope, .. } = self.shard.config.layers[layer];
         Ok(AttentionParameters {
-            queries: HeadParameters { count: self.shard.heads, bias: query_bias, norm: norm(norms.queries) },
-            keys: HeadParameters { count: self.shard.kv_heads, bias: key_bias, norm: norm(norms.keys) },
-            value_bias,
+            queries: self.load_heads(self.shard.heads, query_bias, norms.queries)?,
+            keys: self.load_heads(self.shard.kv_heads, key_bias, norms.keys)?,
+            value_bias: value_bias.map_or(Ok(DeviceAddress::NONE), |slice| self.load_bias(slice))?,
             scale: self.attention_scale(layer, norms)?,
             window: window.unwrap_or(0),
             rope,
             is_gated: tensors.output_gate.is_some(),
         })
+    }
+
+    fn load_heads(
+        &mut self,
+        count: usize,
+        bias: Option<&VectorSlice>,
+        norm: Option<DeviceAddress>,
+    ) -> Result<HeadParameters> {
+        let norm = norm.unwrap_or(DeviceAddress::NONE);
+        let Some(slice) = bias else {
+            return Ok(HeadParameters { count, bias: DeviceAddress::NONE, check_bias: DeviceAddress::NONE, norm });
+        };
+
+        let values = self.read_vector(slice, 0.0, 0.0)?;
+        let in_check: Vec<_> = values.iter().map(|&value| Pass::LoadCheck.bias(value)).collect();
+        let bias = self.upload_f32(&values)?;
+        let check_bias = if in_check == values { bias } else { self.upload_f32(&in_check)? };
+        Ok(HeadParameters { count, bias, check_bias, norm })
     }
 
     fn load_delta_rule(&mut self, tensors: &DeltaRuleTensors) -> Result<DeltaRuleParameters> {

@@ -7,6 +7,15 @@
 //! - [`labels`] computes the head of a language model.
 //! - [`plan`] encodes a step for the kernels.
 //! - [`pool`] holds the pages and states of the prefix cache.
+//!
+//! All rows of a step pass through a layer together, with one matmul for queries, keys and values. Attention reads the
+//! keys and values where that matmul wrote them, or in cached pages (`pool.rs`): a tile of 64 or 128 query rows visits
+//! key blocks at absolute multiples of 64 (32 for heads wider than 128), from its own position back through the parents
+//! of its segment, and fetches the next block while it computes with one.
+//!
+//! The sum over the ranks, the norms and the residual add that follow are one kernel. Large steps overlap communication
+//! and computation. Reward heads run on the host, and the head of a judge on the device (`labels.rs`). Two steps are in
+//! flight: the host plans one while the GPU computes the other.
 
 mod adapters;
 #[cfg(feature = "trial")]
@@ -23,6 +32,7 @@ pub(crate) mod hash;
 #[cfg(feature = "host-kernels")]
 pub(crate) mod host;
 mod in_flight;
+mod kernel_set;
 pub(crate) mod kernels;
 mod labels;
 pub(crate) mod layers;
@@ -41,6 +51,7 @@ use std::sync::Arc;
 use architecture::{Dtype, ModelShard};
 use collective::RowSplit;
 
+pub(crate) use self::kernel_set::KernelSet;
 pub(crate) use self::memory::{DeviceAddress, MatrixView, Memory};
 pub(crate) use self::model::DeviceModel;
 pub(crate) use self::source::WeightSource;
@@ -66,7 +77,12 @@ pub(crate) fn load(loader: &Loader<'_>, compute: &Compute) -> Result<Box<dyn For
     let collective = Arc::clone(&loader.collective);
     let device: Box<dyn Device> = match compute.device {
         #[cfg(feature = "cuda")]
-        DeviceKind::Cuda(ordinal) => Box::new(cuda::CudaDevice::open(ordinal, compute, collective)?),
+        DeviceKind::Cuda(ordinal) => {
+            let device = cuda::CudaDevice::open(ordinal, compute, collective)?;
+            kernels::check_model(&loader.shard)?;
+            device.check_attention(loader.shard.config.head_dim, compute.gpu.attention)?;
+            Box::new(device)
+        }
         #[cfg(feature = "host-kernels")]
         DeviceKind::HostKernels => Box::new(host::HostDevice::new(compute.dtype, collective)),
         _ => return Err(Error::without_cuda()),
@@ -117,6 +133,10 @@ pub(crate) struct Launch<'a> {
 pub(crate) trait Device: Send + Sync {
     /// Returns the dtype of weights and activations.
     fn dtype(&self) -> Dtype;
+
+    fn kernel_set(&self) -> KernelSet {
+        KernelSet::Full
+    }
 
     fn allocate(&self, bytes: usize) -> Result<Memory>;
 

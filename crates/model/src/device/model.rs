@@ -74,7 +74,7 @@ impl DeviceModel {
     ) -> Result<Self> {
         let source = source.into();
         let step_tokens = compute.step_tokens;
-        let shard = ModelShard::new(config, device.rank(), device.world_size());
+        let shard = ModelShard::new(config, device.rank(), device.world_size())?;
         kernels::check_model(&shard)?;
         device.prepare_matmuls(&WeightShape::all(&shard))?;
         buffers::check_memory(&shard, source, &*device, compute)?;
@@ -207,7 +207,7 @@ impl DeviceModel {
             weight: self.weights.embedding,
             out: embedded,
             hidden: config.hidden,
-            scale: config.blueprint.embedding_scale.factor(config.hidden, self.device.dtype()),
+            scale: self.shard.blueprint().embedding_scale.factor(config.hidden, self.device.dtype()),
             checksums: step.results + step.plan.pooled_bytes(self.row_bytes()),
         };
         self.kernels().embed(&embed, step.plan.rows)?;

@@ -1,28 +1,31 @@
 //! Attention as a part of a transformer block.
 
-use architecture::{LayerNorms, LayerTensors, RopePairs};
-use collective::Activations;
+use architecture::{LayerNorms, LayerTensors, MatrixSlice, RopePairs, VectorSlice};
 
 use super::{Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, Attention, LayerCache, LayerKeys, Norm, RopeTable};
+use crate::ops::{self, Attention, LayerCache, LayerKeys, Norm};
 use crate::plan::RowBlock;
 
 /// One rank's heads of a layer's attention.
 pub(crate) struct AttentionHeads {
-    queries: Linear,
-    keys: Linear,
+    queries: RotatedProjection,
+    keys: RotatedProjection,
     values: Linear,
-    /// Norm of each query head.
-    query_norm: Option<Norm>,
-    /// Norm of each key head.
-    key_norm: Option<Norm>,
     attention: Attention,
     /// Index of the layer's rotary embedding.
     rope: usize,
     /// Gate of the output.
     gate: Option<Linear>,
     output: Linear,
+}
+
+/// The projection to queries or to keys.
+struct RotatedProjection {
+    linear: Linear,
+    bias: Option<Vec<f32>>,
+    /// Norm of each head.
+    norm: Option<Norm>,
 }
 
 // === impl AttentionHeads ===
@@ -46,11 +49,9 @@ impl AttentionHeads {
         let [query_bias, key_bias, value_bias] = tensors.biases.map_or([None, None, None], |biases| biases.map(Some));
 
         Ok(Self {
-            queries: loader.output_split(&tensors.queries, query_bias)?,
-            keys: loader.output_split(&tensors.keys, key_bias)?,
+            queries: RotatedProjection::load(loader, &tensors.queries, query_bias, norms.queries.clone())?,
+            keys: RotatedProjection::load(loader, &tensors.keys, key_bias, norms.keys.clone())?,
             values: loader.output_split(&tensors.values, value_bias)?,
-            query_norm: norms.queries.clone(),
-            key_norm: norms.keys.clone(),
             attention: Attention {
                 heads: shard.heads,
                 kv_heads: shard.kv_heads,
@@ -70,10 +71,8 @@ impl AttentionHeads {
     /// # Errors
     /// If another rank has left.
     pub(crate) fn write_keys_values(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
-        let StepBuffers { ropes, pool, y, packed, .. } = step;
-
-        self.keys.forward(packed, &rows.adapters, y)?; // (rows, kv_heads x head_dim)
-        apply_rope(y, self.key_norm.as_ref(), rows, &ropes[self.rope]);
+        self.keys.forward(rows, self.rope, step)?; // (rows, kv_heads x head_dim)
+        let StepBuffers { pool, y, packed, .. } = step;
         pool.write_keys(rows.first_row(), y);
 
         self.values.forward(packed, &rows.adapters, y)?;
@@ -86,10 +85,8 @@ impl AttentionHeads {
     /// # Errors
     /// If another rank has left.
     pub(crate) fn forward(&self, rows: &RowBlock, step: &mut StepBuffers, cache: &LayerCache<'_>) -> Result<()> {
-        let StepBuffers { ropes, pool, x, y, packed, .. } = step;
-
-        self.queries.forward(packed, &rows.adapters, y)?; // (rows, heads x head_dim)
-        apply_rope(y, self.query_norm.as_ref(), rows, &ropes[self.rope]);
+        self.queries.forward(rows, self.rope, step)?; // (rows, heads x head_dim)
+        let StepBuffers { pool, x, y, packed, .. } = step;
         ops::attention(&self.attention, y, LayerKeys { pool, cache }, rows, x); // (rows, heads x head_dim)
 
         if let Some(gate) = &self.gate {
@@ -100,10 +97,31 @@ impl AttentionHeads {
     }
 }
 
-/// Applies the norm of the heads, if there is one, and the rotary embedding to queries or keys.
-fn apply_rope(x: &mut Activations, norm: Option<&Norm>, rows: &RowBlock, rope: &RopeTable) {
-    if let Some(norm) = norm {
-        ops::norm_runs(x, norm);
+// === impl RotatedProjection ===
+
+impl RotatedProjection {
+    fn load(loader: &Loader<'_>, weight: &MatrixSlice, bias: Option<VectorSlice>, norm: Option<Norm>) -> Result<Self> {
+        let bias = bias.map(|slice| loader.weights.vector(&slice)).transpose()?;
+        Ok(Self { linear: loader.output_split(weight, None)?, bias, norm })
     }
-    rope.rotate(x, &rows.positions);
+
+    /// Projects the rows in `step.packed` to `step.y`. Applies the bias, the norm, and the rotary embedding with the
+    /// index `rope`.
+    fn forward(&self, rows: &RowBlock, rope: usize, step: &mut StepBuffers) -> Result<()> {
+        let StepBuffers { ropes, y, packed, imitation, .. } = step;
+        self.linear.forward(packed, &rows.adapters, y)?;
+        imitation.round(y.values_mut());
+
+        if let Some(bias) = &self.bias {
+            for row in y.values_mut().chunks_exact_mut(bias.len()) {
+                row.iter_mut().zip(bias).for_each(|(x, &bias)| *x += imitation.pass.bias(bias));
+            }
+        }
+        if let Some(norm) = &self.norm {
+            ops::norm_runs(y, norm);
+        }
+        ropes[rope].rotate(y, &rows.positions);
+        imitation.round(y.values_mut());
+        Ok(())
+    }
 }

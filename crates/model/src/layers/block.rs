@@ -52,11 +52,6 @@ impl Block {
         })
     }
 
-    /// Returns true if the layer has a gated delta rule in place of attention.
-    pub(crate) fn has_delta_rule(&self) -> bool {
-        matches!(self.mixer, TokenMixer::DeltaRule(_))
-    }
-
     /// Computes what later tokens need of each block of the residual stream, [rows, hidden]: keys and values, or the
     /// states of a gated delta rule. `outputs` are the rows for which [`forward`](Self::forward) follows.
     ///
@@ -70,7 +65,8 @@ impl Block {
         outputs: OutputRows,
     ) -> Result<()> {
         for (residual, rows) in blocks {
-            step.packed.fill(residual, |row, normed| ops::rms_norm(row, &self.norms.before_attention, normed));
+            step.progress.tick()?;
+            self.norm_input(residual, step);
             match &self.mixer {
                 TokenMixer::Attention(heads) => heads.write_keys_values(rows, step)?,
                 TokenMixer::DeltaRule(heads) => heads.write_inputs(rows, step)?,
@@ -96,7 +92,7 @@ impl Block {
         step: &mut StepBuffers,
         cache: &LayerCache<'_>,
     ) -> Result<()> {
-        step.packed.fill(residual, |row, normed| ops::rms_norm(row, &self.norms.before_attention, normed));
+        self.norm_input(residual, step);
         match &self.mixer {
             TokenMixer::Attention(heads) => heads.forward(rows, step, cache)?,
             TokenMixer::DeltaRule(heads) => heads.forward(rows, step)?,
@@ -107,6 +103,15 @@ impl Block {
         self.feed_forward(rows, step)?;
         ops::add_residual(residual, &mut step.y, self.norms.after_mlp.as_ref());
         Ok(())
+    }
+
+    /// Writes the input of attention or of the gated delta rule to `step.packed`.
+    fn norm_input(&self, residual: &Activations, step: &mut StepBuffers) {
+        let imitation = step.imitation;
+        step.packed.fill(residual, |row, normed| {
+            ops::rms_norm(row, &self.norms.before_attention, normed);
+            imitation.round(normed);
+        });
     }
 
     /// Computes the MLP for the rows in `step.packed`. The result is in `step.y`, [rows, hidden].

@@ -1,8 +1,12 @@
 //! The memory that the layers of a step work in.
 
+use std::sync::Arc;
+
 use collective::Activations;
 
+use super::Imitation;
 use crate::ops::{DeltaRulePool, KvPool, PackedRows, RopeTable};
+use crate::progress::StepProgress;
 
 /// Buffers and tables that all layers of a step share.
 pub(crate) struct StepBuffers {
@@ -19,4 +23,6 @@ pub(crate) struct StepBuffers {
     pub(crate) packed: PackedRows,
     /// Input of the down projection.
     pub(crate) activated: PackedRows,
+    pub(crate) progress: Arc<StepProgress>,
+    pub(crate) imitation: Imitation,
 }

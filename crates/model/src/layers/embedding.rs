@@ -2,16 +2,24 @@
 
 use std::sync::Arc;
 
+use architecture::MatrixSlice;
 use collective::Activations;
 
+use crate::error::Result;
 use crate::ops::WeightValues;
+use crate::weights::Weights;
 
 /// The embedding matrix. Every rank needs all of it.
 pub(crate) struct Embedding {
-    /// `[vocab, hidden]`.
-    weight: Arc<WeightValues>,
+    table: EmbeddingTable,
     hidden: usize,
     scale: f32,
+}
+
+/// The place of the matrix `[vocab, hidden]`.
+enum EmbeddingTable {
+    Memory(Arc<WeightValues>),
+    Disk(Arc<Weights>, MatrixSlice),
 }
 
 // === impl Embedding ===
@@ -19,22 +27,38 @@ pub(crate) struct Embedding {
 impl Embedding {
     /// Creates an embedding from `weight` [vocab, hidden] and the factor `scale`.
     pub(crate) fn new(weight: Arc<WeightValues>, hidden: usize, scale: f32) -> Self {
-        Self { weight, hidden, scale }
+        Self { table: EmbeddingTable::Memory(weight), hidden, scale }
+    }
+
+    /// Creates an embedding that reads the row of each token from its file.
+    pub(crate) fn on_disk(weights: Arc<Weights>, slice: MatrixSlice, scale: f32) -> Result<Self> {
+        weights.check_tensor(&slice.name, &slice.shape)?;
+        Ok(Self { hidden: slice.shape[1], table: EmbeddingTable::Disk(weights, slice), scale })
     }
 
     /// Looks up the embeddings of `tokens`: `[tokens, hidden]`. All ids must be in the vocabulary.
-    pub(crate) fn forward(&self, tokens: &[u32]) -> Activations {
-        let Self { weight, hidden, scale } = self;
+    pub(crate) fn forward(&self, tokens: &[u32]) -> Result<Activations> {
+        let Self { table, hidden, scale } = self;
 
         let mut rows = Vec::with_capacity(tokens.len() * hidden);
-        let mut row_buffer = vec![0.0; *hidden];
         // adding 0.0 turns -0.0 into 0.0, which checksums distinguish
         let scaled = |value: &f32| if *scale == 1.0 { *value } else { value * scale + 0.0 };
 
-        for &token in tokens {
-            let row = token as usize * hidden..(token as usize + 1) * hidden;
-            rows.extend(weight.widened(row, &mut row_buffer).iter().map(scaled));
+        let ids = tokens.iter().map(|&token| token as usize);
+        match table {
+            EmbeddingTable::Memory(weight) => {
+                let mut row_buffer = vec![0.0; *hidden];
+                for id in ids {
+                    rows.extend(weight.widened(id * hidden..(id + 1) * hidden, &mut row_buffer).iter().map(scaled));
+                }
+            }
+            EmbeddingTable::Disk(weights, slice) => weights.read_unchanged(|| {
+                for id in ids {
+                    rows.extend(weights.matrix_rows(&slice.name, slice.shape, id..id + 1)?.iter().map(scaled));
+                }
+                Ok(())
+            })?,
         }
-        Activations::new(rows, *hidden)
+        Ok(Activations::new(rows, *hidden))
     }
 }

@@ -15,21 +15,22 @@ use rayon::prelude::*;
 use super::head::checksum;
 use crate::error::Result;
 use crate::ops::{ExpSum, PackedRows, PackedWeights, cap_and_sum};
+use crate::progress::StepProgress;
 use crate::weights::{VocabBlock, Weights, vocab_blocks};
 
 /// One rank's parts of the head.
 pub(crate) struct LanguageHead {
-    blocks: Vec<HeadBlock>,
+    blocks: Vec<VocabBlock>,
+    weights: HeadWeights,
     parts: Range<usize>,
     cap: Option<f32>,
 }
 
-/// The weights of a [`VocabBlock`].
-struct HeadBlock {
-    part: usize,
-    tokens: Range<usize>,
-    /// `[hidden, tokens]`.
-    weight: Arc<PackedWeights>,
+/// The place of the head's weights.
+enum HeadWeights {
+    /// The matrix `[hidden, tokens]` of each block.
+    Memory(Vec<Arc<PackedWeights>>),
+    Disk(Arc<Weights>, Arc<StepProgress>),
 }
 
 /// A logit that a sequence asks for.
@@ -54,19 +55,28 @@ struct BlockResult<'a> {
 impl LanguageHead {
     /// Loads the parts of a rank.
     pub(crate) fn load(shard: &ModelShard, weights: &Weights) -> Result<Self> {
-        let load_block = |VocabBlock { part, tokens, slice }| {
-            weights.shared_packed(&slice, 1).map(|weight| HeadBlock { part, tokens, weight })
-        };
-        Ok(Self {
-            blocks: vocab_blocks(shard).into_iter().map(load_block).collect::<Result<_>>()?,
-            parts: shard.vocab_parts(),
-            cap: shard.config.logit_cap.map(|cap| cap as f32),
-        })
+        let blocks = vocab_blocks(shard).into_iter().map(|block| weights.shared_packed(&block.slice, 1));
+        Ok(Self::new(shard, HeadWeights::Memory(blocks.collect::<Result<_>>()?)))
+    }
+
+    /// Creates a head that reads one block at a time from its file.
+    pub(crate) fn on_disk(shard: &ModelShard, weights: Arc<Weights>, progress: Arc<StepProgress>) -> Self {
+        Self::new(shard, HeadWeights::Disk(weights, progress))
+    }
+
+    fn new(shard: &ModelShard, weights: HeadWeights) -> Self {
+        let cap = shard.config.logit_cap.map(|cap| cap as f32);
+        Self { blocks: vocab_blocks(shard), weights, parts: shard.vocab_parts(), cap }
     }
 
     /// Computes this rank's result for each sequence. `pooled` are blocks of rows after the final norm. Each sequence
     /// has the index of its row, counted over all of them, and its labels.
-    pub(crate) fn forward(&self, pooled: &[Activations], pooled_index: &[usize], labels: &[Arc<[u32]>]) -> Partials {
+    pub(crate) fn forward(
+        &self,
+        pooled: &[Activations],
+        pooled_index: &[usize],
+        labels: &[Arc<[u32]>],
+    ) -> Result<Partials> {
         let mut values = vec![[0.0; LABEL_OUTPUTS]; pooled_index.len()];
         let mut part_sums = Vec::new();
         let mut packed = PackedRows::default();
@@ -76,8 +86,7 @@ impl LanguageHead {
             part_sums.resize(first_row + rows.rows(), [ExpSum::EMPTY; VOCAB_PARTS]);
             let reads = label_reads(&(first_row..part_sums.len()), pooled_index, labels);
 
-            let rows = packed.pack(rows);
-            let results: Vec<_> = self.blocks.par_iter().map(|block| block.compute(rows, &reads, self.cap)).collect();
+            let results = self.compute_blocks(packed.pack(rows), &reads)?;
             for (block, BlockResult { sums, logits }) in self.blocks.iter().zip(results) {
                 for (of_row, sum) in part_sums[first_row..].iter_mut().zip(sums) {
                     of_row[block.part] = of_row[block.part].merge(sum);
@@ -97,7 +106,27 @@ impl LanguageHead {
             }
             partials.push(Partial { values, checksum: checksums[row] });
         }
-        partials
+        Ok(partials)
+    }
+
+    fn compute_blocks<'a>(&self, rows: &PackedRows, reads: &'a [LabelRead]) -> Result<Vec<BlockResult<'a>>> {
+        match &self.weights {
+            HeadWeights::Memory(matrices) => {
+                let blocks = self.blocks.par_iter().zip(matrices);
+                Ok(blocks
+                    .map(|(block, weight)| BlockResult::compute(&block.tokens, weight, rows, reads, self.cap))
+                    .collect())
+            }
+            HeadWeights::Disk(weights, progress) => weights.read_unchanged(|| {
+                let mut results = Vec::new();
+                for block in &self.blocks {
+                    progress.tick()?;
+                    let weight = weights.packed(&block.slice)?;
+                    results.push(BlockResult::compute(&block.tokens, &weight, rows, reads, self.cap));
+                }
+                Ok(results)
+            }),
+        }
     }
 }
 
@@ -115,19 +144,25 @@ fn label_reads(rows: &Range<usize>, pooled_index: &[usize], labels: &[Arc<[u32]>
     reads
 }
 
-// === impl HeadBlock ===
+// === impl BlockResult ===
 
-impl HeadBlock {
-    /// Computes the logits of the block's tokens, and reduces them. `reads` are ordered by token.
-    fn compute<'a>(&self, rows: &PackedRows, reads: &'a [LabelRead], cap: Option<f32>) -> BlockResult<'a> {
-        let width = self.tokens.len();
+impl<'a> BlockResult<'a> {
+    /// Computes the logits of a block's tokens, and reduces them. `reads` are ordered by token.
+    fn compute(
+        tokens: &Range<usize>,
+        weight: &PackedWeights,
+        rows: &PackedRows,
+        reads: &'a [LabelRead],
+        cap: Option<f32>,
+    ) -> Self {
+        let width = tokens.len();
         let mut logits = Activations::default(); // (rows, width)
-        self.weight.multiply(rows, &mut logits);
+        weight.multiply(rows, &mut logits);
         let sums = logits.values_mut().chunks_exact_mut(width).map(|row| cap_and_sum(row, cap)).collect();
 
         let first_read_from = |token| reads.partition_point(|read| read.token < token);
-        let reads = &reads[first_read_from(self.tokens.start)..first_read_from(self.tokens.end)];
-        let logit_of = |read: &LabelRead| logits.values()[read.row * width + read.token - self.tokens.start];
-        BlockResult { sums, logits: reads.iter().map(|read| (read, logit_of(read))).collect() }
+        let reads = &reads[first_read_from(tokens.start)..first_read_from(tokens.end)];
+        let logit_of = |read: &LabelRead| logits.values()[read.row * width + read.token - tokens.start];
+        Self { sums, logits: reads.iter().map(|read| (read, logit_of(read))).collect() }
     }
 }

@@ -19,6 +19,33 @@ pub(crate) struct Loader<'a> {
     pub(crate) collective: Arc<dyn Collective>,
 }
 
+/// The open files of a rank: all that a [`Loader`] borrows.
+pub(crate) struct RankFiles {
+    pub(crate) shard: ModelShard,
+    pub(crate) weights: Arc<Weights>,
+    /// The checkpoint with each adapter that is computed beside it.
+    pub(crate) adapted: Vec<Weights>,
+    pub(crate) collective: Arc<dyn Collective>,
+}
+
+// === impl RankFiles ===
+
+impl RankFiles {
+    pub(crate) fn loader(&self) -> Loader<'_> {
+        Loader {
+            shard: self.shard.clone(),
+            weights: &self.weights,
+            adapted: &self.adapted,
+            collective: Arc::clone(&self.collective),
+        }
+    }
+
+    /// Opens the embedding, to be read by row.
+    pub(crate) fn embedding_on_disk(&self) -> Result<Embedding> {
+        Embedding::on_disk(Arc::clone(&self.weights), self.shard.embedding(), embedding_scale(&self.shard))
+    }
+}
+
 // === impl Loader ===
 
 impl Loader<'_> {
@@ -58,9 +85,7 @@ impl Loader<'_> {
 
     pub(crate) fn embedding(&self) -> Result<Embedding> {
         let slice = self.shard.embedding();
-        let hidden = slice.shape[1];
-        let scale = self.shard.blueprint().embedding_scale.factor(hidden, Dtype::F32) as f32;
-        Ok(Embedding::new(self.weights.shared_as_stored(&slice)?, hidden, scale))
+        Ok(Embedding::new(self.weights.shared_as_stored(&slice)?, slice.shape[1], embedding_scale(&self.shard)))
     }
 
     /// Loads the head of the model, and the one of each adapter. Rank 0 computes all columns, so that the number of
@@ -69,4 +94,8 @@ impl Loader<'_> {
         let columns = if self.shard.rank == 0 { 0..self.shard.config.hidden } else { 0..0 };
         ScoreHeads::load(&self.shard, &columns, self.weights, self.adapted)
     }
+}
+
+fn embedding_scale(shard: &ModelShard) -> f32 {
+    shard.blueprint().embedding_scale.factor(shard.config.hidden, Dtype::F32) as f32
 }

@@ -22,6 +22,8 @@ use crate::plan::{KeyRun, QueryTile, RowBlock, key_runs};
 
 /// Number of keys in a block. Blocks begin at multiples of it, so each is either a cached page or has none of one.
 const KEY_BLOCK: usize = PAGE_TOKENS;
+/// Number of rows that are multiplied with a block at a time. Their scores stay in the L1 cache.
+const BAND_ROWS: usize = 16;
 
 /// The attention parameters of one rank.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -118,7 +120,7 @@ struct Scratch {
     keys: Activations,
     /// `[strip of columns][KEY_BLOCK][columns of a strip]`.
     values: Activations,
-    /// `[query vectors, KEY_BLOCK]`: scores, later their exponentials.
+    /// `[query vectors, KEY_BLOCK]`: the scores of a band, later their exponentials.
     scores: Activations,
     /// `[query vectors, padded head_dim]`.
     sums: Activations,
@@ -199,8 +201,6 @@ impl TileKernel<'_> {
     /// Adds the contribution of the keys at positions `start .. start + KEY_BLOCK` to the sums of the queries.
     #[inline(always)]
     fn add_block<S: Simd>(&mut self, simd: S, start: usize) {
-        let Attention { head_dim, window, .. } = *self.spec;
-        let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
         let positions = self.positions;
 
         // the rows that attend to a key of this block: not before its start, and not after the window has passed its
@@ -212,10 +212,27 @@ impl TileKernel<'_> {
         let end = (start + KEY_BLOCK).min(last as usize + 1);
         self.gather_keys_values::<S>(start..end);
 
+        // in bands of rows, each with only the keys up to its last row, which skips most of the masked products
+        for first in rows.clone().step_by(BAND_ROWS) {
+            let band = first..rows.end.min(first + BAND_ROWS);
+            let band_end = end.min(positions[band.end - 1] as usize + 1);
+            self.add_band(simd, band, start..band_end);
+        }
+    }
+
+    /// Adds the contribution of the first gathered keys, which have these positions, to the sums of some rows.
+    #[inline(always)]
+    fn add_band<S: Simd>(&mut self, simd: S, rows: Range<usize>, key_positions: Range<usize>) {
+        let Attention { head_dim, window, .. } = *self.spec;
+        let Range { start, end } = key_positions;
+        let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
+        let padded_keys = (end - start).next_multiple_of(STRIP_VECTORS * S::F32_LANES);
+        let positions = self.positions;
+
         let group = self.group();
         let vectors = rows.start * group..rows.end * group;
         let Scratch { queries, keys, values, scores, sums, softmax } = &mut *self.scratch;
-        let scores = scores.values_mut();
+        let scores = &mut scores.values_mut()[..vectors.len() * KEY_BLOCK];
         let sums = sums.values_mut();
 
         // scores = queries x keys
@@ -223,24 +240,23 @@ impl TileKernel<'_> {
             a: &queries.values()[vectors.start * head_dim..vectors.end * head_dim],
             a_width: head_dim,
             depth: head_dim,
-            b: keys.values(),
+            b: &keys.values()[..padded_keys * head_dim],
             b_depth: head_dim,
             b_width: KEY_BLOCK,
         }
-        .set(simd, &mut scores[vectors.start * KEY_BLOCK..vectors.end * KEY_BLOCK]);
+        .set(simd, scores);
 
-        for vector in vectors.clone() {
+        for (vector, scores) in vectors.clone().zip(scores.chunks_exact_mut(KEY_BLOCK)) {
             let position = positions[vector / group] as usize;
             let lowest = window.map_or(0, |window| (position + 1).saturating_sub(window));
             let visible = lowest.saturating_sub(start)..(position + 1 - start).min(KEY_BLOCK);
-            let scores = &mut scores[vector * KEY_BLOCK..(vector + 1) * KEY_BLOCK];
             let sums = &mut sums[vector * padded..(vector + 1) * padded];
             softmax[vector].update(self.spec, scores, visible, sums);
         }
 
         // sums += exponentials x values
         Product {
-            a: &scores[vectors.start * KEY_BLOCK..vectors.end * KEY_BLOCK],
+            a: scores,
             a_width: KEY_BLOCK,
             depth: end - start,
             b: values.values(),

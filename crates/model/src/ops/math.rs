@@ -5,7 +5,7 @@
 //! units in the last place. There is also a logarithm, which unlike that of the system has the same bits everywhere.
 
 /// 1.5 x 2^23. Adding it to a number rounds it to an integer, which is then in the low bits.
-const ROUNDING_OFFSET: f32 = 12_582_912.0;
+pub(super) const ROUNDING_OFFSET: f32 = 12_582_912.0;
 const LN_2_HIGH: f32 = 0.693_359_4;
 const LN_2_LOW: f32 = -2.121_944_4e-4;
 /// Lower limit of the exponent. The result is 0 below it, because it would not be a normal number.
@@ -99,6 +99,19 @@ pub(super) fn ln(x: f64) -> f64 {
     let r = (m - 1.0) / (m + 1.0);
     let series = (0..TERMS).rev().fold(0.0, |sum, term| sum * r * r + 1.0 / f64::from(2 * term + 1));
     n * std::f64::consts::LN_2 + 2.0 * r * series
+}
+
+/// Returns the sum of a term for each number, in an order that does not depend on the width of vectors.
+#[inline(always)]
+pub(super) fn sum_of(values: &[f32], term: impl Fn(f32) -> f32) -> f32 {
+    let (chunks, rest) = values.as_chunks::<16>();
+    let mut lanes = [0.0; 16];
+    for chunk in chunks {
+        for (lane, &x) in lanes.iter_mut().zip(chunk) {
+            *lane += term(x);
+        }
+    }
+    rest.iter().fold(sum_lanes(lanes), |sum, &x| sum + term(x))
 }
 
 /// Returns the sum of the lanes, added pairwise.

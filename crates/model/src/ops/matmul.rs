@@ -14,11 +14,11 @@
 //! registers. The next part of the weights is prefetched meanwhile.
 //!
 //! Weights of 16 bits are widened before or while the first strip of rows is multiplied with them, and are read in f32
-//! for the others.
+//! for the others. With weights in [integers](super::int16), a block takes the place of a chain.
 
 mod rows;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
 use architecture::{Activation, Dtype};
@@ -29,6 +29,7 @@ use rayon::prelude::*;
 pub(crate) use self::rows::PackedRows;
 use self::rows::pack_strip;
 use super::activation::activate;
+use super::int16::{self, BlockProduct, Blocks, Int16Rows, Int16Weights, RowStrips};
 use super::prefetch::CacheLines;
 use super::tile::{FirstTile, MAX_LANES, MatmulTile, STRIP_ROWS, STRIP_VECTORS, SumSlots, UNROLL, copy, tile_rows};
 use super::values::widen_bf16;
@@ -38,9 +39,7 @@ use super::{WeightValues, dispatch, f16, lanes, task_rows, vectorised};
 /// the innermost loop.
 #[derive(Debug)]
 pub(crate) struct PackedWeights {
-    /// The strips, preceded by padding up to `start`, which is aligned to a cache line.
-    values: WeightValues,
-    start: usize,
+    numbers: Numbers,
     depth: usize,
     width: usize,
     strip_columns: usize,
@@ -48,6 +47,21 @@ pub(crate) struct PackedWeights {
     leaf_depth: usize,
     /// Number of sums that a task needs for each element: one, and those that wait.
     slots: usize,
+}
+
+/// The strips of [`PackedWeights`].
+#[derive(Debug)]
+enum Numbers {
+    Float(FloatWeights),
+    Int16(Int16Weights),
+}
+
+/// Strips in the format of the checkpoint.
+#[derive(Debug)]
+struct FloatWeights {
+    /// The strips, preceded by padding up to `start`, which is aligned to a cache line.
+    values: WeightValues,
+    start: usize,
 }
 
 /// Number of products that are added in one chain. A change of it changes the bits of scores, so `KERNEL_VERSION` must
@@ -90,6 +104,8 @@ struct ChainStep {
     /// Number of the strip within the task.
     strip: usize,
     leaf: usize,
+    /// Number of the chain.
+    index: usize,
     /// Range of the depth.
     chain: Range<usize>,
 }
@@ -103,16 +119,23 @@ impl PackedWeights {
         let values = WeightValues::zeros(dtype, width.next_multiple_of(strip_columns) * depth + ALIGNMENT_PADDING);
         // a vector that crosses a cache line takes two loads
         let start = values.align_offset().min(ALIGNMENT_PADDING);
-        Self { values, start, depth, width, strip_columns, leaf_depth: depth, slots: 1 }
+        let numbers = Numbers::Float(FloatWeights { values, start });
+        Self { numbers, depth, width, strip_columns, leaf_depth: depth, slots: 1 }
     }
 
     /// Iterates over the strips. The last one is padded.
+    ///
+    /// # Panics
+    /// After [`into_int16`](Self::into_int16).
     pub(crate) fn strips(
         &mut self,
     ) -> Strips<impl IndexedParallelIterator<Item = Strip<'_, f32>>, impl IndexedParallelIterator<Item = Strip<'_, u16>>>
     {
-        let Self { start, depth, width, strip_columns, .. } = *self;
-        match &mut self.values {
+        let Self { depth, width, strip_columns, .. } = *self;
+        let Numbers::Float(FloatWeights { ref mut values, start }) = self.numbers else {
+            unreachable!("weights are written before they are rounded");
+        };
+        match values {
             WeightValues::F32(values) => Strips::F32(split_strips(&mut values[start..], depth, width, strip_columns)),
             WeightValues::F16(bits) | WeightValues::Bf16(bits) => {
                 Strips::Half(split_strips(&mut bits[start..], depth, width, strip_columns))
@@ -135,6 +158,28 @@ impl PackedWeights {
         Self { leaf_depth: self.depth / leaves, slots: 1 + leaves.ilog2() as usize, ..self }
     }
 
+    /// Rounds the weights to 16-bit integers. Rows are then rounded too when they are multiplied with them. The blocks
+    /// depend on the leaves, so [`with_leaves`](Self::with_leaves) comes first.
+    pub(crate) fn into_int16(self) -> Self {
+        let Numbers::Float(FloatWeights { ref values, start }) = self.numbers else { return self };
+        let strips = start..start + self.width.next_multiple_of(self.strip_columns) * self.depth;
+        let blocks = Blocks::new(self.depth, self.leaf_depth);
+        Self { numbers: Numbers::Int16(Int16Weights::round(values, strips, self.strip_columns, blocks)), ..self }
+    }
+
+    #[inline(always)]
+    fn chain_length(&self) -> usize {
+        match &self.numbers {
+            Numbers::Float(_) => CHAIN_LENGTH,
+            Numbers::Int16(weights) => weights.blocks.len,
+        }
+    }
+
+    #[inline(always)]
+    fn first_step(&self) -> ChainStep {
+        ChainStep { strip: 0, leaf: 0, index: 0, chain: 0..self.chain_length().min(self.leaf_depth) }
+    }
+
     /// Returns the step after this one, for a number of strips. A chain passes over all strips before the next one
     /// begins. The last step is followed by an empty chain.
     #[inline(always)]
@@ -146,8 +191,8 @@ impl PackedWeights {
         }
 
         let leaf = step.leaf + usize::from(chain.end == (step.leaf + 1) * leaf_depth);
-        let end = self.depth.min((leaf + 1) * leaf_depth).min(chain.end + CHAIN_LENGTH);
-        ChainStep { strip: 0, leaf, chain: chain.end..end }
+        let end = self.depth.min((leaf + 1) * leaf_depth).min(chain.end + self.chain_length());
+        ChainStep { strip: 0, leaf, index: step.index + 1, chain: chain.end..end }
     }
 
     /// Returns the slots that the chain of a step is added to. A leaf has the slot after those of all leaves that wait.
@@ -194,59 +239,87 @@ impl PackedWeights {
     #[inline(always)]
     fn accumulate<S: Simd>(&self, simd: S, task: &Task<'_>, sums: &mut [f32], widened: &mut WidenedBlock) {
         let Self { depth, strip_columns: columns, .. } = *self;
-        let x = task.x;
-        let first_column = task.columns.start;
+        let x = task.rows.floats;
+        let first_strip = task.columns.start / columns;
         let rows = x.len() / depth;
         let slot_len = sums.len() / self.slots;
         let strips = slot_len / (rows * columns);
         let tiles = rows.div_ceil(tile_rows(S::F32_LANES));
 
-        let weights_of = |ChainStep { strip, chain, .. }: &ChainStep| {
-            let first = self.start + (first_column + strip * columns) * depth;
-            first + chain.start * columns..first + chain.end * columns
-        };
+        let mut step = self.first_step();
+        while !step.chain.is_empty() {
+            let next = self.step_after(&step, strips);
+            let values = &mut sums[step.strip * rows * columns..];
+            let sums = SumSlots { values, slot_len, added: self.slots_of(&step) };
+
+            match &self.numbers {
+                Numbers::Float(weights) => {
+                    let weights_of = |ChainStep { strip, chain, .. }: &ChainStep| {
+                        let first = weights.start + (first_strip + strip) * columns * depth;
+                        first + chain.start * columns..first + chain.end * columns
+                    };
+                    let next_weights = weights.values.cache_lines(weights_of(&next));
+                    // each tile prefetches an equal part of the next weights
+                    let ahead = CacheLines { count: next_weights.count.div_ceil(tiles), ..next_weights };
+                    let tile = MatmulTile { x, rows, depth, chain: &step.chain, sums, ahead };
+                    weights.add_chain(simd, weights_of(&step), tile, widened);
+                }
+                Numbers::Int16(weights) => {
+                    let ahead = weights.cache_lines(first_strip + next.strip, &next.chain);
+                    let weights = weights.block(first_strip + step.strip, step.index, &step.chain);
+                    int16::add_product(simd, BlockProduct { x: task.rows.integers, weights, sums, ahead });
+                }
+            }
+            step = next;
+        }
+    }
+}
+
+// === impl FloatWeights ===
+
+impl FloatWeights {
+    /// Multiplies all rows from a tile on with a range of the weights: one chain of one strip.
+    #[inline(always)]
+    fn add_chain<S: Simd>(
+        &self,
+        simd: S,
+        current: Range<usize>,
+        mut remaining: MatmulTile<'_>,
+        widened: &mut WidenedBlock,
+    ) {
         let f16_instruction = match self.values {
             WeightValues::F16(_) => f16::F16Instruction::detect(),
             _ => None,
         };
 
-        let mut step = ChainStep { strip: 0, leaf: 0, chain: 0..CHAIN_LENGTH.min(self.leaf_depth) };
-        while !step.chain.is_empty() {
-            let next = self.step_after(&step, strips);
-
-            let current = weights_of(&step);
-            let next_weights = self.values.cache_lines(weights_of(&next));
-            // each tile prefetches an equal part of the next weights
-            let ahead = CacheLines { count: next_weights.count.div_ceil(tiles), ..next_weights };
-            let values = &mut sums[step.strip * rows * columns..];
-            let sums = SumSlots { values, slot_len, added: self.slots_of(&step) };
-            let mut remaining = MatmulTile { x, rows, depth, chain: &step.chain, sums, ahead };
-
-            // weights of 16 bits are widened first, or by the first tile while it is computed
-            let widened = &mut widened.0[..current.len()];
-            let (weights, mut row) = match (&self.values, f16_instruction) {
-                (WeightValues::F32(values), _) => (&values[current], 0),
-                (WeightValues::F16(bits), None) => {
-                    f16::widen(&bits[current], widened);
-                    (&*widened, 0)
-                }
-                (WeightValues::F16(bits), Some(f16)) => {
-                    let widen = move |from: &[u16], to: &mut [f32]| f16.widen(from, to);
-                    let tile = remaining.tile_at::<S>(0);
-                    f16.vectorize(simd, FirstTile { tile, weights: &bits[current], widened, widen });
-                    (&*widened, STRIP_ROWS)
-                }
-                (WeightValues::Bf16(bits), _) => {
-                    let tile = remaining.tile_at::<S>(0);
-                    simd.vectorize(FirstTile { tile, weights: &bits[current], widened, widen: widen_bf16 });
-                    (&*widened, STRIP_ROWS)
-                }
-            };
-
-            while row < rows {
-                row += remaining.tile_at::<S>(row).add(simd, weights);
+        // weights of 16 bits are widened first, or by the first tile while it is computed
+        let widened = &mut widened.0[..current.len()];
+        let (weights, mut row) = match (&self.values, f16_instruction) {
+            (WeightValues::F32(values), _) => (&values[current], 0),
+            (WeightValues::F16(bits), None) => {
+                f16::widen(&bits[current], widened);
+                (&*widened, 0)
             }
-            step = next;
+            (WeightValues::F16(bits), Some(f16)) => {
+                let widen = move |from: &[u16], to: &mut [f32]| f16.widen(from, to);
+                let tile = remaining.tile_at::<S>(0);
+                f16.vectorize(simd, FirstTile { tile, weights: &bits[current], widened, widen });
+                (&*widened, STRIP_ROWS)
+            }
+            // the 16 registers of AVX2 cannot hold a whole tile and the conversion
+            (WeightValues::Bf16(bits), _) if S::REGISTER_COUNT <= 16 && remaining.rows >= STRIP_ROWS => {
+                widen_bf16(&bits[current], widened);
+                (&*widened, 0)
+            }
+            (WeightValues::Bf16(bits), _) => {
+                let tile = remaining.tile_at::<S>(0);
+                simd.vectorize(FirstTile { tile, weights: &bits[current], widened, widen: widen_bf16 });
+                (&*widened, STRIP_ROWS)
+            }
+        };
+
+        while row < remaining.rows {
+            row += remaining.tile_at::<S>(row).add(simd, weights);
         }
     }
 }
@@ -297,7 +370,7 @@ pub(crate) fn gate_and_pack(activation: Activation, gate: &mut Activations, up: 
     to.pack(gate);
 }
 
-/// Multiplies strips of rows with one matrix, or with two of the same shape whose results are gated.
+/// Multiplies strips of rows with one matrix, or with two of the same shape and format whose results are gated.
 fn multiply(weights: &[&PackedWeights], x: &[f32], gated: Option<Activation>, to: &mut [f32]) {
     let &PackedWeights { depth, width, strip_columns, .. } = weights[0];
     let rows = x.len() / depth;
@@ -311,19 +384,36 @@ fn multiply(weights: &[&PackedWeights], x: &[f32], gated: Option<Activation>, to
     // a gated result is packed for the next matmul, which interleaves the rows of a strip
     let interleaved_rows = if gated.is_some() { STRIP_ROWS } else { 1 };
 
+    let mut rounded = ROUNDED_ROWS.take();
+    if let Numbers::Int16(weights) = &weights[0].numbers {
+        rounded.round(x, weights.blocks);
+    }
+
     let blocks = x.chunks((block_rows * depth).max(1)).zip(to.chunks_mut((block_rows * width).max(1)));
-    let tasks: Vec<Task<'_>> =
-        blocks.flat_map(|(x, to)| split_columns(x, to, width, task_columns, interleaved_rows)).collect();
+    let mut tasks = Vec::new();
+    for (block, (floats, to)) in blocks.enumerate() {
+        let rows = TaskRows { floats, integers: rounded.strips(block * block_rows, floats.len() / depth) };
+        tasks.extend(split_columns(rows, to, width, task_columns, interleaved_rows));
+    }
 
     tasks.into_par_iter().with_max_len(1).for_each(|task| {
         BUFFERS.with_borrow_mut(|buffers| dispatch(TaskKernel { weights, gated, task, buffers }));
     });
+    ROUNDED_ROWS.set(rounded);
+}
+
+/// The rows of a task.
+#[derive(Clone, Copy)]
+struct TaskRows<'a> {
+    /// Whole strips of [`PackedRows`].
+    floats: &'a [f32],
+    /// The same strips after rounding. They are written and read only for weights in integers.
+    integers: RowStrips<'a>,
 }
 
 /// A range of rows and a range of columns of a product.
 struct Task<'a> {
-    /// Whole strips of [`PackedRows`].
-    x: &'a [f32],
+    rows: TaskRows<'a>,
     /// Range of columns, which begins at a strip.
     columns: Range<usize>,
     /// Output slices: one for each row, or one for each strip of rows if the output is [`PackedRows`].
@@ -332,13 +422,13 @@ struct Task<'a> {
 
 /// Splits a block of rows into tasks of `task_columns` columns. `to` is the block's output, [rows, width].
 fn split_columns<'a>(
-    x: &'a [f32],
+    rows: TaskRows<'a>,
     to: &'a mut [f32],
     width: usize,
     task_columns: usize,
     interleaved_rows: usize,
 ) -> Vec<Task<'a>> {
-    let new_task = |start: usize| Task { x, columns: start..width.min(start + task_columns), output: Vec::new() };
+    let new_task = |start: usize| Task { rows, columns: start..width.min(start + task_columns), output: Vec::new() };
     let mut tasks: Vec<Task<'a>> = (0..width).step_by(task_columns).map(new_task).collect();
 
     for rows in to.chunks_mut(interleaved_rows * width) {
@@ -369,6 +459,8 @@ struct TaskBuffers {
 thread_local! {
     /// Kept between tasks, because new memory has to be cleared.
     static BUFFERS: RefCell<Box<TaskBuffers>> = RefCell::default();
+    /// The input of the matmul that this thread has begun, kept for the same reason.
+    static ROUNDED_ROWS: Cell<Int16Rows> = Cell::default();
 }
 
 impl Default for WidenedBlock {
@@ -385,8 +477,8 @@ impl WithSimd for TaskKernel<'_> {
     #[inline(always)]
     fn with_simd<S: Simd>(self, simd: S) {
         let Self { weights, gated, mut task, buffers: TaskBuffers { sums, widened } } = self;
-        let PackedWeights { depth, strip_columns: columns, .. } = *weights[0];
-        let rows = task.x.len() / depth;
+        let columns = STRIP_VECTORS * S::F32_LANES;
+        let rows = task.rows.floats.len() / weights[0].depth;
         let strips = task.columns.len().div_ceil(columns);
 
         for (weights, sums) in weights.iter().zip(sums.iter_mut()) {
@@ -395,19 +487,24 @@ impl WithSimd for TaskKernel<'_> {
         }
 
         let [sums, ups] = sums;
-        for (strip, sums) in sums.values_mut().chunks_exact_mut(rows * columns).take(strips).enumerate() {
-            match gated {
-                None => {
-                    for (output, sums) in task.output.iter_mut().zip(sums.chunks_exact(columns)) {
-                        let range = strip * columns..output.len().min((strip + 1) * columns);
-                        copy::<S>(&mut output[range.clone()], &sums[..range.len()]);
+        let sums = sums.values_mut();
+        // the output is written in its own order, which the processor prefetches
+        match gated {
+            None => {
+                for (row, output) in task.output.iter_mut().enumerate() {
+                    for (strip, output) in output.chunks_mut(columns).enumerate() {
+                        copy::<S>(output, &sums[(strip * rows + row) * columns..][..output.len()]);
                     }
                 }
-                Some(activation) => {
-                    activate(activation, sums, &ups.values()[strip * rows * columns..][..rows * columns]);
-                    for (output, sums) in task.output.iter_mut().zip(sums.chunks(STRIP_ROWS * columns)) {
-                        let end = output.len().min((strip + 1) * sums.len());
-                        pack_strip(sums, columns, &mut output[strip * sums.len()..end]);
+            }
+            Some(activation) => {
+                for (row, output) in (0..rows).step_by(STRIP_ROWS).zip(&mut task.output) {
+                    let tile_len = STRIP_ROWS.min(rows - row) * columns;
+                    for (strip, output) in output.chunks_mut(tile_len).enumerate() {
+                        let start = (strip * rows + row) * columns;
+                        let gates = &mut sums[start..][..tile_len];
+                        activate(activation, gates, &ups.values()[start..][..tile_len]);
+                        pack_strip(gates, columns, output);
                     }
                 }
             }

@@ -8,6 +8,9 @@ mod activation;
 mod attention;
 mod delta_rule;
 mod f16;
+mod full_attention;
+mod int16;
+mod layer_norm;
 mod logits;
 mod low_rank;
 mod math;
@@ -25,9 +28,12 @@ mod widths;
 
 use pulp::{Simd, WithSimd};
 
-pub(crate) use self::activation::gate_attention;
+pub(crate) use self::activation::{activate_row, gate_attention, tanh_row};
 pub(crate) use self::attention::{Attention, LayerKeys, attention};
 pub(crate) use self::delta_rule::{DeltaHeads, DeltaRulePool, OutputRows, RecordPart, stored_state_len};
+pub(crate) use self::full_attention::{FullAttention, Projected, QueryRows};
+pub(crate) use self::int16::int16_bytes;
+pub(crate) use self::layer_norm::LayerNorm;
 pub(crate) use self::logits::{ExpSum, cap_and_sum};
 pub(crate) use self::low_rank::LowRankWeights;
 pub(crate) use self::matmul::{PackedRows, PackedWeights, Strip, Strips, gate_and_pack, gated_matmul};

@@ -107,14 +107,17 @@ impl<'a> MatmulTile<'a> {
         for (turn, weights) in weights.iter().enumerate() {
             prefetcher.fetch(lines);
             for (k, &weights) in weights.iter().enumerate() {
-                for ((x, _), chains) in strips.iter().zip(&mut chains) {
+                // not `zip`, which stays a call if the crate is compiled in several units
+                for (strip, chains) in chains.iter_mut().enumerate() {
+                    let (x, _) = strips[strip];
                     add_products(simd, |row| x[turn][row][k], weights, chains);
                 }
             }
         }
 
         for (k, &weights) in weights_rest.iter().enumerate() {
-            for ((_, x), chains) in strips.iter().zip(&mut chains) {
+            for (strip, chains) in chains.iter_mut().enumerate() {
+                let (_, x) = strips[strip];
                 add_products(simd, |row| x[k][row], weights, chains);
             }
         }
@@ -204,13 +207,13 @@ impl<W: Fn(&[u16], &mut [f32])> FirstTile<'_, W> {
 impl SumSlots<'_> {
     /// Returns the sums without the first `count` of each slot.
     #[inline(always)]
-    fn skip(&mut self, count: usize) -> SumSlots<'_> {
+    pub(super) fn skip(&mut self, count: usize) -> SumSlots<'_> {
         SumSlots { values: &mut self.values[count..], slot_len: self.slot_len, added: self.added.clone() }
     }
 
     /// Adds the results of one chain for N rows.
     #[inline(always)]
-    fn add<S: Simd, const N: usize>(self, simd: S, mut chains: [[S::f32s; STRIP_VECTORS]; N]) {
+    pub(super) fn add<S: Simd, const N: usize>(self, simd: S, mut chains: [[S::f32s; STRIP_VECTORS]; N]) {
         let Self { values, slot_len, added } = self;
         let slot_range = |slot: usize| slot * slot_len..slot * slot_len + N * STRIP_VECTORS * S::F32_LANES;
         for slot in added.clone().rev() {

@@ -121,7 +121,7 @@ fn random(device: &Arc<TimedDevice>, seed: usize, count: usize) -> Result<Memory
 /// If the memory is too small or the device fails.
 pub fn check_row_counts(compute: Compute, config: &Config, step_sizes: &[usize]) -> Result<Vec<RowTrial>> {
     let device = Arc::new(open(&compute, Arc::new(Solo))?);
-    let shapes = WeightShape::all(&ModelShard::new(config, 0, 1));
+    let shapes = WeightShape::all(&ModelShard::new(config, 0, 1)?);
     device.prepare_matmuls(&shapes)?;
     shapes.iter().map(|&shape| Sweep::new(&device, shape, compute.step_tokens)?.compare_steps(step_sizes)).collect()
 }
@@ -132,7 +132,7 @@ pub fn check_row_counts(compute: Compute, config: &Config, step_sizes: &[usize])
 /// If the memory is too small or the device fails.
 pub fn check_products(compute: Compute, config: &Config) -> Result<Vec<Check>> {
     let device = Arc::new(open(&compute, Arc::new(Solo))?);
-    let shapes = WeightShape::all(&ModelShard::new(config, 0, 1));
+    let shapes = WeightShape::all(&ModelShard::new(config, 0, 1)?);
     device.prepare_matmuls(&shapes)?;
     shapes.iter().map(|&shape| Sweep::new(&device, shape, compute.step_tokens)?.check_product()).collect()
 }
@@ -152,7 +152,7 @@ pub fn try_algorithms(
         #[cfg(feature = "cuda")]
         DeviceKind::Cuda(ordinal) => {
             let device = CudaDevice::open(ordinal, &compute, Arc::new(Solo))?;
-            let shapes = WeightShape::all(&ModelShard::new(config, 0, 1));
+            let shapes = WeightShape::all(&ModelShard::new(config, 0, 1)?);
             shapes.into_iter().try_for_each(|shape| device.algorithms(shape, rows, report))
         }
         device => {

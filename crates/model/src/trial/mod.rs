@@ -162,14 +162,22 @@ pub fn describe(device: Device) -> Result<DeviceDescription> {
     }
 }
 
-/// Compares every kernel with float64 on random numbers, in f32, bf16 and f16. `only` limits this to the kernels whose
+/// Returns the dtypes of a device: f32, and then those of 16 bits, the preferred one first.
+///
+/// # Errors
+/// If the device cannot be opened.
+pub fn dtypes(device: Device) -> Result<&'static [Dtype]> {
+    Ok(open_without_steps(device, Dtype::F32)?.kernel_set().dtypes())
+}
+
+/// Compares every kernel with float64 on random numbers, in all its dtypes. `only` limits this to the kernels whose
 /// names start with one of its entries.
 ///
 /// # Errors
 /// If the device fails.
 pub fn check_kernels(device: Device, only: &[&str]) -> Result<Vec<Check>> {
     let mut results = Vec::new();
-    for dtype in [Dtype::F32, Dtype::Bf16, Dtype::F16] {
+    for &dtype in dtypes(device)? {
         results.extend(checks::run(&open_without_steps(device, dtype)?, only)?);
     }
     Ok(results)
@@ -222,7 +230,7 @@ impl Trial {
         compute.check(config)?;
 
         let device = Arc::new(open(&compute, collective)?);
-        device.prepare_matmuls(&WeightShape::all(&ModelShard::new(config, 0, world_size)))?;
+        device.prepare_matmuls(&WeightShape::all(&ModelShard::new(config, 0, world_size)?))?;
         Ok(PreparedDevice { device, config: config.clone(), compute })
     }
 

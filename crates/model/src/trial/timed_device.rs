@@ -11,7 +11,8 @@ use architecture::Dtype;
 use collective::RowSplit;
 
 use crate::device::{
-    Device, DeviceAddress, Enqueue, FillBuffer, Launch, Matrix, Memory, Slot, SlotSizes, Timestamps, WeightShape,
+    Device, DeviceAddress, Enqueue, FillBuffer, KernelSet, Launch, Matrix, Memory, Slot, SlotSizes, Timestamps,
+    WeightShape,
 };
 use crate::error::Result;
 use crate::trial::roofline::{self, OperationCost};
@@ -126,6 +127,10 @@ impl TimedDevice {
 impl Device for Arc<TimedDevice> {
     fn dtype(&self) -> Dtype {
         self.inner.dtype()
+    }
+
+    fn kernel_set(&self) -> KernelSet {
+        self.inner.kernel_set()
     }
 
     fn allocate(&self, bytes: usize) -> Result<Memory> {

@@ -63,7 +63,7 @@ enum Role {
 /// # Errors
 /// If one of them replaces a tensor of the base, does not fit the base, or cannot be read.
 pub fn check_unmerged(config: &Config, files: &WeightFiles) -> Result<()> {
-    let shard = ModelShard::new(config, 0, 1);
+    let shard = ModelShard::new(config, 0, 1)?;
     files.unmerged().try_for_each(|adapter| Weights::open_model(&shard, &files.base, Some(adapter)).map(drop))
 }
 

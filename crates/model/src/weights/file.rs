@@ -42,6 +42,20 @@ const MAX_HEADER_BYTES: u64 = 100_000_000;
 /// Size of the number at the start of a file that gives the length of the header.
 const LENGTH_BYTES: u64 = 8;
 
+// === impl FileStamp ===
+
+impl FileStamp {
+    fn new(status: &std::fs::Metadata) -> Self {
+        Self {
+            device: status.dev(),
+            inode: status.ino(),
+            length: status.len(),
+            changed_seconds: status.ctime(),
+            changed_nanoseconds: status.ctime_nsec(),
+        }
+    }
+}
+
 // === impl TensorHeader ===
 
 impl TensorHeader {
@@ -68,14 +82,7 @@ impl WeightFile {
         let file_error = |problem: String| Error::File { file: path.to_owned(), problem };
         let file = File::open(path).map_err(|error| file_error(format!("cannot be opened: {error}")))?;
         let status = file.metadata().map_err(|error| file_error(format!("cannot be examined: {error}")))?;
-        let stamp = FileStamp {
-            device: status.dev(),
-            inode: status.ino(),
-            length: status.len(),
-            changed_seconds: status.ctime(),
-            changed_nanoseconds: status.ctime_nsec(),
-        };
-        let file = Self { path: path.to_owned(), file, stamp };
+        let file = Self { path: path.to_owned(), file, stamp: FileStamp::new(&status) };
 
         let header = file.read_header().map_err(file_error)?;
         let metadata: Metadata =
@@ -137,6 +144,17 @@ impl WeightFile {
 
     pub(super) fn stamp(&self) -> FileStamp {
         self.stamp
+    }
+
+    /// Checks that the path still leads to the file as it was opened.
+    pub(super) fn check_unchanged(&self) -> Result<()> {
+        let finding = match std::fs::metadata(&self.path) {
+            Ok(status) if FileStamp::new(&status) == self.stamp => return Ok(()),
+            Ok(_) => "has changed".to_owned(),
+            Err(error) => format!("is gone ({error})"),
+        };
+        let problem = format!("{finding}, but each step reads weights from it: restore the file, and start again");
+        Err(Error::File { file: self.path.clone(), problem })
     }
 
     /// Fills `bytes` from `position` in the file. Errors name the tensor `name`.

@@ -7,6 +7,7 @@ use architecture::{Config, MatrixSlice, ModelShard};
 use super::{Weights, vocab_blocks};
 use crate::compute::{Compute, Device};
 use crate::error::Result;
+use crate::ops::int16_bytes;
 use crate::weight_files::{AdapterFiles, WeightFiles};
 
 /// Returns the number of bytes that the weights of each of `world_size` ranks take.
@@ -14,8 +15,10 @@ use crate::weight_files::{AdapterFiles, WeightFiles};
 /// # Errors
 /// If a file cannot be read, or a matrix is missing.
 pub fn weight_bytes(config: &Config, files: &WeightFiles, compute: &Compute, world_size: usize) -> Result<usize> {
-    let shard = ModelShard::new(config, 0, world_size);
-    Weights::open_model(&shard, &files.base, files.merged())?.shard_bytes(&shard, compute)
+    let shard = ModelShard::new(config, 0, world_size)?;
+    Weights::open_model(&shard, &files.base, files.merged())?
+        .with_projections(&shard, compute.projections)
+        .shard_bytes(&shard, compute)
 }
 
 /// Returns the number of bytes that a process allocates to load `ranks` of a model on CPUs, with its adapters.
@@ -23,17 +26,24 @@ pub fn weight_bytes(config: &Config, files: &WeightFiles, compute: &Compute, wor
 ///
 /// # Errors
 /// If a file cannot be read, or a matrix is missing.
-pub fn bytes_to_load(config: &Config, files: &WeightFiles, ranks: Range<usize>, world_size: usize) -> Result<usize> {
-    if config.bidirectional.is_some() {
+pub fn bytes_to_load(
+    config: &Config,
+    files: &WeightFiles,
+    compute: &Compute,
+    ranks: Range<usize>,
+    world_size: usize,
+) -> Result<usize> {
+    if config.backbone.is_encoder() {
         // an encoder model has one rank, and shares nothing
         return Ok(config.parameters() * size_of::<f32>());
     }
 
     let mut bytes = 0;
     for rank in ranks.clone() {
-        let shard = ModelShard::new(config, rank, world_size);
-        let weights = Weights::open_model(&shard, &files.base, files.merged())?;
-        bytes += weights.shard_bytes(&shard, &Compute::default())?;
+        let shard = ModelShard::new(config, rank, world_size)?;
+        let weights =
+            Weights::open_model(&shard, &files.base, files.merged())?.with_projections(&shard, compute.projections);
+        bytes += weights.shard_bytes(&shard, compute)?;
 
         for slice in large_matrices(&shard) {
             // all ranks of a process share the embedding
@@ -68,8 +78,8 @@ fn large_matrices(shard: &ModelShard) -> Vec<MatrixSlice> {
 // === impl Weights ===
 
 impl Weights {
-    /// Returns the number of bytes that a rank's shard takes. A CPU keeps matrices in the format of the files, and all
-    /// other tensors in f32.
+    /// Returns the number of bytes that a rank's shard takes. A CPU keeps matrices in the format of the files or
+    /// in int16, and all other tensors in f32.
     pub(crate) fn shard_bytes(&self, shard: &ModelShard, compute: &Compute) -> Result<usize> {
         if compute.device != Device::Cpu {
             return Ok(shard.parameters() * compute.dtype.size());
@@ -82,7 +92,23 @@ impl Weights {
     }
 
     /// Returns the number of bytes of a slice on the CPU.
-    fn matrix_bytes(&self, slice: &MatrixSlice) -> Result<usize> {
+    pub(super) fn matrix_bytes(&self, slice: &MatrixSlice) -> Result<usize> {
+        match self.rounded.get(&slice.name) {
+            Some(&leaves) => Ok(int16_bytes(slice.columns.len(), slice.rows.count(), leaves)),
+            None => self.float_bytes(slice),
+        }
+    }
+
+    /// Returns the size of the largest matrix of a shard that is in memory only until it is rounded.
+    pub(super) fn rounding_bytes(&self, shard: &ModelShard) -> Result<usize> {
+        let mut largest = 0;
+        for slice in large_matrices(shard).iter().filter(|slice| self.rounded.contains_key(&slice.name)) {
+            largest = largest.max(self.float_bytes(slice)?);
+        }
+        Ok(largest)
+    }
+
+    fn float_bytes(&self, slice: &MatrixSlice) -> Result<usize> {
         let tensor = self.find(&slice.name, &slice.shape)?;
         Ok(slice.elements() * self.memory_dtype(tensor).size())
     }

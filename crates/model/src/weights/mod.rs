@@ -21,12 +21,14 @@ mod ranks;
 mod reader;
 mod shapes;
 pub(crate) mod shared;
+mod sizes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use architecture::{Head, LANGUAGE_HEAD, MatrixSlice, ModelShard, SCORE_WEIGHT, VectorSlice};
+use architecture::{Head, LANGUAGE_HEAD, LayerTensors, MatrixSlice, ModelShard, SCORE_WEIGHT, VectorSlice};
 use safetensors::Dtype;
 
 pub use self::adapter::check_unmerged;
@@ -40,6 +42,8 @@ use self::names::{TensorNames, plain};
 pub use self::ranks::AdapterRanks;
 use self::reader::TensorReader;
 pub use self::shapes::TensorShapes;
+pub use self::sizes::{WeightSizes, WeightsUsage};
+use crate::compute::Projections;
 use crate::error::Result;
 use crate::ops::{LowRankWeights, PackedWeights, WeightValues};
 use crate::weight_files::{AdapterFiles, WeightFiles};
@@ -53,6 +57,8 @@ pub(crate) struct Weights {
     names: TensorNames,
     /// Updates of matrices by an adapter.
     updates: BTreeMap<String, LowRank>,
+    /// The matrices that are rounded to 16-bit integers while they are packed, each with its number of leaves.
+    rounded: HashMap<String, usize>,
     /// The reward head; None for a language model.
     head: Option<&'static Head>,
     /// True for a language model whose adapters bring the heads. Its own scores are zeros.
@@ -148,6 +154,21 @@ impl Weights {
         Ok((main, adapted.collect::<Result<_>>()?))
     }
 
+    /// Selects the arithmetic for which the projections of a shard's layers are packed, shared and measured.
+    pub(crate) fn with_projections(mut self, shard: &ModelShard, projections: Projections) -> Self {
+        if projections == Projections::Float {
+            return self;
+        }
+
+        for layer in (0..shard.config.layers.len()).map(|index| shard.layer(index)) {
+            self.rounded.extend(layer.matrices().map(|slice| (slice.name.clone(), 1)));
+            for slice in [&layer.output, &layer.down] {
+                self.rounded.insert(slice.name.clone(), shard.leaves(slice).unwrap_or(1));
+            }
+        }
+        self
+    }
+
     /// Uses the tensor `other` in place of `name` if `name` is missing.
     pub(crate) fn add_fallback(&mut self, name: &str, other: &str) {
         self.names.add_fallback(name, other);
@@ -204,9 +225,14 @@ impl Weights {
 
     /// Reads the first `rows` rows of a matrix.
     pub(crate) fn first_rows(&self, name: &str, shape: [usize; 2], rows: usize) -> Result<Vec<f32>> {
-        let mut values = self.find(name, &shape)?.read_range(0..rows * shape[1])?;
+        self.matrix_rows(name, shape, 0..rows)
+    }
+
+    /// Reads a range of rows of a matrix.
+    pub(crate) fn matrix_rows(&self, name: &str, shape: [usize; 2], rows: Range<usize>) -> Result<Vec<f32>> {
+        let mut values = self.find(name, &shape)?.read_range(rows.start * shape[1]..rows.end * shape[1])?;
         if let Some(update) = self.updates.get(plain(name)) {
-            update.add_to(&(0..rows), &(0..shape[1]), &mut values);
+            update.add_to(&rows, &(0..shape[1]), &mut values);
         }
         Ok(values)
     }
@@ -246,6 +272,31 @@ impl Weights {
     /// Returns the adapter's update of a slice of a matrix, if there is one.
     pub(crate) fn update_of(&self, slice: &MatrixSlice) -> Option<LowRankWeights> {
         self.updates.get(plain(&slice.name)).map(|update| update.for_slice(slice))
+    }
+
+    /// Returns the result of `read`, unless a file has changed since it was opened. A write changes the stamp of a file
+    /// before its bytes, so the check comes last.
+    pub(crate) fn read_unchanged<T>(&self, read: impl FnOnce() -> Result<T>) -> Result<T> {
+        let result = read();
+        self.files.iter().try_for_each(WeightFile::check_unchanged)?;
+        result
+    }
+
+    /// Checks the shape and the dtype of a tensor that is read later.
+    pub(crate) fn check_tensor(&self, name: &str, shape: &[usize]) -> Result<()> {
+        self.find(name, shape).map(drop)
+    }
+
+    /// Does the same for all tensors of a layer.
+    pub(crate) fn check_layer(&self, layer: &LayerTensors) -> Result<()> {
+        let mut vectors: Vec<_> = layer.norms.iter().chain(layer.biases.iter().flatten()).collect();
+        if let Some(rule) = &layer.delta_rule {
+            vectors.extend([&rule.decay_bias, &rule.decay_rate, &rule.norm]);
+            rule.convolutions.iter().try_for_each(|slice| self.filters(slice).map(drop))?;
+        }
+
+        vectors.iter().try_for_each(|slice| self.check_tensor(&slice.name, &[slice.len]))?;
+        layer.matrices().try_for_each(|slice| self.check_tensor(&slice.name, &slice.shape))
     }
 
     /// Looks up a tensor by its name in transformers, checks its shape and dtype, and marks it as used.

@@ -19,8 +19,10 @@ pub(super) const READ_BYTES: usize = 1 << 20;
 /// Number of bytes that are read from a file before they are converted. Large enough to keep a disk busy, small
 /// compared to a model.
 const PANEL_BYTES: usize = 8 << 20;
-/// Side of the square that is transposed at a time: one cache line of f32.
-const SQUARE_SIDE: usize = LINE_BYTES / size_of::<f32>();
+/// Number of stored rows that are transposed at a time. They become one cache line of f32.
+const TILE_ROWS: usize = LINE_BYTES / size_of::<f32>();
+/// Number of their columns that are transposed at a time, within the L1 cache.
+const TILE_DEPTH: usize = 256;
 
 /// A tensor in an open file.
 #[derive(Clone, Copy)]
@@ -68,7 +70,7 @@ impl TensorReader<'_> {
     pub(super) fn pack(self, slice: &MatrixSlice, update: Option<&LowRank>, packed: &mut PackedWeights) -> Result<()> {
         let depth = slice.columns.len();
         let row_bytes = depth * self.stored.element_bytes();
-        let panel_rows = (PANEL_BYTES / row_bytes.max(1)).next_multiple_of(SQUARE_SIDE);
+        let panel_rows = (PANEL_BYTES / row_bytes.max(1)).next_multiple_of(TILE_ROWS);
 
         let mut bytes = Vec::new();
         for (rows, first_column) in slice.rows.pieces(panel_rows) {
@@ -151,24 +153,29 @@ impl Panel<'_> {
         let row_bytes = self.depth * element_bytes;
         let width = strip.len() / self.depth;
         let overlap = columns.start.max(self.columns.start)..columns.end.min(self.columns.end);
+        if overlap.is_empty() {
+            return true;
+        }
 
+        let mut tile = [[T::default(); TILE_DEPTH]; TILE_ROWS];
         let mut is_finite = true;
-        for start in overlap.clone().step_by(SQUARE_SIDE) {
-            let count = SQUARE_SIDE.min(overlap.end - start);
+        for start in overlap.clone().step_by(TILE_ROWS) {
+            let count = TILE_ROWS.min(overlap.end - start);
             let rows = &self.bytes[(start - self.columns.start) * row_bytes..][..count * row_bytes];
 
-            for (part, strip) in strip.chunks_mut(width * SQUARE_SIDE).enumerate() {
+            for (part, strip) in strip.chunks_mut(width * TILE_DEPTH).enumerate() {
                 let height = strip.len() / width;
-                let mut square = [[T::default(); SQUARE_SIDE]; SQUARE_SIDE];
-                for (values, row) in square.iter_mut().zip(rows.chunks_exact(row_bytes)) {
-                    let bytes = &row[part * SQUARE_SIDE * element_bytes..][..height * element_bytes];
+                for (values, row) in tile.iter_mut().zip(rows.chunks_exact(row_bytes)) {
+                    let bytes = &row[part * TILE_DEPTH * element_bytes..][..height * element_bytes];
                     is_finite &= T::read(self.dtype, bytes, &mut values[..height]);
                 }
 
-                // column k of the square becomes row k of the strip
-                for (k, to) in strip.chunks_exact_mut(width).enumerate() {
-                    let to = to[start - columns.start..].iter_mut();
-                    to.zip(&square[..count]).for_each(|(to, values)| *to = values[k]);
+                // column k of the tile becomes row k of the strip
+                for k in 0..height {
+                    let to = &mut strip[k * width + start - columns.start..][..count];
+                    for (row, to) in to.iter_mut().enumerate() {
+                        *to = tile[row][k];
+                    }
                 }
             }
         }

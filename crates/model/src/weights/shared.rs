@@ -29,13 +29,14 @@ pub(crate) struct SharedMatrices<K, T>(LazyLock<Mutex<HashMap<K, Entry<T>>>>);
 type Entry<T> = Arc<Mutex<Weak<T>>>;
 
 /// The identity of a slice of a stored matrix.
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct MatrixKey {
     file: FileStamp,
     /// Position of the matrix in the file.
     start: u64,
     rows: Rows,
     columns: Range<usize>,
+    is_rounded: bool,
 }
 
 // === impl Weights ===
@@ -44,7 +45,10 @@ impl Weights {
     /// Returns a slice as [`packed`](Self::packed) does, with this number of leaves. A slice always has the same
     /// number. Reads it only if no model in this process has it.
     pub(crate) fn shared_packed(&self, slice: &MatrixSlice, leaves: usize) -> Result<Arc<PackedWeights>> {
-        let read = || self.packed(slice).map(|weights| weights.with_leaves(leaves));
+        let read = || {
+            let weights = self.packed(slice)?.with_leaves(leaves);
+            Ok(if self.rounded.contains_key(&slice.name) { weights.into_int16() } else { weights })
+        };
         match self.key(slice)? {
             Some(key) => PACKED.get_or_read(key, read),
             None => read().map(Arc::new),
@@ -80,6 +84,7 @@ impl Weights {
             start: tensor.stored.start,
             rows: slice.rows.clone(),
             columns: slice.columns.clone(),
+            is_rounded: self.rounded.contains_key(&slice.name),
         }))
     }
 }

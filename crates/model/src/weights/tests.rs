@@ -590,7 +590,7 @@ fn an_adapter_may_update_the_reward_head() {
     let config = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/qwen3/config.json");
     let config = crate::Config::parse(&config, &std::fs::read_to_string(&config).unwrap()).unwrap();
 
-    weights.adapt(&ModelShard::new(&config, 0, 1), &files.adapters[0]).unwrap();
+    weights.adapt(&ModelShard::new(&config, 0, 1).unwrap(), &files.adapters[0]).unwrap();
 
     // the scale is 4 / 2
     assert_eq!(weights.matrix("score.weight", [1, 3]).unwrap(), [3.0, 10.0, 13.0]);
@@ -613,7 +613,8 @@ fn matrices_of_an_adapter_in_another_dtype_are_refused_by_name() {
         std::fs::write(folder.path().join("adapter_config.json"), r#"{"peft_type": "LORA", "lora_alpha": 4}"#).unwrap();
 
         let files = crate::WeightFiles::default().with_adapter(folder.path(), crate::AdapterMode::Merged);
-        let error = weights.adapt(&ModelShard::new(&config, 0, 1), &files.adapters[0]).unwrap_err().to_string();
+        let error =
+            weights.adapt(&ModelShard::new(&config, 0, 1).unwrap(), &files.adapters[0]).unwrap_err().to_string();
         for part in ["adapter_model.safetensors", &a, &format!("dtype is {dtype}, expected F32, F16 or BF16")] {
             assert!(error.contains(part), "{error}");
         }

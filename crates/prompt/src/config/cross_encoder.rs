@@ -5,8 +5,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{TOKENIZER_CONFIG_FILE, invalid_file, is_empty_collection, parse_object};
-use crate::Error;
+use super::{MODEL_CONFIG_FILE, TOKENIZER_CONFIG_FILE, invalid_file, is_empty_collection, parse_object};
+use crate::{Error, SavedActivation};
 
 const MODEL_FILE: &str = "config_sentence_transformers.json";
 const TRANSFORMER_FILE: &str = "sentence_bert_config.json";
@@ -44,6 +44,7 @@ pub(crate) struct CrossEncoderSettings {
     pub(crate) template_variables: Map<String, Value>,
     /// True if truncation may remove the tokens that the template writes after the document.
     pub(crate) truncates_suffix: bool,
+    pub(crate) activation: Option<SavedActivation>,
 }
 
 /// The form in which a template gets the content of messages.
@@ -71,6 +72,7 @@ impl CrossEncoderSettings {
     /// Reads the files. `tokenizer_limit` is `model_max_length` of tokenizer_config.json.
     pub(super) fn read(
         sources: &CrossEncoderSources,
+        model_config: Option<&[u8]>,
         tokenizer_limit: Option<&Value>,
         model_limit: usize,
     ) -> Result<Self, Error> {
@@ -92,8 +94,11 @@ impl CrossEncoderSettings {
         refuse_remaining(fields.iter().chain(&common).chain(&text))?;
         refuse_remaining(chat_template.iter().filter(|(name, _)| TEMPLATE_ARGUMENTS.contains(&name.as_str())))?;
 
+        let settings = Value::Object(parse_object(MODEL_FILE, sources.model_settings.as_deref())?);
+        let config = Value::Object(parse_object(MODEL_CONFIG_FILE, model_config)?);
         Ok(Self {
-            prompt: read_default_prompt(sources.model_settings.as_deref())?,
+            activation: SavedActivation::read(&settings, &config),
+            prompt: read_default_prompt(&settings)?,
             max_length: limit.filter(|limit| *limit < model_limit),
             ignores_template: is_for_texts && !sources.has_other_template,
             has_other_template: sources.has_other_template,
@@ -105,8 +110,7 @@ impl CrossEncoderSettings {
     }
 }
 
-fn read_default_prompt(file: Option<&[u8]>) -> Result<Option<String>, Error> {
-    let settings = Value::Object(parse_object(MODEL_FILE, file)?);
+fn read_default_prompt(settings: &Value) -> Result<Option<String>, Error> {
     let name = &settings["default_prompt_name"];
     if name.is_null() {
         return Ok(None);

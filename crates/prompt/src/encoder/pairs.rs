@@ -1,7 +1,7 @@
 //! Encodes conversations for an encoder model, which reads a prompt and a response as a pair of texts.
 //!
-//! The response is the last message. The prompt is the text of all others, without roles and with nothing between them,
-//! as RewardBench joins messages for such models. A plain text, or the text of a chat template, is read as a single text.
+//! The response is the last message. The prompt is the text of all others, without roles. RewardBench joins them with
+//! nothing between; here a space keeps two words apart. A plain text, or that of a chat template, is read as a single text.
 
 use serde_json::Value;
 
@@ -145,7 +145,16 @@ impl<'a> Pairs<'a> {
         if prompt.is_empty() {
             return Err(ItemErrorKind::Empty("the prompt").into());
         }
-        Ok(Self { prompt: prompt.iter().map(Message::text).collect(), responses })
+
+        let is_in_word = |letter: char| !letter.is_whitespace() && !letter.is_ascii_punctuation();
+        let mut joined = String::new();
+        for text in prompt.iter().map(Message::text) {
+            if joined.ends_with(is_in_word) && text.starts_with(is_in_word) {
+                joined.push(' ');
+            }
+            joined.push_str(text);
+        }
+        Ok(Self { prompt: joined, responses })
     }
 }
 

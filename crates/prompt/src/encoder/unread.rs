@@ -26,6 +26,17 @@ pub(super) struct UnreadCheck<'a> {
 // === impl Encoder ===
 
 impl Encoder {
+    /// Returns those unread parts of a row that matter for this model. Token types of 0 do only if it gets others.
+    pub fn unread_of_row(&self, unread: Unread, input: Option<&Input>) -> Unread {
+        if let (Some(layout), Some(Input::TokenIds(ids))) = (&self.pair_layout, input)
+            && layout.has_types
+            && ids.split_last().is_some_and(|(_, before)| before.contains(&layout.separator))
+        {
+            return unread;
+        }
+        unread - Part::TokenTypes.into()
+    }
+
     /// Probes the template with samples, and adds a warning if it loses the prompt or the response.
     pub(super) fn with_probed_template(mut self) -> Self {
         use Role::{Assistant, System, User};

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use serde_json::Value;
 
 use super::names::{
-    COLUMN_NAMES, KIND_COLUMNS, LAYOUTS, NEMO_GYM, OPTIONAL_COLUMNS, RESPONSE_COLUMNS, RUBRIC_FIELD, RowLayout,
-    known_column, standard_name,
+    COLUMN_NAMES, KIND_COLUMNS, LAYOUTS, NEMO_GYM, OPTIONAL_COLUMNS, RANKING_LAYOUTS, RESPONSE_COLUMNS, RUBRIC_FIELD,
+    RowLayout, known_column, standard_name,
 };
 use super::row::{Record, split_columns};
 use crate::{ItemError, ItemErrorKind, TemplateVariables, VARIABLE_FIELDS};
@@ -86,10 +86,6 @@ impl<'a, R: Record> RowColumns<'a, R> {
             columns.add_known(|name| OPTIONAL_COLUMNS.contains(&name));
         } else if has_signs(row, &NEMO_GYM) {
             columns.add_layout(&NEMO_GYM);
-            // tools that only the response lists may not have been shown to the policy, so they are named as unread
-            if matches!(columns.json("tools"), None | Some("[]")) {
-                columns.add("functions", "response.tools");
-            }
             columns.add_known(|name| [RUBRIC_FIELD, "weight"].contains(&name));
         } else {
             if let Some(layout) = find_layout(row) {
@@ -231,11 +227,19 @@ impl<'a, R: Record> RowColumns<'a, R> {
 
 /// Returns the layout of a row, unless it has a conversation in other columns.
 fn find_layout(row: &impl Record) -> Option<&'static RowLayout> {
-    let layout = LAYOUTS.iter().find(|layout| has_signs(row, layout))?;
+    let Some(layout) = LAYOUTS.iter().find(|layout| has_signs(row, layout)) else { return find_ranking_layout(row) };
     let is_in_layout = |kind: &str| layout.signs.iter().any(|(column, _)| *column == kind);
     let has_other = KIND_COLUMNS.into_iter().any(|kind| !is_in_layout(kind) && present_json(row, kind).is_some());
     let has_whole_pair = present_json(row, "chosen").is_some_and(|json| json.starts_with('['));
     if has_other || has_whole_pair { None } else { Some(layout) }
+}
+
+fn find_ranking_layout(row: &impl Record) -> Option<&'static RowLayout> {
+    let layout = RANKING_LAYOUTS.iter().find(|layout| has_signs(row, layout))?;
+    let no_names = ColumnNames::default();
+    let mut known = RowColumns { row, names: &no_names, found: Vec::new() };
+    known.add_known(|name| COLUMN_NAMES.contains(&name));
+    if known.found.is_empty() { Some(layout) } else { None }
 }
 
 /// True for the column `criteria` in the output of `assay score`, which may be scored again.

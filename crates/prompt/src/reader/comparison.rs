@@ -6,10 +6,13 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde_json::Value;
 
 use super::column::{ColumnNames, RowColumns, row_error};
+use super::leftovers::unread_columns;
 use super::preamble::Preamble;
 use super::row::Record;
 use super::row_prompt::{RowPrompt, parse_conversation};
-use crate::{Input, ItemError, Message, Role, TemplateVariables};
+use super::rubric::row_rubric;
+use crate::rendered::strip_response_end;
+use crate::{Input, ItemError, Message, Part, Role, TemplateVariables, Unread};
 
 /// A prompt and its responses, some of which are better than the others.
 #[derive(Debug, Clone, PartialEq)]
@@ -22,6 +25,8 @@ pub struct Comparison {
     pub chosen: usize,
     /// The tools, documents and other variables of all conversations.
     pub variables: TemplateVariables,
+    /// The parts that its row has, and the conversations lack.
+    pub unread: Unread,
 }
 
 /// Names of the columns of a comparison. A dot selects a field of an object, as in `chosen.answer`.
@@ -69,12 +74,15 @@ impl Comparison {
         Self::read_whole(&RowColumns::new(row, &columns.names())).map_err(|error| row.error(error.to_string()))
     }
 
-    /// Reads a row with one better and one worse response.
+    /// Reads a row with one better and one worse response, for training. A rubric is unread.
     ///
     /// # Errors
     /// Those of [`Self::from_row`], or if there are more responses, or if the comparison has a [defect](Self::defect).
     pub fn pair_from_row<R: Record>(row: &R) -> Result<Self, R::Error> {
-        let pair = Self::from_row(row, &Columns::default())?;
+        let mut pair = Self::from_row(row, &Columns::default())?;
+        if row_rubric(row) != Ok(None) {
+            pair.unread.insert(Part::Rubric);
+        }
         match pair.defect() {
             Some(doubt) => Err(row.error(doubt.to_owned())),
             None if (pair.chosen, pair.responses.len()) == (1, 2) => Ok(pair),
@@ -85,7 +93,8 @@ impl Comparison {
     fn read_whole(columns: &RowColumns<'_, impl Record>) -> Result<Self, ItemError> {
         let mut comparison = Self::read(columns, check_last_turn)?;
         Preamble::read(columns)?.prepend_to(&mut comparison.prompt);
-        Ok(Self { variables: columns.variables()?, ..comparison })
+        comparison.variables = columns.variables()?;
+        Ok(Self { unread: unread_columns(columns, &comparison.inputs()), ..comparison })
     }
 
     /// Reads the conversations, without their preamble and variables. `check` gets each with the name of its column.
@@ -119,8 +128,9 @@ impl Comparison {
 
     /// Creates a comparison of single-message responses. The first `chosen` of them are the better ones.
     pub fn from_texts(prompt: Vec<Message>, responses: Vec<String>, chosen: usize) -> Self {
-        let responses = responses.into_iter().map(|text| vec![Message::new(Role::Assistant, text)]).collect();
-        Self { prompt, responses, chosen, variables: TemplateVariables::default() }
+        let responses =
+            responses.into_iter().map(|text| vec![Message::new(Role::Assistant, strip_response_end(&text))]).collect();
+        Self { prompt, responses, chosen, variables: TemplateVariables::default(), unread: Unread::default() }
     }
 
     /// Splits conversations, the better ones first, into their shared prompt and the responses; `None` if they share no
@@ -133,7 +143,13 @@ impl Comparison {
         }
 
         let responses = conversations.iter_mut().map(|conversation| conversation.split_off(prompt_len)).collect();
-        Some(Self { prompt: conversations.swap_remove(0), responses, chosen, variables: TemplateVariables::default() })
+        Some(Self {
+            prompt: conversations.swap_remove(0),
+            responses,
+            chosen,
+            variables: TemplateVariables::default(),
+            unread: Unread::default(),
+        })
     }
 
     /// Returns a hash of the prompt and its variables, to group comparisons by it. Another build may give another
@@ -206,7 +222,9 @@ fn shared_prompt_len(first: &[Message], second: &[Message]) -> usize {
 pub(super) fn plain_text(response: &[Message]) -> Option<String> {
     let [message] = response else { return None };
     let is_plain = message.role() == Role::Assistant && message.parts().is_none() && message.fields().len() == 2;
-    message.fields().get("content").filter(|_| is_plain)?.as_str().map(str::to_owned)
+    // a message is read as it is, but a text would lose its end token
+    let text = message.text();
+    (is_plain && strip_response_end(text).len() == text.len()).then(|| text.to_owned())
 }
 
 /// Parses one response or a list of them, and returns the whole conversation of each.

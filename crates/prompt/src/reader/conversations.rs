@@ -19,7 +19,7 @@ use super::comparison::Comparison;
 use super::group::{GroupResponse, group_inputs};
 use super::leftovers::unread_columns;
 use super::messages::is_message;
-use super::names::{KIND_COLUMNS, OUTPUT_ITEMS, RESPONSE_COLUMNS};
+use super::names::{KIND_COLUMNS, OUTPUT_ITEMS, RESPONSE_COLUMNS, TOKEN_TYPES};
 use super::preamble::Preamble;
 use super::rollout::read_rollout;
 use super::row::Record;
@@ -47,7 +47,6 @@ pub struct Conversations {
 
 const PAIR_COLUMNS: [&str; 2] = ["chosen", "rejected"];
 const ATTENTION_MASK: &str = "attention_mask";
-const TOKEN_TYPES: &str = "token_type_ids";
 const STEP_POSITIONS: &str = "step_positions";
 
 // === impl Conversations ===

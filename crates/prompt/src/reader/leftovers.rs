@@ -7,10 +7,11 @@ use serde_json::Value;
 
 use super::block::read_text;
 use super::column::RowColumns;
-use super::names::known_column;
+use super::names::{TOKEN_TYPES, known_column};
 use super::row::Record;
 use super::rubric::has_unread_rubric;
-use super::tools::parse_nested;
+use super::tools::{parse_nested, standard_tool};
+use crate::variables::TOOLS;
 use crate::{Input, Message, Part, Unread};
 
 /// Returns the parts that the row has, and the inputs lack.
@@ -18,6 +19,10 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
     let mut unread = Unread::default();
     if has_unread_rubric(columns) {
         unread.insert(Part::Rubric);
+    }
+    // other types were checked with the ids; only the encoder knows if zeros are right
+    if matches!(inputs, [Input::TokenIds(_)]) && columns.json(TOKEN_TYPES).is_some_and(|types| !types.contains('1')) {
+        unread.insert(Part::TokenTypes);
     }
     // token ids cannot be compared with the texts that they were made of
     if matches!(inputs, [] | [Input::TokenIds(_)]) {
@@ -31,6 +36,7 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
         let is_missing = match serde_json::from_str(json) {
             // clients send a flag in place of the data
             Ok(Value::Bool(true)) => part == Part::Media,
+            Ok(Value::Array(tools)) if part == Part::Tools => !lists_tools(&inputs[0], tools),
             Ok(value) => !is_repeated(value, &texts_of(inputs)),
             Err(_) => true,
         };
@@ -39,6 +45,13 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
         }
     }
     unread
+}
+
+/// True if an input has tools with the names of all these.
+fn lists_tools(input: &Input, tools: Vec<Value>) -> bool {
+    let listed = input.variables().and_then(|variables| variables.values().get(TOOLS)?.as_array());
+    let names: HashSet<_> = listed.into_iter().flatten().map(|tool| &tool["function"]["name"]).collect();
+    tools.into_iter().all(|tool| names.contains(&standard_tool(tool)["function"]["name"]))
 }
 
 /// Returns the texts of all conversations: content, and other fields such as reasoning.

@@ -10,14 +10,15 @@ use serde_json::{Map, Value};
 
 use super::block::{ContentBlock, not_text, read_calls};
 use super::names::{
-    BOOKKEEPING_FIELDS, CALL_FIELDS, CALL_ROLES, FIELD_ALIASES, NESTED_FIELDS, REASONING_BLOCK_FIELDS, role_alias,
+    BOOKKEEPING_FIELDS, CALL_FIELDS, CALL_ROLES, FIELD_ALIASES, NESTED_FIELDS, PAIR_ROLES, REASONING_BLOCK_FIELDS,
+    TOOL_CALLS, is_annotation, role_alias,
 };
 use super::tools::{parse_nested, standard_calls};
 use crate::reasoning::OMITTED_REASONING;
 use crate::shape::{describe, shape_error};
 use crate::{ItemError, ItemErrorKind, Message, REASONING_FIELDS, Role};
 
-/// The text between two pieces of reasoning, and between content and a refusal.
+/// The text between two pieces of reasoning, or of content that another block has interrupted, and before a refusal.
 const PARAGRAPH_BREAK: &str = "\n\n";
 
 /// The messages that have been read so far.
@@ -26,6 +27,8 @@ struct MessageReader {
     messages: Vec<Message>,
     /// Reasoning items that wait for the rest of their turn.
     reasoning: Vec<ContentBlock>,
+    /// True if the last message had the role of a query.
+    follows_query: bool,
 }
 
 /// True for an object that names its author.
@@ -131,7 +134,7 @@ impl MessageReader {
     fn push_message(&mut self, mut fields: Map<String, Value>) -> Result<(), ItemError> {
         let role = match fields.get_mut("role") {
             Some(Value::String(name)) if CALL_ROLES.contains(&name.as_str()) => return self.push_call_message(&fields),
-            Some(Value::String(name)) => standard_role(name)?,
+            Some(Value::String(name)) => self.standard_role(name)?,
             other => return Err(shape_error(".role", "a string", other.map_or(&Value::Null, |value| value))),
         };
         if role != Role::Assistant {
@@ -161,12 +164,33 @@ impl MessageReader {
         Ok(())
     }
 
+    /// Returns the role with this name. An alias is replaced by the standard name.
+    fn standard_role(&mut self, name: &mut String) -> Result<Role, ItemError> {
+        let [query, document] = PAIR_ROLES;
+        let alias = if self.follows_query && name == document { Some(Role::Assistant) } else { role_alias(name) };
+        self.follows_query = name == query;
+
+        let Some(role) = alias else { return Role::from_name(name).map_err(|unknown| unknown.at(".role")) };
+        role.as_str().clone_into(name);
+        Ok(role)
+    }
+
     /// Reads a message whose content is the JSON of tool calls.
     fn push_call_message(&mut self, fields: &Map<String, Value>) -> Result<(), ItemError> {
         if let Some(text) = REASONING_FIELDS.iter().find_map(|name| fields.get(*name)?.as_str()) {
             self.reasoning.push(ContentBlock::Reasoning { text: text.to_owned(), is_whole: true });
         }
         self.push_calls(read_calls(".content", fields.get("content").unwrap_or(&Value::Null))?);
+
+        // unknown fields stay with the turn, so that they are read or named
+        for (name, value) in fields {
+            if !is_annotation(name)
+                && !REASONING_FIELDS.contains(&name.as_str())
+                && let Some(turn) = self.messages.last_mut()
+            {
+                turn.fields_mut().entry(name).or_insert_with(|| value.clone());
+            }
+        }
         Ok(())
     }
 
@@ -226,9 +250,10 @@ impl MessageReader {
         let role = message.role();
         let earlier_messages = self.messages.len();
         // some clients give each call twice: as a block, and in the field
-        let listed_calls = message.fields().get("tool_calls").and_then(Value::as_array).into_iter().flatten();
+        let listed_calls = message.fields().get(TOOL_CALLS).and_then(Value::as_array).into_iter().flatten();
         let listed_calls: HashSet<String> = listed_calls.map(call_identity).collect();
 
+        let mut is_interrupted = false;
         for (index, value) in blocks.iter().enumerate() {
             let path = format!("{path}[{index}]");
             let mut block = ContentBlock::read(&path, value)?;
@@ -238,7 +263,15 @@ impl MessageReader {
             if role != Role::Assistant && matches!(block, ContentBlock::Reasoning { .. } | ContentBlock::Calls(_)) {
                 return Err(not_text(&path, value));
             }
-            self.add_block(&mut message, block);
+
+            // adjacent texts may be parts of one sentence, as around a citation
+            if let ContentBlock::Text(text) = &block {
+                append_text(&mut message, "content", if is_interrupted { PARAGRAPH_BREAK } else { "" }, text);
+                is_interrupted &= text.is_empty();
+            } else {
+                self.add_block(&mut message, block);
+                is_interrupted = true;
+            }
         }
 
         if !is_blank(&message) || self.messages.len() == earlier_messages {
@@ -293,13 +326,6 @@ impl MessageReader {
 
 // === single messages ===
 
-/// Returns the role with this name. An alias is replaced by the standard name.
-fn standard_role(name: &mut String) -> Result<Role, ItemError> {
-    let Some(role) = role_alias(name) else { return Role::from_name(name).map_err(|unknown| unknown.at(".role")) };
-    role.as_str().clone_into(name);
-    Ok(role)
-}
-
 /// True for a turn of the assistant without visible text. If it has only unknown fields, its text may be in those.
 fn may_lack_content(message: &Message) -> bool {
     let is_known = |key: &str| {
@@ -312,7 +338,7 @@ fn may_lack_content(message: &Message) -> bool {
 
 /// True for a message without text, reasoning and calls.
 fn is_blank(message: &Message) -> bool {
-    let has_others = ["tool_calls", OMITTED_REASONING].iter().any(|key| message.fields().contains_key(*key));
+    let has_others = [TOOL_CALLS, OMITTED_REASONING].iter().any(|key| message.fields().contains_key(*key));
     message.text().is_empty() && reasoning(message).is_empty() && !has_others
 }
 
@@ -343,7 +369,7 @@ fn append_calls(message: &mut Message, calls: Vec<Value>) {
     if calls.is_empty() {
         return;
     }
-    match message.fields_mut().entry("tool_calls").or_insert(Value::Null) {
+    match message.fields_mut().entry(TOOL_CALLS).or_insert(Value::Null) {
         Value::Array(earlier) => earlier.extend(calls),
         empty => *empty = Value::Array(calls),
     }

@@ -10,7 +10,7 @@
 //! | `conversations`, `comparison` | the kinds of rows |
 //! | `row_prompt`, `group`, `rollout`, `preamble` | join the columns of a conversation |
 //! | `messages`, `block`, `tools`, `variables` | messages, the blocks in them, and the other values for the template |
-//! | `rubric` | finds the criteria for a judge |
+//! | `rubric`, `placeholders` | find the criteria for a judge, and the other columns that it reads |
 //! | `leftovers` | names the columns that did not become a part of the conversations |
 
 mod block;
@@ -20,7 +20,8 @@ mod conversations;
 mod group;
 mod leftovers;
 mod messages;
-mod names;
+pub(crate) mod names;
+mod placeholders;
 mod preamble;
 mod rollout;
 mod row;
@@ -33,8 +34,9 @@ pub use self::column::ColumnNames;
 pub use self::comparison::{Columns, Comparison};
 pub use self::conversations::Conversations;
 pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, RUBRIC_FIELD, standard_name};
+pub use self::placeholders::{Placeholder, find_column, placeholders};
 pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements};
-pub use self::rubric::find_rubric;
+pub use self::rubric::{find_rubric, find_rubric_in, row_rubric};
 
 #[cfg(test)]
 mod tests;

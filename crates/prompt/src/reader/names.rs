@@ -17,6 +17,9 @@ pub const OPTIONAL_COLUMNS: [&str; 7] =
 /// The name of the column with the criteria for a judge.
 pub const RUBRIC_FIELD: &str = "rubric";
 
+/// The name of the column with the type of each token id.
+pub(super) const TOKEN_TYPES: &str = "token_type_ids";
+
 /// Columns that are a conversation, or the start of one.
 pub(super) const KIND_COLUMNS: [&str; 4] = ["messages", "prompt", "text", "input_ids"];
 /// Columns with the responses to a prompt. The first one with a value is read.
@@ -52,10 +55,13 @@ const KNOWN_COLUMNS: &[KnownColumn] = &[
     KnownColumn { names: &["documents"], part: None },
     KnownColumn { names: &["chat_template_kwargs"], part: None },
     KnownColumn {
-        names: &[RUBRIC_FIELD, "rubrics", "rubric_json", "score_rubric", "criteria", "checklist"],
+        names: &[RUBRIC_FIELD, "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions"],
         part: None,
     },
-    KnownColumn { names: &["weight", "weights", "points"], part: None },
+    KnownColumn {
+        names: &["weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights"],
+        part: None,
+    },
     // these have no certain place in a conversation, unless a layout gives them one
     KnownColumn { names: &["text_pair"], part: Some(Part::SecondText) },
     KnownColumn { names: &["input"], part: Some(Part::SecondText) },
@@ -110,6 +116,8 @@ pub(super) const NEMO_GYM: RowLayout = RowLayout {
         (OUTPUT_ITEMS, "response.output"),
         ("instructions", "responses_create_params.instructions"),
         ("tools", "responses_create_params.tools"),
+        // tools that only the response lists may not have been shown to the policy
+        ("functions", "response.tools"),
     ],
 };
 
@@ -140,6 +148,18 @@ pub(super) const LAYOUTS: &[RowLayout] = &[
     },
 ];
 
+/// The layouts of rerankers. Beside any other part of a conversation, documents are its context.
+pub(super) const RANKING_LAYOUTS: &[RowLayout] = &[
+    RowLayout {
+        signs: &[("query", STRING), ("document", STRING)],
+        columns: &[("prompt", "query"), ("response", "document")],
+    },
+    RowLayout {
+        signs: &[("query", STRING), ("documents", LIST)],
+        columns: &[("prompt", "query"), ("responses", "documents")],
+    },
+];
+
 // === messages ===
 
 /// ShareGPT's names for the fields of a message, with the standard ones.
@@ -149,7 +169,13 @@ pub(super) const NESTED_FIELDS: &str = "additional_kwargs";
 /// Roles whose content is the JSON of the assistant's tool calls.
 pub(super) const CALL_ROLES: [&str; 2] = ["tool_call", "function_call"];
 /// Fields of a message with its tool calls.
-pub(super) const CALL_FIELDS: [&str; 2] = ["tool_calls", "function_call"];
+pub(super) const CALL_FIELDS: [&str; 2] = [TOOL_CALLS, "function_call"];
+/// The field to which the reader moves them.
+pub(super) const TOOL_CALLS: &str = "tool_calls";
+/// The fields with calls that a template gets. The reader leaves the last two to the few templates that know them.
+pub(crate) const TEMPLATE_CALL_FIELDS: [&str; 3] = [TOOL_CALLS, "function_calls", "toolCalls"];
+/// The roles of a reranker's pair. Without a query before it, a document is context, and no response.
+pub(crate) const PAIR_ROLES: [&str; 2] = ["query", "document"];
 /// Fields of a message with its reasoning as a list of blocks.
 pub(super) const REASONING_BLOCK_FIELDS: [&str; 2] = ["thinking_blocks", "reasoning_details"];
 /// Fields that servers and trainers add to a message, and that hold none of its text.
@@ -158,10 +184,23 @@ pub(super) const BOOKKEEPING_FIELDS: [&str; 12] = [
     "prompt_token_ids", "generation_token_ids", "generation_log_probs",
 ];
 
+/// Fields that describe or route a message.
+const ANNOTATION_FIELDS: [&str; 20] = [
+    "role", "from", "name", "tool_name", "model", "model_name", "provider", "timestamp", "created", "uuid", "language",
+    "lang", "stop_reason", "cache_control", "signature", "logprobs", "usage", "channel", "recipient", "phase",
+];
+
+/// True for a field of a message that holds none of its text.
+pub(crate) fn is_annotation(field: &str) -> bool {
+    BOOKKEEPING_FIELDS.contains(&field)
+        || ANNOTATION_FIELDS.contains(&field)
+        || ["_id", "_ids", "Id", "_at", "_metadata"].iter().any(|suffix| field.ends_with(suffix))
+}
+
 /// Returns the role for a name that is not its standard one.
 pub(super) fn role_alias(name: &str) -> Option<Role> {
     Some(match name {
-        "human" => Role::User,
+        "human" | "query" => Role::User,
         "gpt" | "chatgpt" => Role::Assistant,
         "observation" | "tool_response" | "function_response" | "function" | "ipython" => Role::Tool,
         _ => return None,
@@ -195,8 +234,8 @@ pub(super) const TEXT_KEYS: [&str; 3] = ["text", "value", "refusal"];
 pub(super) const REASONING_KEYS: [&str; 6] = ["content", "thinking", "reasoning", "text", "value", "summary"];
 pub(super) const ENCRYPTED_KEYS: [&str; 2] = ["encrypted_content", "data"];
 pub(super) const RESULT_KEYS: [&str; 5] = ["output", "content", "result", "value", "text"];
-pub(super) const CALL_ID_KEYS: [&str; 4] = ["call_id", "tool_use_id", "tool_call_id", "id"];
+pub(crate) const CALL_ID_KEYS: [&str; 4] = ["call_id", "tool_use_id", "tool_call_id", "id"];
 pub(super) const ARGUMENT_KEYS: [&str; 4] = ["arguments", "input", "args", "parameters"];
 pub(super) const SCHEMA_KEYS: [&str; 3] = ["parameters", "input_schema", "inputSchema"];
 /// Fields of a call or a tool that steer the policy's server, and are not a part of its prompt.
-pub(super) const SERVER_KEYS: [&str; 7] = ["type", "id", "status", "index", "strict", "cache_control", "caller"];
+pub(crate) const SERVER_KEYS: [&str; 7] = ["type", "id", "status", "index", "strict", "cache_control", "caller"];

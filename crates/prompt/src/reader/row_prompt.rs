@@ -7,7 +7,7 @@ use super::column::{RowColumns, row_error};
 use super::messages::is_message;
 use super::names::PROMPT_END;
 use super::row::Record;
-use crate::rendered::{parse_rendered_prompt, strip_turn_end};
+use crate::rendered::{parse_rendered_prompt, strip_response_end, strip_turn_end};
 use crate::{Input, ItemError, Message, Role, VARIABLE_FIELDS};
 
 /// The prompt of a row.
@@ -64,12 +64,19 @@ impl RowPrompt {
         Ok(Self { messages, prefill: Some(prefill.unwrap_or_default().to_owned()) })
     }
 
-    /// Returns the content of the assistant's message for a response that is text.
+    /// Returns the content of the assistant's message for a response that is text, without the policy's end tokens.
     pub(super) fn response_content(&self, response: String) -> String {
-        match &self.prefill {
+        let mut content = match &self.prefill {
             Some(prefill) => [prefill, strip_turn_end(&response)].concat(),
             None => response,
-        }
+        };
+        content.truncate(strip_response_end(&content).len());
+        content
+    }
+
+    fn into_group(self, responses: Vec<String>) -> Input {
+        let responses = responses.into_iter().map(|response| self.response_content(response)).collect();
+        Input::Group { prompt: self.messages, responses }
     }
 }
 
@@ -97,9 +104,12 @@ impl Input {
     /// # Errors
     /// If the prompt is rendered by an unknown template.
     pub fn from_texts(prompt: String, responses: Vec<String>) -> Result<Self, ItemError> {
-        let prompt = RowPrompt::parse("the prompt", Value::String(prompt))?;
-        let responses = responses.into_iter().map(|response| prompt.response_content(response)).collect();
-        Ok(Self::Group { prompt: prompt.messages, responses })
+        Ok(RowPrompt::parse("the prompt", Value::String(prompt))?.into_group(responses))
+    }
+
+    /// Reads the responses to messages as a group.
+    pub fn from_responses(prompt: Vec<Message>, responses: Vec<String>) -> Self {
+        RowPrompt::from(prompt).into_group(responses)
     }
 }
 

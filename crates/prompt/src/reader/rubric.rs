@@ -1,6 +1,6 @@
 //! Finds the rubric of a row. The crate `judge` parses it.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::column::{ColumnNames, RowColumns, present_json};
 use super::names::{RUBRIC_FIELD, RUBRIC_HOLDERS};
@@ -20,6 +20,22 @@ pub fn find_rubric(json: &str) -> Result<Option<String>, ItemError> {
     }
 }
 
+/// Returns the JSON text of the rubric in a named column.
+///
+/// # Errors
+/// If there is no such column, or weights beside the rubric do not fit its criteria.
+pub fn find_rubric_in(row: &impl Record, column: &str) -> Result<Option<String>, ItemError> {
+    read_rubric(&RowColumns::new(row, &ColumnNames::from_iter([(RUBRIC_FIELD, column)])))
+}
+
+/// Returns the JSON text of a row's rubric, without reading its conversations.
+///
+/// # Errors
+/// Those of [`find_rubric`].
+pub fn row_rubric(row: &impl Record) -> Result<Option<String>, ItemError> {
+    read_rubric(&RowColumns::new(row, &ColumnNames::default()))
+}
+
 /// Returns the JSON text of the rubric in a column, or else in one of [`RUBRIC_HOLDERS`].
 pub(super) fn read_rubric(columns: &RowColumns<'_, impl Record>) -> Result<Option<String>, ItemError> {
     let rubric = read_own_rubric(columns)?;
@@ -37,11 +53,13 @@ pub(super) fn read_rubric(columns: &RowColumns<'_, impl Record>) -> Result<Optio
     Ok(None)
 }
 
-/// True if a row has two different rubrics, or only an empty one, for which a judge would use its own criteria.
+/// True if a row has two different rubrics or two columns of weights, or only an empty rubric, for which a judge would
+/// use its own criteria.
 pub(super) fn has_unread_rubric(columns: &RowColumns<'_, impl Record>) -> bool {
     let mut rubrics = filled_rubrics(columns);
+    let weights = columns.all().iter().filter(|found| found.name == "weight");
     match rubrics.next() {
-        Some(first) => rubrics.any(|other| other != first),
+        Some(first) => rubrics.any(|other| other != first) || weights.count() > 1,
         None => columns.has(RUBRIC_FIELD),
     }
 }
@@ -59,7 +77,14 @@ fn read_own_rubric(columns: &RowColumns<'_, impl Record>) -> Result<Option<Strin
         return Ok(Some(json.to_owned()));
     }
 
-    let texts = as_list(parse_nested(serde_json::from_str(json).unwrap_or_default()));
+    let rubric = parse_nested(serde_json::from_str(json).unwrap_or_default());
+    if let (Value::Object(groups), Value::Object(shares)) = (&rubric, &weights)
+        && let Some(groups) = weighted_groups(groups, shares)
+    {
+        return Ok(Some(groups.to_string()));
+    }
+
+    let texts = as_list(rubric);
     let weights = as_list(weights);
     if texts.len() == weights.len() && texts.iter().all(is_one_criterion) {
         let criteria = texts.iter().zip(&weights).map(|(text, weight)| json!({ "text": text, "weight": weight }));
@@ -73,11 +98,22 @@ fn read_own_rubric(columns: &RowColumns<'_, impl Record>) -> Result<Option<Strin
         return Ok(Some(json.to_owned()));
     }
     let message = format!(
-        "the column {} does not have one weight for each text of the rubric: write the weights into the criteria, or \
+        "the column {} does not have one weight for each text or group of the rubric: write the weights into the criteria, or \
          leave the column out (--column weight=)",
         columns.column("weight")
     );
     Err(ItemErrorKind::Rubric(message).at(RUBRIC_FIELD))
+}
+
+/// Gives each group of criteria the share with its name. Returns `None` if the names differ.
+fn weighted_groups(groups: &Map<String, Value>, shares: &Map<String, Value>) -> Option<Value> {
+    // Parquet gives each row the names of all others, with nulls
+    let mut list = Vec::new();
+    for (name, criteria) in groups.iter().filter(|(_, criteria)| !criteria.is_null()) {
+        let share = shares.get(name).filter(|share| !share.is_null())?;
+        list.push(json!({ "share": share, "criteria": as_list(criteria.clone()) }));
+    }
+    (list.len() == shares.values().filter(|share| !share.is_null()).count()).then_some(Value::Array(list))
 }
 
 fn as_list(value: Value) -> Vec<Value> {

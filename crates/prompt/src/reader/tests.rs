@@ -187,6 +187,13 @@ fn tools_that_only_a_response_lists_are_named() {
     let response = json!({"output": [turn("assistant", "a")], "tools": [{"name": "f"}]});
     let row = json!({"responses_create_params": {"input": "q", "tools": []}, "response": response});
     assert_eq!(read(&row).unread, Part::Tools.into());
+
+    let tools = |name: &str| json!([{"type": "function", "name": name}]);
+    for (name, expected) in [("f", Unread::default()), ("g", Part::Tools.into())] {
+        let request = json!({"input": "q", "tools": tools("f")});
+        let row = json!({"responses_create_params": request, "response": {"output": [], "tools": tools(name)}});
+        assert_eq!(read(&row).unread, expected);
+    }
 }
 
 #[test]
@@ -269,4 +276,28 @@ fn a_rubric_is_found_under_its_published_names() {
         let error = read(&with(row, json!({"rubric": ["a", "b"], "weight": -1}))).rubric.unwrap_err();
         assert!(error.to_string().contains("--column weight="), "{error}");
     }
+}
+
+#[test]
+fn texts_around_another_block_stay_apart() {
+    let text = |text: &str| json!({"type": "text", "text": text});
+    let call = json!({"type": "tool_use", "name": "f", "input": {}});
+    let row = json!({"prompt": "q", "response": [call, text("a"), text("b"), call, text(""), text("c")]});
+    assert_eq!(messages(&row)[1]["content"], "ab\n\nc");
+}
+
+#[test]
+fn a_document_is_a_response_only_after_a_query() {
+    let row = |role| json!({"messages": [turn(role, "q"), turn("document", "a")]});
+    assert_eq!(messages(&row("query")), json!([turn("user", "q"), turn("assistant", "a")]));
+    assert!(read(&row("user")).failures[0].is_some());
+
+    let with_context = json!({"query": "q", "documents": [{"text": "d"}], "conversations": row("query")["messages"]});
+    assert_eq!(messages(&with_context), messages(&row("query")));
+}
+
+#[test]
+fn a_message_keeps_its_end_token() {
+    let row = json!({"prompt": "q", "response": turn("assistant", "a</s>")});
+    assert!(matches!(&read(&row).inputs[..], [Input::Messages(turns)] if turns[1].text() == "a</s>"));
 }

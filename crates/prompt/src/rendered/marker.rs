@@ -13,6 +13,11 @@ const TURN_ENDS: [&str; 16] = [
     "<seed:eos>", "[e~[",
 ];
 
+/// The end tokens of templates that are not parsed.
+const OTHER_ENDS: [&str; 5] = ["<|end_of_turn|>", "[|endofturn|]", "<|eos|>", "<|role_end|>", "<|end_of_sentence|>"];
+/// Tokens that fill a batch after an end token.
+const PADDING: [&str; 3] = ["<pad>", "<|pad|>", "<|finetune_right_pad_id|>"];
+
 /// Names of the assistant in templates, in lower case.
 const ASSISTANT_NAMES: [&str; 5] = ["assistant", "model", "chatbot", "bot", "ai"];
 /// Starts of the assistant's turn that do not have the usual form: those of Mistral, MiniMax, Ling and OpenChat.
@@ -74,6 +79,28 @@ pub fn strip_turn_end(response: &str) -> &str {
         Some((index, last)) if index % 2 == 0 && last.after.trim().is_empty() => last.before,
         _ => response,
     }
+}
+
+/// Removes all known end tokens from a response of any origin. Other tokens stay: they may be the ends of its steps.
+pub(crate) fn strip_response_end(response: &str) -> &str {
+    if !response.trim_end().ends_with(['>', ']', '[']) {
+        return response;
+    }
+
+    // HTML strikes out text with <s> and </s>
+    let after_html = response.rsplit_once("<s>").and_then(|(_, rest)| rest.split_once("</s>"));
+    let mut tail = after_html.map_or(response, |(_, rest)| rest);
+    let start = response.len() - tail.len();
+
+    let ends = END_TOKENS.iter().chain(&TURN_ENDS).chain(&OTHER_ENDS).chain(&PADDING);
+    let mut length = response.len();
+    while let Some(token) = ends.clone().find(|token| tail.trim_end().ends_with(**token)) {
+        tail = &tail[..tail.trim_end().len() - token.len()];
+        if !PADDING.contains(token) {
+            length = start + tail.len();
+        }
+    }
+    &response[..length]
 }
 
 fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> {

@@ -7,8 +7,8 @@ use serde_json::{Map, Value, json};
 use super::RenderVariables;
 use crate::ItemErrorKind;
 use crate::config::{Config, ContentFormat};
+use crate::reader::names::PAIR_ROLES;
 
-const PAIR_ROLES: [&str; 2] = ["query", "document"];
 const CHAT_ROLES: [&str; 2] = ["user", "assistant"];
 const FORMATS: [ContentFormat; 2] = [ContentFormat::Flat, ContentFormat::Structured];
 

@@ -1,4 +1,4 @@
-//! Reserves memory for request bodies from a common budget, with a limit for each tenant, connection and stream.
+//! Reserves memory for requests from a common budget, with a limit for each tenant, connection and stream.
 //!
 //! - Tenants share the budget by the rule of [`shortfall`].
 //! - A connection may hold a quarter and a stream an eighth, but always one message.
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 /// The memory budget. Clones share it.
 #[derive(Clone)]
-pub(super) struct Ledger {
+pub struct Ledger {
     budget: usize,
     state: Arc<Mutex<State>>,
 }
@@ -100,7 +100,7 @@ impl Owner {
 
 impl Ledger {
     /// Creates a budget of this many bytes.
-    pub(super) fn new(budget: usize) -> Self {
+    pub fn new(budget: usize) -> Self {
         Self { budget, state: Arc::default() }
     }
 
@@ -112,6 +112,11 @@ impl Ledger {
     /// Reserves this many bytes, or the maximum of a message if that is less.
     pub(super) fn reserve(&self, owner: &Arc<Owner>, bytes: usize) -> PendingPermit {
         self.reserve_more(owner, 0, bytes)
+    }
+
+    /// Reserves memory to which only the limit of a tenant applies.
+    pub fn reserve_for_tenant(&self, tenant: &str, bytes: usize) -> impl Future<Output = Option<Permit>> + use<> {
+        self.reserve(&Owner::new(tenant.into(), &HeldBytes::default()), bytes)
     }
 
     /// Reserves more bytes for a message that already holds `held_by_message` bytes. Succeeds at once if nothing else is reserved.

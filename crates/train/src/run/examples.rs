@@ -39,12 +39,13 @@ impl TrainingExample {
     /// If the row is not a pair, or a conversation cannot be encoded.
     pub fn encode(row: &Row, encoder: &Encoder, options: &Options, default_margin: f64) -> Result<Self, BadRow> {
         let pair = Comparison::pair_from_row(row)?;
+        let unread = options.messages.check_unread(pair.unread).map_err(|error| row.error(error.to_string()))?;
         let encoded = pair.inputs().into_iter().flat_map(|input| encoder.encode(&input, options).items);
         let encoded: Vec<Encoded> = encoded.collect::<Result<_, _>>().map_err(|error| row.error(error.to_string()))?;
         let ([chosen, rejected], [chosen_turns, rejected_turns]) = (&encoded[..], &pair.responses[..]) else {
             return Err(row.error("it does not have exactly two responses"));
         };
-        (chosen.unread | rejected.unread).warn_once();
+        (unread | chosen.unread | rejected.unread).warn_once();
 
         let margin: f64 = row.get("margin")?.unwrap_or(default_margin);
         if !margin.is_finite() {

@@ -58,7 +58,7 @@ impl ModelWriter<'_> {
             CheckpointSource::Directory(folder) => (folder.canonicalize()?.display().to_string(), None),
             CheckpointSource::Hub { repo, commit, .. } => (repo.clone(), Some(commit)),
         };
-        let modules = if modules.is_empty() { &module_names(self.config) } else { modules };
+        let modules = if modules.is_empty() { &module_names(self.config)? } else { modules };
 
         // PEFT reads null as all layers
         let layer_count = self.config.layers.len();

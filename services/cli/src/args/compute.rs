@@ -3,6 +3,7 @@
 use std::num::NonZeroUsize;
 
 use anyhow::Result;
+use engine::WeightsMemory;
 use model::Compute;
 use shard::pool::PrefixCacheSize;
 
@@ -22,9 +23,18 @@ pub(crate) struct ComputeArgs {
 
     /// Number format of weights and activations [default: f32 on the CPU, bf16 on GPUs]
     ///
-    /// The CPU computes in f32 only. f16 is refused for Gemma-2, whose activations exceed its range.
+    /// The CPU computes in f32 or int16. int16 multiplies the projections of layers in 16-bit integers, which is
+    /// faster on x86-64 and more precise than bf16. f16 is refused for Gemma-2, whose activations exceed its range.
     #[arg(long, value_enum, value_name = "DTYPE")]
     pub(crate) dtype: Option<DtypeName>,
+
+    /// Memory for weights on CPUs; the rest is read from disk for each step [default: auto]
+    ///
+    /// A size such as 8GB bounds the weights of all models of the process. auto keeps all weights in memory if they
+    /// fit, and otherwise takes about half of the free memory. all refuses a model that does not fit. Scores do not
+    /// depend on it.
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) weights_memory: Option<WeightsMemory>,
 
     /// Memory of each rank for prefixes that return, and for conversations longer than a step: a size such as 4GiB,
     /// auto, or 0 for none. Scores do not depend on it [default: auto]

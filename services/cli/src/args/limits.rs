@@ -25,7 +25,7 @@ pub(crate) struct LimitArgs {
 
     /// Side to truncate longer conversations on: left cuts the oldest tokens, right the newest, none refuses them
     /// [default: none]
-    #[arg(long, value_enum, value_name = "SIDE")]
+    #[arg(long, value_enum, value_name = "SIDE", visible_alias = "truncation")]
     pub(crate) truncate: Option<TruncateArg>,
 
     /// Read special tokens in the content of messages (a user who writes <end_of_turn>) as plain text

@@ -7,6 +7,7 @@ mod hub;
 mod limits;
 mod messages;
 mod model;
+mod rubric;
 mod scorer;
 mod values;
 
@@ -18,5 +19,6 @@ pub(crate) use self::limits::TruncateArg;
 pub(crate) use self::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, check_holds, plan_with_steps, step_tokens};
 pub(crate) use self::messages::{MessageArgs, stored_message_options};
 pub(crate) use self::model::ModelArgs;
+pub(crate) use self::rubric::RubricArgs;
 pub(crate) use self::scorer::ScorerArgs;
 pub(crate) use self::values::{parse_column, parse_duration, parse_tenant};

@@ -64,8 +64,9 @@ pub(crate) struct ScorerArgs {
 #[command(
     next_help_heading = "Scores from a gateway",
     group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
+        .arg("allow_varying_bits")
         .args(["tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"])
-        .args(["attention", "nccl_multiprocessors", "max_load_error", "prefix_cache"]))
+        .args(["attention", "nccl_multiprocessors", "max_load_error", "prefix_cache", "weights_memory"]))
 )]
 pub(crate) struct RemoteArgs {
     /// Gateways that compute the scores: http://host:port, https://host:port or host:port

@@ -60,7 +60,7 @@ fn check_bind(settings: &ShardSettings, host: &str) -> Option<Finding> {
     let error = TcpListener::bind((host, 0)).err().filter(|_| settings.ranks().contains(&0))?;
     Some(Finding::error(
         format!("rank 0 cannot listen for the other ranks at {host}: {error}"),
-        "set `advertise` to a local address of this machine (docs/cluster.md#start-shards-and-gateways)",
+        "set `advertise` to a local address of this machine (docs/guide/cluster.md#start-shards-and-gateways)",
     ))
 }
 
@@ -76,7 +76,8 @@ async fn check_random_ports(host: &str) -> Finding {
         };
         return Finding::error(
             format!("{host}: port {port} is unreachable, but ranks may need it to connect: {problem}"),
-            "open all TCP ports between the workers of a replica, and only between them (docs/cluster.md#ports)",
+            "open all TCP ports between the workers of a replica, and only between them \
+             (docs/reference/cluster.md#ports)",
         );
     }
     Finding::ok(format!("{host}: ranks can reach it on any port"))

@@ -23,7 +23,10 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let options = match service.registry().options() {
         Ok(options) => options,
         Err(error) => {
-            return vec![Finding::error(format!("{error:#}"), "correct [registry] (docs/settings.md)")];
+            return vec![Finding::error(
+                format!("{error:#}"),
+                "correct [registry] (docs/reference/generated/settings.md)",
+            )];
         }
     };
 
@@ -57,7 +60,7 @@ fn judge_node(endpoint: &str, state: &Result<NodeState, String>, first_cluster: 
         Err(reason) if ["TLS", "ertificate", "UnknownCA"].iter().any(|word| reason.contains(word)) => Finding::error(
             format!("{endpoint}: {reason}"),
             "use https endpoints, and in [registry] `tls` set `ca` to etcd's authority; add `certificate` and `key` if \
-             etcd requires them (docs/settings.md)",
+             etcd requires them (docs/reference/generated/settings.md)",
         ),
         Err(reason) => Finding::error(
             format!("{endpoint}: {reason}"),
@@ -70,7 +73,7 @@ fn judge_node(endpoint: &str, state: &Result<NodeState, String>, first_cluster: 
         Ok(state) if state.cluster != 0 && Some(state.cluster) != first_cluster => Finding::error(
             format!("{endpoint}: belongs to a different cluster than the previous endpoints"),
             "list nodes of one cluster in [registry] endpoints, and use the same list everywhere \
-             (docs/cluster.md#start-etcd)",
+             (docs/guide/cluster.md#start-etcd)",
         ),
         Ok(state) => judge_healthy_node(endpoint, state),
     }
@@ -132,7 +135,7 @@ fn access_denied(namespace: &str, participle: &str, error: &discovery::Error) ->
     let hint = match error {
         discovery::Error::Refused(_) => {
             "give [registry] a user with a role that can read and write keys in the namespace \
-             (docs/cluster.md#start-etcd)"
+             (docs/guide/cluster.md#start-etcd)"
         }
         _ => "two of three nodes must run and reach each other (docs/runbook.md#assayetcdhasnoleader)",
     };

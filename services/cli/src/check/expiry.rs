@@ -12,7 +12,7 @@ const SECONDS_PER_DAY: u64 = 24 * 3600;
 
 /// Returns the finding for a certificate at the time `now`. `origin` is the setting, or the address that presented it.
 pub(super) fn judge_expiry(origin: &str, expiry: &Expiry, now: SystemTime) -> Finding {
-    let hint = "replace the file: running processes read it again (docs/settings.md#tls)";
+    let hint = "replace the file: running processes read it again (docs/reference/cluster.md#tls)";
     match expiry.end().duration_since(now) {
         Err(_) => Finding::error(format!("{origin}: has expired: {expiry}"), hint),
         Ok(remaining) if remaining < MIN_REMAINING_LIFETIME => Finding::warning(

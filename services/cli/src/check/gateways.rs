@@ -28,7 +28,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
             }
             Err(status) => findings.push(match name.strip_prefix("http://") {
                 Some(address) if speaks_tls(address).await => {
-                    Finding::error(format!("{name}: speaks TLS"), "write https:// (docs/settings.md#tls)")
+                    Finding::error(format!("{name}: speaks TLS"), "write https:// (docs/reference/cluster.md#tls)")
                 }
                 _ => judge_failure(name, &status),
             }),
@@ -52,12 +52,14 @@ async fn query_gateway(endpoint: Endpoint) -> Result<GatewayHealth, Status> {
 fn judge_failure(name: &str, status: &Status) -> Finding {
     let hint = match status.code() {
         Code::Unauthenticated | Code::PermissionDenied => {
-            "set ASSAY_API_KEY to a valid key (docs/tenants.md#what-is-open)"
+            "set ASSAY_API_KEY to a valid key (docs/reference/api.md#what-is-open)"
         }
-        Code::FailedPrecondition => "check the TLS flags --ca, --certificate and --domain (docs/settings.md#tls)",
+        Code::FailedPrecondition => {
+            "check the TLS flags --ca, --certificate and --domain (docs/reference/cluster.md#tls)"
+        }
         _ => {
             "check that a gateway is running there and that this is its client port, 7600 by default \
-             (docs/cluster.md#ports)"
+             (docs/reference/cluster.md#ports)"
         }
     };
     Finding::error(format!("{name}: {}", status_text(status)), hint)

@@ -12,10 +12,11 @@ use super::finding::{Finding, Section};
 use super::machine::kernel_module_version;
 use crate::settings::Devices;
 
-const ERRORS_HINT: &str = "docs/gpu.md#errors";
-const WRONG_KERNEL_HINT: &str = "do not serve on this GPU, and paste this report into an issue (docs/gpu.md#errors)";
+const ERRORS_HINT: &str = "docs/runbook.md#gpu-errors";
+const WRONG_KERNEL_HINT: &str =
+    "do not serve on this GPU, and paste this report into an issue (docs/runbook.md#gpu-errors)";
 const TRANSFER_HINT: &str = "NCCL_DEBUG=INFO shows the cause; try NCCL_P2P_DISABLE=1, or use --replicas instead of \
-                             --tensor-parallel (docs/gpu.md#errors)";
+                             --tensor-parallel (docs/runbook.md#gpu-errors)";
 
 /// Timeout of the checks of kernels. They take seconds, unless a kernel hangs.
 const KERNELS_TIMEOUT: Duration = Duration::from_secs(300);
@@ -94,6 +95,9 @@ fn judge_libraries(cublaslt: &model::Result<String>, nccl: &model::Result<String
         },
     ];
     findings.extend(model::loaded_libraries().into_iter().map(|path| Finding::ok(format!("loaded {path}"))));
+    for skipped in model::skipped_libraries() {
+        findings.push(Finding::warning(skipped, "another copy is loaded instead"));
+    }
     findings
 }
 

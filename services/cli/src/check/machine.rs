@@ -48,7 +48,7 @@ fn check_gpus(settings: &ShardSettings) -> Vec<Finding> {
     let mut findings = Vec::from_iter(driver);
     findings.extend(gpus.iter().map(|compute| check_device(compute, world_size)));
     if let Err(error) = check_nccl(&gpus, world_size) {
-        findings.push(Finding::error(error.to_string(), "docs/gpu.md#errors"));
+        findings.push(Finding::error(error.to_string(), "docs/runbook.md#gpu-errors"));
     }
     findings
 }
@@ -61,7 +61,8 @@ async fn check_listen_address(listen: &str, tls: Option<&ServerTls>) -> Finding 
         Err(error) if error.kind() == ErrorKind::AddrInUse => check_address_in_use(listen, tls).await,
         Err(error) => Finding::error(
             format!("cannot listen on {listen}: {error}"),
-            "set listen to an address of this machine, or to 0.0.0.0 for all interfaces (docs/settings.md)",
+            "set listen to an address of this machine, or to 0.0.0.0 for all interfaces \
+             (docs/reference/generated/settings.md)",
         ),
     }
 }
@@ -72,7 +73,8 @@ async fn check_address_in_use(listen: &str, tls: Option<&ServerTls>) -> Finding 
     let foreign_process = || {
         Finding::error(
             format!("{listen} is in use, but not by a service with these settings"),
-            "find the process with `ss -ltnp` and stop it, or give --listen another port (docs/cluster.md#ports)",
+            "find the process with `ss -ltnp` and stop it, or give --listen another port \
+             (docs/reference/cluster.md#ports)",
         )
     };
 
@@ -86,7 +88,8 @@ async fn check_address_in_use(listen: &str, tls: Option<&ServerTls>) -> Finding 
                     "{listen}: the running service uses a different certificate than the one in {}",
                     tls.certificate.display()
                 ),
-                "if this lasts for more than some seconds, its log says why it cannot reload the file (docs/settings.md#tls)",
+                "if this lasts for more than some seconds, its log says why it cannot reload the file \
+                 (docs/reference/cluster.md#tls)",
             )
         }
         Ok(Ok(_)) => running,
@@ -114,8 +117,8 @@ pub(super) fn kernel_module_version() -> Option<String> {
 fn check_device(compute: &Compute, world_size: usize) -> Finding {
     match compute.check_start(world_size) {
         Ok(None) => Finding::ok(format!("{} can be used", compute.device)),
-        Ok(Some(warning)) => Finding::warning(format!("{}: {warning}", compute.device), "docs/gpu.md#errors"),
-        Err(error) => Finding::error(format!("{}: {error}", compute.device), "docs/gpu.md#errors"),
+        Ok(Some(warning)) => Finding::warning(format!("{}: {warning}", compute.device), "docs/runbook.md#gpu-errors"),
+        Err(error) => Finding::error(format!("{}: {error}", compute.device), "docs/runbook.md#gpu-errors"),
     }
 }
 

@@ -74,7 +74,7 @@ fn judge_unusable(name: &str, error: &Error) -> Finding {
         }
         Some(error) if is_not_cached(error) => Finding::warning(
             format!("{name}: is not on this machine, and will be downloaded at startup"),
-            "to download it once for all processes, see docs/kubernetes.md#2-a-model",
+            "to download it once for all processes, see docs/guide/kubernetes.md#2-a-model",
         ),
         _ => Finding::error(format!("{name}: {error:#}"), "`assay inspect --model ...` shows how a model is read"),
     }
@@ -122,7 +122,7 @@ impl ReadSpeed {
         if seconds < SLOW_LOAD_SECONDS {
             Finding::ok(text)
         } else {
-            Finding::warning(text, "keep the model on a local disk (docs/kubernetes.md#2-a-model)")
+            Finding::warning(text, "keep the model on a local disk (docs/guide/kubernetes.md#2-a-model)")
         }
     }
 }

@@ -29,12 +29,12 @@ struct ProbeFailure {
 const NOT_LISTENING_HINT: &str =
     "nothing listens there: start that process, or check its log for why it exited (docs/runbook.md#assayworkerwaits)";
 const UNREACHABLE_HINT: &str = "check its address (`advertise`, or else `listen`), and that firewalls and network policies \
-    allow the port (docs/cluster.md#ports)";
+    allow the port (docs/reference/cluster.md#ports)";
 const SILENT_HINT: &str = "a process listens there but does not respond: restart it if it hangs, and use TLS \
-                      on both sides or on none (docs/settings.md#tls)";
+                      on both sides or on none (docs/reference/cluster.md#tls)";
 /// Hint for a process that rejects this side's certificate, or whose certificate this side rejects.
 pub(super) const UNTRUSTED_HINT: &str =
-    "correct [shards.client] in the gateway's settings, or [tls] in the shard's (docs/settings.md#tls)";
+    "correct [shards.client] in the gateway's settings, or [tls] in the shard's (docs/reference/cluster.md#tls)";
 
 /// Number of attempts. The reason of a closed connection can get lost on the way; a retry usually receives it.
 const MAX_ATTEMPTS: usize = 3;

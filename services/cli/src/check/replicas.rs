@@ -172,7 +172,7 @@ fn judge_addresses(ranks: &[Rank]) -> Vec<Finding> {
         findings.push(Finding::error(
             text,
             "give each worker `--advertise HOST:PORT` with the address that others connect to \
-             (docs/cluster.md#start-shards-and-gateways)",
+             (docs/guide/cluster.md#start-shards-and-gateways)",
         ));
     }
     findings
@@ -242,7 +242,7 @@ fn judge_rank_owner(settings: &ShardSettings, rank: &Rank) -> Option<Finding> {
         Finding::error(
             format!("{text}, but these settings are for {address}"),
             "two workers have the same name: give each its own --replica or --ranks \
-             (docs/cluster.md#start-shards-and-gateways)",
+             (docs/guide/cluster.md#start-shards-and-gateways)",
         )
     })
 }

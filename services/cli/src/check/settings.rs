@@ -10,7 +10,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
         Some(Ok(service)) => service,
         Some(Err(reason)) => {
             let hint = "`assay config show gateway` and `assay config show shard` explain every setting \
-                        (docs/settings.md)";
+                        (docs/reference/generated/settings.md)";
             return vec![Finding::error(reason, hint)];
         }
     };

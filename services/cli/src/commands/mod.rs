@@ -1,23 +1,23 @@
 //! The tree of all commands. Each command defines its flags in its own folder.
 
+mod help;
 mod listing;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 pub(crate) use self::listing::list_commands;
 #[cfg(feature = "research")]
 use crate::research;
 use crate::{check, inspect, judges, keys, plan, remote, score, serve};
 
-/// Scores conversations with reward models. Scores are raw logits, equal to Hugging Face's, with the same bits in any
-/// batch.
+/// Scores conversations with reward models and judges, with the same bits in any batch.
 #[derive(Debug, Parser)]
 #[command(version, propagate_version = true)]
 pub(crate) struct Args {
     /// Log level on standard error: error, warn, info or debug, or a filter such as warn,checkpoint=debug [default:
     /// warn; for services the level of their settings, or info]
-    #[arg(long, global = true, env = "ASSAY_LOG", value_name = "FILTER", hide_env = true)]
+    #[arg(long, global = true, env = "ASSAY_LOG", value_name = "FILTER", hide_env = true, display_order = 900)]
     pub(crate) log: Option<String>,
 
     #[command(subcommand)]
@@ -61,6 +61,16 @@ pub(crate) enum Command {
     /// List all commands and their arguments, for tests
     #[command(hide = true)]
     Commands,
+}
+
+/// Parses the arguments of the process. Exits after a wrong call, and after printing the help.
+pub(crate) fn parse() -> Args {
+    let parsed = command().try_get_matches().and_then(|matches| Args::from_arg_matches(&matches));
+    parsed.unwrap_or_else(|error| add_suggestion(error).exit())
+}
+
+fn command() -> clap::Command {
+    help::arrange(Args::command())
 }
 
 /// Adds a suggestion to the errors of common mistakes.

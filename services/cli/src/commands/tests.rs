@@ -76,3 +76,24 @@ fn examples_and_tables_of_the_help_fit_into_100_columns() {
     }
     assert!(too_wide.is_empty(), "{too_wide:#?}");
 }
+
+#[test]
+fn every_command_is_in_a_group() {
+    let help = command().render_help().to_string();
+    for subcommand in command().get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        assert!(help.contains(&format!("\n  {subcommand} ")), "add {subcommand} to COMMAND_GROUPS");
+    }
+}
+
+#[test]
+fn every_summary_fits_a_screen() {
+    let mut assay = command().term_width(100);
+    assay.build();
+
+    let mut commands = vec![assay];
+    while let Some(mut command) = commands.pop() {
+        let summary = command.render_help().to_string();
+        assert!(summary.lines().count() <= 40, "move flags under a heading:\n{summary}");
+        commands.extend(command.get_subcommands().cloned());
+    }
+}

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::ColorChoice;
 
-use crate::args::{ComputeArgs, LimitArgs, ModelArgs, parse_column};
+use crate::args::{ComputeArgs, LimitArgs, ModelArgs, RubricArgs, parse_column};
 
 /// Show a model's properties, the tokens that it reads, or the score after each token
 ///
@@ -26,10 +26,16 @@ pub(crate) struct Inspect {
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column, requires = "input")]
     pub(crate) columns: Vec<(String, String)>,
 
+    #[command(flatten)]
+    pub(crate) rubric: RubricArgs,
+
     /// Load the model, and show how the score changes after each token of the response
     ///
     /// This shows where the model changes its mind, not why. Most reward models are trained only on the last token, so
     /// earlier scores can be noise, and removing a token need not undo its change.
+    ///
+    /// --json adds `score`, `score_before`, and `token_scores` with `position`, `text`, `score` and `change`. Texts,
+    /// token ids and truncated conversations are shown from their second token.
     #[arg(long, requires = "input", conflicts_with = "judge")]
     pub(crate) token_scores: bool,
 

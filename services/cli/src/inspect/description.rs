@@ -149,7 +149,7 @@ impl Description {
             model: checkpoint.source.to_string(),
             adapter: checkpoint.adapter.as_ref().map(|adapter| adapter.config.display().to_string()),
             adapters,
-            architecture: config.blueprint.name,
+            architecture: config.backbone.name(),
             readout: ReadoutDescription::new(model, &model.main, encoder)?,
             outputs: config.output_names(),
             layers: config.layers.len(),
@@ -166,7 +166,7 @@ impl Description {
             sliding_rope_theta: config.ropes.get(1).map(|rope| rope.theta),
             parameters: config.parameters(),
             bytes_of_rank: computes.first().map_or(0, weight_bytes),
-            dtype: computes.first().map(|compute| compute.dtype.to_string()).unwrap_or_default(),
+            dtype: computes.first().map(Compute::dtype_name).unwrap_or_default(),
             ranks,
             vocabulary: config.vocab,
             limit: model.main.default_limit,
@@ -270,7 +270,7 @@ impl fmt::Display for Description {
 fn adapter_bytes(variant: &Variant, computes: &[Compute]) -> Result<usize> {
     let Some(adapter) = &variant.adapter else { return Ok(0) };
     match computes.first().filter(|compute| compute.device != Device::Cpu) {
-        Some(gpu) => Ok(AdapterRanks::read(adapter)?.gpu_bytes(&variant.config, computes.len(), gpu.dtype)),
+        Some(gpu) => Ok(AdapterRanks::read(adapter)?.gpu_bytes(&variant.config, computes.len(), gpu.dtype)?),
         None => Ok(model::adapter_bytes(adapter)?),
     }
 }

@@ -49,8 +49,10 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
         judge: model.checked_judge()?,
         options,
         names: ColumnNames(args.columns.clone()),
+        rubric: args.rubric.json(),
         steps,
     };
+    args.rubric.check_model(reader.judge.is_some())?;
     if args.token_scores {
         return token_scores::run(args, reader, path);
     }

@@ -41,6 +41,7 @@ impl CacheDescription {
             world_size: computes.len(),
             threads: 1,
             computes: computes.to_vec(),
+            placement: shard::Placement::default(),
         };
         let sizer = ranks.pool_sizer();
         let wanted = sizer.wanted(size);

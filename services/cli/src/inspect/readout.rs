@@ -50,10 +50,10 @@ impl ReadoutDescription {
             Some(selected) => {
                 format!("that of {} ({}), from {}", selected.head.source, selected.head.id, selected.origin)
             }
-            None if variant.config.bidirectional.is_some() && encoder.template_source().is_none() => {
+            None if variant.config.backbone.is_encoder() && encoder.template_source().is_none() => {
                 "that of an encoder model: the prompt and the response are a pair of texts".to_owned()
             }
-            None if variant.config.bidirectional.is_some() => {
+            None if variant.config.backbone.is_encoder() => {
                 "that of an encoder model: the chat template writes a single text".to_owned()
             }
             None if variant.config.output == Output::Labels => {
@@ -68,7 +68,7 @@ impl ReadoutDescription {
             rule,
             tokenizer_class: encoder.tokenizer_class(),
             bos: encoder.bos_rule().to_string(),
-            end_of_text: match variant.config.bidirectional {
+            end_of_text: match variant.config.backbone.encoder() {
                 Some(_) => "the tokenizer's separator, behind each text".to_owned(),
                 None => encoder.end_rule().to_string(),
             },
@@ -94,8 +94,8 @@ impl ReadoutDescription {
 
 /// Returns the head with its tensors. A language model is no error, because its features and tokens can be read.
 fn describe_head(model: &OpenModel, variant: &Variant) -> Result<Option<String>> {
-    if variant.config.bidirectional.is_some() {
-        return Ok(Some(format!("that of {}", variant.config.blueprint.class())));
+    if variant.config.backbone.is_encoder() {
+        return Ok(Some(format!("that of {}", variant.config.backbone.class())));
     }
     if variant.config.output == Output::Labels {
         return Ok(Some("that of the language model, read at the labels of a judge".to_owned()));

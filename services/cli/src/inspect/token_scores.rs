@@ -94,6 +94,7 @@ fn to_job_row(tokens: ConversationTokens) -> JobRow<ConversationTokens> {
         inputs,
         step_positions: positions.map(|position| position as u32).collect(),
         rubric: Ok(None),
+        source: None,
         unread: Unread::default(),
     }
 }

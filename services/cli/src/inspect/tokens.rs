@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use judge::{Judge, Question, Questionnaire, Subject};
+use judge::{Judge, Question, Questionnaire, Rubric, Subject};
 use prompt::{
     Bos, ColumnNames, Conversations, Encoded, Encoder, Input, ItemError, Options, Part, Pooling, Steps, Unread,
 };
-use records::{Rows, Unparsed};
+use records::{Row, Rows, Unparsed};
 use serde::Serialize;
 
 /// Responses that show where a prompt ends: there, a conversation differs from one of them, whatever its response is.
@@ -60,6 +60,8 @@ pub(super) struct TokenReader {
     pub(super) judge: Option<Arc<Judge>>,
     pub(super) options: Options,
     pub(super) names: ColumnNames,
+    /// The JSON of the rubric that replaces those of the rows.
+    pub(super) rubric: Option<String>,
     /// The rule for the positions to show.
     pub(super) steps: Steps,
 }
@@ -85,10 +87,11 @@ impl TokenReader {
 
     /// Returns the conversations of a row, or a single entry with an error if the row as a whole cannot be read.
     fn read_row(&self, row: Unparsed) -> Vec<ConversationTokens> {
-        let Conversations { failures, inputs, rubric, mut unread, .. } = match row.parse() {
-            Ok(row) => Conversations::from_row(&row, &self.names),
+        let row = match row.parse() {
+            Ok(row) => row,
             Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
         };
+        let Conversations { failures, inputs, rubric, mut unread, .. } = Conversations::from_row(&row, &self.names);
         if let ([Some(error)], []) = (&failures[..], &inputs[..]) {
             return vec![ConversationTokens::failed(error.to_string())];
         }
@@ -96,14 +99,14 @@ impl TokenReader {
         if self.judge.is_none() && rubric != Ok(None) {
             unread.insert(Part::Rubric);
         }
-        let unread = match self.options.messages.check_unread(unread) {
+        let unread = match self.options.messages.check_unread(self.encoder.unread_of_row(unread, inputs.first())) {
             Ok(unread) => unread,
             Err(error) => return vec![ConversationTokens::failed(error.to_string())],
         };
 
         // `failures` has a slot for each conversation. Those without a failure are encoded, in the same order.
         let mut encoded = inputs.iter().flat_map(|input| match &self.judge {
-            Some(judge) => self.read_questions(judge, input, &rubric),
+            Some(judge) => self.read_questions(judge, input, self.read_rubric(judge, &row, rubric.clone())),
             None => self.read_input(input).into_iter().map(|tokens| vec![tokens]).collect(),
         });
         let mut conversations = Vec::new();
@@ -120,15 +123,25 @@ impl TokenReader {
         conversations
     }
 
+    fn read_rubric(
+        &self,
+        judge: &Judge,
+        row: &Row,
+        of_row: Result<Option<String>, ItemError>,
+    ) -> Result<Option<Rubric>, ItemError> {
+        let json = if self.rubric.is_some() { self.rubric.clone() } else { of_row? };
+        judge.read_row(&json.unwrap_or_default(), |name| prompt::find_column(row.text().as_bytes(), name))
+    }
+
     /// Returns the questions that a judge asks about each conversation of an input.
     fn read_questions(
         &self,
         judge: &Judge,
         input: &Input,
-        rubric: &Result<Option<String>, ItemError>,
+        rubric: Result<Option<Rubric>, ItemError>,
     ) -> Vec<Vec<ConversationTokens>> {
         let ask = || {
-            let rubric = judge.read_rubric(&rubric.clone()?.unwrap_or_default())?;
+            let rubric = rubric?;
             judge.ask(
                 &self.encoder,
                 Subject { input, rubric: rubric.as_ref(), is_state: false },

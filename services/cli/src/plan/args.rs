@@ -23,6 +23,23 @@ use crate::settings::OutputKind;
 ///     assay bench --endpoint URL --concurrency 512 --tokens 1024 --json bench.json --gpu h200
 ///     assay plan ... --bench bench.json
 ///
+/// A file of another model or GPU is refused, and so is a speed below 1 % of the datasheet's.
+///
+///     REPLICAS  enough for the rate at 80 % of their speed, since requests arrive at random
+///     GIB/GPU   weights, adapters, the buffers of a full step, and those of NCCL
+///     CACHE     the prefix cache on a GPU that no other program uses
+///     LONGEST   the model's limit, or what the cache holds if that is less; at least one step
+///     TOKENS/S  as clients count them: a prompt counts once for each response
+///     BUSY      the load as a share of the speed
+///     PRICE     of all GPUs, idle or not; without --rate they count as always busy
+///     SPEED     estimated: 60 % of the roofline, which adds up the times of operations, memory
+///               traffic and transfers; measured: from --bench; scaled: that, times the ratio
+///               of the two layouts' rooflines
+///     LACKS     the memory or the GPUs that are missing for this row
+///
+/// For a judge, add the tokens of wording and criteria to --response-tokens. With adapters, the
+/// speed is that of conversations which all use one.
+///
 /// Nothing is loaded or downloaded, and no GPU is needed. The exit status is 1 if no layout is
 /// possible.
 #[derive(Debug, clap::Args)]

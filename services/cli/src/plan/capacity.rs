@@ -111,7 +111,7 @@ const BF16_BYTES: f64 = 2.0;
 const GIB: f64 = (1u64 << 30) as f64;
 
 /// Returns the possible splits of the model over GPUs.
-pub(super) fn layouts(config: &Config, request: &PlanRequest) -> Vec<Layout> {
+pub(super) fn layouts(config: &Config, request: &PlanRequest) -> model::Result<Vec<Layout>> {
     let possible = RANK_COUNTS.into_iter().filter(|ranks| config.check_world_size(*ranks).is_ok());
     possible.map(|ranks| Layout::new(config, ranks, request)).collect()
 }
@@ -213,10 +213,10 @@ impl Speed {
 // === impl Layout ===
 
 impl Layout {
-    fn new(config: &Config, ranks: usize, request: &PlanRequest) -> Self {
+    fn new(config: &Config, ranks: usize, request: &PlanRequest) -> model::Result<Self> {
         let PlanRequest { gpu, work, step_tokens, speed, .. } = request;
         let adapters = vec![AdapterRanks::Uniform(request.adapter_rank); request.adapter_count];
-        let memory = Footprint::new(config, ranks, Dtype::Bf16, *step_tokens, &adapters).total() as f64 / GIB;
+        let memory = Footprint::new(config, ranks, Dtype::Bf16, *step_tokens, &adapters)?.total() as f64 / GIB;
 
         // Throughput and load are in tokens per second.
         let tokens = work.tokens() as f64;
@@ -234,7 +234,7 @@ impl Layout {
         let missing_gpus = request.gpus.filter(|available| *available < gpus).map(|available| gpus - available);
         let lacks = missing_memory(memory, gpu).or_else(|| missing_gpus.map(|missing| format!("GPUs: {missing}")));
 
-        Self {
+        Ok(Self {
             tensor_parallel: ranks,
             memory,
             prefix_cache_memory: 0.0,
@@ -249,20 +249,20 @@ impl Layout {
             gpu_hours_per_million_tokens: gpu_hours,
             price_per_million_tokens: request.price.map(|price| price * gpu_hours),
             lacks,
-        }
+        })
     }
 
     /// Adds the memory of another model that the same shards serve.
-    pub(super) fn with_other_model(self, name: &str, other: &Config, request: &PlanRequest) -> Self {
+    pub(super) fn with_other_model(self, name: &str, other: &Config, request: &PlanRequest) -> model::Result<Self> {
         let ranks = self.tensor_parallel;
         if other.check_world_size(ranks).is_err() {
             let lacks = self.lacks.or_else(|| Some(format!("{name} with {ranks} ranks")));
-            return Self { lacks, ..self };
+            return Ok(Self { lacks, ..self });
         }
 
-        let bytes = Footprint::new(other, ranks, Dtype::Bf16, request.step_tokens, &[]).total();
+        let bytes = Footprint::new(other, ranks, Dtype::Bf16, request.step_tokens, &[])?.total();
         let memory = self.memory + bytes as f64 / GIB;
-        Self { memory, lacks: missing_memory(memory, &request.gpu).or(self.lacks), ..self }
+        Ok(Self { memory, lacks: missing_memory(memory, &request.gpu).or(self.lacks), ..self })
     }
 
     /// Adds the prefix cache, after the memory of all `models` that the shards serve. Each of them has one.

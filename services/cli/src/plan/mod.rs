@@ -61,10 +61,13 @@ fn build_report(args: &Plan) -> Result<PlanReport> {
         request.speed = measure().with_context(|| path.display().to_string())?;
     }
 
-    let mut layouts = layouts(&config, &request);
+    let mut layouts = layouts(&config, &request)?;
     for other in &args.beside {
         let (name, other) = models::find(other, Output::Score)?;
-        layouts = layouts.into_iter().map(|layout| layout.with_other_model(&name, &other, &request)).collect();
+        layouts = layouts
+            .into_iter()
+            .map(|layout| layout.with_other_model(&name, &other, &request))
+            .collect::<Result<_, _>>()?;
     }
 
     let add_cache =

@@ -1,4 +1,4 @@
-//! Tests that docs/plan.md shows the real output.
+//! Tests that docs/guide/gpu.md shows the real output.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::commands::{Args, Command};
 
 #[test]
 fn the_documented_example_matches_the_output() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/plan.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/guide/gpu.md");
     let page = std::fs::read_to_string(page).unwrap();
     let call = page.split("```sh\n").nth(1).unwrap().split("```").next().unwrap().replace('\\', "");
 

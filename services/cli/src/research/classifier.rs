@@ -22,7 +22,7 @@ impl Classifier {
         let sources = Sources { vocab_size, ..text_files(&backbone.checkpoint)? };
 
         Ok(Self {
-            class: backbone.config.blueprint.class(),
+            class: backbone.config.backbone.class(),
             other_head_fields: architecture::head_fields().collect(),
             // scores are computed without padding, so this is a token that no conversation ends with
             padding: Padding::choose_if_missing(&sources)?,

@@ -54,7 +54,7 @@ fn messages_text(options: MessageOptions) -> String {
 }
 
 fn compute_text(compute: &ComputeArgs) -> String {
-    let ComputeArgs { device, dtype, gpu, prefix_cache: _ } = compute;
+    let ComputeArgs { device, dtype, gpu, prefix_cache: _, weights_memory: _ } = compute;
     let device = option_text(device.as_ref().map(devices_text));
     let dtype = option_text(dtype.map(dtype_text));
     // the prefix cache and the other options of GPUs change no bits
@@ -62,8 +62,9 @@ fn compute_text(compute: &ComputeArgs) -> String {
         AttentionKernel::Fast => "",
         AttentionKernel::Plain => ", attention: Plain",
     };
+    let bits = if gpu.options().allow_varying_bits { ", bits: Varying" } else { "" };
 
-    format!("ComputeArgs {{ device: {device}, dtype: {dtype}{attention} }}")
+    format!("ComputeArgs {{ device: {device}, dtype: {dtype}{attention}{bits} }}")
 }
 
 fn option_text(value: Option<impl Display>) -> String {
@@ -97,6 +98,7 @@ fn dtype_text(dtype: DtypeName) -> &'static str {
         DtypeName::F32 => "F32",
         DtypeName::Bf16 => "Bf16",
         DtypeName::F16 => "F16",
+        DtypeName::Int16 => "Int16",
     }
 }
 

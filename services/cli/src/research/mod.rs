@@ -7,6 +7,7 @@ mod decontaminate;
 mod eval;
 mod fit;
 mod identity;
+mod new_folder;
 mod parallel;
 mod recipe;
 #[cfg(feature = "train")]
@@ -21,6 +22,8 @@ use anyhow::{Result, ensure};
 use clap::Subcommand;
 use records::{BadRows, Writer};
 use serde::{Deserialize, Serialize};
+
+use self::new_folder::remove_after_failure;
 
 /// The research commands.
 #[derive(Debug, Subcommand)]
@@ -44,13 +47,16 @@ struct InputFile {
 /// Runs a research command.
 pub(crate) fn run(command: &Command) -> Result<ExitCode> {
     match command {
-        Command::Eval(args) => eval::run(args),
-        Command::Curate(args) => curate::run(args),
-        Command::Decontaminate(args) => decontaminate::run(args),
-        Command::Fit(args) => fit::run(args),
+        Command::Eval(args) => match &args.output {
+            Some(folder) => remove_after_failure(folder, || eval::run(args)),
+            None => eval::run(args),
+        },
+        Command::Curate(args) => remove_after_failure(&args.output, || curate::run(args)),
+        Command::Decontaminate(args) => remove_after_failure(&args.output, || decontaminate::run(args)),
+        Command::Fit(args) => remove_after_failure(&args.output, || fit::run(args)),
         Command::Recipe(args) => recipe::run(args),
         #[cfg(feature = "train")]
-        Command::Train(args) => train::run(args),
+        Command::Train(args) => remove_after_failure(&args.output, || train::run(args)),
     }
 }
 

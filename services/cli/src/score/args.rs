@@ -2,9 +2,11 @@
 
 #![allow(rustdoc::broken_intra_doc_links, reason = "these doc comments are the text of --help, with brackets")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use crate::args::{ScorerArgs, parse_column};
+use anyhow::{Result, bail, ensure};
+
+use crate::args::{RubricArgs, ScorerArgs, parse_column};
 use crate::settings::OutputKind;
 
 /// Score conversations from JSON Lines, JSON, CSV or Parquet
@@ -35,8 +37,12 @@ use crate::settings::OutputKind;
 ///
 /// With --endpoint a gateway computes the scores. They are the same, and no model is loaded here.
 #[derive(Debug, clap::Args)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, mut_arg("model", |model| model.required_unless_present("positional_model")))]
 pub(crate) struct Score {
+    /// Model that scores, the same as --model
+    #[arg(value_name = "MODEL", value_parser = parse_model)]
+    positional_model: Option<String>,
+
     /// Conversations: files, folders, patterns such as 'data/train-*.parquet', or owner/name for a dataset on the
     /// Hugging Face hub; - is standard input
     #[arg(long, default_value = "-", value_name = "FILE", num_args = 1..)]
@@ -75,10 +81,32 @@ pub(crate) struct Score {
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column)]
     pub(crate) columns: Vec<(String, String)>,
 
+    #[command(flatten)]
+    pub(crate) rubric: RubricArgs,
+
     /// Write counts, times and the fingerprint to this file, as JSON
+    ///
+    /// The fields are `conversations` (with a score), `failed`, `low_mass` (if any), `input_tokens`, `computed_tokens`
+    /// (shared prefixes count once), `reused_tokens` (from the prefix cache), `steps`, `load_seconds`, `seconds`,
+    /// `tokens_per_second` and `fingerprint`.
     #[arg(long, value_name = "FILE")]
     pub(crate) stats: Option<PathBuf>,
 
     #[command(flatten)]
     pub(crate) scorer: ScorerArgs,
+}
+
+impl Score {
+    /// Returns the source of the scores.
+    pub(super) fn scorer(&self) -> Result<ScorerArgs> {
+        match (&self.positional_model, &self.scorer.model) {
+            (Some(argument), Some(_)) => bail!("--model already names the model: use --input {argument}"),
+            (positional, flag) => Ok(ScorerArgs { model: positional.clone().or(flag.clone()), ..self.scorer.clone() }),
+        }
+    }
+}
+
+fn parse_model(argument: &str) -> Result<String> {
+    ensure!(!Path::new(argument).is_file(), "a file is no model: use --input {argument}");
+    Ok(argument.to_owned())
 }

@@ -95,8 +95,10 @@ impl FileJob {
         let accepts_mixed_versions = plan.accepts_mixed_versions();
         let (client, mut scorer) = plan.connect().await?;
         let model = client.model().clone();
+        input.rubric.check_model(!model.judge.is_empty())?;
 
-        let progress = if writes_to_terminal { Progress::hidden() } else { Progress::new(input.size()) };
+        let progress =
+            if writes_to_terminal { Progress::hidden() } else { Progress::new(input.size(), scorer.counters()) };
         stats_file.as_ref().map(clear_stats).transpose()?;
         if scores.is_resumable() {
             let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
@@ -180,6 +182,7 @@ fn header(input: &JobInput, judge: &str, fingerprint: &str, settings: ScoreSetti
         input_hashes: files.iter().map(|file| records::sha256(file)).collect::<Result<_, _>>()?,
         columns: input.columns.clone(),
         judge: judge.to_owned(),
+        rubric: input.rubric.json(),
         fingerprint: fingerprint.to_owned(),
         settings,
     }))

@@ -14,6 +14,7 @@ use prompt::ColumnNames;
 use records::{Rows, Unparsed};
 
 use super::STANDARD_STREAM;
+use crate::args::RubricArgs;
 use crate::sources;
 
 /// An input whose files have been found and checked.
@@ -22,6 +23,7 @@ pub(super) struct JobInput {
     pub(super) name: PathBuf,
     /// Pairs of a default name and the column that is read in its place.
     pub(super) columns: Vec<(String, String)>,
+    pub(super) rubric: RubricArgs,
     /// The metadata of each file, or of the pipe.
     pub(super) metadata: Vec<Metadata>,
     source: RowSource,
@@ -70,13 +72,14 @@ impl JobInput {
         }
 
         let name = files.first().cloned().unwrap_or_default();
-        Ok(Self { name, columns: Vec::new(), metadata, source: RowSource::Files(files) })
+        Ok(Self { name, columns: Vec::new(), rubric: RubricArgs::default(), metadata, source: RowSource::Files(files) })
     }
 
     fn from_pipe(name: &Path, pipe: File) -> Result<Self> {
         Ok(Self {
             name: name.to_owned(),
             columns: Vec::new(),
+            rubric: RubricArgs::default(),
             metadata: vec![pipe.metadata()?],
             source: RowSource::Pipe { pipe, name: name.display().to_string() },
         })
@@ -88,6 +91,10 @@ impl JobInput {
 
     pub(super) fn with_columns(self, columns: Vec<(String, String)>) -> Self {
         Self { columns, ..self }
+    }
+
+    pub(super) fn with_rubric(self, rubric: RubricArgs) -> Self {
+        Self { rubric, ..self }
     }
 
     /// Returns the files; `None` for a pipe.
@@ -109,6 +116,7 @@ impl JobInput {
         skipped_rows: usize,
         progress: Arc<ReadProgress>,
     ) -> impl Iterator<Item = JobRow<InputRow>> + Send {
+        let rubric = self.rubric.json();
         let columns = ColumnNames(self.columns);
         let file_bytes = Arc::new(AtomicU64::new(0));
         let rows: Box<dyn Iterator<Item = Unparsed> + Send> = match self.source {
@@ -118,7 +126,7 @@ impl JobInput {
 
         rows.skip(skipped_rows).map(move |row| {
             progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
-            job::parse_row(row, &columns)
+            job::parse_row(row, &columns).with_rubric(rubric.as_deref())
         })
     }
 }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
-use engine::{InProcessCluster, ModelSpec, ReplicaSpec};
+use engine::{InProcessCluster, ModelSpec, ReplicaSpec, WeightsMemory};
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
 
+use super::progress::show_loading;
 use crate::args::{ScorerArgs, check_holds, plan_with_steps};
 use crate::connection::TOO_LONG_HINT;
 use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardSettings};
@@ -53,7 +54,7 @@ pub(super) struct ClusterPlan {
 pub(crate) struct LocalCluster {
     cluster: InProcessCluster,
     /// The counters of the work that the replica has done.
-    computed: Vec<Arc<StepCounters>>,
+    pub(super) computed: Vec<Arc<StepCounters>>,
     /// The hint for a conversation that is too long.
     pub(super) too_long_hint: &'static str,
 }
@@ -83,6 +84,7 @@ impl ClusterPlan {
         };
 
         let mut worker = model.host(&replica, &hub)?;
+        replica.weights.place(&mut worker.configured)?;
         engine::memory::check_prefix_caches_fit(&worker.configured)?;
         if let Some(options) = &worker.configured {
             check_holds(max_length, options, &[options])?;
@@ -113,13 +115,16 @@ impl ClusterPlan {
     /// Returns the number format of weights and activations.
     pub(super) fn dtype(&self) -> Option<String> {
         let options = self.worker.configured.as_ref()?;
-        options.ranks.computes.first().map(|compute| compute.dtype.to_string())
+        options.ranks.computes.first().map(model::Compute::dtype_name)
     }
 
     /// Loads the weights and returns the gateway's endpoint.
     pub(super) async fn start(self) -> Result<(LocalCluster, Endpoint)> {
+        let is_slow = self.worker.configured.as_ref().is_some_and(|worker| worker.ranks.placement.reads_from_disk());
         let (mut cluster, computed) = InProcessCluster::start(vec![vec![self.worker]], self.gateway).await?;
+        let progress = is_slow.then(|| show_loading(computed.clone()));
         cluster.ready().await?;
+        drop(progress);
 
         let network = cluster.listen(GATEWAY_ADDRESS).await?;
         let endpoint = Endpoint::new("this process", network, GATEWAY_ADDRESS);
@@ -137,6 +142,7 @@ fn replica_spec(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<ReplicaS
         gpu: args.compute.gpu,
         threads: args.threads,
         max_batch_tokens: step_tokens,
+        weights_memory: args.compute.weights_memory.unwrap_or(WeightsMemory::Auto),
         prefix_cache: args.compute.prefix_cache.unwrap_or_default(),
         ..ShardSettings::default()
     };

@@ -31,9 +31,10 @@ pub(crate) use self::hints::{explain_client_error, explain_job_error};
 use self::input::JobInput;
 #[cfg(feature = "research")]
 pub(crate) use self::progress::Progress;
+pub(crate) use self::progress::show_loading;
 #[cfg(feature = "research")]
 pub(crate) use self::scorer::Scorer;
-pub(crate) use self::scorer::ScorerPlan;
+pub(crate) use self::scorer::{ScorerPlan, request_options};
 use crate::{connection, sources};
 
 /// The path that stands for standard input or standard output.
@@ -53,20 +54,21 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 async fn score(args: &Args) -> Result<job::ScoreStats> {
     // find all errors of the call before anything is loaded, connected or overwritten
-    let output = args.output_kind.for_judge(args.scorer.readout.judge.is_some())?;
-    let spec = args.scorer.spec().with_output(output.into());
-    let plan = ScorerPlan::new(&args.scorer, &spec)?.with_long_conversations();
+    let scorer = args.scorer()?;
+    let output = args.output_kind.for_judge(scorer.readout.judge.is_some())?;
+    let spec = scorer.spec().with_output(output.into());
+    let plan = ScorerPlan::new(&scorer, &spec)?.with_long_conversations();
     let plan = plan.with_options(args.normalize, args.step_token.as_deref());
 
     let input = if args.input == [Path::new(STANDARD_STREAM)] {
         JobInput::stdin()?
     } else {
-        let files = sources::files(&args.input, &args.scorer.hub.options())?;
+        let files = sources::files(&args.input, &scorer.hub.options())?;
         JobInput::open(files)?.named(&args.input[0])
     };
     let outputs = JobOutputs { scores: &args.output, stats: args.stats.as_deref(), with_input: args.with_input };
 
-    FileJob::open(plan, input.with_columns(args.columns.clone()), outputs)?.run().await
+    FileJob::open(plan, input.with_columns(args.columns.clone()).with_rubric(args.rubric.clone()), outputs)?.run().await
 }
 
 /// Runs a future that scores, and drops its runtime without waiting for tasks that may still block.

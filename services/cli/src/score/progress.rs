@@ -1,9 +1,12 @@
 //! The progress bar of a job, with its speed and the remaining time.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish, ProgressState, ProgressStyle};
 use job::ScoreStats;
+use shard::StepCounters;
 
 /// A progress bar. It is shown only on a terminal.
 pub(crate) struct Progress {
@@ -11,19 +14,41 @@ pub(crate) struct Progress {
     start: Instant,
 }
 
+/// Interval at which a bar is drawn while no result arrives.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Shows that the weights are being loaded and tried, until the result is dropped.
+pub(crate) fn show_loading(replicas: Vec<Arc<StepCounters>>) -> ProgressBar {
+    let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
+    follow_steps(&bar, "loading the weights, {elapsed}{step}", replicas);
+    bar
+}
+
+/// Keeps drawing a bar. `{step}` in its template is the progress of the replicas within their step.
+fn follow_steps(bar: &ProgressBar, template: &str, replicas: Vec<Arc<StepCounters>>) {
+    let write_step = move |_: &ProgressState, text: &mut dyn fmt::Write| {
+        if let Some(percent) = replicas.iter().find_map(|replica| replica.step_percent()) {
+            let _ = write!(text, ", step at {percent}%");
+        }
+    };
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style.with_key("step", write_step));
+    }
+    bar.enable_steady_tick(REDRAW_INTERVAL);
+}
+
 // === impl Progress ===
 
 impl Progress {
-    /// Creates a bar that ends at `length`, or a spinner if that is unknown.
-    pub(crate) fn new(length: Option<u64>) -> Self {
+    /// Creates a bar that ends at `length`, or a spinner if that is unknown. It also shows the steps of `replicas`.
+    pub(crate) fn new(length: Option<u64>, replicas: Vec<Arc<StepCounters>>) -> Self {
         let (bar, template) = match length {
-            Some(length) => (ProgressBar::new(length), "{bar:20} {percent:>3}%, {elapsed}, {msg}"),
-            None => (ProgressBar::no_length(), "{spinner} {elapsed}, {msg}"),
+            Some(length) => (ProgressBar::new(length), "{bar:20} {percent:>3}%, {elapsed}{msg}{step}"),
+            None => (ProgressBar::no_length(), "{spinner} {elapsed}{msg}{step}"),
         };
 
-        let progress = Self { bar, start: Instant::now() };
-        progress.set_template(template);
-        progress
+        follow_steps(&bar, template, replicas);
+        Self { bar, start: Instant::now() }
     }
 
     pub(super) fn hidden() -> Self {
@@ -41,7 +66,7 @@ impl Progress {
         let remaining = remaining.map_or_else(String::new, |time| format!("{} to go, ", format_duration(time)));
 
         self.bar.set_position(position.max(self.bar.position()));
-        self.bar.set_message(format!("{remaining}{conversation_rate:.1} conversations/s, {token_rate:.0} tokens/s"));
+        self.bar.set_message(format!(", {remaining}{conversation_rate:.1} conversations/s, {token_rate:.0} tokens/s"));
     }
 
     /// Stops the bar and leaves it on the terminal.

@@ -1,6 +1,7 @@
 //! The source of scores that the flags select: remote gateways, or a gateway with one replica in this process.
 
 use std::fs::{self, Metadata};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -10,6 +11,7 @@ use job::{JobRow, JobSummary, RowSink, ScoreSettings, ScoreStats, ScoringJob};
 use model::Output;
 use prompt::Truncate;
 use proto::v1;
+use shard::StepCounters;
 
 use super::hints::{explain_client_error, explain_job_error};
 use super::local_cluster::{ClusterPlan, LocalCluster};
@@ -164,7 +166,7 @@ async fn check_step_token(endpoints: Vec<Endpoint>, options: v1::Options) -> Res
 }
 
 /// Returns the options of a request in the protocol.
-fn request_options(model: &str, limits: &LimitArgs) -> v1::Options {
+pub(crate) fn request_options(model: &str, limits: &LimitArgs) -> v1::Options {
     let truncation = match limits.truncate() {
         Truncate::None => v1::Truncation::None,
         Truncate::Left => v1::Truncation::Left,
@@ -201,6 +203,14 @@ impl Scorer {
                     error = cluster.failed() => Err(error),
                 }
             }
+        }
+    }
+
+    /// Returns the counters of the replicas in this process.
+    pub(crate) fn counters(&self) -> Vec<Arc<StepCounters>> {
+        match self {
+            Self::Remote => Vec::new(),
+            Self::Local(cluster) => cluster.computed.clone(),
         }
     }
 

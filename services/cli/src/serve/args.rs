@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use clap::builder::ArgPredicate;
 use clap::{Subcommand, ValueEnum};
+use gateway::MissingReward;
 
 use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs, MessageArgs};
 use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads};
@@ -41,6 +42,9 @@ pub(crate) struct Up {
 
     #[command(flatten)]
     pub(crate) judges: JudgeArgs,
+
+    #[command(flatten)]
+    pub(crate) missing: MissingArgs,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -106,6 +110,9 @@ pub(crate) struct Up {
     #[command(flatten)]
     pub(crate) messages: MessageArgs,
 
+    #[command(flatten)]
+    pub(crate) samples: SampleArgs,
+
     /// Settings of a gateway in a TOML file: limits, tenants, keys, tls, telemetry, a model and others. [registry] is
     /// ignored and [shards] is refused, because both work in memory here
     #[arg(long, value_name = "FILE")]
@@ -139,6 +146,9 @@ pub(crate) struct Gateway {
     #[command(flatten)]
     pub(crate) judges: JudgeArgs,
 
+    #[command(flatten)]
+    pub(crate) missing: MissingArgs,
+
     /// File with the API keys that are accepted, as `assay keys` writes it [default: that of --config, or no key is
     /// needed]
     #[arg(long, value_name = "FILE")]
@@ -146,6 +156,9 @@ pub(crate) struct Gateway {
 
     #[command(flatten)]
     pub(crate) messages: MessageArgs,
+
+    #[command(flatten)]
+    pub(crate) samples: SampleArgs,
 
     #[command(flatten)]
     pub(crate) settings: Flags<GatewaySettings>,
@@ -188,6 +201,17 @@ pub(crate) struct Shard {
     pub(crate) hub: HubArgs,
 }
 
+/// The text that the status page shows.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SampleArgs {
+    /// Keep samples of prompts and responses in memory, and show them on the status page
+    ///
+    /// They take at most 32MiB, or samples.memory of --config. With API keys, only the keys of their tenant can read
+    /// them. Without keys, everyone who can reach the gateway can.
+    #[arg(long)]
+    pub(crate) keep_samples: bool,
+}
+
 /// The judges of the model that the flags name.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JudgeArgs {
@@ -195,6 +219,18 @@ pub(crate) struct JudgeArgs {
     /// further judge on the same replicas, and clients use NAME like the name of a model. May be repeated
     #[arg(long, value_name = "[NAME=]FILE|BUILT-IN", requires = "source")]
     judge: Vec<String>,
+}
+
+/// The reward of responses without a score.
+#[derive(Debug, clap::Args)]
+pub(crate) struct MissingArgs {
+    /// Reward that HTTP dialects give to a response without a score [default: that of --config, or raise]
+    ///
+    /// raise fails the request. lowest is the lowest reward of the rubric, or else the lowest score of the group in
+    /// the same request. This covers a low label mass and a conversation that is too long, but no outage and no
+    /// invalid rubric. `missing=` in an address takes precedence.
+    #[arg(id = "missing", long, value_name = "raise|lowest|NUMBER", allow_negative_numbers = true)]
+    pub(crate) reward: Option<MissingReward>,
 }
 
 /// Check a settings file, or print all settings with their defaults

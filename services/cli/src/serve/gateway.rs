@@ -51,8 +51,10 @@ pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<G
     let mut settings = args.settings.apply_to(args.config.as_deref())?;
     super::apply_model_flags(&mut settings, args.config.as_deref(), args.served.clone(), &args.judges)?;
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
+    super::apply_flag(&mut settings.dialects.missing, args.missing.reward);
     super::apply_keys_flag(&mut settings, args.keys.as_ref());
     settings.messages = args.messages.options().or(settings.messages);
+    settings.samples.keep |= args.samples.keep_samples;
 
     settings.check()?;
     Ok(settings)

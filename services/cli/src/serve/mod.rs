@@ -7,10 +7,13 @@ mod gateway;
 mod shard;
 mod up;
 
+use std::cell::Cell;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
+use ::shard::HostedModel;
 use anyhow::{Context as _, Result};
 use runtime::axum::Router;
 use runtime::server::ConnectionLimits;
@@ -31,8 +34,13 @@ use crate::settings::{GatewaySettings, ServedSettings, Settings as _};
 struct ServiceProcess {
     shutdown: Shutdown,
     metrics: Metrics,
+    /// True if weights are read from disk, so that a step may take minutes.
+    has_long_steps: Cell<bool>,
     _telemetry: Guard,
 }
+
+/// Time after Ctrl-C for which a process with long steps still finishes accepted work.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 // === impl ServiceProcess ===
 
@@ -45,14 +53,19 @@ impl ServiceProcess {
 
         let shutdown = Shutdown::on_signals().context("cannot watch for signals")?;
         descriptors::raise();
-        Ok(Self { shutdown, metrics, _telemetry: guard })
+        Ok(Self { shutdown, metrics, has_long_steps: Cell::new(false), _telemetry: guard })
     }
 
     /// Runs a service until it ends.
     fn run(self, serve: impl AsyncFnOnce(&Self) -> Result<Ended>) -> Result<ExitCode> {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start threads")?;
-        let outcome = runtime.block_on(serve(&self));
+        let outcome = runtime.block_on(async {
+            tokio::select! {
+                outcome = serve(&self) => outcome,
+                true = self.interrupts_long_steps() => Ok(Ended::GaveUp),
+            }
+        });
 
         // A thread may still be loading weights, and must not delay the exit.
         runtime.shutdown_background();
@@ -60,6 +73,19 @@ impl ServiceProcess {
             Ended::Finished => ExitCode::SUCCESS,
             Ended::GaveUp => ExitCode::from(EXIT_SOME_FAILED),
         })
+    }
+
+    /// Notes if one of the models of the process reads weights from disk.
+    fn adapt_to<'a>(&self, models: impl IntoIterator<Item = &'a HostedModel>) {
+        let mut workers = models.into_iter().filter_map(|model| model.configured.as_ref());
+        self.has_long_steps.set(workers.any(|worker| worker.ranks.placement.reads_from_disk()));
+    }
+
+    /// Waits for Ctrl-C and a moment longer. Returns true if the remaining work is to be given up.
+    async fn interrupts_long_steps(&self) -> bool {
+        let is_interrupted = tokio::signal::ctrl_c().await.is_ok();
+        tokio::time::sleep(INTERRUPT_TIMEOUT).await;
+        is_interrupted && self.has_long_steps.get()
     }
 
     /// Opens the admin port, unless it is disabled. It stays open while accepted requests are finished.

@@ -33,6 +33,8 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
             let record = shard::read_record(&registry, &replica.model).await;
             models.push(engine::host_in_cluster(&model.spec(), &hub, replica, &record)?);
         }
+        settings.weights_options().place(models.iter_mut().filter_map(|model| model.configured.as_mut()))?;
+        process.adapt_to(&models);
         let configured = || models.iter().filter_map(|model| model.configured.as_ref());
         memory::check_models_fit(configured())?;
         memory::check_prefix_caches_fit(configured())?;

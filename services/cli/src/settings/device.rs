@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
-use model::{Compute, Device, Dtype, GpuOptions};
+use model::{Compute, Device, Dtype, GpuOptions, Projections};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Maximum numbers of GPUs and of ranks. Larger numbers are typing errors.
@@ -24,13 +24,14 @@ pub(crate) enum Devices {
     Cuda(Vec<usize>),
 }
 
-/// [`Dtype`] as text.
+/// [`Dtype`] and [`Projections`] as text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum DtypeName {
     F32,
     Bf16,
     F16,
+    Int16,
 }
 
 // === impl Devices ===
@@ -76,7 +77,11 @@ impl Devices {
         ranks: usize,
         step_tokens: usize,
     ) -> Result<Vec<Compute>> {
-        let compute = |device| Ok(Compute::new(device, dtype.map(Dtype::from), step_tokens)?.with_gpu(gpu)?);
+        let projections = if dtype == Some(DtypeName::Int16) { Projections::Int16 } else { Projections::Float };
+        let compute = |device| {
+            let compute = Compute::new(device, dtype.map(Dtype::from), step_tokens)?;
+            Ok(compute.with_projections(projections)?.with_gpu(gpu)?)
+        };
         self.per_rank(ranks)?.into_iter().map(compute).collect()
     }
 }
@@ -131,7 +136,7 @@ impl Serialize for Devices {
 impl From<DtypeName> for Dtype {
     fn from(name: DtypeName) -> Self {
         match name {
-            DtypeName::F32 => Self::F32,
+            DtypeName::F32 | DtypeName::Int16 => Self::F32,
             DtypeName::Bf16 => Self::Bf16,
             DtypeName::F16 => Self::F16,
         }

@@ -17,7 +17,7 @@ impl RegistrySettings {
         endpoint.map(|endpoint| {
             format!(
                 "etcd at {endpoint} lacks TLS or authentication, and anyone who can write to it can change scores: \
-                 set https endpoints, and a user or a certificate, under [registry] (docs/cluster.md)"
+                 set https endpoints, and a user or a certificate, under [registry] (docs/guide/cluster.md)"
             )
         })
     }
@@ -49,7 +49,7 @@ impl ShardSettings {
         (!requires_certificate && !is_loopback(&self.listen)).then(|| {
             format!(
                 "anyone who can reach {} can use this shard, or join its replica if etcd accepts them: set \
-                 [tls.server] with client_ca (docs/settings.md#tls)",
+                 [tls.server] with client_ca (docs/reference/cluster.md#tls)",
                 self.listen
             )
         })

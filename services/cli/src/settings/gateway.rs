@@ -11,7 +11,7 @@ use clap::ArgGroup;
 use discovery::Registry;
 use dispatch::Routing;
 use engine::{JudgeSpec, ModelSpec, Purpose, ServedSpec};
-use gateway::tenants::{KeyFile, KeyOptions};
+use gateway::tenants::{KeyFile, KeyOptions, SampleOptions};
 use gateway::{Dialects, ServedModel, ServiceLimits, ServiceOptions, Tenants};
 use model::Output;
 use prompt::MessageOptions;
@@ -85,6 +85,9 @@ pub(crate) struct GatewaySettings {
     /// API keys that are accepted. Without them, no key is needed.
     #[arg(skip)]
     pub(crate) keys: KeyOptions,
+    /// Prompts and responses that the status page shows.
+    #[arg(skip)]
+    pub(crate) samples: SampleOptions,
     /// Models to serve.
     #[arg(skip)]
     pub(crate) models: Vec<ServedSettings>,
@@ -152,6 +155,7 @@ impl Default for GatewaySettings {
             dialects: Dialects::default(),
             tenants: Tenants::default(),
             keys: KeyOptions::default(),
+            samples: SampleOptions::default(),
             models: Vec::new(),
         }
     }
@@ -202,6 +206,7 @@ impl Settings for GatewaySettings {
         }
 
         self.limits.check()?;
+        self.samples.check()?;
         gateway::check_dialects(&self.dialects)?;
         self.keys.check()?;
         Ok(self.routing.check()?)
@@ -249,6 +254,7 @@ impl GatewaySettings {
             routing: self.routing,
             tenants: self.tenants.clone(),
             keys: self.keys.clone(),
+            samples: self.samples,
             hosts: self.hosts.clone(),
             messages: self.messages,
             dialects: self.dialects.clone(),

@@ -25,6 +25,14 @@ pub(crate) struct GpuSettings {
     #[arg(long, value_name = "X", hide_short_help = true)]
     #[schemars(example = 0.03)]
     pub(crate) max_load_error: Option<f64>,
+    /// Serve on GPUs whose scores are right, but change their last bits from step to step.
+    ///
+    /// The checks at load and the canary then compare with a tolerance, and a score may depend on its batch and on the
+    /// prefix cache. It is part of the fingerprint.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_name = "BOOL", hide_short_help = true)]
+    #[schemars(example = false)]
+    pub(crate) allow_varying_bits: Option<bool>,
 }
 
 /// [`AttentionKernel`] as text.
@@ -45,6 +53,7 @@ impl GpuSettings {
             attention: self.attention.map_or(defaults.attention, AttentionKernel::from),
             nccl_multiprocessors: self.nccl_multiprocessors.unwrap_or(defaults.nccl_multiprocessors),
             max_load_error: self.max_load_error.unwrap_or(defaults.max_load_error),
+            allow_varying_bits: self.allow_varying_bits.unwrap_or(defaults.allow_varying_bits),
         }
     }
 }

@@ -7,7 +7,7 @@
 //! - A field that could change a score is accepted only with its server's default value.
 //! - A field that is not in the table is an error.
 
-use prompt::Truncate;
+use prompt::{ItemError, Truncate, find_rubric};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};
@@ -15,9 +15,13 @@ use serde_json::{Map, Value};
 use super::scores::{ConversationScore, ScoringResult};
 use crate::problem::Problem;
 
-/// The fields that a body does not declare. Add it to a body with `#[serde(flatten)]`.
+/// The fields that a body does not declare. Add it to a body with `#[serde(flatten)]`, and pass it to
+/// `ScoreParams::new`.
 #[derive(Debug, Default)]
-pub(crate) struct OtherFields;
+pub(crate) struct OtherFields {
+    /// The rubric in `metadata`, which every dialect accepts.
+    pub(super) rubric: Option<Result<String, ItemError>>,
+}
 
 /// The accepted values of a field that is not read.
 #[derive(Debug, Clone, Copy)]
@@ -203,10 +207,11 @@ impl OtherFields {
 
 impl<'de> Deserialize<'de> for OtherFields {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        for (name, value) in Map::<String, Value>::deserialize(deserializer)? {
-            Self::check(&name, &value).map_err(de::Error::custom)?;
+        let fields = Map::<String, Value>::deserialize(deserializer)?;
+        for (name, value) in &fields {
+            Self::check(name, value).map_err(de::Error::custom)?;
         }
-        Ok(Self)
+        Ok(Self { rubric: fields.get("metadata").and_then(|metadata| find_rubric(&metadata.to_string()).transpose()) })
     }
 }
 

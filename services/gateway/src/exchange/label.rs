@@ -3,7 +3,7 @@
 
 use std::sync::Once;
 
-use prompt::{ItemErrorKind, find_rubric, split_columns};
+use prompt::{ItemErrorKind, find_rubric};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -26,18 +26,6 @@ const UNCLEAR_LABEL: &str =
     "the judge does not read label: add label=rubric to the address if it has criteria, or else label=answer";
 
 impl ScoreParams {
-    /// Takes the rubric in the `metadata` of a body, which every dialect accepts.
-    pub(super) fn read_metadata(&mut self, body: &[u8]) {
-        // the search spares most bodies a second parse
-        if self.rubric.is_none()
-            && str::from_utf8(body).is_ok_and(|text| text.contains("\"metadata\""))
-            && let Ok(fields) = split_columns(body)
-            && let Some((_, metadata)) = fields.iter().find(|(name, _)| name == "metadata")
-        {
-            self.rubric = find_rubric(metadata).transpose();
-        }
-    }
-
     /// Takes the labels as the rubric, if the address or their form says that they are one.
     pub(super) fn read_labels(&mut self, meaning: Option<LabelMeaning>) {
         if meaning == Some(LabelMeaning::Answer) || meaning.is_none() && self.rubric.is_some() {
@@ -72,6 +60,15 @@ impl ScoreParams {
         LOGGED.call_once(|| tracing::warn!("{UNCLEAR_LABEL}"));
         Some(UNCLEAR_LABEL.to_owned())
     }
+}
+
+/// Returns the column `label`, or a field in it, if all conversations of a request have the same.
+pub(super) fn find_in_labels(labels: &[Value], name: &str) -> Option<Value> {
+    let (first, others) = labels.split_first()?;
+    if others.iter().any(|other| other != first) {
+        return None;
+    }
+    prompt::find_column(serde_json::json!({ "label": first }).to_string().as_bytes(), name)
 }
 
 /// True for a list of objects that are criteria. A list of texts may as well be the accepted answers.

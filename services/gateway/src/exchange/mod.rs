@@ -31,7 +31,8 @@ pub(crate) use self::inputs::{Inputs, TemplateFields, TextInput};
 pub(crate) use self::json::{parse_json, parse_value, replace_non_finite};
 pub(crate) use self::params::{Activation, PartLimits, ScoreParams};
 pub(crate) use self::request::{
-    DialectRequest, DialectResponse, ExplainFormatter, PreparedCall, ScoreBody, error_path, score, unix_seconds,
+    DialectRequest, DialectResponse, ExplainFormatter, PreparedCall, QueryParameters, ScoreBody, error_path, score,
+    unix_seconds,
 };
 pub(crate) use self::scores::{ConversationScore, ScoringResult, WARNING_HEADER, score_headers};
 use crate::observer::Observer;

@@ -3,7 +3,7 @@
 use prompt::{ColumnNames, Conversations, ItemError, JsonRow, Unread};
 use serde_json::Value;
 
-use super::fields::Truncation;
+use super::fields::{OtherFields, Truncation};
 use super::inputs::Inputs;
 use crate::problem::Problem;
 
@@ -52,6 +52,8 @@ pub(crate) enum Activation {
     Unspecified,
     /// Probabilities, as the field with this name says.
     Probabilities(&'static str),
+    /// The activation that was saved with a cross-encoder, or else probabilities, as in vLLM.
+    OfModel,
     /// Logits, as the field with this name says.
     Logits(&'static str),
 }
@@ -59,6 +61,11 @@ pub(crate) enum Activation {
 // === impl ScoreParams ===
 
 impl ScoreParams {
+    /// Creates a request that has only what the undeclared fields of a body give.
+    pub(crate) fn new(others: &OtherFields) -> Self {
+        Self { rubric: others.rubric.clone(), ..Self::default() }
+    }
+
     /// Reads the JSON of a row. `field` is the place of its conversation in later errors.
     pub(crate) fn from_row(field: &'static str, json: &[u8]) -> Result<Self, Problem> {
         let row = JsonRow::parse(json).map_err(|error| Problem::bad_request("", error))?;
@@ -93,6 +100,14 @@ impl ScoreParams {
 // === impl Activation ===
 
 impl Activation {
+    /// The name of vLLM's field.
+    pub(super) const VLLM_FIELD: &str = "use_activation";
+
+    /// Converts vLLM's field.
+    pub(crate) fn from_vllm(use_activation: Option<bool>) -> Self {
+        if use_activation == Some(true) { Self::OfModel } else { Self::from_field(Self::VLLM_FIELD, use_activation) }
+    }
+
     /// Converts a field that is true for probabilities and false for logits.
     pub(crate) fn from_field(field: &'static str, wants_probabilities: Option<bool>) -> Self {
         match wants_probabilities {

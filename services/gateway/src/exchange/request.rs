@@ -1,8 +1,9 @@
 //! The part of a request that all dialects share: parses the body and the address, identifies the caller, has the
 //! conversations scored, and adds headers to the response.
 //!
-//! A request fails unless each conversation has a score. So no dialect can return a number where there is no score.
+//! A request fails unless each conversation has a score, or the substitute that the caller has asked for.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::pin::Pin;
 use std::sync::{Arc, Once};
@@ -19,7 +20,7 @@ use runtime::axum::http::Uri;
 use runtime::axum::http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use runtime::axum::response::{IntoResponse as _, Response};
 use runtime::server::REQUEST_ID;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
@@ -28,12 +29,15 @@ use super::clients::ClientProfile;
 use super::fields::Truncation;
 use super::inputs::Inputs;
 use super::json::parse_json;
-use super::label::LabelMeaning;
+use super::label::{LabelMeaning, find_in_labels};
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
-use super::scores::{ConversationScore, ScoringResult, WARNING_HEADER, score_headers};
+use super::scores::{ConversationScore, ScoringResult, WARNING_HEADER, activate_all, score_headers};
 use crate::headers::grpc_timeout;
+use crate::missing::MissingReward;
 use crate::problem::Problem;
-use crate::scoring::{Answer, CallAnswers, CallOptions, Caller, Model, ScoreInput, StageTimes, TokenizedText};
+use crate::scoring::{
+    Answer, CallAnswers, CallOptions, Caller, Model, ScoreInput, StageTimes, TokenizedText, advise_substitutes,
+};
 
 /// A request of a dialect.
 pub(crate) struct DialectRequest {
@@ -80,13 +84,17 @@ pub(crate) struct PreparedCall {
 /// Query parameters of the address. They override the body, as people can set the address of a trainer, but not its
 /// bodies.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct QueryParameters {
-    model: Option<String>,
+#[serde(default)]
+pub(crate) struct QueryParameters {
+    /// Parameters of other names. Dialects refuse them, and the REST API ignores them.
+    #[serde(flatten)]
+    unknown: BTreeMap<String, IgnoredAny>,
+    pub(crate) model: Option<String>,
     max_length: Option<usize>,
     truncation: Option<Truncation>,
     /// Timeout in seconds.
-    timeout: Option<f64>,
+    pub(crate) timeout: Option<f64>,
+    pub(crate) missing: Option<MissingReward>,
     template: Option<Template>,
     label: Option<LabelMeaning>,
     system_message: Option<SystemMessage>,
@@ -159,10 +167,11 @@ impl DialectRequest {
     /// Returns the scores of all conversations.
     pub(crate) async fn score(&self, mut params: ScoreParams) -> Result<ScoringResult, Problem> {
         let PreparedCall { caller, options, template, warning, .. } = self.prepare(&mut params).await?;
-        let activates = needs_activation(&options, params.activation)?;
+        let activation = params.activation;
+        let activates = needs_activation(&options, activation)?;
 
         let Inputs { field, is_list, .. } = params.inputs;
-        let inputs = score_inputs(&options, params)?;
+        let inputs = score_inputs(&options, params, &self.body)?;
         let (answers, mut headers) = if inputs.is_empty() {
             (Vec::new(), score_headers([].iter(), StageTimes::default()))
         } else {
@@ -175,11 +184,11 @@ impl DialectRequest {
 
         let mut activation_name = if options.scores_steps() { "softmax" } else { "none" };
         if activates {
-            for conversation in &mut conversations {
-                activation_name = conversation.activate();
-            }
+            let saved =
+                if activation == Activation::OfModel { options.model().encoder.saved_activation() } else { None };
+            activation_name = activate_all(&mut conversations, options.missing, saved)?;
         }
-        headers.insert(ACTIVATION_HEADER, HeaderValue::from_static(activation_name));
+        headers.insert(ACTIVATION_HEADER, activation_name.parse().map_err(|_| Problem::internal())?);
         headers.insert(TEMPLATE_HEADER, HeaderValue::from_static(template.name()));
         headers.extend(warning.and_then(|warning| Some((WARNING_HEADER, warning.parse().ok()?))));
         Ok(self.result(options.model(), conversations, headers))
@@ -205,7 +214,7 @@ impl DialectRequest {
     /// Returns the text and the tokens that the model reads of each conversation.
     pub(crate) async fn tokenize(&self, mut params: ScoreParams) -> Result<Vec<Vec<TokenizedText>>, Problem> {
         let PreparedCall { caller, options, .. } = self.prepare(&mut params).await?;
-        self.state.scoring.tokenize(&caller, &options, score_inputs(&options, params)?).await
+        self.state.scoring.tokenize(&caller, &options, score_inputs(&options, params, &self.body)?).await
     }
 
     /// Parses the body.
@@ -219,7 +228,7 @@ impl DialectRequest {
     }
 
     /// Parses the parameters of the address.
-    pub(crate) fn parse_query<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+    pub(crate) fn query(&self) -> Result<QueryParameters, Problem> {
         match Query::try_from_uri(&self.uri) {
             Ok(Query(parameters)) => Ok(parameters),
             Err(error) => Err(Problem::bad_request("address", error.body_text())),
@@ -262,26 +271,28 @@ impl DialectRequest {
     /// Authenticates the client, and resolves the model, the options and the template. Rewrites the inputs in `params`
     /// if they have to be parsed into messages or truncated.
     async fn prepare(&self, params: &mut ScoreParams) -> Result<PreparedCall, Problem> {
-        let query: QueryParameters = self.parse_query()?;
+        let query = self.query()?;
+        if let Some(name) = query.unknown.keys().next() {
+            let message = format!("unknown field `{name}`: docs/reference/api.md lists the parameters");
+            return Err(Problem::bad_request("address", message));
+        }
         let caller = self.caller(query.timeout)?;
         let text_parameter = query.text_parameter();
 
-        let mut encoding = params.encoding;
-        encoding.max_length = query.max_length.or(encoding.max_length);
-        encoding.messages =
-            MessageOptions { system_message: query.system_message, reasoning: query.reasoning, unread: query.unread };
-        if let Some(truncation) = query.truncation {
-            encoding.truncate = truncation.into();
-        } else if let Some(MissingSide { truncate_field, side_field }) = params.missing_side {
+        let encoding = query.apply_to(params.encoding);
+        if query.truncation.is_none()
+            && let Some(MissingSide { truncate_field, side_field }) = params.missing_side
+        {
             return Err(Problem::bad_request(truncate_field, format!("say {side_field}, too")));
         }
 
         let model_in_address = if query.model.is_some() { query.model } else { self.model_name_in_path()? };
         let options = self.state.scoring.call_options(model_in_address.as_ref().unwrap_or(&params.model), encoding)?;
+        let options = options.with_missing(query.missing.unwrap_or(self.state.dialects.missing));
 
-        params.read_metadata(&self.body);
         params.read_labels(query.label);
-        let may_miss_rubric = query.label.is_none() && options.model().scorer.reads_rubrics();
+        let scorer = &options.model().scorer;
+        let may_miss_rubric = query.label.is_none() && scorer.reads_rubrics() && scorer.columns().is_empty();
         let label_warning = if may_miss_rubric { params.warn_of_labels() } else { None };
 
         let Inputs { list, field, is_list } = &mut params.inputs;
@@ -361,7 +372,8 @@ impl DialectRequest {
 
         loop {
             let result = scoring.score(caller, options, Arc::clone(&inputs), &lane).await;
-            let result = result.and_then(|CallAnswers { answers, times }| {
+            let result = result.and_then(|CallAnswers { mut answers, times }| {
+                advise_substitutes(options, &inputs, &mut answers);
                 let answers: Vec<_> = answers.into_iter().flatten().collect();
                 let headers = score_headers(answers.iter(), times);
                 require_all_scores(&answers, &path_in_body)?;
@@ -384,6 +396,29 @@ impl DialectRequest {
 // === impl QueryParameters ===
 
 impl QueryParameters {
+    /// Overrides the options of a body.
+    pub(crate) fn apply_to(&self, body: prompt::Options) -> prompt::Options {
+        prompt::Options {
+            max_length: self.max_length.or(body.max_length),
+            truncate: self.truncation.map_or(body.truncate, Into::into),
+            messages: MessageOptions {
+                system_message: self.system_message.or(body.messages.system_message),
+                reasoning: self.reasoning.or(body.messages.reasoning),
+                unread: self.unread.or(body.messages.unread),
+            },
+            ..body
+        }
+    }
+
+    /// Refuses the parameters that would change a score, and that only dialects apply.
+    pub(crate) fn check_for_rows(&self) -> Result<(), Problem> {
+        if self.template == Some(Template::Own) || self.label == Some(LabelMeaning::Rubric) {
+            let message = "template=own and label=rubric do not apply to rows: give prompt, response and rubric";
+            return Err(Problem::bad_request("address", message));
+        }
+        Ok(())
+    }
+
     /// Returns the name of a parameter that changes texts, if there is one.
     fn text_parameter(&self) -> Option<&'static str> {
         let parameters = [
@@ -418,14 +453,15 @@ fn needs_activation(options: &CallOptions, activation: Activation) -> Result<boo
         Activation::Probabilities(field) => {
             Ok(options.model().scorer.needs_activation(field)? && !options.scores_steps())
         }
+        Activation::OfModel => needs_activation(options, Activation::Probabilities(Activation::VLLM_FIELD)),
         // verl always asks for logits, to keep a reward as it is
         _ => Ok(false),
     }
 }
 
 /// Converts the conversations to inputs of the service. Only those of a judge have a rubric.
-fn score_inputs(options: &CallOptions, params: ScoreParams) -> Result<Vec<ScoreInput>, Problem> {
-    let ScoreParams { inputs, rubric, instruction, mut unread, .. } = params;
+fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Result<Vec<ScoreInput>, Problem> {
+    let ScoreParams { inputs, rubric, instruction, labels, mut unread, .. } = params;
     let scorer = &options.model().scorer;
     let rubric = match instruction.filter(|text| !text.is_empty()) {
         Some(text) if scorer.reads_rubrics() => Some(Ok(serde_json::json!([text]).to_string())),
@@ -434,8 +470,10 @@ fn score_inputs(options: &CallOptions, params: ScoreParams) -> Result<Vec<ScoreI
     };
 
     let rubric = match rubric {
-        Some(json) if scorer.reads_rubrics() => {
-            json.and_then(|json| scorer.read_rubric(&json)).map_err(|error| Problem::from(&error))?.map(Arc::new)
+        json if scorer.reads_rubrics() => {
+            let column = |name: &str| prompt::find_column(body, name).or_else(|| find_in_labels(&labels, name));
+            let rubric = json.transpose().and_then(|json| scorer.read_rubric(&json.unwrap_or_default(), column));
+            rubric.map_err(|error| Problem::from(&error))?.map(Arc::new)
         }
         Some(_) => {
             unread.insert(Part::Rubric);
@@ -488,8 +526,8 @@ fn warn_of_foreign_text(model: &Model, inputs: &[Input]) -> Option<String> {
 /// Returns the failure of a conversation without a score, if there is one. Permanent failures come before temporary
 /// ones. `path_in_body` converts the index of a conversation, and a path within it, to a path in the body.
 fn require_all_scores(answers: &[Answer], path_in_body: impl Fn(usize, &str) -> String) -> Result<(), Problem> {
-    let failures =
-        answers.iter().enumerate().filter_map(|(index, answer)| Some((index, answer.result.as_ref().err()?)));
+    let without_substitute = answers.iter().enumerate().filter(|(_, answer)| answer.substitute.is_none());
+    let failures = without_substitute.filter_map(|(index, answer)| Some((index, answer.result.as_ref().err()?)));
     match failures.min_by_key(|(_, problem)| is_temporary(problem)) {
         Some((index, problem)) => Err(Problem { path: path_in_body(index, &problem.path), ..problem.clone() }),
         None => Ok(()),

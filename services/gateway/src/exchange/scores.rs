@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use prompt::Unread;
+use prompt::{SavedActivation, Unread};
 use runtime::axum::http::header::{HeaderMap, HeaderName};
 
 use crate::class_labels::{ClassLabels, DEFAULT_LABEL};
+use crate::missing::MissingReward;
 use crate::problem::Problem;
 use crate::scoring::{Answer, StageTimes};
 
@@ -36,12 +37,16 @@ pub(crate) struct ConversationScore {
     /// The probability that each step is right, for models that score steps.
     pub(crate) steps: Vec<f32>,
     pub(crate) tokens: u32,
+    /// True if the score is the reward of the option `missing`.
+    pub(crate) is_substitute: bool,
 }
 
 /// Header with the number of tokens that were scored.
 const TOKENS_HEADER: HeaderName = HeaderName::from_static("x-assay-tokens");
 /// Header with the number of scores that were computed for another request, and cost nothing.
 const CACHED_HEADER: HeaderName = HeaderName::from_static("x-assay-cached");
+/// Header with the number of responses that got a reward in place of a score, if any did.
+const SUBSTITUTED_HEADER: HeaderName = HeaderName::from_static("x-assay-substituted");
 /// Header with the generation of the weights.
 const GENERATION_HEADER: HeaderName = HeaderName::from_static("x-assay-generation");
 /// Header with the fingerprint of the weights.
@@ -57,11 +62,13 @@ const TIMING_HEADER: HeaderName = HeaderName::from_static("server-timing");
 pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times: StageTimes) -> HeaderMap {
     let mut tokens = 0;
     let mut cached = 0;
+    let mut substituted = 0;
     let mut unread = Unread::default();
     let mut generations = BTreeSet::new();
     let mut fingerprints = BTreeSet::new();
     for answer in answers {
         cached += u32::from(answer.cached);
+        substituted += u32::from(answer.substitute.is_some());
         if let Ok(score) = &answer.result {
             unread = unread | answer.unread;
             tokens += u64::from(answer.tokens);
@@ -80,16 +87,49 @@ pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
         (FINGERPRINT_HEADER, Vec::from_iter(fingerprints).join(", ")),
         (TIMING_HEADER, format!("queue;dur={queue_ms:.3}, compute;dur={compute_ms:.3}")),
     ];
+    if substituted > 0 {
+        headers.push((SUBSTITUTED_HEADER, substituted.to_string()));
+    }
     if !unread.is_empty() {
         headers.extend([(UNREAD_HEADER, unread.to_string()), (WARNING_HEADER, unread.describe())]);
     }
     headers.into_iter().filter_map(|(name, value)| Some((name, value.try_into().ok()?))).collect()
 }
 
+/// Applies the `saved` activation, or else converts scores to probabilities. Returns the name of the function. A fixed
+/// substitute stays as it is.
+pub(super) fn activate_all<'a>(
+    conversations: &mut [ConversationScore],
+    missing: MissingReward,
+    saved: Option<&'a SavedActivation>,
+) -> Result<&'a str, Problem> {
+    let mut name = "none";
+    let mut lowest = f32::MAX;
+    for conversation in conversations.iter_mut().filter(|conversation| !conversation.is_substitute) {
+        name = match saved {
+            Some(saved) => conversation.activate_as_saved(saved)?,
+            None => conversation.activate(),
+        };
+        lowest = conversation.score().min(lowest);
+    }
+
+    // with several labels, the lowest logit need not have the lowest probability
+    if missing == MissingReward::Lowest {
+        for conversation in conversations.iter_mut().filter(|conversation| conversation.is_substitute) {
+            conversation.outputs = vec![lowest];
+        }
+    }
+    Ok(name)
+}
+
 // === impl ConversationScore ===
 
 impl ConversationScore {
     pub(crate) fn new(answer: Answer, labels: Option<&ClassLabels>) -> Result<Self, Problem> {
+        if let Some(reward) = answer.substitute {
+            return Ok(Self { outputs: vec![reward], is_substitute: true, ..Self::default() });
+        }
+
         let score = answer.result?;
         let has_rivals = labels.is_some_and(|labels| labels.are_exclusive);
 
@@ -100,6 +140,7 @@ impl ConversationScore {
             rival_logits: if has_rivals { score.named_outputs().map(|(_, logit)| logit).collect() } else { Vec::new() },
             steps: score.step_scores(),
             tokens: answer.tokens,
+            is_substitute: false,
         })
     }
 
@@ -111,6 +152,16 @@ impl ConversationScore {
     /// Returns the first output.
     pub(crate) fn score(&self) -> f32 {
         self.outputs.first().copied().unwrap_or(f32::NAN)
+    }
+
+    /// Applies the activation of a cross-encoder to the score. Returns its name.
+    fn activate_as_saved<'a>(&mut self, saved: &'a SavedActivation) -> Result<&'a str, Problem> {
+        let Some(value) = saved.apply(self.score()) else {
+            let message = format!("the model's activation_fn {} is not implemented: omit this field", saved.name());
+            return Err(Problem::bad_request("use_activation", message));
+        };
+        self.outputs = vec![value];
+        Ok(saved.name())
     }
 
     /// Converts the score to a probability: by the softmax if it has rivals, else by the sigmoid. Returns that name.

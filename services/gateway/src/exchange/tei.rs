@@ -88,7 +88,7 @@ pub(crate) struct RankedText {
 impl PredictOptions {
     /// Creates the request. The default is raw scores. With truncation, the side is required, as the server's own
     /// default removes the response.
-    fn into_params(self, inputs: Inputs) -> Result<ScoreParams, Problem> {
+    fn into_params(self, inputs: Inputs, others: &OtherFields) -> Result<ScoreParams, Problem> {
         const FIELDS: MissingSide = MissingSide { truncate_field: "truncate", side_field: "truncation_direction" };
 
         let truncates = self.truncate.unwrap_or_default();
@@ -99,7 +99,7 @@ impl PredictOptions {
             missing_side: (truncates && self.truncation_direction.is_none()).then_some(FIELDS),
             activation: Activation::from_field("raw_scores", self.raw_scores.map(|raw| !raw)),
             inputs,
-            ..ScoreParams::default()
+            ..ScoreParams::new(others)
         })
     }
 }
@@ -131,9 +131,9 @@ impl ScoreBody for Predict {
             }
         };
 
-        let Self { truncate, truncation_direction, raw_scores, parameters: OtherFields, others: OtherFields, .. } =
-            *self;
-        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }.into_params(inputs)
+        let Self { truncate, truncation_direction, raw_scores, parameters: OtherFields { .. }, .. } = *self;
+        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }
+            .into_params(inputs, &self.others)
     }
 
     fn into_response(self, scores: ScoringResult) -> Predicted {
@@ -158,8 +158,9 @@ impl ScoreBody for Rerank {
         let texts = texts_to_rank(self.texts.clone(), self.documents.clone())?;
         let inputs = Inputs::from_answers("texts", std::mem::take(&mut self.query), texts)?.non_empty()?;
 
-        let Self { truncate, truncation_direction, raw_scores, others: OtherFields, .. } = *self;
-        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }.into_params(inputs)
+        let Self { truncate, truncation_direction, raw_scores, .. } = *self;
+        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }
+            .into_params(inputs, &self.others)
     }
 
     fn into_response(self, scores: ScoringResult) -> Vec<RankedText> {

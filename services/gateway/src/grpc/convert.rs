@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use judge::{Question, Verdict};
 use prompt::{
-    Bos, Input, ItemError, ItemErrorKind, Message, MessageOptions, Part, Reasoning, SystemMessage, TemplateVariables,
-    Truncate, Unread, UnreadAction,
+    Bos, Input, ItemError, ItemErrorKind, Message, MessageOptions, Part, Reasoning, Role, SystemMessage,
+    TemplateVariables, Truncate, Unread, UnreadAction,
 };
 use proto::v1;
 use proto::v1::group::Prompt;
@@ -34,7 +34,8 @@ pub(super) fn score_input(item: v1::Item, scorer: &Scorer) -> ScoreInput {
     };
 
     let input = input.and_then(|input| Ok(input.with_variables(variables?)));
-    match (scorer.read_rubric(&item.rubric), unread_parts(&item.unread)) {
+    let rubric = scorer.read_rubric(&item.rubric, |name| prompt::find_column(item.columns.as_bytes(), name));
+    match (rubric, unread_parts(&item.unread)) {
         (Ok(rubric), Ok(unread)) => ScoreInput::new(conversations, input)
             .with_step_positions(item.step_positions)
             .with_rubric(rubric.map(Arc::new))
@@ -65,18 +66,29 @@ fn group_input(group: v1::Group) -> Result<Input, ItemError> {
         Some(Prompt::Text(text)) => return Input::from_texts(text, group.responses),
         Some(Prompt::Messages(messages)) => convert_messages("prompt", messages)?,
     };
-    Ok(Input::Group { prompt, responses: group.responses })
+    Ok(Input::from_responses(prompt, group.responses))
 }
 
 fn convert_messages(path: &str, messages: v1::Messages) -> Result<Vec<Message>, ItemError> {
-    // the encoder refuses this, with the place of each response
-    if messages.messages.is_empty() {
-        return Ok(Vec::new());
+    // plain messages need no JSON; the encoder refuses an empty list, with the place of each response
+    if let Some(roles) = messages.messages.iter().map(plain_role).collect::<Option<Vec<_>>>() {
+        return Ok(roles
+            .into_iter()
+            .zip(messages.messages)
+            .map(|(role, wire)| Message::new(role, wire.content))
+            .collect());
     }
 
     let messages = messages.messages.into_iter().enumerate();
     let list = messages.map(|(index, message)| message_json(&format!("{path}[{index}]"), message));
     Message::list_from_json(path, list.collect::<Result<_, _>>()?)
+}
+
+/// Returns the role of a message that has only a standard role and content.
+fn plain_role(message: &v1::Message) -> Option<Role> {
+    let v1::Message { role, content: _, name, tool_call_id, tool_calls, extra } = message;
+    let is_plain = [name, tool_call_id, tool_calls, extra].into_iter().all(String::is_empty);
+    if is_plain { Role::from_name(role).ok() } else { None }
 }
 
 /// Converts a message to the JSON that a row would have. Fields of the message override those in `extra`.
@@ -194,7 +206,7 @@ pub(super) fn item_result(path: &str, kind: ReadoutKind, answers: Vec<Answer>) -
 
 fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Result {
     let status = answer.status();
-    let Answer { result, tokens, truncated_from, unread, cached, verdicts } = answer;
+    let Answer { result, tokens, truncated_from, unread, cached, verdicts, .. } = answer;
     let criteria = verdicts.into_iter().map(verdict).collect();
     let common =
         v1::Result { status: status.into(), tokens, truncated_from, cached, criteria, ..v1::Result::default() };
@@ -227,8 +239,17 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
 }
 
 fn verdict(verdict: Verdict) -> v1::Verdict {
-    let Verdict { name, value, label_mass, probabilities, logit, disagreement } = verdict;
-    v1::Verdict { name, value, label_mass, probabilities, logit, disagreement }
+    let Verdict { name, text, weight, value, label_mass, probabilities, logit, disagreement } = verdict;
+    v1::Verdict {
+        name,
+        text: text.to_string(),
+        weight: Some(weight),
+        value,
+        label_mass,
+        probabilities,
+        logit,
+        disagreement,
+    }
 }
 
 /// Creates the result of an item with this many conversations that was rejected as a whole.
@@ -284,6 +305,7 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         replicas_ready,
         judge,
         compares_responses,
+        columns,
         ..
     } = model.listing();
     let output = match model.offered_kinds().first() {
@@ -323,6 +345,7 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         unread: unread.into(),
         judge: judge.unwrap_or_default(),
         compares_responses,
+        columns,
     }
 }
 

@@ -137,8 +137,8 @@ fn predict_body(
         truncate: Some(truncate),
         truncation_direction: convert_direction(direction)?,
         raw_scores,
-        parameters: OtherFields,
-        others: OtherFields,
+        parameters: OtherFields::default(),
+        others: OtherFields::default(),
     })
 }
 
@@ -200,7 +200,7 @@ impl rerank_server::Rerank for TeiHandler {
             truncate: Some(truncate),
             truncation_direction: convert_direction(truncation_direction)?,
             raw_scores,
-            others: OtherFields,
+            others: OtherFields::default(),
         };
 
         let TeiResponse { body: ranked, metadata, headers } = self.handle("tei.v1/Rerank", request, body).await?;

@@ -1,58 +1,108 @@
 //! The OpenAPI 3.1 description of Assay's own REST API, generated from the types of its requests and responses.
 
+use proto::v1::{GetStatusResponse, ModelVersions, VersionComparison};
 use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, Schema};
+use schemars::{JsonSchema, Schema, json_schema};
 use serde_json::{Value, json};
 
 use super::dialects::assay::{ErrorBody, Models, RowScores, RowTexts, RowsRequest};
+use super::dialects::versions::{ChangeBody, CompareBody};
+
+/// The actions below `/assay/v1/versions`, with their summaries.
+const VERSION_ACTIONS: [(&str, &str); 6] = [
+    ("load", "Starts to load a version beside the served one."),
+    ("promote", "Serves a loaded version."),
+    ("rollback", "Serves the version before the last promotion."),
+    ("unload", "Frees the memory of a version that is not served."),
+    ("sleep", "Frees the memory of all versions."),
+    ("wake", "Loads the versions again."),
+];
 
 /// Returns the description.
 pub(super) fn description() -> Value {
-    let error_schema =
-        json!({ "type": "object", "required": ["error"], "properties": { "error": output_schema::<ErrorBody>() } });
-    let responses = |response_schema: Schema| {
-        let content = |schema: Value| json!({ "application/json": { "schema": schema } });
-        json!({
-            "200": { "description": "The answer.", "content": content(response_schema.to_value()) },
-            "default": {
-                "description": "An error. With Retry-After, a later retry may succeed.",
-                "content": content(error_schema.clone()),
-            },
-        })
-    };
+    let headers = [
+        parameter("header", "x-assay-timeout", "number", "Timeout of the request in seconds."),
+        parameter("header", "x-assay-tenant", "string", "Tenant to charge."),
+        parameter("header", "x-request-id", "string", "Id of the request, also in the response."),
+    ];
+    let route = [parameter("path", "route", "string", "Path of a dialect, with unescaped slashes: slime/reward.")];
+    let model = [parameter("query", "model", "string", "Name of the model. Not required if only one is served.")];
 
-    let request_body =
-        json!({ "required": true, "content": { "application/json": { "schema": input_schema::<RowsRequest>() } } });
-    let header = |name: &str, kind: &str, description: &str| {
-        let schema = json!({ "type": kind });
-        json!({ "name": name, "in": "header", "schema": schema, "description": description })
-    };
-    let headers = json!([
-        header("x-assay-timeout", "number", "Timeout of the request in seconds."),
-        header("x-assay-tenant", "string", "Tenant to charge."),
-        header("x-request-id", "string", "Id of the request, also in the response."),
-    ]);
-    let post = |summary: &str, response_schema: Schema| {
-        let responses = responses(response_schema);
-        json!({
-            "post": { "summary": summary, "parameters": headers, "requestBody": request_body, "responses": responses },
-        })
-    };
+    let mut paths = json!({
+        "/assay/v1/score": post::<RowsRequest, RowScores>("Returns the scores of conversations.", &headers),
+        "/assay/v1/tokenize":
+            post::<RowsRequest, RowTexts>("Returns the text and the tokens that the model reads.", &headers),
+        "/assay/v1/explain/{route}":
+            post::<Value, RowTexts>("Returns the text and the tokens for the body of another dialect.", &route),
+        "/assay/v1/models": get::<Models>("Lists the served models.", &[]),
+        "/assay/v1/versions": get::<ModelVersions>("Lists the versions of a model's weights.", &model),
+        "/assay/v1/versions/compare":
+            post::<CompareBody, VersionComparison>("Compares a loaded version with the served one.", &[]),
+    });
+    for (action, summary) in VERSION_ACTIONS {
+        paths[format!("/assay/v1/versions/{action}")] = post::<ChangeBody, ModelVersions>(summary, &[]);
+    }
 
-    let score = post("Returns the scores of conversations.", output_schema::<RowScores>());
-    let tokenize = post("Returns the text and the tokens that the model reads.", output_schema::<RowTexts>());
-    let list_models =
-        json!({ "summary": "Lists the served models.", "responses": responses(output_schema::<Models>()) });
+    // this route has errors of other forms
+    paths["/assay/v1/explain/{route}"]["post"]["responses"]["default"] =
+        json!({ "description": "An error, in the form of that dialect." });
+    add_page_routes(&mut paths);
 
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Assay", "version": env!("CARGO_PKG_VERSION") },
-        "paths": {
-            "/assay/v1/score": score,
-            "/assay/v1/tokenize": tokenize,
-            "/assay/v1/models": { "get": list_models },
-        },
+        "paths": paths,
+        "components": { "securitySchemes": { "key": { "type": "http", "scheme": "bearer" } } },
+        "security": [{}, { "key": [] }],
     })
+}
+
+/// Adds the routes from which the status page gets its data.
+fn add_page_routes(paths: &mut Value) {
+    let run = [
+        parameter("query", "model", "string", "Name of the model. Not required if only one is served."),
+        parameter("query", "tenant", "string", "Tenant of the run; by default that of the caller."),
+    ];
+    let routes = [
+        ("/api/status", get::<GetStatusResponse>("Returns the state of models, replicas and tenants.", &[])),
+        ("/api/gateways", get::<Value>("Lists the gateways of the cluster.", &[])),
+        ("/api/run", get::<Value>("Returns the curves and the histogram of a run.", &run)),
+        ("/api/samples", get::<Value>("Returns the sampled groups of a run, oldest first.", &run)),
+    ];
+    for (path, mut route) in routes {
+        route["get"]["responses"]["default"] = json!({ "description": "An object with a message in `error`." });
+        paths[path] = route;
+    }
+    paths["/api/samples"]["get"]["responses"]["200"] =
+        json!({ "description": "Rows that `assay score` reads.", "content": { "application/jsonl": {} } });
+}
+
+fn get<Response: JsonSchema>(summary: &str, parameters: &[Value]) -> Value {
+    json!({ "get": { "summary": summary, "parameters": parameters, "responses": responses::<Response>() } })
+}
+
+fn post<Request: JsonSchema, Response: JsonSchema>(summary: &str, parameters: &[Value]) -> Value {
+    let body = json!({ "required": true, "content": content(&input_schema::<Request>()) });
+    let responses = responses::<Response>();
+    json!({ "post": { "summary": summary, "parameters": parameters, "requestBody": body, "responses": responses } })
+}
+
+fn parameter(place: &str, name: &str, kind: &str, description: &str) -> Value {
+    let is_required = place == "path";
+    json!({ "name": name, "in": place, "required": is_required, "schema": { "type": kind }, "description": description })
+}
+
+fn responses<Response: JsonSchema>() -> Value {
+    let body = output_schema::<ErrorBody>();
+    let error = json_schema!({ "type": "object", "required": ["error"], "properties": { "error": body } });
+    json!({
+        "200": { "description": "The answer.", "content": content(&output_schema::<Response>()) },
+        "default": { "description": "An error. With Retry-After, a retry may succeed.", "content": content(&error) },
+    })
+}
+
+fn content(schema: &Schema) -> Value {
+    json!({ "application/json": { "schema": schema } })
 }
 
 fn output_schema<T: JsonSchema>() -> Schema {

@@ -98,7 +98,7 @@ pub(crate) fn describe_paths(settings: &Dialects) -> Vec<String> {
 /// Returns [`Unusable`] with the name of an invalid setting.
 pub fn check_dialects(settings: &Dialects) -> Result<(), Unusable> {
     let is_known = |name: &String| DIALECTS.iter().any(|dialect| dialect.name == name);
-    let expected = "dialect names as listed in docs/trainers.md";
+    let expected = "dialect names as listed in docs/reference/api.md#dialects";
     ensure(settings.preferred.iter().all(is_known), "dialects.preferred", expected)?;
     ensure(settings.own_template.iter().all(is_known), "dialects.own_template", expected)?;
 

@@ -112,7 +112,8 @@ fn decode_welcome(welcome: wire::ReplicaWelcome) -> Welcome {
         welcome;
     let version = Version { generation, fingerprint: fingerprint.into() };
 
-    let mut fingerprints = Fingerprints { is_only_a_base: welcome.is_only_a_base, ..Fingerprints::default() };
+    let mut fingerprints =
+        Fingerprints { digest: welcome.digest, is_only_a_base: welcome.is_only_a_base, ..Fingerprints::default() };
     fingerprints.model = fingerprints.add(welcome.model_fingerprint, welcome.earlier_fingerprints);
     for wire::Adapter { name, fingerprint, earlier_fingerprints } in welcome.adapters {
         let fingerprint = fingerprints.add(fingerprint, earlier_fingerprints);

@@ -35,6 +35,8 @@ pub(crate) struct Answer {
     pub(crate) cached: bool,
     /// The verdict of a judge on each criterion. A response with a low label mass has them too.
     pub(crate) verdicts: Vec<Verdict>,
+    /// The reward in place of a score, with the option `missing`.
+    pub(crate) substitute: Option<f32>,
 }
 
 /// The destinations of a score that is not there yet: its answer in the call, and its entry in the cache.
@@ -72,6 +74,7 @@ impl Answer {
             unread: Unread::default(),
             cached: false,
             verdicts: Vec::new(),
+            substitute: None,
         }
     }
 

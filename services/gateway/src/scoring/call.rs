@@ -17,15 +17,18 @@ use tracing::Instrument;
 use super::ScoringService;
 use super::answer::{Answer, CallAnswers, StageTimes};
 use super::caller::Caller;
-use super::draft::Draft;
+use super::draft::{Draft, weights_of};
 use super::input::ScoreInput;
 use super::lane::CallLane;
 use super::options::{CallOptions, steps_need_scores};
 use super::readout::check_offered;
+use super::substitute::substitute;
+use super::watch::AnsweredCall;
 use crate::metrics::{self, Owner, RequestStage};
+use crate::missing::MissingReward;
 use crate::problem::Problem;
 use crate::runner::RequestError;
-use crate::tenants::{CallScores, Charge, Cost, RequestUsage, ServedWeights};
+use crate::tenants::{Charge, Cost, RequestUsage, ServedWeights};
 
 /// The outcomes of the conversations that a call had computed.
 struct ComputedWork {
@@ -68,6 +71,7 @@ impl ScoringService {
             model.wait_for_generation(options.min_generation, caller.deadline).await?;
         }
         self.check_call(caller, options, &inputs)?;
+        let _memory = self.reserve_answers(caller, options, &inputs, lane).await?;
 
         let owner = Owner { model: model.name.clone(), tenant: self.accounts.metrics_label(caller.tenant.as_str()) };
         metrics::count_items(&owner, inputs.len() as u64);
@@ -79,20 +83,23 @@ impl ScoringService {
             }
             (draft, times) = self.score_once(caller, options, Arc::clone(&inputs), lane).await?;
         }
+        self.check_pins(caller, options, &draft)?;
         times.total = caller.received.elapsed();
 
         // each question of a judge is charged like a conversation
         record_tokens(&owner, &draft.answers);
-        self.record_usage(caller, &owner, &draft.answers);
+        let run = self.accounts.run(&caller.tenant, &model.name);
+        self.record_usage(caller, &run, &draft.answers);
         draft.combine(options.scorer());
+        metrics::count_substituted(&owner, substitute(options, &inputs, &mut draft.answers));
 
         // statistics and metrics get the raw scores
-        self.record_statistics(caller, options, &owner, &draft);
+        AnsweredCall { caller, options, inputs: &inputs, draft: &draft }.record(&self.accounts, &owner, &run);
         let mut answers = draft.answers;
         record_metrics(&owner, &answers, times);
         record_unread(&owner, &answers);
         if let Some(normalization) = &options.normalization {
-            normalize(&mut answers, normalization);
+            normalize(&mut answers, normalization, options.missing);
         }
         Ok(CallAnswers { answers, times })
     }
@@ -116,6 +123,15 @@ impl ScoringService {
         check_offered(options.replica_kind(), &serving.offered_kinds)?;
         if options.kind == ReadoutKind::Features && inputs.iter().any(|input| input.steps != Steps::None) {
             return Err(steps_need_scores("step_positions"));
+        }
+        Ok(())
+    }
+
+    /// Checks the weights again, because the replicas may have changed since the call was checked.
+    fn check_pins(&self, caller: &Caller, options: &CallOptions, draft: &Draft) -> Result<(), Problem> {
+        let Some(key) = &caller.key else { return Ok(()) };
+        for score in draft.answers.iter().flatten().flat_map(|answer| &answer.result) {
+            self.accounts.check_pin(key, &options.model.name, weights_of(score))?;
         }
         Ok(())
     }
@@ -231,26 +247,6 @@ impl ScoringService {
         }
     }
 
-    /// Adds all scores of a call to the statistics, including those that cost nothing.
-    fn record_statistics(&self, caller: &Caller, options: &CallOptions, owner: &Owner, draft: &Draft) {
-        let Some(first) = draft.answers.iter().flatten().find_map(|answer| answer.result.as_ref().ok()) else { return };
-        if options.kind != ReadoutKind::Score || draft.outlines.iter().all(Vec::is_empty) {
-            return;
-        }
-
-        let inputs = iter::zip(&draft.answers, &draft.outlines);
-        let conversations = inputs.flat_map(|(answers, outlines)| iter::zip(answers, outlines));
-        let scores = CallScores {
-            responses: conversations.filter_map(|(answer, outline)| answer.scored_response(*outline)).collect(),
-            generation: first.stamp.generation,
-            is_pinned: options.generation.is_some(),
-            received: caller.received,
-        };
-
-        metrics::record_scores(owner, scores.responses.iter().map(|response| response.score));
-        self.accounts.record_scores(&caller.tenant, owner, scores);
-    }
-
     /// Adds the answers to the usage of the caller's tenant, and to the audit log.
     fn record_usage(&self, caller: &Caller, owner: &Owner, answers: &[Vec<Answer>]) {
         let scored: Vec<_> = answers.iter().flatten().filter_map(Answer::accounted).collect();
@@ -272,8 +268,11 @@ fn may_be_outage(outcome: &ScoringOutcome) -> bool {
 }
 
 /// Normalizes all scores, including those of steps.
-fn normalize(answers: &mut [Vec<Answer>], normalization: &Normalization) {
+fn normalize(answers: &mut [Vec<Answer>], normalization: &Normalization, missing: MissingReward) {
     for answer in answers.iter_mut().flatten() {
+        if missing == MissingReward::Lowest {
+            answer.substitute = answer.substitute.map(|score| normalization.apply(score));
+        }
         let Ok(score) = &mut answer.result else { continue };
         for outputs in iter::once(&mut score.outputs).chain(&mut score.reads) {
             outputs.score = normalization.apply(outputs.score);

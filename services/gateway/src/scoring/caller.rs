@@ -32,7 +32,12 @@ pub(crate) struct Caller {
     /// The trace context; empty if there is none.
     pub(crate) traceparent: Arc<str>,
     pub(crate) span: Span,
+    /// True if the call is no part of the tenant's run. It is charged, but stays out of the statistics and the samples.
+    pub(crate) is_probe: bool,
 }
+
+/// The header that marks a probe. The status page sends it when it colours a sample.
+const PROBE_HEADER: &str = "x-assay-probe";
 
 /// Length of a trace context.
 const TRACEPARENT_LENGTH: usize = 55;
@@ -91,6 +96,7 @@ impl Caller {
             request_id: request.into(),
             traceparent: traceparent.into(),
             span,
+            is_probe: headers.contains_key(PROBE_HEADER),
         })
     }
 

@@ -121,6 +121,7 @@ impl<C: Conversion> ConvertingCall<C> {
     }
 }
 
-fn check_results(bytes: usize) -> Result<(), Problem> {
+/// Refuses a call whose results together take too much memory.
+pub(super) fn check_results(bytes: usize) -> Result<(), Problem> {
     if bytes > MEMORY_LIMIT { Err(Problem::too_large(bytes)) } else { Ok(()) }
 }

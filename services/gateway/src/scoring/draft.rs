@@ -219,11 +219,16 @@ impl Draft {
 fn check_score(caller: &Caller, kind: ReadoutKind, score: ComputedScore) -> Result<ComputedScore, Problem> {
     check_offered(kind, &score.offered_kinds)?;
     if let Some(authenticated) = &caller.key {
-        authenticated.key.check_weights(ServedWeights {
-            generation: score.stamp.generation,
-            fingerprint: &score.fingerprint,
-            fingerprints: Some(&score.fingerprints),
-        })?;
+        authenticated.key.check_weights(weights_of(&score))?;
     }
     Ok(score)
+}
+
+/// Returns the weights that have computed a score.
+pub(super) fn weights_of(score: &ComputedScore) -> ServedWeights<'_> {
+    ServedWeights {
+        generation: score.stamp.generation,
+        fingerprint: &score.fingerprint,
+        fingerprints: Some(&score.fingerprints),
+    }
 }

@@ -58,7 +58,7 @@ impl ScoringService {
 // === impl InputEncoder ===
 
 impl Conversion for InputEncoder {
-    /// The work, and an outline for each conversation unless none is valid.
+    /// The work, and an outline for each conversation unless the input is refused.
     type Output = (EncodedInput, Vec<Outline>);
 
     fn encoder(&self) -> &Encoder {
@@ -66,7 +66,7 @@ impl Conversion for InputEncoder {
     }
 
     fn size(&self, input: &ScoreInput) -> InputSize {
-        self.options.scorer().size(input, &self.options.steps)
+        self.options.size(input)
     }
 
     fn convert(
@@ -85,7 +85,7 @@ impl Conversion for InputEncoder {
 
         match &input.content {
             // a state has no reward, so it stays out of the statistics
-            Ok(content) if !encoded.work.is_empty() && !input.is_state => Ok((encoded, outlines(content))),
+            Ok(content) if !input.is_state => Ok((encoded, outlines(content))),
             _ => Ok((encoded, Vec::new())),
         }
     }

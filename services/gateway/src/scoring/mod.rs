@@ -19,10 +19,13 @@
 //! | `model` | a model or an adapter, and its served version |
 //! | `encode`, `readout` | token ids, and the positions at which they are read |
 //! | `conversion`, `size` | the way of all inputs to the tokenizer threads, and the limits on their size |
+//! | `reservation` | the memory of the answers |
 //! | `scorer` | the way in which a model scores: by its head, by preferences, or as a judge |
 //! | `draft`, `cache` | the answers while they are filled in, and the cache of recent scores |
+//! | `substitute` | the reward of a response without a score |
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
+//! | `watch`, `sample_row` | add an answered call to the statistics and the samples of its run |
 //! | `outline` | the facts about a conversation that the statistics need |
 //! | `samples` | samples of the traffic, for comparisons of versions |
 //! | `counter` | the metric of finished calls |
@@ -41,12 +44,16 @@ mod model;
 mod options;
 mod outline;
 mod readout;
+mod reservation;
+mod sample_row;
 mod samples;
 mod scorer;
 mod sequence;
 mod size;
+mod substitute;
 mod tokenize;
 mod truncate;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -56,6 +63,7 @@ use std::time::Duration;
 
 use prompt::MessageOptions;
 use proto::v1::ProblemCode;
+use runtime::server::Ledger;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::answer::{Answer, CallAnswers, StageTimes};
@@ -70,6 +78,7 @@ pub(crate) use self::readout::check_offered;
 pub(crate) use self::samples::{ServedScore, TrafficSample, TrafficSamples};
 pub(crate) use self::scorer::{Scorer, TokenizedText};
 use self::sequence::Sequences;
+pub(crate) use self::substitute::advise_substitutes;
 use crate::large_calls;
 use crate::options::ServiceLimits;
 use crate::problem::Problem;
@@ -82,6 +91,7 @@ pub(crate) struct ScoringService {
     pub(crate) models: BTreeMap<String, Arc<Model>>,
     pub(crate) accounts: Arc<Accounts>,
     tokenizers: Tokenizers,
+    answer_memory: Ledger,
     pub(crate) cache: Arc<ScoreCache>,
     next_lane: AtomicU64,
     sequences: Mutex<Sequences>,
@@ -120,6 +130,7 @@ impl ScoringService {
             models,
             accounts,
             tokenizers,
+            answer_memory: Ledger::new(reservation::ANSWER_MEMORY),
             cache: Arc::new(ScoreCache::new(limits.score_cache)),
             next_lane: AtomicU64::new(0),
             sequences: Mutex::default(),

@@ -35,6 +35,8 @@ pub(crate) struct Model {
     pub(crate) scorer: Scorer,
     /// Size of the vocabulary. Token ids are below this.
     pub(crate) vocab: u32,
+    /// Number of features of a conversation: the hidden size.
+    pub(crate) features: usize,
     /// The mean and the deviation of its scores. Those of a base do not hold for an adapter.
     pub(crate) normalization: Option<Normalization>,
     /// Such as `Gemma2ForSequenceClassification`.
@@ -74,6 +76,12 @@ pub(crate) struct ModelListing {
     /// True if a score compares a response with the others of its item, so that items must be groups.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) compares_responses: bool,
+    /// The columns of a row that the judge's file reads, such as `reference`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) columns: Vec<String>,
+    /// True for a judge without criteria of its own, so that items must have a rubric.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_rubric: bool,
 }
 
 // === impl Model ===
@@ -145,7 +153,9 @@ impl Model {
             max_accepted_length: self.lengths.accepted(serving.max_tokens),
             replicas_ready: if version.is_some() { serving.ready } else { 0 },
             judge: self.scorer.digest().map(str::to_owned),
+            needs_rubric: self.scorer.reads_rubrics() && self.scorer.criteria(None).is_empty(),
             compares_responses: self.scorer.compares_responses(None),
+            columns: self.scorer.columns(),
         }
     }
 

@@ -7,10 +7,12 @@ use prompt::{Normalization, Steps, Truncate};
 use protocol::ReadoutKind;
 
 use super::ScoringService;
+use super::input::ScoreInput;
 use super::model::Model;
 use super::scorer::{EncodeContext, Scorer};
-use super::size::ResultMeter;
+use super::size::{InputSize, ResultMeter};
 use crate::lengths::REPLICA_LIMIT_ADVICE;
+use crate::missing::MissingReward;
 use crate::problem::Problem;
 use crate::tokenizers::IsWanted;
 
@@ -19,7 +21,7 @@ use crate::tokenizers::IsWanted;
 pub(crate) struct CallOptions {
     pub(super) model: Arc<Model>,
     /// Without a `max_length`, the limit is what the replicas hold.
-    encoding: prompt::Options,
+    pub(super) encoding: prompt::Options,
     pub(super) kind: ReadoutKind,
     /// The normalization of scores, if the caller wants it.
     pub(super) normalization: Option<Normalization>,
@@ -31,6 +33,7 @@ pub(crate) struct CallOptions {
     pub(super) generation: Option<u64>,
     /// True if a call for tokens also wants the text of each.
     pub(super) wants_token_texts: bool,
+    pub(crate) missing: MissingReward,
 }
 
 /// Maximum number of characters of an unknown token that an error repeats.
@@ -59,6 +62,7 @@ impl ScoringService {
             min_generation: 0,
             generation: None,
             wants_token_texts: false,
+            missing: MissingReward::Raise,
         })
     }
 }
@@ -104,6 +108,15 @@ impl CallOptions {
     /// Returns the scorer of this call. Features and labels come straight from the head of any model.
     pub(super) fn scorer(&self) -> &Scorer {
         if self.kind == ReadoutKind::Score { &self.model.scorer } else { &Scorer::Head }
+    }
+
+    /// Measures the work for an input without doing it.
+    pub(super) fn size(&self, input: &ScoreInput) -> InputSize {
+        let mut size = self.scorer().size(input, &self.steps);
+        if self.kind == ReadoutKind::Features {
+            size.min_result_bytes += input.conversations * self.model.features * size_of::<f32>();
+        }
+        size
     }
 
     /// Returns the kind of readout that replicas are asked for.
@@ -163,6 +176,11 @@ impl CallOptions {
     /// Asks a call for tokens for the text of each, if `wants_token_texts` is true.
     pub(crate) fn with_token_texts(self, wants_token_texts: bool) -> Self {
         Self { wants_token_texts, ..self }
+    }
+
+    /// Sets the reward of responses without a score.
+    pub(crate) fn with_missing(self, missing: MissingReward) -> Self {
+        Self { missing, ..self }
     }
 
     /// Asks for normalized scores if `normalize` is true, otherwise for raw ones.

@@ -23,9 +23,11 @@ use super::names::{OTHER_TENANTS, TenantNames};
 use super::options::KeyOptions;
 use super::pins::GenerationPins;
 use super::policy::MAX_TENANT_NAME_LEN;
+use super::run_names::{RunAdmission, RunNames};
+use super::samples::{SampleOptions, SampleStore};
 use super::sharing::LimitSharing;
 use super::source::{self, CurrentKeys, KeyFileSource};
-use super::statistics::{CallScores, ScoreStatistics};
+use super::statistics::ScoreStatistics;
 use super::usage::{RequestUsage, UsageTable};
 use super::weights::{DEFAULT_TENANT, Tenants};
 use crate::error::StartError;
@@ -38,12 +40,14 @@ pub(crate) struct Accounts {
     names: TenantNames,
     /// The accepted keys; `None` if requests need no key.
     keys: Option<Arc<CurrentKeys>>,
-    /// `None` if the registry keeps the meaning of generations.
-    pins: Option<GenerationPins>,
+    pins: Arc<GenerationPins>,
     limiters: Arc<Limiters>,
 
     usage: UsageTable,
     statistics: ScoreStatistics,
+    /// `None` if no text is kept.
+    samples: Option<Arc<SampleStore>>,
+    run_names: RunNames,
     audit: Option<AuditLog>,
 
     /// Tells the task that shares the limits to give back this gateway's part, and to end.
@@ -81,10 +85,10 @@ impl Accounts {
             tokio::spawn(stop.clone().run_until_cancelled_owned(follow));
         }
 
-        let pins = match &options.file {
-            Some(path) if !registry.is_durable() => Some(GenerationPins::open(path)?),
-            _ => None,
-        };
+        let pins = Arc::new(GenerationPins::open(options.file.as_deref(), registry.clone())?);
+        if options.requires_keys() {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&pins).share()));
+        }
 
         let limiters = Arc::new(Limiters::new(options.shadow));
         let stop_sharing = stop.child_token();
@@ -104,10 +108,17 @@ impl Accounts {
             limiters,
             usage: UsageTable::default(),
             statistics: ScoreStatistics::default(),
+            samples: None,
+            run_names: RunNames::default(),
             audit,
             stop_sharing,
             sharing_task,
         })
+    }
+
+    /// Keeps samples, if the options say so.
+    pub(crate) fn with_samples(self, options: SampleOptions) -> Self {
+        Self { samples: options.keep.then(|| Arc::new(SampleStore::new(options.memory))), ..self }
     }
 
     /// Gives back this gateway's part of the limits, so that other gateways can use it at once, and flushes the audit
@@ -170,11 +181,22 @@ impl Accounts {
         key.check_model(model)?;
         if let Some(served) = served {
             key.check_weights(served)?;
-        }
-        if let Some(pins) = &self.pins {
-            pins.check(&key, model, served)?;
+            // until a replica has answered, only `check_pin` can tell
+            if served.fingerprints.is_some() {
+                self.pins.check(&key, model, served)?;
+            }
         }
         Ok(())
+    }
+
+    /// Rejects a score of other weights than those that a key has got for its generation before.
+    pub(crate) fn check_pin(
+        &self,
+        key: &AuthenticatedKey,
+        model: &str,
+        weights: ServedWeights<'_>,
+    ) -> Result<(), Problem> {
+        self.pins.check(&key.key, model, weights)
     }
 
     /// Returns the tenant whose part of the memory for request bodies is used. Empty if the request names none, or will
@@ -269,9 +291,34 @@ impl Accounts {
         }
     }
 
-    /// Adds the scores that a client got to the statistics of their `owner`.
-    pub(crate) fn record_scores(&self, tenant: &TenantId, owner: &Owner, scores: CallScores) {
-        self.statistics.record(tenant, owner, scores);
+    /// Returns the run to which a tenant's call belongs. With keys, two tenants never share one.
+    pub(crate) fn run(&self, tenant: &TenantId, model: &str) -> Owner {
+        let mut name = tenant.as_str();
+        if self.keys.is_none() && !self.weights.is_known(name) && name != OTHER_TENANTS {
+            match self.run_names.admit(tenant) {
+                RunAdmission::Admitted => {}
+                RunAdmission::Replaces(idle) => self.forget_runs(idle.as_str()),
+                RunAdmission::Full => name = OTHER_TENANTS,
+            }
+        }
+        Owner { model: model.to_owned(), tenant: name.to_owned() }
+    }
+
+    fn forget_runs(&self, tenant: &str) {
+        self.usage.transfer(tenant, OTHER_TENANTS);
+        self.statistics.forget(tenant);
+        if let Some(samples) = &self.samples {
+            samples.forget(tenant);
+        }
+    }
+
+    pub(crate) fn statistics(&self) -> &ScoreStatistics {
+        &self.statistics
+    }
+
+    /// Returns the samples; `None` if no text is kept.
+    pub(crate) fn samples(&self) -> Option<&Arc<SampleStore>> {
+        self.samples.as_ref()
     }
 
     /// Records a change of a model's versions in the audit log.
@@ -318,6 +365,15 @@ impl Account {
     pub(crate) fn may_see(&self, tenant: &str) -> bool {
         self.tenant.as_str() == tenant
             || self.key.as_ref().is_none_or(|authenticated| authenticated.key.policy.sees_all)
+    }
+
+    /// Fails unless the account may read the prompts and responses of a run. `sees_all` does not permit that.
+    pub(crate) fn check_reads_text(&self, run: &Owner) -> Result<(), Problem> {
+        let Some(authenticated) = &self.key else { return Ok(()) };
+        if self.tenant.as_str() != run.tenant {
+            return Err(Problem::new(Code::Forbidden, "only the keys of a tenant can read its samples"));
+        }
+        authenticated.key.check_model(&run.model)
     }
 
     /// Returns true if no key is needed, or if the key may manage the versions of `model`.

@@ -203,6 +203,12 @@ impl ApiKey {
 // === impl ServedWeights ===
 
 impl ServedWeights<'_> {
+    /// Returns the digest of their files; None if it is unknown, or if they are those of a named adapter.
+    pub(super) fn digest(&self) -> Option<&str> {
+        let fingerprints = self.fingerprints?;
+        if *fingerprints.model == *self.fingerprint { fingerprints.digest.as_deref() } else { None }
+    }
+
     /// Returns true if these weights have this fingerprint, or had it in an earlier release.
     pub(super) fn has_fingerprint(&self, wanted: &str) -> bool {
         match self.fingerprints {

@@ -17,6 +17,8 @@
 //! | `charge` | reserves the cost of a request until it ends |
 //! | `usage` | the totals that each tenant is charged for |
 //! | `statistics` | statistics of the scores that each tenant got |
+//! | `samples` | some groups of each run, with their text |
+//! | `run_names` | limits the number of runs if there are no keys |
 //! | `audit` | the audit log |
 //! | `accounts` | combines all of them |
 //! | `guard` | the middleware that requires a key |
@@ -35,6 +37,8 @@ mod names;
 mod options;
 mod pins;
 mod policy;
+mod run_names;
+mod samples;
 mod sharing;
 mod source;
 mod statistics;
@@ -52,8 +56,10 @@ pub use self::key::{KeyId, NewKey, SecretDigest};
 pub(crate) use self::key_set::{AuthenticatedKey, ServedWeights};
 pub use self::options::KeyOptions;
 pub use self::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced, TenantName};
+pub use self::samples::SampleOptions;
+pub(crate) use self::samples::{GroupOffer, SampleCounts, SampleStore};
 pub use self::source::REGISTRY_KEYS;
-pub(crate) use self::statistics::{CallScores, Outline, PromptSplit, ScoredResponse};
+pub(crate) use self::statistics::{CallScores, Outline, PromptSplit, RunFigures, ScoredResponse, VerdictSummary};
 pub(crate) use self::usage::{RequestUsage, ScoredConversation};
 pub use self::weights::Tenants;
 

@@ -321,8 +321,42 @@ async fn a_key_that_is_pinned_to_a_generation_keeps_its_weights_across_restarts(
         let header = ("authorization".parse().unwrap(), format!("Bearer {}", keys[key]).parse().unwrap());
         let account = accounts.identify(&[header].into_iter().collect()).unwrap();
 
-        let served = super::ServedWeights { generation, fingerprint, fingerprints: None };
+        let fingerprints = protocol::Fingerprints::default();
+        let served = super::ServedWeights { generation, fingerprint, fingerprints: Some(&fingerprints) };
         let result = accounts.authorize(account.key.as_ref(), "m", Some(served));
         assert_eq!(result.is_ok(), is_served, "{fingerprint}: {result:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateways_share_pins_and_restore_them_in_a_registry_that_has_lost_them() {
+    let (text, keys) = key_file(&[("pinned", "generation = 2")]);
+    let headers = [("authorization".parse().unwrap(), format!("Bearer {}", keys[0]).parse().unwrap())];
+    let registry = Registry::memory();
+    let settle = || tokio::time::sleep(std::time::Duration::from_secs(1));
+
+    // starts a gateway on a machine of its own, which goes on running
+    let is_served = async |fingerprint: &str, digest: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("keys.toml");
+        std::fs::write(&path, &text).unwrap();
+        let options = KeyOptions { file: Some(path), ..KeyOptions::default() };
+        let accounts = Accounts::start(&options, Tenants::default(), &registry, &CancellationToken::new()).unwrap();
+        settle().await;
+
+        let key = accounts.identify(&headers.clone().into_iter().collect()).unwrap().key;
+        assert!(accounts.authorize(key.as_ref(), "a/b", None).is_ok(), "tokenizing needs no weights");
+        let known =
+            protocol::Fingerprints { model: fingerprint.into(), digest: Some(digest.into()), ..Default::default() };
+        let served = super::ServedWeights { generation: 2, fingerprint, fingerprints: Some(&known) };
+        accounts.authorize(key.as_ref(), "a/b", Some(served)).is_ok()
+    };
+    assert!(is_served("on a cpu", "first").await);
+    assert!(!is_served("other", "second").await);
+
+    let pin = registry.list(&discovery::Key::new("tenants/pins").unwrap().below()).await.unwrap().remove(0);
+    let remove = discovery::Change { key: pin.key, expected_revision: pin.revision, value: None };
+    assert!(registry.change(&[remove], discovery::Incarnation::random()).await.unwrap());
+    assert!(!is_served("other", "second").await);
+    assert!(is_served("on a gpu", "first").await);
 }

@@ -36,7 +36,6 @@ pub(crate) struct ScoredConversation<'a> {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct UsageKey {
-    /// The tenant's label in metrics.
     tenant: String,
     model: String,
 }
@@ -65,6 +64,20 @@ impl UsageTable {
             usage.tokens += u64::from(conversation.tokens);
             usage.computed_tokens += u64::from(conversation.computed_tokens);
             usage.reused_tokens += u64::from(conversation.reused_tokens);
+        }
+    }
+
+    /// Adds the usage of one tenant to that of another, and removes its rows.
+    pub(super) fn transfer(&self, from: &str, to: &str) {
+        let mut rows = self.lock();
+        let removed: Vec<_> = rows.extract_if(.., |key, _| key.tenant == from).collect();
+        for (key, usage) in removed {
+            let total = rows.entry(UsageKey { tenant: to.to_owned(), model: key.model }).or_default();
+            total.scores += usage.scores;
+            total.tokens += usage.tokens;
+            total.computed_tokens += usage.computed_tokens;
+            total.reused_tokens += usage.reused_tokens;
+            total.failed += usage.failed;
         }
     }
 

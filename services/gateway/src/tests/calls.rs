@@ -177,6 +177,7 @@ async fn models_are_listed_with_what_serves_them() {
     let model = |name: &str, generation, fingerprint: &str, replicas_ready| v1::Model {
         judge: String::new(),
         compares_responses: false,
+        columns: Vec::new(),
         name: name.to_owned(),
         generation,
         fingerprint: fingerprint.to_owned(),

@@ -65,6 +65,7 @@ pub(super) fn model(name: &str) -> ServedModel {
         pools_tokens: false,
         lengths: crate::LengthLimits::new(None, MAX_LENGTH, MAX_LENGTH),
         vocab: VOCAB,
+        features: 4096,
         text_digest: DIGEST.to_owned(),
         equivalent_text_digest: String::new(),
         tool_template_digest: String::new(),

@@ -638,9 +638,12 @@ async fn responses_match_the_openapi_description() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let description = get(&cluster, "/openapi.json").await.json();
     let rows = json!({ "items": [{ "text": "a" }, { "text": "a b ".repeat(999) }, { "text": "" }] });
-    let calls =
-        [("/assay/v1/score", Some(rows.clone())), ("/assay/v1/tokenize", Some(rows)), ("/assay/v1/models", None)];
-    assert_eq!(description["paths"].as_object().unwrap().len(), calls.len());
+    let calls = [
+        ("/assay/v1/score", Some(rows.clone())),
+        ("/assay/v1/tokenize", Some(rows)),
+        ("/assay/v1/models", None),
+        ("/assay/v1/versions", None),
+    ];
 
     for (path, body) in calls {
         let method = if body.is_some() { "post" } else { "get" };
@@ -655,6 +658,22 @@ async fn responses_match_the_openapi_description() {
         let error = post(&cluster, "/assay/v1/score", "{}").await.json();
         assert_fits(&schema(&operation["responses"]["default"]), &error, path);
     }
+}
+
+#[tokio::test]
+async fn the_openapi_description_has_all_our_routes() {
+    let (cluster, _fakes) = TestCluster::start(&["a"]).await;
+    let description = get(&cluster, "/openapi.json").await.json();
+
+    let endpoints = crate::endpoints();
+    let mut routes: Vec<_> = endpoints.iter().filter_map(|line| line.strip_suffix(" assay")).collect();
+    routes.push("POST /assay/v1/explain/{route}");
+    routes.extend(["GET /api/status", "GET /api/gateways", "GET /api/run", "GET /api/samples"]);
+    for route in &routes {
+        let (method, path) = route.split_once(' ').unwrap();
+        assert!(description["paths"][path][method.to_lowercase()].is_object(), "{route} is not described");
+    }
+    assert_eq!(description["paths"].as_object().unwrap().len(), routes.len());
 }
 
 /// Checks a value against the subset of JSON Schema that the description uses. Fields that the schema does not name are
@@ -672,6 +691,10 @@ fn assert_fits(schema: &Value, value: &Value, path: &str) {
     }
 
     assert!(has_type(&schema["type"], value), "{path}: {value} is no {}", schema["type"]);
+    if value.is_null() {
+        // `required` applies only to objects
+        return;
+    }
 
     for field in schema["required"].as_array().into_iter().flatten() {
         assert!(value.get(field.as_str().unwrap()).is_some(), "{path}: {field} is missing in {value}");

@@ -46,7 +46,7 @@ fn score_request(model: &str) -> v1::ScoreRequest {
 }
 
 /// Returns all paths that are served, as the router lists them.
-fn paths(routes: &Router) -> BTreeSet<String> {
+pub(super) fn paths(routes: &Router) -> BTreeSet<String> {
     format!("{routes:?}").split('"').filter(|text| text.starts_with('/')).map(str::to_owned).collect()
 }
 

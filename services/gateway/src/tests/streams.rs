@@ -189,3 +189,43 @@ async fn a_stream_ends_at_its_deadline_with_answers_to_all() {
     let end = timeout(Duration::from_secs(5), answers.message()).await.unwrap();
     assert_eq!(code(end).0, Code::DeadlineExceeded);
 }
+
+#[tokio::test]
+async fn rows_wait_for_the_memory_of_their_answers_while_other_tenants_pass() {
+    // each conversation counts as 100 MiB
+    let models = vec![crate::ServedModel { features: 25 << 20, ..model("m") }];
+    let (cluster, mut fakes) = TestCluster::with(ServiceOptions { models, ..options() }, &["a"]).await;
+    fakes[0].configure(|served| {
+        served.welcome.generation = 4;
+        served.welcome.readout_kinds = vec![proto::shard::v1::ReadoutKind::Features.into()];
+    });
+    fakes[0].open_epoch(2).await;
+    while cluster.observer.status().await.models[0].generation != 4 {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    cluster.until_state("a", v1::ReplicaState::Ready).await;
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+
+    let features = Some(v1::Options { output: v1::Output::Features.into(), ..Default::default() });
+    let (requests, answers) = open_stream(&cluster).await;
+    for id in 0..6 {
+        let item = if id == 0 { group("p", &["a", "b"]) } else { ids(&[id, 1]) };
+        requests.send(v1::ScoreStreamRequest { options: features.clone(), ..request(id.into(), item) }).unwrap();
+    }
+    cluster.until_unanswered(2).await;
+
+    let mut call = tonic::Request::new(v1::ScoreRequest { items: vec![ids(&[9])], options: features });
+    call.metadata_mut().insert(proto::TENANT_KEY, "other".parse().unwrap());
+    let mut client = cluster.client.clone();
+    let other = tokio::spawn(async move { client.score(call).await });
+    cluster.until_unanswered(3).await;
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    assert_eq!(cluster.unanswered().await, 3);
+
+    fakes[0].set_behavior(ReplicaBehavior::Respond);
+    fakes[0].disconnect();
+    drop(requests);
+    other.await.unwrap().unwrap();
+    let answers: Vec<_> = collect_answers(answers).await.values().flat_map(statuses).collect();
+    assert_eq!(answers, [vec![Status::Invalid; 2], vec![Status::Ok; 5]].concat());
+}

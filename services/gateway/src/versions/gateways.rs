@@ -16,6 +16,8 @@ use super::Versions;
 
 /// Time limit for removing the record at the end.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit for listing the records for the status page.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a failed write.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval at which the records are read while a gateway has not followed.
@@ -34,6 +36,13 @@ impl Versions {
             // otherwise the record ends with its lease
             let _ = timeout(RELEASE_TIMEOUT, claim.release()).await;
         }
+    }
+
+    /// Returns the names and addresses of all gateways; None if the registry does not answer.
+    pub(crate) async fn gateway_names(&self) -> Option<Vec<String>> {
+        let folder = Key::new(GATEWAYS).ok()?.below();
+        let members = timeout(LIST_TIMEOUT, self.registry.list(&folder)).await.ok()?.ok()?;
+        Some(members.iter().map(|member| GatewayRecord::decode(&*member.value).unwrap_or_default().name).collect())
     }
 
     /// Waits until all gateways serve this generation of a model, or none. Returns those that do not at the deadline,

@@ -190,7 +190,7 @@ impl Versions {
             None if self.is_private.load(Ordering::Relaxed) => {}
             None => {
                 let message = "without API keys, versions can be changed only on a gateway that listens on a loopback \
-                    address: set up keys, see docs/tenants.md";
+                    address: set up keys, see docs/guide/tenants.md";
                 return Err(Problem::new(Code::Forbidden, message));
             }
         }

@@ -104,7 +104,15 @@ impl ContentRecord {
 
         let (_, record) = read_with_revision(&self.registry, &self.model).await?;
         let expected = find_content(&record, generation, Some(&self.settings)).map(|content| content.digest.as_str());
-        self.bindings.identity(options, expected, &record, &peers).await
+        let identity = self.bindings.identity(options, expected, &record, &peers).await?;
+
+        // The record knows files by the settings that name them, so it says nothing of a copy under another path.
+        if expected.is_none()
+            && let Some(damage) = peers::find_damage(&options.files, &identity.digest, generation, &peers)
+        {
+            return Err(ContentError::DamagedCopy(damage).into());
+        }
+        Ok(identity)
     }
 
     /// Returns the message of an error. If it refuses these files, the message names the odd one.

@@ -2,7 +2,7 @@
 
 use discovery::{Key, Registry};
 use proto::Message as _;
-use proto::shard::v1::RankRecord;
+use proto::shard::v1::{RankRecord, RankState};
 use protocol::registry::{REPLICAS, ReplicaKey, parse_key};
 
 use crate::Error;
@@ -40,4 +40,15 @@ pub(super) fn name_odd_file(files: &OpenedFiles, expected: &str, peers: &[RankRe
         return Some(difference);
     }
     Some(format!("check {} and the model's other files", files.checksums.first()?.path.display()))
+}
+
+/// Names the odd file if a generation is served with weights that have the same samples as these, but not this digest.
+pub(super) fn find_damage(files: &OpenedFiles, digest: &str, generation: u64, peers: &[RankRecord]) -> Option<String> {
+    let sampled = &files.sampled.as_ref()?.digest;
+    let originals = peers.iter().filter(|peer| {
+        let Some(theirs) = &peer.files else { return false };
+        let is_served = peer.generation == generation && peer.state() == RankState::Serving;
+        is_served && theirs.sampled_digest.as_ref() == Some(sampled) && theirs.digest != digest
+    });
+    describe_difference(files, originals)
 }

@@ -6,6 +6,7 @@
 //!
 //! A binding is written once, under a key of its own: older processes drop unknown fields from the model's record.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use discovery::{Change, Incarnation, Key, Registry};
@@ -103,27 +104,33 @@ impl SampleBindings {
 
     /// Returns the sampled identity, except for named adapters that have changed: the digest does not cover them.
     async fn inherit(&self, full: &ReplicaIdentity, sampled: &ReplicaIdentity) -> Result<ReplicaIdentity, Error> {
-        let mut kept = Fingerprints { is_only_a_base: full.fingerprints.is_only_a_base, ..Fingerprints::default() };
+        let mut kept =
+            Fingerprints { adapters: BTreeMap::new(), earlier: BTreeMap::new(), ..full.fingerprints.clone() };
         let old = &sampled.fingerprints;
+        let new = &full.fingerprints;
 
-        let (model, aliases) = self.choose(old, &old.model, &full.fingerprints.model).await?;
+        let (model, aliases) = self.choose(new, &old.model, &new.model).await?;
         kept.model = kept.add(model, aliases);
-        for ((name, sampled), full) in old.adapters.iter().zip(full.fingerprints.adapters.values()) {
-            let (adapter, aliases) = self.choose(old, sampled, full).await?;
+        for ((name, sampled), full) in old.adapters.iter().zip(new.adapters.values()) {
+            let (adapter, aliases) = self.choose(new, sampled, full).await?;
             let adapter = kept.add(adapter, aliases);
             kept.adapters.insert(Arc::clone(name), adapter);
         }
 
-        let (replica, _) = self.choose(old, &sampled.replica, &full.replica).await?;
+        let (replica, _) = self.choose(new, &sampled.replica, &full.replica).await?;
         Ok(ReplicaIdentity { digest: sampled.digest.clone(), replica, fingerprints: kept })
     }
 
     /// Returns the sampled fingerprint unless it is bound to other files, and the further ones that pins may name.
-    async fn choose(&self, old: &Fingerprints, sampled: &str, full: &str) -> Result<(String, Vec<String>), Error> {
+    async fn choose(&self, new: &Fingerprints, sampled: &str, full: &str) -> Result<(String, Vec<String>), Error> {
         if self.bind(sampled, full, true).await?.full != full {
             return Ok((full.to_owned(), Vec::new()));
         }
-        Ok((sampled.to_owned(), [old.earlier_fingerprints(sampled), vec![full.to_owned()]].concat()))
+
+        let mut aliases = new.earlier_fingerprints(full);
+        aliases.retain(|alias| alias != sampled);
+        aliases.push(full.to_owned());
+        Ok((sampled.to_owned(), aliases))
     }
 
     /// Binds a sampled name unless it is bound, and returns the binding that holds.

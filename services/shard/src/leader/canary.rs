@@ -17,6 +17,8 @@ pub struct Canary {
     pub labels: Arc<[u32]>,
     /// The result of each rank, in rank order.
     pub partials: Partials,
+    /// True if results that are close count as the same.
+    pub allows_varying_bits: bool,
 }
 
 /// The times at which a canary is computed.
@@ -32,17 +34,27 @@ pub(super) struct CanarySchedule {
 pub(super) const CANARY_GATEWAY: GatewayId = GatewayId(u64::MAX);
 /// The pause after a canary is at least this many times its duration, so that it takes 2 % of a slow CPU at most.
 const MIN_PAUSE_FACTOR: u32 = 50;
+/// If bits may vary, a value may differ by this much, plus [`RELATIVE_TOLERANCE`] of its size. One other bit in an
+/// early layer changes the rounding in all later ones, so this must cover the whole error of bf16.
+const ABSOLUTE_TOLERANCE: f32 = 0.25;
+const RELATIVE_TOLERANCE: f32 = 0.05;
 
 // === impl Canary ===
 
 impl Canary {
-    /// Returns true if these results of all ranks have the same bits. Unlike `==`, this also holds for NaN.
-    pub fn has_bits_of(&self, partials: &Partials) -> bool {
-        let bits = |partials: &Partials| {
-            let (values, checksums) = partials.clone().into_parts();
-            (values.into_iter().map(f32::to_bits).collect::<Vec<_>>(), checksums)
-        };
-        bits(&self.partials) == bits(partials)
+    /// Returns true if these results of all ranks have the same bits, or are close and may vary. NaN matches NaN.
+    pub fn matches(&self, partials: &Partials) -> bool {
+        let (expected, expected_checksums) = self.partials.clone().into_parts();
+        let (found, checksums) = partials.clone().into_parts();
+
+        (self.allows_varying_bits || checksums == expected_checksums)
+            && found.len() == expected.len()
+            && found.iter().zip(&expected).all(|(&found, &expected)| self.value_matches(found, expected))
+    }
+
+    fn value_matches(&self, found: f32, expected: f32) -> bool {
+        let is_close = (found - expected).abs() <= ABSOLUTE_TOLERANCE + RELATIVE_TOLERANCE * expected.abs();
+        found.to_bits() == expected.to_bits() || (self.allows_varying_bits && is_close)
     }
 }
 
@@ -85,6 +97,6 @@ impl CanarySchedule {
     pub(super) fn check(&mut self, answer: &ReplicaAnswer, now: Duration, cost: Duration) -> bool {
         let pause = self.interval.max(cost.saturating_mul(MIN_PAUSE_FACTOR));
         self.due = Some(now.saturating_add(pause));
-        matches!(&answer.reply, Reply::Computed { partials, .. } if self.canary.has_bits_of(partials))
+        matches!(&answer.reply, Reply::Computed { partials, .. } if self.canary.matches(partials))
     }
 }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{ADAPTER_ID_BASE, PackedBatch, Pass};
+use model::{ADAPTER_ID_BASE, PackedBatch, Pass, Sharing};
 use protocol::{Demand, Partials, Piece, PrefixChanges, RankStep, ReadoutKind, ReplicaAnswer, Reply, Stamp, Tag, Tail};
 
 pub use self::canary::Canary;
@@ -166,8 +166,6 @@ pub struct Leader {
     adapters: Vec<Arc<str>>,
     /// True if only these adapters have a reward head.
     is_only_a_base: bool,
-    /// True if the model computes a common prefix once.
-    shares_prefixes: bool,
     /// The kind of values that the ranks return.
     readout_kind: ReadoutKind,
     /// The id of the last step.
@@ -220,7 +218,6 @@ impl Leader {
             settings,
             adapters: Vec::new(),
             is_only_a_base: false,
-            shares_prefixes: true,
             readout_kind: ReadoutKind::Score,
             stamp: settings.stamp,
             planner: Planner::new(settings.plan),
@@ -264,12 +261,6 @@ impl Leader {
         self
     }
 
-    /// Counts all tokens of each conversation if `shares_prefixes` is false.
-    #[must_use]
-    pub fn with_shared_prefixes(self, shares_prefixes: bool) -> Self {
-        Self { shares_prefixes, ..self }
-    }
-
     /// Sets the kind of values that the ranks return.
     #[must_use]
     pub fn with_readout_kind(self, readout_kind: ReadoutKind) -> Self {
@@ -301,6 +292,11 @@ impl Leader {
             LeaderEvent::Computed(rank, partials) => self.handle_computed(now, rank, partials, actions),
             LeaderEvent::Drain => self.drain(actions),
         }
+    }
+
+    /// Records that the ranks have advanced within a step, so that a slow one is not overdue.
+    pub fn record_progress(&mut self, now: Duration) {
+        self.watchdog.record_progress(now);
     }
 
     /// Queues the canary if it is due. Call this before [`demand`](Self::demand), so that it gets a turn.
@@ -545,10 +541,11 @@ impl Leader {
         readout::check_positions(&readout, length).map_err(Reply::Failed)?;
 
         let ids: Arc<[u32]> = adapter_id.into_iter().chain(tokens()).collect();
-        if !self.shares_prefixes {
-            return Ok(TokenSequence::new(conversation, model::isolate(&ids), readout));
-        }
-        Ok(TokenSequence { prompt_tokens: prefix.len(), ..TokenSequence::new(conversation, ids, readout) })
+        let prompt_tokens = match self.settings.plan.sharing {
+            Sharing::Prefixes => prefix.len(),
+            Sharing::Duplicates => 0,
+        };
+        Ok(TokenSequence { prompt_tokens, ..TokenSequence::new(conversation, ids, readout) })
     }
 
     /// Numbers a planned step, and keeps it until all ranks have computed it.

@@ -35,7 +35,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{PackedBatch, Packer, Span};
+use model::{PackedBatch, Packer, Sharing, Span};
 use protocol::{CostModel, PrefixChanges, Readout, Tag};
 
 pub use self::cache_settings::CacheSettings;
@@ -109,6 +109,8 @@ pub struct Settings {
     pub linger: Duration,
     /// The cost of tokens by their position.
     pub cost: CostModel,
+    /// The tokens that are computed once for several sequences.
+    pub sharing: Sharing,
 }
 
 /// The reason why a sequence is rejected.
@@ -193,7 +195,14 @@ impl TokenSequence {
 impl Settings {
     /// Returns the default settings for steps of up to `budget` tokens.
     pub const fn new(budget: usize) -> Self {
-        Self { budget, look_ahead: 64, max_skips: 4, linger: Duration::ZERO, cost: CostModel::new(0) }
+        Self {
+            budget,
+            look_ahead: 64,
+            max_skips: 4,
+            linger: Duration::ZERO,
+            cost: CostModel::new(0),
+            sharing: Sharing::Prefixes,
+        }
     }
 
     /// Checks that a sequence of this many tokens fits into a step.
@@ -224,7 +233,7 @@ impl Planner {
         Self {
             settings,
             cache: PrefixCache::new(cache),
-            queue: PieceQueue::default(),
+            queue: PieceQueue::new(settings.sharing),
             long: LongQueue::new(&settings),
             oldest: None,
             oldest_skips: 0,
@@ -271,13 +280,13 @@ impl Planner {
         // each part must also fit into a step if its pages are evicted
         let limits = StepSize::limits(&self.settings, &self.cache);
         let scope = self.cache.settings.scope_of(piece.tenant.as_ref());
-        let mut packer = Packer::default();
+        let mut packer = Packer::new(self.settings.sharing);
         let mut part = Vec::new();
         for sequence in whole {
             if !packer.fits(&sequence.ids, budget) {
                 let sequences = std::mem::take(&mut part);
                 self.queue.push(AcceptedPiece { sequences, ..piece.clone() }, scope.clone(), packer.tokens(), limits);
-                packer = Packer::default();
+                packer = Packer::new(self.settings.sharing);
             }
             packer.push(Arc::clone(&sequence.ids));
             part.push(sequence);
@@ -322,7 +331,7 @@ impl Planner {
     pub fn next_step(&mut self, starts_at: Duration, due: Duration) -> Option<(PackedBatch, Vec<AcceptedPiece>)> {
         self.retain(|piece| piece.deadline > starts_at);
         self.cache.table.begin_step(starts_at);
-        let mut step = StepBuilder::new(StepSize::limits(&self.settings, &self.cache));
+        let mut step = StepBuilder::new(StepSize::limits(&self.settings, &self.cache), self.settings.sharing);
 
         let is_starving = self.oldest == self.queue.oldest() && self.oldest_skips >= self.settings.max_skips;
         if is_starving

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{Packer, Span};
+use model::{Packer, Sharing, Span};
 use protocol::Tag;
 
 use super::cache_settings::SharingScope;
@@ -16,6 +16,7 @@ use super::{AcceptedPiece, GatewayId, Settings};
 /// The queued pieces. Each is known by its arrival number.
 #[derive(Debug, Default)]
 pub(super) struct PieceQueue {
+    sharing: Sharing,
     pieces: BTreeMap<u64, QueuedPiece>,
     /// The arrival numbers by gateway and tag. A piece that was split has several.
     by_tag: BTreeSet<(GatewayId, Tag, u64)>,
@@ -63,6 +64,10 @@ fn sequence_keys(queued: &QueuedPiece, arrival: u64) -> impl Iterator<Item = Seq
 // === impl PieceQueue ===
 
 impl PieceQueue {
+    pub(super) fn new(sharing: Sharing) -> Self {
+        Self { sharing, ..Self::default() }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.sorted.len()
     }
@@ -185,7 +190,7 @@ impl PieceQueue {
     fn cost(&self, key: &SequenceKey) -> u64 {
         let neighbours = [self.sorted.range(..key).next_back(), self.sorted.range(key..).next()];
         let in_scope = neighbours.into_iter().flatten().filter(|other| other.scope == key.scope);
-        let shared = in_scope.map(|other| key.span().shared_with(other.span())).max();
+        let shared = in_scope.map(|other| key.span().shared_with(other.span(), self.sharing)).max();
         (key.span().tokens() - shared.unwrap_or_default()) as u64
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::{PackedBatch, Packer, Segment, Span};
+use model::{PackedBatch, Packer, Segment, Sharing, Span};
 
 use super::cache_settings::SharingScope;
 use super::page_table::Need;
@@ -15,6 +15,7 @@ use super::{AcceptedPiece, Settings};
 /// A step that is being filled.
 #[derive(Debug)]
 pub(super) struct StepBuilder {
+    sharing: Sharing,
     trees: BTreeMap<SharingScope, ScopeTree>,
     pieces: Vec<AcceptedPiece>,
     /// The slots of each sequence.
@@ -23,7 +24,7 @@ pub(super) struct StepBuilder {
 }
 
 /// The sequences of a step that may share tokens.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct ScopeTree {
     packer: Packer,
     /// The index in the step of each of its sequences.
@@ -69,8 +70,8 @@ impl StepSize {
 // === impl StepBuilder ===
 
 impl StepBuilder {
-    pub(super) fn new(limits: StepSize) -> Self {
-        Self { trees: BTreeMap::new(), pieces: Vec::new(), slots: Vec::new(), room: limits }
+    pub(super) fn new(limits: StepSize, sharing: Sharing) -> Self {
+        Self { sharing, trees: BTreeMap::new(), pieces: Vec::new(), slots: Vec::new(), room: limits }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -104,7 +105,8 @@ impl StepBuilder {
 
     /// Adds a piece for whose sequences the cache has recorded these slots.
     pub(super) fn push_with_slots(&mut self, piece: AcceptedPiece, slots: Vec<SequenceSlots>, cache: &PrefixCache) {
-        let tree = self.trees.entry(cache.settings.scope_of(piece.tenant.as_ref())).or_default();
+        let empty = ScopeTree { packer: Packer::new(self.sharing), indices: Vec::new() };
+        let tree = self.trees.entry(cache.settings.scope_of(piece.tenant.as_ref())).or_insert(empty);
         let before = StepSize::of(&tree.packer);
         for (sequence, slots) in piece.sequences.iter().zip(slots) {
             tree.packer.push_positions(Arc::clone(&sequence.ids), sequence.positions.clone());

@@ -35,6 +35,8 @@ pub struct Watchdog {
     steps: VecDeque<RunningStep>,
     /// Start of the oldest step: when it was sent, or when the step before it was finished.
     oldest_started_at: Duration,
+    /// Time at which the ranks were last seen to advance within a step.
+    progressed_at: Duration,
     /// Tokens of finished steps, their cost, and the seconds they took. All decay, so that recent steps count more.
     tokens: f64,
     cost: f64,
@@ -86,6 +88,7 @@ impl Watchdog {
             time_limit,
             steps: VecDeque::new(),
             oldest_started_at: Duration::ZERO,
+            progressed_at: Duration::ZERO,
             tokens: 0.0,
             cost: 0.0,
             seconds: 0.0,
@@ -98,6 +101,11 @@ impl Watchdog {
             self.oldest_started_at = now;
         }
         self.steps.push_back(RunningStep { number: step, work });
+    }
+
+    /// Records that the ranks have advanced within a step. Its time limit starts anew.
+    pub fn record_progress(&mut self, now: Duration) {
+        self.progressed_at = now;
     }
 
     /// Records that all ranks have finished the oldest step, and returns its duration. Returns None if `step` is not
@@ -146,7 +154,7 @@ impl Watchdog {
     pub fn overdue_at(&self) -> Option<Duration> {
         let oldest = self.steps.front()?;
         let limit = self.time_limit.for_step(oldest.work.cost, self.cost_rate());
-        Some(self.oldest_started_at.saturating_add(limit))
+        Some(self.oldest_started_at.max(self.progressed_at).saturating_add(limit))
     }
 
     /// Returns the number of the oldest step if it is overdue.

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use model::{AdapterRanks, Compute, Device, Footprint, ModelShard};
+use model::{AdapterRanks, Compute, Config, Device, Footprint, ModelShard};
 
 use super::size::PoolSizer;
 use crate::RanksOptions;
+use crate::placement::held_weights;
 
 /// A memory that ranks use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +32,11 @@ pub struct MemoryDemand {
 
 /// Number of matrices of `hidden` columns in f32 that a CPU holds for all rows of a step, rounded up.
 const CPU_STEP_MATRICES: usize = 6;
+
+/// Returns the memory that a rank on a CPU needs for the rows of a step.
+pub fn cpu_step_bytes(config: &Config, tokens: usize) -> usize {
+    tokens.saturating_mul(CPU_STEP_MATRICES * config.hidden * size_of::<f32>())
+}
 
 // === impl MemoryPlace ===
 
@@ -79,25 +85,34 @@ impl MemoryDemand {
     }
 
     fn on_cpus(options: &RanksOptions, compute: &Compute) -> Result<Self, model::Error> {
-        let RanksOptions { config, weights, ranks, world_size, .. } = options;
-        let row_bytes = CPU_STEP_MATRICES * config.hidden * size_of::<f32>();
+        let RanksOptions { config, weights, ranks, world_size, placement, .. } = options;
+        let load_bytes = if placement.reads_from_disk() {
+            let mut held = held_weights();
+            let held_bytes = held.resident_bytes();
+            held.add(&placement.usage);
+            held.resident_bytes() - held_bytes
+        } else {
+            model::bytes_to_load(config, weights, compute, ranks.clone(), *world_size)?
+        };
+
+        let step_bytes = cpu_step_bytes(config, compute.step_tokens).saturating_mul(ranks.len());
         Ok(Self {
             place: MemoryPlace::Machine,
             ranks: ranks.len(),
-            load_bytes: model::bytes_to_load(config, weights, ranks.clone(), *world_size)?,
-            headroom_bytes: compute.step_tokens.saturating_mul(row_bytes * ranks.len()),
+            load_bytes,
+            headroom_bytes: step_bytes.saturating_add(placement.usage.transient_bytes),
         })
     }
 
     fn on_gpu(options: &RanksOptions, rank: usize, compute: &Compute, ordinal: usize) -> Result<Self, model::Error> {
         let RanksOptions { config, weights, world_size, .. } = options;
         let adapters = weights.unmerged().map(AdapterRanks::read).collect::<Result<Vec<_>, _>>()?;
-        let footprint = Footprint::new(config, *world_size, compute.dtype, compute.step_tokens, &adapters);
+        let footprint = Footprint::new(config, *world_size, compute.dtype, compute.step_tokens, &adapters)?;
         Ok(Self {
             place: MemoryPlace::Gpu(ordinal),
             ranks: 1,
             load_bytes: footprint.total()
-                - compute.loaded_bytes(&ModelShard::new(config, rank, *world_size), weights)?,
+                - compute.loaded_bytes(&ModelShard::new(config, rank, *world_size)?, weights)?,
             headroom_bytes: footprint.nccl + footprint.reserve,
         })
     }

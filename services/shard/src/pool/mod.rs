@@ -11,7 +11,7 @@ mod demand;
 mod ledger;
 mod size;
 
-pub use self::demand::{MemoryDemand, MemoryPlace};
+pub use self::demand::{MemoryDemand, MemoryPlace, cpu_step_bytes};
 pub(crate) use self::ledger::PoolAccount;
 pub use self::ledger::{FreeMemory, MemoryGauge, PoolLedger, PrefixCacheOptions};
 pub use self::size::{PoolRoom, PoolSizer, PrefixCacheSize};

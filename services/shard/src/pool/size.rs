@@ -135,7 +135,7 @@ impl PoolSizer {
         Self {
             bytes: PageBytes::new(config, world_size, dtype),
             max_positions: config.max_positions,
-            is_causal: config.bidirectional.is_none(),
+            is_causal: !config.backbone.is_encoder(),
         }
     }
 

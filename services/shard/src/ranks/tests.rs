@@ -71,7 +71,12 @@ impl RankBench {
                 packer.pack()
             }
         };
-        let _ = self.jobs.send(Job { batch: Arc::new(batch), pass: Pass::Model, callback: Arc::clone(&self.callback) });
+        let _ = self.jobs.send(Job {
+            turn: Arc::new(StepTurn { gpus: Arc::default(), taken: OnceLock::new() }),
+            batch: Arc::new(batch),
+            pass: Pass::Model,
+            callback: Arc::clone(&self.callback),
+        });
     }
 
     /// Returns the sender for the result of the next submitted step.

@@ -43,7 +43,8 @@ impl OpenedFiles {
     /// Returns the files as the record of a rank describes them.
     pub(super) fn to_record(&self) -> RankFiles {
         let checksums = self.checksums.iter().take(MAX_CHECKSUMS).map(|file| file.checksum).collect();
-        RankFiles { digest: self.digest.clone(), checksums }
+        let sampled_digest = self.sampled.as_ref().map(|sampled| sampled.digest.clone());
+        RankFiles { digest: self.digest.clone(), checksums, sampled_digest }
     }
 
     /// Returns the first file of which another worker has no equal copy; None if that has not read its files.

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use collective::TcpGroup;
 use discovery::Claim;
-use model::PoolSize;
+use model::{PoolSize, Sharing};
 use proto::Message as _;
 use proto::shard::v1::{CanaryBits, EpochRecord, RankState};
 use protocol::Stamp;
@@ -229,6 +229,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
             plan: plan::Settings {
                 linger: options.linger,
                 cost: model::cost_model(&options.ranks.config),
+                sharing: Sharing::of(&options.ranks.config.backbone),
                 ..plan::Settings::new(options.step_tokens)
             },
             stamp: epoch.first_stamp(),
@@ -242,7 +243,6 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
         let leader = Leader::new(settings, Some((probe.tokens, probe.duration))).with_adapters(adapters);
         let leader = leader.with_cache(options.cache_settings(epoch.pool()));
-        let leader = leader.with_shared_prefixes(options.ranks.config.bidirectional.is_none());
         let leader = leader.with_readout_kind(epoch.context.lobby.readout_kind);
         let mut leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
         if let Some(canary) = canary {
@@ -282,6 +282,9 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
                 _ = heartbeat.tick() => {
                     self.epoch.followers.send_heartbeats(timeouts.silence)?;
                     self.gateways.send_heartbeats();
+                    if self.epoch.local_ranks.progress.has_advanced() {
+                        self.leader.record_progress(self.epoch.started.elapsed());
+                    }
                 }
                 () = sleep_until(wakes_at.unwrap_or_else(Instant::now).into()), if wakes_at.is_some() => {}
                 () = self.devices.wait_for_turn() => {}

@@ -164,6 +164,7 @@ impl Lobby {
             vocab: self.vocab,
             outputs: self.outputs,
             model_fingerprint: self.fingerprints.model.to_string(),
+            digest: self.fingerprints.digest.clone(),
             is_only_a_base: self.fingerprints.is_only_a_base,
             adapters: adapters.map(|name| self.describe_adapter(name)).collect(),
             output_names: self.output_names.clone(),

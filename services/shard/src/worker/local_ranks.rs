@@ -11,6 +11,7 @@ use tracing::Span;
 
 use super::Reason;
 use super::pool::WorkerPool;
+use super::progress::ProgressWatch;
 use crate::Error;
 use crate::leader::ComputeStep;
 use crate::ranks::{Ranks, StepCallback};
@@ -26,19 +27,30 @@ pub(super) struct LocalRanks<'a> {
     pub(super) leave: CancellationToken,
     result_sender: mpsc::UnboundedSender<LocalResult>,
     pub(super) results: mpsc::UnboundedReceiver<LocalResult>,
+    pub(super) progress: ProgressWatch,
     /// A counter of steps in progress: the callback of each step holds a clone.
     busy: Arc<()>,
 }
 
 /// Interval at which ranks are checked that still compute after the end of their epoch.
 const QUIESCE_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Time for which ranks on GPUs may finish their steps before their communicator is aborted.
+const MAX_ABORT_DELAY: Duration = Duration::from_millis(200);
 
 // === impl LocalRanks ===
 
 impl<'a> LocalRanks<'a> {
     pub(super) fn new(ranks: &'a Ranks, pool: &'a WorkerPool, leave: CancellationToken) -> Self {
         let (result_sender, results) = mpsc::unbounded_channel();
-        Self { ranks, pool, leave, result_sender, results, busy: Arc::new(()) }
+        Self {
+            ranks,
+            pool,
+            leave,
+            result_sender,
+            results,
+            progress: ProgressWatch::new(ranks.progress()),
+            busy: Arc::new(()),
+        }
     }
 
     /// Sends a step to the ranks. The results arrive in `results`.
@@ -68,13 +80,21 @@ impl<'a> LocalRanks<'a> {
 
     /// Leaves the collective and waits until no rank computes any more.
     pub(super) async fn quiesce(self, timeout: Duration) -> Result<(), Error> {
-        self.ranks.leave_seats();
-        let idle = async {
-            while Arc::strong_count(&self.busy) > 1 {
-                tokio::time::sleep(QUIESCE_POLL_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(timeout, idle).await.map_err(|_| Error::Stuck(timeout))
+        let stuck = |_| Error::Stuck(timeout);
+        if self.ranks.uses_nccl() {
+            let are_idle = tokio::time::timeout(MAX_ABORT_DELAY, self.idle()).await.is_ok();
+            let has_left = self.ranks.begin_leaving(are_idle).await?;
+            let _closed = tokio::time::timeout(timeout, has_left).await.map_err(stuck)?;
+        } else {
+            self.ranks.leave_seats();
+        }
+        tokio::time::timeout(timeout, self.idle()).await.map_err(stuck)
+    }
+
+    async fn idle(&self) {
+        while Arc::strong_count(&self.busy) > 1 {
+            tokio::time::sleep(QUIESCE_POLL_INTERVAL).await;
+        }
     }
 }
 

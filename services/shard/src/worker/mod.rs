@@ -14,6 +14,7 @@
 //! | `lead`, `follow` | run one epoch, as the leader or as another worker |
 //! | `proof` | the steps that the ranks must pass before an epoch serves |
 //! | `local_ranks` | passes steps to the ranks of this process |
+//! | `progress` | watches their progress within a step |
 //! | `pool` | plans and resizes their memory for the prefix cache |
 //! | `devices` | lets replicas that share devices take turns |
 //! | `followers` | the leader's connections to the other workers |
@@ -32,18 +33,19 @@ pub(crate) mod membership;
 mod options;
 mod pool;
 mod port;
+mod progress;
 mod proof;
 mod rendezvous;
 mod rollbacks;
 mod roster;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use collective::Ticket;
 use discovery::{Incarnation, Key, Registry};
-use model::Device;
+use model::{Device, StepProgress};
 use proto::shard::v1::{RankRecord, RankState};
 use runtime::net::Listener;
 use runtime::{Ended, Network};
@@ -71,6 +73,8 @@ use crate::{Error, Ranks, metrics};
 pub struct StepCounters {
     steps: AtomicU64,
     tokens: AtomicU64,
+    /// The progress of the ranks that were loaded last.
+    progress: Mutex<Arc<StepProgress>>,
 }
 
 /// A worker that has not been started.
@@ -166,6 +170,15 @@ impl StepCounters {
     fn add(&self, tokens: usize) {
         self.steps.fetch_add(1, Ordering::Relaxed);
         self.tokens.fetch_add(tokens as u64, Ordering::Relaxed);
+    }
+
+    fn follow(&self, ranks: &Ranks) {
+        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = ranks.progress();
+    }
+
+    /// Returns the finished part of the current step in percent; None between steps, and on GPUs.
+    pub fn step_percent(&self) -> Option<usize> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner).percent()
     }
 
     /// Returns the number of steps and of their tokens. Tokens that sequences of a step share count once.
@@ -304,6 +317,7 @@ impl Context {
             () = self.stop.cancelled() => return Ok(Ended::Finished),
             error = self.membership.refused() => return Err(error.into()),
         };
+        self.counters.follow(&ranks);
         for warning in ranks.warnings() {
             tracing::warn!("{warning}");
         }
@@ -313,6 +327,9 @@ impl Context {
         if ended.as_ref().is_err_and(Error::is_stuck) {
             // dropping them would wait for the stuck thread for ever
             std::mem::forget(ranks);
+        } else if ranks.uses_nccl() {
+            // unloading waits for the steps of other versions, whose tasks need this thread
+            let _ = spawn_blocking(move || drop(ranks)).await;
         }
         ended
     }
@@ -376,7 +393,7 @@ impl Context {
                 }
             };
 
-            // a lost device would fail every epoch: end the process, so that its supervisor restarts it
+            // a lost device or file would fail every epoch: end the process, so that its supervisor restarts it
             let quiesced = local_ranks.quiesce(self.options.patience.quiesce).await;
             ranks.check().and(quiesced)?;
             match ended {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{OpenedFiles, ReplicaIdentity};
 use crate::known_answers::KnownAnswer;
+use crate::placement::Placement;
 use crate::plan::{CacheSettings, StepTimeLimit};
 use crate::pool::PrefixCacheOptions;
 use crate::ranks::RanksOptions;
@@ -78,7 +79,8 @@ pub struct Patience {
     /// Time limit of each step on GPUs before an epoch serves, for every 8,192 tokens. It includes the start of NCCL.
     #[serde(with = "DurationText")]
     pub first_step: Duration,
-    /// Minimum time limit of a step. Ten times the expected duration at the measured rate is added to it.
+    /// Minimum time limit of a step. Ten times the expected duration at the measured rate is added to it. On CPUs
+    /// it counts from the last progress within the step.
     #[serde(with = "DurationText")]
     pub step: Duration,
     /// Time limit for finishing accepted work after the worker was told to stop.
@@ -94,10 +96,18 @@ pub struct Patience {
 
 /// Default number of tokens of the canary.
 pub const DEFAULT_PROBE_TOKENS: usize = 32;
+/// The speed below which a disk counts as failed.
+const MIN_DISK_BYTES_PER_SECOND: usize = 5_000_000;
 
 // === impl WorkerOptions ===
 
 impl WorkerOptions {
+    /// Sets the place of the weights, and adapts the timeouts to those that are read from disk.
+    pub fn place_weights(&mut self, placement: Placement) {
+        self.patience = self.patience.for_disk(placement.usage.transient_bytes, placement.step_bytes);
+        self.ranks.placement = placement;
+    }
+
     pub(crate) fn identity(&self) -> ReplicaIdentity {
         let digest = self.files.digest.clone();
         ReplicaIdentity { digest, replica: self.fingerprint.clone(), fingerprints: self.fingerprints.clone() }
@@ -154,8 +164,34 @@ impl Patience {
         ensure(!quiesce.is_zero(), "patience.quiesce", "more than 0s")
     }
 
+    /// Returns the timeouts for ranks that read `step_bytes` in each step, and `transient_bytes` at a time.
+    fn for_disk(self, transient_bytes: usize, step_bytes: usize) -> Self {
+        let longest_read = |bytes: usize| Duration::from_secs((bytes / MIN_DISK_BYTES_PER_SECOND) as u64);
+        let wait = longest_read(transient_bytes);
+        Self {
+            meeting: self.meeting.saturating_add(wait),
+            step: self.step.saturating_add(wait),
+            quiesce: self.quiesce.saturating_add(wait),
+            canary: self.canary.max(longest_read(step_bytes)),
+            ..self
+        }
+    }
+
     /// Returns the time limit of a step.
     pub(super) fn step_time_limit(&self) -> StepTimeLimit {
         StepTimeLimit { min: self.step, factor: 10.0, min_rate: 1.0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn weights_on_disk_get_time_for_a_read_and_a_rare_canary() {
+        assert_eq!(Patience::default().for_disk(0, 0), Patience::default());
+
+        let Patience { step, meeting, canary, .. } = Patience::default().for_disk(2_000_000_000, 54_000_000_000);
+        assert_eq!([step, meeting, canary].map(|time| time.as_secs()), [410, 460, 3 * 3600]);
     }
 }

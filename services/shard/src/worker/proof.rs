@@ -3,16 +3,19 @@
 //! 2. The probe passes through the whole model. It measures the speed, and its first conversation is the canary.
 //! 3. Until the replica has served, the known answers are scored.
 //! 4. The canary must have the bits that it has on the replicas that serve the same fingerprint.
+//!
+//! If varying bits are allowed, results only have to be close, and replicas do not compare their canaries.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use checkpoint::Digest;
-use model::{CacheCheck, Config, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize};
+use model::{CacheCheck, Config, Dtype, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize, Sharing};
 use proto::shard::v1::CanaryBits;
 use protocol::{Disagreement, Expected, Outputs, Partials, RankStep, Stamp, VOCAB_PARTS, add_up, vocab_part};
-use tokio::time::{Interval, interval, timeout};
+use tokio::time::{Interval, interval, sleep};
 
 use super::devices::DeviceSlot;
 use super::followers::{FollowerEvent, Followers};
@@ -73,7 +76,7 @@ impl Proof<'_, '_> {
 
         let (probe, canary) = self.probe().await?;
         match &references.canary {
-            Some(first) if !first.has_bits_of(&canary.partials) => return Err(Fault::Canary.into()),
+            Some(first) if !first.matches(&canary.partials) => return Err(Fault::Canary.into()),
             Some(_) => {}
             None => {
                 self.check_known_answers().await?;
@@ -101,10 +104,15 @@ impl Proof<'_, '_> {
         }
 
         let in_full_step = self.compute_features(check.full_step()).await?;
-        match in_parts.iter().zip(&in_full_step).filter(|(alone, together)| alone != together).count() {
-            0 => self.check_cache(check).await,
-            changed => Err(Fault::BitsDependOnStep { changed, sequences: in_parts.len() }.into()),
+        let changed = in_parts.iter().zip(&in_full_step).filter(|(alone, together)| alone != together).count();
+        if changed > 0 {
+            let difference = check.difference(&in_full_step, &in_parts);
+            if !options.ranks.allows_varying_bits() || difference > max_load_error(options) {
+                return Err(Fault::BitsDependOnStep { changed, sequences: in_parts.len(), difference }.into());
+            }
+            tracing::warn!(replica = options.replica, "the first layers vary by {difference:.1e} between steps");
         }
+        self.check_cache(check).await
     }
 
     /// Checks that a conversation has the same bits after its cached prefix as without it.
@@ -115,7 +123,7 @@ impl Proof<'_, '_> {
         let whole = self.compute(writing, Pass::Model).await?;
         let resumed = self.compute(reading, Pass::Model).await?;
         let expected = self.canary(ids, &whole);
-        if !expected.has_bits_of(&Partials::gather(&resumed.ranks, 0)) {
+        if !expected.matches(&Partials::gather(&resumed.ranks, 0)) {
             return Err(Fault::BitsDependOnCache.into());
         }
         Ok(())
@@ -134,9 +142,14 @@ impl Proof<'_, '_> {
         let tokens = batch.tokens.len();
         let results = self.compute(Arc::new(batch), Pass::Model).await?;
 
+        let options = &self.context.options;
         let outputs = match results.add_up(0) {
+            // all replicas then publish the same bits
+            Ok(_) if options.ranks.allows_varying_bits() => Vec::new(),
             Ok(outputs) => [&[outputs.score], &*outputs.others].concat(),
-            // the tokens are no text, so they need no finite score
+            Err(Disagreement::NotFinite) if !may_be_not_finite(options, &results) => {
+                return Err(Fault::NotFinite.into());
+            }
             Err(Disagreement::NotFinite) => Vec::new(),
             Err(disagreement) => return Err(EpochError::Unproven(format!("{disagreement} in the first step"))),
         };
@@ -148,7 +161,8 @@ impl Proof<'_, '_> {
     /// Returns the first conversation of a step, which has these ids, with its results.
     fn canary(&self, ids: Arc<[u32]>, results: &StepResults) -> Canary {
         let labels = proof_labels(&self.context.options.ranks.config).unwrap_or_default();
-        Canary { ids, labels, partials: Partials::gather(&results.ranks, 0) }
+        let allows_varying_bits = self.context.options.ranks.allows_varying_bits();
+        Canary { ids, labels, partials: Partials::gather(&results.ranks, 0), allows_varying_bits }
     }
 
     async fn check_known_answers(&mut self) -> Result<(), EpochError> {
@@ -157,7 +171,7 @@ impl Proof<'_, '_> {
         let mut max_error: f32 = 0.0;
 
         while !remaining.is_empty() {
-            let mut packer = Packer::default();
+            let mut packer = Packer::new(Sharing::of(&options.ranks.config.backbone));
             while let Some(answer) = remaining.get(packer.len())
                 && packer.fits(&answer.ids, options.step_tokens)
             {
@@ -203,18 +217,24 @@ impl Proof<'_, '_> {
         self.followers.send_step(&step)?;
         self.local_ranks.compute(&step).map_err(|error| error.to_string())?;
 
-        match timeout(time_limit, self.collect_results(&mut heartbeat)).await {
-            Ok(Ok(ranks)) => Ok(StepResults { stamp: self.stamp, ranks, duration: started.elapsed() }),
-            Ok(Err(reason)) => Err(EpochError::Unproven(reason)),
-            Err(_) if options.ranks.is_on_cpus() => Err(EpochError::Unproven("the first step is overdue".to_owned())),
-            Err(_) => Err(Fault::FirstStepHangs(time_limit).into()),
+        match self.collect_results(&mut heartbeat, time_limit).await {
+            Ok(Some(ranks)) => Ok(StepResults { stamp: self.stamp, ranks, duration: started.elapsed() }),
+            Err(reason) => Err(EpochError::Unproven(reason)),
+            Ok(None) if options.ranks.is_on_cpus() => Err(EpochError::Unproven("the first step is overdue".to_owned())),
+            Ok(None) => Err(Fault::FirstStepHangs(time_limit).into()),
         }
     }
 
-    /// Waits for the results of all ranks for a step, and sends heartbeats meanwhile. Returns them in rank order.
-    async fn collect_results(&mut self, heartbeat: &mut Interval) -> Result<Vec<Partials>, Reason> {
+    /// Waits for the results of all ranks for a step, and sends heartbeats meanwhile. Returns them in rank order;
+    /// None after `time_limit` without progress.
+    async fn collect_results(
+        &mut self,
+        heartbeat: &mut Interval,
+        time_limit: Duration,
+    ) -> Result<Option<Vec<Partials>>, Reason> {
         let options = &self.context.options;
         let mut results = BTreeMap::new();
+        let mut overdue = pin!(sleep(time_limit));
 
         while results.len() < options.ranks.world_size {
             let computed = tokio::select! {
@@ -222,8 +242,12 @@ impl Proof<'_, '_> {
                 event = self.followers.next() => computed_steps(event?)?,
                 _ = heartbeat.tick() => {
                     self.followers.send_heartbeats(options.patience.silence)?;
+                    if self.local_ranks.progress.has_advanced() {
+                        overdue.set(sleep(time_limit));
+                    }
                     Vec::new()
                 }
+                () = &mut overdue => return Ok(None),
             };
             for (step, partials) in computed {
                 if step.stamp == self.stamp {
@@ -231,7 +255,7 @@ impl Proof<'_, '_> {
                 }
             }
         }
-        Ok(results.into_values().collect())
+        Ok(Some(results.into_values().collect()))
     }
 }
 
@@ -267,9 +291,26 @@ fn computed_steps(event: FollowerEvent) -> Result<Vec<(RankStep, Partials)>, Rea
     }
 }
 
+/// Returns true if a canary that is not finite shows no fault of a GPU.
+fn may_be_not_finite(options: &WorkerOptions, results: &StepResults) -> bool {
+    // its tokens are no text, so they may exceed the range of f16
+    if options.ranks.is_on_cpus() || options.ranks.computes.iter().any(|compute| compute.dtype == Dtype::F16) {
+        return true;
+    }
+
+    // it has no response, so a head that reads the prompt gives it all outputs but the score
+    let canary = Partials::gather(&results.ranks, 0);
+    options.ranks.config.gate.is_some()
+        && canary.iter().flat_map(|rank| &rank.values[1..]).all(|value| value.is_finite())
+}
+
+fn max_load_error(options: &WorkerOptions) -> f64 {
+    options.ranks.computes.first().map_or(0.0, |compute| compute.gpu.max_load_error)
+}
+
 /// Reports the difference between the GPUs and the CPU, and compares it with the limit.
 fn check_error(options: &WorkerOptions, error: f64) -> Result<(), Fault> {
-    let limit = options.ranks.computes.first().map_or(0.0, |compute| compute.gpu.max_load_error);
+    let limit = max_load_error(options);
     metrics::record_load_error(&options.replica, error);
     if error > limit {
         return Err(Fault::LoadError { error, limit });

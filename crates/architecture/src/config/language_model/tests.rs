@@ -45,7 +45,8 @@ fn only_language_models_have_labels() {
 fn the_ranks_hold_each_row_of_the_head_once() {
     let config = parse(Output::Labels, &json!({})).unwrap();
     for world_size in [1, 3, 12] {
-        let heads = (0..world_size).flat_map(|rank| ModelShard::new(&config, rank, world_size).language_head());
+        let heads =
+            (0..world_size).flat_map(|rank| ModelShard::new(&config, rank, world_size).unwrap().language_head());
         let rows = heads.flat_map(|head| head.rows.pieces(usize::MAX).collect::<Vec<_>>());
         assert!(rows.flat_map(|(rows, _)| rows).eq(0..1001), "{world_size} ranks");
     }

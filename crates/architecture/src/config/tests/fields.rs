@@ -174,7 +174,7 @@ fn each_field_does_what_it_does_in_transformers() {
     for config in [gemma2_v4(), gemma3_v4(), internlm2(), llama_v4(), mistral_v4(), qwen2_v4(), qwen3_v4()] {
         let config = with(config, json!({"rope_scaling": null}));
         let expected = parse_valid(&config);
-        let model = expected.blueprint.model_type;
+        let model = expected.backbone.blueprint().unwrap().model_type;
         let rows = table.iter().filter(|(models, ..)| models.split(' ').any(|name| name == model));
         for (_, name, values, effect) in rows {
             for value in values.as_array().unwrap() {

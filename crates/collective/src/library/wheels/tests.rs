@@ -38,15 +38,15 @@ fn a_program_outside_of_an_environment_has_no_wheels() {
 }
 
 #[test]
-fn the_library_path_wins_only_if_it_has_the_library() {
+fn the_library_path_comes_first_and_hides_no_wheel() {
     let prefix = tempfile::tempdir().unwrap();
     let program = touch(prefix.path(), "bin/assay");
     let nccl = touch(prefix.path(), &format!("lib/python3.12/site-packages/nvidia/nccl/lib/{NCCL}"));
     let chosen_folders = [prefix.path().join("chosen")];
-    assert_eq!(find_for(&program, NCCL, &chosen_folders), [nccl]);
+    assert_eq!(find_for(&program, NCCL, &chosen_folders), [nccl.as_path()]);
 
-    touch(&chosen_folders[0], NCCL);
-    assert!(find_for(&program, NCCL, &chosen_folders).is_empty());
+    let chosen = touch(&chosen_folders[0], NCCL);
+    assert_eq!(find_for(&program, NCCL, &chosen_folders), [chosen, nccl]);
 }
 
 #[test]

@@ -6,6 +6,8 @@ use protocol::PAGE_TOKENS;
 use super::cache::{self, RESUMED_ROWS, SLOTS, UploadedPlan};
 use super::{KernelComparison, Sample, TestDevice, batch_of_segments, sample_tree};
 use crate::batch::PackedBatch;
+#[cfg(feature = "cuda")]
+use crate::compute::AttentionKernel;
 use crate::device::DeviceAddress;
 use crate::device::kernels::{Attention, CacheRows, SHORT_TILE_ROWS};
 use crate::error::Result;
@@ -69,6 +71,27 @@ impl TestDevice<'_> {
             KernelComparison::condition("the same in tiles of any size", in_short_tiles == in_long_tiles),
             KernelComparison::new(name, in_long_tiles, inputs.expected_rows()),
         ])
+    }
+
+    /// Checks a small tree with a window so short that each of its keys counts. It crosses segments and blocks of keys.
+    #[cfg(feature = "cuda")]
+    pub(super) fn check_short_window(&self, head_dim: usize, kernel: AttentionKernel) -> Result<KernelComparison> {
+        let case = AttentionCase { head_dim, window: 24, soft_cap: 2.0, biased: false };
+        let tree = batch_of_segments(&[(50, None), (3, Some(0)), (45, Some(0))]);
+        let inputs = self.attention_inputs(case, tree, HEADS_PER_GROUP, 15)?;
+        let expected = inputs.expected_rows();
+
+        let UploadedPlan { plan, lists, .. } = &self.upload_plan(&inputs.batch, SHORT_TILE_ROWS)?;
+        let out = self.allocate(expected.len())?;
+        let arguments = inputs.arguments(out.address(), lists.tiles, lists.segments);
+        let tiles = plan.parts[0].tiles.len();
+        match kernel {
+            AttentionKernel::Fast => self.kernels().attention(&arguments, tiles, plan.tile_rows, inputs.heads)?,
+            AttentionKernel::Plain => self.kernels().attention_plain(&arguments, tiles, inputs.heads)?,
+        }
+
+        let name = format!("of {head_dim}, window {}, cap {}", case.window, case.soft_cap);
+        Ok(KernelComparison::new(name, self.download(&out, expected.len())?, expected))
     }
 
     /// Checks some tiles of the longest supported conversation, and some of their rows. Each tile is independent of the

@@ -8,7 +8,9 @@ use std::ptr::{from_ref, null_mut};
 use std::sync::OnceLock;
 
 use architecture::Dtype;
+use collective::GpuTurn;
 use collective::driver::CudaVersion;
+use collective::library::Unsuitable;
 
 use self::version::{CublasVersion, MIN_VERSION, usable_majors};
 use super::start::{driver_version, installation_advice};
@@ -96,6 +98,8 @@ const REDUCTION_SCHEME: Attribute = Attribute { id: 3, bytes: 4 };
 pub(super) struct CublasLt {
     library: &'static CublasLtLibrary,
     handle: Handle,
+    /// The ordinal of that GPU.
+    gpu: usize,
 }
 
 // SAFETY: cuBLASLt allows the use of a handle on any thread.
@@ -147,15 +151,15 @@ fn library() -> Result<&'static CublasLtLibrary> {
 fn load_library(driver: CudaVersion) -> Result<CublasLtLibrary, String> {
     let mut problems = Vec::new();
     for major in usable_majors(driver) {
-        match CublasLtLibrary::load(&[&library_name(major)]) {
-            Ok(library) => return check_version(version_of(&library), major).map(|()| library),
+        match CublasLtLibrary::load(&[&library_name(major)], |library| check_version(library, major)) {
+            Ok(library) => return Ok(library),
             Err(problem) => problems.push(problem),
         }
     }
 
     let major = usable_majors(driver).next().unwrap_or(driver.major);
     Err(format!(
-        "{} is not found: install CUDA {major}'s cuBLAS, {}; the driver supports CUDA {driver} ({})",
+        "a usable {} is not found: install CUDA {major}'s cuBLAS, {}; the driver supports CUDA {driver} ({})",
         library_name(major),
         installation_advice(driver),
         problems.join("; ")
@@ -166,17 +170,17 @@ fn library_name(major: u32) -> String {
     format!("libcublasLt.so.{major}")
 }
 
-/// Checks the version that the library with the name of `major` reports.
-fn check_version(version: CublasVersion, major: u32) -> Result<(), String> {
-    let name = library_name(major);
-    if version.major() != major {
-        let number = version.number();
-        return Err(format!("{name} reports version {number} instead of {major}: reinstall cuBLAS {major}"));
-    }
-    if version < MIN_VERSION {
-        return Err(format!("{name} is cuBLAS {version}, which is too old: install {MIN_VERSION} or newer"));
-    }
-    Ok(())
+/// Checks the version that a library with the name of `major` reports.
+fn check_version(library: &CublasLtLibrary, major: u32) -> Result<(), Unsuitable> {
+    let version = version_of(library);
+    let problem = if version.major() != major {
+        format!("reports version {} instead of {major}: reinstall cuBLAS {major}", version.number())
+    } else if version < MIN_VERSION {
+        format!("is cuBLAS {version}, which is too old: install {MIN_VERSION} or newer")
+    } else {
+        return Ok(());
+    };
+    Err(Unsuitable { function: library.get_version as *const c_void, problem })
 }
 
 /// Converts a status of the library. `operation` begins the message of the error.
@@ -190,8 +194,8 @@ fn check_status(operation: &str, status: c_int) -> Result<()> {
 // === impl CublasLt ===
 
 impl CublasLt {
-    /// Creates a handle for this thread's GPU.
-    pub(super) fn new() -> Result<Self> {
+    /// Creates a handle for this thread's GPU, which has this ordinal.
+    pub(super) fn new(gpu: usize) -> Result<Self> {
         let library = library()?;
         let mut handle = null_mut();
         // SAFETY: the pointer is valid for writing the handle.
@@ -199,7 +203,7 @@ impl CublasLt {
         check_status("cannot initialize cuBLASLt", status).map_err(|error| {
             Error::Device(format!("{error}; check that the GPU has free memory, and that cuBLAS fits the driver"))
         })?;
-        Ok(Self { library, handle })
+        Ok(Self { library, handle, gpu })
     }
 
     /// Returns the algorithms that the library suggests for a matmul, fastest first. Leaves out those that split the
@@ -313,6 +317,7 @@ impl CublasLt {
 
 impl Drop for CublasLt {
     fn drop(&mut self) {
+        let _turn = GpuTurn::for_loading(&[self.gpu]);
         // SAFETY: created once, and not used any more.
         let _ = unsafe { (self.library.destroy)(self.handle) };
     }

@@ -9,12 +9,15 @@ use collective::driver::{CudaContext, CudaModule, CudaVersion, DriverError};
 
 use super::failed;
 use super::start::{FREE_MEMORY_ADVICE, driver_version};
+use crate::device::KernelSet;
 use crate::error::{Error, Result};
 
 /// Machine code for [`ARCHITECTURES`], and PTX in nvcc's version for later GPUs.
 static FAT_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kernels.fatbin"));
-/// PTX for all supported GPUs, in the version of the oldest supported driver.
+/// PTX for Ampere and later GPUs, in the version of the oldest supported driver.
 static PORTABLE_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/portable.ptx"));
+/// The same for Turing.
+static TURING_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/turing.ptx"));
 /// The version of the nvcc that has compiled the kernels.
 const NVCC_VERSION: CudaVersion = include!(concat!(env!("OUT_DIR"), "/nvcc_version.rs"));
 /// The architectures with machine code, such as "sm_80, sm_90".
@@ -44,9 +47,13 @@ impl KernelImage {
     }
 
     /// Loads the kernels on a GPU.
-    pub(super) fn load(self, context: &Arc<CudaContext>) -> Result<CudaModule> {
+    pub(super) fn load(self, context: &Arc<CudaContext>, set: KernelSet) -> Result<CudaModule> {
+        let ptx = match set {
+            KernelSet::Turing => TURING_PTX,
+            KernelSet::Full => PORTABLE_PTX,
+        };
         // an allocation is aligned, unlike a static slice, and PTX must end with a zero byte
-        let image = [if self.is_portable_ptx() { PORTABLE_PTX } else { FAT_BINARY }, &[0]].concat();
+        let image = [if self.is_portable_ptx() { ptx } else { FAT_BINARY }, &[0]].concat();
         // SAFETY: the build script creates complete images
         unsafe { context.load_module(&image) }.map_err(|error| self.load_error(error))
     }

@@ -2,12 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use architecture::Dtype;
 use collective::Solo;
 
 use super::image::KernelImage;
 use super::start::{count_gpus, driver_version};
-use super::{CudaDevice, Gpu, cublaslt, nccl_check, nccl_version};
+use super::{CudaDevice, Gpu, compute_capability, cublaslt, nccl_check, nccl_version};
 use crate::compute::{Compute, Device};
 use crate::cuda_machine::{CudaMachine, DriverDescription, GpuReport};
 use crate::device::checks::{self, Check};
@@ -53,7 +52,7 @@ fn check_nccl_fits_driver(ordinal: usize) -> Result<()> {
 }
 
 fn known_fault(gpu: &Gpu) -> Result<Option<String>> {
-    let (major, _) = gpu.compute_capability()?;
+    let (major, _) = compute_capability(&gpu.context)?;
     Ok(cublaslt::installed_version()?.known_fault(major))
 }
 
@@ -89,7 +88,7 @@ impl CudaMachine for LocalMachine {
         let free_bytes = gpu.free_memory()?;
 
         let mut results = Vec::new();
-        for dtype in Dtype::ALL {
+        for &dtype in gpu.kernel_set.dtypes() {
             let compute = Compute::new(Device::Cuda(ordinal), Some(dtype), 0)?;
             results.extend(checks::run(&CudaDevice::open(ordinal, &compute, Arc::new(Solo))?, &[])?);
         }
@@ -102,20 +101,11 @@ impl CudaMachine for LocalMachine {
             warning: known_fault(&gpu)?,
             checks: results.len(),
             largest_error: held.iter().map(fraction_of_limit).fold(0.0, f64::max),
-            failures: failed.into_iter().map(describe_failure).collect(),
+            failures: failed.into_iter().map(Check::to_string).collect(),
         })
     }
 
     fn check_transfers(&self, ordinals: &[usize]) -> Result<()> {
         nccl_check::check_operations(ordinals).map(drop)
     }
-}
-
-fn describe_failure(check: &Check) -> String {
-    format!(
-        "{}: the error is {:.2e}, at most {:.2e} is allowed",
-        check.name,
-        check.worst,
-        check.tolerance * check.largest
-    )
 }

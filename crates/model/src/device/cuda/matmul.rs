@@ -4,13 +4,15 @@
 //! Algorithms are selected by trial, with the library and GPU that run the model, because their order of additions is
 //! not documented:
 //! - The reference is the first algorithm suggested for a full step that does not split the depth, and that gives a row
-//!   of random numbers the same bits in steps of many sizes.
+//!   of random numbers the same bits in steps of every size up to 8,192 rows.
 //! - Small steps would leave most of the GPU idle with the tiles of the reference. For them, the fastest suggested
 //!   algorithm with the same bits as the reference is used.
 //! - Matmuls that leave multiprocessors to NCCL may add in another order, even with the same algorithm. For them, the
 //!   first suggested algorithm that still has the bits of the reference is used.
 //!
 //! The number of rows is padded to whole tiles, so there are few sizes to try.
+//!
+//! If varying bits are allowed, results that are close count as the same.
 
 #[cfg(feature = "trial")]
 mod algorithms;
@@ -19,13 +21,14 @@ mod tester;
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::Dtype;
 
 use self::tester::AlgorithmTester;
 use super::cublaslt::{Algorithm, CublasLt, MatmulAddresses, MatmulShape, Suggestion, WORKSPACE_BYTES};
 use super::{CudaDevice, Gpu, failed};
+use crate::compute::Compute;
 use crate::device::{DeviceAddress, Matrix, Memory, WeightShape};
 use crate::error::{Error, Result};
 use crate::footprint::MATMUL_ROWS;
@@ -41,6 +44,7 @@ pub(super) struct Matmuls {
     max_rows: usize,
     /// Number of multiprocessors for matmuls while ranks communicate. None if NCCL has no reserved ones.
     multiprocessors_beside_nccl: Option<usize>,
+    allow_varying_bits: bool,
     choices: Arc<ChoiceCache>,
 }
 
@@ -55,6 +59,7 @@ struct ChoiceKey {
     shape: WeightShape,
     max_rows: usize,
     multiprocessors_beside_nccl: Option<usize>,
+    allow_varying_bits: bool,
 }
 
 /// The operands of a matmul: `out` [rows, output] = `x` [rows, input] times the transposed weights [output, input].
@@ -116,15 +121,11 @@ impl Choice {
 
 impl Matmuls {
     /// Creates the matmuls of a rank. They leave `nccl_multiprocessors` multiprocessors free while ranks communicate.
-    pub(super) fn new(
-        gpu: &Gpu,
-        dtype: Dtype,
-        step_tokens: usize,
-        nccl_multiprocessors: Option<usize>,
-    ) -> Result<Self> {
+    pub(super) fn new(gpu: &Gpu, compute: &Compute, nccl_multiprocessors: Option<usize>) -> Result<Self> {
+        let Compute { dtype, step_tokens, .. } = *compute;
         gpu.bind()?;
         Ok(Self {
-            library: CublasLt::new()?,
+            library: CublasLt::new(gpu.context.ordinal())?,
             workspace: gpu.allocate(WORKSPACE_BYTES)?,
             dtype,
             step_rows: step_tokens.next_multiple_of(MATMUL_ROWS),
@@ -132,6 +133,7 @@ impl Matmuls {
             multiprocessors_beside_nccl: nccl_multiprocessors
                 .map(|count| other_multiprocessors(gpu, count))
                 .transpose()?,
+            allow_varying_bits: compute.gpu.allow_varying_bits,
             choices: gpu.choices(),
         })
     }
@@ -149,20 +151,26 @@ impl Matmuls {
     }
 
     /// Returns a hash of the results for these shapes of weights. Machines with the same hash use the same order of
-    /// additions.
+    /// additions. It is 0 if bits may vary, because replicas must agree on it.
     pub(super) fn fingerprint(&self, device: &CudaDevice, shapes: &[WeightShape]) -> Result<u32> {
         let mut bytes = Vec::new();
         for &shape in shapes {
             bytes.extend(self.choice(device, shape)?.bits.to_le_bytes());
         }
-        Ok(fnv1a_32(&bytes))
+        Ok(if self.allow_varying_bits { 0 } else { fnv1a_32(&bytes) })
     }
 
     /// Returns the algorithms for a shape. The first call selects them while other ranks on the GPU wait, because a
     /// trial needs memory.
     fn choice(&self, device: &CudaDevice, shape: WeightShape) -> Result<Choice> {
-        let mut choices = self.choices.0.lock().unwrap_or_else(PoisonError::into_inner);
         let key = self.choice_key(shape);
+        if let Some(choice) = self.choices().get(&key) {
+            return Ok(*choice);
+        }
+
+        // the library loads kernels at their first use; the turn comes first, because steps need the lock
+        let _turn = device.gpu().context.take_turn();
+        let mut choices = self.choices();
         if let Some(choice) = choices.get(&key) {
             return Ok(*choice);
         }
@@ -172,12 +180,17 @@ impl Matmuls {
         Ok(choice)
     }
 
+    fn choices(&self) -> MutexGuard<'_, HashMap<ChoiceKey, Choice>> {
+        self.choices.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn choice_key(&self, shape: WeightShape) -> ChoiceKey {
         ChoiceKey {
             dtype: self.dtype,
             shape,
             max_rows: self.max_rows,
             multiprocessors_beside_nccl: self.multiprocessors_beside_nccl,
+            allow_varying_bits: self.allow_varying_bits,
         }
     }
 
@@ -197,7 +210,7 @@ impl Matmuls {
         let find_beside_nccl = |multiprocessors| self.find_beside_nccl(&tester, shape, reference, multiprocessors);
         let beside_nccl = self.multiprocessors_beside_nccl.map(find_beside_nccl).transpose()?;
 
-        Ok(Choice { reference, small, beside_nccl, bits, preloaded_rows: 0 })
+        Ok(Choice { reference, small, beside_nccl, bits, preloaded_rows: MIN_TRIAL_ROWS })
     }
 
     /// Returns the first algorithm that has the bits of the reference on fewer multiprocessors, in steps of any size.
@@ -259,7 +272,7 @@ impl Matmuls {
         let WeightShape { output, input } = shape;
         Err(Error::Device(format!(
             "none of cuBLASLt's {} algorithms for weights [{output}, {input}] in {} gives a row the same bits whatever \
-             the number of rows ({})",
+             the number of rows ({}); if only the last bits differ, --allow-varying-bits accepts that",
             tried.len(),
             self.dtype,
             rejections.join("; ")
@@ -290,7 +303,7 @@ impl Matmuls {
             }
 
             let time = tester.milliseconds(&algorithm, max_rows)?;
-            if time < shortest_time {
+            if time < shortest_time && tester.sweep(&algorithm, min_rows..=max_rows)?.is_none() {
                 fastest = algorithm;
                 shortest_time = time;
             }

@@ -36,17 +36,15 @@ use self::slot::CudaSlot;
 use self::staging::Staging;
 use self::start::{FREE_MEMORY_ADVICE, start_failed};
 use super::{
-    Device, DeviceAddress, Enqueue, FillBuffer, Launch, Matrix, Memory, Slot, SlotSizes, WeightShape, kernel_version,
-    kernels,
+    Device, DeviceAddress, Enqueue, FillBuffer, KernelSet, Launch, Matrix, Memory, Slot, SlotSizes, WeightShape,
+    checks, kernel_version, kernels,
 };
-use crate::compute::Compute;
+use crate::compute::{AttentionKernel, Compute};
 use crate::cuda_machine::GpuMemory;
 #[cfg(feature = "trial")]
 use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::error::{Error, Result};
 
-/// Minimum compute capability: Ampere, for bf16 on tensor cores and cp.async.
-const MIN_COMPUTE_CAPABILITY: (i32, i32) = (8, 0);
 /// Size of the shared memory that a kernel may use without setting an attribute.
 const DEFAULT_SHARED_BYTES: usize = 48 << 10;
 
@@ -78,6 +76,7 @@ type CurrentNccl = Arc<Mutex<Option<Arc<Nccl>>>>;
 pub(crate) struct Gpu {
     pub(crate) context: Arc<CudaContext>,
     pub(crate) stream: Arc<CudaStream>,
+    kernel_set: KernelSet,
     choices: Arc<ChoiceCache>,
 }
 
@@ -122,6 +121,10 @@ fn nccl_version() -> Result<String> {
     })
 }
 
+fn compute_capability(context: &CudaContext) -> Result<(i32, i32)> {
+    context.compute_capability().map_err(failed("cannot query the GPU's compute capability"))
+}
+
 // === impl Gpu ===
 
 impl Gpu {
@@ -137,22 +140,15 @@ impl Gpu {
         }
 
         let OpenGpu { context, choices } = OpenGpu::get(ordinal)?;
-        let stream = context.new_stream(0).map_err(failed("cannot create a stream"))?;
-        let gpu = Self { context, stream: Arc::new(stream), choices };
-
-        let capability = gpu.compute_capability()?;
-        if capability < MIN_COMPUTE_CAPABILITY {
-            let (major, minor) = capability;
-            let (oldest, _) = MIN_COMPUTE_CAPABILITY;
+        let (major, minor) = compute_capability(&context)?;
+        let Some(kernel_set) = KernelSet::for_capability(major, minor) else {
             return Err(Error::Device(format!(
-                "GPU {ordinal} has compute capability {major}.{minor}: {oldest}.0 (Ampere) or newer is needed"
+                "GPU {ordinal} has compute capability {major}.{minor}: 7.5 (Turing) or newer is needed"
             )));
-        }
-        Ok(gpu)
-    }
+        };
 
-    fn compute_capability(&self) -> Result<(i32, i32)> {
-        self.context.compute_capability().map_err(failed("cannot query the GPU's compute capability"))
+        let stream = context.new_stream(0).map_err(failed("cannot create a stream"))?;
+        Ok(Self { context, stream: Arc::new(stream), kernel_set, choices })
     }
 
     fn choices(&self) -> Arc<ChoiceCache> {
@@ -195,7 +191,7 @@ impl Gpu {
     /// Returns the name and architecture, such as "NVIDIA H200, sm_90".
     pub(crate) fn name(&self) -> Result<String> {
         let name = self.context.name().map_err(failed("cannot query the GPU's name"))?;
-        let (major, minor) = self.compute_capability()?;
+        let (major, minor) = compute_capability(&self.context)?;
         Ok(format!("{name}, sm_{major}{minor}"))
     }
 
@@ -257,6 +253,11 @@ impl CudaDevice {
     pub(crate) fn open(ordinal: usize, compute: &Compute, collective: Arc<dyn Collective>) -> Result<Self> {
         let gpu = Gpu::open(ordinal)?;
         let dtype = compute.dtype;
+        if !gpu.kernel_set.dtypes().contains(&dtype) {
+            let name = gpu.name()?;
+            return Err(Error::Device(format!("GPU {ordinal} ({name}) has no {dtype}: choose --dtype f16 or f32")));
+        }
+
         let collective_stream = match collective.world_size() {
             1 => None,
             _ => {
@@ -266,10 +267,11 @@ impl CudaDevice {
             }
         };
 
+        let _turn = gpu.context.take_turn();
         let module = Module::load(&gpu, dtype)?;
         let reserved = compute.gpu.nccl_multiprocessors;
         let nccl_multiprocessors = (reserved > 0 && collective_stream.is_some()).then_some(reserved);
-        let matmuls = Matmuls::new(&gpu, dtype, compute.step_tokens, nccl_multiprocessors)?;
+        let matmuls = Matmuls::new(&gpu, compute, nccl_multiprocessors)?;
         Ok(Self {
             dtype,
             collective,
@@ -281,6 +283,24 @@ impl CudaDevice {
             module,
             gpu,
         })
+    }
+
+    /// Compares the kernel of attention for a head size with float64. A model's own weights can hide a fault at the
+    /// edge of a window.
+    ///
+    /// # Errors
+    /// If the results differ, or the GPU fails.
+    pub(crate) fn check_attention(&self, head_dim: usize, kernel: AttentionKernel) -> Result<()> {
+        let _turn = self.gpu.context.take_turn();
+        let check = checks::attention_at_load(self, head_dim, kernel)?;
+        if check.holds() {
+            return Ok(());
+        }
+        Err(Error::Device(format!(
+            "GPU {} failed the check at load: {check}; run `assay check --device cuda`, and try --attention plain, \
+             --dtype f32 or another GPU",
+            self.gpu.context.ordinal()
+        )))
     }
 
     /// Returns one line with the GPU, the dtype, the versions of libraries and kernels, and a hash of the matmuls'
@@ -339,6 +359,10 @@ fn nccl_dtype(dtype: Dtype) -> collective::Dtype {
 impl Device for CudaDevice {
     fn dtype(&self) -> Dtype {
         self.dtype
+    }
+
+    fn kernel_set(&self) -> KernelSet {
+        self.gpu.kernel_set
     }
 
     fn allocate(&self, bytes: usize) -> Result<Memory> {
@@ -451,9 +475,9 @@ impl Module {
     /// Loads all kernels for `dtype` at once. Loading a kernel later would wait for all running kernels, which may be
     /// waiting for another rank.
     fn load(gpu: &Gpu, dtype: Dtype) -> Result<Self> {
-        let module = KernelImage::for_driver()?.load(&gpu.context)?;
+        let module = KernelImage::for_driver()?.load(&gpu.context, gpu.kernel_set)?;
         let loaded = Self { module: Arc::new(module), functions: Mutex::default() };
-        kernels::names(dtype).iter().try_for_each(|name| loaded.find(name).map(drop))?;
+        kernels::names(gpu.kernel_set, dtype).iter().try_for_each(|name| loaded.find(name).map(drop))?;
         Ok(loaded)
     }
 

@@ -76,5 +76,8 @@ pub(super) fn start_failed(operation: &str) -> impl Fn(DriverError) -> Error + '
 /// Returns the remedy for a missing library: the extra of the wheel that has it for the driver's version.
 pub(super) fn installation_advice(driver: CudaVersion) -> String {
     let extra = if driver.major == MIN_CUDA_VERSION.major { "cuda12" } else { "cuda" };
-    format!("such as with the extra [{extra}] of the wheel, or add its folder to LD_LIBRARY_PATH")
+    format!(
+        "such as with the extra [{extra}] of the wheel in an environment without torch, or add its folder to \
+         LD_LIBRARY_PATH"
+    )
 }

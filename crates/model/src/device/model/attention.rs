@@ -12,6 +12,7 @@ use crate::device::layers::{AttentionParameters, DeviceLayer, HeadParameters};
 use crate::device::plan::{DeviceStep, Part};
 use crate::device::{DeviceAddress, MatrixView};
 use crate::error::Result;
+use crate::pass::Pass;
 
 /// Rows of the table of a rotary embedding.
 struct RopeRows {
@@ -44,8 +45,8 @@ impl DeviceModel {
         let keys = queries.skip_columns(self.shard.query_width);
 
         let rope_rows = RopeRows { tables: self.buffers.rope_tables, rope: attention.rope, rows: rows.clone() };
-        self.apply_rope(&attention.queries, queries, &rope_rows)?;
-        self.apply_rope(&attention.keys, keys, &rope_rows)?;
+        self.apply_rope(&attention.queries, queries, &rope_rows, step.plan.pass)?;
+        self.apply_rope(&attention.keys, keys, &rope_rows, step.plan.pass)?;
         let projections = Projections { queries, keys, cached_keys: self.cached_keys(layer, step) };
         self.launch_attention(attention, projections, step.query_tiles(part), step)?;
 
@@ -78,7 +79,7 @@ impl DeviceModel {
             layer.updates.keys_values.apply(self.kernels(), step.adapter_tiles(part), buffers.normed, keys)?;
         }
         let all_rows = RopeRows { tables: buffers.rope_tables, rope: attention.rope, rows: 0..plan.rows };
-        self.apply_rope(&attention.keys, keys, &all_rows)?;
+        self.apply_rope(&attention.keys, keys, &all_rows, plan.pass)?;
         self.write_pages(layer, keys, step)?;
 
         // the buffers of the MLP and of partial results are free during attention
@@ -88,7 +89,7 @@ impl DeviceModel {
         self.device.matmul(&query_weights, pooled_input.address, plan.pooled_rows, queries.address)?;
         layer.updates.queries.apply(self.kernels(), step.pooled_adapter_tiles(), pooled_input.address, queries)?;
         let pooled = RopeRows { tables: buffers.pooled_rope_tables, rope: attention.rope, rows: 0..plan.pooled_rows };
-        self.apply_rope(&attention.queries, queries, &pooled)?;
+        self.apply_rope(&attention.queries, queries, &pooled, plan.pass)?;
 
         let projections = Projections { queries, keys, cached_keys: self.cached_keys(layer, step) };
         self.launch_attention(attention, projections, step.pooled_query_tiles(), step)?;
@@ -104,7 +105,7 @@ impl DeviceModel {
 
     /// Adds the bias to queries or keys, applies the norm of the heads if there is one, and applies the rotary
     /// embedding.
-    fn apply_rope(&self, heads: &HeadParameters, matrix: MatrixView, rope_rows: &RopeRows) -> Result<()> {
+    fn apply_rope(&self, heads: &HeadParameters, matrix: MatrixView, rope_rows: &RopeRows, pass: Pass) -> Result<()> {
         let RopeRows { tables, rope, ref rows } = *rope_rows;
         let head_dim = self.shard.config.head_dim;
         let rotated = self.shard.config.ropes[rope].width(head_dim);
@@ -116,7 +117,10 @@ impl DeviceModel {
             heads: heads.count,
             head_dim,
             rotated,
-            bias: heads.bias,
+            bias: match pass {
+                Pass::Model => heads.bias,
+                Pass::LoadCheck => heads.check_bias,
+            },
             weight: heads.norm,
             eps: self.norm_eps(),
         };

@@ -50,15 +50,24 @@ impl PackedRows {
 /// Packs the first columns of a strip of rows `[rows, width]`. The length of `packed` determines their number.
 #[inline(always)]
 pub(super) fn pack_strip(rows: &[f32], width: usize, packed: &mut [f32]) {
-    let row_count = rows.len() / width;
+    // a constant number of rows lets the compiler unroll the loops
+    if rows.len() == STRIP_ROWS * width {
+        pack_rows(rows, STRIP_ROWS, width, packed);
+    } else {
+        pack_rows(rows, rows.len() / width, width, packed);
+    }
+}
+
+#[inline(always)]
+fn pack_rows(rows: &[f32], row_count: usize, width: usize, packed: &mut [f32]) {
     let depth = packed.len() / row_count;
     let unrolled_columns = depth / UNROLL * UNROLL;
     let (chunks, remainder) = packed.split_at_mut(unrolled_columns * row_count);
 
     let (chunks, _) = chunks.as_chunks_mut::<UNROLL>();
     for (index, chunk) in chunks.chunks_exact_mut(row_count).enumerate() {
-        for (chunk_row, row) in chunk.iter_mut().zip(rows.chunks_exact(width)) {
-            chunk_row.copy_from_slice(&row[index * UNROLL..][..UNROLL]);
+        for (row, chunk_row) in chunk.iter_mut().enumerate() {
+            chunk_row.copy_from_slice(&rows[row * width + index * UNROLL..][..UNROLL]);
         }
     }
 

@@ -148,3 +148,25 @@ fn the_option_refuses_only_what_was_not_asked_for() {
         assert!(text.starts_with(start), "{text}");
     }
 }
+
+#[test]
+fn text_in_unknown_fields_is_read_or_named() {
+    for (name, value, expected) in [
+        ("context", json!("A \"text\"."), "other_fields"),
+        ("hint", json!("word"), "other_fields"),
+        ("files", json!([{"text": "4"}]), "other_fields"),
+        ("raw", json!("The question"), ""),
+        ("extra", json!({"turn_id": "T1", "weight": 2, "note": ""}), ""),
+        ("timestamp", json!("12:00"), ""),
+    ] {
+        let user = json!({"role": "user", "content": "The question", name: value});
+        let input = conversation(json!([user, {"role": "assistant", "content": "a"}]));
+        assert_eq!(unread(CONTENT, &input), expected, "{name}");
+        assert_eq!(unread("{{ m | tojson }}", &input), "", "{name}");
+        assert_eq!(unread("{{ m if m.hint is not defined or m.hint == 'word' }}", &input), "", "{name}");
+    }
+
+    let call = json!({"role": "tool_call", "content": r#"{"name": "f"}"#, "plan": "A text."});
+    let input = conversation(json!([{"role": "user", "content": "a"}, call]));
+    assert_eq!(unread("{{ m.content }}{{ m.tool_calls }}", &input), "other_fields");
+}

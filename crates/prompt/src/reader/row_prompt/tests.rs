@@ -43,7 +43,7 @@ fn a_response_continues_the_turn_that_the_prompt_begins() {
 #[test]
 fn other_text_is_one_user_message() {
     for prompt in ["User: a\nAssistant: ", "user\nwhat does this word mean?", "What is <|im_start|>?", "<s>a</s>", ""] {
-        let expected = [format!("user: {prompt}"), "assistant: b</s>".to_owned()];
+        let expected = [format!("user: {prompt}"), "assistant: b".to_owned()];
         assert_eq!(conversation(prompt, "b</s>").unwrap(), expected);
     }
 }
@@ -58,5 +58,16 @@ fn a_rendered_prompt_that_cannot_be_parsed_is_refused() {
     ] {
         let problem = conversation(prompt, "b").unwrap_err();
         assert!(problem.starts_with("prompt is already rendered by a chat template"), "{problem}");
+    }
+}
+
+#[test]
+fn a_response_to_a_plain_prompt_loses_only_end_tokens() {
+    for response in
+        ["4", "4\n", "<s>5</s>", "a</s>b", "<|begin_of_box|>4<|end_of_box|>", "a step<|step|>", "a <pad>", ""]
+    {
+        for end in ["", "</s>", "<|im_end|>\n<|endoftext|>", "<|eot_id|><|eot_id|>", "<end_of_turn><eos><pad><pad>"] {
+            assert_eq!(conversation("a", &format!("{response}{end}")).unwrap()[1], format!("assistant: {response}"));
+        }
     }
 }

@@ -66,7 +66,7 @@ fn the_roofline_adds_compute_memory_and_transfer_time() {
 
 #[test]
 fn a_target_rate_determines_replicas_and_cost() {
-    let layouts = layouts(&gemma_27b(), &request(Some(10.0), None));
+    let layouts = layouts(&gemma_27b(), &request(Some(10.0), None)).unwrap();
     assert_eq!(layouts.iter().map(|layout| layout.tensor_parallel).collect::<Vec<_>>(), [1, 2, 4, 8]);
 
     // A replica computes 7443.1 tokens/s; 10 x 1024 are 1.72 times 80 % of that.
@@ -86,7 +86,7 @@ fn infeasible_layouts_report_missing_memory_or_gpus() {
     let mut request = request(Some(10.0), Some(3));
     request.gpu.memory = 40.0;
 
-    let layouts = layouts(&gemma_27b(), &request);
+    let layouts = layouts(&gemma_27b(), &request).unwrap();
     let lacks: Vec<_> = layouts.iter().map(|layout| layout.lacks.as_deref().unwrap_or_default()).collect();
     assert_eq!(lacks[..2], ["14.2 GiB/GPU", "GPUs: 1"]);
     assert!(cheapest(&layouts[..2]).is_none());
@@ -94,7 +94,7 @@ fn infeasible_layouts_report_missing_memory_or_gpus() {
 
 #[test]
 fn available_gpus_are_filled_with_replicas() {
-    let layouts = layouts(&gemma_27b(), &request(None, Some(5)));
+    let layouts = layouts(&gemma_27b(), &request(None, Some(5))).unwrap();
     let filled: Vec<_> = layouts.iter().map(|layout| (layout.replicas, layout.gpus, layout.lacks.is_none())).collect();
     assert_eq!(filled, [(5, 5, true), (2, 4, true), (1, 4, true), (1, 8, false)]);
 
@@ -109,7 +109,7 @@ fn a_measured_speed_is_scaled_to_other_shapes() {
     let mut request = request(None, None);
     request.speed = Speed::measured(&config, &request, 6000.0, DeploymentShape { replicas: 2, ranks: 1 });
 
-    let layouts = layouts(&config, &request);
+    let layouts = layouts(&config, &request).unwrap();
     assert_near(layouts[0].tokens_per_second, 3000.0);
     // The rooflines of two ranks and of one are 22,850.6 and 14,886.3 tokens/s.
     assert_near(layouts[1].tokens_per_second, 3000.0 * 22_850.6 / 14_886.3);

@@ -24,7 +24,7 @@ fn a_folder_needs_its_config_alone() {
     std::fs::copy(config, path.join("config.json")).unwrap();
 
     let (name, config) = find(&format!("{}/", path.display()), Output::Score).unwrap();
-    assert_eq!((name.as_str(), config.blueprint.name), ("m", "Gemma2"));
+    assert_eq!((name.as_str(), config.backbone.name()), ("m", "Gemma2"));
 
     let unknown = find("nobody/nothing", Output::Score).unwrap_err().to_string();
     assert!(unknown.contains("nobody/nothing/config.json") && unknown.contains("Qwen3-8B"), "{unknown}");

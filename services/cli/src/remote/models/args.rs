@@ -4,10 +4,10 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{ArgGroup, Subcommand};
 use proto::v1::ChangeVersionsRequest;
 
-use crate::args::{EndpointArgs, parse_column, parse_duration};
+use crate::args::{EndpointArgs, LimitArgs, parse_column, parse_duration};
 
 /// Load, promote and roll back the weights of a model while it serves
 ///
@@ -72,7 +72,7 @@ pub(crate) enum ModelsCommand {
         #[command(flatten)]
         expect: ExpectArgs,
     },
-    /// Compare a loaded version with the one that is served, on live traffic
+    /// Compare a loaded version with the one that is served, on live traffic or on a file
     ///
     /// Conversations of clients are scored again with the loaded version, in the background. Clients get the scores of the
     /// served version as always, and nothing is charged. Ctrl-C ends the comparison. It covers the traffic of one gateway.
@@ -83,6 +83,8 @@ pub(crate) enum ModelsCommand {
         generation: u64,
         #[command(flatten)]
         limits: ComparisonLimits,
+        #[command(flatten)]
+        file: FileComparison,
         /// Print one JSON object at the end
         #[arg(long)]
         json: bool,
@@ -136,6 +138,10 @@ pub(crate) enum ModelsCommand {
     ///     adapter = "/models/helpful-v3"    # optional
     ///
     /// The exit status is 3 if a retry cannot help: the file, the key or the weights are wrong.
+    /// It is 2 if a retry may help: a gateway, etcd or the replicas are away, the model sleeps, the
+    /// time is over, or someone else has promoted meanwhile.
+    ///
+    /// An empty table stands for the weights of the replicas' settings.
     #[command(verbatim_doc_comment)]
     Apply {
         #[command(flatten)]
@@ -191,6 +197,31 @@ pub(crate) struct ComparisonLimits {
     /// Time after which the comparison ends, such as 30s or 10m
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     pub(crate) duration: Duration,
+}
+
+/// A comparison on the groups of a file.
+#[derive(Debug, Clone, clap::Args)]
+#[command(group(ArgGroup::new("of_input").multiple(true).requires("input").args([
+    "show", "columns", "max_length", "truncate", "strict_special_tokens", "system_message", "reasoning", "unread",
+])))]
+pub(crate) struct FileComparison {
+    /// Compare on this file instead of live traffic, and show the groups whose winner changes
+    ///
+    /// It has rows as for `assay score`, such as the samples that the status page downloads. Both versions score them,
+    /// and both calls are charged.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["share", "conversations", "duration"])]
+    pub(crate) input: Option<PathBuf>,
+
+    /// Number of changed groups to show, the clearest first
+    #[arg(long, value_name = "N", default_value = "10")]
+    pub(crate) show: usize,
+
+    /// Column to read instead of the default one, such as prompt=question
+    #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column)]
+    pub(crate) columns: Vec<(String, String)>,
+
+    #[command(flatten)]
+    pub(crate) limits: LimitArgs,
 }
 
 /// The conversations of a check, and the accepted differences.

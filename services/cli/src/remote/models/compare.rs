@@ -54,8 +54,8 @@ pub(super) async fn run(
     Ok(format_comparison(&last))
 }
 
-/// Formats a comparison for people.
-pub(super) fn format_comparison(comparison: &VersionComparison) -> String {
+/// Formats the figures of a comparison.
+pub(super) fn format_differences(comparison: &VersionComparison) -> String {
     let VersionComparison { generation, served, conversations, skipped, failed, .. } = *comparison;
     let reference = if served == 0 { "the expected scores".to_owned() } else { format!("generation {served}") };
     let mut text = format!("generation {generation}, compared with {reference}\n\n");
@@ -64,6 +64,7 @@ pub(super) fn format_comparison(comparison: &VersionComparison) -> String {
     let VersionComparison { mean, deviation, greatest, pairs, agreement, .. } = *comparison;
     let omissions = match (skipped, failed) {
         (0, 0) => String::new(),
+        (0, _) => format!(" ({failed} without a score)"),
         _ => format!(" ({skipped} skipped while the gateway was busy, {failed} without a score)"),
     };
     rows.add_row(["conversations", &format!("{conversations}{omissions}")]);
@@ -75,7 +76,12 @@ pub(super) fn format_comparison(comparison: &VersionComparison) -> String {
         rows.add_row(["same order", &format!("{:.1} % of {pairs} {noun}", 100.0 * agreement)]);
     }
     text.push_str(render_table(&rows).trim_start());
+    text
+}
 
+/// Formats a comparison for people.
+pub(super) fn format_comparison(comparison: &VersionComparison) -> String {
+    let mut text = format_differences(comparison);
     if !comparison.worst.is_empty() {
         let mut rows = table(&["ORDER CHANGED", "TOKENS", "BEFORE", "NOW"], &[1, 2, 3]);
         for pair in &comparison.worst {

@@ -5,9 +5,11 @@ pub(crate) mod args;
 mod client;
 mod compare;
 mod content;
+mod excerpts;
 mod replace;
 mod table;
 mod verify;
+mod winners;
 
 use std::process::ExitCode;
 
@@ -44,7 +46,10 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
                 format!("generation {generation} is {}\n", if *promote { "served" } else { "loaded" })
             }
         }
-        ModelsCommand::Compare { target, generation, limits, json } => {
+        ModelsCommand::Compare { target, generation, limits, file, json } => {
+            if let Some(input) = &file.input {
+                return winners::run(target, *generation, input, file, *json).await;
+            }
             compare::run(&connect(target).await?, *generation, limits, *json).await?
         }
         ModelsCommand::Verify { target, generation, check, json } => {

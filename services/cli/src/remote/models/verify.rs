@@ -82,7 +82,7 @@ fn format_difference(difference: f64) -> String {
     if difference < 0.001 { format!("{difference:.2e}") } else { format!("{difference:.4}") }
 }
 
-fn read_rows(files: &[PathBuf]) -> impl Iterator<Item = Unparsed> + Send + use<> {
+pub(super) fn read_rows(files: &[PathBuf]) -> impl Iterator<Item = Unparsed> + Send + use<> {
     let files = files.to_vec();
     Rows::chain_files(files.into_iter().map(|file| Rows::open(&file)))
 }

@@ -8,7 +8,8 @@ use crate::args::ScorerArgs;
 ///
 ///     assay curate recipes/skywork-80k-v0.2.toml --data data --output skywork-80k
 ///
-/// A recipe is a TOML file with sources and steps (docs/curate.md). The output folder has two files:
+/// A recipe is a TOML file with sources and steps (docs/reference/training.md#recipes).
+/// The output folder has two files:
 ///     pairs.jsonl     one pair per line: chosen and rejected as lists of messages, and the source
 ///     manifest.json   row counts before and after each step, and each file's SHA-256. The same
 ///                     files give the same pairs, bit for bit

@@ -6,7 +6,7 @@ use clap::builder::PossibleValuesParser;
 use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, find_benchmark};
 use records::Columns;
 
-use crate::args::ScorerArgs;
+use crate::args::{RubricArgs, ScorerArgs};
 
 /// Evaluate a reward model on a benchmark, or on your own pairs
 ///
@@ -66,6 +66,13 @@ pub(crate) struct Eval {
     /// Column with the other response, for `pairs`
     #[arg(long, value_name = "NAME", default_value = "rejected")]
     rejected_column: String,
+
+    /// Column with the rubric of each row, for a judge [default: rubric, or another usual name]
+    #[arg(long, value_name = "NAME", conflicts_with = "rubric")]
+    pub(crate) rubric_column: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) rubric: RubricArgs,
 
     #[command(flatten)]
     pub(crate) scorer: ScorerArgs,

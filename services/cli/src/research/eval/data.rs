@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
 use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
-use prompt::ColumnNames;
+use prompt::{ColumnNames, ItemError, ItemErrorKind, Part};
 use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
 use super::args::Eval;
@@ -16,6 +16,9 @@ use crate::sources;
 pub(super) struct BenchmarkData {
     pub(super) benchmark: &'static Benchmark,
     columns: Columns,
+    /// The JSON of the rubric that replaces those of the rows.
+    rubric: Option<String>,
+    rubric_column: Option<String>,
     files: Vec<PathBuf>,
 }
 
@@ -52,7 +55,7 @@ impl BenchmarkData {
             bail!("{} is not a regular file: a benchmark must be read several times", pipe.display());
         }
 
-        Ok(Self { benchmark, columns, files })
+        Ok(Self { benchmark, columns, rubric: args.rubric.json(), rubric_column: args.rubric_column.clone(), files })
     }
 
     /// Returns the comparisons in order.
@@ -62,6 +65,19 @@ impl BenchmarkData {
         let files = self.files.clone().into_iter().map(move |file| Rows::open_with_names(&file, &names));
         let rows = Rows::chain_files(files).map(Unparsed::parse);
         ComparisonReader::new(Box::new(rows), self.benchmark, self.columns.clone())
+    }
+
+    /// Returns the comparisons that can be read, each with the rubric that the flags select.
+    pub(super) fn items_to_score(&self) -> impl Iterator<Item = ComparisonItem> + Send + use<> {
+        let Self { rubric, rubric_column, .. } = self.clone();
+        self.items().flatten().map(move |item| {
+            let rubric = match (&rubric, &rubric_column, &item.source) {
+                (Some(json), ..) => Ok(json.clone()),
+                (_, Some(column), Some(row)) => read_rubric(row, column),
+                _ => return item,
+            };
+            ComparisonItem { rubric: rubric.map(Some), unread: item.unread - Part::Rubric.into(), ..item }
+        })
     }
 
     /// Reads all rows once, to report problems before a model is loaded.
@@ -90,4 +106,9 @@ impl BenchmarkData {
     pub(super) fn hash_files(&self) -> Result<Vec<InputFile>> {
         InputFile::hash_all(&self.files)
     }
+}
+
+fn read_rubric(row: &Row, column: &str) -> Result<String, ItemError> {
+    let rubric = prompt::find_rubric_in(row, column)?;
+    rubric.ok_or_else(|| ItemErrorKind::Row(format!("the column {column} has no rubric")).into())
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use evaluate::{Grid, OrderResults, Table};
+use evaluate::{Grid, OrderResults, Table, criterion_lines};
 use records::BadRows;
 
 use self::args::Eval;
@@ -34,6 +34,7 @@ pub(crate) fn run(args: &Eval) -> Result<ExitCode> {
     } else if let Some(file) = &args.offline_scores {
         evaluate_offline(file, args)
     } else if args.is_processbench() {
+        args.rubric.check_model(false)?;
         processbench::run(args)
     } else {
         evaluate_model(args)
@@ -60,6 +61,7 @@ fn evaluate_model(args: &Eval) -> Result<ExitCode> {
         bad_rows: &survey.bad_rows,
         unscored: &scores.unscored,
         low_mass: scores.header.is_judge().then_some(scores.low_mass),
+        criteria: criterion_lines(&scores.scored),
         orders: OrderResults::new(data.benchmark, &scores.scored),
     };
     report(&evaluation, args.output.as_deref(), Some(&data))
@@ -83,6 +85,7 @@ fn evaluate_offline(file: &Path, args: &Eval) -> Result<ExitCode> {
         bad_rows: &results.bad_rows,
         unscored: &BadRows::default(),
         low_mass: None,
+        criteria: criterion_lines(&results.scored),
         orders: OrderResults::new(benchmark, &results.scored),
     };
     report(&evaluation, args.output.as_deref(), None)

@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use evaluate::{
     Benchmark, Board, ComparisonItem, EvaluationReport, Example, Grid, Kind, OrderResults, ScoredComparison, Table,
-    details, leaderboard,
+    TableLine, criteria_grid, details, leaderboard,
 };
 use prompt::Message;
 use records::{BadRows, Writer};
@@ -20,8 +20,8 @@ use super::results::{Header, model_type, standing};
 use crate::research::write_text;
 use crate::screen;
 
-/// Maximum number of wrong comparisons in a report.
-const MAX_EXAMPLES: usize = 50;
+/// Maximum number of wrong comparisons in a report, and of right ones.
+const MAX_EXAMPLES: usize = 200;
 
 /// The results of a benchmark. As JSON, they are evaluation.json.
 #[derive(Serialize)]
@@ -44,6 +44,9 @@ pub(super) struct Evaluation<'a> {
     /// Number of responses in these rows for which a judge's label mass is too low.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) low_mass: Option<u64>,
+    /// The accuracy of each criterion of a judge.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) criteria: Vec<TableLine>,
     /// The effect of the order of responses on a pairwise judge.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) orders: Option<OrderResults>,
@@ -89,9 +92,10 @@ impl Evaluation<'_> {
             benchmark: self.benchmark,
             table: self.table,
             scored: self.scored,
-            examples: &data.map(|data| self.worst_examples(data)).unwrap_or_default(),
+            examples: &data.map(|data| self.examples(data)).unwrap_or_default(),
             facts: &self.facts(),
             training: None,
+            has_logits: self.criteria.is_empty() && !self.header.is_some_and(Header::is_judge),
         };
         write_text(&folder.join("report.html"), &report.html()?)?;
 
@@ -106,6 +110,9 @@ impl Evaluation<'_> {
     /// Returns the tables for people.
     pub(super) fn grids(&self) -> Vec<Grid> {
         let mut grids = vec![leaderboard(&[standing(self.model, self.header, self.table)]), details(self.table)];
+        if !self.criteria.is_empty() {
+            grids.push(criteria_grid(&self.criteria));
+        }
 
         let rows: Vec<_> = self.judge_facts().into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
         if !rows.is_empty() {
@@ -170,18 +177,18 @@ impl Evaluation<'_> {
         Ok(file.finish()?)
     }
 
-    /// Returns the comparisons with the largest errors, with their texts.
-    fn worst_examples(&self, data: &BenchmarkData) -> Vec<Example> {
-        let worst_numbers = Example::choose(self.scored, MAX_EXAMPLES);
+    /// Returns the comparisons that the report shows, with their texts.
+    fn examples(&self, data: &BenchmarkData) -> Vec<Example> {
+        let numbers = Example::choose(self.scored, MAX_EXAMPLES);
 
         let mut examples = BTreeMap::new();
         for (item, scored) in self.scored_items(data) {
-            if worst_numbers.contains(&item.number) {
+            if numbers.contains(&item.number) {
                 examples.insert(item.number, Example::new(&item.place, &item.comparison, scored));
             }
         }
 
-        worst_numbers.iter().filter_map(|number| examples.remove(number)).collect()
+        numbers.iter().filter_map(|number| examples.remove(number)).collect()
     }
 
     /// Reads the comparisons that have scores, and pairs each with its scores. Both are in the order of their numbers.

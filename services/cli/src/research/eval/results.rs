@@ -23,6 +23,12 @@ pub(super) struct Header {
     /// Digest of the judge; empty for a reward model.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) judge: String,
+    /// The JSON of the rubric that replaces those of the rows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) rubric: Option<String>,
+    /// The column with the rubrics, if a flag names it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) rubric_column: Option<String>,
     /// Fingerprint of everything else that determines the scores.
     pub(super) fingerprint: String,
     /// Number format of the model, if it ran in this process.
@@ -34,6 +40,9 @@ pub(super) struct Header {
     /// The side on which longer conversations are truncated.
     pub(super) truncate: String,
     pub(super) strict_special_tokens: bool,
+    /// True if a judge has read the rubrics of the rows. Older releases may have asked its own criteria instead.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) reads_row_rubrics: bool,
     /// The treatment of system messages and of reasoning, without defaults.
     #[serde(flatten)]
     pub(super) messages: prompt::MessageOptions,

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::{Client, Score};
-use evaluate::{Benchmark, ComparisonItem, ScoredComparison};
+use evaluate::{Benchmark, ComparisonItem, CriterionScores, ScoredComparison};
 use job::{JobRow, RowSink, ScoreStats, ScoredRow};
 use proto::v1::{Item, Model, Tokenized, Verdict};
 use records::{BadRow, BadRows};
@@ -52,30 +52,36 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         connect(&args.scorer, data.benchmark).await?;
 
     let model = client.model();
+    args.rubric.check_model(!model.judge.is_empty())?;
     check_comparing_model(model, data.benchmark, survey)?;
     let limits = &scorer_args.limits;
     // a folder is identified by its name, a model of the hub also by its owner
     let hub_name = scorer_args.model.clone().filter(|source| !Path::new(source).is_dir());
     let max_length = limits.max_length.map(|length| u32::try_from(length.get()).unwrap_or(u32::MAX));
     store.upgrade_fingerprint(model);
-    let store = store.begin(Header {
+    let mut with_rubrics = data.items().flatten().filter(|item| item.rubric != Ok(None)).peekable();
+    let header = Header {
         benchmark: data.benchmark.name.to_owned(),
         data: data_files,
         model: hub_name.unwrap_or_else(|| model.name.clone()),
         judge: model.judge.clone(),
+        rubric: args.rubric.json(),
+        rubric_column: args.rubric_column.clone(),
         fingerprint: model.fingerprint.clone(),
         dtype,
         bos: bos_handling(&client, data).await?,
         max_length: max_length.unwrap_or(model.max_length),
         truncate: limits.truncate_name(),
         strict_special_tokens: limits.strict_special_tokens,
+        reads_row_rubrics: !model.judge.is_empty() && with_rubrics.peek().is_some(),
         messages: stored_message_options(&client),
-    })?;
+    };
+    let store = store.begin(header, with_rubrics.map(|item| item.number))?;
 
     let stored_numbers: BTreeSet<u64> = store.scored.keys().copied().collect();
     // the survey has reported the unreadable rows
-    let missing = data.items().flatten().filter(move |item| !stored_numbers.contains(&item.number));
-    let progress = Progress::new(Some(survey.comparisons));
+    let missing = data.items_to_score().filter(move |item| !stored_numbers.contains(&item.number));
+    let progress = Progress::new(Some(survey.comparisons), scorer.counters());
     let mut sink = ComparisonSink { store, unscored: BadRows::default(), stats: ScoreStats::default(), progress };
 
     sink.update_progress();
@@ -142,11 +148,13 @@ fn check_comparing_model(model: &Model, benchmark: &Benchmark, survey: &Survey) 
 /// Asks the gateway how it handles the BOS token of the first conversation. Refuses a judge that has nothing to ask.
 async fn bos_handling(client: &Client, data: &BenchmarkData) -> Result<String> {
     let mut first_items = Vec::new();
-    if let Some(ComparisonItem { comparison, rubric, .. }) = data.items().flatten().next()
+    if let Some(ComparisonItem { comparison, rubric, source, .. }) = data.items_to_score().next()
         && let Some(item) = comparison.inputs().into_iter().flat_map(job::to_items).next()
     {
         let rubric = if client.model().judge.is_empty() { None } else { rubric? };
-        first_items.push(Item { rubric: rubric.unwrap_or_default(), ..item });
+        let rubric = rubric.unwrap_or_default();
+        let columns = job::judge_columns(source.as_ref(), &rubric, client.model());
+        first_items.push(Item { rubric, columns, ..item });
     }
 
     let tokenized = client.tokenize(first_items).await.map_err(explain_client_error)?;
@@ -162,15 +170,28 @@ async fn bos_handling(client: &Client, data: &BenchmarkData) -> Result<String> {
     Ok(first.map(Tokenized::bos).unwrap_or_default().word())
 }
 
-fn to_job_row(item: ComparisonItem) -> JobRow<Box<ComparisonItem>> {
+fn to_job_row(mut item: ComparisonItem) -> JobRow<Box<ComparisonItem>> {
     JobRow {
         conversations: vec![Ok(()); item.comparison.responses.len()],
         inputs: item.comparison.inputs(),
         step_positions: Vec::new(),
         rubric: item.rubric.clone(),
         unread: item.unread,
+        source: item.source.take(),
         tag: Box::new(item),
     }
+}
+
+/// Collects the verdicts on the responses of a comparison by criterion. Older gateways do not tell the weights.
+fn criterion_scores(scores: &[Score]) -> Vec<CriterionScores> {
+    let mut criteria = Vec::new();
+    for (index, verdict) in scores.iter().take(1).flat_map(|score| &score.criteria).enumerate() {
+        let Some(weight) = verdict.weight else { continue };
+        let name = if verdict.name.is_empty() { &verdict.text } else { &verdict.name };
+        let values = scores.iter().filter_map(|score| score.criteria.get(index)).map(|verdict| verdict.value);
+        criteria.push(CriterionScores { name: name.clone(), weight, values: values.collect() });
+    }
+    criteria
 }
 
 // === impl ComparisonSink ===
@@ -180,6 +201,7 @@ impl ComparisonSink {
         let mut scored = item.scored(scores.iter().map(|score| f64::from(score.score)).collect());
         scored.tokens = scores.iter().map(|score| score.tokens).collect();
         scored.truncated = scores.iter().filter(|score| score.truncated_from.is_some()).count();
+        scored.criteria = criterion_scores(scores);
         if let [right, _] = scores
             && let [Verdict { logit: Some(logit), disagreement: Some(disagreement), .. }] = right.criteria[..]
         {

@@ -70,8 +70,18 @@ impl OpenedStore {
     }
 
     /// Sets the header of this run. It must match that of existing scores; an unknown fingerprint matches any.
-    pub(super) fn begin(self, mut header: Header) -> Result<ComparisonStore> {
-        if let Some(stored) = &self.stored_header {
+    ///
+    /// `with_rubrics` are the numbers of the comparisons that have a rubric. Scores that may ignore it are removed.
+    pub(super) fn begin(
+        mut self,
+        mut header: Header,
+        with_rubrics: impl IntoIterator<Item = u64>,
+    ) -> Result<ComparisonStore> {
+        let mut may_ignore_rubrics = false;
+        if let Some(stored) = &mut self.stored_header {
+            may_ignore_rubrics = header.reads_row_rubrics && !stored.reads_row_rubrics;
+            stored.reads_row_rubrics = header.reads_row_rubrics;
+
             // files and models may be renamed, but their contents must be the same
             if header.has_same_data(stored) {
                 header.data.clone_from(&stored.data);
@@ -82,13 +92,19 @@ impl OpenedStore {
             }
             // the fingerprint covers the number format, wherever the scores are computed
             header.dtype.clone_from(&stored.dtype);
+            // it also covers the BOS rule, whose effect is unknown if an option refuses the first row
+            header.bos.clone_from(&stored.bos);
 
             if let Some(ChangedField { name, current, stored }) = job::first_changed_field(&header, stored)? {
                 bail!("{name} is {current}, but was {stored} for the existing scores: choose another --output");
             }
         }
 
-        Ok(ComparisonStore { file: self.file, header, scored: self.scored })
+        let mut store = ComparisonStore { file: self.file, header, scored: self.scored };
+        if may_ignore_rubrics {
+            store.remove_outdated(with_rubrics)?;
+        }
+        Ok(store)
     }
 }
 
@@ -122,6 +138,24 @@ fn resume_file(path: &Path) -> io::Result<(ResultStore, Results)> {
 // === impl ComparisonStore ===
 
 impl ComparisonStore {
+    /// Removes the scores of these comparisons, and writes the file again with the header of this run.
+    fn remove_outdated(&mut self, numbers: impl IntoIterator<Item = u64>) -> Result<()> {
+        let mut kept = std::mem::take(&mut self.scored);
+        let removed = numbers.into_iter().filter_map(|number| kept.remove(&number)).count();
+        if removed > 0 {
+            tracing::warn!("an older assay may have ignored the rubrics of {removed} rows: they are scored again");
+        }
+
+        if let Some(file) = &mut self.file {
+            file.clear()?;
+        }
+        let fingerprint = self.header.fingerprint.clone();
+        for comparison in kept.into_values() {
+            self.add(comparison, &fingerprint)?;
+        }
+        Ok(())
+    }
+
     /// Stores the scores of a comparison. The first one sets the fingerprint that all others must have.
     pub(super) fn add(&mut self, comparison: ScoredComparison, fingerprint: &str) -> job::Result<()> {
         if self.scored.is_empty() {

@@ -1,5 +1,6 @@
 //! The report of `assay fit`, as JSON and as tables.
 
+use evaluate::wilson_interval;
 use fit::{Histogram, Judgement, Objective, Proportion};
 use records::BadRows;
 use serde::Serialize;
@@ -49,13 +50,14 @@ impl FitReport<'_> {
 
 /// Formats the accuracy of the head beside those of choices by length.
 fn accuracy_table(judgement: &Judgement) -> String {
-    let Judgement { pairs, accuracy, shorter_wins, longer_wins, .. } = judgement;
+    let Judgement { pairs, prompts, accuracy, shorter_wins, longer_wins, .. } = judgement;
 
-    let mut table = screen::table(&["HELD OUT", "PAIRS", "RIGHT", "+-"], &[1, 2, 3]);
-    for (name, Proportion { share, error }) in
+    let mut table = screen::table(&["HELD OUT", "PAIRS", "RIGHT", "95 % INTERVAL"], &[1, 2, 3]);
+    for (name, Proportion { share, .. }) in
         [("the head", accuracy), ("shorter wins", shorter_wins), ("longer wins", longer_wins)]
     {
-        table.add_row([name.to_owned(), pairs.to_string(), percent(*share), percent(*error)]);
+        let [low, high] = wilson_interval(*share, *prompts as f64).map(percent);
+        table.add_row([name.to_owned(), pairs.to_string(), percent(*share), format!("{low} - {high}")]);
     }
     screen::render_table(&table)
 }

@@ -61,7 +61,7 @@ pub(super) struct Export {
 
     /// Folder for the output
     #[arg(long, value_name = "DIR")]
-    pub(super) output: PathBuf,
+    pub(crate) output: PathBuf,
 
     /// Number of GPUs; they share the pairs of a step, so it must divide --batch-size
     #[arg(long, default_value = "8", value_name = "N")]

@@ -49,7 +49,7 @@ pub(crate) struct Train {
 
     /// Folder for the output
     #[arg(long, value_name = "DIR")]
-    pub(super) output: PathBuf,
+    pub(crate) output: PathBuf,
 
     /// Train all weights instead of LoRA matrices. This needs more memory: at least 16 bytes for each weight
     #[arg(long, conflicts_with_all = ["rank", "alpha", "target_modules", "merge"])]

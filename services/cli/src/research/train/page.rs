@@ -12,7 +12,7 @@ use train::TrainingExample;
 use super::report::{HeldOutAccuracy, TRAINED_MODEL, TrainReport};
 use crate::research::write_text;
 
-/// Maximum number of wrong pairs in the report.
+/// Maximum number of wrong pairs in the report, and of right ones.
 const MAX_EXAMPLES: usize = 50;
 
 /// Writes the report. The texts of wrong pairs are read from `pair_files` again.
@@ -46,6 +46,7 @@ pub(super) fn write(
         examples: &worst_examples(pair_files, held_out, &scored),
         facts: &train_report.facts(),
         training: Some(training),
+        has_logits: true,
     };
     write_text(&folder.join("report.html"), &report.html()?)
 }
@@ -62,7 +63,7 @@ fn to_comparison(example: &TrainingExample, rewards: &[f64; 2]) -> ScoredCompari
     }
 }
 
-/// Returns the pairs with the largest errors, with their texts.
+/// Returns the pairs that the report shows, with their texts.
 fn worst_examples(pair_files: &[PathBuf], held_out: &[TrainingExample], scored: &[ScoredComparison]) -> Vec<Example> {
     let worst_numbers = Example::choose(scored, MAX_EXAMPLES);
     let worst = held_out.iter().zip(scored).filter(|(_, scored)| worst_numbers.contains(&scored.number));

@@ -10,9 +10,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use engine::{InProcessCluster, ReplicaSpec, memory};
-use gateway::ServedModel;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use engine::{InProcessCluster, ReplicaSpec, WeightsMemory, WeightsOptions, memory};
+use gateway::{ServedModel, ServiceLimits};
 use runtime::telemetry::{Format, Telemetry};
 use runtime::{Ended, Health, http};
 use shard::HostedModel;
@@ -24,6 +23,7 @@ use super::ServiceProcess;
 use super::args::Up;
 use super::gateway::{announce, serve};
 use crate::args::{check_holds, plan_with_steps, step_tokens};
+use crate::score::show_loading;
 use crate::settings::{
     GatewaySettings, RegistrySettings, ServedSettings, Settings as _, ShardConnections, ShardSettings, load_file,
     threads_or_cores,
@@ -31,8 +31,8 @@ use crate::settings::{
 
 /// The address of the admin port for a server that may run beside others.
 const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
-/// Interval at which the time of loading is drawn.
-const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
+/// The default timeout of calls if weights are read from disk: one step may take longer than the usual one.
+const LONG_STEPS_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The models of the cluster, opened but without their weights.
 struct ClusterModels {
@@ -87,7 +87,13 @@ async fn load_and_serve(
     let network = settings.client_network()?;
     // Find out if the port is in use before loading the weights.
     drop(network.listen(listen).await.with_context(|| format!("cannot listen on {listen}"))?);
-    let (mut cluster, _) = InProcessCluster::start(workers, settings.options_for(served)).await?;
+
+    process.adapt_to(workers.iter().flatten());
+    let mut options = settings.options_for(served);
+    if process.has_long_steps.get() && options.limits.timeout == ServiceLimits::default().timeout {
+        options.limits.timeout = LONG_STEPS_TIMEOUT;
+    }
+    let (mut cluster, counters) = InProcessCluster::start(workers, options).await?;
 
     let health = Health::new().await;
     let address = Arc::<OnceLock<String>>::default();
@@ -95,7 +101,7 @@ async fn load_and_serve(
     process.open_admin_port(&settings.http, &health, redirects).await?;
 
     // The port for clients opens only when a replica is ready.
-    let progress = is_quiet.then(show_loading).transpose()?;
+    let progress = is_quiet.then(|| show_loading(counters));
     tokio::select! {
         ready = cluster.ready() => ready?,
         () = process.shutdown.begun() => return Ok(Ended::Finished),
@@ -124,22 +130,16 @@ async fn load_and_serve(
     Ok(ended.and(cluster.leave().await?))
 }
 
-/// Shows that the weights are being loaded, until the result is dropped.
-fn show_loading() -> Result<ProgressBar> {
-    let style = ProgressStyle::with_template("loading the weights, {elapsed}")?;
-    let progress = ProgressBar::new_spinner().with_style(style).with_finish(ProgressFinish::AndClear);
-    progress.enable_steady_tick(REDRAW_INTERVAL);
-    Ok(progress)
-}
-
 /// Merges the settings file and the flags, which take precedence.
 fn load_settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
     let mut settings: GatewaySettings = args.config.as_deref().map(load_file).transpose()?.unwrap_or_default();
     apply_addresses(&mut settings, args);
     super::apply_model_flags(&mut settings, args.config.as_deref(), args.served(), &args.judges)?;
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
+    super::apply_flag(&mut settings.dialects.missing, args.missing.reward);
     super::apply_keys_flag(&mut settings, args.keys.as_ref());
     settings.messages = args.messages.options().or(settings.messages);
+    settings.samples.keep |= args.samples.keep_samples;
 
     settings.check()?;
     ensure!(!settings.keys.registry, "keys.registry: assay up keeps its registry in memory, use keys.file instead");
@@ -203,6 +203,7 @@ fn open_with_steps(
         let hosted = opened.iter().zip(worker).map(|(model, replica)| model.host(replica, &hub));
         workers.push(hosted.collect::<Result<Vec<_>, _>>()?);
     }
+    weights_options(args).place(workers.iter_mut().flatten().filter_map(|model| model.configured.as_mut()))?;
     for hosted in &workers {
         memory::check_models_fit(hosted.iter().filter_map(|model| model.configured.as_ref()))?;
     }
@@ -215,6 +216,10 @@ fn open_with_steps(
     }
 
     Ok(ClusterModels { workers, served })
+}
+
+fn weights_options(args: &Up) -> WeightsOptions {
+    WeightsOptions { memory: args.compute.weights_memory.unwrap_or(WeightsMemory::Auto), replicas: args.replicas.get() }
 }
 
 /// Divides the devices and threads among the workers, one for each replica. Returns each worker's replica of each model,
@@ -246,6 +251,7 @@ fn replica_specs(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize
             gpu: args.compute.gpu,
             threads: Some(threads),
             max_batch_tokens: step_tokens,
+            weights_memory: weights_options(args).memory,
             prefix_cache: args.compute.prefix_cache.unwrap_or_default(),
             share_prefixes: args.share_prefixes,
             permitted_sources: args.permitted_sources.clone(),
@@ -253,8 +259,11 @@ fn replica_specs(args: &Up, models: &[ServedSettings], step_tokens: NonZeroUsize
         };
         let mut replicas =
             worker.per_model().iter().map(|model| model.replica_spec(&hub)).collect::<Result<Vec<_>>>()?;
-        // the program that has started the server may be a trainer, which loads its own model afterwards
-        replicas.iter_mut().for_each(|replica| replica.prefix_cache.expects_neighbor = args.exit_with_stdin);
+        for replica in &mut replicas {
+            replica.weights = weights_options(args);
+            // the program that has started the server may be a trainer, which loads its own model afterwards
+            replica.prefix_cache.expects_neighbor = args.exit_with_stdin;
+        }
         workers.push(replicas);
     }
     Ok(workers)

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use checkpoint::HubOptions;
 use clap::ArgAction;
-use engine::{ModelSpec, PermittedSources, Purpose, ReplicaSpec, check_devices, memory};
+use engine::{ModelSpec, PermittedSources, Purpose, ReplicaSpec, WeightsMemory, WeightsOptions, check_devices, memory};
 use model::Compute;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::Telemetry;
@@ -72,8 +72,8 @@ pub(crate) struct ShardSettings {
     #[arg(long, value_name = "DEVICE", verbatim_doc_comment)]
     #[schemars(with = "String")]
     pub(crate) device: Devices,
-    /// Number format of weights and activations: f32, bf16 or f16; by default f32 on the CPU and bf16 on GPUs. The CPU
-    /// computes in f32 only. f16 is refused for Gemma-2, whose activations exceed its range.
+    /// Number format of weights and activations: f32 (default) or the faster int16 on the CPU; bf16 (default), f16 or
+    /// f32 on GPUs. f16 is refused for Gemma-2, whose activations exceed its range.
     #[arg(long, value_enum, value_name = "DTYPE")]
     #[schemars(with = "Option<String>", example = &"f32")]
     pub(crate) dtype: Option<DtypeName>,
@@ -101,6 +101,13 @@ pub(crate) struct ShardSettings {
     /// Maximum tokens in one forward pass; by default 8192.
     #[arg(long, value_name = "N")]
     pub(crate) max_batch_tokens: NonZeroUsize,
+    /// Memory for weights on CPUs: all, the default, a size such as 8GB, or auto.
+    ///
+    /// all refuses a model that does not fit. A size bounds the weights of all models and versions of the process, and
+    /// the rest is read from disk for each step. auto does that only if they do not fit. Scores do not depend on it.
+    #[arg(long, value_name = "SIZE")]
+    #[schemars(with = "String")]
+    pub(crate) weights_memory: WeightsMemory,
     /// Memory of each rank for prefixes that return, and for conversations longer than a step: a size such as 4GiB, 0
     /// for none, or auto, the default. Each model and each version has this much. Scores do not depend on it.
     #[arg(long, value_name = "SIZE")]
@@ -162,6 +169,7 @@ impl Default for ShardSettings {
             http: "none".to_owned(),
             threads: None,
             max_batch_tokens: DEFAULT_STEP_TOKENS,
+            weights_memory: WeightsMemory::All,
             prefix_cache: PrefixCacheSize::Auto,
             share_prefixes: false,
             generation: 1,
@@ -224,6 +232,10 @@ impl ShardSettings {
 
     /// Returns the device and number format of each rank of this process.
     pub(crate) fn computes(&self) -> Result<Vec<Compute>> {
+        ensure!(
+            self.device == Devices::Cpu || !matches!(self.weights_memory, WeightsMemory::Bytes(_)),
+            "weights_memory (--weights-memory) has no effect on GPUs: leave it out, or choose device cpu"
+        );
         self.device.computes(self.dtype, self.gpu.options(), self.ranks().len(), self.max_batch_tokens.get())
     }
 
@@ -238,7 +250,12 @@ impl ShardSettings {
     /// Returns true if the files on this machine show an encoder model.
     fn is_encoder_model(&self, hub: &HubOptions) -> bool {
         let model = engine::open(&self.spec(), &HubOptions { offline: true, ..hub.clone() }, Purpose::Describe);
-        model.is_ok_and(|model| model.main.config.bidirectional.is_some())
+        model.is_ok_and(|model| model.main.config.backbone.is_encoder())
+    }
+
+    /// Returns the memory for the weights of this process.
+    pub(crate) fn weights_options(&self) -> WeightsOptions {
+        WeightsOptions { memory: self.weights_memory, replicas: 1 }
     }
 
     /// Returns the model.
@@ -258,7 +275,7 @@ impl ShardSettings {
             // the error would advise to install a driver, or to use a GPU
             ensure!(
                 !self.is_encoder_model(hub),
-                "{} is an encoder model, which runs on CPUs only, in f32: leave out device (--device), dtype (--dtype) \
+                "{} is an encoder model, which runs on CPUs only: leave out device (--device), dtype (--dtype) \
                  and the options of GPUs",
                 self.model.source
             );
@@ -274,6 +291,7 @@ impl ShardSettings {
             computes,
             threads: threads_or_cores(self.threads),
             step_tokens: self.max_batch_tokens.get(),
+            weights: self.weights_options(),
             prefix_cache: PrefixCacheOptions {
                 shares_pages: self.share_prefixes,
                 ..memory::prefix_cache(self.prefix_cache)

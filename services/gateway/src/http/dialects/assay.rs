@@ -26,8 +26,9 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
-use crate::exchange::{ClientProfile, DialectRequest, Truncation, score_headers};
+use crate::exchange::{ClientProfile, DialectRequest, QueryParameters, Truncation, score_headers};
 use crate::http::Route;
+use crate::missing::MissingReward;
 use crate::problem::Problem;
 use crate::scoring::{Answer, CallAnswers, CallOptions, Model, ModelListing, ScoreInput, StageTimes, TokenizedText};
 
@@ -87,17 +88,10 @@ struct Options {
     generation: u64,
     /// Makes `tokenize` also return the text of each token.
     token_texts: bool,
-}
-
-/// The parameters of the address that this API has in common with the dialects. They override the options.
-#[derive(Deserialize)]
-struct AddressOptions {
-    model: Option<String>,
-    max_length: Option<usize>,
-    truncation: Option<Truncation>,
-    system_message: Option<SystemMessage>,
-    reasoning: Option<Reasoning>,
-    unread: Option<UnreadAction>,
+    /// Gives a `substitute` to a response that is too long or that a judge cannot score: `lowest` for the lowest reward
+    /// of its rubric or group, or a number. By default the gateway's `dialects.missing`.
+    #[schemars(with = "Option<String>")]
+    missing: Option<MissingReward>,
 }
 
 /// The results of all items.
@@ -129,6 +123,9 @@ struct ConversationResult {
     status: String,
     /// The raw logit, or the normalized score if the options say so.
     score: Option<f32>,
+    /// The reward in place of a score, with the option `missing`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    substitute: Option<f32>,
     /// Number of tokens that were scored. For a conversation that is too long, its minimum number of tokens.
     tokens: u32,
     /// Number of tokens that were computed for this conversation alone.
@@ -275,8 +272,9 @@ fn rows_schema(_: &mut SchemaGenerator) -> Schema {
 }
 
 async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
-    let caller = request.caller(None)?;
-    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
+    let address = request.query()?;
+    let caller = request.caller(address.timeout)?;
+    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request, address)?;
 
     let scoring = &request.state.scoring;
     let CallAnswers { answers, times } = if inputs.is_empty() {
@@ -298,8 +296,9 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
 }
 
 async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
-    let caller = request.caller(None)?;
-    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
+    let address = request.query()?;
+    let caller = request.caller(address.timeout)?;
+    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request, address)?;
 
     let texts = request.state.scoring.tokenize(&caller, &options, inputs).await?;
     Ok(tokenize_response(merge_failures(failures, texts, TokenizedText::failed)))
@@ -307,7 +306,7 @@ async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
 
 /// Parses the body. The items are parsed like rows of a file, which may have any additional keys. Everything else is
 /// parsed strictly.
-fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOptions), Problem> {
+fn parse_request(request: &mut DialectRequest, address: QueryParameters) -> Result<(ParsedRows, CallOptions), Problem> {
     let body = mem::take(&mut request.body);
     let fields = split_columns(&body).map_err(|error| Problem::bad_request("", error))?;
     let is_item_list = |name: &str, value: &str| name == "items" && value.starts_with('[');
@@ -322,7 +321,7 @@ fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOption
     let RowsRequest { options, .. } = request.parse_body()?;
 
     let rows = split_elements(items).map_err(|error| Problem::bad_request("items", error))?;
-    let options = options.into_call_options(request)?;
+    let options = options.into_call_options(request, address)?;
     Ok((ParsedRows::parse(&rows, options.model())?, options))
 }
 
@@ -346,18 +345,19 @@ fn models(request: &DialectRequest) -> Response {
 // === impl Options ===
 
 impl Options {
-    fn into_call_options(self, request: &DialectRequest) -> Result<CallOptions, Problem> {
-        let address: AddressOptions = request.parse_query()?;
-        let encoding = prompt::Options {
-            max_length: address.max_length.or(self.max_length),
-            truncate: address.truncation.unwrap_or(self.truncation).into(),
+    fn into_call_options(self, request: &DialectRequest, address: QueryParameters) -> Result<CallOptions, Problem> {
+        address.check_for_rows()?;
+        let encoding = address.apply_to(prompt::Options {
+            max_length: self.max_length,
+            truncate: self.truncation.into(),
             strict_special_tokens: self.strict_special_tokens,
             messages: MessageOptions {
-                system_message: address.system_message.or(self.system_message),
-                reasoning: address.reasoning.or(self.reasoning),
-                unread: address.unread.or(self.unread),
+                system_message: self.system_message,
+                reasoning: self.reasoning,
+                unread: self.unread,
             },
-        };
+        });
+        let missing = address.missing.or(self.missing).unwrap_or(request.state.dialects.missing);
 
         request
             .state
@@ -366,7 +366,7 @@ impl Options {
             .and_then(|options| options.with_normalization(self.normalize))
             .and_then(|options| options.with_steps(&self.step_token, self.step_positions))
             .map(|options| options.with_generations(self.min_generation, self.generation))
-            .map(|options| options.with_token_texts(self.token_texts))
+            .map(|options| options.with_token_texts(self.token_texts).with_missing(missing))
             .map_err(|problem| if problem.path.is_empty() { problem } else { problem.within("options") })
     }
 }
@@ -411,7 +411,8 @@ fn parse_row(text: &str, model: &Model) -> (Vec<Option<Problem>>, Vec<ScoreInput
         unread.insert(Part::Rubric);
     }
     let json = if model.scorer.reads_rubrics() { rubric } else { Ok(None) };
-    let rubric = match json.and_then(|json| model.scorer.read_rubric(&json.unwrap_or_default())) {
+    let column = |name: &str| prompt::find_column(text.as_bytes(), name);
+    let rubric = match json.and_then(|json| model.scorer.read_rubric(&json.unwrap_or_default(), column)) {
         Ok(rubric) => rubric.map(Arc::new),
         Err(error) => return refuse(Problem::from(&error)),
     };
@@ -450,9 +451,9 @@ fn merge_failures<T>(
 impl ConversationResult {
     fn new(index: usize, answer: Answer) -> Self {
         let status = answer.status().word();
-        let Answer { result, tokens, truncated_from, unread, cached, verdicts } = answer;
+        let Answer { result, tokens, truncated_from, unread, cached, verdicts, substitute } = answer;
         let truncated_from = Some(truncated_from).filter(|length| *length > 0);
-        let common = Self { status, tokens, truncated_from, cached, criteria: verdicts, ..Self::default() };
+        let common = Self { status, substitute, tokens, truncated_from, cached, criteria: verdicts, ..Self::default() };
 
         match result {
             Ok(score) => Self {

@@ -29,7 +29,7 @@ struct Body {
     #[serde(flatten)]
     variables: TemplateFields,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 /// A request to NIM, which gets its scores as text and as log probabilities.
@@ -84,7 +84,7 @@ struct ChatMessage<C> {
 impl Body {
     fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let inputs = Inputs::from_messages("messages", self.messages.take())?.with_variables(&mut self.variables)?;
-        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::new(&self.others) })
     }
 }
 

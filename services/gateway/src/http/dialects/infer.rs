@@ -55,7 +55,7 @@ struct InferRequest {
     #[serde(default)]
     outputs: Vec<RequestedOutput>,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 /// A tensor whose elements are in `data`, or in the bytes after the JSON.
@@ -115,10 +115,10 @@ struct OutputTensor {
 
 async fn infer(request: DialectRequest) -> Result<Response, Problem> {
     let (json, mut binary) = split_body(&request)?;
-    let InferRequest { id, parameters, inputs, outputs, .. } = parse_json(json)?;
+    let InferRequest { id, parameters, inputs, outputs, others, .. } = parse_json(json)?;
     let tensors = inputs.into_iter().map(|input| input.into_tensor(&mut binary)).collect::<Result<_, _>>()?;
 
-    let params = ScoreParams { inputs: tensors::to_inputs(tensors)?, ..ScoreParams::default() };
+    let params = ScoreParams { inputs: tensors::to_inputs(tensors)?, ..ScoreParams::new(&others) };
     if let Some(format) = request.explain {
         return request.tokenize(params).await.map(format);
     }

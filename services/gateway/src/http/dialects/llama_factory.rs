@@ -29,7 +29,7 @@ struct EvaluationRequest {
     messages: Vec<String>,
     max_length: Option<usize>,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 #[derive(Serialize)]
@@ -53,7 +53,7 @@ impl ScoreBody for EvaluationRequest {
             model: if model == ANY_MODEL { String::new() } else { model },
             encoding,
             inputs,
-            ..ScoreParams::default()
+            ..ScoreParams::new(&self.others)
         })
     }
 

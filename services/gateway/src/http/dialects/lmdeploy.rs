@@ -22,7 +22,7 @@ struct PoolingRequest {
     input: Option<TextInput>,
     encoding_format: Option<Encoding>,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 #[derive(Deserialize)]
@@ -45,7 +45,7 @@ impl ScoreBody for PoolingRequest {
     fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let input = self.input.take().ok_or_else(|| Problem::bad_request("input", "is missing"))?;
         let inputs = Inputs::from_text_input("input", input)?;
-        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::new(&self.others) })
     }
 
     fn into_response(self, scores: ScoringResult) -> OpenAiList<PooledScore> {

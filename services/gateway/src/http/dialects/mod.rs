@@ -15,7 +15,7 @@ mod sglang;
 mod slime;
 mod tei;
 mod typesafe;
-mod versions;
+pub(super) mod versions;
 mod vllm;
 
 use super::route::Route;

@@ -30,7 +30,7 @@ struct Queries {
     #[serde(default)]
     labels: Value,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 #[derive(Serialize)]
@@ -50,7 +50,7 @@ impl ScoreBody for Queries {
             Value::Array(labels) => labels,
             label => vec![label],
         };
-        Ok(ScoreParams { inputs: Inputs::from_texts("query", texts), labels, ..ScoreParams::default() })
+        Ok(ScoreParams { inputs: Inputs::from_texts("query", texts), labels, ..ScoreParams::new(&self.others) })
     }
 
     fn into_response(self, scores: ScoringResult) -> RewardResponse {

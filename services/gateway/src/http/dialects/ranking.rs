@@ -30,7 +30,7 @@ struct Ranking {
     /// `None` returns all.
     top_k: Option<usize>,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 /// Truncation of a conversation that is too long.
@@ -67,7 +67,12 @@ impl ScoreBody for Ranking {
         };
         let encoding = prompt::Options { truncate, ..prompt::Options::default() };
 
-        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), encoding, inputs, ..ScoreParams::default() })
+        Ok(ScoreParams {
+            model: self.model.take().unwrap_or_default(),
+            encoding,
+            inputs,
+            ..ScoreParams::new(&self.others)
+        })
     }
 
     fn into_response(self, scores: ScoringResult) -> RankedPassages {

@@ -47,7 +47,7 @@ struct PairsRequest {
     #[serde(alias = "instruct")]
     instruction: Option<String>,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 /// A request to `/rerank`.
@@ -69,7 +69,7 @@ struct Ranking {
     #[serde(alias = "instruct")]
     instruction: Option<String>,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 /// An entry in the response of `/score`.
@@ -130,10 +130,10 @@ impl ScoreBody for PairsRequest {
         let params = ScoreParams {
             model: self.model.take().unwrap_or_default(),
             part_limits: part_limits(self.max_tokens_per_query, self.max_tokens_per_doc),
-            activation: Activation::from_field("use_activation", self.use_activation),
+            activation: Activation::from_vllm(self.use_activation),
             inputs: inputs.non_empty()?,
             instruction: self.instruction.take(),
-            ..ScoreParams::default()
+            ..ScoreParams::new(&self.others)
         };
         params.with_vllm_truncation(self.truncate_prompt_tokens, self.truncation_side)
     }
@@ -156,10 +156,10 @@ impl ScoreBody for Ranking {
         let params = ScoreParams {
             model: self.model.take().unwrap_or_default(),
             part_limits: part_limits(self.max_tokens_per_query, self.max_tokens_per_doc),
-            activation: Activation::from_field("use_activation", self.use_activation),
+            activation: Activation::from_vllm(self.use_activation),
             inputs: Inputs::from_answers("documents", self.query.clone().into(), texts)?.non_empty()?,
             instruction: self.instruction.take(),
-            ..ScoreParams::default()
+            ..ScoreParams::new(&self.others)
         };
         params.with_vllm_truncation(self.truncate_prompt_tokens, self.truncation_side)
     }

@@ -50,7 +50,7 @@ struct ClassifyRequest {
     #[serde(skip)]
     is_list: bool,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 /// One result, or a list if the request has a list.
@@ -94,7 +94,7 @@ struct ScoreItemsRequest {
     temperature: Value,
     return_token_logprobs: Option<bool>,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 /// The response of `/v1/score`.
@@ -199,7 +199,7 @@ impl ScoreBody for ScoreItemsRequest {
         }
 
         let inputs = self.take_inputs()?;
-        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::new(&self.others) })
     }
 
     fn into_response(self, scores: ScoringResult) -> ItemScores {
@@ -220,7 +220,7 @@ impl ScoreBody for ClassifyRequest {
         };
 
         self.is_list = inputs.is_list;
-        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::default() })
+        Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::new(&self.others) })
     }
 
     fn into_response(self, scores: ScoringResult) -> ClassifyResponse {

@@ -14,6 +14,7 @@ use proto::v1::{ChangeVersionsRequest, CompareVersionsRequest, VersionAction};
 use runtime::axum::Json;
 use runtime::axum::extract::Query;
 use runtime::axum::response::{IntoResponse as _, Response};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -60,26 +61,38 @@ struct SleepParameters {
 }
 
 /// A change. Which fields it needs depends on the action.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct ChangeBody {
+pub(in crate::http) struct ChangeBody {
+    /// Name of the model. Not required if only one is served.
     model: String,
+    /// Generation to promote or unload. For `load`, by default the next free number.
     generation: u64,
+    /// Checkpoint to load: a folder of the replicas, or owner/name on the hub.
     source: String,
+    /// Adapter to load.
     adapter: String,
+    /// Loads the weights instead of the served ones, one replica after another.
     replace: bool,
+    /// Digest that the loaded files must have.
     digest: String,
+    /// Refuses the change unless this generation is served.
     expect: u64,
 }
 
 /// A comparison of a version with the one that is served.
-#[derive(Default, Deserialize)]
+#[derive(Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-struct CompareBody {
+pub(in crate::http) struct CompareBody {
+    /// Name of the model. Not required if only one is served.
     model: String,
+    /// Generation of the loaded version.
     generation: u64,
+    /// Share of the conversations to compare, from 0 to 1.
     share: f64,
+    /// Number of conversations after which the comparison ends.
     conversations: u64,
+    /// Time after which the comparison ends.
     seconds: f64,
 }
 

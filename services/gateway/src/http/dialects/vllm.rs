@@ -46,7 +46,7 @@ struct Body {
     #[serde(flatten)]
     variables: TemplateFields,
     #[serde(flatten)]
-    _others: OtherFields,
+    others: OtherFields,
 }
 
 /// The encoding of numbers.
@@ -137,12 +137,12 @@ impl Body {
         };
 
         let model = self.model.take().unwrap_or_default();
-        let activation = Activation::from_field("use_activation", self.use_activation);
+        let activation = Activation::from_vllm(self.use_activation);
         let params = ScoreParams {
             model,
             activation,
             inputs: inputs?.with_variables(&mut self.variables)?,
-            ..ScoreParams::default()
+            ..ScoreParams::new(&self.others)
         };
         params.with_vllm_truncation(self.truncate_prompt_tokens, self.truncation_side)
     }

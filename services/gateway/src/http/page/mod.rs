@@ -2,63 +2,103 @@
 //!
 //! | route | response |
 //! |---|---|
-//! | `GET /` | `page.html`, a single file without a build step or external resources |
+//! | `GET /` | `page.html` with its style and scripts: one document, without a build step or external resources |
 //! | `GET /api/status` | the status from `StatusService` |
+//! | `GET /api/gateways` | the gateways of the cluster, and whether this one keeps samples |
+//! | `GET /api/run` | the curves of one run |
+//! | `GET /api/samples` | the samples of one run |
 //!
 //! The page gets scores from Assay's own REST API. Enums are in lower case and without their prefix, as in the output
 //! of `assay score`.
 
-use std::sync::Arc;
+mod runs;
 
+use std::sync::{Arc, LazyLock};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use runtime::axum::extract::State;
-use runtime::axum::http::header::{
-    CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
-};
-use runtime::axum::http::{HeaderMap, HeaderValue};
+use runtime::axum::http::HeaderMap;
+use runtime::axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use runtime::axum::middleware::map_response;
-use runtime::axum::response::{Html, IntoResponse as _, Response};
+use runtime::axum::response::{Html, IntoResponse, Response};
 use runtime::axum::routing::get;
 use runtime::axum::{Json, Router};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::exchange::GatewayState;
+use crate::problem::Problem;
 
-const PAGE: &str = include_str!("page.html");
+/// A problem as the page's routes report it.
+struct PageError(Problem);
 
-/// Content security policy. Only the script of the page may run, identified by its digest. A test checks the digest.
-const POLICY: &str = "default-src 'none'; script-src 'sha256-njxdTZAJbBT8rmk7vDCl03nDskoeWkCJybz+QGPCKJY='; \
-    style-src 'unsafe-inline'; img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
-    frame-ancestors 'none'";
+/// The scripts share one scope. Each uses only those before it.
+const SCRIPT: &str = concat!(
+    include_str!("elements.js"),
+    include_str!("gateway.js"),
+    include_str!("responses.js"),
+    include_str!("form.js"),
+    include_str!("samples.js"),
+    include_str!("curves.js"),
+    include_str!("status.js"),
+);
 
-/// Headers of every response.
-const HEADERS: [(HeaderName, &str); 4] = [
-    (CONTENT_SECURITY_POLICY, POLICY),
-    (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    (REFERRER_POLICY, "no-referrer"),
-    (CACHE_CONTROL, "no-store"),
-];
+static PAGE: LazyLock<String> = LazyLock::new(|| {
+    include_str!("page.html").replace("/* style */", include_str!("page.css")).replace("/* script */", SCRIPT)
+});
+
+/// Content security policy. Only the script of the page may run, identified by its digest.
+static POLICY: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "default-src 'none'; script-src 'sha256-{}'; style-src 'unsafe-inline'; img-src data:; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+        BASE64.encode(Sha256::digest(SCRIPT))
+    )
+});
 
 /// Creates the routes.
 pub(super) fn routes() -> Router<Arc<GatewayState>> {
     Router::new()
-        .route("/", get(async || Html(PAGE)))
+        .route("/", get(async || Html(PAGE.as_str())))
         .route("/api/status", get(status))
+        .route("/api/gateways", get(gateways))
+        .route("/api/run", get(runs::figures))
+        .route("/api/samples", get(runs::samples))
         .layer(map_response(add_headers))
 }
 
-async fn status(State(state): State<Arc<GatewayState>>, headers: HeaderMap) -> Response {
-    match state.observer.status_for(&headers).await {
-        Ok(status) => Json(status).into_response(),
-        Err(problem) => {
-            (problem.http_status(), Json(serde_json::json!({ "error": problem.to_string() }))).into_response()
-        }
+async fn status(State(state): State<Arc<GatewayState>>, headers: HeaderMap) -> Result<Response, PageError> {
+    Ok(Json(state.observer.status_for(&headers).await?).into_response())
+}
+
+async fn gateways(State(state): State<Arc<GatewayState>>) -> Json<Value> {
+    let names = state.versions.gateway_names().await;
+    Json(json!({ "gateways": names, "keeps_samples": state.scoring.accounts.samples().is_some() }))
+}
+
+async fn add_headers(response: Response) -> Response {
+    let headers = [
+        (CONTENT_SECURITY_POLICY, POLICY.as_str()),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (REFERRER_POLICY, "no-referrer"),
+        (CACHE_CONTROL, "no-store"),
+    ];
+    (headers, response).into_response()
+}
+
+// === impl PageError ===
+
+impl From<Problem> for PageError {
+    fn from(problem: Problem) -> Self {
+        Self(problem)
     }
 }
 
-async fn add_headers(mut response: Response) -> Response {
-    for (name, value) in HEADERS {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+impl IntoResponse for PageError {
+    fn into_response(self) -> Response {
+        (self.0.http_status(), Json(json!({ "error": self.0.to_string() }))).into_response()
     }
-    response
 }
 
 #[cfg(test)]

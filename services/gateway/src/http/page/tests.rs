@@ -1,9 +1,5 @@
 //! Tests the page against its content security policy.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use sha2::{Digest, Sha256};
-
 use super::*;
 
 #[test]
@@ -13,7 +9,7 @@ fn the_policy_names_the_script_of_the_page() {
     assert!(!rest.contains("<script"), "there is more than one");
 
     let digest = format!("'sha256-{}'", BASE64.encode(Sha256::digest(script)));
-    assert!(POLICY.contains(&digest), "the script has changed, and its digest in POLICY has to: {digest}");
+    assert!(POLICY.contains(&digest), "the page has more in its script element than SCRIPT");
 }
 
 #[test]

@@ -208,6 +208,7 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         unread: needed.iter().map(|answer| answer.unread).collect(),
         cached: needed.iter().all(|answer| answer.cached),
         verdicts,
+        substitute: None,
     }
 }
 

@@ -11,9 +11,10 @@ mod preference;
 
 use std::sync::Arc;
 
-use judge::{Judge, Rubric, Tally};
-use prompt::{Encoder, ItemError, ItemErrorKind, Normalization, Steps};
+use judge::{Criterion, Judge, Rubric, Tally};
+use prompt::{Encoder, ItemError, ItemErrorKind, Normalization, Steps, Unread};
 use protocol::ReadoutKind;
+use serde_json::Value;
 
 pub(crate) use self::context::TokenizedText;
 pub(super) use self::context::{EncodeContext, EncodedInput, UnscoredItem};
@@ -31,6 +32,11 @@ pub(crate) enum Scorer {
     Preference,
     /// A language model answers questions about each response, and the verdicts give its score.
     Judge(Arc<Judge>),
+}
+
+/// Returns the parts of an input's row that the model does not read, or refuses them.
+fn unread_of_row(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<Unread, ItemError> {
+    context.encoding.messages.check_unread(context.encoder.unread_of_row(input.unread, input.content.as_ref().ok()))
 }
 
 impl Scorer {
@@ -58,15 +64,43 @@ impl Scorer {
         matches!(self, Self::Judge(_))
     }
 
-    /// Reads the JSON of a rubric. Fails if there is one, and the model would not score by it.
-    pub(crate) fn read_rubric(&self, json: &str) -> Result<Option<Rubric>, ItemError> {
+    /// Reads the JSON of a rubric, and the columns that a judge needs. Fails if the model would ignore a rubric.
+    pub(crate) fn read_rubric(
+        &self,
+        json: &str,
+        column: impl Fn(&str) -> Option<Value>,
+    ) -> Result<Option<Rubric>, ItemError> {
         match self {
-            Self::Judge(judge) => judge.read_rubric(json),
+            Self::Judge(judge) => judge.read_row(json, column),
             Self::Head | Self::Preference if ["", "null", "[]", r#""""#].contains(&json.trim()) => Ok(None),
             Self::Head | Self::Preference => {
                 let message = "the model is no judge: omit the rubric, or serve a language model with --judge";
                 Err(ItemErrorKind::Rubric(message.to_owned()).at("rubric"))
             }
+        }
+    }
+
+    /// Returns the columns of a row that it reads beside the conversations and the rubric.
+    pub(crate) fn columns(&self) -> Vec<String> {
+        match self {
+            Self::Head | Self::Preference => Vec::new(),
+            Self::Judge(judge) => judge.columns(),
+        }
+    }
+
+    /// Returns the lowest score that it can give to an input with this rubric; None if scores have no bound.
+    pub(super) fn lowest_reward(&self, rubric: Option<&Rubric>) -> Option<f32> {
+        match self {
+            Self::Head | Self::Preference => None,
+            Self::Judge(judge) => judge.lowest_reward(rubric),
+        }
+    }
+
+    /// Returns the criteria by which it scores an input that has this rubric.
+    pub(super) fn criteria<'a>(&'a self, rubric: Option<&'a Rubric>) -> &'a [Criterion] {
+        match self {
+            Self::Head | Self::Preference => &[],
+            Self::Judge(judge) => rubric.or(judge.rubric()).map(Rubric::criteria).unwrap_or_default(),
         }
     }
 
@@ -162,7 +196,7 @@ impl Scorer {
 
     /// Turns an input into work for replicas.
     pub(super) fn encode(&self, context: &EncodeContext<'_>, input: &ScoreInput) -> Result<EncodedInput, ItemError> {
-        let unread = context.encoding.messages.check_unread(input.unread)?;
+        let unread = unread_of_row(context, input)?;
         let mut encoded = match self {
             Self::Head => head::encode(context, input),
             Self::Preference => preference::encode(context, input),
@@ -181,7 +215,7 @@ impl Scorer {
         context: &EncodeContext<'_>,
         input: &ScoreInput,
     ) -> Result<Vec<TokenizedText>, ItemError> {
-        let unread = context.encoding.messages.check_unread(input.unread)?;
+        let unread = unread_of_row(context, input)?;
         let mut texts = match self {
             Self::Head | Self::Preference => head::tokenize(context, input),
             Self::Judge(judge) => judging::tokenize(judge, context, input),

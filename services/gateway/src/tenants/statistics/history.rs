@@ -7,13 +7,15 @@ use std::mem;
 use std::time::Duration;
 
 use proto::v1;
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::CallScores;
-use super::curve::RunCurve;
+use super::curve::{PointFigures, PointSums, RunCurve};
+use super::histogram::{FittedHistogram, HistogramBins};
 use super::moments::ScoreHistogram;
 use super::summary::ScoreSummary;
-use crate::metrics::{Owner, ScoreGauges};
+use crate::metrics::ScoreGauges;
 
 /// The scores that one tenant got from one model.
 pub(super) struct ScoreHistory {
@@ -28,7 +30,15 @@ pub(super) struct ScoreHistory {
     curve: RunCurve,
 
     updated_at: Instant,
-    gauges: ScoreGauges,
+    gauges: Option<ScoreGauges>,
+}
+
+/// A run as the status page draws it.
+#[derive(Default, Serialize)]
+pub(crate) struct RunFigures {
+    pub(super) points: Vec<PointFigures>,
+    /// The scores of the run's last minutes.
+    pub(super) histogram: HistogramBins,
 }
 
 #[derive(Clone, Copy)]
@@ -41,6 +51,7 @@ struct ServedGeneration {
 struct PeriodScores {
     summary: ScoreSummary,
     histogram: ScoreHistogram,
+    fitted_histogram: FittedHistogram,
 }
 
 struct GenerationScores {
@@ -51,13 +62,13 @@ struct GenerationScores {
 /// Length of a period. The recent figures cover the current one and the previous one.
 pub(super) const RECENT_PERIOD: Duration = Duration::from_secs(600);
 /// Time without scores after which the next ones start a new curve.
-pub(super) const MAX_RUN_PAUSE: Duration = Duration::from_secs(6 * 3600);
+pub(crate) const MAX_RUN_PAUSE: Duration = Duration::from_secs(6 * 3600);
 pub(super) const MAX_GENERATIONS: usize = 8;
 
 // === impl ScoreHistory ===
 
 impl ScoreHistory {
-    pub(super) fn new(owner: &Owner) -> Self {
+    pub(super) fn new(gauges: Option<ScoreGauges>) -> Self {
         Self {
             served: None,
             period_started_at: Instant::now(),
@@ -66,7 +77,7 @@ impl ScoreHistory {
             generations: Vec::new(),
             curve: RunCurve::default(),
             updated_at: Instant::now(),
-            gauges: ScoreGauges::new(owner),
+            gauges,
         }
     }
 
@@ -79,16 +90,24 @@ impl ScoreHistory {
         self.updated_at = now;
 
         let generation = call.generation;
-        self.add_to_generation(generation, summary);
+        if !call.responses.is_empty() {
+            self.add_to_generation(generation, summary);
+        }
         if call.is_pinned {
             return;
+        }
+
+        let sums = PointSums { summary, unscored: call.unscored, verdicts: call.verdicts.clone() };
+        if call.responses.is_empty() {
+            // only a score proves a promotion
+            return self.curve.append(self.served.map_or(generation, |served| served.generation), sums);
         }
 
         match self.served {
             Some(served) if served.generation == generation => self.advance(now),
             // a call that began before a promotion and ends after it is no rollback
             Some(served) if call.received < served.since && self.curve.has_generation(generation) => {
-                return self.curve.add_late(generation, summary);
+                return self.curve.add_late(generation, &sums);
             }
             _ => {
                 self.served = Some(ServedGeneration { generation, since: now });
@@ -96,12 +115,15 @@ impl ScoreHistory {
             }
         }
 
-        self.curve.append(generation, summary);
+        self.curve.append(generation, sums);
         self.current.summary = self.current.summary.merge(summary);
         for response in &call.responses {
             self.current.histogram.add(response.score);
+            self.current.fitted_histogram.add(response.score.into(), 1);
         }
-        self.gauges.set(&self.previous.summary.merge(self.current.summary).to_spread(generation));
+        if let Some(gauges) = &self.gauges {
+            gauges.set(&self.previous.summary.merge(self.current.summary).to_spread(generation));
+        }
     }
 
     fn add_to_generation(&mut self, generation: u64, mut summary: ScoreSummary) {
@@ -155,5 +177,21 @@ impl ScoreHistory {
 
     pub(super) fn curve_points(&self) -> Vec<v1::CurvePoint> {
         self.curve.to_points()
+    }
+
+    pub(super) fn figures(&self) -> RunFigures {
+        let histogram = self.previous.fitted_histogram.merge(&self.current.fitted_histogram);
+        RunFigures { points: self.curve.to_figures(), histogram: histogram.to_bins() }
+    }
+}
+
+// === impl RunFigures ===
+
+impl RunFigures {
+    pub(crate) fn without_criteria(mut self) -> Self {
+        for point in &mut self.points {
+            point.criteria.clear();
+        }
+        self
     }
 }

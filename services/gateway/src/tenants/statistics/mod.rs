@@ -5,15 +5,19 @@
 //! |---|---|
 //! | `moments` | the mean, the deviation and the histogram of scores |
 //! | `summary` | all figures of a set of scores, with those of responses and groups |
+//! | `histogram` | a histogram that fits the range of the scores |
+//! | `verdicts` | the means of a judge's verdicts |
 //! | `repeats` | recognises responses that were scored before |
 //! | `curve` | the figures over a run, in a fixed number of points |
 //! | `history` | the recent figures, the generations and the curve of one tenant and model |
 
 mod curve;
+mod histogram;
 mod history;
 mod moments;
 mod repeats;
 mod summary;
+mod verdicts;
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -23,21 +27,30 @@ use dispatch::TenantId;
 use proto::v1;
 use tokio::time::Instant;
 
+pub(super) use self::history::MAX_RUN_PAUSE;
+pub(crate) use self::history::RunFigures;
 use self::history::ScoreHistory;
 use self::repeats::SeenResponses;
 use self::summary::ScoreSummary;
-use crate::metrics::Owner;
+pub(crate) use self::verdicts::VerdictSummary;
+use super::names::OTHER_TENANTS;
+use crate::metrics::{Owner, ScoreGauges};
 
 /// The statistics of all tenants and models.
 #[derive(Default)]
 pub(crate) struct ScoreStatistics {
     seen: Mutex<SeenResponses>,
     histories: Mutex<HashMap<Owner, ScoreHistory>>,
+    /// The scores of all tenants that share one label in metrics, for the gauges of that label.
+    unlabelled: Mutex<HashMap<Owner, ScoreHistory>>,
 }
 
 /// The scores of one call. All are of one generation.
 pub(crate) struct CallScores {
     pub(crate) responses: Vec<ScoredResponse>,
+    /// Number of conversations without a score.
+    pub(crate) unscored: u64,
+    pub(crate) verdicts: VerdictSummary,
     pub(crate) generation: u64,
     /// True if the caller asked for this generation, which need not be the one that is served.
     pub(crate) is_pinned: bool,
@@ -78,13 +91,21 @@ const MAX_REPORTED_CURVES: usize = 8;
 // === impl ScoreStatistics ===
 
 impl ScoreStatistics {
-    /// Records the scores of a call. Several tenants can share one `owner`, but never their responses.
-    pub(crate) fn record(&self, tenant: &TenantId, owner: &Owner, mut call: CallScores) {
+    /// Records the scores of a call in its `run`, and in the gauges of its `owner`. Several tenants can share
+    /// either, but never their responses.
+    pub(crate) fn record(&self, tenant: &TenantId, owner: &Owner, run: &Owner, mut call: CallScores) {
         let repeated = lock(&self.seen).count_repeated(tenant, &owner.model, &call.responses);
         let summary = ScoreSummary::of_call(&mut call.responses, repeated);
 
+        let has_label = owner.tenant != OTHER_TENANTS;
+        if !has_label {
+            let mut unlabelled = lock(&self.unlabelled);
+            let history = unlabelled.entry(owner.clone());
+            history.or_insert_with(|| ScoreHistory::new(Some(ScoreGauges::new(owner)))).add(&call, summary);
+        }
+
         let mut histories = lock(&self.histories);
-        if let Some(history) = histories.get_mut(owner) {
+        if let Some(history) = histories.get_mut(run) {
             return history.add(&call, summary);
         }
 
@@ -94,7 +115,18 @@ impl ScoreStatistics {
             let idlest = idlest.clone();
             histories.remove(&idlest);
         }
-        histories.entry(owner.clone()).or_insert_with(|| ScoreHistory::new(owner)).add(&call, summary);
+        let gauges = if has_label { Some(ScoreGauges::new(owner)) } else { None };
+        histories.entry(run.clone()).or_insert(ScoreHistory::new(gauges)).add(&call, summary);
+    }
+
+    /// Returns the curves and the histogram of a run.
+    pub(crate) fn figures(&self, run: &Owner) -> RunFigures {
+        lock(&self.histories).get(run).map(ScoreHistory::figures).unwrap_or_default()
+    }
+
+    /// Removes the statistics of a tenant.
+    pub(super) fn forget(&self, tenant: &str) {
+        lock(&self.histories).retain(|run, _| run.tenant != tenant);
     }
 
     /// Fills in the statistics of these rows. Only the rows that were active last get their curves.

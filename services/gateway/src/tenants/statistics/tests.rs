@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use judge::Verdict;
 use tokio::time::advance;
 
 use super::curve::MAX_POINTS;
 use super::history::{MAX_GENERATIONS, MAX_RUN_PAUSE, RECENT_PERIOD};
 use super::moments::BIN_COUNT;
 use super::repeats::MAX_HASHES;
+use super::verdicts::MAX_CRITERIA;
 use super::*;
 
 /// Returns a response to a prompt that has 1,000 tokens for each of its number.
@@ -18,11 +20,22 @@ fn response(prompt: u32, length: u32, score: f32) -> ScoredResponse {
 }
 
 fn call(generation: u64, responses: &[ScoredResponse]) -> CallScores {
-    CallScores { responses: responses.to_vec(), generation, is_pinned: false, received: Instant::now() }
+    CallScores {
+        responses: responses.to_vec(),
+        unscored: 0,
+        verdicts: VerdictSummary::default(),
+        generation,
+        is_pinned: false,
+        received: Instant::now(),
+    }
 }
 
 fn record(statistics: &ScoreStatistics, tenant: &str, call: CallScores) {
-    statistics.record(&TenantId::new(tenant), &Owner { model: "m".to_owned(), tenant: tenant.to_owned() }, call);
+    statistics.record(&TenantId::new(tenant), &run(tenant), &run(tenant), call);
+}
+
+fn run(tenant: &str) -> Owner {
+    Owner { model: "m".to_owned(), tenant: tenant.to_owned() }
 }
 
 fn empty_row(tenant: &str) -> v1::Usage {
@@ -173,4 +186,40 @@ fn many_promotions_and_tenants_take_bounded_memory() {
     assert_eq!(lock(&statistics.histories).len(), MAX_HISTORIES);
     assert_eq!(usage(&statistics, "lab").lately, None);
     assert_eq!(rows.iter().filter(|row| !row.curve.is_empty()).count(), MAX_REPORTED_CURVES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_histogram_fits_the_range_of_the_scores() {
+    for (low, high) in [(0.47, 0.91), (-23.0, 14.0), (0.990, 0.999), (-3000.0, -200.0)] {
+        let statistics = ScoreStatistics::default();
+        let scores: Vec<f32> = (0..100).map(|step| low + (high - low) * step as f32 / 99.0).collect();
+        let responses: Vec<_> = scores.iter().map(|score| response(1, 1, *score)).collect();
+        record(&statistics, "lab", call(1, &responses[..10]));
+        advance(RECENT_PERIOD).await;
+        record(&statistics, "lab", call(1, &responses[10..]));
+
+        let bins = statistics.figures(&run("lab")).histogram;
+        let mut expected = vec![0; bins.counts.len()];
+        for score in scores {
+            expected[((f64::from(score) - bins.from) / bins.width) as usize] += 1;
+        }
+        assert_eq!(bins.counts, expected);
+        assert!((24..=48).contains(&bins.counts.len()), "{bins:?}");
+    }
+}
+
+#[test]
+fn frequent_criteria_have_curves_even_without_scores() {
+    let verdict = |name: &str, value| Verdict { name: name.to_owned(), value, label_mass: 0.25, ..Verdict::default() };
+    let mut verdicts: Vec<_> = (0..100).map(|number| verdict(&number.to_string(), 0.0)).collect();
+    verdicts.extend([verdict("polite", 0.5), verdict("polite", 1.0), verdict("", 0.0), verdict("", 0.0)]);
+
+    let statistics = ScoreStatistics::default();
+    let verdicts = VerdictSummary::new(verdicts.iter());
+    record(&statistics, "lab", CallScores { unscored: 2, verdicts, ..call(1, &[]) });
+
+    let point = statistics.figures(&run("lab")).points.remove(0);
+    assert_eq!((point.unscored, point.label_mass, point.criteria.len()), (2, Some(0.25), MAX_CRITERIA));
+    assert_eq!((point.criteria.get("polite"), point.criteria.get("")), (Some(&0.75), None));
+    assert_eq!(curve(&statistics), []);
 }

@@ -9,8 +9,12 @@ const CANARY_TOKENS: usize = 8;
 /// Creates a bench with one gateway, whose canary has the bits of the first sequence of this step.
 fn bench_with_canary(step: u64) -> LeaderBench {
     let ranks: Vec<_> = (0..RANKS).map(|rank| bench::partials(rank, step, 1)).collect();
-    let canary =
-        Canary { ids: tokens(49, CANARY_TOKENS).into(), labels: [].into(), partials: Partials::gather(&ranks, 0) };
+    let canary = Canary {
+        ids: tokens(49, CANARY_TOKENS).into(),
+        labels: [].into(),
+        partials: Partials::gather(&ranks, 0),
+        allows_varying_bits: false,
+    };
 
     let mut bench = LeaderBench::new(Leader::new(settings(), None));
     bench.leader = bench.leader.with_canary(canary, INTERVAL, bench.now);

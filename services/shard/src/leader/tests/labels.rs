@@ -59,7 +59,12 @@ fn a_reward_model_rejects_labels() {
 
 #[test]
 fn the_canary_of_a_judge_has_its_labels() {
-    let canary = Canary { ids: tokens(49, 8).into(), labels: [4, 900].into(), partials: Partials::empty(1) };
+    let canary = Canary {
+        ids: tokens(49, 8).into(),
+        labels: [4, 900].into(),
+        partials: Partials::empty(1),
+        allows_varying_bits: false,
+    };
     let mut bench = LeaderBench::new(judge_leader().with_canary(canary.clone(), millis(1), Duration::ZERO));
 
     let [LeaderAction::Compute(step)] = &bench.advance()[..] else { panic!("not one step") };

@@ -145,7 +145,12 @@ fn tenants_share_no_tokens_of_a_step_unless_they_share_pages() {
 
 #[test]
 fn the_canary_does_not_use_the_cache() {
-    let canary = Canary { ids: text(0, 200).into(), labels: [].into(), partials: Partials::empty(1) };
+    let canary = Canary {
+        ids: text(0, 200).into(),
+        labels: [].into(),
+        partials: Partials::empty(1),
+        allows_varying_bits: false,
+    };
     let mut leader = Leader::new(Settings { plan: plan::Settings::new(STEP), ..bench::settings() }, None)
         .with_cache(cache(16, 0))
         .with_canary(canary, Duration::ZERO, Duration::ZERO);

@@ -10,6 +10,16 @@ fn work(tokens: usize) -> StepWork {
 }
 
 #[test]
+fn a_slow_step_is_overdue_only_after_its_progress_has_stopped() {
+    let mut watchdog = Watchdog::new(ALLOWANCE);
+    watchdog.start_step(seconds(0), 1, work(100));
+    watchdog.record_progress(seconds(600));
+    assert_eq!(watchdog.overdue(seconds(605)), None);
+    assert_eq!(watchdog.overdue(seconds(606)), Some(1));
+    assert_eq!(watchdog.finish_step(seconds(606), 1), Some(seconds(606)));
+}
+
+#[test]
 fn times_follow_the_cost_and_the_rate_counts_tokens() {
     let mut watchdog = Watchdog::new(ALLOWANCE);
     watchdog.start_step(seconds(0), 1, StepWork { tokens: 500, cost: 1000 });

@@ -1,8 +1,6 @@
 //! Runs each size of matmul once at load. cuBLASLt loads a kernel at its first use, and that waits for the GPU. In a
 //! step, NCCL's kernel on this GPU may at the same time wait for a rank of this process.
 
-use std::sync::PoisonError;
-
 use super::{Choice, Matmuls, Operands};
 use crate::device::cuda::CudaDevice;
 use crate::device::{Device, Matrix, WeightShape};
@@ -10,13 +8,16 @@ use crate::error::Result;
 use crate::footprint::MATMUL_ROWS;
 
 impl Matmuls {
-    /// Multiplies weights of this shape with each number of rows that a step can have. Leaves out the sizes that an
-    /// earlier rank on this GPU has run.
+    /// Multiplies weights of this shape with each number of rows that a step can have. Leaves out the sizes that the
+    /// trial or an earlier rank on this GPU has run.
     pub(in crate::device::cuda) fn preload(&self, device: &CudaDevice, shape: WeightShape) -> Result<()> {
-        self.choice(device, shape)?;
+        if self.choice(device, shape)?.preloaded_rows >= self.step_rows {
+            return Ok(());
+        }
 
+        let _turn = device.gpu().context.take_turn();
         // other ranks on the GPU wait, because this needs memory
-        let mut choices = self.choices.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut choices = self.choices();
         if let Some(choice) = choices.get_mut(&self.choice_key(shape))
             && choice.preloaded_rows < self.step_rows
         {

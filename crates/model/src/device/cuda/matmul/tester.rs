@@ -1,19 +1,22 @@
 //! Trials of algorithms on random numbers, for one shape of weights.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
-use super::{Matmuls, Operands, fnv1a_32};
+use super::{MIN_TRIAL_ROWS, Matmuls, Operands, fnv1a_32};
 use crate::device::cuda::CudaDevice;
 use crate::device::cuda::cublaslt::Algorithm;
 use crate::device::kernels::{Fill, Kernels};
-use crate::device::{Device, Matrix, Memory, WeightShape};
+use crate::device::{Device, Matrix, Memory, WeightShape, checks};
 use crate::error::{Error, Result};
 use crate::footprint::MATMUL_ROWS;
+use crate::numbers::from_bytes;
 
 /// Numbers of rows that must give the same bits as a full step: close to multiples of tiles, and large odd ones.
 const TRIED_ROWS: [usize; 15] = [1, 5, 17, 65, 130, 129, 200, 1, 256, 333, 1000, 2048, 4097, 6144, 8191];
 /// Number of rows that are compared at the start, in the middle and at the end of a product.
 const COMPARED_ROWS: usize = 64;
+/// The same in a sweep over all sizes, whose downloads would otherwise take longer than its matmuls.
+const SWEEP_COMPARED_ROWS: usize = 4;
 /// Number of measurements, of which the median is used.
 const TIMED_RUNS: usize = 5;
 
@@ -71,22 +74,41 @@ impl<'a> AlgorithmTester<'a> {
     /// Returns true if an algorithm gives the bits of the last full step, in a full step and in smaller ones.
     pub(super) fn has_same_bits(&self, algorithm: &Algorithm) -> Result<bool> {
         let step_sizes = [&TRIED_ROWS[..], &[self.matmuls.max_rows]].concat();
-        Ok(self.find_difference(algorithm, &step_sizes)?.is_none())
+        Ok(self.find_difference(algorithm, &step_sizes)?.is_none()
+            && self.sweep(algorithm, 1..=MIN_TRIAL_ROWS)?.is_none())
     }
 
     /// Returns the reason why an algorithm cannot be used, or None. It must accept all numbers of rows and give a row
     /// the same bits in each of them. Afterwards `full_step` holds the product of a full step with this algorithm.
     pub(super) fn rejection(&self, algorithm: &Algorithm) -> Result<Option<String>> {
-        match self.try_multiply(algorithm, 0..self.matmuls.max_rows, &self.full_step)? {
-            Some(rejection) => Ok(Some(rejection)),
-            None => self.find_difference(algorithm, &TRIED_ROWS),
+        if let Some(rejection) = self.try_multiply(algorithm, 0..self.matmuls.max_rows, &self.full_step)? {
+            return Ok(Some(rejection));
         }
+        match self.find_difference(algorithm, &TRIED_ROWS)? {
+            Some(difference) => Ok(Some(difference)),
+            None => self.sweep(algorithm, 1..=MIN_TRIAL_ROWS),
+        }
+    }
+
+    /// Does the work of [`Self::find_difference`] for every padded size in a range.
+    pub(super) fn sweep(&self, algorithm: &Algorithm, rows: RangeInclusive<usize>) -> Result<Option<String>> {
+        let step_sizes: Vec<_> = rows.filter(|rows| rows.is_multiple_of(MATMUL_ROWS)).collect();
+        self.compare_parts(algorithm, &step_sizes, SWEEP_COMPARED_ROWS)
     }
 
     /// Computes parts of the full step with an algorithm and compares them with the full step. Returns the first
     /// failure or difference, or None. `step_sizes` are the sizes of the parts, which are taken from the start, the
     /// middle and the end in turn.
     pub(super) fn find_difference(&self, algorithm: &Algorithm, step_sizes: &[usize]) -> Result<Option<String>> {
+        self.compare_parts(algorithm, step_sizes, COMPARED_ROWS)
+    }
+
+    fn compare_parts(
+        &self,
+        algorithm: &Algorithm,
+        step_sizes: &[usize],
+        max_compared: usize,
+    ) -> Result<Option<String>> {
         let full_rows = self.matmuls.max_rows;
         for (index, &rows) in step_sizes.iter().enumerate() {
             let first = [0, (full_rows - rows) / 2, full_rows - rows][index % 3];
@@ -94,16 +116,29 @@ impl<'a> AlgorithmTester<'a> {
                 return Ok(Some(rejection));
             }
 
-            let compared = rows.min(COMPARED_ROWS);
+            let compared = rows.min(max_compared);
             for offset in [0, (rows - compared) / 2, rows - compared] {
                 let row = first + offset;
                 let expected = self.read_rows(&self.full_step, row, compared)?;
-                if self.read_rows(&self.partial_step, offset, compared)? != expected {
+                if !self.agree(&self.read_rows(&self.partial_step, offset, compared)?, &expected) {
                     return Ok(Some(format!("differs between {full_rows} and {rows} rows, near row {row}")));
                 }
             }
         }
         Ok(None)
+    }
+
+    /// Returns true if two products have the same bits, or are close and may vary.
+    fn agree(&self, found: &[u8], expected: &[u8]) -> bool {
+        if !self.matmuls.allow_varying_bits {
+            return found == expected;
+        }
+
+        let dtype = self.matmuls.dtype;
+        let expected = from_bytes(dtype, expected);
+        let largest = expected.iter().copied().map(f32::abs).fold(0.0, f32::max);
+        let limit = checks::tolerance(dtype) as f32 * largest;
+        from_bytes(dtype, found).iter().zip(&expected).all(|(found, expected)| (found - expected).abs() <= limit)
     }
 
     /// Computes a full step. Returns false if the algorithm does not support it.

@@ -14,6 +14,8 @@ fn input_file(name: &str, sha256: &str) -> InputFile {
 
 fn header(fingerprint: &str) -> Header {
     Header {
+        rubric: None,
+        rubric_column: None,
         benchmark: "pairs".to_owned(),
         data: vec![input_file("rows.jsonl", "ab")],
         model: "m".to_owned(),
@@ -24,6 +26,7 @@ fn header(fingerprint: &str) -> Header {
         max_length: 2048,
         truncate: "left".to_owned(),
         strict_special_tokens: false,
+        reads_row_rubrics: false,
         messages: prompt::MessageOptions::default(),
     }
 }
@@ -44,7 +47,7 @@ fn open(folder: &TempDir) -> Result<OpenedStore> {
 }
 
 fn begin(folder: &TempDir, header: Header) -> Result<ComparisonStore> {
-    open(folder)?.begin(header)
+    open(folder)?.begin(header, [])
 }
 
 /// Creates a folder with one score, whose fingerprint is `f`.
@@ -121,7 +124,7 @@ fn scores_of_the_same_weights_by_earlier_kernels_can_be_continued() {
         let earlier_fingerprints = vec![earlier.to_owned()];
         let mut store = open(&folder).unwrap();
         store.upgrade_fingerprint(&Model { fingerprint: "g".to_owned(), earlier_fingerprints, ..Model::default() });
-        store.begin(header("g"))
+        store.begin(header("g"), [])
     };
 
     assert_refused(begin_after_upgrade("e"), "fingerprint is \"g\", but was \"f\"");
@@ -137,4 +140,28 @@ fn files_of_other_programs_are_not_touched() {
 
     assert_refused(open(&folder), "not a score file");
     assert_eq!(fs::read_to_string(&path).unwrap(), foreign);
+}
+
+#[test]
+fn old_scores_of_rows_with_rubrics_are_removed_once() {
+    let folder = folder_with_a_score();
+    begin(&folder, header("f")).unwrap().add(comparison(2), "f").unwrap();
+    let begin_judge =
+        |fingerprint| open(&folder)?.begin(Header { reads_row_rubrics: true, ..header(fingerprint) }, [2]);
+
+    assert_refused(begin_judge("g"), "fingerprint");
+    assert_eq!(Results::read(folder.path()).unwrap().scored.len(), 2);
+
+    let mut store = begin_judge("f").unwrap();
+    assert_eq!(Results::read(folder.path()).unwrap().scored, [comparison(1)]);
+    store.add(comparison(2), "f").unwrap();
+    drop(store);
+    assert_eq!(begin_judge("f").unwrap().scored.len(), 2);
+}
+
+#[test]
+fn an_option_that_refuses_the_first_row_is_named_as_the_change() {
+    let messages = prompt::MessageOptions { unread: Some(prompt::UnreadAction::Refuse), ..Default::default() };
+    let refusing = Header { bos: "unspecified".to_owned(), messages, ..header("f") };
+    assert_refused(begin(&folder_with_a_score(), refusing), "unread is \"refuse\"");
 }

@@ -1,0 +1,97 @@
+//! The classifier of BERT, RoBERTa and XLM-RoBERTa, which differ in their positions and in the names of their tensors.
+//!
+//! A step is divided into blocks of whole sequences, without padding. A thread takes a block through all layers, so
+//! threads do not wait for each other. Those without a block help with the operations of the others.
+
+use architecture::{Bidirectional, Config, Family};
+use collective::Activations;
+use rayon::iter::{ParallelBridge as _, ParallelIterator as _};
+
+use super::EncoderClassifier;
+use super::embeddings::InputEmbeddings;
+use super::layer::{EncoderLayer, LayerBuffers};
+use super::tensors::TensorFiles;
+use crate::error::{Error, Result};
+use crate::layers::Linear;
+use crate::ops::{PackedRows, QueryRows, tanh_row};
+
+/// The weights of a classifier.
+pub(crate) struct Bert {
+    embeddings: InputEmbeddings,
+    layers: Vec<EncoderLayer>,
+    pooler: Linear,
+    head: Linear,
+    labels: usize,
+}
+
+/// Maximum number of tokens in a block of several sequences: enough for the matmul to run at full speed, and few enough
+/// for the activations to stay in the cache.
+const MAX_BLOCK_TOKENS: usize = 288;
+
+// === impl Bert ===
+
+impl Bert {
+    pub(crate) fn load(tensors: &TensorFiles, config: &Config, settings: &Bidirectional) -> Result<Self> {
+        let [backbone, pooler, head] = match settings.family {
+            Family::Bert => ["bert", "bert.pooler.dense", "classifier"],
+            Family::Roberta | Family::XlmRoberta => ["roberta", "classifier.dense", "classifier.out_proj"],
+            Family::DebertaV2 => return Err(Error::Device("DeBERTa needs the crate bidirectional".to_owned())),
+        };
+
+        let embeddings = InputEmbeddings::load(tensors, &format!("{backbone}.embeddings"), config, settings)?;
+        let mut layers = Vec::new();
+        for index in 0..config.layers.len() {
+            let module = format!("{backbone}.encoder.layer.{index}");
+            layers.push(EncoderLayer::load(tensors, &module, config, settings.activation)?);
+        }
+
+        let labels = config.outputs();
+        let pooler = tensors.linear(pooler, config.hidden, config.hidden)?;
+        let head = tensors.linear(head, config.hidden, labels)?;
+        Ok(Self { embeddings, layers, pooler, head, labels })
+    }
+
+    fn forward(&self, sequences: &[Vec<u32>], buffers: &mut LayerBuffers, logits: &mut [f32]) -> Result<()> {
+        let lengths: Vec<_> = sequences.iter().map(Vec::len).collect();
+        let mut hidden = self.embeddings.forward(sequences)?; // (tokens, hidden)
+        for (index, layer) in self.layers.iter().enumerate() {
+            // the head reads only the first token
+            let rows = if index + 1 == self.layers.len() { QueryRows::First } else { QueryRows::All };
+            layer.forward(&mut hidden, &lengths, rows, buffers)?;
+        }
+
+        let mut packed = PackedRows::default();
+        let mut x = Activations::default();
+        self.pooler.forward(packed.pack(&hidden), &[], &mut x)?; // (sequences, hidden)
+        self.head.forward(packed.fill(&x, tanh_row), &[], &mut x)?; // (sequences, labels)
+        logits.copy_from_slice(x.values());
+        Ok(())
+    }
+}
+
+impl EncoderClassifier for Bert {
+    fn classify(&self, mut sequences: &[Vec<u32>], mut logits: &mut [f32]) -> Result<()> {
+        let blocks = std::iter::from_fn(|| {
+            let count = next_block_len(sequences)?;
+            Some((sequences.split_off(..count)?, logits.split_off_mut(..count * self.labels)?))
+        });
+
+        // With a bridge, a thread that waits inside a matmul starts no second block. That bounds the memory.
+        blocks
+            .par_bridge()
+            .try_for_each_init(LayerBuffers::default, |buffers, (block, logits)| self.forward(block, buffers, logits))
+    }
+}
+
+/// Returns the number of sequences in the next block, if there is one.
+fn next_block_len(sequences: &[Vec<u32>]) -> Option<usize> {
+    let mut tokens = sequences.first()?.len();
+    let mut count = 1;
+    while let Some(next) = sequences.get(count)
+        && tokens + next.len() <= MAX_BLOCK_TOKENS
+    {
+        tokens += next.len();
+        count += 1;
+    }
+    Some(count)
+}

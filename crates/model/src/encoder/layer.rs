@@ -1,0 +1,98 @@
+//! A layer of BERT: attention and an MLP, each followed by the residual add and a norm (Devlin et al. 2019).
+
+use architecture::{Config, HiddenActivation};
+use collective::Activations;
+
+use super::tensors::TensorFiles;
+use crate::error::Result;
+use crate::layers::Linear;
+use crate::ops::{FullAttention, LayerNorm, PackedRows, Projected, QueryRows, activate_row};
+
+/// The weights of a layer.
+pub(super) struct EncoderLayer {
+    queries: Linear,
+    keys: Linear,
+    values: Linear,
+    attention: FullAttention,
+    output: Linear,
+    attention_norm: LayerNorm,
+    up: Linear,
+    activation: HiddenActivation,
+    down: Linear,
+    mlp_norm: LayerNorm,
+}
+
+/// The memory that the layers work in.
+#[derive(Default)]
+pub(super) struct LayerBuffers {
+    /// Input of the next matmul.
+    packed: PackedRows,
+    projected: Projected,
+    /// Result of the last operation.
+    x: Activations,
+}
+
+impl EncoderLayer {
+    pub(super) fn load(
+        tensors: &TensorFiles,
+        module: &str,
+        config: &Config,
+        activation: HiddenActivation,
+    ) -> Result<Self> {
+        let Config { hidden, intermediate, head_dim, .. } = *config;
+        Ok(Self {
+            queries: tensors.projection(&format!("{module}.attention.self.query"), hidden, hidden)?,
+            keys: tensors.projection(&format!("{module}.attention.self.key"), hidden, hidden)?,
+            values: tensors.projection(&format!("{module}.attention.self.value"), hidden, hidden)?,
+            attention: FullAttention { head_dim, scale: config.attention_scale as f32 },
+            output: tensors.projection(&format!("{module}.attention.output.dense"), hidden, hidden)?,
+            attention_norm: tensors.layer_norm(&format!("{module}.attention.output"), config)?,
+            up: tensors.projection(&format!("{module}.intermediate.dense"), hidden, intermediate)?,
+            activation,
+            down: tensors.projection(&format!("{module}.output.dense"), intermediate, hidden)?,
+            mlp_norm: tensors.layer_norm(&format!("{module}.output"), config)?,
+        })
+    }
+
+    /// Replaces `hidden`, the tokens of sequences with these lengths, by the layer's output for `rows`.
+    pub(super) fn forward(
+        &self,
+        hidden: &mut Activations,
+        lengths: &[usize],
+        rows: QueryRows,
+        buffers: &mut LayerBuffers,
+    ) -> Result<()> {
+        let LayerBuffers { packed, projected, x } = buffers;
+
+        packed.pack(hidden);
+        self.keys.forward(packed, &[], &mut projected.keys)?; // (tokens, hidden)
+        self.values.forward(packed, &[], &mut projected.values)?; // (tokens, hidden)
+        if rows == QueryRows::First {
+            *hidden = first_rows(hidden, lengths);
+            packed.pack(hidden);
+        }
+        self.queries.forward(packed, &[], &mut projected.queries)?; // (rows, hidden)
+
+        self.attention.forward(projected, lengths, rows, x);
+        self.output.forward(packed.pack(x), &[], x)?;
+        self.attention_norm.add_and_norm(hidden, x);
+
+        self.up.forward(packed.pack(hidden), &[], x)?; // (rows, intermediate)
+        packed.fill(x, |row, to| activate_row(self.activation, row, to));
+        self.down.forward(packed, &[], x)?; // (rows, hidden)
+        self.mlp_norm.add_and_norm(hidden, x);
+        Ok(())
+    }
+}
+
+/// Returns the first row of each sequence.
+fn first_rows(hidden: &Activations, lengths: &[usize]) -> Activations {
+    let width = hidden.columns();
+    let mut rows = Vec::with_capacity(lengths.len() * width);
+    let mut start = 0;
+    for length in lengths {
+        rows.extend_from_slice(&hidden.values()[start * width..][..width]);
+        start += length;
+    }
+    Activations::new(rows, width)
+}

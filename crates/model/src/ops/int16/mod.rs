@@ -1,0 +1,22 @@
+//! The operands of a matmul in 16-bit integers, of which a processor multiplies twice as many as in f32.
+//!
+//! The depth is divided into blocks. Each block of a row, and of a column of the weights, has its own scale
+//! ([`rounding`]). The dot product of two blocks is exact in 32 bits, so it is the same in any order and with any
+//! instructions ([`tile`]). It is then scaled to f32, and takes the place of a chain in the matmul's fixed order of sums.
+
+mod blocks;
+mod instructions;
+mod rounding;
+mod rows;
+mod tile;
+mod weights;
+
+pub(super) use self::blocks::Blocks;
+pub(crate) use self::blocks::int16_bytes;
+pub(super) use self::instructions::add_product;
+pub(super) use self::rows::{Int16Rows, RowStrips};
+pub(super) use self::tile::BlockProduct;
+pub(super) use self::weights::Int16Weights;
+
+#[cfg(test)]
+mod tests;

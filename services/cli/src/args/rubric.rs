@@ -1,0 +1,54 @@
+//! The flag that gives one rubric to all rows.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+/// The rubric of all rows.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct RubricArgs {
+    /// Rubric for all rows, in place of their own; needs a judge
+    ///
+    /// One criterion, a list in JSON, or a file with either. Repeat the flag for several criteria.
+    /// `{{ reference }}` in a criterion stands for that column of each row.
+    #[arg(long, value_name = "TEXT|JSON|FILE", value_parser = |flag: &str| parse_rubric(flag).map_err(|error| format!("{error:#}")))]
+    rubric: Vec<Value>,
+}
+
+impl RubricArgs {
+    /// Returns the JSON of the rubric, if there is one.
+    pub(crate) fn json(&self) -> Option<String> {
+        match &self.rubric[..] {
+            [] => None,
+            [rubric] => Some(rubric.to_string()),
+            criteria => Some(Value::from(criteria).to_string()),
+        }
+    }
+
+    /// Refuses a rubric that the model would not read.
+    pub(crate) fn check_model(&self, is_judge: bool) -> Result<()> {
+        ensure!(
+            is_judge || self.rubric.is_empty(),
+            "--rubric needs a judge: use a language model with --judge default"
+        );
+        Ok(())
+    }
+}
+
+fn parse_rubric(flag: &str) -> Result<Value> {
+    // a mistyped path must not become a criterion
+    let path = Path::new(flag);
+    let has_extension = path.extension().is_some_and(|extension| !extension.is_empty());
+    let is_path = !flag.contains([' ', '"']) && flag.is_ascii() && (has_extension || flag.contains('/'));
+    let text = if is_path || path.is_file() {
+        fs::read_to_string(path).context("cannot read the file")?
+    } else {
+        flag.to_owned()
+    };
+
+    let text = text.trim_start_matches('\u{feff}').trim();
+    ensure!(!["", "null"].contains(&text.trim_matches(['[', ']', '"', ' '])), "the rubric is empty");
+    Ok(serde_json::from_str(text).unwrap_or_else(|_| text.into()))
+}

@@ -1,0 +1,105 @@
+//! The layout of the help: groups of commands, headings of flags, and the summary that `-h` prints.
+//!
+//! Headings are assigned by the names of flags, because several structs define the flags of one heading.
+
+use std::fmt::Write as _;
+
+use clap::{Arg, Command};
+
+/// The commands of `assay --help`, by heading.
+const COMMAND_GROUPS: [(&str, &str); 4] = [
+    ("Serve and score", "up score inspect judges"),
+    ("Run a cluster", "plan gateway shard config check"),
+    ("Manage a server", "status models keys usage bench"),
+    ("Make and evaluate reward models", "eval fit train recipe curate decontaminate"),
+];
+
+/// The flags of long lists, by heading. All others stay under "Options".
+const FLAG_GROUPS: [(&str, &str); 8] = [
+    ("Model", "model name judge adapter adapters chat-template reward-head score-label bos known-answers"),
+    ("Conversations", "max-length truncate strict-special-tokens system-message reasoning unread"),
+    (
+        "Compute",
+        "device dtype replicas tensor-parallel threads max-batch-tokens prefix-cache share-prefixes weights-memory \
+         attention nccl-multiprocessors max-load-error output-kind batch-tokens disk-space",
+    ),
+    ("Server", "listen port http advertise etcd keys identity workers permitted-sources ready-file exit-with-stdin"),
+    ("Hugging Face hub", "revision offline cache-dir hub-endpoint hub-token"),
+    ("LoRA", "rank alpha target-modules"),
+    ("Loss", "loss loss-parameter temperature margin centring l2"),
+    ("Optimizer", "epochs batch-size learning-rate warmup schedule weight-decay max-gradient"),
+];
+
+/// The flags under a heading that `-h` shows too.
+const COMMON_FLAGS: &str = "model judge truncate device replicas tensor-parallel listen port etcd keys endpoint loss \
+                            epochs learning-rate";
+
+/// Maximum number of arguments in a list without headings.
+const MAX_PLAIN_ARGUMENTS: usize = 23;
+
+/// Lays out the help of `assay` and of all its commands.
+pub(super) fn arrange(assay: Command) -> Command {
+    let commands = list_groups(&assay);
+    let style = assay.get_styles().get_header();
+    let template =
+        format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{commands}{style}Options:{style:#}\n{{options}}");
+    arrange_flags(assay).help_template(template)
+}
+
+/// Lists the commands under their headings, which clap cannot do.
+fn list_groups(assay: &Command) -> String {
+    let header = assay.get_styles().get_header();
+    let literal = assay.get_styles().get_literal();
+
+    let mut text = String::new();
+    for (heading, names) in COMMAND_GROUPS {
+        let mut lines = String::new();
+        for name in names.split(' ') {
+            if let Some(command) = assay.find_subcommand(name)
+                && let Some(about) = command.get_about()
+                && !command.is_hide_set()
+            {
+                let _ = writeln!(lines, "  {literal}{name:15}{literal:#}{}", first_clause(&about.to_string()));
+            }
+        }
+        if !lines.is_empty() {
+            let _ = writeln!(text, "{header}{heading}:{header:#}\n{lines}");
+        }
+    }
+    text
+}
+
+fn arrange_flags(mut command: Command) -> Command {
+    if command.get_arguments().count() > MAX_PLAIN_ARGUMENTS {
+        command = command.mut_args(add_heading);
+    }
+    command.mut_args(summarize).mut_subcommands(arrange_flags)
+}
+
+fn add_heading(flag: Arg) -> Arg {
+    match FLAG_GROUPS.into_iter().find(|(_, names)| is_among(&flag, names)) {
+        Some((heading, _)) => flag.help_heading(heading),
+        None => flag,
+    }
+}
+
+/// Leaves rare flags and all details to `--help`.
+fn summarize(flag: Arg) -> Arg {
+    if flag.get_help_heading().is_some() && !is_among(&flag, COMMON_FLAGS) {
+        return flag.hide_short_help(true);
+    }
+
+    let Some(help) = flag.get_help() else { return flag };
+    let summary = first_clause(&help.to_string()).to_owned();
+    let details = flag.get_long_help().unwrap_or(help).clone();
+    flag.help(summary).long_help(details)
+}
+
+fn is_among(flag: &Arg, names: &str) -> bool {
+    names.split(' ').any(|name| flag.get_long() == Some(name))
+}
+
+fn first_clause(text: &str) -> &str {
+    let ends = [". ", "; ", ": ", " [", ", which "].into_iter().filter_map(|separator| text.find(separator));
+    &text[..ends.min().unwrap_or(text.len())]
+}

@@ -1,0 +1,91 @@
+//! Short forms of the prompt and the responses of a row, for a terminal.
+
+use job::JobRow;
+use prompt::{ColumnNames, Input, Message, parse_rendered};
+use records::Unparsed;
+use serde::Deserialize;
+
+/// The tag of a row whose texts are shown.
+pub(super) struct RowExcerpts {
+    pub(super) place: String,
+    /// The id that the rows of one group share in a download of the status page.
+    pub(super) group: Option<String>,
+    /// The last message of the prompt.
+    pub(super) prompt: String,
+    /// One for each conversation; empty if it is invalid.
+    pub(super) responses: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct SampledRow {
+    sample: SampleColumn,
+}
+
+#[derive(Deserialize)]
+struct SampleColumn {
+    group: String,
+}
+
+const MAX_EXCERPT_CHARS: usize = 240;
+
+impl RowExcerpts {
+    /// Parses a row, and tags it with its excerpts.
+    pub(super) fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<Self> {
+        let sampled = serde_json::from_slice::<SampledRow>(row.text().unwrap_or_default());
+        let mut excerpts = Self {
+            place: row.place().to_string(),
+            group: sampled.ok().map(|row| row.sample.group),
+            prompt: String::new(),
+            responses: Vec::new(),
+        };
+
+        let row = job::parse_row(row, columns);
+        for input in &row.inputs {
+            excerpts.add(input);
+        }
+        for (index, conversation) in row.conversations.iter().enumerate() {
+            if conversation.is_err() {
+                excerpts.responses.insert(index, String::new());
+            }
+        }
+        row.with_tag(excerpts)
+    }
+
+    fn add(&mut self, input: &Input) {
+        match input {
+            Input::Group { prompt, responses } => {
+                self.prompt = last_excerpt(prompt);
+                self.responses.extend(responses.iter().map(|response| excerpt(response)));
+            }
+            Input::Messages(messages) => {
+                self.prompt = last_excerpt(&messages[..messages.len().saturating_sub(1)]);
+                self.responses.push(last_excerpt(messages));
+            }
+            Input::Text(text) => match parse_rendered(text) {
+                Ok((_, messages)) => self.add(&Input::Messages(messages)),
+                Err(_) => self.responses.push(excerpt(text)),
+            },
+            Input::TokenIds(ids) => self.responses.push(format!("{} token ids", ids.len())),
+            Input::WithVariables { input, .. } => self.add(input),
+        }
+    }
+}
+
+fn last_excerpt(messages: &[Message]) -> String {
+    let Some(last) = messages.last() else { return String::new() };
+    match last.fields().get("tool_calls") {
+        Some(calls) => excerpt(format!("{} {calls}", last.text()).trim_start()),
+        None => excerpt(last.text()),
+    }
+}
+
+/// Leaves out the middle of a long text. Responses to one prompt often differ only at their end.
+fn excerpt(text: &str) -> String {
+    let half = MAX_EXCERPT_CHARS / 2;
+    match (text.char_indices().nth(half), text.char_indices().nth_back(half)) {
+        (Some((head_end, _)), Some((tail_start, _))) if head_end < tail_start => {
+            format!("{} [...] {}", &text[..head_end], &text[tail_start..])
+        }
+        _ => text.to_owned(),
+    }
+}

@@ -1,0 +1,205 @@
+//! `assay models compare --input`: scores the groups of a file with a loaded version and with the served one, and shows
+//! those in which another response wins. RL moves the policy towards the winners, so these groups show what it would
+//! learn differently.
+
+use std::fmt::Write as _;
+use std::mem;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, ensure};
+use checkpoint::HubOptions;
+use client::Client;
+use gateway::ScoreDifferences;
+use job::{ScoredRow, ScoredRows, ScoringJob};
+use prompt::ColumnNames;
+use proto::v1::{self, ComparedConversation, VersionComparison};
+use serde::Serialize;
+
+use super::args::{FileComparison, ServedModel};
+use super::compare::format_differences;
+use super::excerpts::RowExcerpts;
+use super::verify::read_rows;
+use crate::score::{explain_client_error, explain_job_error, request_options};
+use crate::screen::visible;
+use crate::{connection, screen, sources};
+
+/// The result of the command.
+#[derive(Default, Serialize)]
+struct WinnerReport {
+    #[serde(flatten)]
+    comparison: VersionComparison,
+    /// Number of prompts with two or more scored responses.
+    groups: u64,
+    changed_groups: u64,
+    /// The groups in which the former winner has fallen furthest behind.
+    changes: Vec<WinnerChange>,
+}
+
+/// A group in which no response is the best for both versions.
+#[derive(Serialize)]
+struct WinnerChange {
+    prompt: String,
+    before: ComparedResponse,
+    now: ComparedResponse,
+}
+
+#[derive(Clone, Serialize)]
+struct ComparedResponse {
+    #[serde(flatten)]
+    scores: ComparedConversation,
+    text: String,
+}
+
+/// Collects rows into groups, and groups into a report.
+#[derive(Default)]
+struct WinnerTally {
+    report: WinnerReport,
+    differences: ScoreDifferences,
+    max_changes: usize,
+    open_group: OpenGroup,
+    failed: u64,
+    first_failure: Option<String>,
+}
+
+/// The group that the next row may continue.
+#[derive(Default)]
+struct OpenGroup {
+    id: Option<String>,
+    prompt: String,
+    responses: Vec<ComparedResponse>,
+}
+
+/// Compares the versions on the rows of `input`. The exit status is 1 if no conversation has both scores.
+pub(super) async fn run(
+    target: &ServedModel,
+    generation: u64,
+    input: &Path,
+    args: &FileComparison,
+    json: bool,
+) -> Result<ExitCode> {
+    let files = sources::files(&[input.to_owned()], &HubOptions::default())?;
+    ensure!(read_rows(&files).next().is_some(), "{} has no rows", input.display());
+
+    // calls that name their generation stay out of the run's curves and samples
+    let served = connect(target, 0, args).await?.model().generation;
+    ensure!(served != generation, "generation {generation} is served: name another one of `assay models list`");
+    let mut served_rows = start_scoring(connect(target, served, args).await?, &files, args)?;
+    let mut compared_rows = start_scoring(connect(target, generation, args).await?, &files, args)?;
+
+    let mut tally = WinnerTally { max_changes: args.show, ..WinnerTally::default() };
+    while let Some(compared_row) = compared_rows.next().await.map_err(explain_job_error)? {
+        let served_row = served_rows.next().await.map_err(explain_job_error)?.context("the file has changed")?;
+        tally.add_row(served_row, compared_row);
+    }
+    tally.close_group();
+
+    let failed = tally.failed;
+    let comparison = VersionComparison { generation, served, failed, ..tally.differences.comparison() };
+    let report = WinnerReport { comparison, ..tally.report };
+    screen::print(&if json { serde_json::to_string_pretty(&report)? + "\n" } else { report.format() })?;
+
+    if let Some(first) = tally.first_failure {
+        tracing::warn!("conversations without a score to compare: {failed}; the first is {first}");
+    }
+    Ok(if report.comparison.conversations > 0 { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
+}
+
+async fn connect(target: &ServedModel, generation: u64, args: &FileComparison) -> Result<Client> {
+    let request_options = v1::Options { generation, ..request_options(&target.model, &args.limits) };
+    let options = client::Options { request_options, ..client::Options::default() };
+    Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)
+}
+
+fn start_scoring(client: Client, files: &[PathBuf], args: &FileComparison) -> Result<ScoredRows<RowExcerpts>> {
+    let columns = ColumnNames(args.columns.clone());
+    let rows = read_rows(files).map(move |row| RowExcerpts::parse_row(row, &columns));
+    Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)
+}
+
+// === impl WinnerTally ===
+
+impl WinnerTally {
+    fn add_row(&mut self, served: ScoredRow<RowExcerpts>, compared: ScoredRow<RowExcerpts>) {
+        let RowExcerpts { place, group, prompt, responses } = compared.tag;
+        if group.is_none() || group != self.open_group.id {
+            self.close_group();
+            self.open_group = OpenGroup { id: group, prompt, responses: Vec::new() };
+        }
+
+        let outcomes = served.outcomes.into_iter().zip(compared.outcomes);
+        for ((conversation, text), outcomes) in (0..).zip(responses).zip(outcomes) {
+            match outcomes {
+                (Ok(served), Ok(compared)) => {
+                    let scores = ComparedConversation {
+                        request: place.clone(),
+                        conversation,
+                        tokens: compared.tokens,
+                        served: served.score,
+                        compared: compared.score,
+                        ..ComparedConversation::default()
+                    };
+                    self.open_group.responses.push(ComparedResponse { scores, text });
+                }
+                (Err(failure), _) | (_, Err(failure)) => {
+                    self.failed += 1;
+                    self.first_failure.get_or_insert_with(|| format!("{place}: {}", failure.problem));
+                }
+            }
+        }
+    }
+
+    fn close_group(&mut self) {
+        let OpenGroup { prompt, responses, .. } = mem::take(&mut self.open_group);
+        self.differences.add(responses.iter().map(|response| response.scores.clone()).collect(), true);
+        self.report.groups += u64::from(responses.len() > 1);
+
+        let Some(change) = WinnerChange::find(prompt, &responses) else { return };
+        self.report.changed_groups += 1;
+        let changes = &mut self.report.changes;
+        changes.insert(changes.partition_point(|other| other.lead() >= change.lead()), change);
+        changes.truncate(self.max_changes);
+    }
+}
+
+// === impl WinnerChange ===
+
+impl WinnerChange {
+    fn find(prompt: String, responses: &[ComparedResponse]) -> Option<Self> {
+        // of tied winners, the one that fares best now counts
+        let before = responses.iter().max_by(|a, b| {
+            a.scores.served.total_cmp(&b.scores.served).then(a.scores.compared.total_cmp(&b.scores.compared))
+        })?;
+        let now = responses.iter().max_by(|a, b| a.scores.compared.total_cmp(&b.scores.compared))?;
+
+        let change = Self { prompt, before: before.clone(), now: now.clone() };
+        if change.lead() > 0.0 { Some(change) } else { None }
+    }
+
+    /// Returns the lead of the new winner over the former one, by the new scores.
+    fn lead(&self) -> f32 {
+        self.now.scores.compared - self.before.scores.compared
+    }
+}
+
+// === impl WinnerReport ===
+
+impl WinnerReport {
+    fn format(&self) -> String {
+        let mut text = format_differences(&self.comparison);
+        let _ = write!(text, "\nanother response wins in {} of {} groups", self.changed_groups, self.groups);
+        if (self.changes.len() as u64) < self.changed_groups {
+            let _ = write!(text, " (--show {} lists all)", self.changed_groups);
+        }
+        text.push('\n');
+
+        for WinnerChange { prompt, before, now } in &self.changes {
+            let _ = writeln!(text, "\n{}: {}", visible(&before.scores.request), visible(prompt));
+            for (label, response) in [("won ", before), ("wins", now)] {
+                let ComparedConversation { served, compared, .. } = response.scores;
+                let _ = writeln!(text, "  {label} {served:7.3} -> {compared:7.3}  {}", visible(&response.text));
+            }
+        }
+        text
+    }
+}

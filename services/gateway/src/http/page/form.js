@@ -1,0 +1,141 @@
+// The form that scores a prompt and its responses.
+
+const MOST_LINKED = 64;
+// The form asks only once, so it waits longer than the status does.
+const FORM_MODELS_TIMEOUT_MS = 60000;
+const EXAMPLE = {
+  prompt: "Jane has 12 apples. She gives 4 apples to her friend Mark. How many apples does she have now?",
+  responses: [
+    "1. Jane starts with 12 apples and gives 4 to Mark. 12 - 4 = 8. Jane now has 8 apples.",
+    "1. Jane starts with 12 apples and gives 4 to Mark. 12 + 4 = 16. Jane now has 16 apples.",
+  ],
+  criterion: "Is the result correct?",
+};
+let call = null; // the pending request
+let wanted = ""; // the model of a link, until it is known
+let listings = new Map(); // the served models by name
+
+const chosenModel = () => wanted || $("model").value;
+// Judges and models that compare responses get them as one item, and have no scores of tokens.
+const needsGroup = (listing) => Boolean(listing?.judge || listing?.compares_responses);
+
+async function listModels(timeout) {
+  const response = await get("assay/v1/models", {}, timeout);
+  if (!response.ok) return;
+  listings = new Map((await response.json()).models.map((it) => [it.name, it]));
+  const chosen = chosenModel();
+  if (setOptions($("model"), [...listings.keys()]) && listings.has(chosen)) $("model").value = chosen;
+  showFieldsOfModel();
+}
+
+function showFieldsOfModel() {
+  const listing = listings.get(chosenModel());
+  $("rubric").hidden = !listing?.judge;
+  if (listing?.needs_rubric) $("criteria").value ||= EXAMPLE.criterion;
+  else if ($("criteria").value === EXAMPLE.criterion && listing && !location.hash) $("criteria").value = "";
+  $("colouring").hidden = needsGroup(listing);
+}
+
+// Returns the criteria of the form's field. Throws a SyntaxError if they start like JSON and are none.
+const parseRubric = (text) => (text.startsWith("[") ? JSON.parse(text) : text.split("\n").map((line) => line.trim()).filter(Boolean));
+
+function addResponse(text = "") {
+  const area = make("textarea"), remove = make("button", "", "\u2715");
+  area.value = text;
+  area.placeholder = "What the assistant answers";
+  remove.type = "button";
+  remove.title = "Remove this response";
+  const row = make("div", "row", make("span"), area, remove);
+  remove.onclick = () => { row.remove(); number(); };
+  $("responses").append(row);
+  number();
+  return area;
+}
+
+function number() {
+  const rows = [...$("responses").children];
+  rows.forEach((row, index) => {
+    row.firstChild.textContent = index + 1;
+    row.children[1].ariaLabel = "response " + (index + 1);
+    row.lastChild.disabled = rows.length === 1;
+  });
+}
+
+function readForm() {
+  const model = chosenModel(), listing = listings.get(model), isGroup = needsGroup(listing);
+  const responses = [...$("responses").children].map((row) => row.children[1].value);
+  const criteria = listing?.judge ? $("criteria").value.trim() : "", isColoured = $("colour").checked && !isGroup;
+  return { model, prompt: $("prompt").value, responses, criteria, rubric: parseRubric(criteria), isGroup, isColoured };
+}
+
+async function score() {
+  const started = performance.now(), seconds = () => (performance.now() - started) / 1000;
+  const mine = call = new AbortController();
+  $("go").textContent = "Cancel";
+  const clock = setInterval(() => { $("busy").textContent = age(seconds()); }, 500);
+  try {
+    if (!listings.size) await listModels(FORM_MODELS_TIMEOUT_MS);
+    const asked = readForm(), { prompt, responses, rubric } = asked;
+    const singles = responses.map((response) => ({ prompt, response }));
+    const tokens = asked.isColoured ? await findTokens({ prompt }, singles, { model: asked.model }, mine.signal) : [];
+    const items = asked.isGroup ? [{ prompt, responses, rubric }]
+      : singles.map((item, index) => ({ ...item, step_positions: tokens[index]?.positions }));
+    const answer = await post("assay/v1/score", { items, options: { model: asked.model } }, mine.signal);
+    if (answer.error) drawFault(inWords(answer.error));
+    else drawScores(asked, answer.items.flatMap((item) => item.results).map((result, index) => ({ ...result, texts: tokens[index]?.texts })), seconds());
+  } catch (error) {
+    if (error.name === "AbortError") drawFault("cancelled");
+    else drawFault((error.name === "SyntaxError" ? "the criteria are no valid JSON: " : "the gateway cannot be reached: ") + error.message);
+  }
+  clearInterval(clock);
+  call = null;
+  $("go").textContent = "Score";
+  $("busy").textContent = "";
+}
+
+function drawFault(text) {
+  show("answer", make("p", "fault", text));
+}
+
+function drawScores(asked, results, seconds) {
+  const responses = results.map((it, index) => ({
+    ...it,
+    head: [make("span", "score", it.score ?? "no score"), tag(it.status), quiet("response " + (index + 1))],
+    text: asked.responses[index],
+    rubric: asked.rubric,
+    changes: scoreChanges(it),
+  }));
+  const link = make("a", "", "a link to this");
+  link.href = "#" + new URLSearchParams([["model", asked.model], ["prompt", asked.prompt], ...asked.responses.map((it) => ["response", it])]);
+  if (asked.isColoured) link.href += "&colour=1";
+  if (asked.criteria) link.href += "&" + new URLSearchParams({ criteria: asked.criteria });
+  const unit = asked.isGroup ? "Rewards" : "Raw logits";
+  show("answer", drawRanking(responses), make("p", "quiet", unit + ", highest first, in " + age(seconds) + ". ", link));
+}
+
+function fillForm({ prompt, responses }) {
+  $("prompt").value = prompt;
+  $("responses").replaceChildren();
+  responses.forEach((text) => addResponse(text));
+}
+
+// Reads a prompt and its responses from a link. They are after the #, so no server and no log sees them.
+function followLink() {
+  const link = new URLSearchParams(location.hash.slice(1)), responses = link.getAll("response").slice(0, MOST_LINKED);
+  if (!responses.length) return;
+  wanted = link.get("model") ?? "";
+  if (wanted) $("model").value = wanted;
+  $("colour").checked = link.has("colour");
+  $("criteria").value = link.get("criteria") ?? "";
+  showFieldsOfModel();
+  fillForm({ prompt: link.get("prompt") ?? "", responses });
+  if (!call) score();
+}
+
+$("add").onclick = () => addResponse().focus();
+$("model").onchange = () => { wanted = ""; showFieldsOfModel(); };
+$("form").onsubmit = (event) => { event.preventDefault(); if (call) call.abort(); else score(); };
+$("form").onkeydown = (event) => { if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) $("form").requestSubmit(); };
+window.onhashchange = followLink;
+fillForm(EXAMPLE);
+followLink();

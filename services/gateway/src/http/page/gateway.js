@@ -1,0 +1,22 @@
+// Requests to the gateway, with the key that this tab holds.
+
+const STATUS_TIMEOUT_MS = 4000;
+const KEY = "assay-key";
+const signed = (headers = {}) => {
+  const key = sessionStorage.getItem(KEY);
+  return key ? { ...headers, authorization: "Bearer " + key } : headers;
+};
+
+function get(path, parameters = {}, timeout = STATUS_TIMEOUT_MS) {
+  const address = path + "?" + new URLSearchParams(parameters);
+  return fetch(address, { cache: "no-store", headers: signed(), signal: AbortSignal.timeout(timeout) });
+}
+
+async function post(path, request, signal, moreHeaders = {}) {
+  const headers = signed({ "content-type": "application/json", ...moreHeaders });
+  const response = await fetch(path, { method: "POST", headers, body: JSON.stringify(request), signal });
+  return response.json().catch(() => ({ error: "HTTP status " + response.status }));
+}
+
+// Formats an error: an object with a place and a message, or a text if the request was not admitted.
+const inWords = (problem) => (problem.path ? problem.path + ": " : "") + (problem.message ?? problem);

@@ -1,0 +1,88 @@
+//! The routes for one run: its curves, and its samples.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use proto::v1::ProblemCode;
+use runtime::axum::Json;
+use runtime::axum::body::Body;
+use runtime::axum::extract::{Query, State};
+use runtime::axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use runtime::axum::http::{HeaderMap, Uri};
+use runtime::axum::response::{IntoResponse as _, Response};
+use serde::{Deserialize, Serialize};
+
+use super::PageError;
+use crate::exchange::GatewayState;
+use crate::metrics::Owner;
+use crate::problem::Problem;
+use crate::tenants::{Account, RunFigures, SampleCounts};
+
+/// The parameters of the address. The defaults are the only model and the caller's tenant.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RunQuery {
+    model: String,
+    tenant: Option<String>,
+}
+
+#[derive(Serialize)]
+struct RunReport {
+    #[serde(flatten)]
+    figures: RunFigures,
+    /// None if the gateway keeps none, or the caller may not read them.
+    samples: Option<SampleCounts>,
+}
+
+/// Returns the curves and the histogram of a run.
+pub(super) async fn figures(
+    State(state): State<Arc<GatewayState>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, PageError> {
+    let accounts = &state.scoring.accounts;
+    let account = accounts.identify(&headers)?;
+    let run = find_run(&state, &account, &uri)?;
+    if !account.may_see(&run.tenant) {
+        return Err(Problem::new(ProblemCode::Forbidden, "this key sees only the runs of its own tenant").into());
+    }
+
+    let figures = accounts.statistics().figures(&run);
+    let report = if account.check_reads_text(&run).is_ok() {
+        RunReport { figures, samples: accounts.samples().map(|samples| samples.counts(&run)) }
+    } else {
+        // the names of criteria come from the tenant's rows
+        RunReport { figures: figures.without_criteria(), samples: None }
+    };
+    Ok(Json(report).into_response())
+}
+
+/// Returns the samples of a run as JSON Lines, oldest first.
+pub(super) async fn samples(
+    State(state): State<Arc<GatewayState>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, PageError> {
+    let accounts = &state.scoring.accounts;
+    let account = accounts.identify(&headers)?;
+    let run = find_run(&state, &account, &uri)?;
+    account.check_reads_text(&run)?;
+    let Some(samples) = accounts.samples().cloned() else {
+        return Err(Problem::bad_request("", "this gateway keeps no text: start it with --keep-samples").into());
+    };
+
+    // a slow reader holds one group at a time
+    let lines = samples.ids(&run).into_iter().flat_map(move |id| samples.lines(&run, id));
+    let body = Body::from_stream(tokio_stream::iter(lines.map(Ok::<_, Infallible>)));
+    let headers = [(CONTENT_TYPE, "application/jsonl"), (CONTENT_DISPOSITION, "attachment; filename=samples.jsonl")];
+    Ok((headers, body).into_response())
+}
+
+fn find_run(state: &GatewayState, account: &Account, uri: &Uri) -> Result<Owner, Problem> {
+    let Query(RunQuery { model, tenant }) =
+        Query::try_from_uri(uri).map_err(|error| Problem::bad_request("address", error.body_text()))?;
+    Ok(Owner {
+        model: state.scoring.model(&model)?.name.clone(),
+        tenant: tenant.unwrap_or_else(|| account.tenant.as_str().to_owned()),
+    })
+}

@@ -1,0 +1,160 @@
+// Follows the status of the gateway: load, models, replicas, queues and changes of weights.
+
+const EVERY = 1000, SMOOTH = 5.5, SPAN = 180, MOST_RANKS = 64; // EVERY in ms, SMOOTH and SPAN in s
+let readings = []; // of the last seconds
+let rates = []; // of the last minutes
+let heard = null; // when the gateway last answered
+
+async function look() {
+  try {
+    const response = await get("api/status");
+    const closed = response.status === 401;
+    $("door").hidden = !closed;
+    if (closed) throw new Error((await response.json()).error);
+    if (!response.ok) throw new Error("it answers with HTTP status " + response.status);
+    const status = await response.json();
+    draw(status);
+    if (status.models.some((it) => !listings.has(it.name))) await listModels();
+    await followRuns(status.usage);
+    heard = new Date();
+    reachable(null);
+  } catch (error) {
+    listings = new Map(); // the gateway may come back with other models
+    reachable(error.name === "TimeoutError" ? "it does not answer" : error.message);
+  }
+  setTimeout(look, EVERY);
+}
+
+function reachable(problem) {
+  $("line").className = "tag " + (problem ? "bad" : "good");
+  const line = problem ? "not reached" : "live";
+  if ($("line").textContent !== line) $("line").textContent = line;
+  document.body.classList.toggle("stale", problem !== null);
+  $("alarm").hidden = problem === null;
+  if (problem === null) return;
+  const since = heard ? ". What is shown is of " + heard.toLocaleTimeString() + "." : ".";
+  $("alarm").textContent = ($("door").hidden ? "The gateway cannot be reached: " : "The gateway is closed: ") + problem + since;
+}
+
+function draw(status) {
+  document.title = status.gateway + " \u00b7 Assay";
+  $("gateway").textContent = status.gateway;
+  measure(status);
+  show("models", ...status.models.map(drawModel));
+  const replicas = status.replicas.map(drawReplica);
+  show("replicas", ...(replicas.length ? replicas : [make("span", "quiet", "none is there")]));
+  drawQueue(status.models);
+}
+
+function measure(status) {
+  const { models, replicas, gateway, usage } = status;
+  const now = { at: performance.now() / 1000, gateway, tokens: sum(models, (it) => it.scored_tokens), scores: sum(models, (it) => it.scores) };
+  const last = readings.at(-1);
+  // a counter that decreases belongs to another process
+  if (last && (last.gateway !== gateway || last.tokens > now.tokens)) [readings, rates] = [[], []];
+  // a step answers many conversations at once, so rates are measured over a few seconds
+  readings = [...readings.filter((it) => it.at >= now.at - SMOOTH || it === last), now];
+  const first = readings[0], seconds = Math.max(now.at - first.at, 0.001);
+  const scores = (now.scores - first.scores) / seconds;
+  if (readings.length > 1) rates.push({ at: now.at, rate: (now.tokens - first.tokens) / seconds });
+  rates = rates.filter((it) => it.at >= now.at - SPAN);
+  $("rate").textContent = rates.length ? count(rates.at(-1).rate) : "\u2013";
+  drawCurve(now.at);
+  show("totals",
+    entry("scores a second", scores < 10 ? scores.toFixed(1) : count(scores)),
+    entry("scores computed", count(now.scores)),
+    entry("tokens computed", count(sum(usage, (it) => it.computed_tokens))),
+    entry("tokens reused", count(sum(usage, (it) => it.reused_tokens))),
+    entry("conversations in progress", count(sum(models, (it) => it.conversations))),
+    entry("tokens that wait", count(sum(models, (it) => it.waiting_tokens))),
+    entry("tokens at replicas", count(sum(models, (it) => it.sent_tokens))),
+    entry("sent again", count(sum(models, (it) => it.retried))),
+    entry("replicas ready", replicas.filter((it) => it.state === "ready").length + " of " + replicas.filter((it) => it.state !== "standby").length));
+}
+
+function drawCurve(now) {
+  const peak = Math.max(1, ...rates.map((it) => it.rate));
+  const points = rates.map((it) => (SPAN - now + it.at).toFixed(1) + " " + (38 - 36 * it.rate / peak).toFixed(1));
+  const curve = points.length ? "M" + points.join("L") : "";
+  $("curve").setAttribute("d", curve);
+  $("area").setAttribute("d", curve && curve + "L180 40L" + points[0].split(" ")[0] + " 40Z");
+  $("peak").textContent = rates.length ? "at most " + count(Math.max(...rates.map((it) => it.rate))) : "";
+}
+
+function drawModel(model) {
+  const fingerprint = make("code", "", model.fingerprint ? model.fingerprint.slice(0, 12) : "none yet");
+  fingerprint.title = model.fingerprint;
+  const facts = make("dl", "", entry("generation", model.generation), entry("fingerprint", fingerprint), entry("replicas ready", model.replicas_ready),
+    entry("replicas on standby", model.replicas_standby), entry("most tokens", count(model.max_accepted_length)));
+  return make("div", "replica", make("p", "", make("span", "name", model.name)), facts);
+}
+
+function drawReplica(replica) {
+  const ranks = new Map(replica.ranks.map((it) => [it.rank, it.progress]));
+  for (let rank = 0; rank < Math.min(replica.world_size, MOST_RANKS); rank++) if (!ranks.has(rank)) ranks.set(rank, "missing");
+  const tags = [...ranks].sort((a, b) => a[0] - b[0]).map(([rank, progress]) => tag(progress, "rank " + rank + " " + progress));
+  const first = make("p", "", make("span", "name", replica.name), tag(replica.state), quiet("epoch " + replica.epoch), quiet(replica.model), quiet(replica.address === replica.name ? "" : replica.address));
+  const box = make("div", "replica", first, make("p", "", ...tags));
+  if (replica.reason) box.append(make("div", COLOURS[replica.state] === "bad" ? "why fault" : "why", replica.reason));
+  return box;
+}
+
+function drawQueue(models) {
+  const rows = models.flatMap((model) => model.waiting.map((it) => make("tr", "",
+    make("td", "name", it.tenant), make("td", "", model.name), make("td", "number", count(it.tokens)), make("td", "number", age(it.oldest_seconds)))));
+  if (!rows.length) return show("queue", make("span", "quiet", "nothing waits"));
+  const names = [["tenant", ""], ["model", ""], ["tokens", "number"], ["oldest", "number"]].map(([name, kind]) => make("th", kind, name));
+  show("queue", make("div", "scroll", make("table", "", make("thead", "", make("tr", "", ...names)), make("tbody", "", ...rows))));
+}
+
+// === changes of weights, for those who may make them ===
+
+const MOST_CHANGES = 10, CHANGES_EVERY = 5000;
+let permitted = true; // false after a refusal, until there is another key
+
+async function lookAtChanges() {
+  try {
+    const seen = new Map();
+    for (const model of permitted ? [...$("model").options].map((it) => it.value) : []) {
+      const response = await get("assay/v1/versions", { model });
+      permitted = response.status !== 401 && response.status !== 403;
+      if (!permitted) break;
+      // adapters have the changes of their model
+      if (response.ok) await response.json().then((it) => seen.set(it.model, it.changes));
+    }
+    const changes = [...seen].flatMap(([model, changes]) => changes.map((it) => ({ ...it, model })));
+    // the changes come oldest first, and the sort keeps the order of those within one second
+    show("changes", ...changes.reverse().sort((a, b) => b.time - a.time).slice(0, MOST_CHANGES).map(drawChange));
+    $("weights").hidden = !changes.length;
+  } catch {} // the status tells that the gateway is not reached
+  setTimeout(lookAtChanges, CHANGES_EVERY);
+}
+
+const drawChange = (it) => make("tr", "", make("td", "", new Date(1000 * it.time).toLocaleString()),
+  make("td", "name", it.model), make("td", "", it.key || "none"), make("td", "", it.change));
+
+// === the other gateways ===
+
+const GATEWAYS_INTERVAL_MS = 5000;
+
+async function lookAtGateways() {
+  try {
+    const response = await get("api/gateways");
+    if (response.ok) drawGateways(await response.json());
+  } catch {} // the status tells that the gateway is not reached
+  setTimeout(lookAtGateways, keepsSamples === null ? EVERY : GATEWAYS_INTERVAL_MS);
+}
+
+function drawGateways({ gateways, keeps_samples }) {
+  keepsSamples = keeps_samples;
+  drawSampleExtent();
+  if (!gateways) return; // the registry is away
+
+  $("part").hidden = gateways.length < 2;
+  show("part", `This is 1 of ${gateways.length} gateways. Curves and responses cover only the calls that it has answered. ` +
+    `Each has its own page: ${gateways.sort().join(", ")}.`);
+}
+
+$("door").onsubmit = (event) => { event.preventDefault(); sessionStorage.setItem(KEY, $("key").value.trim()); permitted = true; };
+look().then(lookAtChanges);
+lookAtGateways();

@@ -1,0 +1,53 @@
+//! Reserves the memory of a call's answers, from before it is tokenized until it is answered.
+//!
+//! The budget for bodies does not cover them: a rubric of some kilobytes has thousands of questions, and a word has a
+//! feature for each hidden unit. Without this, the rows that wait for the queue could take any amount of memory.
+
+use std::pin::pin;
+
+use futures_util::FutureExt as _;
+use runtime::server::Permit;
+use tokio::time::timeout_at;
+
+use super::ScoringService;
+use super::caller::Caller;
+use super::conversion::check_results;
+use super::input::ScoreInput;
+use super::lane::CallLane;
+use super::options::CallOptions;
+use crate::problem::Problem;
+use crate::tokenizers::MEMORY_LIMIT;
+
+/// Bytes for the answers of all calls. One tenant gets half, which is enough for the largest call.
+pub(super) const ANSWER_MEMORY: usize = 2 * MEMORY_LIMIT;
+/// Bytes of answers that need no reservation, because the call itself takes about as much.
+const MAX_UNRESERVED_BYTES: usize = 4 << 10;
+
+impl ScoringService {
+    /// Waits until the caller's tenant may hold the answers to these inputs.
+    pub(super) async fn reserve_answers(
+        &self,
+        caller: &Caller,
+        options: &CallOptions,
+        inputs: &[ScoreInput],
+        lane: &CallLane,
+    ) -> Result<Option<Permit>, Problem> {
+        let sizes = inputs.iter().map(|input| options.size(input));
+        let bytes = sizes.filter(|size| size.check().is_ok()).map(|size| size.min_result_bytes).sum();
+        check_results(bytes)?;
+        if bytes <= MAX_UNRESERVED_BYTES {
+            return Ok(None);
+        }
+
+        let mut pending = pin!(self.answer_memory.reserve_for_tenant(caller.tenant.as_str(), bytes));
+        if let Some(permit) = pending.as_mut().now_or_never() {
+            return Ok(permit);
+        }
+
+        // later rows may hold the memory, so they must not wait for this one
+        lane.release_turn();
+        let permit = timeout_at(caller.deadline, pending).await.map_err(|_| Problem::deadline())?;
+        lane.hold_turn();
+        Ok(permit)
+    }
+}

@@ -1,0 +1,175 @@
+//! Writes a sampled input as a row of JSON Lines. The row has the form in which the input was scored, so that `assay
+//! score` gives it the same scores. All that only the status page reads is in the column `sample`.
+
+use std::time::SystemTime;
+
+use judge::{Rubric, Verdict};
+use prompt::{Input, Message, MessageOptions, TemplateVariables, Truncate, parse_rendered};
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::answer::Answer;
+use super::input::ScoreInput;
+use super::options::CallOptions;
+
+/// An input with its answers.
+pub(super) struct SampleRow<'a> {
+    /// The id that the rows of one group share.
+    pub(super) group: u64,
+    pub(super) generation: u64,
+    pub(super) options: &'a CallOptions,
+    pub(super) input: &'a ScoreInput,
+    pub(super) answers: &'a [Answer],
+}
+
+type Fields = Map<String, Value>;
+
+#[derive(Serialize)]
+struct Columns<'a> {
+    #[serde(flatten)]
+    conversations: ConversationColumns<'a>,
+    #[serde(flatten)]
+    variables: Option<Fields>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rubric: Option<Value>,
+    /// The columns that fill a judge's placeholders.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<&'a Fields>,
+    scores: Vec<Option<f32>>,
+    sample: SampleColumn<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ConversationColumns<'a> {
+    Group { prompt: Vec<Fields>, responses: &'a [String] },
+    Messages { messages: Vec<Fields> },
+    Text { text: &'a str },
+    TokenIds { input_ids: &'a [u32] },
+}
+
+#[derive(Serialize)]
+struct SampleColumn<'a> {
+    group: String,
+    /// Seconds since 1970.
+    time: f64,
+    generation: u64,
+    options: EncodingOptions,
+    /// The messages of a rendered text, if its template is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    turns: Option<Vec<Fields>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    criteria: Vec<CriterionText<'a>>,
+    results: Vec<SampleResult<'a>>,
+}
+
+/// The options of the call that change scores, as `/assay/v1/score` names them.
+#[derive(Serialize)]
+struct EncodingOptions {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_length: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    truncation: Option<&'static str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    strict_special_tokens: bool,
+    #[serde(flatten)]
+    messages: MessageOptions,
+}
+
+#[derive(Serialize)]
+struct CriterionText<'a> {
+    text: &'a str,
+    weight: f64,
+}
+
+#[derive(Serialize)]
+struct SampleResult<'a> {
+    status: String,
+    tokens: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem: Option<&'a str>,
+    /// The reward that the caller got for lack of a score.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    substitute: Option<f32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unread: Vec<String>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    criteria: &'a [Verdict],
+}
+
+impl SampleRow<'_> {
+    /// Returns the row with its line end; None if the input could not be parsed.
+    pub(super) fn to_line(&self) -> Option<String> {
+        let content = self.input.content.as_ref().ok()?;
+        let rubric = self.input.rubric.as_deref();
+        let criteria = self.options.scorer().criteria(rubric).iter();
+        let turns = match content {
+            Input::Text(text) => parse_rendered(text).ok().map(|(_, messages)| to_fields(&messages)),
+            _ => None,
+        };
+
+        let columns = Columns {
+            conversations: ConversationColumns::new(content),
+            variables: content.variables().map(TemplateVariables::to_columns),
+            rubric: rubric
+                .and_then(Rubric::row_json)
+                .map(|json| serde_json::from_str(json).unwrap_or_else(|_| json.into())),
+            metadata: rubric.map(Rubric::columns).filter(|columns| !columns.is_empty()),
+            scores: self.answers.iter().map(|answer| Some(answer.result.as_ref().ok()?.outputs.score)).collect(),
+            sample: SampleColumn {
+                group: format!("{:016x}", self.group),
+                time: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
+                generation: self.generation,
+                options: EncodingOptions::new(&self.options.encoding),
+                turns,
+                criteria: criteria.map(|each| CriterionText { text: &each.text, weight: each.weight }).collect(),
+                results: self.answers.iter().map(SampleResult::new).collect(),
+            },
+        };
+        Some(serde_json::to_string(&columns).ok()? + "\n")
+    }
+}
+
+impl<'a> ConversationColumns<'a> {
+    fn new(input: &'a Input) -> Self {
+        match input {
+            Input::Group { prompt, responses } => Self::Group { prompt: to_fields(prompt), responses },
+            Input::Messages(messages) => Self::Messages { messages: to_fields(messages) },
+            Input::Text(text) => Self::Text { text },
+            Input::TokenIds(input_ids) => Self::TokenIds { input_ids },
+            Input::WithVariables { input, .. } => Self::new(input),
+        }
+    }
+}
+
+impl EncodingOptions {
+    fn new(options: &prompt::Options) -> Self {
+        Self {
+            max_length: options.max_length,
+            truncation: match options.truncate {
+                Truncate::None => None,
+                Truncate::Left => Some("left"),
+                Truncate::Right => Some("right"),
+            },
+            strict_special_tokens: options.strict_special_tokens,
+            messages: options.messages,
+        }
+    }
+}
+
+impl<'a> SampleResult<'a> {
+    fn new(answer: &'a Answer) -> Self {
+        Self {
+            status: answer.status().word(),
+            tokens: answer.tokens,
+            problem: answer.result.as_ref().err().map(|problem| problem.message.as_str()),
+            substitute: answer.substitute,
+            unread: answer.unread.names(),
+            criteria: &answer.verdicts,
+        }
+    }
+}
+
+fn to_fields(messages: &[Message]) -> Vec<Fields> {
+    messages.iter().cloned().map(Message::into_fields).collect()
+}

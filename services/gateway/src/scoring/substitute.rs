@@ -1,0 +1,94 @@
+//! Gives a reward to responses without a score, for calls with the option `missing`. They keep their status.
+//!
+//! Only failures that a response can cause are covered. An outage or a wrong rubric must not pass for a bad response.
+
+use std::collections::HashMap;
+use std::iter;
+
+use prompt::{Input, Message};
+use proto::v1::ProblemCode as Code;
+use protocol::ReadoutKind;
+
+use super::answer::Answer;
+use super::input::ScoreInput;
+use super::options::CallOptions;
+use super::outline::outlines;
+use crate::missing::MissingReward;
+
+/// Maximum size of the end of a response that an error quotes.
+const MAX_QUOTED_BYTES: usize = 80;
+
+/// Sets the substitutes in the answers to a call, and returns their number.
+pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], answers: &mut [Vec<Answer>]) -> u64 {
+    let has_failure = answers.iter().flatten().any(|answer| answer.result.is_err());
+    if options.missing == MissingReward::Raise || !has_failure {
+        return 0;
+    }
+
+    let prompts: Vec<_> = inputs.iter().map(prompt_hash).collect();
+    let mut lowest_by_prompt = HashMap::new();
+    for (prompt, answers) in iter::zip(&prompts, &*answers) {
+        for score in answers.iter().filter_map(|answer| answer.result.as_ref().ok()) {
+            let lowest = lowest_by_prompt.entry(prompt).or_insert(f32::MAX);
+            *lowest = score.outputs.score.min(*lowest);
+        }
+    }
+    // episodes of several turns have no common prompt
+    let lowest_of_call = lowest_by_prompt.values().copied().reduce(f32::min);
+
+    let mut count = 0;
+    for ((input, prompt), answers) in iter::zip(inputs, &prompts).zip(answers) {
+        let reward = if let MissingReward::Fixed(reward) = options.missing {
+            Some(reward)
+        } else {
+            let lowest_of_rubric = options.scorer().lowest_reward(input.rubric.as_deref());
+            lowest_of_rubric.or(lowest_by_prompt.get(prompt).copied()).or(lowest_of_call)
+        };
+        for answer in answers.iter_mut().filter(|answer| is_covered(options, input, answer)) {
+            answer.substitute = reward;
+            count += u64::from(reward.is_some());
+        }
+    }
+    count
+}
+
+/// Adds the response and the remedy to each failure that a substitute would avoid.
+pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], answers: &mut [Vec<Answer>]) {
+    let advice = if options.missing == MissingReward::Lowest {
+        "the request has no other score, so none is the lowest: set missing= to a number"
+    } else {
+        "`?missing=lowest` in the address, or the server's --missing, gives it the lowest reward"
+    };
+
+    for (input, answers) in iter::zip(inputs, answers) {
+        for (index, answer) in answers.iter_mut().enumerate() {
+            if is_covered(options, input, answer)
+                && let (Ok(content), Err(problem)) = (&input.content, &mut answer.result)
+            {
+                problem.message += &format!("; {}{advice}", quote_response(content, index));
+            }
+        }
+    }
+}
+
+fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Answer) -> bool {
+    let Err(problem) = &answer.result else { return false };
+    let wants_reward = options.kind == ReadoutKind::Score && !input.is_state && input.content.is_ok();
+    wants_reward && matches!(problem.code, Code::LowMass | Code::TooLong | Code::SpecialToken)
+}
+
+fn prompt_hash(input: &ScoreInput) -> Option<u64> {
+    Some(outlines(input.content.as_ref().ok()?).first()?.split?.prompt_hash)
+}
+
+fn quote_response(input: &Input, index: usize) -> String {
+    let text = match input.without_variables() {
+        Input::Group { responses, .. } => responses.get(index).map(String::as_str),
+        Input::Messages(messages) => messages.last().map(Message::text),
+        Input::Text(text) => Some(text.as_str()),
+        _ => None,
+    };
+    let Some(text) = text else { return String::new() };
+    let start = text.ceil_char_boundary(text.len().saturating_sub(MAX_QUOTED_BYTES));
+    format!("the response ends with {:?}; ", &text[start..])
+}

@@ -1,0 +1,31 @@
+//! Tests the limit on the number of runs.
+
+use discovery::Registry;
+use tokio::time::advance;
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::tenants::{Accounts, KeyOptions, RequestUsage, Tenants};
+
+#[tokio::test(start_paused = true)]
+async fn a_new_run_replaces_only_an_idle_one_and_no_usage_is_lost() {
+    let stop = CancellationToken::new();
+    let accounts = Accounts::start(&KeyOptions::default(), Tenants::default(), &Registry::memory(), &stop).unwrap();
+    let call = |name: &str| {
+        let tenant = TenantId::new(name);
+        let run = accounts.run(&tenant, "m");
+        accounts.record(&tenant, None, &run, RequestUsage { scored: &[], failed: 1 });
+        run.tenant
+    };
+
+    for name in (0..MAX_RUN_NAMES).map(|number| number.to_string()) {
+        assert_eq!(call(&name), name);
+        advance(Duration::from_secs(1)).await;
+    }
+    assert_eq!([call("new"), call("0"), call("default")], ["other", "0", "default"]);
+
+    advance(RUN_IDLE_TIMEOUT).await;
+    assert_eq!(call("new"), "new");
+    let rows = accounts.usage(|tenant| ["0", "1", "other"].contains(&tenant));
+    assert_eq!(rows.iter().map(|row| (&*row.tenant, row.failed)).collect::<Vec<_>>(), [("0", 2), ("other", 2)]);
+}

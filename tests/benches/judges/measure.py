@@ -1,0 +1,108 @@
+"""Measures how well judges answer criteria whose truth is computed, and prints a table in Markdown.
+
+Choose a wording with `--half tuning`, and report it with `--half test`. `wordings/` has those that lost to `quoted`.
+
+"Right" counts verdicts on the right side of 0.5. "Ranked" is the share of pairs of responses that a criterion orders
+rightly, which is what GRPO needs. Chance is 50 % for both. Intervals of 95 % come from resampling the responses.
+Gains are over the first judge.
+"""
+
+import argparse
+import json
+import random
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from statistics import fmean, quantiles
+
+from responses import CRITERIA, HALVES, Response, responses
+
+MODELS = [f"HuggingFaceTB/SmolLM2-{size}-Instruct" for size in ("135M", "360M", "1.7B")]
+RESAMPLES = 1000
+
+# for each response and criterion, the truth and the judge's probability
+Verdicts = Sequence[dict[str, tuple[bool, float]]]
+
+
+def row(response: Response) -> str:
+    rubric = [{"name": name, "text": text.format(reference=response.reference)} for name, text in CRITERIA.items()]
+    return json.dumps({"prompt": response.prompt, "response": response.text, "rubric": rubric})
+
+
+def ask(command: list[str], asked: list[Response]) -> tuple[Verdicts, int]:
+    """Returns the verdicts, and the number of responses whose label mass is too low."""
+    run = subprocess.run(command, input="\n".join(map(row, asked)), capture_output=True, text=True)
+    lines = [json.loads(line) for line in run.stdout.splitlines()]
+    if len(lines) != len(asked) or not all("criteria" in line for line in lines):
+        raise SystemExit(run.stderr)
+
+    verdicts = [
+        {each["name"]: (response.truth[each["name"]], each["value"]) for each in line["criteria"][0]}
+        for response, line in zip(asked, lines)
+    ]
+    return verdicts, sum(line["status"] == ["low_mass"] for line in lines)
+
+
+def right(verdicts: Verdicts) -> float:
+    return fmean(truth == (value > 0.5) for response in verdicts for truth, value in response.values())
+
+
+def ranked_by(name: str, verdicts: Verdicts) -> float:
+    answers = [response[name] for response in verdicts]
+    met = [value for truth, value in answers if truth]
+    unmet = [value for truth, value in answers if not truth]
+    return fmean([(high > low) + (high == low) / 2 for high in met for low in unmet] or [0.5])
+
+
+def ranked(verdicts: Verdicts) -> float:
+    return fmean(ranked_by(name, verdicts) for name in CRITERIA)
+
+
+def with_interval(figure: Callable[[Verdicts], float], verdicts: Verdicts, baseline: Verdicts = ()) -> str:
+    """Formats a figure, or its gain over that of other verdicts on the same responses."""
+
+    def percent(indices: Sequence[int]) -> float:
+        before = figure([baseline[index] for index in indices]) if baseline else 0
+        return 100 * (figure([verdicts[index] for index in indices]) - before)
+
+    chance = random.Random(0)
+    indices = range(len(verdicts))
+    low, *_, high = quantiles((percent(chance.choices(indices, k=len(indices))) for _ in range(RESAMPLES)), n=40)
+    return f"{round(percent(indices))} ({round(low)} to {round(high)})"
+
+
+def print_row(cells: Sequence[object]) -> None:
+    print("|", " | ".join(map(str, cells)), "|", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--assay", default="assay")
+    parser.add_argument("--models", nargs="+", default=MODELS)
+    parser.add_argument("--judges", nargs="+", default=["default", "quoted"], help="built-in judges or files")
+    parser.add_argument("--half", choices=HALVES, default="test")
+    parser.add_argument("--responses", type=int, default=32, help="a multiple of 8")
+    arguments, score_flags = parser.parse_known_args()
+
+    asked = responses(arguments.half, arguments.responses)
+    header = ["model", "judge", "right", "gain", "ranked", "gain", *CRITERIA, "low mass"]
+    print_row(header)
+    print_row(["---"] * len(header))
+    for model in arguments.models:
+        baseline: Verdicts = ()
+        for judge in arguments.judges:
+            verdicts, low_mass = ask(
+                [arguments.assay, "score", "--model", model, "--judge", judge, *score_flags], asked
+            )
+            cells = [Path(model).name, Path(judge).stem]
+            for figure in (right, ranked):
+                cells += [
+                    with_interval(figure, verdicts),
+                    with_interval(figure, verdicts, baseline) if baseline else "",
+                ]
+            print_row([*cells, *(round(100 * ranked_by(name, verdicts)) for name in CRITERIA), low_mass])
+            baseline = baseline or verdicts
+
+
+if __name__ == "__main__":
+    main()

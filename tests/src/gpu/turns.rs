@@ -1,0 +1,55 @@
+//! Tests that loading and unloading take turns with the steps of several ranks. The fake driver reports calls that wait
+//! for a GPU while a communicator has work on it.
+
+use std::sync::Arc;
+
+use model::{Compute, Device, Dtype};
+
+use super::fake::{Machine, machine_variable};
+use super::{RankPair, compute, sequences};
+use crate::replica::{self, LocalReplica};
+
+fn load(name: &str) -> LocalReplica {
+    let gpus = [0, 1].map(|gpu| Compute { step_tokens: 256, ..compute(Device::Cuda(gpu), Dtype::Bf16) });
+    replica::load_with(name, 2, gpus.into())
+}
+
+#[test]
+fn a_model_is_loaded_and_unloaded_beside_a_saturated_replica() {
+    Machine::with_gpus(2).run(|| {
+        let serving = load("qwen3");
+        let step = replica::step(&[Arc::from(&sequences("qwen3", 1)[0][..8])]);
+        let expected = serving.run(step.clone()).unwrap();
+
+        // the other model has matrices of other shapes, so algorithms are tried too
+        let loading = std::thread::spawn(|| drop(load("qwen3_5")));
+        let mut in_flight = serving.submit(step.clone());
+        while !loading.is_finished() {
+            let next = serving.submit(step.clone());
+            assert_eq!(serving.collect(in_flight).unwrap(), expected);
+            in_flight = next;
+        }
+        assert_eq!(serving.collect(in_flight).unwrap(), expected);
+        loading.join().unwrap();
+    });
+}
+
+#[test]
+fn the_fake_driver_reports_a_load_beside_a_step_without_a_turn() {
+    const COMPLAINT: &str = "a communicator has work on GPU 0";
+
+    Machine::with_gpus(2).allow_report(COMPLAINT).run(|| {
+        let pair = RankPair::load("qwen3", [0, 1]);
+        pair.good_step();
+
+        // rank 0 waits for rank 1
+        let first = pair.models[0].submit(&pair.batch).unwrap();
+        let context = Arc::new(collective::driver::CudaDriver::get().unwrap().open(0).unwrap());
+        drop(context.allocate_pinned(1).unwrap());
+        pair.models[1].forward(&pair.batch).unwrap();
+        first.wait().unwrap();
+
+        let report = std::fs::read_to_string(machine_variable("FAKE_CUDA_REPORT")).unwrap();
+        assert!(report.contains(&format!("cuMemFreeHost: {COMPLAINT}")), "{report}");
+    });
+}

@@ -27,6 +27,7 @@ nav:
   - Guides:
       - docs/guide/install.md
       - docs/guide/serve.md
+      - docs/guide/score.md
       - docs/guide/gpu.md
       - docs/guide/cluster.md
       - docs/guide/kubernetes.md
@@ -38,6 +39,14 @@ nav:
       - docs/guide/evaluate.md
       - docs/guide/train.md
       - docs/guide/tenants.md
+      - docs/guide/checkpoints.md
+      - docs/guide/adapters.md
+      - docs/guide/cpu.md
+      - docs/guide/long.md
+      - docs/guide/agents.md
+      - docs/guide/steps.md
+      - docs/guide/rerank.md
+      - docs/guide/clients.md
   - Reference:
       - docs/reference/models.md
       - docs/reference/rows.md

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::{mem, vec};
 
 use client::ScoreFailure;
-use prompt::{Input, Message, TemplateVariables, find_column, placeholders};
+use prompt::{Input, Message, TemplateVariables, find_column, format_fields, placeholders};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
@@ -44,6 +44,8 @@ pub fn to_items(input: Input) -> impl ExactSizeIterator<Item = v1::Item> {
 /// Returns the field `columns` of a row's items: the columns that a judge or the row's rubric names.
 pub fn judge_columns(row: Option<&Row>, rubric: &str, model: &v1::Model) -> String {
     let mut names: BTreeSet<&str> = placeholders(rubric).map(|placeholder| placeholder.name).collect();
+    // the JSON of a line break ends with a letter, like a command before its argument
+    names.extend(rubric.split("\\n").flat_map(format_fields));
     names.extend(model.columns.iter().map(String::as_str));
 
     let value_of = |name: &str| Some((name.to_owned(), find_column(row?.text().as_bytes(), name)?));

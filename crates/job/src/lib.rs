@@ -12,6 +12,7 @@
 //! | `input` | parses the rows of a data set |
 //! | `items` | converts conversations to items of the protocol, and failures back |
 //! | `scoring` | the job: sends items, and collects the results of each row |
+//! | `sample` | notices rows of the status page that were scored with other options |
 //! | `store` | a file of results with a header, which a later run can continue |
 //! | `resume` | compares the header of a run with a stored one |
 //! | `score_file` | the format of `assay score` |
@@ -22,6 +23,7 @@ mod input;
 mod items;
 mod resume;
 mod row;
+mod sample;
 mod score_file;
 mod scoring;
 mod stats;

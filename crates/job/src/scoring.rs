@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::error::{Error, Result};
 use crate::items::{judge_columns, to_items, to_row_failure};
 use crate::row::{ConversationFailure, JobRow, ScoredRow};
+use crate::sample::warn_of_other_options;
 
 /// Maximum number of items that are read ahead of the client. It is small, because rows may be large.
 const MAX_READ_AHEAD: usize = 8;
@@ -117,10 +118,16 @@ impl ScoringJob {
     ) -> Result<ScoredRows<T>> {
         let (sender, receiver) = mpsc::channel(MAX_READ_AHEAD);
         let model = self.client.model().clone();
+        let options = self.client.request_options().clone();
         let read_rows = move || {
-            for work in rows.flat_map(|row| to_work(row, &model)) {
-                if sender.blocking_send(work).is_err() {
-                    return;
+            for row in rows {
+                if let Some(source) = &row.source {
+                    warn_of_other_options(source, &options);
+                }
+                for work in to_work(row, &model) {
+                    if sender.blocking_send(work).is_err() {
+                        return;
+                    }
                 }
             }
         };

@@ -68,14 +68,7 @@ pub(crate) fn unfilled(name: &str) -> ItemErrorKind {
     ))
 }
 
-/// Returns the names in single braces, as Python's `format` has them. Arguments such as `\boxed{answer}` are none.
-pub(crate) fn format_fields(text: &str) -> impl Iterator<Item = &str> {
-    text.match_indices('{').filter_map(|(start, _)| {
-        let inner = &text[start + 1..];
-        let (name, rest) = inner.split_at(inner.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')?);
-        let is_name = name.len() > 1 && name.starts_with(char::is_alphabetic) && rest.starts_with('}');
-        let is_argument =
-            text[..start].ends_with(|letter: char| letter.is_ascii_alphanumeric() || "{}\\_^".contains(letter));
-        (is_name && !is_argument).then_some(name)
-    })
+/// Returns the error for the name of a column in single braces.
+pub(crate) fn single_braces(name: &str) -> ItemErrorKind {
+    invalid(format!("nothing fills {{{name}}}: write {{{{ {name} }}}} for the column, or {{ {name} }} for plain text"))
 }

@@ -3,9 +3,9 @@
 use std::iter;
 use std::sync::Arc;
 
-use prompt::{ItemErrorKind, placeholders, remove_markers};
+use prompt::{ItemErrorKind, format_fields, placeholders, remove_markers};
 
-use crate::columns::{ColumnValues, format_fields, unfilled};
+use crate::columns::{ColumnValues, single_braces, unfilled};
 use crate::error::invalid;
 use crate::rubric::{Criterion, CriterionKind};
 use crate::wording::{ShownCriterion, ShownOption, VARIABLE_NAMES, Wording};
@@ -75,14 +75,18 @@ impl<'a> Inquiry<'a> {
         self.placeholders().chain(self.wording.columns.iter().map(String::as_str))
     }
 
+    /// Returns the names that the criterion has in single braces.
+    pub(crate) fn format_fields(self) -> impl Iterator<Item = &'a str> {
+        self.texts().flat_map(format_fields)
+    }
+
     /// Refuses placeholders that no row could fill. Criteria about code may have other names in single braces.
     pub(crate) fn check_placeholders(&self) -> Result<(), ItemErrorKind> {
         if let Some(name) = self.placeholders().find(|name| VARIABLE_NAMES.contains(name)) {
             return Err(invalid(format!("only a wording can show {{{{ {name} }}}}: refer to it in words")));
         }
-        match self.texts().flat_map(format_fields).find(|name| name.starts_with("reference") || *name == "ground_truth")
-        {
-            Some(name) => Err(invalid(format!("nothing fills {{{name}}}: write {{{{ {name} }}}}"))),
+        match self.format_fields().find(|name| name.starts_with("reference") || *name == "ground_truth") {
+            Some(name) => Err(single_braces(name)),
             None => Ok(()),
         }
     }

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::built_in::built_in_text;
-use crate::columns::ColumnValues;
+use crate::columns::{ColumnValues, single_braces};
 use crate::error::{Error, check_limit, invalid};
 use crate::file::{Formula, JudgeFile, ValueKind};
 use crate::inquiry::Inquiry;
 use crate::judged::Judged;
-use crate::limits::{MAX_COMPARED_RESPONSES, MAX_PROBABILITIES, MAX_QUESTIONS, MAX_QUESTIONS_BYTES};
+use crate::limits::{MAX_COLUMNS, MAX_COMPARED_RESPONSES, MAX_PROBABILITIES, MAX_QUESTIONS, MAX_QUESTIONS_BYTES};
 use crate::question::{QuestionStore, SharedQuestion, SharingStore, WholeStore};
 use crate::questionnaire::{QuestionWriter, Questionnaire};
 use crate::rubric::{Criterion, CriterionKind, CriterionOption, ROW_FIELD, Rubric, RubricFormat, RubricReader};
@@ -155,6 +155,10 @@ impl Judge {
     /// As [`read_rubric`](Self::read_rubric), and if a column has no value.
     pub fn read_row(&self, rubric: &str, column: impl Fn(&str) -> Option<Value>) -> Result<Option<Rubric>, ItemError> {
         let of_row = self.read_rubric(rubric)?.map(|read| read.with_row_json(rubric));
+        if let Some(name) = self.format_fields(of_row.as_ref()).find(|name| column(name).is_some()) {
+            return Err(single_braces(name).at(ROW_FIELD));
+        }
+
         let names = Vec::from_iter(self.column_names(of_row.as_ref()));
         if names.is_empty() {
             return Ok(of_row);
@@ -167,12 +171,18 @@ impl Judge {
     /// Returns the columns of a row that the judge's file reads.
     pub fn columns(&self) -> Vec<String> {
         let mut names = self.column_names(None);
+        names.extend(self.format_fields(None));
         names.extend(self.wordings.iter().flat_map(|wording| &wording.columns).map(String::as_str));
         names.into_iter().map(str::to_owned).collect()
     }
 
     fn column_names<'a>(&'a self, rubric: Option<&'a Rubric>) -> BTreeSet<&'a str> {
         self.inquiries(rubric).into_iter().flatten().flat_map(Inquiry::column_names).collect()
+    }
+
+    /// Returns the first names in single braces. One that is also a column of the row was meant as a placeholder.
+    fn format_fields<'a>(&'a self, rubric: Option<&'a Rubric>) -> impl Iterator<Item = &'a str> {
+        self.inquiries(rubric).into_iter().flatten().flat_map(Inquiry::format_fields).take(MAX_COLUMNS)
     }
 
     /// Returns the lowest reward that a row's rubric, or else the judge's own, can give. Logits have none.

@@ -1,6 +1,8 @@
 //! The judged text: a prompt and its responses, as plain turns. Tools, documents, tool calls and reasoning become text
 //! here, so that no template can leave them out.
 
+use std::collections::HashMap;
+
 use prompt::{
     Encoder, Input, ItemError, ItemErrorKind, Message, Options, REASONING_FIELDS, Role, TemplateVariables, Truncate,
     remove_markers,
@@ -55,7 +57,7 @@ impl Judged {
             }
             Input::Messages(messages) => {
                 let index = find_response(messages)?;
-                (&messages[..index], vec![full_text(&messages[index])], as_plain_text(&messages[index + 1..]))
+                (&messages[..index], vec![full_text(&messages[index])], as_plain_text(&messages[index..]).split_off(1))
             }
             _ => return Err(ItemErrorKind::EmptyConversation.into()),
         };
@@ -108,7 +110,24 @@ fn find_response(messages: &[Message]) -> Result<usize, ItemErrorKind> {
 }
 
 fn as_plain_text(messages: &[Message]) -> Vec<Message> {
-    messages.iter().map(|message| Message::new(message.role(), full_text(message))).collect()
+    let mut ordered: Vec<_> = messages.iter().collect();
+    for turn in ordered.chunk_by_mut(|_, next| next.role() == Role::Tool) {
+        if let [caller, results @ ..] = turn {
+            sort_by_calls(results, caller);
+        }
+    }
+    ordered.into_iter().map(|message| Message::new(message.role(), full_text(message))).collect()
+}
+
+/// Gives the results of parallel calls the order of the calls, because the text has no ids.
+fn sort_by_calls(results: &mut [&Message], caller: &Message) {
+    let calls = caller.fields().get("tool_calls").and_then(Value::as_array).into_iter().flatten();
+    let positions: HashMap<_, _> = calls.enumerate().map(|(position, call)| (&call["id"], position)).collect();
+    let position = |result: &&Message| positions.get(result.fields().get("tool_call_id")?).copied();
+
+    if results.iter().all(|result| position(result).is_some()) {
+        results.sort_by_cached_key(position);
+    }
 }
 
 /// Returns the reasoning, the content and the tool calls of a message as one text.

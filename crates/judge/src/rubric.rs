@@ -9,6 +9,7 @@ mod lines;
 mod pattern;
 mod reader;
 mod scale;
+mod weights;
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use jinja::{CompileOptions, RenderError, Template};
 use prompt::{
     ItemError, ItemErrorKind, Message, QuestionEncoder, QuestionText, Role, SystemMessage, TemplateVariables,
-    placeholders,
+    format_fields, placeholders,
 };
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::columns::{ColumnValues, format_fields};
+use crate::columns::ColumnValues;
 use crate::error::{Error, invalid};
 use crate::file::{ValueKind, WordingSection};
 use crate::judged::{Excerpt, PARAGRAPH_BREAK, Turn, is_system};

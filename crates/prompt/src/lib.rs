@@ -91,8 +91,8 @@ pub use probe::{Omissions, Probe, shows_verbatim};
 pub use properties::encoding_properties;
 pub use reader::{
     COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, OPTIONAL_COLUMNS, Placeholder,
-    RUBRIC_FIELD, Record, find_column, find_rubric, find_rubric_in, join_columns, placeholders, row_rubric,
-    split_columns, split_elements, standard_name,
+    RUBRIC_FIELD, Record, find_column, find_rubric, find_rubric_in, format_fields, join_columns, placeholders,
+    row_rubric, split_columns, split_elements, standard_name,
 };
 pub use reasoning::REASONING_FIELDS;
 pub use rendered::{is_rendered, parse_rendered, strip_turn_end};

@@ -12,9 +12,6 @@ pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 pub(crate) const REASONING_TAGS: [[&str; 2]; 4] =
     [["<think>", "</think>"], ["[THINK]", "[/THINK]"], ["<seed:think>", "</seed:think>"], ["<thought>", "</thought>"]];
 
-const OPEN_TAG: &str = "<think>";
-const CLOSE_TAG: &str = "</think>";
-
 /// Returns the input without reasoning. Token ids stay as they are.
 ///
 /// # Errors
@@ -35,7 +32,7 @@ pub(crate) fn drop_reasoning(input: &Input) -> Result<Input, ItemError> {
 }
 
 fn has_tags(text: &str) -> bool {
-    text.contains(OPEN_TAG) || text.contains(CLOSE_TAG)
+    REASONING_TAGS.as_flattened().iter().any(|tag| text.contains(tag))
 }
 
 /// Returns a message without reasoning. Other roles keep their tags: a prompt may ask for them.
@@ -52,13 +49,17 @@ fn drop_from_message(message: &Message) -> Message {
     message.with_text(answer)
 }
 
-/// Removes the blocks of reasoning, and the whitespace between them and the start of the answer.
 fn drop_from_text(text: &str) -> String {
+    REASONING_TAGS.iter().fold(text.to_owned(), |text, [open, close]| drop_blocks(&text, open, close))
+}
+
+/// Removes the blocks between two tags, and the whitespace between them and the start of the answer.
+fn drop_blocks(text: &str, open: &str, close: &str) -> String {
     let mut answer = String::new();
     let mut rest = text;
 
-    while let Some((before, after)) = rest.split_once(CLOSE_TAG) {
-        match before.split_once(OPEN_TAG) {
+    while let Some((before, after)) = rest.split_once(close) {
+        match before.split_once(open) {
             Some((kept, _)) => answer.push_str(kept),
             // the policy's template has opened the block as part of the prompt
             None => answer.clear(),
@@ -72,7 +73,7 @@ fn drop_from_text(text: &str) -> String {
     }
 
     // a response that was truncated while it reasoned has no closing tag
-    answer.push_str(rest.split_once(OPEN_TAG).map_or(rest, |(kept, _)| kept));
+    answer.push_str(rest.split_once(open).map_or(rest, |(kept, _)| kept));
     answer
 }
 

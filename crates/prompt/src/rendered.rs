@@ -256,6 +256,12 @@ fn parse_mistral(text: &str) -> Turns<'_> {
             return Err(format!("a turn has {INST_OPEN} or {INST_CLOSE} in its content"));
         }
 
+        // Llama 2 has its system prompt inside the first question
+        let mut question = question.trim_start();
+        if let Some((system, rest)) = question.strip_prefix("<<SYS>>").and_then(|text| text.split_once("<</SYS>>")) {
+            turns.push((Role::System, system.trim()));
+            question = rest;
+        }
         turns.extend([(Role::User, question.trim()), (Role::Assistant, answer.trim())]);
         rest = after;
     }

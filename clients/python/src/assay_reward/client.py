@@ -20,12 +20,13 @@ from collections.abc import (
     Sequence,
     Sized,
 )
+from dataclasses import replace
 from typing import Any, Literal, TypeVar, get_args, overload
 
 import httpx2
 
 from . import exchange
-from .columns import FIELDS
+from .columns import KNOWN_FIELDS, is_missing
 from .exchange import Gateways, Lost, Reply, Send, Steps
 from .lease import Lease
 from .results import Fingerprints, Result, ResultList, Tokenized
@@ -270,10 +271,11 @@ class Client(_Settings):
         rubric: Rubric | None = None,
     ) -> Result: ...
     def score(self, **row: Any) -> Result | list[Result]:
-        """Scores a conversation, or each response to a prompt.
+        """Scores a conversation, or each response to a prompt. Returns a list for `responses` and for a pair.
 
-        Takes a row of a file, too: `client.score(**row)`. After each number of tokens in `step_positions`, a score is
-        also read. These scores are the `steps` of a result. `tools`, `documents` and `chat_template_kwargs` go to
+        The arguments may be any columns that Assay reads in a file. After each number of tokens in `step_positions`, a
+        score is also read.
+        These scores are the `steps` of a result. `tools`, `documents` and `chat_template_kwargs` go to
         the chat template. A judge scores by the criteria of `rubric`, and its verdicts are the `criteria` of a result.
         Further arguments fill its placeholders, such as `reference` for `{{ reference }}`.
 
@@ -580,15 +582,16 @@ def _reply(response: httpx2.Response) -> Reply:
 
 
 def _encode_arguments(gateways: Gateways, method: str, row: Mapping[str, Any]) -> Steps[Encoded]:
-    encoded = encode(row, row.get("rubric"))
-    unknown = row.keys() - {*FIELDS, "completion", "id", *encoded.placeholders}
+    encoded = replace(encode(row), needs_judge=not is_missing(row.get("rubric")))
+    # as an argument, `generation` is more likely the client's option than a column
+    unknown = row.keys() - {*(KNOWN_FIELDS - {"generation"}), "id", *encoded.placeholders}
     if unknown:
         unknown -= (yield from exchange.served_model(gateways, exchange.Patience(gateways.timeout))).columns
     if unknown or not row:
         raise TypeError(
             f"{method}() takes one of messages, prompt and responses, prompt and response, chosen and rejected, text, "
             "or input_ids, and step_positions, tools, documents, chat_template_kwargs, rubric and a judge's columns; "
-            f"not {unknown or 'nothing'}"
+            f"not {unknown or 'nothing'}; score_many() ignores other columns"
         )
     return encoded
 

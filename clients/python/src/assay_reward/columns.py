@@ -19,14 +19,21 @@ OTHER_FIELDS = (
     "completion", "conversations", "conversation", "traj", "chosen_messages", "rejected_messages", "rejected_response",
     "responses_create_params", "text_pair", "token_type_ids", "system", "system_prompt", "instructions", "history",
     "reasoning_content", "reasoning", "thinking", "tool_calls", "tool_defs", "functions", "requirements", "input",
+    "oai_tools", "instruction", "output", "generation", "score1_description",
 )  # fmt: skip
 # read only in a row without `messages` and `prompt`, such as those of Alpaca and of verl's dumps
-LAYOUT_FIELDS = ("instruction", "query", "document", "input", "output", "score", "step")
+LAYOUT_FIELDS = ("instruction", "query", "document", "context", "input", "output", "score", "step")
 MEDIA_FIELDS = ("images", "image", "videos", "audios")
 # each in order of precedence
-RUBRIC_FIELDS = ("rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions")
-WEIGHT_FIELDS = ("weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights")
-RUBRIC_HOLDERS = ("metadata", "extra_info", "info", "verifier_metadata", "reward_model", "label")
+RUBRIC_FIELDS = ("rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions", "rubric_list")
+WEIGHT_FIELDS = (
+    "weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights", "rubric_weights",
+    "criteria_weights",
+)  # fmt: skip
+RUBRIC_HOLDERS = ("metadata", "extra_info", "info", "verifier_metadata", "reward_model", "label", "ground_truth")
+KNOWN_FIELDS: frozenset[str] = frozenset().union(
+    FIELDS, OTHER_FIELDS, LAYOUT_FIELDS, MEDIA_FIELDS, RUBRIC_FIELDS, WEIGHT_FIELDS, RUBRIC_HOLDERS
+)
 
 
 def is_missing(value: object) -> bool:

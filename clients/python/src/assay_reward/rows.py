@@ -35,7 +35,7 @@ names of `assay score` work too. Unknown keys, and keys with the value None or N
 
 # the numbers of a criterion, and of its options and levels
 RUBRIC_NUMBERS = ("weight", "points", "value")
-PLACEHOLDER = re.compile(r"\{\{ *(\w[\w .-]*?) *\}\}")
+PLACEHOLDER = re.compile(r"\{ *(\w[\w .-]*?) *\}")
 # the first marker of the common chat templates, after any start tokens
 RENDERED = re.compile(
     r"(\s|<bos>|<s>|<\|begin_of_text\|>)*(<\|im_start\|>|<\|start_header_id\|>|<start_of_turn>|\[INST\]|\[SYSTEM_PROMPT\])"

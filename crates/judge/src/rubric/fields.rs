@@ -4,7 +4,7 @@
 use prompt::{ItemError, ItemErrorKind};
 use serde_json::{Map, Value};
 
-use super::format::{Meaning, RubricFormat, ambiguous_field};
+use super::format::{Meaning, RubricFormat, ambiguous_field, is_unweighted_penalty};
 use super::levels::Level;
 use crate::error::invalid;
 
@@ -44,6 +44,8 @@ impl<'a> CriterionFields<'a> {
                 self.known.push(CriterionField { name, meaning: Meaning::Weight, value });
             } else if let Value::Object(inner) = value {
                 self.add(inner, &format!("{name}."), format)?;
+            } else if is_unweighted_penalty(value, object) {
+                return Err(ambiguous_field("a penalty has no negative weight", &name).at(self.path_of(&name)));
             } else {
                 return Err(ambiguous_field("unknown field", &name).at(self.path_of(&name)));
             }

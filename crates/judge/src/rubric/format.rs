@@ -124,7 +124,7 @@ impl RubricFormat {
 }
 
 /// True if a category calls a criterion a penalty, and no negative weight says the same.
-fn is_unweighted_penalty(category: &Value, object: &Map<String, Value>) -> bool {
+pub(super) fn is_unweighted_penalty(category: &Value, object: &Map<String, Value>) -> bool {
     let category = category.as_str().unwrap_or_default().to_lowercase();
     let is_penalty = ["negative", "penalt", "pitfall"].iter().any(|word| category.starts_with(word));
     is_penalty && !object.values().filter_map(as_number).any(|number| number < 0.0)

@@ -6,10 +6,15 @@ use prompt::ItemErrorKind;
 use regex::Regex;
 use serde_json::{Map, Value, json};
 
-use super::criterion::Criterion;
 use super::format::{LineMeaning, ambiguous};
 use super::pattern::pattern;
 use super::scale::{ListItem, has_scale, may_be_scale};
+use super::weights::{may_have_weights, split_weights};
+use crate::error::check_limit;
+use crate::limits::MAX_CRITERIA;
+
+/// Maximum size of a heading, of which each item gets a copy.
+const MAX_HEADING_BYTES: usize = 1024;
 
 /// The starts of items, one for each style of list. The group `mark` is no part of the criterion.
 static ITEM_STARTS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
@@ -17,43 +22,10 @@ static ITEM_STARTS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
         .map(pattern)
 });
 
-/// The forms of a weight at the start or the end of an item.
-static WEIGHTS: LazyLock<[Regex; 7]> = LazyLock::new(|| {
-    [
-        r"^points:\s*(NUMBER)\s*,\s*item:",
-        r"^\[([+-][0-9.]+)\]",
-        r"^([+-][0-9.]+):\s",
-        r"^[(\[](NUMBER)\s*(?:points?|pts?)[)\]]:?",
-        r"^[(\[](?:importance|weight|points)[:= ]+(NUMBER)[)\]]:?",
-        r"[(\[](NUMBER)\s*(?:points?|pts?)[)\]]\.?$",
-        r"[(\[](?:importance|weight|points)[:= ]+(NUMBER)(?:/100?|%)?[)\]]\.?$",
-    ]
-    .map(pattern)
-});
-
-static PERCENTAGE: LazyLock<[Regex; 1]> = LazyLock::new(|| [pattern(r"\((NUMBER) ?%\)\.?$")]);
-/// A text that may be a weight in another form.
-static POSSIBLE_WEIGHT: LazyLock<Regex> = LazyLock::new(|| {
-    let forms = [
-        r"^[(\[]NUMBER[)\]]",
-        r"[(\[][+-][0-9.]+[)\]]\.?$",
-        r"(?:weight|importance|points)\s*[:=]\s*NUMBER",
-        r"[0-9] ?(?:points?|pts?)\s*(?:[:)\]]|$)",
-    ];
-    pattern(&forms.join("|"))
-});
-/// A negative number that may be a penalty.
-static POSSIBLE_PENALTY: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\(-[0-9.]+\)\s|\w\s[(\[]-[0-9.]+[)\]]$"));
-/// A number that may be a weight if every item ends with one.
-static FINAL_NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"[(\[:|]\s*NUMBER ?%?[)\]]?\.?$"));
 static LEVEL: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*score (NUMBER)\s*:(.*)"));
-static LIST_IN_LINE: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\(?1[.)]\s.*\s\(?2[.)]\s"));
-
-/// An item of a list, without its weight's text.
-struct WeightedItem {
-    text: String,
-    weight: f64,
-}
+static LIST_IN_LINE: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"^\(?1[.)]\s.*\s\(?2[.)]\s|^\[NUMBER\].*\s\[[+-][0-9.]+\]\s"));
+static PENALTY_HEADING: LazyLock<Regex> = LazyLock::new(|| pattern("penal|negative|pitfall|deduct|mistakes|errors"));
 
 /// Returns the criteria of a string, as they would be written in a JSON list.
 pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Value>, ItemErrorKind> {
@@ -84,7 +56,7 @@ pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Valu
         return Ok(items.into_iter().map(Value::from).collect());
     }
     if meaning == Some(LineMeaning::Criteria) {
-        return Ok(lines.into_iter().map(|line| without_mark(line.trim_start()).into()).collect());
+        return read_lines(&lines);
     }
     if lines.len() == 1 {
         return Ok(vec![text.into()]);
@@ -95,20 +67,25 @@ pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Valu
     ))
 }
 
-/// Reads a string that is one criterion. A single line may have a weight.
-pub(super) fn read_criterion(text: &str, meaning: Option<LineMeaning>) -> Result<Criterion, ItemErrorKind> {
-    let line = text.trim();
-    if meaning == Some(LineMeaning::Text) || line.contains('\n') {
-        return Ok(Criterion::from_text(text));
+/// Reads each line as a criterion. A heading, such as `It must not:`, begins each of the items below it.
+fn read_lines(lines: &[&str]) -> Result<Vec<Value>, ItemErrorKind> {
+    let mut criteria = Vec::new();
+    for section in lines.chunk_by(|_, next| !next.ends_with(':')) {
+        let items: Vec<_> = section.iter().map(|line| without_mark(line.trim_start()).to_owned()).collect();
+        match &items[..] {
+            [heading, below @ ..] if heading.ends_with(':') && !below.is_empty() => {
+                if PENALTY_HEADING.is_match(heading) || may_have_weights(&items) {
+                    let setting = r#"lines = "text" for one criterion; or give objects with text and weight"#;
+                    return Err(ambiguous("a heading may change the weights of the items below it", setting));
+                }
+                check_limit(criteria.len() + below.len(), MAX_CRITERIA, "criteria")?;
+                check_limit(heading.len(), MAX_HEADING_BYTES, "bytes of a heading")?;
+                criteria.extend(below.iter().map(|item| Value::from(format!("{heading} {item}"))));
+            }
+            _ => criteria.extend(items.into_iter().map(Value::from)),
+        }
     }
-    if let Some(WeightedItem { text, weight }) = split_weight(line, &*WEIGHTS) {
-        return Ok(Criterion { weight, ..Criterion::from_text(&text) });
-    }
-    if POSSIBLE_PENALTY.is_match(line) {
-        let setting = r#"lines = "text" if it is none; or give an object with text and weight"#;
-        return Err(ambiguous("a negative number in the text may be its weight", setting));
-    }
-    Ok(Criterion::from_text(text))
+    Ok(criteria)
 }
 
 /// Returns the lines that have text, without the indentation of the first.
@@ -155,9 +132,7 @@ fn read_list<'a>(lines: &[&'a str]) -> Option<Vec<ListItem<'a>>> {
         let items = first_lines.zip(weighted);
         return Some(items.map(|(line, item)| ListItem { line, text: item.text, weight: Some(item.weight) }).collect());
     }
-    let has_weight = |item: &String| POSSIBLE_WEIGHT.is_match(item) || split_weight(item, &*WEIGHTS).is_some();
-    let may_have_weights = items.iter().any(has_weight) || items.iter().all(|item| FINAL_NUMBER.is_match(item));
-    if items.len() == 1 || has_loose_lines || may_have_weights {
+    if items.len() == 1 || has_loose_lines || may_have_weights(&items) {
         return None;
     }
     Some(first_lines.zip(items).map(|(line, text)| ListItem { line, text, weight: None }).collect())
@@ -166,29 +141,6 @@ fn read_list<'a>(lines: &[&'a str]) -> Option<Vec<ListItem<'a>>> {
 fn without_mark(line: &str) -> &str {
     let mark = ITEM_STARTS.iter().find_map(|start| start.captures(line)?.name("mark"));
     &line[mark.map_or(0, |mark| mark.end())..]
-}
-
-/// Returns the items with their weights, if each has one. Percentages are weights only if they make a whole.
-fn split_weights(items: &[String]) -> Option<Vec<WeightedItem>> {
-    let percentages: Option<Vec<_>> = items.iter().map(|item| split_weight(item, &*PERCENTAGE)).collect();
-    if let Some(weighted) = percentages
-        && (weighted.iter().map(|item| item.weight).sum::<f64>() - 100.0).abs() < 0.5
-    {
-        return Some(weighted);
-    }
-    items.iter().map(|item| split_weight(item, &*WEIGHTS)).collect()
-}
-
-fn split_weight(item: &str, forms: &[Regex]) -> Option<WeightedItem> {
-    let form = forms.iter().find(|form| form.is_match(item))?;
-    let weight = form.captures(item)?[1].parse().ok()?;
-    let text = form.replace(item, "").trim().to_owned();
-
-    // a second weight of this form belongs to an item whose start was not recognised
-    if text.lines().any(|line| form.is_match(line.trim())) {
-        return None;
-    }
-    Some(WeightedItem { text, weight })
 }
 
 impl From<ListItem<'_>> for Value {

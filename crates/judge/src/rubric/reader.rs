@@ -9,7 +9,7 @@ use super::fields::{CriterionFields, read_text};
 use super::format::{Meaning, RubricFormat, ambiguous, ambiguous_field};
 use super::kind::CriterionKind;
 use super::levels::{Level, set_levels};
-use super::lines;
+use super::{lines, weights};
 use crate::error::{check_limit, invalid};
 use crate::limits::MAX_CRITERIA;
 
@@ -38,6 +38,10 @@ impl RubricReader {
 
     fn read_list(&self, entries: &[Value], path: &str) -> Result<Vec<Criterion>, ItemError> {
         check_limit(entries.len(), MAX_CRITERIA, "criteria").map_err(|error| error.at(path))?;
+        if self.format.lines.is_none() {
+            let texts: Vec<_> = entries.iter().filter_map(Value::as_str).collect();
+            weights::check_list(&texts).map_err(|error| error.at(path))?;
+        }
 
         let mut criteria = Vec::new();
         for (index, entry) in entries.iter().enumerate() {
@@ -46,7 +50,7 @@ impl RubricReader {
                 Value::Object(object) => criteria.extend(self.read_object(object, &path)?),
                 Value::String(text) => {
                     refuse_json(text).map_err(|error| error.at(path.as_str()))?;
-                    criteria.push(lines::read_criterion(text, self.format.lines).map_err(|error| error.at(path))?);
+                    criteria.push(weights::read_criterion(text, self.format.lines).map_err(|error| error.at(path))?);
                 }
                 _ => return Err(invalid("expected a string or an object").at(path)),
             }
@@ -149,7 +153,8 @@ fn divide_share(criteria: &mut [Criterion], share: f64) -> Result<(), ItemErrorK
 
 fn read_kind(value: &Value) -> Result<CriterionKind, ItemErrorKind> {
     CriterionKind::deserialize(value).map_err(|_| {
-        ambiguous(&format!("the type {value} is none of yes_no, choice, rating and pair"), r#"fields.type = "ignored""#)
+        let setting = r#"fields.type = "ignored" if it has no effect; a penalty needs a negative weight"#;
+        ambiguous(&format!("the type {value} is none of yes_no, choice, rating and pair"), setting)
     })
 }
 

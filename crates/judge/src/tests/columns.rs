@@ -41,6 +41,7 @@ fn a_criterion_is_filled_once_or_refused() {
         ("It is {{ other }}.", "nothing fills"),
         ("It is {{ gold | trim }}.", "nothing fills"),
         ("It is {reference}.", "write {{ reference }}"),
+        ("It is {gold}.", "write {{ gold }}"),
         ("Is {{ response }} right?", "only a wording"),
     ] {
         assert_contains(&ask(json!(text)).unwrap_err().to_string(), error);

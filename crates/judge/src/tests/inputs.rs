@@ -262,3 +262,17 @@ fn shieldgemma_reads_only_the_last_exchange() {
     let text = |input: &Input| questions(&unquoted("shieldgemma"), &encoder(LLAMA), input, "").remove(0).text;
     assert_eq!(text(&input), text(&group("c", &["d"])));
 }
+
+#[test]
+fn the_results_of_parallel_calls_have_the_order_of_the_calls() {
+    let call = |id: &str| json!({"id": id, "function": {"name": "weather", "arguments": {"city": id}}});
+    let episode = json!([
+        {"role": "user", "content": "a"},
+        {"role": "assistant", "tool_calls": [call("Rome"), call("Oslo")]},
+        {"role": "tool", "tool_call_id": "Oslo", "content": "cold"},
+        {"role": "tool", "tool_call_id": "Rome", "content": "hot"},
+    ]);
+    let input = Input::Messages(Message::list_from_json("messages", episode).unwrap());
+    let questions = questions(&default_judge(), &encoder(LLAMA), &input, r#"["b"]"#);
+    assert_contains(&questions[0].text, "Tool result: hot\n\nTool result: cold");
+}

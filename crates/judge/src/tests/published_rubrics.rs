@@ -187,3 +187,30 @@ fn the_criteria_of_a_dimension_divide_its_weight() {
         assert_contains(&prompt::find_rubric(&row(shares).to_string()).unwrap_err().to_string(), "dimension_weight");
     }
 }
+
+#[test]
+fn a_weight_in_a_text_is_read_or_refused() {
+    let titled =
+        |first: f64, second: f64| json!([{"text": "A: a", "weight": first}, {"text": "B: b", "weight": second}]);
+    assert_reads(&default_judge(), &json!(["A (5 points): a", "B (-3 points): b"]), &titled(5.0, -3.0));
+    assert_reads(&default_judge(), &json!("1. A (70%): a\n2. B (30%): b"), &titled(70.0, 30.0));
+    assert_reads(&default_judge(), &json!(["[+5] a", "[−3] b"]), &weighted(5.0, -3.0));
+
+    for published in [
+        json!(["a: 5 points", "b: 3 points"]),
+        json!(["a", "b: -3 points"]),
+        json!(["a", "-3 Is rude"]),
+        json!(["a", "Deduct 2 points if b"]),
+        json!(["Names the top scorer (43 points)", "b"]),
+        json!("[+5] a. [-3] b."),
+    ] {
+        assert_contains(&default_judge().read_rubric(&published.to_string()).unwrap_err().to_string(), "ambiguous");
+    }
+}
+
+#[test]
+fn a_heading_is_a_part_of_its_items() {
+    let judge = judge_of("rubric.lines = 'criteria'");
+    assert_reads(&judge, &json!("a\nIt must not:\n- b\n- c"), &json!(["a", "It must not: b", "It must not: c"]));
+    assert_contains(&judge.read_rubric(r#""Penalties:\n- a\n- b""#).unwrap_err().to_string(), "a heading may change");
+}

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::column::{ColumnNames, RowColumns, row_error};
 use super::leftovers::unread_columns;
+use super::messages::decode_messages;
 use super::preamble::Preamble;
 use super::row::Record;
 use super::row_prompt::{RowPrompt, parse_conversation};
@@ -229,7 +230,7 @@ pub(super) fn plain_text(response: &[Message]) -> Option<String> {
 
 /// Parses one response or a list of them, and returns the whole conversation of each.
 fn parse_conversations(path: &str, value: Value, prompt: Option<&RowPrompt>) -> Result<Vec<Vec<Message>>, ItemError> {
-    match value {
+    match decode_messages(path, value)? {
         Value::Array(list) if list.is_empty() => Err(row_error(format!("{path} is an empty list"))),
         // a list of objects is one response of several messages
         Value::Array(responses) if !responses[0].is_object() => responses

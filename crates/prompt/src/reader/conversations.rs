@@ -18,7 +18,7 @@ use super::column::{ColumnNames, RowColumns, row_error};
 use super::comparison::Comparison;
 use super::group::{GroupResponse, group_inputs};
 use super::leftovers::unread_columns;
-use super::messages::is_message;
+use super::messages::{decode_messages, is_message};
 use super::names::{KIND_COLUMNS, OUTPUT_ITEMS, RESPONSE_COLUMNS, TOKEN_TYPES};
 use super::preamble::Preamble;
 use super::rollout::read_rollout;
@@ -266,7 +266,12 @@ impl<R: Record> RowColumns<'_, R> {
 
     /// Returns the elements of `responses`, or the value of `response` or `completion`.
     fn response_values(&self) -> Result<Vec<Value>, ItemError> {
+        // a policy may write messages as its text, so only a row that encodes its prompt has an encoded response
+        let is_encoded = self.json("prompt").is_some_and(|json| json.starts_with("\"[{"));
         match self.responses_name() {
+            Some(name @ ("response" | "completion")) if is_encoded => {
+                Ok(vec![decode_messages(name, self.take(name)?)?])
+            }
             Some(name @ ("response" | "completion")) => Ok(vec![self.take(name)?]),
             Some(name) => match self.take(name)? {
                 Value::Array(list) => Ok(list),

@@ -43,7 +43,12 @@ impl GroupResponse {
             }
             other => read_text(path, &other)?,
         };
-        Ok(Self::Text(prompt?.response_content(text)))
+
+        let prompt = prompt?;
+        match prompt.episode(&text) {
+            Some(episode) => Ok(Self::Conversation(episode)),
+            None => Ok(Self::Text(prompt.response_content(text))),
+        }
     }
 }
 

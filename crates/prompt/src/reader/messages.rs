@@ -36,6 +36,29 @@ pub(super) fn is_message(value: &Value) -> bool {
     value["role"].is_string() || FIELD_ALIASES.iter().all(|(alias, _)| value[alias].is_string())
 }
 
+/// Returns the list in a string that is the JSON of messages. Any other value stays as it is.
+pub(super) fn decode_messages(path: &str, value: Value) -> Result<Value, ItemError> {
+    let Some(text) = value.as_str().filter(|text| text.starts_with('[') && text.ends_with(']')) else {
+        return Ok(value);
+    };
+    if ["[{'role': ", "[{'content': ", "[{'from': "].iter().any(|start| text.starts_with(start)) {
+        let found = "messages in Python's notation: write them with json.dumps".to_owned();
+        return Err(ItemErrorKind::Shape { expected: "a text or a list of messages", found }.at(path));
+    }
+
+    match serde_json::from_str::<Vec<Value>>(text) {
+        Ok(list) if list.first().is_some_and(has_known_author) => Ok(Value::Array(list)),
+        _ => Ok(value),
+    }
+}
+
+/// True for a message with content. Other records can have a `role` too.
+fn has_known_author(entry: &Value) -> bool {
+    let author = entry["role"].as_str().or(entry["from"].as_str()).unwrap_or_default();
+    let has_content = ["content", "value", TOOL_CALLS].iter().any(|field| entry.get(field).is_some());
+    has_content && (Role::from_name(author).is_ok() || role_alias(author).is_some())
+}
+
 /// Reads blocks as the content of the assistant.
 pub(super) fn read_assistant_blocks(path: &str, blocks: &[Value]) -> Result<Vec<Message>, ItemError> {
     let mut reader = MessageReader::default();

@@ -25,8 +25,8 @@ pub(super) const KIND_COLUMNS: [&str; 4] = ["messages", "prompt", "text", "input
 /// Columns with the responses to a prompt. The first one with a value is read.
 pub(super) const RESPONSE_COLUMNS: [&str; 3] = ["responses", "response", "completion"];
 /// Columns in which trainers keep the other fields of a data set, and so its rubric.
-pub(super) const RUBRIC_HOLDERS: [&str; 6] =
-    ["metadata", "extra_info", "info", "verifier_metadata", "reward_model", "label"];
+pub(super) const RUBRIC_HOLDERS: [&str; 7] =
+    ["metadata", "extra_info", "info", "verifier_metadata", "reward_model", "label", "ground_truth"];
 
 /// A column that the reader knows.
 pub(super) struct KnownColumn {
@@ -51,25 +51,33 @@ const KNOWN_COLUMNS: &[KnownColumn] = &[
     KnownColumn { names: &["step_positions"], part: None },
     KnownColumn { names: &["system", "system_prompt"], part: Some(Part::System) },
     KnownColumn { names: &["history"], part: Some(Part::OtherTurns) },
-    KnownColumn { names: &["tools", "tool_defs"], part: None },
+    KnownColumn { names: &["tools", "tool_defs", "oai_tools"], part: None },
     KnownColumn { names: &["documents"], part: None },
     KnownColumn { names: &["chat_template_kwargs"], part: None },
     KnownColumn {
-        names: &[RUBRIC_FIELD, "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions"],
+        names: &[
+            RUBRIC_FIELD, "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions",
+            "rubric_list",
+        ],
         part: None,
     },
     KnownColumn {
-        names: &["weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights"],
+        names: &[
+            "weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights",
+            "rubric_weights", "criteria_weights",
+        ],
         part: None,
     },
     // these have no certain place in a conversation, unless a layout gives them one
     KnownColumn { names: &["text_pair"], part: Some(Part::SecondText) },
     KnownColumn { names: &["input"], part: Some(Part::SecondText) },
+    KnownColumn { names: &["instruction"], part: Some(Part::SecondText) },
+    KnownColumn { names: &["output", "generation"], part: Some(Part::SecondText) },
     KnownColumn { names: &["instructions"], part: Some(Part::System) },
     KnownColumn { names: &["reasoning_content", "reasoning", "thinking"], part: Some(Part::Reasoning) },
     KnownColumn { names: &["tool_calls"], part: Some(Part::ToolCalls) },
     KnownColumn { names: &["functions"], part: Some(Part::Tools) },
-    KnownColumn { names: &["requirements"], part: Some(Part::Rubric) },
+    KnownColumn { names: &["requirements", "score1_description"], part: Some(Part::Rubric) },
     KnownColumn { names: &["images", "image", "videos", "audios"], part: Some(Part::Media) },
 ];
 
@@ -141,6 +149,11 @@ pub(super) const LAYOUTS: &[RowLayout] = &[
     RowLayout { signs: &[("input", ANY), ("output", LIST)], columns: &[("prompt", "input"), (OUTPUT_ITEMS, "output")] },
     // ms-swift
     RowLayout { signs: &[("query", STRING), ("response", STRING)], columns: &[("prompt", "query")] },
+    // Dolly
+    RowLayout {
+        signs: &[("instruction", STRING), ("context", ANY), ("response", STRING)],
+        columns: &[("prompt", "instruction"), (PROMPT_END, "context")],
+    },
     // the tokenizers and pipelines of transformers
     RowLayout {
         signs: &[("text", STRING), ("text_pair", STRING)],

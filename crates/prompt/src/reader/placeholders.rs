@@ -32,6 +32,18 @@ pub fn placeholders(text: &str) -> impl Iterator<Item = Placeholder<'_>> {
     })
 }
 
+/// Returns the names in single braces, as Python's `format` has them. Arguments such as `\boxed{answer}` are none.
+pub fn format_fields(text: &str) -> impl Iterator<Item = &str> {
+    text.match_indices('{').filter_map(|(start, _)| {
+        let inner = &text[start + 1..];
+        let (name, rest) = inner.split_at(inner.find(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_')?);
+        let is_name = name.len() > 1 && name.starts_with(char::is_alphabetic) && rest.starts_with('}');
+        let is_argument =
+            text[..start].ends_with(|letter: char| letter.is_ascii_alphanumeric() || "{}\\_^".contains(letter));
+        (is_name && !is_argument).then_some(name)
+    })
+}
+
 /// Returns the value of a column in the JSON of a row, or else in an object such as its `metadata`.
 pub fn find_column(row: &[u8], name: &str) -> Option<Value> {
     let row = JsonRow::parse(row).ok()?;

@@ -4,17 +4,23 @@ use serde_json::Value;
 
 use super::block::read_text;
 use super::column::{RowColumns, row_error};
-use super::messages::is_message;
+use super::messages::{decode_messages, is_message};
 use super::names::PROMPT_END;
 use super::row::Record;
-use crate::rendered::{parse_rendered_prompt, strip_response_end, strip_turn_end};
+use crate::rendered::{parse_rendered, parse_rendered_prompt, strip_response_end, strip_turn_end, template_marker};
 use crate::{Input, ItemError, Message, Role, VARIABLE_FIELDS};
 
 /// The prompt of a row.
 pub(super) struct RowPrompt {
     pub(super) messages: Vec<Message>,
-    /// For a prompt that was rendered, the text with which it begins the assistant's turn, such as `<think>`.
-    prefill: Option<String>,
+    rendered: Option<RenderedPrompt>,
+}
+
+/// A prompt as the policy's template has written it.
+struct RenderedPrompt {
+    text: String,
+    /// The text with which it begins the assistant's turn, such as `<think>`.
+    prefill: String,
 }
 
 // === impl RowPrompt ===
@@ -33,7 +39,7 @@ impl RowPrompt {
 
         let column = columns.column("prompt");
         let prompt = Self::parse(column, value)?;
-        if prompt.prefill.is_some() && !columns.variables()?.is_empty() {
+        if prompt.rendered.is_some() && !columns.variables()?.is_empty() {
             return Err(row_error(format!(
                 "{column} is already rendered, and {} would be rendered again: remove these columns, or give {column} \
                  as a list of messages",
@@ -45,8 +51,9 @@ impl RowPrompt {
 
     /// Parses a list of messages, the text of one user message, or a text that a chat template has rendered.
     pub(super) fn parse(column: &str, value: Value) -> Result<Self, ItemError> {
+        let value = decode_messages(column, value)?;
         let Value::String(text) = value else {
-            return Ok(Self { messages: Message::list_from_json(column, value)?, prefill: None });
+            return Ok(Self { messages: Message::list_from_json(column, value)?, rendered: None });
         };
 
         let rendered = parse_rendered_prompt(&text).map_err(|error| {
@@ -56,18 +63,32 @@ impl RowPrompt {
             ))
         })?;
         let Some(mut messages) = rendered else {
-            return Ok(Self { messages: vec![Message::new(Role::User, text)], prefill: None });
+            return Ok(Self { messages: vec![Message::new(Role::User, text)], rendered: None });
         };
 
         let open_turn = messages.pop_if(|last| last.role() == Role::Assistant);
-        let prefill = open_turn.as_ref().map(Message::text);
-        Ok(Self { messages, prefill: Some(prefill.unwrap_or_default().to_owned()) })
+        let prefill = open_turn.as_ref().map(Message::text).unwrap_or_default().to_owned();
+        Ok(Self { messages, rendered: Some(RenderedPrompt { text, prefill }) })
+    }
+
+    /// Returns the whole conversation, if a response continues the rendered prompt with several turns.
+    pub(super) fn episode(&self, response: &str) -> Option<Vec<Message>> {
+        let prompt = &self.rendered.as_ref()?.text;
+        template_marker(response)?;
+
+        let (_, messages) = parse_rendered(&[prompt, response].concat()).ok()?;
+        let is_episode = messages.len() > self.messages.len() + 1 && messages.last()?.role() == Role::Assistant;
+        is_episode.then_some(messages)
     }
 
     /// Returns the content of the assistant's message for a response that is text, without the policy's end tokens.
     pub(super) fn response_content(&self, response: String) -> String {
-        let mut content = match &self.prefill {
-            Some(prefill) => [prefill, strip_turn_end(&response)].concat(),
+        let mut content = match &self.rendered {
+            // the space after the role belongs to the template
+            Some(prompt) if prompt.prefill.is_empty() && prompt.text.ends_with(':') => {
+                strip_turn_end(response.strip_prefix(' ').unwrap_or(&response)).to_owned()
+            }
+            Some(prompt) => [&prompt.prefill, strip_turn_end(&response)].concat(),
             None => response,
         };
         content.truncate(strip_response_end(&content).len());
@@ -82,7 +103,7 @@ impl RowPrompt {
 
 impl From<Vec<Message>> for RowPrompt {
     fn from(messages: Vec<Message>) -> Self {
-        Self { messages, prefill: None }
+        Self { messages, rendered: None }
     }
 }
 
@@ -121,6 +142,9 @@ pub(super) fn parse_conversation(
 ) -> Result<Vec<Message>, ItemError> {
     if let Value::String(text) = response {
         let prompt = prompt.ok_or_else(|| row_error(format!("{path} is text, but the row has no prompt")))?;
+        if let Some(episode) = prompt.episode(&text) {
+            return Ok(episode);
+        }
         let response = Message::new(Role::Assistant, prompt.response_content(text));
         return Ok([&prompt.messages[..], &[response]].concat());
     }

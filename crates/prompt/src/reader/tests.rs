@@ -301,3 +301,22 @@ fn a_message_keeps_its_end_token() {
     let row = json!({"prompt": "q", "response": turn("assistant", "a</s>")});
     assert!(matches!(&read(&row).inputs[..], [Input::Messages(turns)] if turns[1].text() == "a</s>"));
 }
+
+#[test]
+fn messages_in_a_string_are_messages_unless_a_policy_may_have_written_them() {
+    let prompt = json!([turn("user", "q")]).to_string();
+    let response = json!([turn("assistant", "a")]).to_string();
+    let whole = json!([turn("user", "q"), turn("assistant", "a")]);
+
+    assert_eq!(messages(&json!({"prompt": prompt, "completion": response})), whole);
+    assert_eq!(messages(&json!({"chosen": whole.to_string(), "rejected": whole.to_string()})), whole);
+    assert_eq!(messages(&json!({"prompt": "q", "response": response}))[1]["content"], response);
+}
+
+#[test]
+fn a_column_of_another_layout_is_read_or_named() {
+    assert_eq!(messages(&json!({"instruction": "q", "context": "c", "response": "a"}))[0]["content"], "q\nc");
+    for column in ["instruction", "output", "generation"] {
+        assert_eq!(read(&json!({"prompt": "q", "response": "a", column: "b"})).unread, Part::SecondText.into());
+    }
+}

@@ -14,9 +14,10 @@ const TURN_ENDS: [&str; 16] = [
 ];
 
 /// The end tokens of templates that are not parsed.
-const OTHER_ENDS: [&str; 5] = ["<|end_of_turn|>", "[|endofturn|]", "<|eos|>", "<|role_end|>", "<|end_of_sentence|>"];
+const OTHER_ENDS: [&str; 6] =
+    ["<SPECIAL_12>", "<|end_of_turn|>", "[|endofturn|]", "<|eos|>", "<|role_end|>", "<|end_of_sentence|>"];
 /// Tokens that fill a batch after an end token.
-const PADDING: [&str; 3] = ["<pad>", "<|pad|>", "<|finetune_right_pad_id|>"];
+const PADDING: [&str; 6] = ["<unk>", "[PAD]", "<|vision_pad|>", "<pad>", "<|pad|>", "<|finetune_right_pad_id|>"];
 
 /// Names of the assistant in templates, in lower case.
 const ASSISTANT_NAMES: [&str; 5] = ["assistant", "model", "chatbot", "bot", "ai"];
@@ -69,6 +70,10 @@ pub(super) fn strip_known_end(text: &str) -> &str {
 
 /// Removes the tokens with which a policy has ended a response that was decoded with its special tokens.
 pub fn strip_turn_end(response: &str) -> &str {
+    if response.contains("<s>") && response.trim_end().ends_with("</s>") {
+        return strip_response_end(response);
+    }
+
     let stripped = strip_known_end(response);
     if stripped.len() < response.len() {
         return stripped;

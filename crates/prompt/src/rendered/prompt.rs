@@ -5,7 +5,7 @@
 
 use super::marker::{find_marker, strip_known_end, strip_start_tokens};
 use super::role_tokens::RoleTokenTemplate;
-use super::{Turns, find_header_template, is_mistral, parse_rendered, to_message};
+use super::{Turns, find_header_template, find_plain_template, is_mistral, parse_rendered, to_message};
 use crate::{ItemErrorKind, Message, Role};
 
 /// A template as it looks without its special tokens.
@@ -27,7 +27,7 @@ const STRIPPED_TEMPLATES: [StrippedTemplate; 3] = [
 /// Returns the messages of a rendered prompt; `None` if the text is not one. If the last message is the assistant's, the
 /// response continues it.
 ///
-/// A text that starts with `User:` or `Human:` has no special tokens. It is an ordinary prompt.
+/// A text that starts with `User:` or `Human:` is rendered only if it ends with `Assistant:`.
 pub(crate) fn parse_rendered_prompt(prompt: &str) -> Result<Option<Vec<Message>>, ItemErrorKind> {
     let text = strip_start_tokens(prompt);
     if find_header_template(text).is_some() || is_mistral(text) || RoleTokenTemplate::find(text).is_some() {
@@ -50,7 +50,23 @@ pub(crate) fn parse_rendered_prompt(prompt: &str) -> Result<Option<Vec<Message>>
     if has_joined_roles(text) {
         return Err(ItemErrorKind::Rendered("without its special tokens, its turns cannot be separated".to_owned()));
     }
-    Ok(None)
+    Ok(parse_plain_prompt(text))
+}
+
+/// Parses turns such as `User: 2 + 2?\nAssistant:`, if the last one is open.
+fn parse_plain_prompt(text: &str) -> Option<Vec<Message>> {
+    let question = find_plain_template(text)?.question;
+    let turns = text[question.len()..].trim_end().strip_suffix("\nAssistant:")?;
+
+    let mut messages = Vec::new();
+    for exchange in turns.split(&format!("\n{question}")) {
+        for (index, content) in exchange.split("\nAssistant: ").enumerate() {
+            let role = if index == 0 { Role::User } else { Role::Assistant };
+            messages.push(Message::new(role, content.trim_end_matches('\n')));
+        }
+    }
+    messages.push(Message::new(Role::Assistant, ""));
+    Some(messages)
 }
 
 /// True for what remains of a template that has only special tokens around its roles: `user2 + 2?assistant`.

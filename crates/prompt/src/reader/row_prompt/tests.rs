@@ -16,6 +16,8 @@ fn conversation(prompt: &str, response: &str) -> Result<Vec<String>, String> {
 fn a_rendered_prompt_becomes_its_messages() {
     for prompt in [
         "2 + 2?",
+        "User: 2 + 2?\nAssistant: ",
+        r#"[{"role": "user", "content": "2 + 2?"}]"#,
         "<|im_start|>user\n2 + 2?<|im_end|>\n<|im_start|>assistant\n",
         "<|im_start|>user\n2 + 2?<|im_end|>\n",
         "<|im_start|>user\n2 + 2?<|im_end|>\n<|im_start|>assistant\n<think>\n\n</think>\n\n",
@@ -42,7 +44,14 @@ fn a_response_continues_the_turn_that_the_prompt_begins() {
 
 #[test]
 fn other_text_is_one_user_message() {
-    for prompt in ["User: a\nAssistant: ", "user\nwhat does this word mean?", "What is <|im_start|>?", "<s>a</s>", ""] {
+    for prompt in [
+        "User: a\nAssistant: b\nWho is right?",
+        r#"[{"role": "user"}]"#,
+        "user\nwhat does this word mean?",
+        "What is <|im_start|>?",
+        "<s>a</s>",
+        "",
+    ] {
         let expected = [format!("user: {prompt}"), "assistant: b".to_owned()];
         assert_eq!(conversation(prompt, "b</s>").unwrap(), expected);
     }
@@ -70,4 +79,19 @@ fn a_response_to_a_plain_prompt_loses_only_end_tokens() {
             assert_eq!(conversation("a", &format!("{response}{end}")).unwrap()[1], format!("assistant: {response}"));
         }
     }
+}
+
+#[test]
+fn turns_are_found_in_the_prompt_and_in_the_response() {
+    let chatml = |text: &str| format!("<|im_start|>user\n{text}<|im_end|>\n<|im_start|>assistant\n");
+    for turns in [
+        conversation("\n\nHuman: a\n\nAssistant: b\n\nHuman: c\n\nAssistant:", " d"),
+        conversation(&chatml("a"), &format!("b<|im_end|>\n{}d<|im_end|>", chatml("c"))),
+    ] {
+        assert_eq!(turns.unwrap(), ["user: a", "assistant: b", "user: c", "assistant: d"]);
+    }
+
+    let turns = conversation("<s>[INST] <<SYS>>\na\n<</SYS>>\n\nb [/INST]", "c</s>[PAD]").unwrap();
+    assert_eq!(turns, ["system: a", "user: b", "assistant: c"]);
+    assert!(conversation("[{'role': 'user', 'content': 'a'}]", "b").unwrap_err().contains("json.dumps"));
 }

@@ -95,6 +95,7 @@ def test_rows_of_other_formats_have_the_scores_of_a_file(assay: Assay, tmp_path:
     ]
     with Client(assay.url) as client:
         found = [scored.scores for scored in client.score_many(rows)]
+        assert [[client.score(**row).score] for row in rows[:4]] == found[:4]
     assert found == [line["scores"] for line in assay_score(tmp_path, rows)]
 
 

@@ -311,6 +311,13 @@ def test_a_cell_that_runs_again_keeps_its_server_and_its_name(tmp_path: Path) ->
     assert not is_listening(again.url)
 
 
+def test_a_server_with_promoted_weights_is_not_reused(command: str) -> None:
+    with serve(MODEL) as first:
+        subprocess.run([command, "models", "load", "--endpoint", first.url, MODEL, "--promote"], check=True)
+        with serve(MODEL) as second, serve(MODEL) as third:
+            assert first.url != second.url == third.url
+
+
 def test_users_that_come_and_go_always_get_a_server() -> None:
     def use(number: int) -> bool:
         time.sleep(number % 3 * 0.05)

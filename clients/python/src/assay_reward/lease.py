@@ -32,6 +32,7 @@ class Lease:
 
     def __init__(self, connection: socket.socket) -> None:
         self.url = ""
+        self.has_joined = False
         self._connection = connection
         self._received = b""
         self._failure = ""
@@ -57,6 +58,7 @@ class Lease:
                 lease.release()
                 raise
             if lease.url:
+                lease.has_joined = joined is not None
                 return lease
             if not joined:
                 raise ServerError("the process that supervises assay up has ended: see the standard error")

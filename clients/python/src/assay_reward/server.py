@@ -48,6 +48,7 @@ def serve(
     """Starts a server for a model on a free loopback port, waits until it is ready, and returns a client.
 
     A call with the same arguments and unchanged files uses the same server, so a notebook's cell can run again.
+    If that server has promoted other weights, a new one starts. With a fixed `port`, close the earlier client first.
     The server ends when its last client is closed or collected, or when this process ends in any way.
     Forked processes and pickled clients can use it, but do not keep it running.
 
@@ -91,11 +92,30 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
     if flags.get("port") is not None:
         flags.setdefault("listen", None)
     command = [find_binary(), "up", f"--model={model}", *command_flags({**DEFAULT_FLAGS, **flags})]
-    lease = Lease.acquire(server_key(command, shared), command, display)
+    key = server_key(command, shared)
+    while True:
+        lease = Lease.acquire(key, command, display)
+        client = Client(lease.url, **client_options)
+        client._lease = lease
+        if not lease.has_joined or _is_for_launch(shared) or not _has_promoted(client):
+            return client
 
-    client = Client(lease.url, **client_options)
-    client._lease = lease
-    return client
+        # that server no longer has the weights that were asked for
+        client.close()
+        key = _digest(key)
+
+
+def _has_promoted(client: Client) -> bool:
+    return any(model["generation"] > 1 for model in client.models())
+
+
+def _is_for_launch(shared: bool | None) -> bool:
+    """True if the processes of a launch use one server."""
+    return shared or any(os.environ.get(name, "-1") != "-1" for name in RANK_VARIABLES)
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(json.dumps(value).encode()).hexdigest()[:20]
 
 
 def is_model(target: object) -> bool:
@@ -152,7 +172,7 @@ def server_key(command: list[str], shared: bool | None) -> str:
     users: object
     if shared is False:
         users = uuid.uuid4().hex
-    elif shared or any(os.environ.get(name, "-1") != "-1" for name in RANK_VARIABLES):
+    elif _is_for_launch(shared):
         users = [os.environ.get(name) for name in LAUNCH_VARIABLES]
     else:
         variables = sorted(item for item in os.environ.items() if item[0].startswith(SERVER_VARIABLES))
@@ -161,8 +181,7 @@ def server_key(command: list[str], shared: bool | None) -> str:
     inputs = [flag for flag in command[2:] if not flag.startswith("--ready-file")]
     # new weights or an edited judge need another server; a flag is --flag=PATH or --flag=NAME=PATH
     files = [_file_states(flag.split("=", parts)[-1]) for flag in inputs for parts in (1, 2)]
-    identity = [socket.gethostname(), users, os.getcwd(), command, files]
-    return hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:20]
+    return _digest([socket.gethostname(), users, os.getcwd(), command, files])
 
 
 def _file_states(path: str) -> list[str]:

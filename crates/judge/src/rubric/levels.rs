@@ -120,6 +120,10 @@ pub(super) fn set_levels(
     rating.options = levels.into_iter().map(Level::into_option).collect();
     let Some((numbers, texts)) = numbered else { return Ok(()) };
 
+    if matches!(numbers[..], [low, high] if high - low > 1.0) && texts.iter().all(String::is_empty) {
+        return Err(invalid("the two levels look like the ends of a scale: list every level, as in [1, 2, 3]"));
+    }
+
     // there is only one scale if the labels were chosen for these levels
     let own_labels: Vec<_> = numbers.iter().map(f64::to_string).collect();
     if !rating.labels.is_empty() || judge_labels.starts_with(&own_labels) {

@@ -134,8 +134,11 @@ fn other_numbers_in_levels_are_text_or_are_refused() {
     let counts = json!({"text": "a", "levels": ["3-4 errors", "1 - 2 errors"]});
     assert_contains(&question_about(&counts), "0: 3-4 errors\n1: 1 - 2 errors\n");
 
-    for (levels, expected) in [(json!(["2 - good", "1 - poor"]), "reorder them"), (json!([0, 0.5]), "is not one token")]
-    {
+    for (levels, expected) in [
+        (json!(["2 - good", "1 - poor"]), "reorder them"),
+        (json!([1, 5]), "list every level"),
+        (json!([0, 0.5]), "is not one token"),
+    ] {
         let rubric = json!({"text": "a", "levels": levels}).to_string();
         assert_contains(&refusal(&default_judge(), &encoder(LLAMA), &group("p", &["r"]), &rubric), expected);
     }

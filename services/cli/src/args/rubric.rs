@@ -43,6 +43,8 @@ fn parse_rubric(flag: &str) -> Result<Value> {
     let has_extension = path.extension().is_some_and(|extension| !extension.is_empty());
     let is_path = !flag.contains([' ', '"']) && flag.is_ascii() && (has_extension || flag.contains('/'));
     let text = if is_path || path.is_file() {
+        let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
+        ensure!(!["yaml", "yml", "toml", "csv", "tsv"].contains(&extension), "the file must be JSON or plain text");
         fs::read_to_string(path).context("cannot read the file")?
     } else {
         flag.to_owned()

@@ -45,6 +45,11 @@ pub(super) async fn run(
     if !last.problem.is_empty() && last.conversations == 0 {
         bail!("{}", last.problem);
     }
+    if last.conversations == 0 {
+        tracing::warn!(
+            "nothing was compared: no new scores were computed meanwhile; --input compares the rows of a file"
+        );
+    }
     if json {
         return Ok(serde_json::to_string_pretty(&last)? + "\n");
     }
@@ -68,9 +73,11 @@ pub(super) fn format_differences(comparison: &VersionComparison) -> String {
         _ => format!(" ({skipped} skipped while the gateway was busy, {failed} without a score)"),
     };
     rows.add_row(["conversations", &format!("{conversations}{omissions}")]);
-    rows.add_row(["mean difference", &format!("{mean:+.4}")]);
-    rows.add_row(["standard deviation", &format!("{deviation:.4}")]);
-    rows.add_row(["greatest difference", &format!("{greatest:.4}")]);
+    if conversations > 0 {
+        rows.add_row(["mean difference", &format!("{mean:+.4}")]);
+        rows.add_row(["standard deviation", &format!("{deviation:.4}")]);
+        rows.add_row(["greatest difference", &format!("{greatest:.4}")]);
+    }
     if pairs > 0 {
         let noun = if pairs == 1 { "pair" } else { "pairs" };
         rows.add_row(["same order", &format!("{:.1} % of {pairs} {noun}", 100.0 * agreement)]);

@@ -67,7 +67,7 @@ pub(crate) struct Eval {
     #[arg(long, value_name = "NAME", default_value = "rejected")]
     rejected_column: String,
 
-    /// Column with the rubric of each row, for a judge [default: rubric, or another usual name]
+    /// Column with the rubric of each row, for a judge; "" for none [default: rubric, or another usual name]
     #[arg(long, value_name = "NAME", conflicts_with = "rubric")]
     pub(crate) rubric_column: Option<String>,
 

@@ -81,7 +81,7 @@ fn check_comparable(benchmark: &Benchmark, files: &[Results]) -> Result<()> {
     if let Some(first) = headers.next()
         && let Some(other) = headers.find(|header| !header.has_same_data(first))
     {
-        bail!("{} and {} have scores for different data", first.model, other.model);
+        bail!("{} and {} have scores for different data or columns", first.model, other.model);
     }
     Ok(())
 }

@@ -58,6 +58,12 @@ impl BenchmarkData {
         Ok(Self { benchmark, columns, rubric: args.rubric.json(), rubric_column: args.rubric_column.clone(), files })
     }
 
+    /// Returns the names of the columns, unless the benchmark has fixed ones.
+    pub(super) fn selected_columns(&self) -> Option<[String; 3]> {
+        let Columns { prompt, chosen, rejected } = self.columns.clone();
+        (self.benchmark.name == "pairs").then_some([prompt, chosen, rejected])
+    }
+
     /// Returns the comparisons in order.
     pub(super) fn items(&self) -> ComparisonReader<AllRows> {
         let Columns { prompt, chosen, rejected } = &self.columns;
@@ -72,11 +78,12 @@ impl BenchmarkData {
         let Self { rubric, rubric_column, .. } = self.clone();
         self.items().flatten().map(move |item| {
             let rubric = match (&rubric, &rubric_column, &item.source) {
-                (Some(json), ..) => Ok(json.clone()),
-                (_, Some(column), Some(row)) => read_rubric(row, column),
+                (Some(json), ..) => Ok(Some(json.clone())),
+                (_, Some(column), _) if column.is_empty() => Ok(None),
+                (_, Some(column), Some(row)) => read_rubric(row, column).map(Some),
                 _ => return item,
             };
-            ComparisonItem { rubric: rubric.map(Some), unread: item.unread - Part::Rubric.into(), ..item }
+            ComparisonItem { rubric, unread: item.unread - Part::Rubric.into(), ..item }
         })
     }
 

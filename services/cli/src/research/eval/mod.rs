@@ -50,6 +50,11 @@ fn evaluate_model(args: &Eval) -> Result<ExitCode> {
 
     let scores = score::block_on(scoring::score(args, &data, &survey))?;
     warn_of_rows(&scores.unscored, "have no score");
+    let truncated: usize = scores.scored.iter().map(|scored| scored.truncated).sum();
+    if truncated > 0 {
+        let limit = scores.header.max_length;
+        tracing::warn!("{truncated} conversations were truncated to {limit} tokens: see --max-length and --truncate");
+    }
 
     let evaluation = Evaluation {
         model: &scores.header.model,

@@ -18,6 +18,9 @@ pub(super) const SCORES_FILE: &str = "scores.jsonl";
 pub(super) struct Header {
     pub(super) benchmark: String,
     pub(super) data: Vec<InputFile>,
+    /// The columns of the prompt, the chosen and the rejected response. Older releases do not record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) columns: Option<[String; 3]>,
     /// Name of the model.
     pub(super) model: String,
     /// Digest of the judge; empty for a reward model.
@@ -160,6 +163,7 @@ impl Header {
     /// Returns true if the data is the same, even if the files have other names.
     pub(super) fn has_same_data(&self, other: &Self) -> bool {
         let hashes = self.data.iter().map(|file| &file.sha256);
-        hashes.eq(other.data.iter().map(|file| &file.sha256))
+        let has_other_columns = matches!((&self.columns, &other.columns), (Some(own), Some(other)) if own != other);
+        !has_other_columns && hashes.eq(other.data.iter().map(|file| &file.sha256))
     }
 }

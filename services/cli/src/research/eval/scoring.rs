@@ -63,6 +63,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     let header = Header {
         benchmark: data.benchmark.name.to_owned(),
         data: data_files,
+        columns: data.selected_columns(),
         model: hub_name.unwrap_or_else(|| model.name.clone()),
         judge: model.judge.clone(),
         rubric: args.rubric.json(),

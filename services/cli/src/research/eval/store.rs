@@ -86,6 +86,11 @@ impl OpenedStore {
             if header.has_same_data(stored) {
                 header.data.clone_from(&stored.data);
             }
+            if stored.columns.is_none() && header.columns.take().is_some() {
+                tracing::warn!(
+                    "an older assay did not record the columns of the existing scores: they must be the same"
+                );
+            }
             header.model.clone_from(&stored.model);
             if header.fingerprint.is_empty() {
                 header.fingerprint.clone_from(&stored.fingerprint);

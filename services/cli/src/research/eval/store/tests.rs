@@ -18,6 +18,7 @@ fn header(fingerprint: &str) -> Header {
         rubric_column: None,
         benchmark: "pairs".to_owned(),
         data: vec![input_file("rows.jsonl", "ab")],
+        columns: None,
         model: "m".to_owned(),
         judge: String::new(),
         fingerprint: fingerprint.to_owned(),
@@ -164,4 +165,17 @@ fn an_option_that_refuses_the_first_row_is_named_as_the_change() {
     let messages = prompt::MessageOptions { unread: Some(prompt::UnreadAction::Refuse), ..Default::default() };
     let refusing = Header { bos: "unspecified".to_owned(), messages, ..header("f") };
     assert_refused(begin(&folder_with_a_score(), refusing), "unread is \"refuse\"");
+}
+
+#[test]
+fn scores_of_other_columns_are_not_reused() {
+    let with_columns = |names: [&str; 3]| Header { columns: Some(names.map(str::to_owned)), ..header("f") };
+    let folder = tempfile::tempdir().unwrap();
+    begin(&folder, with_columns(["q", "a", "b"])).unwrap().add(comparison(1), "f").unwrap();
+
+    let error = begin(&folder, with_columns(["q", "b", "a"])).err().unwrap();
+    assert!(error.to_string().starts_with("columns is"), "{error}");
+    for folder in [folder, folder_with_a_score()] {
+        assert_eq!(begin(&folder, with_columns(["q", "a", "b"])).unwrap().scored.len(), 1);
+    }
 }

@@ -127,6 +127,29 @@ fn a_file_that_changes_ends_the_replica_with_an_error() {
 }
 
 #[test]
+fn a_server_outlives_the_files_of_its_former_version() {
+    let former = ModelFolder::copy_golden("qwen3");
+    let server = UpServer::start(former.path(), &["--weights-memory", "1.5MB"]);
+    let run =
+        |arguments: &[&str]| assay(&[arguments, &["--endpoint", &server.endpoint]].concat(), question().as_bytes());
+    let loaded = run(&["models", "load", "--promote", golden("qwen3").to_str().unwrap()]);
+    assert_eq!(loaded.status, Some(0), "{}", loaded.stderr);
+
+    run(&["models", "rollback"]);
+    fs::remove_file(former.path().join(WEIGHTS)).unwrap();
+    assert_ne!(run(&["score", "--timeout", "2s"]).status, Some(0));
+
+    assert_eq!(run(&["models", "promote", "2"]).status, Some(0));
+    assert_eq!(run(&["score"]).status, Some(0));
+}
+
+#[test]
+fn an_encoder_model_must_fit_whole() {
+    let refusal = score(&golden("encoders/roberta"), &["--weights-memory", "1kB"], question()).call;
+    assert!(refusal.stderr.contains("need at least"), "{}", refusal.stderr);
+}
+
+#[test]
 fn a_damaged_layer_on_disk_is_refused_at_the_start() {
     const TENSOR: &str = "model.layers.2.mlp.up_proj.weight";
     let folder = ModelFolder::copy_golden("qwen3");

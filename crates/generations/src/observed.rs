@@ -61,7 +61,8 @@ impl Observed {
             version.lacks_link |= matches!(replica.role, ReplicaRole::Dialing | ReplicaRole::Lost(_));
             version.replicas += 1;
             version.ready += u32::from(is_ready);
-            if version.fingerprint.is_empty() {
+            // a replica that stands by may have other weights
+            if version.fingerprint.is_empty() || matches!(replica.role, ReplicaRole::Ready) {
                 version.fingerprint = first_rank.version.fingerprint.to_string();
             }
 

@@ -274,6 +274,8 @@ impl Host {
         {
             match self.run_pinned(&source, options, port, &stop).await {
                 Err(Error::Content(_) | Error::OtherAdapter { .. } | Error::Files(_) | Error::WeightsMemory) => {}
+                // the files of a former version may be removed, and the other versions do not need them
+                Err(Error::UnreadableWeights(_)) if self.states.borrow().has_workers() => {}
                 ended => return ended,
             }
         }

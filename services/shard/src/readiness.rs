@@ -37,6 +37,11 @@ impl VersionStates {
         self.models.get(model).and_then(|model| model.versions.get(&generation)) == Some(&RankState::Serving)
     }
 
+    /// Returns true if any version of any model has a worker.
+    pub(crate) fn has_workers(&self) -> bool {
+        self.models.values().any(|model| !model.versions.is_empty())
+    }
+
     /// Takes note of what the record of a model asks for.
     pub(crate) fn follow(&mut self, model: &str, record: &ModelRecord) {
         let model = self.models.entry(model.to_owned()).or_default();

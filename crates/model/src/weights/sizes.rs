@@ -81,7 +81,7 @@ impl WeightSizes {
         world_size: usize,
     ) -> Result<Self> {
         if config.backbone.is_encoder() {
-            return Ok(Self { fixed_bytes: super::weight_bytes(config, files, compute, 1)?, ..Self::default() });
+            return Self::estimate(config, Dtype::F32, ranks, world_size);
         }
 
         let all_adapters = files.adapters.iter().map(adapter_bytes).sum::<Result<usize>>()?;

@@ -82,8 +82,10 @@ impl Budget {
         if self.permits_disk() && min_bytes <= room {
             return Ok(self.fill(models, smallest, room));
         }
-        // steps may be smaller than the headroom assumes
-        if whole_bytes <= available.min(max_bytes) {
+        // steps may be smaller than the headroom assumes, most of all those of a tiny model
+        let has_tried_disk = self.permits_disk() && min_bytes < whole_bytes;
+        let margin = if has_tried_disk { self.headroom_bytes.min(2 * whole_bytes) } else { 0 };
+        if whole_bytes <= available.saturating_sub(margin).min(max_bytes) {
             return Ok(whole);
         }
         Err(self.explain_refusal(whole_bytes, min_bytes.min(whole_bytes)))

@@ -70,3 +70,9 @@ fn auto_does_not_move_a_server_from_memory_to_disk() {
     let budget = Budget { held: sizes().usage(Residency::Whole), ..budget("auto", 20) };
     assert!(budget.divide(&[sizes()]).unwrap_err().contains("unload another version first"));
 }
+
+#[test]
+fn weights_that_leave_no_room_for_steps_are_refused() {
+    let budget = Budget { headroom_bytes: 60 * GB, ..budget("auto", 56) };
+    assert!(budget.divide(&[sizes()]).unwrap_err().contains("lower --max-batch-tokens"));
+}

@@ -251,6 +251,9 @@ impl Runner {
             let generation = version.generation;
             let fingerprint = &version.fingerprint;
             tracing::info!(model = &*self.model, generation, %fingerprint, "serving");
+            if previous.version.as_ref().is_some_and(|previous| previous.generation == generation) {
+                tracing::warn!(model = &*self.model, generation, "replicas with another fingerprint have taken over");
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Once;
 
-use prompt::{MessageOptions, Reasoning, Record as _, SystemMessage};
+use prompt::{MessageOptions, Reasoning, SystemMessage};
 use proto::v1;
 use records::Row;
 use serde::Deserialize;

@@ -25,7 +25,9 @@ OTHER_FIELDS = (
 LAYOUT_FIELDS = ("instruction", "query", "document", "context", "input", "output", "score", "step")
 MEDIA_FIELDS = ("images", "image", "videos", "audios")
 # each in order of precedence
-RUBRIC_FIELDS = ("rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions", "rubric_list")
+RUBRIC_FIELDS = (
+    "rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions", "rubric_list",
+)  # fmt: skip
 WEIGHT_FIELDS = (
     "weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights", "rubric_weights",
     "criteria_weights",

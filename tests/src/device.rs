@@ -37,7 +37,7 @@ fn invalid_device_and_dtype_flags_are_refused_with_the_valid_choices() {
         (&["--device", "cpu", "--dtype", "f16"], "a CPU computes in f32 or int16, not in f16"),
         (&["--device", "gpu"], "\"gpu\" is not a device, expected cpu, cuda, cuda:N or cuda:N,M,..."),
         (&["--device", "cuda:x"], "\"cuda:x\" is not a device"),
-        (&["--dtype", "f8"], "[possible values: f32, bf16, f16]"),
+        (&["--dtype", "f8"], "[possible values: f32, bf16, f16, int16]"),
         (&["--device", "cuda:0,1"], too_many_gpus),
     ] {
         for command in ["score", "inspect", "up", "shard"] {

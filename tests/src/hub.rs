@@ -324,8 +324,10 @@ fn python_and_assay_use_the_same_cache() {
     let Some(fetched) = python(&environment, &[&["fetch", REPO, &commit], &files[..]].concat()) else { return };
 
     let requests_before = hub.request_count();
-    assert_eq!(hub.score(&["--revision", &commit]).all_scores(), local_scores("gemma2-v5"));
-    assert_eq!(hub.request_count(), requests_before, "a commit that Python has fetched needs no hub");
+    for _ in 0..2 {
+        assert_eq!(hub.score(&["--revision", &commit]).all_scores(), local_scores("gemma2-v5"));
+        assert_eq!(hub.request_count(), requests_before + 1, "only the list of the commit's files is fetched, once");
+    }
 
     // The other way round, with a hub that refuses every request.
     let commit = hub.publish("qwen3", "main");

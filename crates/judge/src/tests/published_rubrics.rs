@@ -82,7 +82,7 @@ fn an_ambiguous_rubric_names_the_setting_that_settles_it() {
         (json!("1. Poor: a\n2. Good: b"), "lines", "'criteria'", json!(["Poor: a", "Good: b"])),
         (json!("- a (2 points)\n- b"), "lines", "'criteria'", weighted(2.0, 1.0)),
         (json!([{"text": "a", "is_penalty": true}]), "fields.\"is_penalty\"", "'ignored'", json!(["a"])),
-        (json!("- N (78%)\n- O (21%)"), "lines", "'criteria'", json!(["N (78%)", "O (21%)"])),
+        (json!("- N (78%)\n- O (21%)"), "lines", "'criteria'", json!([{"text": "N (78%)"}, {"text": "O (21%)"}])),
         (json!([{"text": "a", "category": "Pitfall"}]), "fields.\"category\"", "'ignored'", json!(["a"])),
         (json!([{"claim": "a"}]), "fields.\"claim\"", "'text'", json!(["a"])),
         (json!([{"text": "a", "type": "pitfall"}]), "fields.type", "'ignored'", json!(["a"])),

@@ -136,11 +136,8 @@ bench-judges: deps ## measure how well three small models judge, with two wordin
 
 bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
-	export BENCH_RESULTS="$(CURDIR)/target/bench.jsonl"; mkdir -p target; : >"$$BENCH_RESULTS"; \
+	scripts/bench-peers.sh "$$binary"; \
 	scripts/stage.sh "forward pass, assay score" $(BENCH) --bench score; \
-	scripts/stage.sh "other programs" "$${PYTHON:-python3}" tests/benches/score/peers.py --assay "$$binary"; \
-	scripts/stage.sh "a rubric" "$${PYTHON:-python3}" tests/benches/score/rubric.py --assay "$$binary"; \
-	scripts/stage.sh "an encoder model" "$${PYTHON:-python3}" scripts/bench-encoder.py "$$binary"; \
 	scripts/stage.sh "a simulated cluster" \
 		$(BENCH) --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \
 	scripts/stage.sh decontamination $(BENCH) --bench decontaminate; \

@@ -57,20 +57,6 @@ pub fn write(folder: &Path) -> Result<RandomCheckpoint> {
     write_checkpoint(folder, &config)
 }
 
-/// Writes a Llama of the same size to `folder`.
-///
-/// # Errors
-/// If the folder cannot be written.
-pub fn write_llama(folder: &Path) -> Result<RandomCheckpoint> {
-    let config = json!({
-        "architectures": ["LlamaForSequenceClassification"], "model_type": "llama", "id2label": {"0": "LABEL_0"},
-        "hidden_size": HIDDEN, "num_hidden_layers": LAYERS, "num_attention_heads": HEADS, "vocab_size": VOCAB,
-        "num_key_value_heads": KV_HEADS, "head_dim": HEAD_DIM, "intermediate_size": INTERMEDIATE, "rms_norm_eps": 1e-6,
-        "max_position_embeddings": 8192, "pad_token_id": 0, "hidden_act": "silu", "rope_theta": 500_000.0,
-    });
-    write_checkpoint(folder, &config)
-}
-
 fn write_checkpoint(folder: &Path, config: &Value) -> Result<RandomCheckpoint> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join("config.json");

@@ -6,21 +6,18 @@
 //!   conditions. Its speed is reported as a share of that peak.
 //! - The cost of adapters beside their base is measured, and the speed of small steps with weights of 16 bits.
 //! - The command's start-up time and memory are measured.
-//! - Prefixes that return in later calls are scored with and without the prefix cache, and by vLLM if `VLLM` names it.
 //!
-//! `peers.py` compares the command with other programs.
+//! `scripts/bench-peers.sh` compares the command with other programs.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
-    clippy::disallowed_methods,
-    reason = "a benchmark prints its results, stops at the first error, and reads VLLM from the environment"
+    reason = "a benchmark prints its results, and stops at the first error"
 )]
 
 mod adapters;
 mod command;
 mod formats;
 mod forward;
-mod reuse;
 mod workload;
 
 use tests::random_model;
@@ -42,5 +39,4 @@ fn main() {
     adapters::bench(&model, &workloads[workload::RAGGED], &folder.path().join("adapters"));
     formats::bench(&model, &folder.path().join("formats"));
     command::bench(&model, &workloads, &folder.path().join("work"));
-    reuse::bench(&folder.path().join("llama"));
 }

@@ -96,7 +96,7 @@ def start_programs(args: argparse.Namespace, folder: Path, stack: contextlib.Exi
     if "onnx" in args.peers and is_installed(["onnx", "onnxruntime"]):
         import onnx_runtime
 
-        for name, int8 in [("ONNX Runtime", False), ("ONNX Runtime int8", True)]:
+        for name, int8 in [("ONNX Runtime, f32", False), ("ONNX Runtime, int8", True)]:
             programs[name] = {"fused operators": onnx_runtime.scorer(model, folder, args.threads, int8)}
     if "llama.cpp" in args.peers and is_installed(["gguf"], "llama-server"):
         import llama_server
@@ -150,7 +150,8 @@ def report(title: str, results: dict[str, Runs]) -> None:
         for dtype in DTYPES:
             ours = results[f"Assay {dtype}"].rates
             line += f"{median_ratio(ours, runs.rates):>14.2f}"
-            if not name.startswith("Assay"):
+            # bf16 is there for its error: most processors have no instructions for it
+            if not name.startswith("Assay") and not name.endswith("bf16"):
                 record(title, dtype, name, ours, runs.rates)
         print(f"{line}  {runs.configuration}", flush=True)
 

@@ -1,6 +1,6 @@
 """Measure prefixes that return in later calls, for `make bench`.
 
-    python3 reuse.py --assay target/dist/assay --model FOLDER [--vllm PATH/TO/vllm]
+    python3 reuse.py --assay target/dist/assay [--vllm PATH/TO/vllm]
 
 Assay with its prefix cache, Assay without it, and vLLM get the same token ids at /classify. They take turns for each
 workload, and the median ratio of the rounds counts. Each round has new tokens.
@@ -18,6 +18,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 from results import record
 
@@ -187,13 +188,13 @@ def report(rates: Rates, servers: list[str]) -> None:
 
     if VLLM in servers:
         for workload in WORKLOADS:
-            record(f"Llama, {workload}", "f32", VLLM, rates[workload, CACHED], rates[workload, VLLM])
+            record(f"Llama with cache, {workload}", "f32", VLLM, rates[workload, CACHED], rates[workload, VLLM])
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--assay", required=True)
-    parser.add_argument("--model", required=True)
+    parser.add_argument("--model", help="a folder; by default a Llama with random weights")
     parser.add_argument("--vllm")
     parser.add_argument("--threads", default="2")
     parser.add_argument("--rounds", type=int, default=3)
@@ -201,6 +202,11 @@ def main() -> None:
 
     random.seed(1)
     with contextlib.ExitStack() as stack:
+        if not args.model:
+            import hugging_face
+
+            args.model = stack.enter_context(tempfile.TemporaryDirectory())
+            hugging_face.write_model("Llama", Path(args.model))
         urls = start_servers(args, stack)
         report(measure(urls, args.rounds), list(urls))
 

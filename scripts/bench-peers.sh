@@ -1,0 +1,26 @@
+#!/usr/bin/env bash
+# Compare a binary with all installed peers, and write the results to target/bench.jsonl: the first part of `make bench`.
+#
+#     scripts/bench-peers.sh BINARY
+#
+# $PYTHON needs torch and transformers, and uses onnx, onnxruntime, gguf and llama-server if they are there.
+# $VLLM names the command of vLLM's build for CPUs.
+set -euo pipefail
+
+binary=${1:?name the binary of assay}
+python=${PYTHON:-python3}
+stage=scripts/stage.sh
+
+export BENCH_RESULTS=$PWD/target/bench.jsonl
+mkdir -p target
+: >"$BENCH_RESULTS"
+
+if ! "$python" -c 'import torch, transformers' 2>/dev/null; then
+    echo "$python lacks torch or transformers: no comparison with other programs" >&2
+    exit 0
+fi
+
+$stage "prefixes that return" "$python" tests/benches/score/reuse.py --assay "$binary" ${VLLM:+--vllm "$VLLM"}
+$stage "a rubric" "$python" tests/benches/score/rubric.py --assay "$binary"
+$stage "an encoder model" "$python" scripts/bench-encoder.py "$binary"
+$stage "conversations and groups" "$python" tests/benches/score/peers.py --assay "$binary"

@@ -12,6 +12,11 @@ pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 pub(crate) const REASONING_TAGS: [[&str; 2]; 4] =
     [["<think>", "</think>"], ["[THINK]", "[/THINK]"], ["<seed:think>", "</seed:think>"], ["<thought>", "</thought>"]];
 
+/// The channel in which gpt-oss reasons, and the text around its messages.
+const ANALYSIS_CHANNEL: &str = "analysis";
+const ANALYSIS_TAGS: [&str; 2] =
+    ["<|channel|>analysis<|message|>", "<|end|><|start|>assistant<|channel|>final<|message|>"];
+
 /// Returns the input without reasoning. Token ids stay as they are.
 ///
 /// # Errors
@@ -32,7 +37,7 @@ pub(crate) fn drop_reasoning(input: &Input) -> Result<Input, ItemError> {
 }
 
 fn has_tags(text: &str) -> bool {
-    REASONING_TAGS.as_flattened().iter().any(|tag| text.contains(tag))
+    REASONING_TAGS.as_flattened().iter().chain(&ANALYSIS_TAGS).any(|tag| text.contains(tag))
 }
 
 /// Returns a message without reasoning. Other roles keep their tags: a prompt may ask for them.
@@ -42,6 +47,9 @@ fn drop_from_message(message: &Message) -> Message {
     }
 
     let message = message.clone().without_fields(&REASONING_FIELDS).without_fields(&[OMITTED_REASONING]);
+    if message.fields().get("channel").is_some_and(|channel| channel == ANALYSIS_CHANNEL) {
+        return message.with_text(String::new());
+    }
     if !has_tags(message.text()) {
         return message;
     }
@@ -50,7 +58,10 @@ fn drop_from_message(message: &Message) -> Message {
 }
 
 fn drop_from_text(text: &str) -> String {
-    REASONING_TAGS.iter().fold(text.to_owned(), |text, [open, close]| drop_blocks(&text, open, close))
+    REASONING_TAGS
+        .iter()
+        .chain([&ANALYSIS_TAGS])
+        .fold(text.to_owned(), |text, [open, close]| drop_blocks(&text, open, close))
 }
 
 /// Removes the blocks between two tags, and the whitespace between them and the start of the answer.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import numbers
-from collections.abc import Iterable, Mapping, Sized
+from collections.abc import Iterable, Iterator, Mapping, Sized
 from typing import Any
 
 # A test compares these names with the gateway's. Letter case does not count.
@@ -66,7 +66,7 @@ def media_flags(columns: Mapping[Any, Any]) -> dict[str, bool]:
 
 def rubric_columns(columns: Mapping[Any, Any]) -> dict[str, Any]:
     """Returns the rubrics of a row and their weights. The first is named `rubric`, which older gateways read too."""
-    for source in [columns, *map(_as_mapping, select(columns, RUBRIC_HOLDERS).values())]:
+    for source in _with_holders(columns, depth=2):
         if rubrics := [rubric for rubric in select(source, RUBRIC_FIELDS).values() if not _is_empty(rubric)]:
             return dict(zip(RUBRIC_FIELDS, rubrics, strict=False)) | select(source, WEIGHT_FIELDS)
     return select(columns, RUBRIC_FIELDS)
@@ -74,10 +74,18 @@ def rubric_columns(columns: Mapping[Any, Any]) -> dict[str, Any]:
 
 def find_column(columns: Mapping[Any, Any], name: str) -> Any:
     """Returns the value of a column, or of that field in an object such as `metadata`; None if there is none."""
-    for source in [columns, *map(_as_mapping, select(columns, RUBRIC_HOLDERS).values())]:
+    for source in _with_holders(columns, depth=1):
         if not is_missing(source.get(name)):
             return source[name]
     return None
+
+
+def _with_holders(columns: Mapping[Any, Any], depth: int) -> Iterator[Mapping[Any, Any]]:
+    """Yields a row, and then its objects such as `metadata`, down to a number of levels."""
+    yield columns
+    if depth:
+        for holder in select(columns, RUBRIC_HOLDERS).values():
+            yield from _with_holders(_as_mapping(holder), depth - 1)
 
 
 def _is_empty(value: object) -> bool:

@@ -112,7 +112,12 @@ impl Comparison {
                 return Err(columns.missing(name));
             }
             chosen = conversations.len();
-            for conversation in parse_conversations(columns.column(name), columns.take(name)?, prompt.as_ref())? {
+
+            let value = columns.take(name)?;
+            if let Some(responses) = value.as_array().filter(|_| !value[0].is_object()) {
+                columns.check_copies(chosen + responses.len())?;
+            }
+            for conversation in parse_conversations(columns.column(name), value, prompt.as_ref())? {
                 check(columns.column(name), &conversation)?;
                 conversations.push(conversation);
             }

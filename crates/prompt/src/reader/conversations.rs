@@ -252,6 +252,11 @@ impl<R: Record> RowColumns<'_, R> {
             return Err(prompt.err().unwrap_or_else(|| ItemErrorKind::NoResponses.into()));
         }
 
+        if let Ok(prompt) = &prompt {
+            let needs_copy = |value: &&Value| value.as_str().is_none_or(|text| prompt.is_copied_for(text));
+            self.check_copies(values.iter().filter(needs_copy).count())?;
+        }
+
         let mut responses = Vec::new();
         let mut failures = Vec::new();
         for (index, value) in values.into_iter().enumerate() {

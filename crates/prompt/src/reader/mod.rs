@@ -11,12 +11,14 @@
 //! | `row_prompt`, `group`, `rollout`, `preamble` | join the columns of a conversation |
 //! | `messages`, `block`, `tools`, `variables` | messages, the blocks in them, and the other values for the template |
 //! | `rubric`, `placeholders` | find the criteria for a judge, and the other columns that it reads |
+//! | `copies` | bounds the copies of a prompt |
 //! | `leftovers` | names the columns that did not become a part of the conversations |
 
 mod block;
 mod column;
 mod comparison;
 mod conversations;
+mod copies;
 mod group;
 mod leftovers;
 mod messages;

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::block::read_text;
 use super::column::{RowColumns, row_error};
+use super::copies::check_copies;
 use super::messages::{decode_messages, is_message};
 use super::names::PROMPT_END;
 use super::row::Record;
@@ -22,6 +23,9 @@ struct RenderedPrompt {
     /// The text with which it begins the assistant's turn, such as `<think>`.
     prefill: String,
 }
+
+/// Maximum size of a prefill whose copies do not count.
+const MAX_SHORT_PREFILL_BYTES: usize = 128;
 
 // === impl RowPrompt ===
 
@@ -71,11 +75,24 @@ impl RowPrompt {
         Ok(Self { messages, rendered: Some(RenderedPrompt { text, prefill }) })
     }
 
+    /// True if a response that is text needs a copy of the prompt, or of a long part of it.
+    pub(super) fn is_copied_for(&self, response: &str) -> bool {
+        self.may_have_turns(response)
+            || self.rendered.as_ref().is_some_and(|prompt| prompt.prefill.len() > MAX_SHORT_PREFILL_BYTES)
+    }
+
+    /// True if a response to a rendered prompt has the markers of further turns.
+    fn may_have_turns(&self, response: &str) -> bool {
+        self.rendered.is_some() && template_marker(response).is_some()
+    }
+
     /// Returns the whole conversation, if a response continues the rendered prompt with several turns.
     pub(super) fn episode(&self, response: &str) -> Option<Vec<Message>> {
-        let prompt = &self.rendered.as_ref()?.text;
-        template_marker(response)?;
+        if !self.may_have_turns(response) {
+            return None;
+        }
 
+        let prompt = &self.rendered.as_ref()?.text;
         let (_, messages) = parse_rendered(&[prompt, response].concat()).ok()?;
         let is_episode = messages.len() > self.messages.len() + 1 && messages.last()?.role() == Role::Assistant;
         is_episode.then_some(messages)
@@ -123,9 +140,17 @@ impl Input {
     /// Reads a prompt and its responses as a group.
     ///
     /// # Errors
-    /// If the prompt is rendered by an unknown template.
+    /// If the prompt is rendered by an unknown template, or a response continues it with several turns.
     pub fn from_texts(prompt: String, responses: Vec<String>) -> Result<Self, ItemError> {
-        Ok(RowPrompt::parse("the prompt", Value::String(prompt))?.into_group(responses))
+        let prompt_bytes = prompt.len();
+        let prompt = RowPrompt::parse("the prompt", Value::String(prompt))?;
+
+        let copies = responses.iter().filter(|response| prompt.is_copied_for(response)).count();
+        check_copies(copies, prompt_bytes, responses.iter().map(String::len).sum())?;
+        if let Some(index) = responses.iter().position(|response| prompt.episode(response).is_some()) {
+            return Err(row_error(format!("response {index} has several turns: send its conversation as messages")));
+        }
+        Ok(prompt.into_group(responses))
     }
 
     /// Reads the responses to messages as a group.

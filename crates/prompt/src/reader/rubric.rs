@@ -8,15 +8,25 @@ use super::row::{JsonRow, Record};
 use super::tools::parse_nested;
 use crate::{ItemError, ItemErrorKind};
 
+/// Maximum number of objects around a rubric, as in `reward_model.ground_truth.rubric`.
+const MAX_HOLDER_DEPTH: usize = 2;
+
 /// Returns the JSON text of the rubric among the fields of an object, which may be JSON inside a string.
 ///
 /// # Errors
 /// If weights beside the rubric do not fit its criteria.
 pub fn find_rubric(json: &str) -> Result<Option<String>, ItemError> {
+    find_in_object(json, MAX_HOLDER_DEPTH)
+}
+
+/// Looks at the fields of an object, and then into its [`RUBRIC_HOLDERS`], down to a number of levels.
+fn find_in_object(json: &str, depth: usize) -> Result<Option<String>, ItemError> {
     let nested = if json.starts_with("\"{") { serde_json::from_str::<String>(json).ok() } else { None };
-    match JsonRow::parse(nested.as_deref().unwrap_or(json).as_bytes()) {
-        Ok(fields) => read_own_rubric(&RowColumns::new(&fields, &ColumnNames::default())),
-        Err(_) => Ok(None),
+    let Ok(fields) = JsonRow::parse(nested.as_deref().unwrap_or(json).as_bytes()) else { return Ok(None) };
+
+    match read_own_rubric(&RowColumns::new(&fields, &ColumnNames::default()))? {
+        None if depth > 1 => find_in_holders(&fields, depth - 1),
+        rubric => Ok(rubric),
     }
 }
 
@@ -42,10 +52,13 @@ pub(super) fn read_rubric(columns: &RowColumns<'_, impl Record>) -> Result<Optio
     if rubric.is_some() || columns.names.has(RUBRIC_FIELD) {
         return columns.check_named(RUBRIC_FIELD).map(|()| rubric);
     }
+    find_in_holders(columns.row, MAX_HOLDER_DEPTH)
+}
 
+fn find_in_holders(row: &impl Record, depth: usize) -> Result<Option<String>, ItemError> {
     for holder in RUBRIC_HOLDERS {
-        if let Some(json) = present_json(columns.row, holder)
-            && let Some(rubric) = find_rubric(json)?
+        if let Some(json) = present_json(row, holder)
+            && let Some(rubric) = find_in_object(json, depth)?
         {
             return Ok(Some(rubric));
         }

@@ -320,3 +320,26 @@ fn a_column_of_another_layout_is_read_or_named() {
         assert_eq!(read(&json!({"prompt": "q", "response": "a", column: "b"})).unread, Part::SecondText.into());
     }
 }
+
+#[test]
+fn a_rubric_is_found_inside_two_objects() {
+    let row = json!({"prompt": "q", "response": "a", "reward_model": {"ground_truth": {"rubrics": ["b"]}}});
+    assert_eq!(read(&row).rubric, Ok(Some(r#"["b"]"#.to_owned())));
+}
+
+#[test]
+fn the_copies_of_a_prompt_are_bounded() {
+    let long = "a".repeat(100_000);
+    let rows = |count: usize| {
+        [
+            json!({"prompt": long, "responses": vec![turn("assistant", "b"); count]}),
+            json!({"system": long, "prompt": "q", "responses": vec![turn("assistant", "b"); count]}),
+            json!({"prompt": long, "chosen": "a", "rejected": vec!["b"; count - 1]}),
+            json!({"prompt": format!("user\nq\nassistant\n{long}"), "responses": vec!["b"; count]}),
+        ]
+    };
+    for (accepted, refused) in rows(64).iter().zip(&rows(1000)) {
+        assert_eq!(read(accepted).failures, vec![None; 64]);
+        assert!(read(refused).failures[0].as_ref().unwrap().to_string().contains("each need a copy"));
+    }
+}

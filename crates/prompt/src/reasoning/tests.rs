@@ -44,3 +44,10 @@ fn a_rendered_text_with_reasoning_is_refused() {
     assert_eq!(drop_reasoning(&empty_block), Ok(empty_block));
     assert_eq!(drop_reasoning(&Input::Text("<think>a".to_owned())), Err(ItemErrorKind::RenderedReasoning.into()));
 }
+
+#[test]
+fn the_reasoning_of_every_known_template_is_dropped() {
+    for [open, close] in REASONING_TAGS.into_iter().chain([ANALYSIS_TAGS]) {
+        assert_eq!(drop_from_text(&format!("{open}a{close}b")), "b");
+    }
+}

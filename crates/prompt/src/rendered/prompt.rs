@@ -56,7 +56,10 @@ pub(crate) fn parse_rendered_prompt(prompt: &str) -> Result<Option<Vec<Message>>
 /// Parses turns such as `User: 2 + 2?\nAssistant:`, if the last one is open.
 fn parse_plain_prompt(text: &str) -> Option<Vec<Message>> {
     let question = find_plain_template(text)?.question;
-    let turns = text[question.len()..].trim_end().strip_suffix("\nAssistant:")?;
+    let (turns, prefill) = text[question.len()..].rsplit_once("\nAssistant:")?;
+    if !["", "<think>"].contains(&prefill.trim()) {
+        return None;
+    }
 
     let mut messages = Vec::new();
     for exchange in turns.split(&format!("\n{question}")) {
@@ -65,7 +68,7 @@ fn parse_plain_prompt(text: &str) -> Option<Vec<Message>> {
             messages.push(Message::new(role, content.trim_end_matches('\n')));
         }
     }
-    messages.push(Message::new(Role::Assistant, ""));
+    messages.push(Message::new(Role::Assistant, prefill.trim_start()));
     Some(messages)
 }
 

@@ -36,7 +36,11 @@ fn a_rendered_prompt_becomes_its_messages() {
 
 #[test]
 fn a_response_continues_the_turn_that_the_prompt_begins() {
-    for prompt in ["<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n<think>\n", "user\na\nassistant\n<think>\n"] {
+    for prompt in [
+        "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n<think>\n",
+        "user\na\nassistant\n<think>\n",
+        "User: a\nAssistant: <think>\n",
+    ] {
         let turns = conversation(prompt, "b</think>c<|im_end|>\n<|endoftext|>").unwrap();
         assert_eq!(turns, ["user: a", "assistant: <think>\nb</think>c"]);
     }

@@ -74,7 +74,7 @@ def test_the_columns_of_logged_rollouts_are_sent(gateway: Gateway, connect: Conn
     rows = [logged | {"advantage": 1}, dumped | {"gts": "4"}, answered | dumped | {"completion": object()}]
     list(connect(gateway.url).score_many(rows))
     # the gateway names a leftover `input` as unread
-    assert gateway.calls[0]["items"] == [logged, dumped, answered | {"input": dumped["input"]}]
+    assert gateway.calls[0]["items"] == [logged, dumped, answered | {"input": dumped["input"], "output": "4"}]
 
 
 def test_the_client_knows_the_columns_of_the_gateway() -> None:

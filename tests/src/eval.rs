@@ -90,7 +90,8 @@ fn pair_judgements_match_hugging_face() {
     let up = UpServer::start(&golden("gemma2-v4"), &[]);
 
     let call = eval(&["rewardbench", rows.to_str().unwrap(), "--endpoint", &up.endpoint, "--output", output]);
-    assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
+    let warning = " WARN 3 conversations were truncated to 2048 tokens: see --max-length and --truncate\n";
+    assert_eq!((call.status, call.stderr.as_str()), (Some(0), warning));
 
     let read = |path: &Path| -> Vec<Row> { Rows::open(path).unwrap().map(|row| row.unwrap().unwrap()).collect() };
     let pairs =

@@ -55,6 +55,9 @@ impl FileHasher {
 
         if is_large {
             tracing::info!(file = %path.display(), bytes = stamp.size, "hashing");
+            // A write through a memory mapping changes the stamp only if its page is clean. Read-only file systems may
+            // refuse this, and have no such writes.
+            let _ = file.sync_data();
         }
         let name = path.file_name().unwrap_or_default().display();
         let progress = byte_progress(self.progress && is_large, stamp.size).with_message(format!("hashing {name}"));

@@ -69,11 +69,17 @@ impl FileHasher {
             return Err(Error::StillWritten(path.to_owned()));
         }
         let hash = hashed.map_err(Error::io(path))?;
-        if is_settled {
+        if is_settled && !is_on_tmpfs(&file) {
             entry.write(hash);
         }
         Ok(hash)
     }
+}
+
+/// True for a file on tmpfs, whose stamp proves nothing: a write through a memory mapping need not change it.
+fn is_on_tmpfs(file: &File) -> bool {
+    // TMPFS_MAGIC of statfs(2)
+    rustix::fs::fstatfs(file).is_ok_and(|system| system.f_type == 0x0102_1994)
 }
 
 /// Hashes a file of this size. Each thread reads consecutive blocks, and their number does not change the result.

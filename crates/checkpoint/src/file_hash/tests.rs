@@ -17,7 +17,8 @@ const SIZE: u64 = MIN_LARGE_FILE_BYTES + 3;
 
 impl LargeFile {
     fn new() -> Self {
-        let folder = TempDir::new().unwrap();
+        // the usual folder may be on tmpfs, whose hashes are not stored
+        let folder = TempDir::new_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let file = File::create_new(folder.path().join("weights")).unwrap();
         file.set_len(SIZE).unwrap();
         while !ChangeStamp::of_file(&file).unwrap().is_settled() {

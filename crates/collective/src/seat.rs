@@ -33,9 +33,11 @@ impl Seat {
         Self { rank, world_size, current: Mutex::new(None) }
     }
 
-    /// Joins a collective and leaves the previous one.
+    /// Leaves the current collective, and joins another.
     pub fn join(&self, collective: Arc<dyn Collective>) {
         debug_assert_eq!((self.rank, self.world_size), (collective.rank(), collective.world_size()), "another seat");
+        // first, so that no new communicator works beside one that is still ending
+        self.leave();
         let previous = self.lock().replace(Arc::new(SeatedCollective::new(collective)));
         // without holding the lock, because ending a communicator takes time and would block other callers
         if let Some(previous) = previous {

@@ -10,6 +10,7 @@
 //   FAKE_NCCL_FORMING      milliseconds to form a communicator after all ranks have joined (0)
 //   FAKE_NCCL_HANG         if 1, every operation is enqueued without an error and then hangs on the GPU until its
 //                          communicator is aborted, from the first transfer on
+//   FAKE_NCCL_ABORTING     milliseconds for which a communicator goes on working within ncclCommAbort (0)
 //   FAKE_NCCL_ABORT_HANGS  if 1, ncclCommAbort never returns
 //   FAKE_NCCL_INIT_ERROR   an error code, such as 2, with which forming every communicator fails, for ever.
 //                          ncclGetLastError then says "the fake cannot connect its ranks"
@@ -357,6 +358,7 @@ int ncclCommDestroy(void* handle) {
 // Ends all operations of the communicator, current and future ones. The contents of their buffers are undefined.
 int ncclCommAbort(void* handle) {
     while (variable("FAKE_NCCL_ABORT_HANGS")) std::this_thread::sleep_for(std::chrono::seconds(1));
+    std::this_thread::sleep_for(std::chrono::milliseconds(variable("FAKE_NCCL_ABORTING")));
     const auto comm = comms().remove(handle);
     if (!comm) REFUSE(INVALID_ARGUMENT, "no such communicator");
     log("abort");

@@ -98,8 +98,15 @@ impl NcclCounts {
 /// Runs the body of a test on a machine with five GPUs. The test fails if it leaves a communicator behind.
 #[track_caller]
 fn with_gpus(body: impl FnOnce()) {
+    with_slow_aborts(0, body);
+}
+
+/// Does the same with an NCCL that takes this long for an abort.
+#[track_caller]
+fn with_slow_aborts(milliseconds: u32, body: impl FnOnce()) {
     let folder = tempfile::tempdir().unwrap();
-    Machine::with_gpus(5).set(LOG_VARIABLE, folder.path().join("log").display()).run(body);
+    let machine = Machine::with_gpus(5).set("FAKE_NCCL_ABORTING", milliseconds);
+    machine.set(LOG_VARIABLE, folder.path().join("log").display()).run(body);
 }
 
 fn form(control: &dyn Collective, timeout: Duration) -> Result<Nccl, Error> {
@@ -281,6 +288,20 @@ fn an_abort_frees_a_rank_that_waits_for_another() {
                 thread::sleep(Duration::from_millis(50));
                 nccl.abort();
                 assert!(matches!(waiting.join().unwrap(), Err(Error::RankLeft { rank: 0 })));
+            });
+        });
+    });
+}
+
+/// NCCL may use the buffers of an operation until the abort is complete.
+#[test]
+fn an_operation_fails_only_after_a_slow_abort_is_complete() {
+    with_slow_aborts(200, || {
+        with_idle_peer(TEST_TIMEOUT, |gpu, nccl| {
+            thread::scope(|scope| {
+                scope.spawn(|| nccl.abort());
+                assert!(gpu.exchange(nccl).is_err());
+                assert_eq!(NcclCounts::read().aborted, 1);
             });
         });
     });
@@ -468,7 +489,7 @@ fn an_error_of_forming_ends_the_collective_of_all_seats() {
 
 #[test]
 fn seats_that_are_taken_and_left_at_any_time_leak_nothing() {
-    with_gpus(|| {
+    with_slow_aborts(3, || {
         let seats = two_seats();
         let is_stopped = AtomicBool::new(false);
         let compute = |seat: &Seat| {

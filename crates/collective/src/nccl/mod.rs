@@ -73,7 +73,7 @@ pub struct Nccl {
     world_size: usize,
     timeout: Duration,
     calls: RankCalls,
-    /// None after an abort. The lock is held for one call of NCCL at a time, which never blocks.
+    /// None after an abort. The lock is held for one call of NCCL at a time, which never waits for other ranks.
     comm: Mutex<Option<Comm>>,
 }
 
@@ -217,8 +217,10 @@ impl Nccl {
     /// Aborts the communicator. May be called on any thread. Pending and later operations of this rank end with an
     /// error. Other ranks must abort their communicators themselves.
     pub fn abort(&self) {
-        let comm = self.lock().take();
-        if let Some(comm) = comm {
+        // Until NCCL returns, it may still enqueue a pending operation. The lock keeps that operation from failing
+        // earlier, because its caller then frees the buffers.
+        let mut locked = self.lock();
+        if let Some(comm) = locked.take() {
             self.calls.abort(comm);
         }
     }

@@ -126,6 +126,30 @@ fn a_file_that_changes_ends_the_replica_with_an_error() {
     }
 }
 
+/// A write to a mapped page that is already dirty keeps the file's time of change.
+#[test]
+#[expect(unsafe_code, reason = "maps a file")]
+fn a_write_through_a_memory_mapping_is_an_error() {
+    for (tensor, ranks) in [("model.embed_tokens.weight", 1), ("model.layers.2.mlp.down_proj.weight", 2)] {
+        let folder = ModelFolder::copy_golden("qwen3");
+        let file = File::options().read(true).write(true).open(folder.path().join(WEIGHTS)).unwrap();
+        // SAFETY: nothing else writes this copy
+        let mut mapping = unsafe { memmap2::MmapMut::map_mut(&file) }.unwrap();
+        let (header_bytes, header) = safetensors::SafeTensors::read_metadata(&mapping).unwrap();
+        let position = size_of::<u64>() + header_bytes + header.info(tensor).unwrap().data_offsets.0;
+
+        mapping[position] ^= 1;
+        let replica = load(folder.path(), ranks, READING_AHEAD);
+        replica::scores(&replica, &sequences());
+        mapping[position] ^= 1;
+
+        // the first step had no token 0
+        assert!(replica.run(replica::step(&[[0, 7].into()])).is_err(), "{tensor}");
+        let error = replica.ranks.check().unwrap_err().to_string();
+        assert!(error.contains("has changed"), "{error}");
+    }
+}
+
 #[test]
 fn a_server_outlives_the_files_of_its_former_version() {
     let former = ModelFolder::copy_golden("qwen3");

@@ -10,7 +10,7 @@ use anyhow::Result;
 use architecture::{Config, ModelShard};
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// The width of the residual stream.
 pub const HIDDEN: usize = 1024;
@@ -54,10 +54,7 @@ pub fn write(folder: &Path) -> Result<RandomCheckpoint> {
         "max_position_embeddings": 8192, "sliding_window": 4096, "query_pre_attn_scalar": 144, "pad_token_id": 0,
         "attn_logit_softcapping": 50.0, "final_logit_softcapping": 30.0, "hidden_activation": "gelu_pytorch_tanh",
     });
-    write_checkpoint(folder, &config)
-}
 
-fn write_checkpoint(folder: &Path, config: &Value) -> Result<RandomCheckpoint> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join("config.json");
     let text = config.to_string();

@@ -153,6 +153,7 @@ const UNSAFE_IS_FOR: &[&str] = &[
     "crates/model/src/ops/int16/instructions.rs",
     "crates/model/src/ops/prefetch.rs",
     "services/cli/src/main.rs",
+    "tests/src/disk.rs",
     "tests/src/gpu/nccl.rs",
 ];
 

@@ -19,7 +19,7 @@ use crate::Error;
 use crate::progress::byte_progress;
 use crate::stamps::ChangeStamp;
 
-/// Hashes files, and reads one again only if it may have changed.
+/// Hashes files, and reads a large one again only if it may have changed.
 #[derive(Debug, Clone, Default)]
 pub struct FileHasher {
     /// The folder that keeps the hashes of large files for later processes. It need not be writable.
@@ -48,8 +48,8 @@ impl FileHasher {
         let is_settled = stamp.is_settled();
         let is_large = stamp.size >= MIN_LARGE_FILE_BYTES;
 
-        let entry = HashEntry::new(path, stamp, if is_large { self.store.as_deref() } else { None });
-        if let Some(hash) = entry.read() {
+        let entry = HashEntry::new(path, stamp, self.store.as_deref());
+        if is_large && let Some(hash) = entry.read() {
             return Ok(hash);
         }
 
@@ -69,7 +69,7 @@ impl FileHasher {
             return Err(Error::StillWritten(path.to_owned()));
         }
         let hash = hashed.map_err(Error::io(path))?;
-        if is_settled && !is_on_tmpfs(&file) {
+        if is_large && is_settled && !is_on_tmpfs(&file) {
             entry.write(hash);
         }
         Ok(hash)

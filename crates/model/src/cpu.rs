@@ -96,6 +96,12 @@ impl CpuModel {
             return Ok(Self { progress, ..Self::load(&loader, &all)? });
         };
 
+        // the canary's step at the start is the first read of the layers and of the head
+        files.weights.compare_reads();
+        for weights in &files.adapted {
+            weights.compare_reads();
+        }
+
         let disk_layers = Some(DiskLayers::open(Arc::clone(files), layers, reads_ahead)?);
         let head = match files.shard.config.output {
             Output::Score | Output::Features => CpuHead::Scores(loader.heads()?),

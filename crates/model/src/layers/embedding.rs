@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use architecture::MatrixSlice;
 use collective::Activations;
+use rayon::prelude::*;
 
 use crate::error::Result;
 use crate::ops::WeightValues;
@@ -32,7 +33,9 @@ impl Embedding {
 
     /// Creates an embedding that reads the row of each token from its file.
     pub(crate) fn on_disk(weights: Arc<Weights>, slice: MatrixSlice, scale: f32) -> Result<Self> {
-        weights.check_tensor(&slice.name, &slice.shape)?;
+        // later reads are compared with this one, also those of tokens that no step has had
+        let ids = (0..slice.shape[0]).into_par_iter();
+        ids.try_for_each(|id| weights.matrix_rows(&slice.name, slice.shape, id..id + 1).map(drop))?;
         Ok(Self { hidden: slice.shape[1], table: EmbeddingTable::Disk(weights, slice), scale })
     }
 

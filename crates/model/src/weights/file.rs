@@ -5,10 +5,13 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
+use rayon::iter::ParallelIterator;
 use safetensors::Dtype;
 use safetensors::tensor::{Metadata, TensorInfo};
 
+use super::checksums::{ReadChecksums, ReadExtent};
 use crate::error::{Error, Result};
 
 /// An open safetensors file.
@@ -16,6 +19,8 @@ pub(super) struct WeightFile {
     path: PathBuf,
     file: File,
     stamp: FileStamp,
+    /// Set if each step reads from the file.
+    checksums: OnceLock<ReadChecksums>,
 }
 
 /// Device, inode, length and time of change of a file. They differ if its content does.
@@ -82,7 +87,7 @@ impl WeightFile {
         let file_error = |problem: String| Error::File { file: path.to_owned(), problem };
         let file = File::open(path).map_err(|error| file_error(format!("cannot be opened: {error}")))?;
         let status = file.metadata().map_err(|error| file_error(format!("cannot be examined: {error}")))?;
-        let file = Self { path: path.to_owned(), file, stamp: FileStamp::new(&status) };
+        let file = Self { path: path.to_owned(), file, stamp: FileStamp::new(&status), checksums: OnceLock::new() };
 
         let header = file.read_header().map_err(file_error)?;
         let metadata: Metadata =
@@ -148,19 +153,38 @@ impl WeightFile {
 
     /// Checks that the path still leads to the file as it was opened.
     pub(super) fn check_unchanged(&self) -> Result<()> {
-        let finding = match std::fs::metadata(&self.path) {
-            Ok(status) if FileStamp::new(&status) == self.stamp => return Ok(()),
-            Ok(_) => "has changed".to_owned(),
-            Err(error) => format!("is gone ({error})"),
-        };
-        let problem = format!("{finding}, but each step reads weights from it: restore the file, and start again");
-        Err(Error::File { file: self.path.clone(), problem })
+        match std::fs::metadata(&self.path) {
+            Ok(status) if FileStamp::new(&status) == self.stamp => Ok(()),
+            Ok(_) => Err(self.changed("has changed")),
+            Err(error) => Err(self.changed(&format!("is gone ({error})"))),
+        }
     }
 
-    /// Fills `bytes` from `position` in the file. Errors name the tensor `name`.
-    pub(super) fn read(&self, name: &str, position: u64, bytes: &mut [u8]) -> Result<()> {
+    /// Starts to compare the bytes of each read with those of its first time.
+    pub(super) fn compare_reads(&self) {
+        self.checksums.get_or_init(ReadChecksums::default);
+    }
+
+    /// Runs the chunks of a read. Each yields the result of [`Self::read_chunk`].
+    pub(super) fn read(&self, extent: ReadExtent, chunks: impl ParallelIterator<Item = Result<u64>>) -> Result<()> {
+        let checksum = chunks.try_reduce(|| 0, |left, right| Ok(left.wrapping_add(right)))?;
+        match self.checksums.get() {
+            Some(checksums) if !checksums.confirm(extent, checksum) => Err(self.changed("has changed")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fills `bytes` from `position` in the file, and returns their share of the read's checksum. Errors name the tensor
+    /// `name`.
+    pub(super) fn read_chunk(&self, name: &str, index: usize, position: u64, bytes: &mut [u8]) -> Result<u64> {
         let error = |error| self.tensor_error(name, format!("cannot be read: {error}"));
-        self.file.read_exact_at(bytes, position).map_err(error)
+        self.file.read_exact_at(bytes, position).map_err(error)?;
+        Ok(if self.checksums.get().is_some() { ReadChecksums::of_chunk(index, bytes) } else { 0 })
+    }
+
+    fn changed(&self, finding: &str) -> Error {
+        let problem = format!("{finding}, but each step reads weights from it: restore the file, and start again");
+        Error::File { file: self.path.clone(), problem }
     }
 
     pub(super) fn tensor_error(&self, name: &str, problem: impl Into<String>) -> Error {

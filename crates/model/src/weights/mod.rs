@@ -6,6 +6,7 @@
 //! tensor and the file.
 
 mod adapter;
+mod checksums;
 mod convert;
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 pub(crate) mod device_layout;
@@ -272,6 +273,11 @@ impl Weights {
     /// Returns the adapter's update of a slice of a matrix, if there is one.
     pub(crate) fn update_of(&self, slice: &MatrixSlice) -> Option<LowRankWeights> {
         self.updates.get(plain(&slice.name)).map(|update| update.for_slice(slice))
+    }
+
+    /// Makes each read from now on an error, if its bytes are not those of its first time.
+    pub(crate) fn compare_reads(&self) {
+        self.files.iter().for_each(WeightFile::compare_reads);
     }
 
     /// Returns the result of `read`, unless a file has changed since it was opened. A write changes the stamp of a file

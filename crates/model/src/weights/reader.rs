@@ -8,6 +8,7 @@ use collective::LINE_BYTES;
 use rayon::prelude::*;
 use safetensors::Dtype;
 
+use super::checksums::ReadExtent;
 use super::convert::{WeightNumber, convert};
 use super::file::{TensorHeader, WeightFile};
 use super::low_rank::LowRank;
@@ -48,14 +49,16 @@ impl TensorReader<'_> {
     pub(super) fn read_into<T: WeightNumber>(self, first: usize, values: &mut [T]) -> Result<()> {
         let element_bytes = self.stored.element_bytes();
         let start = self.stored.start + (first * self.stored.dtype.bitsize() / 8) as u64;
+        let extent = ReadExtent { start, bytes: values.len() * element_bytes, chunk_bytes: READ_BYTES };
 
-        values.par_chunks_mut(READ_BYTES / element_bytes).enumerate().try_for_each(|(chunk, values)| {
+        let chunks = values.par_chunks_mut(READ_BYTES / element_bytes).enumerate().map(|(chunk, values)| {
             let mut bytes = vec![0; values.len() * element_bytes];
-            self.file.read(self.name, start + (chunk * READ_BYTES) as u64, &mut bytes)?;
+            let checksum = self.file.read_chunk(self.name, chunk, start + (chunk * READ_BYTES) as u64, &mut bytes)?;
 
             let is_finite = T::read(self.stored.dtype, &bytes, values);
-            if is_finite { Ok(()) } else { Err(self.not_finite()) }
-        })
+            if is_finite { Ok(checksum) } else { Err(self.not_finite()) }
+        });
+        self.file.read(extent, chunks)
     }
 
     /// Reads a range of the tensor's elements in f32.
@@ -115,11 +118,13 @@ impl TensorReader<'_> {
         let has_whole_rows = slice.columns.len() == stored_columns;
         let chunk_bytes = if has_whole_rows { READ_BYTES.next_multiple_of(row_bytes) } else { row_bytes };
         let chunk_rows = chunk_bytes / row_bytes;
+        let extent = ReadExtent { start: position(first_row), bytes: panel.len(), chunk_bytes };
 
-        panel.par_chunks_mut(chunk_bytes).enumerate().try_for_each(|(chunk, bytes)| {
-            self.file.read(self.name, position(first_row + chunk * chunk_rows), bytes)?;
-            if is_finite(bytes) { Ok(()) } else { Err(self.not_finite()) }
-        })
+        let chunks = panel.par_chunks_mut(chunk_bytes).enumerate().map(|(chunk, bytes)| {
+            let checksum = self.file.read_chunk(self.name, chunk, position(first_row + chunk * chunk_rows), bytes)?;
+            if is_finite(bytes) { Ok(checksum) } else { Err(self.not_finite()) }
+        });
+        self.file.read(extent, chunks)
     }
 
     /// Adds an update to stored numbers, which are these rows and columns of the matrix. Returns the bytes of f32

@@ -143,8 +143,11 @@ impl Budget {
         let held_bytes = self.held.resident_bytes();
         let unload = if held_bytes > 0 { "unload another version first, or " } else { "" };
         if let Some(max_bytes) = self.max_bytes().filter(|max_bytes| min_bytes > *max_bytes) {
+            // the first version takes as much of a higher limit as it can use
+            let target = if held_bytes > 0 { " above the whole size of the loaded versions, or to auto" } else { "" };
             return format!(
-                "the weights need at least {} of memory, but weights_memory is {}: {unload}raise --weights-memory",
+                "the weights need at least {} of memory, but weights_memory is {}: {unload}raise \
+                 --weights-memory{target}",
                 Size(min_bytes),
                 Size(max_bytes)
             );

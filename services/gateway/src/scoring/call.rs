@@ -54,7 +54,14 @@ impl ScoringService {
         inputs: Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<CallAnswers, Problem> {
-        self.answer_call(caller, options, inputs, lane).instrument(caller.span.clone()).await
+        tokio::select! {
+            biased;
+            answers = self.answer_call(caller, options, inputs, lane).instrument(caller.span.clone()) => answers,
+            // a call for a named generation does not need the served one
+            Some(problem) = options.model.wait_for_outage(self.max_outage), if options.generation.is_none() => {
+                Err(problem)
+            }
+        }
     }
 
     async fn answer_call(

@@ -100,6 +100,7 @@ pub(crate) struct ScoringService {
     pub(crate) default_messages: MessageOptions,
     /// Timeout of calls that do not set one.
     pub(crate) default_timeout: Duration,
+    max_outage: Option<Duration>,
     /// Maximum number of unanswered items in a stream.
     pub(crate) max_stream_items: usize,
     /// Maximum size of a client's message.
@@ -136,6 +137,7 @@ impl ScoringService {
             sequences: Mutex::default(),
             default_messages,
             default_timeout: limits.timeout,
+            max_outage: limits.max_outage,
             max_stream_items: limits.stream_items.get(),
             max_message_bytes: limits.message,
             draining: CancellationToken::new(),

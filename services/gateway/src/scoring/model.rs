@@ -2,6 +2,7 @@
 
 use std::iter;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dispatch::{Serving, Version};
 use prompt::{Encoder, Normalization};
@@ -9,7 +10,7 @@ use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
 use schemars::JsonSchema;
 use serde::Serialize;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::samples::Sampler;
 use super::scorer::Scorer;
@@ -222,6 +223,21 @@ impl Model {
         let served = self.runner.serving().version.map_or(0, |version| version.generation);
         let message = format!("generation {min_generation} is not served yet; the served generation is {served}");
         Err(Problem::new(ProblemCode::Unavailable, message))
+    }
+
+    /// Waits until no replica has been ready for this time, and returns the reason. Returns None without a limit.
+    pub(super) async fn wait_for_outage(&self, limit: Option<Duration>) -> Option<Problem> {
+        let limit = limit?;
+        let mut changes = self.runner.watcher().changes();
+        loop {
+            changes.wait_for(|serving| serving.ready == 0).await.ok()?;
+            let has_recovered = timeout(limit, changes.wait_for(|serving| serving.ready > 0)).await.is_ok();
+            if !has_recovered && let Some(reason) = self.explain_outage().await {
+                return Some(Problem::new(ProblemCode::Unavailable, reason));
+            }
+            // the task of the model ends with the gateway
+            changes.has_changed().ok()?;
+        }
     }
 
     /// Explains why no replica accepts work; None if one does.

@@ -62,6 +62,24 @@ async fn a_broken_link_is_reopened() {
 }
 
 #[tokio::test]
+async fn the_limit_of_an_outage_ends_a_call_only_when_no_replica_is_ready() {
+    let mut options = options();
+    options.limits.max_outage = Some(Duration::from_millis(50));
+    let (cluster, mut fakes) = TestCluster::with(options, &["a"]).await;
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+
+    let mut call = Box::pin(cluster.score(vec![text("a")]));
+    assert!(tokio::time::timeout(Duration::from_millis(300), &mut call).await.is_err());
+
+    fakes[0].deregister().await;
+    fakes[0].disconnect();
+    let (code, reason) = code(call.await);
+    assert_eq!(code, tonic::Code::Unavailable);
+    assert!(reason.contains("no replica of the model"), "{reason}");
+    cluster.until_unanswered(0).await;
+}
+
+#[tokio::test]
 async fn calls_without_a_ready_replica_fail_with_the_reason() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
     let (status, reason) = cluster.score_failure(SHORT_TIMEOUT).await;

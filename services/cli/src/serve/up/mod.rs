@@ -91,6 +91,7 @@ async fn load_and_serve(
     process.adapt_to(workers.iter().flatten());
     let mut options = settings.options_for(served);
     if process.has_long_steps.get() && options.limits.timeout == ServiceLimits::default().timeout {
+        options.limits.max_outage = Some(options.limits.timeout);
         options.limits.timeout = LONG_STEPS_TIMEOUT;
     }
     let (mut cluster, counters) = InProcessCluster::start(workers, options).await?;

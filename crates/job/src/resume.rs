@@ -38,7 +38,8 @@ pub fn upgrade_fingerprint(stored: &mut String, current: &str, earlier: &[String
     if earlier.contains(stored) {
         tracing::warn!(
             "an older assay computed the existing scores: it may have compared only samples of the weights, and the \
-             last bits of new ones may differ"
+             last bits of new ones may differ; it also read some rows in another way, so start again if yours are among \
+             those of docs/upgrade.md#scores-to-compute-again"
         );
         current.clone_into(stored);
     }

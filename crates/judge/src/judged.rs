@@ -137,13 +137,14 @@ fn full_text(message: &Message) -> String {
 
     let reasoning = REASONING_FIELDS.iter().find_map(|name| fields.get(*name)).map(as_text);
     let reasoning = reasoning.filter(|text| !text.is_empty()).map(|text| format!("<think>\n{text}\n</think>"));
+    let failure = fields.get("is_error").is_some_and(|flag| flag == true).then(|| "The call failed.".to_owned());
     let content = Some(message.text().to_owned()).filter(|text| !text.is_empty());
 
     let calls = ["tool_calls", "function_call"].into_iter().filter_map(|name| fields.get(name));
     let calls = calls.flat_map(|calls| calls.as_array().map_or(std::slice::from_ref(calls), Vec::as_slice));
     let calls = calls.map(|call| format!("Tool call: {}", call.get("function").unwrap_or(call)));
 
-    let parts: Vec<_> = reasoning.into_iter().chain(content).chain(calls).collect();
+    let parts: Vec<_> = reasoning.into_iter().chain(failure).chain(content).chain(calls).collect();
     remove_markers(&parts.join(PARAGRAPH_BREAK))
 }
 

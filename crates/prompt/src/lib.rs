@@ -43,6 +43,7 @@
 mod activation;
 mod cache;
 mod config;
+mod doubt;
 mod encoded;
 mod encoder;
 mod ending;
@@ -76,6 +77,7 @@ mod variables;
 
 pub use activation::SavedActivation;
 pub use config::{CrossEncoderSources, Sources, TemplateSource, chat_template, saved_max_length};
+pub use doubt::Doubt;
 pub use encoded::{Batch, Bos, Encoded};
 pub use encoder::{Encoder, QuestionEncoder, QuestionText};
 pub use ending::FinalToken;

@@ -4,10 +4,12 @@
 //! The parser recognises the markers of a few known templates. Text that could mean two conversations is an error. Text
 //! that a template adds by itself (today's date, a default system prompt) is dropped.
 
+mod labelled;
 mod marker;
 mod prompt;
 mod role_tokens;
 
+pub(crate) use self::labelled::parse_transcript;
 pub(crate) use self::marker::strip_response_end;
 pub use self::marker::strip_turn_end;
 use self::marker::{END_TOKENS, find_marker, strip_end_tokens, strip_known_end, strip_start_tokens};

@@ -109,7 +109,7 @@ impl Part {
             Self::SecondText => "give the row one conversation, or a prompt with its responses",
             Self::Media => "the model reads only text, so leave out rows that need more",
             Self::OtherFields => {
-                "a message has text in a field of unknown meaning: move it to content, or leave it out"
+                "a message or document has text in a field of unknown meaning: move it to the content, or leave it out"
             }
             Self::TokenTypes => "the model gets the type 1 after the first separator, whatever token_type_ids says",
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",

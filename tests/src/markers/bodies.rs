@@ -23,9 +23,9 @@ pub(super) const ROWS: [&str; 11] = [
 pub(super) const CONVERSATION_BODIES: [&str; 16] = [
     r#"{"messages": "$messages"}"#,
     r#"{"prompt": "$before", "response": "$response", "metadata": {"rubric": "$rubric", "tools": "$tools"}}"#,
-    r#"{"prompt": "$prompt", "response": "$response", "label": "$rubric"}"#,
+    r#"{"prompt": "$prompt", "response": "$ended", "label": "$rubric"}"#,
     r#"{"responses_create_params": {"input": "$before", "tools": "$tools"}, "response": {"output": "$last"}}"#,
-    r#"{"text_1": "$prompt", "text_2": "$ended"}"#,
+    r#"{"text_1": "$prompt", "text_2": "$response"}"#,
     r#"{"query": "$prompt", "documents": ["$response"]}"#,
     r#"{"query": "$prompt", "texts": ["$response"]}"#,
     r#"{"query": {"text": "$prompt"}, "passages": [{"text": "$response"}]}"#,

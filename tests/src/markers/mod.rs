@@ -250,6 +250,39 @@ fn each_unread_part_has_one_warning_and_a_counter() {
 }
 
 #[test]
+fn each_doubtful_reading_has_one_warning() {
+    let doubts = [
+        ("a", "b<|extra_204|>", json!("c"), "ends with a special token"),
+        ("a", "Close it with </s>", json!("c"), "an end token after a space"),
+        ("Fill in.\nUser: a\nAssistant:", "b", json!("c"), "is split into turns"),
+        ("User: a\nAssistant: Step by step.", "b", json!("c"), "is read as one user message"),
+        ("a", "b", json!("- Mangelhaft\n- Mittel\n- Gut"), "levels of one scale"),
+        ("a", "b", json!({"text": "c", "levels": ["Good", "Poor"]}), "reorder the levels"),
+    ];
+    let warnings_of =
+        |rows: Vec<Value>| score(&golden("language-model"), &["--judge", "default"], jsonl(rows)).call.stderr;
+
+    let rows = doubts.iter().chain(&doubts);
+    let rows =
+        rows.map(|(prompt, response, rubric, _)| json!({"prompt": prompt, "response": response, "rubric": rubric}));
+    let doubtful = warnings_of(rows.collect());
+    let ordinary =
+        warnings_of(vec![json!({"prompt": "User: a\nAssistant:", "response": "b</s>", "rubric": "- c?\n- d?"})]);
+    for (.., warning) in doubts {
+        assert_eq!([&doubtful, &ordinary].map(|log| log.matches(warning).count()), [1, 0], "{warning}: {doubtful}");
+    }
+}
+
+#[test]
+fn the_title_of_a_document_is_named_as_unread() {
+    let up = UpServer::start(&golden("encoders/bert"), &[]);
+    for (path, field) in [("/rerank", "documents"), ("/rerank", "texts"), ("/v1/ranking", "passages")] {
+        let body = json!({"query": "a", field: [{"title": "b", "text": "c"}]});
+        assert_eq!(through_dialect(&up, path, &body).unwrap().unread, ["other_fields".to_owned()].into(), "{field}");
+    }
+}
+
+#[test]
 fn the_address_refuses_a_rubric_in_metadata_that_is_not_read() {
     let up = UpServer::start(&golden("qwen3"), &[]);
     let messages = json!([{"role": "user", "content": "a"}, {"role": "assistant", "content": "b"}]);

@@ -19,7 +19,7 @@ OTHER_FIELDS = (
     "completion", "conversations", "conversation", "traj", "chosen_messages", "rejected_messages", "rejected_response",
     "responses_create_params", "text_pair", "token_type_ids", "system", "system_prompt", "instructions", "history",
     "reasoning_content", "reasoning", "thinking", "tool_calls", "tool_defs", "functions", "requirements", "input",
-    "oai_tools", "instruction", "output", "generation", "score1_description",
+    "oai_tools", "instruction", "output", "generation", "score1_description", "context", "query",
 )  # fmt: skip
 # read only in a row without `messages` and `prompt`, such as those of Alpaca and of verl's dumps
 LAYOUT_FIELDS = ("instruction", "query", "document", "context", "input", "output", "score", "step")

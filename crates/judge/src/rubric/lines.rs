@@ -2,13 +2,13 @@
 
 use std::sync::LazyLock;
 
-use prompt::ItemErrorKind;
+use prompt::{Doubt, ItemErrorKind};
 use regex::Regex;
 use serde_json::{Map, Value, json};
 
 use super::format::{LineMeaning, ambiguous};
 use super::pattern::pattern;
-use super::scale::{ListItem, has_scale, may_be_scale};
+use super::scale::{ListItem, are_statements, has_scale, may_be_scale};
 use super::weights::{may_have_weights, split_weights};
 use crate::error::check_limit;
 use crate::limits::MAX_CRITERIA;
@@ -53,6 +53,9 @@ pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Valu
         return Err(ambiguous("the text may be a scale, of which only one level is met", setting));
     }
     if let Some(items) = list {
+        if meaning.is_none() && are_statements(&items) {
+            Doubt::LevelsAsCriteria.warn_once();
+        }
         return Ok(items.into_iter().map(Value::from).collect());
     }
     if meaning == Some(LineMeaning::Criteria) {

@@ -1,6 +1,6 @@
 //! Turns a rubric, as people and data sets write it, into criteria.
 
-use prompt::{ItemError, ItemErrorKind};
+use prompt::{Doubt, ItemError, ItemErrorKind};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -9,7 +9,7 @@ use super::fields::{CriterionFields, read_text};
 use super::format::{Meaning, RubricFormat, ambiguous, ambiguous_field};
 use super::kind::CriterionKind;
 use super::levels::{Level, set_levels};
-use super::{lines, weights};
+use super::{lines, scale, weights};
 use crate::error::{check_limit, invalid};
 use crate::limits::MAX_CRITERIA;
 
@@ -21,19 +21,53 @@ pub(crate) struct RubricReader {
     pub(crate) rating_labels: Vec<String>,
 }
 
+/// Maximum size of the names of fields, of which each criterion gets a copy.
+const MAX_COPIED_NAME_BYTES: usize = 512;
+
 impl RubricReader {
     /// Reads a list of criteria, one object, or a string. `path` is its place in errors.
     pub(super) fn read(&self, rubric: &Value, path: &str) -> Result<Vec<Criterion>, ItemError> {
         match rubric {
             Value::Null => Ok(Vec::new()),
             Value::Array(entries) => self.read_list(entries, path),
-            Value::Object(object) => self.read_object(object, path),
+            Value::Object(object) => match self.transpose(object) {
+                Some(entries) => self.read_list(&entries, path),
+                None => self.read_object(object, path),
+            },
             Value::String(text) => {
                 refuse_json(text).map_err(|error| error.at(path))?;
                 self.read_list(&lines::split(text, self.format.lines).map_err(|error| error.at(path))?, path)
             }
             _ => Err(invalid("expected a string or a list of criteria").at(path)),
         }
+    }
+
+    /// Returns the criteria of an object that has a list for each field, as `datasets` stores a sequence of objects.
+    fn transpose(&self, object: &Map<String, Value>) -> Option<Vec<Value>> {
+        let has_texts =
+            object.iter().any(|(name, list)| self.format.meaning(name, list, object) == Some(Meaning::Text));
+        if !has_texts || object.keys().map(String::len).sum::<usize>() > MAX_COPIED_NAME_BYTES {
+            return None;
+        }
+
+        let count = object.values().next()?.as_array()?.len();
+        // one beyond the limit is enough for its error
+        let mut entries = vec![Map::new(); count.min(MAX_CRITERIA + 1)];
+        for (name, list) in object {
+            let values = list.as_array().filter(|values| count > 0 && values.len() == count)?;
+            // the levels of all criteria are no column, even if their number fits
+            let is_shared = matches!(
+                self.format.meaning(name, list, object),
+                Some(Meaning::Levels | Meaning::Options | Meaning::Labels)
+            );
+            if is_shared && !values.iter().all(Value::is_array) {
+                return None;
+            }
+            for (entry, value) in entries.iter_mut().zip(values) {
+                entry.insert(name.clone(), value.clone());
+            }
+        }
+        Some(entries.into_iter().map(Value::Object).collect())
     }
 
     fn read_list(&self, entries: &[Value], path: &str) -> Result<Vec<Criterion>, ItemError> {
@@ -54,6 +88,10 @@ impl RubricReader {
                 }
                 _ => return Err(invalid("expected a string or an object").at(path)),
             }
+        }
+
+        if self.format.lines.is_none() {
+            check_no_scale(entries, &criteria).map_err(|error| error.at(path))?;
         }
         Ok(criteria)
     }
@@ -137,6 +175,23 @@ impl RubricReader {
             }
         }
     }
+}
+
+/// Refuses a list whose entries have the fields and the order of levels, and warns of one that rewards a failure.
+fn check_no_scale(entries: &[Value], criteria: &[Criterion]) -> Result<(), ItemErrorKind> {
+    let is_level = |entry: &Value| !entry["score"].is_null() && entry["description"].is_string();
+    let weights: Vec<_> = criteria.iter().map(|criterion| criterion.weight).collect();
+    if entries.len() > 2 && entries.iter().all(is_level) && scale::are_ordered(&weights) {
+        let setting = r#"lines = "criteria" if it is none; or give it as the levels of one criterion"#;
+        return Err(ambiguous("the list may be a scale, of which only one level is met", setting));
+    }
+
+    if let [first, .., last] = criteria
+        && [first, last].iter().any(|end| end.weight >= 0.0 && scale::is_failure(&end.text))
+    {
+        Doubt::LevelsAsCriteria.warn_once();
+    }
+    Ok(())
 }
 
 /// Scales the weights of a group, so that the positive ones add up to its share.

@@ -104,11 +104,12 @@ pub(super) fn may_have_weights(items: &[String]) -> bool {
         || items.iter().all(|item| FINAL_NUMBER.is_match(item))
 }
 
-/// Returns the items with their weights, if each has one. Percentages are weights only if they make a whole.
+/// Returns the items with their weights, if each has one. Percentages are weights only if they are round and make a whole.
 pub(super) fn split_weights(items: &[String]) -> Option<Vec<WeightedItem>> {
     let percentages: Option<Vec<_>> = items.iter().map(|item| split_weight(item, &*PERCENTAGE)).collect();
     if let Some(weighted) = percentages
         && (weighted.iter().map(|item| item.weight).sum::<f64>() - 100.0).abs() < 0.5
+        && weighted.iter().all(|item| item.weight % 5.0 == 0.0)
     {
         return Some(weighted);
     }

@@ -106,6 +106,7 @@ fn tools_and_their_calls_reach_the_judge_with_any_template() {
         {"role": "user", "content": "Weather?"},
         {"role": "assistant", "tool_calls": call("look_up")},
         {"role": "tool", "content": "rain"},
+        {"role": "tool", "content": "30", "is_error": true},
         {"role": "assistant", "content": "Wet.", "tool_calls": call("report")},
     ]));
     let input = with_variables(turns, &json!({"tools": [{"name": "spec"}], "documents": [{"text": "almanac"}]}));
@@ -117,6 +118,7 @@ fn tools_and_their_calls_reach_the_judge_with_any_template() {
             assert_contains(&text, r#"Available documents: [{"text":"almanac"}]"#);
             assert_contains(&text, r#"Tool call: {"name":"look_up","arguments":{"city":"Oslo"}}"#);
             assert_contains(&text, "Tool result: rain");
+            assert_contains(&text, "The call failed.\n\n30");
             assert_contains(&text, "Wet.\n\nTool call: {\"name\":\"report\"");
         }
     }

@@ -153,6 +153,9 @@ fn a_scale_is_recognised_by_its_form() {
         "- **Novice**: a\n- **Competent**: b\n- **Expert**: c",
         "- 5 = a\n- 3 = b\n- 1 = c",
         "- All steps (3 points)\n- Most steps (2 points)\n- One step (1 point)",
+        "- The answer is wrong\n- The answer is right",
+        "- Solves nothing\n- Solves it partly\n- Solves all of it",
+        "1. Gives no reason\n2. Names a reason\n3. Explains the reasons",
         "Is it clear? 1 = confusing, 5 = lucid",
         "Rate the tone from 1 to 5.",
     ] {
@@ -170,6 +173,8 @@ fn requirements_are_no_scale() {
         "1. Is it a?\n2. Is it b?\n3. Is it c?",
         "1. It must be a.\n2. It should be b.\n3. It is c.",
         "- It is a.\n- It is b.\n- It is c.",
+        "- Says that the premise is wrong\n- Has no incorrect claim\n- Is short",
+        "1. Mentions Paris\n2. Gives the population\n3. Cites a source",
         "[+3] a\n[+2] b\n[+1] c",
         "1. a (2 points)\n2. b (2 points)\n3. c (1 point)",
         "It finds x1 = two, and x2 = six.",
@@ -216,4 +221,26 @@ fn a_heading_is_a_part_of_its_items() {
     let judge = judge_of("rubric.lines = 'criteria'");
     assert_reads(&judge, &json!("a\nIt must not:\n- b\n- c"), &json!(["a", "It must not: b", "It must not: c"]));
     assert_contains(&judge.read_rubric(r#""Penalties:\n- a\n- b""#).unwrap_err().to_string(), "a heading may change");
+}
+
+#[test]
+fn a_list_for_each_field_is_a_list_of_criteria() {
+    let judge = default_judge();
+    let columns = json!({"criterion": ["a", "b"], "points": [2, -1], "tags": [[], ["c"]]});
+    assert_reads(&judge, &columns, &json!([{"text": "a", "weight": 2}, {"text": "b", "weight": -1}]));
+
+    for rubric in [json!({"text": ["a", "b"], "points": [2]}), json!({"text": ["a", "b"], "levels": ["c", "d"]})] {
+        assert!(judge.read_rubric(&rubric.to_string()).is_err(), "{rubric}");
+    }
+}
+
+#[test]
+fn levels_and_facts_are_not_read_as_weights() {
+    let level = |score: u32, text: &str| json!({"score": score, "description": text});
+    for (rubric, expected) in [
+        (json!([level(1, "a"), level(2, "b"), level(3, "c")]), "may be a scale"),
+        (json!("- water (71%)\n- land (29%)"), "ambiguous"),
+    ] {
+        assert_contains(&default_judge().read_rubric(&rubric.to_string()).unwrap_err().to_string(), expected);
+    }
 }

@@ -19,8 +19,16 @@ pub(super) enum GroupResponse {
 // === impl GroupResponse ===
 
 impl GroupResponse {
-    /// Parses a text, a list of blocks, a message, or a list of messages.
-    pub(super) fn parse(path: &str, value: Value, prompt: &Result<RowPrompt, ItemError>) -> Result<Self, ItemError> {
+    /// Parses a text, a list of blocks, a message, a list of messages, or a chat completion with one choice.
+    pub(super) fn parse(
+        path: &str,
+        mut value: Value,
+        prompt: &Result<RowPrompt, ItemError>,
+    ) -> Result<Self, ItemError> {
+        if value["choices"][1].is_null() && is_message(&value["choices"][0]["message"]) {
+            value = value["choices"][0]["message"].take();
+        }
+
         let prompt = prompt.as_ref().map_err(Clone::clone);
         if is_message(&value) || value.as_array().is_some_and(|list| list.iter().any(is_message)) {
             let prompt = prompt?;
@@ -45,6 +53,9 @@ impl GroupResponse {
         };
 
         let prompt = prompt?;
+        if prompt.keeps_end_of(&text) {
+            return parse_conversation(path, text.into(), Some(prompt)).map(Self::Conversation);
+        }
         match prompt.episode(&text) {
             Some(episode) => Ok(Self::Conversation(episode)),
             None => Ok(Self::Text(prompt.response_content(text))),

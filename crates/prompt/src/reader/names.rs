@@ -24,6 +24,8 @@ pub(super) const TOKEN_TYPES: &str = "token_type_ids";
 pub(super) const KIND_COLUMNS: [&str; 4] = ["messages", "prompt", "text", "input_ids"];
 /// Columns with the responses to a prompt. The first one with a value is read.
 pub(super) const RESPONSE_COLUMNS: [&str; 3] = ["responses", "response", "completion"];
+/// Columns with the second texts of pairs, which are read in the place of responses.
+pub(super) const DOCUMENT_COLUMNS: [&str; 3] = ["document", "documents", "text_pair"];
 /// Columns in which trainers keep the other fields of a data set, and so its rubric.
 pub(super) const RUBRIC_HOLDERS: [&str; 7] =
     ["metadata", "extra_info", "info", "verifier_metadata", "reward_model", "label", "ground_truth"];
@@ -71,6 +73,8 @@ const KNOWN_COLUMNS: &[KnownColumn] = &[
     // these have no certain place in a conversation, unless a layout gives them one
     KnownColumn { names: &["text_pair"], part: Some(Part::SecondText) },
     KnownColumn { names: &["input"], part: Some(Part::SecondText) },
+    KnownColumn { names: &["query"], part: Some(Part::SecondText) },
+    KnownColumn { names: &["context"], part: Some(Part::SecondText) },
     KnownColumn { names: &["instruction"], part: Some(Part::SecondText) },
     KnownColumn { names: &["output", "generation"], part: Some(Part::SecondText) },
     KnownColumn { names: &["instructions"], part: Some(Part::System) },
@@ -153,6 +157,11 @@ pub(super) const LAYOUTS: &[RowLayout] = &[
     RowLayout {
         signs: &[("instruction", STRING), ("context", ANY), ("response", STRING)],
         columns: &[("prompt", "instruction"), (PROMPT_END, "context")],
+    },
+    // Magpie
+    RowLayout {
+        signs: &[("instruction", STRING), ("response", STRING)],
+        columns: &[("prompt", "instruction"), (PROMPT_END, "input")],
     },
     // the tokenizers and pipelines of transformers
     RowLayout {

@@ -6,15 +6,26 @@ use super::block::read_text;
 use super::column::{RowColumns, row_error};
 use super::copies::check_copies;
 use super::messages::{decode_messages, is_message};
-use super::names::PROMPT_END;
+use super::names::{DOCUMENT_COLUMNS, PROMPT_END};
 use super::row::Record;
-use crate::rendered::{parse_rendered, parse_rendered_prompt, strip_response_end, strip_turn_end, template_marker};
-use crate::{Input, ItemError, Message, Role, VARIABLE_FIELDS};
+use crate::rendered::{
+    parse_rendered, parse_rendered_prompt, parse_transcript, strip_response_end, strip_turn_end, template_marker,
+};
+use crate::{Doubt, Input, ItemError, Message, Role, VARIABLE_FIELDS};
 
 /// The prompt of a row.
 pub(super) struct RowPrompt {
     pub(super) messages: Vec<Message>,
-    rendered: Option<RenderedPrompt>,
+    form: PromptForm,
+}
+
+/// The form of a prompt, which decides how its responses are read.
+enum PromptForm {
+    /// Messages, or the text of one.
+    Plain,
+    /// The first text of a pair. No policy has written the second, so that keeps all of its tokens.
+    Query,
+    Rendered(RenderedPrompt),
 }
 
 /// A prompt as the policy's template has written it.
@@ -42,8 +53,10 @@ impl RowPrompt {
         }
 
         let column = columns.column("prompt");
-        let prompt = Self::parse(column, value)?;
-        if prompt.rendered.is_some() && !columns.variables()?.is_empty() {
+        let has_documents =
+            columns.responses_name().is_some_and(|name| DOCUMENT_COLUMNS.contains(&columns.column(name)));
+        let prompt = if has_documents { Self::parse_query(column, value)? } else { Self::parse(column, value)? };
+        if prompt.rendered().is_some() && !columns.variables()?.is_empty() {
             return Err(row_error(format!(
                 "{column} is already rendered, and {} would be rendered again: remove these columns, or give {column} \
                  as a list of messages",
@@ -57,7 +70,7 @@ impl RowPrompt {
     pub(super) fn parse(column: &str, value: Value) -> Result<Self, ItemError> {
         let value = decode_messages(column, value)?;
         let Value::String(text) = value else {
-            return Ok(Self { messages: Message::list_from_json(column, value)?, rendered: None });
+            return Ok(Message::list_from_json(column, value)?.into());
         };
 
         let rendered = parse_rendered_prompt(&text).map_err(|error| {
@@ -67,23 +80,43 @@ impl RowPrompt {
             ))
         })?;
         let Some(mut messages) = rendered else {
-            return Ok(Self { messages: vec![Message::new(Role::User, text)], rendered: None });
+            return Ok(vec![Message::new(Role::User, text)].into());
         };
 
         let open_turn = messages.pop_if(|last| last.role() == Role::Assistant);
         let prefill = open_turn.as_ref().map(Message::text).unwrap_or_default().to_owned();
-        Ok(Self { messages, rendered: Some(RenderedPrompt { text, prefill }) })
+        Ok(Self { messages, form: PromptForm::Rendered(RenderedPrompt { text, prefill }) })
+    }
+
+    /// Parses the first text of a pair. Only special tokens show that it is a policy's prompt.
+    fn parse_query(column: &str, value: Value) -> Result<Self, ItemError> {
+        match decode_messages(column, value)? {
+            Value::String(text) if template_marker(&text).is_none() => {
+                Ok(Self { messages: vec![Message::new(Role::User, text)], form: PromptForm::Query })
+            }
+            other => Self::parse(column, other),
+        }
+    }
+
+    fn rendered(&self) -> Option<&RenderedPrompt> {
+        if let PromptForm::Rendered(prompt) = &self.form { Some(prompt) } else { None }
+    }
+
+    /// True for a document with an end token. It has to become a message, because a gateway reads groups as responses.
+    pub(super) fn keeps_end_of(&self, document: &str) -> bool {
+        matches!(self.form, PromptForm::Query) && strip_response_end(document).len() < document.len()
     }
 
     /// True if a response that is text needs a copy of the prompt, or of a long part of it.
     pub(super) fn is_copied_for(&self, response: &str) -> bool {
         self.may_have_turns(response)
-            || self.rendered.as_ref().is_some_and(|prompt| prompt.prefill.len() > MAX_SHORT_PREFILL_BYTES)
+            || self.keeps_end_of(response)
+            || self.rendered().is_some_and(|prompt| prompt.prefill.len() > MAX_SHORT_PREFILL_BYTES)
     }
 
     /// True if a response to a rendered prompt has the markers of further turns.
     fn may_have_turns(&self, response: &str) -> bool {
-        self.rendered.is_some() && template_marker(response).is_some()
+        self.rendered().is_some() && template_marker(response).is_some()
     }
 
     /// Returns the whole conversation, if a response continues the rendered prompt with several turns.
@@ -92,24 +125,47 @@ impl RowPrompt {
             return None;
         }
 
-        let prompt = &self.rendered.as_ref()?.text;
+        let prompt = &self.rendered()?.text;
         let (_, messages) = parse_rendered(&[prompt, response].concat()).ok()?;
         let is_episode = messages.len() > self.messages.len() + 1 && messages.last()?.role() == Role::Assistant;
         is_episode.then_some(messages)
     }
 
     /// Returns the content of the assistant's message for a response that is text, without the policy's end tokens.
-    pub(super) fn response_content(&self, response: String) -> String {
-        let mut content = match &self.rendered {
+    pub(super) fn response_content(&self, mut response: String) -> String {
+        match &self.form {
+            PromptForm::Query => response,
+            PromptForm::Plain => {
+                let content = strip_response_end(&response);
+                if content.len() < response.len() && content.ends_with(' ') {
+                    Doubt::QuotedEndToken.warn_once();
+                }
+                response.truncate(content.len());
+                response
+            }
             // the space after the role belongs to the template
-            Some(prompt) if prompt.prefill.is_empty() && prompt.text.ends_with(':') => {
+            PromptForm::Rendered(prompt) if prompt.prefill.is_empty() && prompt.text.ends_with(':') => {
                 strip_turn_end(response.strip_prefix(' ').unwrap_or(&response)).to_owned()
             }
-            Some(prompt) => [&prompt.prefill, strip_turn_end(&response)].concat(),
-            None => response,
-        };
-        content.truncate(strip_response_end(&content).len());
-        content
+            PromptForm::Rendered(prompt) => [&prompt.prefill, strip_turn_end(&response)].concat(),
+        }
+    }
+
+    /// Returns the group of responses that each have one turn.
+    fn try_into_group(self, responses: Vec<String>) -> Result<Input, ItemError> {
+        if let Some(prompt) = self.rendered() {
+            let copies = responses.iter().filter(|response| self.is_copied_for(response)).count();
+            check_copies(copies, prompt.text.len(), responses.iter().map(String::len).sum())?;
+        }
+        if let Some(index) = responses.iter().position(|response| self.episode(response).is_some()) {
+            return Err(row_error(format!("response {index} has several turns: send its conversation as messages")));
+        }
+        Ok(self.into_group(responses))
+    }
+
+    fn into_conversation(mut self, response: String) -> Input {
+        self.messages.push(Message::new(Role::Assistant, self.response_content(response)));
+        Input::Messages(self.messages)
     }
 
     fn into_group(self, responses: Vec<String>) -> Input {
@@ -120,7 +176,7 @@ impl RowPrompt {
 
 impl From<Vec<Message>> for RowPrompt {
     fn from(messages: Vec<Message>) -> Self {
-        Self { messages, rendered: None }
+        Self { messages, form: PromptForm::Plain }
     }
 }
 
@@ -132,9 +188,15 @@ impl Input {
     /// # Errors
     /// If the prompt is neither messages nor a text, or is rendered by an unknown template.
     pub fn from_response(path: &str, prompt: Value, response: String) -> Result<Self, ItemError> {
-        let mut prompt = RowPrompt::parse(path, prompt)?;
-        prompt.messages.push(Message::new(Role::Assistant, prompt.response_content(response)));
-        Ok(Self::Messages(prompt.messages))
+        Ok(RowPrompt::parse(path, prompt)?.into_conversation(response))
+    }
+
+    /// Reads a query and one document.
+    ///
+    /// # Errors
+    /// Those of [`Self::from_response`].
+    pub fn from_document(path: &str, query: String, document: String) -> Result<Self, ItemError> {
+        Ok(RowPrompt::parse_query(path, query.into())?.into_conversation(document))
     }
 
     /// Reads a prompt and its responses as a group.
@@ -142,20 +204,38 @@ impl Input {
     /// # Errors
     /// If the prompt is rendered by an unknown template, or a response continues it with several turns.
     pub fn from_texts(prompt: String, responses: Vec<String>) -> Result<Self, ItemError> {
-        let prompt_bytes = prompt.len();
-        let prompt = RowPrompt::parse("the prompt", Value::String(prompt))?;
+        RowPrompt::parse("the prompt", prompt.into())?.try_into_group(responses)
+    }
 
-        let copies = responses.iter().filter(|response| prompt.is_copied_for(response)).count();
-        check_copies(copies, prompt_bytes, responses.iter().map(String::len).sum())?;
-        if let Some(index) = responses.iter().position(|response| prompt.episode(response).is_some()) {
-            return Err(row_error(format!("response {index} has several turns: send its conversation as messages")));
-        }
-        Ok(prompt.into_group(responses))
+    /// Reads a query and its documents as a group.
+    ///
+    /// # Errors
+    /// Those of [`Self::from_texts`].
+    pub fn from_documents(query: String, documents: Vec<String>) -> Result<Self, ItemError> {
+        RowPrompt::parse_query("the prompt", query.into())?.try_into_group(documents)
     }
 
     /// Reads the responses to messages as a group.
     pub fn from_responses(prompt: Vec<Message>, responses: Vec<String>) -> Self {
         RowPrompt::from(prompt).into_group(responses)
+    }
+
+    /// Warns if the model will read what may be a policy's end token.
+    pub fn warn_of_end_token(&self) {
+        if self.kept_end_token().is_some() {
+            Doubt::KeptEndToken.warn_once();
+        }
+    }
+
+    fn kept_end_token(&self) -> Option<&str> {
+        let (messages, responses) = match self.without_variables() {
+            Self::Messages(messages) => (messages, &[][..]),
+            Self::Group { prompt, responses } => (prompt, &responses[..]),
+            _ => return None,
+        };
+        let turns = messages.iter().filter(|message| message.role() == Role::Assistant).map(Message::text);
+        let texts = turns.chain(responses.iter().map(String::as_str));
+        texts.map(|text| &text[strip_turn_end(text).len()..]).find(|end| !end.is_empty())
     }
 }
 
@@ -166,7 +246,14 @@ pub(super) fn parse_conversation(
     prompt: Option<&RowPrompt>,
 ) -> Result<Vec<Message>, ItemError> {
     if let Value::String(text) = response {
-        let prompt = prompt.ok_or_else(|| row_error(format!("{path} is text, but the row has no prompt")))?;
+        if prompt.is_none()
+            && let Some(messages) = parse_transcript(&text)
+        {
+            return Ok(messages);
+        }
+        let prompt = prompt.ok_or_else(|| {
+            row_error(format!("{path} is text, but the row has no prompt: add one, or name its column"))
+        })?;
         if let Some(episode) = prompt.episode(&text) {
             return Ok(episode);
         }

@@ -297,9 +297,26 @@ fn a_document_is_a_response_only_after_a_query() {
 }
 
 #[test]
-fn a_message_keeps_its_end_token() {
-    let row = json!({"prompt": "q", "response": turn("assistant", "a</s>")});
-    assert!(matches!(&read(&row).inputs[..], [Input::Messages(turns)] if turns[1].text() == "a</s>"));
+fn messages_and_documents_keep_their_end_tokens() {
+    for row in [
+        json!({"prompt": "q", "response": turn("assistant", "a</s>")}),
+        json!({"query": "q", "documents": ["a</s>"]}),
+        json!({"text": "q", "text_pair": "a</s>"}),
+    ] {
+        assert!(matches!(&read(&row).inputs[..], [Input::Messages(turns)] if turns[1].text() == "a</s>"), "{row}");
+    }
+}
+
+#[test]
+fn a_response_may_answer_an_instruction_or_be_a_chat_completion() {
+    let choice = json!({"message": turn("assistant", "a")});
+    for row in [json!({"instruction": "q", "response": "a"}), json!({"prompt": "q", "response": {"choices": [choice]}})]
+    {
+        assert_eq!(messages(&row), json!([turn("user", "q"), turn("assistant", "a")]));
+    }
+
+    assert!(read(&json!({"prompt": "q", "response": {"choices": [choice, choice]}})).failures[0].is_some());
+    assert_eq!(read(&json!({"prompt": "q", "context": "c", "response": "a"})).unread, Part::SecondText.into());
 }
 
 #[test]
@@ -342,4 +359,14 @@ fn the_copies_of_a_prompt_are_bounded() {
         assert_eq!(read(accepted).failures, vec![None; 64]);
         assert!(read(refused).failures[0].as_ref().unwrap().to_string().contains("each need a copy"));
     }
+}
+
+#[test]
+fn labels_separate_the_turns_of_a_transcript_but_not_of_a_query() {
+    let pair = json!({"chosen": "\n\nHuman: q\n\nAssistant: a", "rejected": "\n\nHuman: q\n\nAssistant: b"});
+    assert_eq!(messages(&pair), json!([turn("user", "q"), turn("assistant", "a")]));
+
+    let query = "User: q\nAssistant:";
+    assert_eq!(messages(&json!({"query": query, "document": "a"}))[0], turn("user", query));
+    assert_eq!(read(&json!({"query": "q", "text": "a"})).unread, Part::SecondText.into());
 }

@@ -13,9 +13,13 @@ const TURN_ENDS: [&str; 16] = [
     "<seed:eos>", "[e~[",
 ];
 
-/// The end tokens of templates that are not parsed.
-const OTHER_ENDS: [&str; 6] =
-    ["<SPECIAL_12>", "<|end_of_turn|>", "[|endofturn|]", "<|eos|>", "<|role_end|>", "<|end_of_sentence|>"];
+/// The end tokens of templates that are not parsed, if their names do not have the usual form.
+const OTHER_ENDS: [&str; 4] = ["<SPECIAL_12>", "</longcat_s>", "<eoa>", "<|stop|>"];
+/// The last words in the names of end tokens, as in `<|eos|>`.
+const END_WORDS: [&str; 4] = ["eos", "eot", "eom", "eod"];
+/// The things that end tokens end, as in `<|end_of_turn|>` and `<|role_end|>`. Others are content, such as a box.
+const ENDED_UNITS: [&str; 11] =
+    ["turn", "text", "message", "msg", "sentence", "sequence", "utterance", "assistant", "role", "im", "chat"];
 /// Tokens that fill a batch after an end token.
 const PADDING: [&str; 6] = ["<unk>", "[PAD]", "<|vision_pad|>", "<pad>", "<|pad|>", "<|finetune_right_pad_id|>"];
 
@@ -70,12 +74,8 @@ pub(super) fn strip_known_end(text: &str) -> &str {
 
 /// Removes the tokens with which a policy has ended a response that was decoded with its special tokens.
 pub fn strip_turn_end(response: &str) -> &str {
-    if response.contains("<s>") && response.trim_end().ends_with("</s>") {
-        return strip_response_end(response);
-    }
-
-    let stripped = strip_known_end(response);
-    if stripped.len() < response.len() {
+    let stripped = strip_response_end(response);
+    if stripped.len() < response.len() || !stripped.trim_end().ends_with(['>', ']']) {
         return stripped;
     }
 
@@ -86,26 +86,37 @@ pub fn strip_turn_end(response: &str) -> &str {
     }
 }
 
-/// Removes all known end tokens from a response of any origin. Other tokens stay: they may be the ends of its steps.
+/// Removes the end tokens from a response of any origin. Other tokens stay: they may be the ends of its steps.
 pub(crate) fn strip_response_end(response: &str) -> &str {
     if !response.trim_end().ends_with(['>', ']', '[']) {
         return response;
     }
 
     // HTML strikes out text with <s> and </s>
-    let after_html = response.rsplit_once("<s>").and_then(|(_, rest)| rest.split_once("</s>"));
+    let after_html =
+        response.rfind("<s>").max(response.rfind("<s ")).and_then(|tag| response[tag..].split_once("</s>"));
     let mut tail = after_html.map_or(response, |(_, rest)| rest);
     let start = response.len() - tail.len();
 
-    let ends = END_TOKENS.iter().chain(&TURN_ENDS).chain(&OTHER_ENDS).chain(&PADDING);
     let mut length = response.len();
-    while let Some(token) = ends.clone().find(|token| tail.trim_end().ends_with(**token)) {
+    while let Some(token) = final_end_token(tail.trim_end()) {
         tail = &tail[..tail.trim_end().len() - token.len()];
-        if !PADDING.contains(token) {
+        if !PADDING.contains(&token) {
             length = start + tail.len();
         }
     }
     &response[..length]
+}
+
+/// Returns the end token or the padding with which a text ends.
+fn final_end_token(text: &str) -> Option<&str> {
+    let mut known = END_TOKENS.iter().chain(&TURN_ENDS).chain(&OTHER_ENDS).chain(&PADDING);
+    if let Some(token) = known.find(|token| text.ends_with(**token)) {
+        return Some(token);
+    }
+
+    let token = Token::at(text, memchr::memrchr2(b'<', b'[', text.as_bytes())?)?;
+    (token.after.is_empty() && token.has_end_name()).then_some(token.text)
 }
 
 fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> {
@@ -142,6 +153,22 @@ impl<'t> Token<'t> {
 
     fn has_bars(&self) -> bool {
         self.text.contains(BARS)
+    }
+
+    /// True if the name says that the token ends a turn. A single word without bars may be a tag of XML.
+    fn has_end_name(&self) -> bool {
+        if !self.has_bars() && !self.text.contains(['_', ':']) {
+            return false;
+        }
+
+        let name = self.text.to_ascii_lowercase();
+        let mut words: Vec<_> = name.split(|next: char| !next.is_ascii_alphabetic()).collect();
+        words.retain(|word| !["", "token"].contains(word));
+
+        let joined = words.concat();
+        let unit = joined.strip_prefix("endof").or(joined.strip_prefix("end")).or(joined.strip_suffix("end"));
+        unit.is_some_and(|unit| ENDED_UNITS.contains(&unit))
+            || words.last().is_some_and(|word| END_WORDS.contains(word))
     }
 
     fn starts_assistant_turn(&self) -> bool {

@@ -3,10 +3,11 @@
 //! Trainers log such prompts with the special tokens, or decode them without. In the second case only the names of the
 //! roles remain: `user\n2 + 2?\nassistant\n`.
 
+use super::labelled::{is_open_turn, parse_labelled_prompt};
 use super::marker::{find_marker, strip_known_end, strip_start_tokens};
 use super::role_tokens::RoleTokenTemplate;
-use super::{Turns, find_header_template, find_plain_template, is_mistral, parse_rendered, to_message};
-use crate::{ItemErrorKind, Message, Role};
+use super::{Turns, find_header_template, is_mistral, parse_rendered, to_message};
+use crate::{Doubt, ItemErrorKind, Message, Role};
 
 /// A template as it looks without its special tokens.
 struct StrippedTemplate {
@@ -26,8 +27,6 @@ const STRIPPED_TEMPLATES: [StrippedTemplate; 3] = [
 
 /// Returns the messages of a rendered prompt; `None` if the text is not one. If the last message is the assistant's, the
 /// response continues it.
-///
-/// A text that starts with `User:` or `Human:` is rendered only if it ends with `Assistant:`.
 pub(crate) fn parse_rendered_prompt(prompt: &str) -> Result<Option<Vec<Message>>, ItemErrorKind> {
     let text = strip_start_tokens(prompt);
     if find_header_template(text).is_some() || is_mistral(text) || RoleTokenTemplate::find(text).is_some() {
@@ -45,31 +44,15 @@ pub(crate) fn parse_rendered_prompt(prompt: &str) -> Result<Option<Vec<Message>>
 
     if let Some(template) = STRIPPED_TEMPLATES.iter().find(|template| template.matches(text)) {
         let turns = template.parse(text).map_err(ItemErrorKind::Rendered)?;
+        if turns.last().is_some_and(|(_, prefill)| !is_open_turn(prefill)) {
+            Doubt::PromptAsTurns.warn_once();
+        }
         return Ok(Some(turns.into_iter().filter_map(|(role, content)| to_message(role, content)).collect()));
     }
     if has_joined_roles(text) {
         return Err(ItemErrorKind::Rendered("without its special tokens, its turns cannot be separated".to_owned()));
     }
-    Ok(parse_plain_prompt(text))
-}
-
-/// Parses turns such as `User: 2 + 2?\nAssistant:`, if the last one is open.
-fn parse_plain_prompt(text: &str) -> Option<Vec<Message>> {
-    let question = find_plain_template(text)?.question;
-    let (turns, prefill) = text[question.len()..].rsplit_once("\nAssistant:")?;
-    if !["", "<think>"].contains(&prefill.trim()) {
-        return None;
-    }
-
-    let mut messages = Vec::new();
-    for exchange in turns.split(&format!("\n{question}")) {
-        for (index, content) in exchange.split("\nAssistant: ").enumerate() {
-            let role = if index == 0 { Role::User } else { Role::Assistant };
-            messages.push(Message::new(role, content.trim_end_matches('\n')));
-        }
-    }
-    messages.push(Message::new(Role::Assistant, prefill.trim_start()));
-    Some(messages)
+    parse_labelled_prompt(text).transpose()
 }
 
 /// True for what remains of a template that has only special tokens around its roles: `user2 + 2?assistant`.

@@ -7,7 +7,7 @@
 //! - A field that could change a score is accepted only with its server's default value.
 //! - A field that is not in the table is an error.
 
-use prompt::{ItemError, Truncate, find_rubric};
+use prompt::{ItemError, Part, Truncate, Unread, find_rubric};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};
@@ -53,13 +53,16 @@ pub(crate) enum Truncation {
     Right,
 }
 
-/// A text, or an object with a field `text`. Other fields of the object, such as an id or a title, are ignored.
+/// A text, or an object with a field `text`. Other fields of the object, such as an id, are ignored.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(untagged, expecting = "expected a text, or an object with a text")]
 pub(crate) enum Document {
     Text(String),
     Object {
         text: String,
+        /// Named as unread: the servers of these dialects read only the text.
+        #[serde(default)]
+        title: Value,
         /// Only null is accepted, as some models would read an image.
         #[serde(default)]
         image: (),
@@ -116,7 +119,27 @@ pub(crate) fn texts_to_rank(texts: Option<Documents>, documents: Option<Document
     }
 }
 
-// === impl Unread ===
+impl Document {
+    /// Returns the parts beside the text.
+    pub(crate) fn unread(&self) -> Unread {
+        match self {
+            Self::Object { text, title: Value::String(title), .. } if !text.contains(title) => Part::OtherFields.into(),
+            _ => Unread::default(),
+        }
+    }
+}
+
+impl Documents {
+    /// Returns the parts beside the texts.
+    pub(crate) fn unread(&self) -> Unread {
+        match self {
+            Self::One(document) => document.unread(),
+            Self::Many(documents) => documents.iter().map(Document::unread).collect(),
+        }
+    }
+}
+
+// === impl AcceptedValues ===
 
 impl AcceptedValues {
     /// Returns the accepted values of a field that clients send and no body reads.
@@ -230,7 +253,7 @@ impl From<Truncation> for Truncate {
 impl From<Document> for String {
     fn from(document: Document) -> Self {
         match document {
-            Document::Text(text) | Document::Object { text, image: () } => text,
+            Document::Text(text) | Document::Object { text, image: (), .. } => text,
         }
     }
 }

@@ -80,7 +80,7 @@ impl Inputs {
     /// Creates conversations from a question and its answers: a user message, followed by an assistant message for each
     /// answer.
     pub(crate) fn from_answers(field: &'static str, question: String, responses: Vec<String>) -> Result<Self, Problem> {
-        let group = Input::from_texts(question, responses).map_err(|error| Problem::from(&error))?;
+        let group = Input::from_documents(question, responses).map_err(|error| Problem::from(&error))?;
         let list = if group.conversation_count() == 0 { Vec::new() } else { vec![group] };
         Ok(Self { list, field, is_list: true })
     }

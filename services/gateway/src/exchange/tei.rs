@@ -112,8 +112,9 @@ fn to_conversation(texts: &Strings) -> Result<Input, Problem> {
         Strings::One(text) => Ok(Input::Text(text.clone())),
         Strings::Many(texts) => match &texts[..] {
             [text] => Ok(Input::Text(text.clone())),
-            [question, answer] => Input::from_response("inputs", question.as_str().into(), answer.clone())
-                .map_err(|error| Problem::from(&error)),
+            [question, answer] => {
+                Input::from_document("inputs", question.clone(), answer.clone()).map_err(|error| Problem::from(&error))
+            }
             _ => Err(Problem::bad_request("inputs", "expected one or two texts each")),
         },
     }
@@ -159,8 +160,9 @@ impl ScoreBody for Rerank {
         let inputs = Inputs::from_answers("texts", std::mem::take(&mut self.query), texts)?.non_empty()?;
 
         let Self { truncate, truncation_direction, raw_scores, .. } = *self;
-        PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores }
-            .into_params(inputs, &self.others)
+        let options = PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores };
+        let unread = self.texts.iter().chain(&self.documents).map(Documents::unread).collect();
+        Ok(ScoreParams { unread, ..options.into_params(inputs, &self.others)? })
     }
 
     fn into_response(self, scores: ScoringResult) -> Vec<RankedText> {

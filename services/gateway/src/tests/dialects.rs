@@ -91,7 +91,7 @@ pub(super) const CALLS_WITH_TURNS: &[(&str, &str, &str)] = &[
         r#"{"query":"p","documents":[{"text":"r","id":NaN}],"rank_fields":null}"#,
         "/results/0/relevance_score",
     ),
-    ("/v1/rerank", r#"{"query":{"text":"p"},"documents":{"text":"r","title":"t"}}"#, "/results/0/relevance_score"),
+    ("/v1/rerank", r#"{"query":{"text":"p"},"documents":{"text":"r","id":"t"}}"#, "/results/0/relevance_score"),
     ("/rerank", r#"{"query":"p","texts":["r"]}"#, "/0/score"),
     ("/rerank", r#"{"model":"m","query":"p","texts":["r"],"normalize":null}"#, "/0/score"),
     ("/v1/ranking", r#"{"model":"m","query":{"text":"p"},"passages":[{"text":"r"}]}"#, "/rankings/0/logit"),

@@ -48,7 +48,10 @@ fn invalid_comparisons_are_refused_with_a_reason() {
 
     for (row, problem) in [
         (json!({"prompt": "a", "chosen": "4"}), "no column rejected, it has prompt, chosen"),
-        (json!({"chosen": "4", "rejected": "5"}), "chosen is text, but the row has no prompt"),
+        (
+            json!({"chosen": "4", "rejected": "5"}),
+            "chosen is text, but the row has no prompt: add one, or name its column",
+        ),
         (json!({"prompt": "a", "chosen": [], "rejected": "5"}), "chosen is an empty list"),
         (json!({"chosen": [question], "rejected": [question]}), "chosen does not end with the assistant's turn"),
         (

@@ -53,6 +53,7 @@ fn other_text_is_one_user_message() {
         r#"[{"role": "user"}]"#,
         "user\nwhat does this word mean?",
         "What is <|im_start|>?",
+        "Write a regex that matches USER: or ASSISTANT:",
         "<s>a</s>",
         "",
     ] {
@@ -76,10 +77,28 @@ fn a_rendered_prompt_that_cannot_be_parsed_is_refused() {
 
 #[test]
 fn a_response_to_a_plain_prompt_loses_only_end_tokens() {
-    for response in
-        ["4", "4\n", "<s>5</s>", "a</s>b", "<|begin_of_box|>4<|end_of_box|>", "a step<|step|>", "a <pad>", ""]
-    {
-        for end in ["", "</s>", "<|im_end|>\n<|endoftext|>", "<|eot_id|><|eot_id|>", "<end_of_turn><eos><pad><pad>"] {
+    for response in [
+        "4",
+        "4\n",
+        "<s>5</s>",
+        "<s id=a>5</s>",
+        "a</s>b",
+        "<|begin_of_box|>4<|end_of_box|>",
+        "a step<|step|>",
+        "a <pad>",
+        "",
+    ] {
+        for end in [
+            "",
+            "</s>",
+            "<|im_end|>\n<|endoftext|>",
+            "<|eot_id|><|eot_id|>",
+            "<end_of_turn><eos><pad><pad>",
+            "<|endofturn|>",
+            "<|message_end|>",
+            "<｜hy_EOT｜>",
+            "<end_of_text>",
+        ] {
             assert_eq!(conversation("a", &format!("{response}{end}")).unwrap()[1], format!("assistant: {response}"));
         }
     }
@@ -90,6 +109,8 @@ fn turns_are_found_in_the_prompt_and_in_the_response() {
     let chatml = |text: &str| format!("<|im_start|>user\n{text}<|im_end|>\n<|im_start|>assistant\n");
     for turns in [
         conversation("\n\nHuman: a\n\nAssistant: b\n\nHuman: c\n\nAssistant:", " d"),
+        conversation("USER: a ASSISTANT: b</s>USER: c ASSISTANT:", " d"),
+        conversation("USER: a\nASSISTANT: b</s>\nUSER: c\nASSISTANT:", " d"),
         conversation(&chatml("a"), &format!("b<|im_end|>\n{}d<|im_end|>", chatml("c"))),
     ] {
         assert_eq!(turns.unwrap(), ["user: a", "assistant: b", "user: c", "assistant: d"]);
@@ -98,4 +119,39 @@ fn turns_are_found_in_the_prompt_and_in_the_response() {
     let turns = conversation("<s>[INST] <<SYS>>\na\n<</SYS>>\n\nb [/INST]", "c</s>[PAD]").unwrap();
     assert_eq!(turns, ["system: a", "user: b", "assistant: c"]);
     assert!(conversation("[{'role': 'user', 'content': 'a'}]", "b").unwrap_err().contains("json.dumps"));
+}
+
+#[test]
+fn the_preamble_of_labelled_turns_is_the_system_message() {
+    for prompt in [
+        "Be brief.\nUser: a\nAssistant:",
+        "Be brief.\r\nUser: a\r\nAssistant:",
+        "Be brief. User: a Assistant:",
+        "System: Be brief.\n\nHuman: a\n\nAssistant:",
+        "Be brief. USER: a ASSISTANT:",
+        "Be brief.\n\n### Instruction:\na\n\n### Response:\n",
+        "### System:\nBe brief.\n\n### User:\na\n\n### Assistant:\n",
+    ] {
+        assert_eq!(conversation(prompt, "b").unwrap(), ["system: Be brief.", "user: a", "assistant: b"], "{prompt}");
+    }
+
+    let turns = conversation("User: a\nAssistant: Step by step.\n<think>", "b").unwrap();
+    assert_eq!(turns, ["user: a", "assistant: Step by step.\n<think>b"]);
+    assert!(conversation("USER: a ASSISTANT: b USER: c ASSISTANT:", "d").unwrap_err().contains("may begin a turn"));
+}
+
+#[test]
+fn a_token_that_may_end_a_turn_is_removed_or_reported() {
+    let response = |text: &str| Input::from_texts("a".into(), vec![text.into()]).unwrap();
+    assert_eq!(response("b<|im_end|>").kept_end_token(), None);
+    assert_eq!(response("<|box_start|>b<|box_end|>").kept_end_token(), None);
+    assert_eq!(response("b<|extra_204|>").kept_end_token(), Some("<|extra_204|>"));
+
+    for input in [
+        Input::Messages(vec![Message::new(Role::Assistant, "b</s>")]),
+        Input::from_documents("a".into(), vec!["b</s>".into()]).unwrap(),
+        Input::from_document("inputs", "a".into(), "b</s>".into()).unwrap(),
+    ] {
+        assert_eq!(input.kept_end_token(), Some("</s>"));
+    }
 }

@@ -58,6 +58,7 @@ impl ScoreBody for Ranking {
     type Response = RankedPassages;
 
     fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        let unread = self.passages.iter().map(Document::unread).collect();
         let passages = std::mem::take(&mut self.passages).into_iter().map(Into::into).collect();
         let inputs = Inputs::from_answers("passages", self.query.clone().into(), passages)?.non_empty()?;
 
@@ -68,6 +69,7 @@ impl ScoreBody for Ranking {
         let encoding = prompt::Options { truncate, ..prompt::Options::default() };
 
         Ok(ScoreParams {
+            unread,
             model: self.model.take().unwrap_or_default(),
             encoding,
             inputs,

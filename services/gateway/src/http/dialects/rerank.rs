@@ -111,6 +111,7 @@ impl ScoreBody for PairsRequest {
     type Response = OpenAiList<PairScore>;
 
     fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+        let unread = self.text_2.unread();
         let empty = || Documents::Many(Vec::new());
         let queries: Vec<String> = std::mem::replace(&mut self.text_1, empty()).into();
         let documents: Vec<String> = std::mem::replace(&mut self.text_2, empty()).into();
@@ -132,6 +133,7 @@ impl ScoreBody for PairsRequest {
             part_limits: part_limits(self.max_tokens_per_query, self.max_tokens_per_doc),
             activation: Activation::from_vllm(self.use_activation),
             inputs: inputs.non_empty()?,
+            unread,
             instruction: self.instruction.take(),
             ..ScoreParams::new(&self.others)
         };
@@ -158,6 +160,7 @@ impl ScoreBody for Ranking {
             part_limits: part_limits(self.max_tokens_per_query, self.max_tokens_per_doc),
             activation: Activation::from_vllm(self.use_activation),
             inputs: Inputs::from_answers("documents", self.query.clone().into(), texts)?.non_empty()?,
+            unread: self.documents.unread(),
             instruction: self.instruction.take(),
             ..ScoreParams::new(&self.others)
         };

@@ -204,7 +204,9 @@ fn an_interrupted_run_continues_only_with_the_same_judge_and_rubrics() {
     workspace.assert_refused(&format!("{line} default"), "with a different input");
 
     workspace.write("rows.jsonl", &rows);
-    assert!(workspace.run(1, &format!("{line} default")).stderr.contains("resuming"));
+    let log = workspace.run(1, &format!("{line} default")).stderr;
+    // the header names no reader, like those of older releases
+    assert!(log.contains("resuming") && log.contains("read some rows in another way"), "{log}");
     assert_eq!(workspace.read("scores.csv"), complete);
     assert!(workspace.read("stats.json").contains("\"low_mass\": 2"));
 }

@@ -32,7 +32,7 @@ mod store;
 pub use self::error::{Error, Result};
 pub use self::input::{InputRow, parse_row};
 pub use self::items::{judge_columns, to_items};
-pub use self::resume::{ChangedField, first_changed_field, upgrade_fingerprint};
+pub use self::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
 pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow};
 pub use self::score_file::{JoinedInput, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreSettings};
 pub use self::scoring::{JobSummary, RowSink, ScoredRows, ScoringJob};

@@ -1,7 +1,13 @@
 //! Compares the header of a run with the stored header of an earlier one, to decide if it may continue that run.
 
-use serde::Serialize;
+use std::sync::Once;
+
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+/// The rules by which a run has read its rows. Fingerprints do not cover them. A header without it has the oldest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReaderVersion(u32);
 
 /// A field in which two headers differ.
 #[derive(Debug)]
@@ -12,6 +18,32 @@ pub struct ChangedField {
     pub current: Value,
     /// Its value in the earlier run.
     pub stored: Value,
+}
+
+// === impl ReaderVersion ===
+
+impl ReaderVersion {
+    /// The rules of this release. Raise it when a row that was accepted gets other tokens.
+    pub const CURRENT: Self = Self(1);
+
+    /// Lets a run continue that older rules have begun, with a warning.
+    pub fn upgrade(&mut self) {
+        if self.0 < Self::CURRENT.0 {
+            warn_of_older_reader();
+            *self = Self::CURRENT;
+        }
+    }
+}
+
+fn warn_of_older_reader() {
+    static WARNED: Once = Once::new();
+
+    WARNED.call_once(|| {
+        tracing::warn!(
+            "the existing scores are of a release that read some rows in another way: start again if yours are among \
+             those of docs/upgrade.md#scores-to-compute-again"
+        );
+    });
 }
 
 /// Returns the first field that has different values in the two headers. A missing field is null.
@@ -38,9 +70,9 @@ pub fn upgrade_fingerprint(stored: &mut String, current: &str, earlier: &[String
     if earlier.contains(stored) {
         tracing::warn!(
             "an older assay computed the existing scores: it may have compared only samples of the weights, and the \
-             last bits of new ones may differ; it also read some rows in another way, so start again if yours are among \
-             those of docs/upgrade.md#scores-to-compute-again"
+             last bits of new ones may differ"
         );
+        warn_of_older_reader();
         current.clone_into(stored);
     }
 }

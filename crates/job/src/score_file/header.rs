@@ -4,7 +4,7 @@ use prompt::MessageOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
-use crate::resume::{first_changed_field, upgrade_fingerprint};
+use crate::resume::{ReaderVersion, first_changed_field, upgrade_fingerprint};
 
 /// The origin of the scores in a file. A run continues the file only if it has the same header.
 #[derive(Debug, Serialize, Deserialize)]
@@ -25,6 +25,9 @@ pub struct ScoreHeader {
     /// The settings with which conversations are scored.
     #[serde(flatten)]
     pub settings: ScoreSettings,
+    /// The rules by which the rows are read.
+    #[serde(default)]
+    pub reader: ReaderVersion,
 }
 
 /// The settings of a job that change its scores.
@@ -53,6 +56,7 @@ impl ScoreHeader {
     /// Returns the first setting that differs from the stored header, in words.
     pub(super) fn changed_setting(&self, mut stored: Self, earlier_fingerprints: &[String]) -> Result<Option<String>> {
         upgrade_fingerprint(&mut stored.fingerprint, &self.fingerprint, earlier_fingerprints);
+        stored.reader.upgrade();
 
         let changed = first_changed_field(self, &stored)?;
         Ok(changed.map(|field| field.name.replace('_', " ")))

@@ -18,6 +18,7 @@ const STORED_LINES: &str = concat!(
 
 fn header() -> ScoreHeader {
     ScoreHeader {
+        reader: crate::ReaderVersion::CURRENT,
         rubric: None,
         input_hashes: vec!["ab".to_owned()],
         columns: vec![("prompt".to_owned(), "q".to_owned())],
@@ -58,7 +59,7 @@ fn the_header_is_stored_until_the_file_is_complete() {
     let mut file = open(&folder);
 
     file.begin(Some(&header()), &[]).unwrap();
-    assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER);
+    assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER.replace('}', r#","reader":1}"#));
 
     file.finish().unwrap();
     assert!(!sidecar.exists());

@@ -185,6 +185,7 @@ fn header(input: &JobInput, judge: &str, fingerprint: &str, settings: ScoreSetti
         rubric: input.rubric.json(),
         fingerprint: fingerprint.to_owned(),
         settings,
+        reader: job::ReaderVersion::CURRENT,
     }))
 }
 

@@ -49,6 +49,8 @@ pub(super) struct Header {
     /// The treatment of system messages and of reasoning, without defaults.
     #[serde(flatten)]
     pub(super) messages: prompt::MessageOptions,
+    #[serde(default)]
+    pub(super) reader: job::ReaderVersion,
 }
 
 /// The contents of a file of scores or results.

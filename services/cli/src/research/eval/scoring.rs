@@ -74,6 +74,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         max_length: max_length.unwrap_or(model.max_length),
         truncate: limits.truncate_name(),
         strict_special_tokens: limits.strict_special_tokens,
+        reader: job::ReaderVersion::CURRENT,
         reads_row_rubrics: !model.judge.is_empty() && with_rubrics.peek().is_some(),
         messages: stored_message_options(&client),
     };

@@ -81,6 +81,7 @@ impl OpenedStore {
         if let Some(stored) = &mut self.stored_header {
             may_ignore_rubrics = header.reads_row_rubrics && !stored.reads_row_rubrics;
             stored.reads_row_rubrics = header.reads_row_rubrics;
+            stored.reader.upgrade();
 
             // files and models may be renamed, but their contents must be the same
             if header.has_same_data(stored) {

@@ -27,10 +27,11 @@ impl QuestionCheck<'_> {
         responses: &[usize],
         text: &str,
     ) -> Result<Unread, ItemError> {
+        let end_token = self.input.kept_end_token(responses);
         let shows = inquiry.wording.shows;
         let has_criterion = !shows.criterion || text.contains(&inquiry.criterion.text);
         if !self.is_sample && shows.prompt && has_criterion && shows_verbatim(text, self.input, responses) {
-            return Ok(Unread::default());
+            return self.options.check_unread(end_token);
         }
 
         let mut probe = Probe::default();
@@ -51,7 +52,7 @@ impl QuestionCheck<'_> {
             );
             return Err(invalid(message).into());
         }
-        self.options.check_unread(unread)
+        self.options.check_unread(unread | end_token)
     }
 
     /// Renders the same question with markers.

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// A reading that may not be the intended one.
 #[derive(Debug, Clone, Copy)]
 pub enum Doubt {
-    /// A text keeps a token that may be a policy's end token.
-    KeptEndToken,
+    /// A text keeps a token of unknown meaning that may be a policy's end token.
+    UnknownEndToken,
     /// A response loses an end token that may be a word of its last sentence.
     QuotedEndToken,
     /// A prompt without special tokens is read as turns.
@@ -33,7 +33,7 @@ impl Doubt {
 
     fn message(self) -> &'static str {
         match self {
-            Self::KeptEndToken => {
+            Self::UnknownEndToken => {
                 "a response or document ends with a special token, which the model reads as in transformers: if this \
                  is the policy's end token, decode with skip_special_tokens=True"
             }

@@ -46,6 +46,7 @@ mod config;
 mod doubt;
 mod encoded;
 mod encoder;
+mod end_token;
 mod ending;
 mod error;
 mod files;

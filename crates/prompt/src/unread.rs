@@ -41,6 +41,8 @@ pub enum Part {
     OtherFields,
     /// `token_type_ids` that are all 0, for a model that gives the second text of a pair the type 1.
     TokenTypes,
+    /// An end token in a message or a document. The model gets it as a part of that text, and not as its end.
+    EndToken,
 }
 
 /// The parts of which some text does not reach the model. Truncation is reported apart from them.
@@ -51,7 +53,7 @@ pub struct Unread(u32);
 
 impl Part {
     /// All parts.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Prompt,
         Self::Response,
         Self::System,
@@ -68,6 +70,7 @@ impl Part {
         Self::Media,
         Self::OtherFields,
         Self::TokenTypes,
+        Self::EndToken,
     ];
 
     /// Returns the name in results, headers and metrics.
@@ -89,6 +92,7 @@ impl Part {
             Self::Media => "media",
             Self::OtherFields => "other_fields",
             Self::TokenTypes => "token_types",
+            Self::EndToken => "end_token",
         }
     }
 
@@ -112,6 +116,7 @@ impl Part {
                 "a message or document has text in a field of unknown meaning: move it to the content, or leave it out"
             }
             Self::TokenTypes => "the model gets the type 1 after the first separator, whatever token_type_ids says",
+            Self::EndToken => "decode with skip_special_tokens=True, or give the response as a text beside its prompt",
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",
         }
     }
@@ -148,6 +153,9 @@ impl Unread {
     /// Returns a message that names the parts, with advice for the first.
     pub fn describe(self) -> String {
         let advice = self.iter().next().map_or("", Part::advice);
+        if self == Part::EndToken.into() {
+            return format!("the model reads an end token as a part of the text ({self}): {advice}");
+        }
         format!("some of the input does not reach the model ({self}): {advice}")
     }
 

@@ -274,6 +274,30 @@ fn each_doubtful_reading_has_one_warning() {
 }
 
 #[test]
+fn an_end_token_is_removed_named_or_refused() {
+    let message = |text: &str| json!([{"role": "assistant", "content": text}]);
+    let rows = jsonl([
+        json!({"prompt": "a", "response": "b<|im_end|>"}),
+        json!({"prompt": "a", "messages": message("<s>b</s>")}),
+        json!({"prompt": "a", "messages": message("b<|im_end|>")}),
+        json!({"query": "a", "documents": ["b", "b</s>"]}),
+    ]);
+    let judge = ["--judge", "default", "--rubric", "It is short."];
+
+    for (model, flags) in [("qwen3", &[][..]), ("encoders/bert", &[]), ("language-model", &judge)] {
+        let column = |action: &str, name: &str| -> Value {
+            let output = score(&golden(model), &[flags, &["--unread", action]].concat(), &rows);
+            output.lines.iter().map(|line| line[name].clone()).collect()
+        };
+        assert_eq!(column("warn", "unread"), json!([null, null, [["end_token"]], [null, ["end_token"]]]), "{model}");
+
+        let statuses = column("refuse", "status");
+        let is_refused = [(0, 0), (1, 0), (2, 0), (3, 0), (3, 1)].map(|(row, at)| statuses[row][at] == "invalid");
+        assert_eq!(is_refused, [false, false, true, false, true], "{model}");
+    }
+}
+
+#[test]
 fn the_title_of_a_document_is_named_as_unread() {
     let up = UpServer::start(&golden("encoders/bert"), &[]);
     for (path, field) in [("/rerank", "documents"), ("/rerank", "texts"), ("/v1/ranking", "passages")] {

@@ -243,11 +243,10 @@ def _body(gateways: Gateways, rows: Sequence[Encoded]) -> bytes:
 
 @functools.cache
 def _warn_of_unread(part: str) -> None:
-    log.warning(
-        "some of the input does not reach the model (%s): tokenize() shows what it reads, "
-        "and unread='refuse' makes this an error",
-        part,
-    )
+    problem = "some of the input does not reach the model"
+    if part == "end_token":
+        problem = "the model reads an end token as a part of the text"
+    log.warning("%s (%s): tokenize() shows what it reads, and unread='refuse' makes this an error", problem, part)
 
 
 def _read(said: Mapping[str, Any], rows: Sequence[Encoded]) -> list[Results]:

@@ -87,6 +87,10 @@ impl UnreadCheck<'_> {
     }
 
     fn find_unread(&self, index: usize, text: &str) -> Result<Unread, ItemError> {
+        self.options.messages.check_unread(self.find_omitted(index, text)? | self.input.kept_end_token(&[index]))
+    }
+
+    fn find_omitted(&self, index: usize, text: &str) -> Result<Unread, ItemError> {
         let Self { encoder, input, options, keep_going } = *self;
         let prompt = match input.without_variables() {
             Input::Messages(messages) => &messages[..messages.len().saturating_sub(1)],
@@ -112,7 +116,7 @@ impl UnreadCheck<'_> {
         if !lost.is_empty() {
             return Err(ItemErrorKind::Lost(lost).into());
         }
-        options.messages.check_unread(unread)
+        Ok(unread)
     }
 }
 

@@ -61,7 +61,6 @@ impl Conversations {
 
         match (columns.complete(inputs), columns.read_step_positions()) {
             (Ok(inputs), Ok(step_positions)) => {
-                inputs.iter().for_each(Input::warn_of_end_token);
                 let unread = unread_columns(&columns, &inputs);
                 Self { failures, inputs, step_positions, rubric: read_rubric(&columns), unread }
             }

@@ -219,24 +219,6 @@ impl Input {
     pub fn from_responses(prompt: Vec<Message>, responses: Vec<String>) -> Self {
         RowPrompt::from(prompt).into_group(responses)
     }
-
-    /// Warns if the model will read what may be a policy's end token.
-    pub fn warn_of_end_token(&self) {
-        if self.kept_end_token().is_some() {
-            Doubt::KeptEndToken.warn_once();
-        }
-    }
-
-    fn kept_end_token(&self) -> Option<&str> {
-        let (messages, responses) = match self.without_variables() {
-            Self::Messages(messages) => (messages, &[][..]),
-            Self::Group { prompt, responses } => (prompt, &responses[..]),
-            _ => return None,
-        };
-        let turns = messages.iter().filter(|message| message.role() == Role::Assistant).map(Message::text);
-        let texts = turns.chain(responses.iter().map(String::as_str));
-        texts.map(|text| &text[strip_turn_end(text).len()..]).find(|end| !end.is_empty())
-    }
 }
 
 /// Parses a response: a text, a message, or messages that follow or include the prompt. Returns the whole conversation.

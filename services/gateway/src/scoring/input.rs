@@ -44,9 +44,6 @@ const TURN_MARKER_BYTES: usize = 32;
 impl ScoreInput {
     /// Creates an input with this number of conversations.
     pub(crate) fn new(conversations: usize, content: Result<Input, ItemError>) -> Self {
-        if let Ok(input) = &content {
-            input.warn_of_end_token();
-        }
         Self {
             conversations,
             texts: content.as_ref().map(TextSizes::new).unwrap_or_default(),

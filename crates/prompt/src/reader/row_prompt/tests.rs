@@ -139,19 +139,3 @@ fn the_preamble_of_labelled_turns_is_the_system_message() {
     assert_eq!(turns, ["user: a", "assistant: Step by step.\n<think>b"]);
     assert!(conversation("USER: a ASSISTANT: b USER: c ASSISTANT:", "d").unwrap_err().contains("may begin a turn"));
 }
-
-#[test]
-fn a_token_that_may_end_a_turn_is_removed_or_reported() {
-    let response = |text: &str| Input::from_texts("a".into(), vec![text.into()]).unwrap();
-    assert_eq!(response("b<|im_end|>").kept_end_token(), None);
-    assert_eq!(response("<|box_start|>b<|box_end|>").kept_end_token(), None);
-    assert_eq!(response("b<|extra_204|>").kept_end_token(), Some("<|extra_204|>"));
-
-    for input in [
-        Input::Messages(vec![Message::new(Role::Assistant, "b</s>")]),
-        Input::from_documents("a".into(), vec!["b</s>".into()]).unwrap(),
-        Input::from_document("inputs", "a".into(), "b</s>".into()).unwrap(),
-    ] {
-        assert_eq!(input.kept_end_token(), Some("</s>"));
-    }
-}

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use model::{Compute, CpuOptions, Model, Residency, StepProgress};
+use proto::shard::v1::attach_response::Message as FromReplica;
 use serde_json::json;
 use shard::Placement;
 use tests::{GOLDEN, golden};
@@ -15,6 +16,7 @@ use crate::assay::{assay, golden_rows, jsonl, messages, score};
 use crate::folder::{ModelFolder, WEIGHTS, question};
 use crate::replica::{self, LocalReplica};
 use crate::up::UpServer;
+use crate::worker;
 
 const ONE_LAYER_AT_A_TIME: Residency = Residency::Partial { layers: 0, reads_ahead: false };
 const READING_AHEAD: Residency = Residency::Partial { layers: 1, reads_ahead: true };
@@ -198,4 +200,20 @@ fn a_step_reports_progress_and_can_be_cancelled() {
     assert!(matches!(model.forward(&batch), Err(model::Error::Cancelled)));
     progress.set_cancelled(false);
     assert_eq!(model.forward(&batch).unwrap(), expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_tells_gateways_of_its_long_steps() {
+    for residency in [Residency::Whole, Residency::Partial { layers: 0, reads_ahead: true }] {
+        let registry = discovery::Registry::memory();
+        let mut options = worker::options(0..1, 1);
+        options.ranks.placement.residency = residency;
+        let _worker = worker::start(&registry, options).await;
+
+        let leader = worker::wait_for_serving(&registry, 0).await;
+        let hello = worker::gateway_hello(&leader, protocol::Versions::CURRENT, "t");
+        let (_sender, mut answers) = worker::attach_with_hello(&leader, hello).await.unwrap();
+        let Some(FromReplica::Welcome(welcome)) = answers.message().await.unwrap().unwrap().message else { panic!() };
+        assert_eq!(welcome.has_long_steps, residency != Residency::Whole);
+    }
 }

@@ -446,6 +446,7 @@ impl Membership {
             serving.offered_kinds = Arc::clone(&announcement.offered_kinds);
             serving.fingerprints = Some(Arc::clone(&announcement.fingerprints));
             serving.max_tokens = self.max_tokens(&announcement.version);
+            serving.has_long_steps = ready.iter().any(|announcement| announcement.has_long_steps);
         }
         // Older replicas report no cost.
         if let Some(announcement) = ready.iter().find(|announcement| announcement.cost.keys_per_token.is_some()) {

@@ -135,6 +135,8 @@ pub struct Welcome {
     pub cost: CostModel,
     /// True if tenants share the pages of its prefix cache.
     pub shares_pages: bool,
+    /// True if a step may take longer than a default timeout.
+    pub has_long_steps: bool,
     /// Size of the vocabulary. Token ids are below this.
     pub vocab: u32,
     /// The fingerprints of the scores of its model and adapters. Older leaders do not send them.
@@ -162,6 +164,8 @@ pub(crate) struct Announcement {
     pub(crate) cost: CostModel,
     /// True if tenants share the pages of its prefix cache.
     pub(crate) shares_pages: bool,
+    /// True if a step may take longer than a default timeout.
+    pub(crate) has_long_steps: bool,
     /// The fingerprints of the scores of its model and adapters.
     pub(crate) fingerprints: Arc<Fingerprints>,
 }
@@ -213,6 +217,8 @@ pub struct Serving {
     pub fingerprints: Option<Arc<Fingerprints>>,
     /// Number of tokens of the longest conversation that one of its replicas holds; None until one has reported it.
     pub max_tokens: Option<u64>,
+    /// True if a step of one of its replicas may take longer than a default timeout.
+    pub has_long_steps: bool,
     /// The cost of its tokens.
     pub cost: CostModel,
 }
@@ -351,6 +357,7 @@ impl Welcome {
             max_tokens,
             cost: self.cost,
             shares_pages: self.shares_pages,
+            has_long_steps: self.has_long_steps,
             fingerprints: fingerprints.into(),
         })
     }

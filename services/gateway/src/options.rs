@@ -75,9 +75,6 @@ pub struct ServiceLimits {
     /// Timeout of calls that do not set one.
     #[serde(with = "DurationText")]
     pub timeout: Duration,
-    /// Time without a ready replica after which a call fails before its timeout.
-    #[serde(skip)]
-    pub max_outage: Option<Duration>,
     /// Time for which new calls are still accepted after the gateway was told to stop, so that load balancers can take
     /// it out.
     #[serde(with = "DurationText")]
@@ -205,7 +202,6 @@ impl Default for ServiceLimits {
             score_cache: 16 << 20,
             tokenizer_threads: std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN),
             timeout: Duration::from_secs(600),
-            max_outage: None,
             lame_duck: Duration::ZERO,
             drain: Duration::from_secs(30),
         }

@@ -126,6 +126,7 @@ fn welcome(epoch: u64) -> Welcome {
         max_tokens: 0,
         cost: protocol::CostModel::default(),
         shares_pages: false,
+        has_long_steps: false,
         vocab: 1000,
         fingerprints: fingerprints(""),
     }

@@ -51,6 +51,7 @@ fn welcome(epoch: u64) -> Welcome {
         max_tokens: 0,
         cost: protocol::CostModel::default(),
         shares_pages: false,
+        has_long_steps: false,
         vocab: 100,
         fingerprints: Fingerprints::default(),
     }
@@ -237,6 +238,7 @@ fn the_serving_state_is_reported_only_when_it_changes() {
         offered_kinds: [protocol::ReadoutKind::Score].into(),
         fingerprints,
         max_tokens: Some(50),
+        has_long_steps: false,
         ..Serving::default()
     };
     assert_eq!(members.elect().cloned(), Some(without_replicas));

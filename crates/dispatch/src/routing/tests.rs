@@ -36,6 +36,7 @@ fn announcement(replica: u64, epoch: u64) -> Announcement {
         max_tokens: STEP_TOKENS,
         cost: protocol::CostModel::default(),
         shares_pages: false,
+        has_long_steps: false,
         fingerprints: Arc::default(),
     }
 }

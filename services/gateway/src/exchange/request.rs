@@ -249,7 +249,8 @@ impl DialectRequest {
             Some(seconds) => Some(Duration::try_from_secs_f64(seconds).map_err(|_| invalid())?),
             None => grpc_timeout(&self.headers)?,
         };
-        self.state.scoring.caller(&self.headers, timeout.or(self.clients.wait_timeout))
+        let caller = self.state.scoring.caller(&self.headers, timeout.or(self.clients.wait_timeout))?;
+        Ok(Caller { has_chosen_timeout: timeout.is_some(), ..caller })
     }
 
     /// Returns the model that the path names, or the only model.

@@ -132,6 +132,7 @@ fn decode_welcome(welcome: wire::ReplicaWelcome) -> Welcome {
         max_tokens: welcome.max_tokens,
         cost: CostModel::new(welcome.keys_per_token),
         shares_pages: welcome.shares_pages,
+        has_long_steps: welcome.has_long_steps,
         vocab,
         fingerprints,
     }

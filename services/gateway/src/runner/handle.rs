@@ -115,6 +115,11 @@ impl Handle {
         self.serving.borrow().max_tokens
     }
 
+    /// Returns [`Serving::has_long_steps`].
+    pub(crate) fn has_long_steps(&self) -> bool {
+        self.serving.borrow().has_long_steps
+    }
+
     /// Returns the size of the steps into which requests are split now.
     pub(crate) fn step_tokens(&self) -> u64 {
         self.step_tokens.load(Ordering::Relaxed)

@@ -54,13 +54,22 @@ impl ScoringService {
         inputs: Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<CallAnswers, Problem> {
+        let model = &options.model;
+        if !model.has_generation(options.min_generation) {
+            // later rows may not need these weights
+            lane.release_turn();
+            model.wait_for_generation(options.min_generation, caller.deadline).await?;
+        }
+
+        // a step with weights from disk outlasts the timeouts that nobody has chosen, so they only limit an outage
+        let waits_for_steps = model.runner.has_long_steps() && !caller.has_chosen_timeout && !self.has_chosen_timeout;
+        let max_outage = caller.deadline - caller.received;
+        let caller = if waits_for_steps { &caller.without_deadline() } else { caller };
+
         tokio::select! {
             biased;
             answers = self.answer_call(caller, options, inputs, lane).instrument(caller.span.clone()) => answers,
-            // a call for a named generation does not need the served one
-            Some(problem) = options.model.wait_for_outage(self.max_outage), if options.generation.is_none() => {
-                Err(problem)
-            }
+            Some(problem) = model.wait_for_outage(max_outage), if waits_for_steps => Err(problem),
         }
     }
 
@@ -72,11 +81,6 @@ impl ScoringService {
         lane: &CallLane,
     ) -> Result<CallAnswers, Problem> {
         let model = &options.model;
-        if !model.has_generation(options.min_generation) {
-            // later rows may not need these weights
-            lane.release_turn();
-            model.wait_for_generation(options.min_generation, caller.deadline).await?;
-        }
         self.check_call(caller, options, &inputs)?;
         let _memory = self.reserve_answers(caller, options, &inputs, lane).await?;
 

@@ -25,6 +25,8 @@ pub(crate) struct Caller {
     pub(crate) received: Instant,
     /// Time until the client stops waiting, if it set a timeout.
     pub(crate) timeout: Option<Duration>,
+    /// True if the request names that timeout, and it is not only the usual one of such clients.
+    pub(crate) has_chosen_timeout: bool,
     pub(crate) deadline: Instant,
     /// Time until which the caller waits for room within the limits of its key, if it waits at all.
     pub(crate) limits_deadline: Instant,
@@ -91,6 +93,7 @@ impl Caller {
             key,
             received,
             timeout,
+            has_chosen_timeout: timeout.is_some(),
             deadline,
             limits_deadline: deadline,
             request_id: request.into(),
@@ -120,6 +123,12 @@ impl Caller {
 
         let span = tracing::debug_span!(target: STAGE, parent: &self.span, "item");
         Self { received, deadline, limits_deadline, span, ..self.clone() }
+    }
+
+    /// Returns this caller with the latest possible deadline.
+    pub(super) fn without_deadline(&self) -> Self {
+        let deadline = self.received + MAX_TIMEOUT;
+        Self { deadline, limits_deadline: deadline, ..self.clone() }
     }
 
     /// Returns the deadline, postponed by the time that the caller has waited for room in the limits of its key.

@@ -100,7 +100,8 @@ pub(crate) struct ScoringService {
     pub(crate) default_messages: MessageOptions,
     /// Timeout of calls that do not set one.
     pub(crate) default_timeout: Duration,
-    max_outage: Option<Duration>,
+    /// True if the settings have chosen that timeout.
+    has_chosen_timeout: bool,
     /// Maximum number of unanswered items in a stream.
     pub(crate) max_stream_items: usize,
     /// Maximum size of a client's message.
@@ -137,7 +138,7 @@ impl ScoringService {
             sequences: Mutex::default(),
             default_messages,
             default_timeout: limits.timeout,
-            max_outage: limits.max_outage,
+            has_chosen_timeout: limits.timeout != ServiceLimits::default().timeout,
             max_stream_items: limits.stream_items.get(),
             max_message_bytes: limits.message,
             draining: CancellationToken::new(),

@@ -225,9 +225,8 @@ impl Model {
         Err(Problem::new(ProblemCode::Unavailable, message))
     }
 
-    /// Waits until no replica has been ready for this time, and returns the reason. Returns None without a limit.
-    pub(super) async fn wait_for_outage(&self, limit: Option<Duration>) -> Option<Problem> {
-        let limit = limit?;
+    /// Waits until no replica has been ready for this time, and returns the reason.
+    pub(super) async fn wait_for_outage(&self, limit: Duration) -> Option<Problem> {
         let mut changes = self.runner.watcher().changes();
         loop {
             changes.wait_for(|serving| serving.ready == 0).await.ok()?;

@@ -216,6 +216,11 @@ impl FakeReplica {
         self.state.attached.load(SeqCst)
     }
 
+    /// Returns the timeout of the last recorded piece.
+    pub(crate) fn last_timeout(&self) -> std::time::Duration {
+        std::time::Duration::from_micros(self.state.pieces.lock().unwrap().last().unwrap().timeout_micros)
+    }
+
     /// Returns the number of pieces that it has received.
     pub(crate) fn pieces(&self) -> usize {
         self.state.received.load(SeqCst)

@@ -10,8 +10,9 @@ use proto::v1::{ReplicaState, Status};
 use tokio::time::sleep;
 
 use super::cluster::*;
-use super::fake::{ReplicaBehavior, score};
-use crate::{Gateway, Readiness, ServiceOptions};
+use super::fake::{FakeReplica, ReplicaBehavior, score};
+use super::http::post;
+use crate::{Gateway, Readiness, ServiceLimits, ServiceOptions};
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 const LONG_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,21 +62,53 @@ async fn a_broken_link_is_reopened() {
     assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
 }
 
-#[tokio::test]
-async fn the_limit_of_an_outage_ends_a_call_only_when_no_replica_is_ready() {
+/// Starts a gateway with this timeout in its settings, and one replica.
+async fn start_with_steps(timeout: Duration, has_long_steps: bool) -> (TestCluster, FakeReplica) {
     let mut options = options();
-    options.limits.max_outage = Some(Duration::from_millis(50));
-    let (cluster, mut fakes) = TestCluster::with(options, &["a"]).await;
-    fakes[0].set_behavior(ReplicaBehavior::Hold);
+    options.limits.timeout = timeout;
+    let (cluster, _) = TestCluster::with(options, &[]).await;
 
-    let mut call = Box::pin(cluster.score(vec![text("a")]));
-    assert!(tokio::time::timeout(Duration::from_millis(300), &mut call).await.is_err());
+    let mut fake = cluster.fake("a").await;
+    fake.configure(|properties| properties.welcome.has_long_steps = has_long_steps);
+    fake.announce().await;
+    cluster.until(|_, ready| ready == 1).await;
+    (cluster, fake)
+}
 
-    fakes[0].deregister().await;
-    fakes[0].disconnect();
-    let (code, reason) = code(call.await);
-    assert_eq!(code, tonic::Code::Unavailable);
-    assert!(reason.contains("no replica of the model"), "{reason}");
+#[tokio::test]
+async fn long_steps_lift_only_the_timeouts_that_nobody_has_chosen() {
+    let default = ServiceLimits::default().timeout;
+    for (timeout, has_long_steps, is_lifted) in
+        [(default, true, true), (default, false, false), (default / 2, true, false)]
+    {
+        let (cluster, fake) = start_with_steps(timeout, has_long_steps).await;
+
+        cluster.score_of(text("a")).await;
+        assert_eq!(fake.last_timeout() > default, is_lifted);
+        post(&cluster, "/classify", r#"{"input": "b"}"#).await;
+        assert_eq!(fake.last_timeout() > default, is_lifted);
+        post(&cluster, "/classify?timeout=60", r#"{"input": "c"}"#).await;
+        assert!(fake.last_timeout() <= Duration::from_secs(60));
+        assert_eq!(fake.pieces(), 3);
+    }
+}
+
+#[tokio::test]
+async fn a_lifted_timeout_still_limits_an_outage() {
+    let timeout = ServiceLimits::default().timeout;
+    let (cluster, mut fake) = start_with_steps(timeout, true).await;
+    fake.deregister().await;
+    fake.disconnect();
+    cluster.until(|_, ready| ready == 0).await;
+
+    let mut call = Box::pin(post(&cluster, "/classify", r#"{"input": "a"}"#));
+    tokio::select! {
+        _ = &mut call => panic!("the call has not waited for a replica"),
+        () = cluster.until_unanswered(1) => tokio::time::pause(),
+    }
+
+    let (status, reason) = tokio::time::timeout(timeout, call).await.unwrap().error();
+    assert!(status == 503 && reason.contains("no replica of the model"), "{status}: {reason}");
     cluster.until_unanswered(0).await;
 }
 

@@ -312,6 +312,7 @@ impl Simulation {
             max_tokens: self.shape.max_tokens(replica) as u64,
             cost: self.shape.cache.cost,
             shares_pages: self.shape.cache.shares_pages,
+            has_long_steps: false,
             vocab: VOCAB,
             fingerprints: Fingerprints::default(),
         };

@@ -7,11 +7,10 @@ use std::io::{self, IsTerminal as _};
 use std::num::NonZeroUsize;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use engine::{InProcessCluster, ReplicaSpec, WeightsMemory, WeightsOptions, memory};
-use gateway::{ServedModel, ServiceLimits};
+use gateway::ServedModel;
 use runtime::telemetry::{Format, Telemetry};
 use runtime::{Ended, Health, http};
 use shard::HostedModel;
@@ -31,8 +30,6 @@ use crate::settings::{
 
 /// The address of the admin port for a server that may run beside others.
 const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
-/// The default timeout of calls if weights are read from disk: one step may take longer than the usual one.
-const LONG_STEPS_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The models of the cluster, opened but without their weights.
 struct ClusterModels {
@@ -89,11 +86,7 @@ async fn load_and_serve(
     drop(network.listen(listen).await.with_context(|| format!("cannot listen on {listen}"))?);
 
     process.adapt_to(workers.iter().flatten());
-    let mut options = settings.options_for(served);
-    if process.has_long_steps.get() && options.limits.timeout == ServiceLimits::default().timeout {
-        options.limits.max_outage = Some(options.limits.timeout);
-        options.limits.timeout = LONG_STEPS_TIMEOUT;
-    }
+    let options = settings.options_for(served);
     let (mut cluster, counters) = InProcessCluster::start(workers, options).await?;
 
     let health = Health::new().await;

@@ -25,6 +25,7 @@ static ITEM_STARTS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
 static LEVEL: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*score (NUMBER)\s*:(.*)"));
 static LIST_IN_LINE: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"^\(?1[.)]\s.*\s\(?2[.)]\s|^\[NUMBER\].*\s\[[+-][0-9.]+\]\s"));
+static TABLE_RULE: LazyLock<Regex> = LazyLock::new(|| pattern(r"^[| :-]*-[ :]*\|[| :-]*$"));
 static PENALTY_HEADING: LazyLock<Regex> = LazyLock::new(|| pattern("penal|negative|pitfall|deduct|mistakes|errors"));
 
 /// Returns the criteria of a string, as they would be written in a JSON list.
@@ -57,6 +58,10 @@ pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Valu
             Doubt::LevelsAsCriteria.warn_once();
         }
         return Ok(items.into_iter().map(Value::from).collect());
+    }
+    if lines.iter().any(|line| TABLE_RULE.is_match(line)) {
+        let setting = r#"lines = "text" for one criterion; or give an object with text and weight for each row"#;
+        return Err(ambiguous("the text is a table", setting));
     }
     if meaning == Some(LineMeaning::Criteria) {
         return read_lines(&lines);

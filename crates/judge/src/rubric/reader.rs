@@ -133,12 +133,16 @@ impl RubricReader {
 
         let mut text = fields.full_text()?;
         let mut title = fields.read(Meaning::Title, read_text)?;
+        let name = fields.read(Meaning::Name, read_text)?;
         if text.is_empty() && options.is_empty() && levels.is_empty() {
             text = title.take().unwrap_or_default();
+        } else if text.is_empty() {
+            // levels such as "poor" do not say what is rated
+            text = title.clone().or(name.clone()).unwrap_or_default();
         }
         refuse_json(&text).map_err(|error| error.at(fields.path))?;
 
-        let name = fields.read(Meaning::Name, read_text)?.or(fields.read(Meaning::Id, read_text)?).or(title);
+        let name = name.or(fields.read(Meaning::Id, read_text)?).or(title);
         let mut criterion = Criterion {
             name: name.unwrap_or_default(),
             text,

@@ -54,6 +54,9 @@ static POSSIBLE_PENALTY: LazyLock<Regex> = LazyLock::new(|| {
 static FINAL_NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"[(\[:|]\s*NUMBER ?%?[)\]]?\.?$"));
 /// Points at the end of a text, which may also be one of its facts.
 static FINAL_POINTS: LazyLock<Regex> = LazyLock::new(|| pattern(r"\([0-9.]+\s*(?:points?|pts?)\)\.?$"));
+/// A weight anywhere in a text.
+static INNER_WEIGHT: LazyLock<Regex> =
+    LazyLock::new(|| pattern(r"[(\[](?:NUMBER\s*(?:points?|pts?)[)\]]|(?:importance|weight|points)[:= ]+NUMBER)"));
 
 const IF_NO_WEIGHT: &str = r#"lines = "text" if it is none; or give an object with text and weight"#;
 
@@ -71,6 +74,10 @@ pub(super) fn read_criterion(text: &str, meaning: Option<LineMeaning>) -> Result
     }
 
     let criterion = match split_weight(line, &*WEIGHTS) {
+        Some(item) if INNER_WEIGHT.is_match(&item.text) => {
+            let setting = r#"lines = "text" for one criterion; or give a list with a string for each"#;
+            return Err(ambiguous("one line has several weights", setting));
+        }
         Some(WeightedItem { text, weight }) => Criterion { weight, ..Criterion::from_text(&text) },
         None => Criterion::from_text(text),
     };

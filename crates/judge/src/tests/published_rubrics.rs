@@ -244,3 +244,25 @@ fn levels_and_facts_are_not_read_as_weights() {
         assert_contains(&default_judge().read_rubric(&rubric.to_string()).unwrap_err().to_string(), expected);
     }
 }
+
+#[test]
+fn a_rating_without_a_text_asks_about_its_name() {
+    for field in ["name", "title"] {
+        assert!(question_about(&json!([{field: "Clarity", "levels": ["poor", "good"]}])).contains("Clarity"));
+    }
+}
+
+#[test]
+fn criteria_in_one_line_or_in_a_table_are_refused() {
+    for (text, problem) in [
+        ("Names it (3 points); is rude (-2 points)", "several weights"),
+        ("Names it (weight: 3), is brief (weight: 1)", "several weights"),
+        ("| Criterion | Points |\n|---|---|\n| Is rude | -2 |", "is a table"),
+    ] {
+        for settings in ["", "rubric.lines = 'criteria'"] {
+            let error = judge_of(settings).read_rubric(&json!(text).to_string()).unwrap_err().to_string();
+            assert!(error.contains(problem), "{error}");
+        }
+        assert!(judge_of("rubric.lines = 'text'").read_rubric(&json!(text).to_string()).is_ok());
+    }
+}

@@ -145,3 +145,18 @@ def test_an_unread_part_is_logged_once_or_refused(assay: Assay, caplog: pytest.L
 
     with pytest.raises(MissingScoreError, match=r"\(reasoning\)"):
         RewardFunction(assay.url, unread="refuse")([messages[:1]], [messages[1:]])
+
+
+@pytest.mark.parametrize(
+    ("column", "value", "part"),
+    [("system", "Be brief.", "system"), ("history", [["c", "d"]], "other_turns"), ("requirements", "Short", "rubric")],
+)
+def test_columns_beside_a_trainers_prompt_are_named(client: Client, column: str, value: Any, part: str) -> None:
+    plain = client.score(prompt="a", response="b")
+    with RewardFunction(client.url) as lenient, RewardFunction(client.url, unread="refuse") as strict:
+        assert lenient(["a"], ["b"], **{column: [value]}) == [plain.score]
+        # the prompt repeats this one
+        assert strict(["a"], ["b"], system=["a"]) == [plain.score]
+        if plain.criteria or part != "rubric":
+            with pytest.raises(MissingScoreError, match=rf"\({part}\)"):
+                strict(["a"], ["b"], **{column: [value]})

@@ -14,6 +14,10 @@ pub enum Doubt {
     PromptAsTurns,
     /// A prompt with the labels of turns is read as one message.
     PromptAsMessage,
+    /// A response that looks like the JSON of messages is read as text.
+    MessagesAsText,
+    /// A rendered text is read as it is, although the model does not know its template.
+    ForeignTemplate,
     /// Items that may be levels are read as criteria.
     LevelsAsCriteria,
     /// The highest level of a rating describes a bad response.
@@ -47,6 +51,14 @@ impl Doubt {
             Self::PromptAsMessage => {
                 "a prompt with text after the assistant's label is read as one user message: if it is the policy's \
                  rendered prompt, give it as a list of messages"
+            }
+            Self::MessagesAsText => {
+                "a response that looks like messages in JSON is read as text: if the policy has not written it so, give \
+                 it as a list"
+            }
+            Self::ForeignTemplate => {
+                "a text has the markers of a template that the model does not know, so its score means little: give it \
+                 as messages, or add template=own to the address"
             }
             Self::LevelsAsCriteria => {
                 "each item of a rubric is read as a criterion of its own: if they are levels of one scale, give an \

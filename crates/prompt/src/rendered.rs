@@ -78,10 +78,13 @@ const DEFAULT_SYSTEM_PROMPTS: [&str; 2] =
     ["You are a helpful assistant.", "You are Qwen, created by Alibaba Cloud. You are a helpful assistant."];
 /// Start of the text that Llama's templates add before the system prompt. It ends with an empty line.
 const LLAMA_SYSTEM_PREFIX: &str = "Cutting Knowledge Date: ";
+const LLAMA_TOOL_ROLE: &str = "ipython";
+/// The token that ends a call of one of Llama's built-in tools, in place of the end of a turn.
+const LLAMA_CALL_END: &str = "<|eom_id|>";
 
 /// Parses rendered text. Returns the name of its template and the messages.
 ///
-/// Whitespace around the messages of Mistral's templates is dropped, because the versions of the template differ there.
+/// Spaces around the messages of Mistral's templates are dropped, because the versions of the template differ there.
 /// Complete messages inside of content, with their markers, are parsed as messages: the trained model has read them as
 /// such.
 ///
@@ -117,6 +120,18 @@ pub(crate) fn template_marker(text: &str) -> Option<&str> {
         return Some(template.open);
     }
     if is_mistral(turns) { Some(INST_OPEN) } else { find_marker(text) }
+}
+
+/// True if a text has a token with which a known template starts a turn.
+pub(crate) fn has_turn_start(text: &str) -> bool {
+    let mut starts = HEADER_TEMPLATES.iter().map(|template| template.open).chain(RoleTokenTemplate::all_tokens());
+    text.contains(INST_OPEN) || starts.any(|token| text.contains(token))
+}
+
+/// Removes the whitespace between the token of a role and its text, but not the indentation of code.
+pub(crate) fn strip_separator(text: &str) -> &str {
+    let line = text.trim_start_matches('\n');
+    if line.starts_with("    ") || line.starts_with('\t') { line } else { line.trim_start() }
 }
 
 fn find_header_template(text: &str) -> Option<&'static HeaderTemplate> {
@@ -173,7 +188,7 @@ impl HeaderTemplate {
             let turn = rest.strip_prefix(open).ok_or_else(|| format!("there is text between {close} and {open}"))?;
             let (role, turn) = turn.split_once(after_role).ok_or_else(|| format!("a turn has no role after {open}"))?;
             // a response is not closed if it was truncated, or if it ends with another token
-            let (content, after) = turn.split_once(close).unwrap_or_else(|| (strip_known_end(turn), ""));
+            let (content, after) = self.split_at_close(turn).unwrap_or_else(|| (strip_known_end(turn), ""));
             let role = self.parse_role(role)?;
             // a policy can write any token, and its response still needs a score
             if role != Role::Assistant && content.contains(open) {
@@ -194,6 +209,16 @@ impl HeaderTemplate {
         Ok(turns)
     }
 
+    /// Returns the content of a turn, and the text after the token that ends it.
+    fn split_at_close<'t>(&self, turn: &'t str) -> Option<(&'t str, &'t str)> {
+        if let Some(next) = turn.find(self.open)
+            && let Some(call) = turn[..next].strip_suffix(LLAMA_CALL_END)
+        {
+            return Some((call, &turn[next..]));
+        }
+        turn.split_once(self.close)
+    }
+
     /// True if the text after a turn starts with another turn, or has one of the assistant.
     fn continues_conversation(&self, text: &str) -> bool {
         let header = text.trim_start().strip_prefix(self.open).and_then(|turn| turn.split_once(self.after_role));
@@ -204,6 +229,9 @@ impl HeaderTemplate {
     fn parse_role(&self, name: &str) -> Result<Role, String> {
         if name == self.assistant {
             return Ok(Role::Assistant);
+        }
+        if name == LLAMA_TOOL_ROLE {
+            return Ok(Role::Tool);
         }
         match Role::from_name(name) {
             Ok(Role::Assistant) | Err(_) => {
@@ -264,7 +292,7 @@ fn parse_mistral(text: &str) -> Turns<'_> {
             turns.push((Role::System, system.trim()));
             question = rest;
         }
-        turns.extend([(Role::User, question.trim()), (Role::Assistant, answer.trim())]);
+        turns.extend([(Role::User, question.trim()), (Role::Assistant, strip_separator(answer).trim_end_matches(' '))]);
         rest = after;
     }
     Ok(turns)

@@ -109,7 +109,7 @@ impl Part {
             Self::Reasoning | Self::EarlierReasoning => {
                 "set reasoning to drop if that is intended, or use a template or a judge that shows it"
             }
-            Self::Rubric => "use a judge that shows it (--judge), or leave it out",
+            Self::Rubric => "use a judge that shows it (--judge), and give the row one column rubric with all of it",
             Self::SecondText => "give the row one conversation, or a prompt with its responses",
             Self::Media => "the model reads only text, so leave out rows that need more",
             Self::OtherFields => {

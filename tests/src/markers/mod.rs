@@ -254,6 +254,7 @@ fn each_doubtful_reading_has_one_warning() {
     let doubts = [
         ("a", "b<|extra_204|>", json!("c"), "ends with a special token"),
         ("a", "Close it with </s>", json!("c"), "an end token after a space"),
+        ("a", r#"[{"role": "assistant", "content": "b"}]"#, json!("c"), "looks like messages in JSON"),
         ("Fill in.\nUser: a\nAssistant:", "b", json!("c"), "is split into turns"),
         ("User: a\nAssistant: Step by step.", "b", json!("c"), "is read as one user message"),
         ("a", "b", json!("- Mangelhaft\n- Mittel\n- Gut"), "levels of one scale"),

@@ -14,12 +14,16 @@ CONVERSATION_FIELDS = ("messages", "prompt", "responses", "response", "chosen", 
 TEMPLATE_FIELDS = ("tools", "documents", "chat_template_kwargs")
 # The mask is sent so that the gateway refuses padding, which it would otherwise score.
 FIELDS = (*CONVERSATION_FIELDS, *TEMPLATE_FIELDS, "step_positions", "attention_mask", "rubric")
+# parts of a rubric that a gateway only names as unread
+UNREAD_RUBRIC_FIELDS = ("requirements", "score1_description", "orig_criteria")
+SYSTEM_FIELDS = ("system", "system_prompt")
+HISTORY_FIELDS = ("history", "chat_history", "conversation_history")
 # other names of these, and parts of a conversation in columns of their own
 OTHER_FIELDS = (
     "completion", "conversations", "conversation", "traj", "chosen_messages", "rejected_messages", "rejected_response",
-    "responses_create_params", "text_pair", "token_type_ids", "system", "system_prompt", "instructions", "history",
-    "reasoning_content", "reasoning", "thinking", "tool_calls", "tool_defs", "functions", "requirements", "input",
-    "oai_tools", "instruction", "output", "generation", "score1_description", "context", "query",
+    "responses_create_params", "text_pair", "token_type_ids", *SYSTEM_FIELDS, "instructions", *HISTORY_FIELDS,
+    "reasoning_content", "reasoning", "thinking", "tool_calls", "tool_defs", "functions", "input",
+    "oai_tools", "instruction", "output", "generation", *UNREAD_RUBRIC_FIELDS, "context", "query",
 )  # fmt: skip
 # read only in a row without `messages` and `prompt`, such as those of Alpaca and of verl's dumps
 LAYOUT_FIELDS = ("instruction", "query", "document", "context", "input", "output", "score", "step")
@@ -27,12 +31,16 @@ MEDIA_FIELDS = ("images", "image", "videos", "audios")
 # each in order of precedence
 RUBRIC_FIELDS = (
     "rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions", "rubric_list",
+    "rubric_items", "grading_rubric", "evaluation_criteria", "decomposed_questions",
 )  # fmt: skip
 WEIGHT_FIELDS = (
     "weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights", "rubric_weights",
     "criteria_weights",
 )  # fmt: skip
-RUBRIC_HOLDERS = ("metadata", "extra_info", "info", "verifier_metadata", "reward_model", "label", "ground_truth")
+JUDGE_FIELDS = (*RUBRIC_FIELDS, *WEIGHT_FIELDS, *UNREAD_RUBRIC_FIELDS)
+RUBRIC_HOLDERS = (
+    "metadata", "extra_info", "info", "verifier_metadata", "prompt_metadata", "reward_model", "label", "ground_truth",
+)  # fmt: skip
 KNOWN_FIELDS: frozenset[str] = frozenset().union(
     FIELDS, OTHER_FIELDS, LAYOUT_FIELDS, MEDIA_FIELDS, RUBRIC_FIELDS, WEIGHT_FIELDS, RUBRIC_HOLDERS
 )
@@ -62,6 +70,15 @@ def conversation_columns(columns: Mapping[Any, Any]) -> dict[str, Any]:
 def media_flags(columns: Mapping[Any, Any]) -> dict[str, bool]:
     """Returns a flag in place of each column of images or other media, which no model reads."""
     return {name: True for name, value in select(columns, MEDIA_FIELDS).items() if not _is_empty(value)}
+
+
+def unplaced_context(columns: Mapping[Any, Any]) -> dict[str, Any]:
+    """Returns the system text and the history of a trainer's data, under names that a gateway does not read.
+
+    The policy has seen only its prompt. The gateway names them as unread, unless that prompt repeats them.
+    """
+    aliases = {"instructions": SYSTEM_FIELDS, "chat_history": HISTORY_FIELDS}
+    return {name: value for name in aliases for value in select(columns, aliases[name]).values()}
 
 
 def rubric_columns(columns: Mapping[Any, Any]) -> dict[str, Any]:

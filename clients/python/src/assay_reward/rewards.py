@@ -29,15 +29,19 @@ from typing import Any, Literal, TypeAlias
 from . import server
 from .client import Client
 from .columns import (
+    HISTORY_FIELDS,
+    JUDGE_FIELDS,
     MEDIA_FIELDS,
-    RUBRIC_FIELDS,
     RUBRIC_HOLDERS,
+    SYSTEM_FIELDS,
     TEMPLATE_FIELDS,
+    UNREAD_RUBRIC_FIELDS,
     WEIGHT_FIELDS,
     find_column,
     media_flags,
     rubric_columns,
     select,
+    unplaced_context,
 )
 from .errors import AssayError, MissingScoreError
 from .groups import Batching, Group, ServedModel, check_whole, join
@@ -129,19 +133,21 @@ class Rewards:
 
     def is_rubric_column(self, name: str) -> bool:
         """True for the columns that may have the rubric or its weights."""
-        return name == self._rubric_column or name.lower() in (*RUBRIC_FIELDS, *WEIGHT_FIELDS, *RUBRIC_HOLDERS)
+        return name == self._rubric_column or name.lower() in (*JUDGE_FIELDS, *RUBRIC_HOLDERS)
 
     def row_fields(self, columns: Mapping[str, Any], index: int | None = None) -> dict[str, Any]:
         """Returns the columns that are sent beside the conversation: of a row, or of row `index` of a batch."""
         source = {COLUMN_SOURCE: functools.partial(_column, columns, index)}
         if index is not None:
-            names = [*filter(self.is_rubric_column, columns), *columns.keys() & {*TEMPLATE_FIELDS, *MEDIA_FIELDS}]
+            others = columns.keys() & {*TEMPLATE_FIELDS, *MEDIA_FIELDS, *SYSTEM_FIELDS, *HISTORY_FIELDS}
+            names = [*filter(self.is_rubric_column, columns), *others]
             columns = {name: None if columns[name] is None else columns[name][index] for name in names}
-        return select(columns, TEMPLATE_FIELDS) | media_flags(columns) | self._rubric_fields(columns) | source
+        unread = media_flags(columns) | unplaced_context(columns)
+        return select(columns, TEMPLATE_FIELDS) | unread | self._rubric_fields(columns) | source
 
     def _rubric_fields(self, columns: Mapping[str, Any]) -> dict[str, Any]:
         if self._rubric_column is None:
-            return rubric_columns(columns)
+            return rubric_columns(columns) | select(columns, UNREAD_RUBRIC_FIELDS)
         if self._rubric_column in columns:
             return rubric_columns({"rubric": columns[self._rubric_column], **select(columns, WEIGHT_FIELDS)})
         if self._rubric_column:
@@ -154,7 +160,7 @@ class Rewards:
     def used_columns(self, row: Row) -> Row:
         """Returns a row without its rubric, unless the model is a judge."""
         row = self._with_judge_columns(row)
-        return {name: row[name] for name in row if self.served.is_judge or name not in (*RUBRIC_FIELDS, *WEIGHT_FIELDS)}
+        return {name: row[name] for name in row if self.served.is_judge or name not in JUDGE_FIELDS}
 
     def _with_judge_columns(self, row: Row) -> Row:
         """Replaces the source of a row's columns by those that fill the placeholders of a judge."""

@@ -3,7 +3,8 @@
 
 use super::{Encoder, locate_in_group};
 use crate::{
-    Encoded, Input, ItemError, ItemErrorKind, Message, Omissions, Options, Part, Probe, Role, Unread, shows_verbatim,
+    Doubt, Encoded, Input, ItemError, ItemErrorKind, Message, Omissions, Options, Part, Probe, Role, Unread,
+    shows_verbatim,
 };
 
 /// The texts that a template leaves out of plain samples.
@@ -87,6 +88,9 @@ impl UnreadCheck<'_> {
     }
 
     fn find_unread(&self, index: usize, text: &str) -> Result<Unread, ItemError> {
+        if matches!(self.input, Input::Text(_)) && self.encoder.foreign_marker(text).is_some() {
+            Doubt::ForeignTemplate.warn_once();
+        }
         self.options.messages.check_unread(self.find_omitted(index, text)? | self.input.kept_end_token(&[index]))
     }
 

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::names::{BlockKind, CALL_ID_KEYS, ENCRYPTED_KEYS, REASONING_KEYS, RESULT_KEYS, TEXT_KEYS, block_kind};
+use super::server_tools::read_server_result;
 use super::tools::{is_standard_call, standard_calls};
 use crate::shape::{describe, shape_error};
 use crate::{ItemError, ItemErrorKind, Message, Role};
@@ -29,7 +30,11 @@ impl ContentBlock {
             // LLaMA-Factory has the call as JSON in `value`
             Some(BlockKind::Call) if !block["value"].is_null() => Ok(Self::Calls(read_calls(path, &block["value"])?)),
             Some(BlockKind::Call) => Ok(Self::Calls(read_calls(path, block)?)),
-            Some(BlockKind::ToolResult) => Self::read_result(path, block),
+            Some(BlockKind::ToolResult) => {
+                let text = field_texts(path, block, &RESULT_KEYS)?.concat();
+                Ok(Self::tool_result(Message::new(Role::Tool, text), block))
+            }
+            Some(BlockKind::ServerResult) => Ok(Self::tool_result(read_server_result(block["content"].clone()), block)),
         }
     }
 
@@ -42,15 +47,14 @@ impl ContentBlock {
         Ok(Self::Reasoning { text: texts.concat(), is_whole })
     }
 
-    fn read_result(path: &str, block: &Value) -> Result<Self, ItemError> {
-        let mut message = Message::new(Role::Tool, field_texts(path, block, &RESULT_KEYS)?.concat());
+    fn tool_result(mut message: Message, block: &Value) -> Self {
         if let Some(id) = CALL_ID_KEYS.iter().map(|key| &block[key]).find(|id| !id.is_null()) {
             message.fields_mut().insert("tool_call_id".to_owned(), id.clone());
         }
         if block["is_error"] == true {
             message.fields_mut().insert("is_error".to_owned(), true.into());
         }
-        Ok(Self::ToolResult(message))
+        Self::ToolResult(message)
     }
 }
 

@@ -123,7 +123,11 @@ impl Comparison {
             }
         }
 
+        let lacks_prompt = prompt.is_none() && conversations.iter().all(|turns| turns[0].role() == Role::Assistant);
         Self::from_conversations(conversations, chosen).ok_or_else(|| {
+            if lacks_prompt {
+                return columns.missing("prompt");
+            }
             row_error(format!(
                 "{} and {} answer different prompts",
                 columns.column("chosen"),

@@ -18,7 +18,7 @@ use super::column::{ColumnNames, RowColumns, row_error};
 use super::comparison::Comparison;
 use super::group::{GroupResponse, group_inputs};
 use super::leftovers::unread_columns;
-use super::messages::{decode_messages, is_message};
+use super::messages::{decode_messages, is_message, refuse_printed_response};
 use super::names::{KIND_COLUMNS, OUTPUT_ITEMS, RESPONSE_COLUMNS, TOKEN_TYPES};
 use super::preamble::Preamble;
 use super::rollout::read_rollout;
@@ -277,7 +277,11 @@ impl<R: Record> RowColumns<'_, R> {
             Some(name @ ("response" | "completion")) if is_encoded => {
                 Ok(vec![decode_messages(name, self.take(name)?)?])
             }
-            Some(name @ ("response" | "completion")) => Ok(vec![self.take(name)?]),
+            Some(name @ ("response" | "completion")) => {
+                let response = self.take(name)?;
+                refuse_printed_response(name, &response)?;
+                Ok(vec![response])
+            }
             Some(name) => match self.take(name)? {
                 Value::Array(list) => Ok(list),
                 other => Err(shape_error(name, "a list of strings", &other)),

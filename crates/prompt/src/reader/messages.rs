@@ -10,9 +10,10 @@ use serde_json::{Map, Value};
 
 use super::block::{ContentBlock, not_text, read_calls};
 use super::names::{
-    BOOKKEEPING_FIELDS, CALL_FIELDS, CALL_ROLES, FIELD_ALIASES, NESTED_FIELDS, PAIR_ROLES, REASONING_BLOCK_FIELDS,
-    TOOL_CALLS, is_annotation, role_alias,
+    BOOKKEEPING_FIELDS, CALL_FIELDS, CALL_ROLES, CITATION_FIELDS, FIELD_ALIASES, NESTED_FIELDS, PAIR_ROLES,
+    REASONING_BLOCK_FIELDS, TOOL_CALLS, is_annotation, role_alias,
 };
+use super::server_tools::split_server_call;
 use super::tools::{parse_nested, standard_calls};
 use crate::reasoning::OMITTED_REASONING;
 use crate::shape::{describe, shape_error};
@@ -38,18 +39,33 @@ pub(super) fn is_message(value: &Value) -> bool {
 
 /// Returns the list in a string that is the JSON of messages. Any other value stays as it is.
 pub(super) fn decode_messages(path: &str, value: Value) -> Result<Value, ItemError> {
+    refuse_printed_response(path, &value)?;
     let Some(text) = value.as_str().filter(|text| text.starts_with('[') && text.ends_with(']')) else {
         return Ok(value);
     };
     if ["[{'role': ", "[{'content': ", "[{'from': "].iter().any(|start| text.starts_with(start)) {
-        let found = "messages in Python's notation: write them with json.dumps".to_owned();
-        return Err(ItemErrorKind::Shape { expected: "a text or a list of messages", found }.at(path));
+        return Err(python_notation_error(path));
     }
 
     match serde_json::from_str::<Vec<Value>>(text) {
         Ok(list) if list.first().is_some_and(has_known_author) => Ok(Value::Array(list)),
         _ => Ok(value),
     }
+}
+
+/// Refuses the assistant's message as Python prints it, alone or in a list.
+pub(super) fn refuse_printed_response(path: &str, value: &Value) -> Result<(), ItemError> {
+    let text = value.as_str().unwrap_or_default().trim_matches(['[', ']']);
+    let is_object = text.starts_with("{'") && text.ends_with('}');
+    if is_object && text.contains("'role': 'assistant'") && text.contains("'content': ") {
+        return Err(python_notation_error(path));
+    }
+    Ok(())
+}
+
+fn python_notation_error(path: &str) -> ItemError {
+    let found = "messages in Python's notation: write them with json.dumps".to_owned();
+    ItemErrorKind::Shape { expected: "a text or a list of messages", found }.at(path)
 }
 
 /// True for a message with content. Other records can have a `role` too.
@@ -142,6 +158,10 @@ impl MessageReader {
 
     /// Reads an item of the Responses API that is no message.
     fn push_item(&mut self, item: &Value) -> Result<(), ItemError> {
+        if let Some(items) = split_server_call(item) {
+            return items.iter().try_for_each(|item| self.push_item(item));
+        }
+
         match ContentBlock::read("", item)? {
             ContentBlock::Text(_) => return Err(shape_error(".role", "a string", &Value::Null)),
             reasoning @ ContentBlock::Reasoning { .. } => self.reasoning.push(reasoning),
@@ -248,12 +268,12 @@ impl MessageReader {
 
         let calls = CALL_FIELDS.into_iter().filter_map(|name| message.fields_mut().get_mut(name).map(Value::take));
         let calls = calls.flat_map(standard_calls).collect();
-        append_calls(message, calls);
+        append_list(message, TOOL_CALLS, calls);
         message.fields_mut().retain(|_, value| !value.is_null());
         Ok(())
     }
 
-    fn push_content_list(&mut self, message: Message, blocks: Vec<Value>) -> Result<(), ItemError> {
+    fn push_content_list(&mut self, mut message: Message, blocks: Vec<Value>) -> Result<(), ItemError> {
         if blocks.is_empty() && !matches!(message.role(), Role::Assistant | Role::Tool) {
             return Err(ItemErrorKind::NotText("an empty list".to_owned()).at(".content"));
         }
@@ -262,6 +282,7 @@ impl MessageReader {
         let is_text_part = |block: &Value| block["type"] == "text" && block["text"].is_string();
         if !blocks.is_empty() && message.text().is_empty() && blocks.iter().all(is_text_part) {
             let text = blocks.iter().filter_map(|block| block["text"].as_str()).collect();
+            blocks.iter().for_each(|block| keep_citations(&mut message, block));
             self.messages.push(message.with_text(text).with_parts(blocks));
             return Ok(());
         }
@@ -290,6 +311,7 @@ impl MessageReader {
             // adjacent texts may be parts of one sentence, as around a citation
             if let ContentBlock::Text(text) = &block {
                 append_text(&mut message, "content", if is_interrupted { PARAGRAPH_BREAK } else { "" }, text);
+                keep_citations(&mut message, value);
                 is_interrupted &= text.is_empty();
             } else {
                 self.add_block(&mut message, block);
@@ -306,7 +328,7 @@ impl MessageReader {
     fn add_block(&mut self, message: &mut Message, block: ContentBlock) {
         match block {
             ContentBlock::Text(text) => append_text(message, "content", "", &text),
-            ContentBlock::Calls(calls) => append_calls(message, calls),
+            ContentBlock::Calls(calls) => append_list(message, TOOL_CALLS, calls),
             ContentBlock::Reasoning { text, is_whole } => {
                 append_text(message, reasoning_field(message), PARAGRAPH_BREAK, &text);
                 if !is_whole {
@@ -327,7 +349,7 @@ impl MessageReader {
         self.close_reasoning();
         let open_turn = self.messages.pop_if(|last| last.role() == Role::Assistant);
         let mut message = open_turn.unwrap_or_else(|| Message::new(Role::Assistant, ""));
-        append_calls(&mut message, calls);
+        append_list(&mut message, TOOL_CALLS, calls);
         self.messages.push(message);
     }
 
@@ -384,16 +406,23 @@ fn append_text(message: &mut Message, field: &str, separator: &str, text: &str) 
     }
 }
 
+/// Copies the sources that a block cites to its message, so that they are read or named.
+fn keep_citations(message: &mut Message, block: &Value) {
+    for name in CITATION_FIELDS {
+        append_list(message, name, block[name].as_array().cloned().unwrap_or_default());
+    }
+}
+
 fn call_identity(call: &Value) -> String {
     format!("{} {} {}", call["id"], call["function"]["name"], call["function"]["arguments"])
 }
 
-fn append_calls(message: &mut Message, calls: Vec<Value>) {
-    if calls.is_empty() {
+fn append_list(message: &mut Message, field: &str, values: Vec<Value>) {
+    if values.is_empty() {
         return;
     }
-    match message.fields_mut().entry(TOOL_CALLS).or_insert(Value::Null) {
-        Value::Array(earlier) => earlier.extend(calls),
-        empty => *empty = Value::Array(calls),
+    match message.fields_mut().entry(field).or_insert(Value::Null) {
+        Value::Array(earlier) => earlier.extend(values),
+        empty => *empty = Value::Array(values),
     }
 }

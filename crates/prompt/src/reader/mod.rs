@@ -9,7 +9,7 @@
 //! | `row`, `column` | split a row into its columns, and find the column for each name |
 //! | `conversations`, `comparison` | the kinds of rows |
 //! | `row_prompt`, `group`, `rollout`, `preamble` | join the columns of a conversation |
-//! | `messages`, `block`, `tools`, `variables` | messages, the blocks in them, and the other values for the template |
+//! | `messages`, `block`, `tools`, `server_tools`, `variables` | messages, their blocks, and other values for the template |
 //! | `rubric`, `placeholders` | find the criteria for a judge, and the other columns that it reads |
 //! | `copies` | bounds the copies of a prompt |
 //! | `leftovers` | names the columns that did not become a part of the conversations |
@@ -29,6 +29,7 @@ mod rollout;
 mod row;
 mod row_prompt;
 mod rubric;
+mod server_tools;
 mod tools;
 mod variables;
 

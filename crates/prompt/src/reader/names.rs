@@ -27,8 +27,8 @@ pub(super) const RESPONSE_COLUMNS: [&str; 3] = ["responses", "response", "comple
 /// Columns with the second texts of pairs, which are read in the place of responses.
 pub(super) const DOCUMENT_COLUMNS: [&str; 3] = ["document", "documents", "text_pair"];
 /// Columns in which trainers keep the other fields of a data set, and so its rubric.
-pub(super) const RUBRIC_HOLDERS: [&str; 7] =
-    ["metadata", "extra_info", "info", "verifier_metadata", "reward_model", "label", "ground_truth"];
+pub(super) const RUBRIC_HOLDERS: [&str; 8] =
+    ["metadata", "extra_info", "info", "verifier_metadata", "prompt_metadata", "reward_model", "label", "ground_truth"];
 
 /// A column that the reader knows.
 pub(super) struct KnownColumn {
@@ -59,7 +59,7 @@ const KNOWN_COLUMNS: &[KnownColumn] = &[
     KnownColumn {
         names: &[
             RUBRIC_FIELD, "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions",
-            "rubric_list",
+            "rubric_list", "rubric_items", "grading_rubric", "evaluation_criteria", "decomposed_questions",
         ],
         part: None,
     },
@@ -78,10 +78,11 @@ const KNOWN_COLUMNS: &[KnownColumn] = &[
     KnownColumn { names: &["instruction"], part: Some(Part::SecondText) },
     KnownColumn { names: &["output", "generation"], part: Some(Part::SecondText) },
     KnownColumn { names: &["instructions"], part: Some(Part::System) },
+    KnownColumn { names: &["chat_history", "conversation_history"], part: Some(Part::OtherTurns) },
     KnownColumn { names: &["reasoning_content", "reasoning", "thinking"], part: Some(Part::Reasoning) },
     KnownColumn { names: &["tool_calls"], part: Some(Part::ToolCalls) },
     KnownColumn { names: &["functions"], part: Some(Part::Tools) },
-    KnownColumn { names: &["requirements", "score1_description"], part: Some(Part::Rubric) },
+    KnownColumn { names: &["requirements", "score1_description", "orig_criteria"], part: Some(Part::Rubric) },
     KnownColumn { names: &["images", "image", "videos", "audios"], part: Some(Part::Media) },
 ];
 
@@ -206,6 +207,9 @@ pub(super) const BOOKKEEPING_FIELDS: [&str; 12] = [
     "prompt_token_ids", "generation_token_ids", "generation_log_probs",
 ];
 
+/// Fields of a message or a block with the sources that its text cites.
+pub(super) const CITATION_FIELDS: [&str; 2] = ["citations", "annotations"];
+
 /// Fields that describe or route a message.
 const ANNOTATION_FIELDS: [&str; 20] = [
     "role", "from", "name", "tool_name", "model", "model_name", "provider", "timestamp", "created", "uuid", "language",
@@ -214,7 +218,7 @@ const ANNOTATION_FIELDS: [&str; 20] = [
 
 /// True for a field of a message that holds none of its text.
 pub(crate) fn is_annotation(field: &str) -> bool {
-    BOOKKEEPING_FIELDS.contains(&field)
+    BOOKKEEPING_FIELDS.contains(&field) && !CITATION_FIELDS.contains(&field)
         || ANNOTATION_FIELDS.contains(&field)
         || ["_id", "_ids", "Id", "_at", "_metadata"].iter().any(|suffix| field.ends_with(suffix))
 }
@@ -238,6 +242,8 @@ pub(super) enum BlockKind {
     Reasoning,
     Call,
     ToolResult,
+    /// The result of a tool that Anthropic's server has run.
+    ServerResult,
 }
 
 pub(super) fn block_kind(name: &str) -> Option<BlockKind> {
@@ -247,9 +253,18 @@ pub(super) fn block_kind(name: &str) -> Option<BlockKind> {
         "reasoning.text" | "reasoning.summary" | "reasoning.encrypted" => BlockKind::Reasoning,
         "function_call" | "custom_tool_call" | "tool_call" | "tool_use" | "mcp_tool_use" => BlockKind::Call,
         "function_call_output" | "custom_tool_call_output" | "tool_result" | "mcp_tool_result" => BlockKind::ToolResult,
+        "server_tool_use" => BlockKind::Call,
+        "web_search_tool_result" | "code_execution_tool_result" | "bash_code_execution_tool_result" => {
+            BlockKind::ServerResult
+        }
         _ => return None,
     })
 }
+
+/// Items of the Responses API that hold both a call and its result, because OpenAI's server has run the tool.
+pub(super) const SERVER_CALLS: [&str; 4] = ["mcp_call", "web_search_call", "file_search_call", "code_interpreter_call"];
+/// The fields with the result of such an item.
+pub(super) const SERVER_RESULT_KEYS: [&str; 4] = ["output", "outputs", "results", "error"];
 
 // The fields of blocks, calls and tools, each in order of precedence.
 pub(super) const TEXT_KEYS: [&str; 3] = ["text", "value", "refusal"];

@@ -9,7 +9,8 @@ use super::messages::{decode_messages, is_message};
 use super::names::{DOCUMENT_COLUMNS, PROMPT_END};
 use super::row::Record;
 use crate::rendered::{
-    parse_rendered, parse_rendered_prompt, parse_transcript, strip_response_end, strip_turn_end, template_marker,
+    has_turn_start, parse_rendered, parse_rendered_prompt, parse_transcript, strip_response_end, strip_separator,
+    strip_turn_end, template_marker,
 };
 use crate::{Doubt, Input, ItemError, Message, Role, VARIABLE_FIELDS};
 
@@ -75,8 +76,7 @@ impl RowPrompt {
 
         let rendered = parse_rendered_prompt(&text).map_err(|error| {
             row_error(format!(
-                "{column} is already rendered by a chat template, and {error}; give it as a list of messages, or give \
-                 the whole conversation as text"
+                "{column} is already rendered by a chat template, and {error}; give it as a list of messages"
             ))
         })?;
         let Some(mut messages) = rendered else {
@@ -116,7 +116,7 @@ impl RowPrompt {
 
     /// True if a response to a rendered prompt has the markers of further turns.
     fn may_have_turns(&self, response: &str) -> bool {
-        self.rendered().is_some() && template_marker(response).is_some()
+        self.rendered().is_some() && has_turn_start(strip_turn_end(response))
     }
 
     /// Returns the whole conversation, if a response continues the rendered prompt with several turns.
@@ -127,8 +127,7 @@ impl RowPrompt {
 
         let prompt = &self.rendered()?.text;
         let (_, messages) = parse_rendered(&[prompt, response].concat()).ok()?;
-        let is_episode = messages.len() > self.messages.len() + 1 && messages.last()?.role() == Role::Assistant;
-        is_episode.then_some(messages)
+        (messages.len() > self.messages.len() + 1).then_some(messages)
     }
 
     /// Returns the content of the assistant's message for a response that is text, without the policy's end tokens.
@@ -140,12 +139,18 @@ impl RowPrompt {
                 if content.len() < response.len() && content.ends_with(' ') {
                     Doubt::QuotedEndToken.warn_once();
                 }
+                if content.trim_start_matches('[').starts_with(r#"{"role":"#) {
+                    Doubt::MessagesAsText.warn_once();
+                }
                 response.truncate(content.len());
                 response
             }
             // the space after the role belongs to the template
             PromptForm::Rendered(prompt) if prompt.prefill.is_empty() && prompt.text.ends_with(':') => {
                 strip_turn_end(response.strip_prefix(' ').unwrap_or(&response)).to_owned()
+            }
+            PromptForm::Rendered(prompt) if prompt.prefill.is_empty() && prompt.text.ends_with([']', '>']) => {
+                strip_turn_end(strip_separator(&response)).to_owned()
             }
             PromptForm::Rendered(prompt) => [&prompt.prefill, strip_turn_end(&response)].concat(),
         }

@@ -237,7 +237,7 @@ fn values_without_a_meaning_are_refused_with_their_place() {
     let named_tools = json!({"responses_create_params": {"input": "q", "tools": 1}});
     for (row, expected) in [
         (rollout(json!([image])), "response.output[0].output[0]: content must be text"),
-        (rollout(json!([{"type": "web_search_call"}])), "response.output[0]: content must be text"),
+        (rollout(json!([{"type": "image_generation_call"}])), "response.output[0]: content must be text"),
         (rollout(json!([{"type": "function_call"}])), "response.output[0]: expected a name"),
         (rollout(json!([turn("tool_call", "add")])), "response.output[0].content: expected a name"),
         (rollout(json!([{"role": "assistant", "text": "a"}])), "response.output[0].content: content must be text"),
@@ -369,4 +369,61 @@ fn labels_separate_the_turns_of_a_transcript_but_not_of_a_query() {
     let query = "User: q\nAssistant:";
     assert_eq!(messages(&json!({"query": query, "document": "a"}))[0], turn("user", query));
     assert_eq!(read(&json!({"query": "q", "text": "a"})).unread, Part::SecondText.into());
+}
+
+#[test]
+fn tools_that_a_server_has_run_are_ordinary_calls() {
+    let ordinary = |name: &str, arguments: Value, result: &str| {
+        let call = json!({"type": "function_call", "call_id": "1", "name": name, "arguments": arguments});
+        messages(&rollout(json!([call, {"type": "function_call_output", "call_id": "1", "output": result}])))
+    };
+
+    let mcp = json!({"type": "mcp_call", "id": "1", "name": "f", "arguments": "a", "error": null, "output": "b"});
+    assert_eq!(messages(&rollout(json!([mcp]))), ordinary("f", json!("a"), "b"));
+
+    let call = json!({"id": "1", "type": "custom", "custom": {"name": "f", "input": "a"}});
+    let custom = json!([{"role": "assistant", "tool_calls": [call]}]);
+    assert_eq!(messages(&rollout(custom))[1], ordinary("f", json!("a"), "b")[1]);
+
+    let logs = json!([{"logs": "b", "file": null}]);
+    let blocks = json!([
+        {"type": "server_tool_use", "id": "1", "name": "code_interpreter", "input": {"code": "a"}},
+        {"type": "code_execution_tool_result", "tool_use_id": "1", "content": logs},
+    ]);
+    let item = json!({"type": "code_interpreter_call", "id": "1", "container_id": "2", "code": "a", "outputs": logs});
+    for entry in [item, turn("assistant", blocks)] {
+        let expected = ordinary("code_interpreter", json!({"code": "a"}), r#"[{"logs":"b"}]"#);
+        assert_eq!(messages(&rollout(json!([entry]))), expected);
+    }
+}
+
+#[test]
+fn citations_and_encrypted_pages_are_named() {
+    let sources = json!([{"title": "A page"}]);
+    for response in [
+        with(turn("assistant", "b"), json!({"annotations": sources})),
+        turn("assistant", json!([{"type": "text", "text": "b", "citations": sources}])),
+        turn("assistant", json!([{"type": "output_text", "text": "b", "annotations": sources}])),
+        turn("assistant", json!([{"type": "web_search_tool_result", "content": [{"encrypted_content": "E1"}]}])),
+    ] {
+        let mut probe = Probe::default();
+        let Ok(Input::Messages(marked)) = probe.mark_input(&read(&rollout(json!([response]))).inputs[0]) else {
+            panic!()
+        };
+        let contents: String = marked.iter().map(Message::text).collect();
+        assert_eq!(probe.find_markers(&contents).unread, Part::OtherFields.into(), "{response}");
+    }
+}
+
+#[test]
+fn a_response_that_python_has_printed_is_refused() {
+    let printed = "{'role': 'assistant', 'content': 'b'}";
+    for row in [
+        json!({"prompt": "a", "completion": format!("[{printed}]")}),
+        json!({"prompt": "a", "chosen": printed, "rejected": "c"}),
+    ] {
+        assert!(read(&row).failures[0].as_ref().unwrap().to_string().contains("json.dumps"), "{row}");
+    }
+    // trainers send groups, and a policy may write anything
+    assert_eq!(messages(&json!({"prompt": "a", "responses": [printed]}))[1]["content"], printed);
 }

@@ -40,6 +40,11 @@ pub(super) fn is_standard_call(call: &Value) -> bool {
 
 fn standard_call(call: Value) -> Value {
     let Value::Object(mut fields) = call else { return call };
+    // OpenAI's custom tools take a text in place of arguments
+    if fields.get("custom").is_some_and(Value::is_object) {
+        let function = fields.shift_remove("custom").unwrap_or_default();
+        fields.extend([("type".to_owned(), "function".into()), ("function".to_owned(), function)]);
+    }
     if let Some(Value::Object(function)) = fields.get_mut("function") {
         *function = called_function(std::mem::take(function));
         return Value::Object(fields);

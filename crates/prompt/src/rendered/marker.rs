@@ -14,7 +14,7 @@ const TURN_ENDS: [&str; 16] = [
 ];
 
 /// The end tokens of templates that are not parsed, if their names do not have the usual form.
-const OTHER_ENDS: [&str; 4] = ["<SPECIAL_12>", "</longcat_s>", "<eoa>", "<|stop|>"];
+const OTHER_ENDS: [&str; 5] = ["<|content_model_end_sampling|>", "<SPECIAL_12>", "</longcat_s>", "<eoa>", "<|stop|>"];
 /// The last words in the names of end tokens, as in `<|eos|>`.
 const END_WORDS: [&str; 4] = ["eos", "eot", "eom", "eod"];
 /// The things that end tokens end, as in `<|end_of_turn|>` and `<|role_end|>`. Others are content, such as a box.
@@ -77,6 +77,12 @@ pub fn strip_turn_end(response: &str) -> &str {
     let stripped = strip_response_end(response);
     if stripped.len() < response.len() || !stripped.trim_end().ends_with(['>', ']']) {
         return stripped;
+    }
+
+    if let Some(content) = response.trim_end().strip_suffix("</assistant>")
+        && !content.contains("<assistant")
+    {
+        return content;
     }
 
     // tokens of the content come in pairs, such as those around a box, so an odd one at the end is an end token

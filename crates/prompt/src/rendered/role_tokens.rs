@@ -1,7 +1,7 @@
 //! Parses the templates that have one token for each role: `<|user|>2 + 2?<|assistant|>4`.
 
 use super::marker::{find_marker, strip_end_tokens, strip_known_end};
-use super::{Turns, response_beyond_close};
+use super::{Turns, response_beyond_close, strip_separator};
 use crate::Role;
 
 /// A template whose turns start with the token of their role.
@@ -40,6 +40,7 @@ const PHI: RoleTokenTemplate = RoleTokenTemplate {
     roles: &[(Role::System, "<|system|>"), (Role::User, "<|user|>"), (Role::Assistant, "<|assistant|>")],
     closes: &["<|end|>", "</s>", "<|endoftext|>", "<|end_of_text|>"],
 };
+const TEMPLATES: [&RoleTokenTemplate; 3] = [&DEEPSEEK, &GLM, &PHI];
 
 // text that these templates add to the messages
 const EFFORT_PREFIX: &str = "Reasoning Effort: ";
@@ -51,7 +52,7 @@ const NO_REASONING_PREFIXES: [&str; 2] = ["<think></think>", "</think>"];
 impl RoleTokenTemplate {
     /// Returns the template that has rendered a text, which is without its start tokens.
     pub(super) fn find(text: &str) -> Option<&'static Self> {
-        for template in [&DEEPSEEK, &GLM, &PHI] {
+        for template in TEMPLATES {
             if text.strip_prefix(template.start).is_some_and(|rest| template.split_role(rest.trim_start()).is_some()) {
                 return Some(template);
             }
@@ -59,6 +60,11 @@ impl RoleTokenTemplate {
 
         // DeepSeek writes the system text first, without a token
         (text.contains(DEEPSEEK_USER) && find_marker(text) == Some(DEEPSEEK_ASSISTANT)).then_some(&DEEPSEEK)
+    }
+
+    /// Returns the tokens of the roles in all templates.
+    pub(super) fn all_tokens() -> impl Iterator<Item = &'static str> {
+        TEMPLATES.iter().flat_map(|template| template.roles).map(|(_, token)| *token)
     }
 
     /// Splits a text into turns. Whitespace around them is dropped, because the variants of a template differ there.
@@ -74,10 +80,14 @@ impl RoleTokenTemplate {
             }
 
             let (content, after) = turn.split_at(self.turn_length(role, turn));
-            let content = self.strip_close(content)?.trim_start();
+            let content = strip_separator(self.strip_close(content)?);
             // a response continues the last turn
             let content = if role == Role::Assistant && after.is_empty() { content } else { content.trim_end() };
-            turns.push((role, strip_additions(role, content)));
+            if role == Role::Tool {
+                turns.extend(split_results(content).map(|result| (role, result)));
+            } else {
+                turns.push((role, strip_additions(role, content)));
+            }
             rest = after;
         }
         Ok(turns)
@@ -122,9 +132,16 @@ fn strip_additions(role: Role, content: &str) -> &str {
             content.split_once('\n').map_or("", |(_, instructions)| instructions.trim_start())
         }
         Role::User => content.strip_suffix(NO_REASONING_SUFFIX).unwrap_or(content),
-        Role::Assistant => {
-            NO_REASONING_PREFIXES.iter().find_map(|prefix| content.strip_prefix(prefix)).unwrap_or(content).trim_start()
-        }
+        Role::Assistant => NO_REASONING_PREFIXES
+            .iter()
+            .find_map(|prefix| content.strip_prefix(prefix))
+            .map_or(content, strip_separator),
         _ => content,
     }
+}
+
+/// Returns the results in a tool's turn, without the tags that GLM puts around each.
+fn split_results(content: &str) -> impl Iterator<Item = &str> {
+    let results = content.trim_end_matches("</tool_response>").split("</tool_response>");
+    results.map(|result| result.trim_start().trim_start_matches("<tool_response>").trim())
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 use std::pin::Pin;
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use prompt::{
@@ -507,11 +507,8 @@ fn parse_into_messages(input: &mut Input) -> Result<(), ItemErrorKind> {
     Ok(())
 }
 
-/// Returns a warning if a text has the markers of a template that the model does not know. Only the first is logged,
-/// as a trainer sends such texts in every request.
+/// Returns a warning if a text has the markers of a template that the model does not know.
 fn warn_of_foreign_text(model: &Model, inputs: &[Input]) -> Option<String> {
-    static LOGGED: Once = Once::new();
-
     let marker = inputs.iter().find_map(|input| match input {
         Input::Text(text) => model.encoder.foreign_marker(text),
         _ => None,
@@ -520,7 +517,6 @@ fn warn_of_foreign_text(model: &Model, inputs: &[Input]) -> Option<String> {
         "a text starts with {marker}, which the model does not know, so its score means little: add template=own to \
          the address"
     );
-    LOGGED.call_once(|| tracing::warn!(model = model.name, "{warning}"));
     Some(warning)
 }
 

@@ -139,3 +139,27 @@ fn the_preamble_of_labelled_turns_is_the_system_message() {
     assert_eq!(turns, ["user: a", "assistant: Step by step.\n<think>b"]);
     assert!(conversation("USER: a ASSISTANT: b USER: c ASSISTANT:", "d").unwrap_err().contains("may begin a turn"));
 }
+
+#[test]
+fn a_prompt_with_its_response_has_the_turns_of_the_whole_text() {
+    let header = |role: &str| format!("<|start_header_id|>{role}<|end_header_id|>\n\n");
+    let llama = format!("{}a<|eot_id|>{}", header("user"), header("assistant"));
+    let chatml = "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n";
+    let glm = "[gMASK]<sop><|user|>a<|assistant|>";
+    let results = "b<|observation|><tool_response>c</tool_response>\n<tool_response>d</tool_response>";
+
+    for (prompt, response, expected) in [
+        (chatml, "b<|im_end|>\n<|im_start|>user\nc<|im_end|>\n", &["assistant: b", "user: c"][..]),
+        (&llama, &format!("b<|eom_id|>{}c<|eot_id|>", header("ipython")), &["assistant: b", "tool: c"]),
+        (glm, results, &["assistant: b", "tool: c", "tool: d"]),
+        (glm, "\n    b\n<|user|>", &["assistant:     b\n"]),
+        ("[INST] a [/INST]", " b</s>", &["assistant: b"]),
+        ("[INST] a [/INST]", "    b\n", &["assistant:     b\n"]),
+    ] {
+        assert_eq!(conversation(prompt, response).unwrap()[1..], *expected);
+
+        let parsed = RowPrompt::parse("prompt", json!(prompt)).unwrap();
+        let (_, whole) = parse_rendered(&[prompt, response].concat()).unwrap();
+        assert_eq!(parse_conversation("response", json!(response), Some(&parsed)).unwrap(), whole);
+    }
+}

@@ -4,11 +4,13 @@
 //! The parser recognises the markers of a few known templates. Text that could mean two conversations is an error. Text
 //! that a template adds by itself (today's date, a default system prompt) is dropped.
 
+mod inline_results;
 mod labelled;
 mod marker;
 mod prompt;
 mod role_tokens;
 
+use self::inline_results::{RESULT_TOKENS, split_inline_results};
 pub(crate) use self::labelled::parse_transcript;
 pub(crate) use self::marker::strip_response_end;
 pub use self::marker::strip_turn_end;
@@ -105,7 +107,8 @@ pub fn parse_rendered(text: &str) -> Result<(&'static str, Vec<Message>), ItemEr
     };
 
     let turns = turns.map_err(ItemErrorKind::Rendered)?;
-    Ok((name, turns.into_iter().filter_map(|(role, content)| to_message(role, content)).collect()))
+    let turns = turns.into_iter().flat_map(|(role, content)| split_inline_results(role, content));
+    Ok((name, turns.filter_map(|(role, content)| to_message(role, content)).collect()))
 }
 
 /// True if the text is the output of a template, known or not.
@@ -124,14 +127,18 @@ pub(crate) fn template_marker(text: &str) -> Option<&str> {
 
 /// True if a text has a token with which a known template starts a turn.
 pub(crate) fn has_turn_start(text: &str) -> bool {
-    let mut starts = HEADER_TEMPLATES.iter().map(|template| template.open).chain(RoleTokenTemplate::all_tokens());
-    text.contains(INST_OPEN) || starts.any(|token| text.contains(token))
+    let starts = HEADER_TEMPLATES.iter().map(|template| template.open).chain(RoleTokenTemplate::all_tokens());
+    starts.chain(RESULT_TOKENS.map(|(open, _)| open)).chain([INST_OPEN]).any(|token| text.contains(token))
 }
 
 /// Removes the whitespace between the token of a role and its text, but not the indentation of code.
 pub(crate) fn strip_separator(text: &str) -> &str {
     let line = text.trim_start_matches('\n');
-    if line.starts_with("    ") || line.starts_with('\t') { line } else { line.trim_start() }
+    match line.bytes().take_while(|byte| *byte == b' ').count() {
+        spaces @ 0..4 => line[spaces..].trim_start_matches(['\r', '\n']),
+        // indentation is even, so a further space is the separator
+        spaces => &line[spaces % 2..],
+    }
 }
 
 fn find_header_template(text: &str) -> Option<&'static HeaderTemplate> {

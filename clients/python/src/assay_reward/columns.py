@@ -15,7 +15,9 @@ TEMPLATE_FIELDS = ("tools", "documents", "chat_template_kwargs")
 # The mask is sent so that the gateway refuses padding, which it would otherwise score.
 FIELDS = (*CONVERSATION_FIELDS, *TEMPLATE_FIELDS, "step_positions", "attention_mask", "rubric")
 # parts of a rubric that a gateway only names as unread
-UNREAD_RUBRIC_FIELDS = ("requirements", "score1_description", "orig_criteria")
+UNREAD_RUBRIC_FIELDS = (
+    "requirements", "score1_description", "orig_criteria", "evaluation_criteria", "grading_criteria", "criterion",
+)  # fmt: skip
 SYSTEM_FIELDS = ("system", "system_prompt")
 HISTORY_FIELDS = ("history", "chat_history", "conversation_history")
 # other names of these, and parts of a conversation in columns of their own
@@ -31,7 +33,7 @@ MEDIA_FIELDS = ("images", "image", "videos", "audios")
 # each in order of precedence
 RUBRIC_FIELDS = (
     "rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions", "rubric_list",
-    "rubric_items", "grading_rubric", "evaluation_criteria", "decomposed_questions",
+    "rubric_items", "grading_rubric", "scoring_rubric", "rubric_text", "decomposed_questions",
 )  # fmt: skip
 WEIGHT_FIELDS = (
     "weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights", "rubric_weights",
@@ -83,10 +85,15 @@ def unplaced_context(columns: Mapping[Any, Any]) -> dict[str, Any]:
 
 def rubric_columns(columns: Mapping[Any, Any]) -> dict[str, Any]:
     """Returns the rubrics of a row and their weights. The first is named `rubric`, which older gateways read too."""
-    for source in _with_holders(columns, depth=2):
-        if rubrics := [rubric for rubric in select(source, RUBRIC_FIELDS).values() if not _is_empty(rubric)]:
-            return dict(zip(RUBRIC_FIELDS, rubrics, strict=False)) | select(source, WEIGHT_FIELDS)
-    return select(columns, RUBRIC_FIELDS)
+    sources = [source for source in _with_holders(columns, depth=2) if _filled_rubrics(source)]
+    if not sources:
+        return select(columns, RUBRIC_FIELDS)
+    rubrics = [rubric for source in sources for rubric in _filled_rubrics(source)]
+    return dict(zip(RUBRIC_FIELDS, rubrics, strict=False)) | select(sources[0], WEIGHT_FIELDS)
+
+
+def _filled_rubrics(columns: Mapping[Any, Any]) -> list[Any]:
+    return [rubric for rubric in select(columns, RUBRIC_FIELDS).values() if not _is_empty(rubric)]
 
 
 def find_column(columns: Mapping[Any, Any], name: str) -> Any:

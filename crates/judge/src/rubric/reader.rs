@@ -153,6 +153,9 @@ impl RubricReader {
         };
 
         self.set_options(&mut criterion, options, levels).map_err(|error| error.at(fields.path))?;
+        if criterion.text.is_empty() && has_only_numbers(&criterion.options) {
+            criterion.text.clone_from(&criterion.name);
+        }
         if fields.read(Meaning::Expected, read_answer)? == Some(false) {
             reward_no(&mut criterion).map_err(|error| error.at(fields.path))?;
         }
@@ -196,6 +199,11 @@ fn check_no_scale(entries: &[Value], criteria: &[Criterion]) -> Result<(), ItemE
         Doubt::LevelsAsCriteria.warn_once();
     }
     Ok(())
+}
+
+/// True for levels without words.
+fn has_only_numbers(levels: &[CriterionOption]) -> bool {
+    !levels.is_empty() && levels.iter().all(|level| !level.text.contains(char::is_alphabetic))
 }
 
 /// Scales the weights of a group, so that the positive ones add up to its share.

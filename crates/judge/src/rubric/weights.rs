@@ -55,8 +55,9 @@ static FINAL_NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"[(\[:|]\s*NUMB
 /// Points at the end of a text, which may also be one of its facts.
 static FINAL_POINTS: LazyLock<Regex> = LazyLock::new(|| pattern(r"\([0-9.]+\s*(?:points?|pts?)\)\.?$"));
 /// A weight anywhere in a text.
-static INNER_WEIGHT: LazyLock<Regex> =
-    LazyLock::new(|| pattern(r"[(\[](?:NUMBER\s*(?:points?|pts?)[)\]]|(?:importance|weight|points)[:= ]+NUMBER)"));
+static INNER_WEIGHT: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(r"[(\[](?:NUMBER\s*(?:points?|pts?)[)\]]|(?:importance|weight|points)[:= ]+NUMBER)|\s\[[+-][0-9.]+\]\s")
+});
 
 const IF_NO_WEIGHT: &str = r#"lines = "text" if it is none; or give an object with text and weight"#;
 
@@ -120,7 +121,17 @@ pub(super) fn split_weights(items: &[String]) -> Option<Vec<WeightedItem>> {
     {
         return Some(weighted);
     }
-    items.iter().map(|item| split_weight(item, &*WEIGHTS)).collect()
+
+    let mut weighted = Vec::new();
+    for item in items {
+        let split = split_weight(item, &*WEIGHTS)?;
+        // a weight at the end may be only that of the last of several criteria
+        if item.starts_with(&split.text) && INNER_WEIGHT.is_match(&split.text) {
+            return None;
+        }
+        weighted.push(split);
+    }
+    Some(weighted)
 }
 
 fn split_weight(item: &str, forms: &[Regex]) -> Option<WeightedItem> {

@@ -250,6 +250,7 @@ fn a_rating_without_a_text_asks_about_its_name() {
     for field in ["name", "title"] {
         assert!(question_about(&json!([{field: "Clarity", "levels": ["poor", "good"]}])).contains("Clarity"));
     }
+    assert!(question_about(&json!([{"id": "clarity", "levels": [1, 2, 3]}])).contains("clarity"));
 }
 
 #[test]
@@ -257,6 +258,7 @@ fn criteria_in_one_line_or_in_a_table_are_refused() {
     for (text, problem) in [
         ("Names it (3 points); is rude (-2 points)", "several weights"),
         ("Names it (weight: 3), is brief (weight: 1)", "several weights"),
+        ("- Names it (3 points), is brief (1 point)\n- Is kind (2 points)", "ambiguous"),
         ("| Criterion | Points |\n|---|---|\n| Is rude | -2 |", "is a table"),
     ] {
         for settings in ["", "rubric.lines = 'criteria'"] {

@@ -59,7 +59,7 @@ const KNOWN_COLUMNS: &[KnownColumn] = &[
     KnownColumn {
         names: &[
             RUBRIC_FIELD, "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions",
-            "rubric_list", "rubric_items", "grading_rubric", "evaluation_criteria", "decomposed_questions",
+            "rubric_list", "rubric_items", "grading_rubric", "scoring_rubric", "rubric_text", "decomposed_questions",
         ],
         part: None,
     },
@@ -82,7 +82,13 @@ const KNOWN_COLUMNS: &[KnownColumn] = &[
     KnownColumn { names: &["reasoning_content", "reasoning", "thinking"], part: Some(Part::Reasoning) },
     KnownColumn { names: &["tool_calls"], part: Some(Part::ToolCalls) },
     KnownColumn { names: &["functions"], part: Some(Part::Tools) },
-    KnownColumn { names: &["requirements", "score1_description", "orig_criteria"], part: Some(Part::Rubric) },
+    KnownColumn {
+        names: &[
+            "requirements", "score1_description", "orig_criteria", "evaluation_criteria", "grading_criteria",
+            "criterion",
+        ],
+        part: Some(Part::Rubric),
+    },
     KnownColumn { names: &["images", "image", "videos", "audios"], part: Some(Part::Media) },
 ];
 
@@ -262,9 +268,10 @@ pub(super) fn block_kind(name: &str) -> Option<BlockKind> {
 }
 
 /// Items of the Responses API that hold both a call and its result, because OpenAI's server has run the tool.
-pub(super) const SERVER_CALLS: [&str; 4] = ["mcp_call", "web_search_call", "file_search_call", "code_interpreter_call"];
+pub(super) const SERVER_CALLS: [&str; 5] =
+    ["mcp_list_tools", "mcp_call", "web_search_call", "file_search_call", "code_interpreter_call"];
 /// The fields with the result of such an item.
-pub(super) const SERVER_RESULT_KEYS: [&str; 4] = ["output", "outputs", "results", "error"];
+pub(super) const SERVER_RESULT_KEYS: [&str; 5] = ["output", "outputs", "results", "tools", "error"];
 
 // The fields of blocks, calls and tools, each in order of precedence.
 pub(super) const TEXT_KEYS: [&str; 3] = ["text", "value", "refusal"];

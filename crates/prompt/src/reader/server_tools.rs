@@ -8,9 +8,14 @@ use crate::{Message, Role};
 /// The field with the text of a found page, which only the provider can read.
 const ENCRYPTED_PAGE: &str = "encrypted_content";
 
-/// Splits an item of the Responses API into a call, and its result if it has one. Returns `None` for other items.
+/// Splits an item of the Responses API into a call, and its result if it has one. Returns `None` for other items,
+/// and for a result that is not text.
 pub(super) fn split_server_call(item: &Value) -> Option<Vec<Value>> {
-    let tool = item["type"].as_str().filter(|name| SERVER_CALLS.contains(name))?.strip_suffix("_call")?;
+    let tool = item["type"].as_str().filter(|name| SERVER_CALLS.contains(name))?.trim_end_matches("_call");
+    if item["outputs"].as_array().into_iter().flatten().any(|output| output["type"] == "image") {
+        return None;
+    }
+
     let mut fields = item.as_object()?.clone();
     let results: Vec<_> = SERVER_RESULT_KEYS.iter().filter_map(|key| fields.shift_remove(*key)).map(to_text).collect();
 

@@ -234,10 +234,12 @@ fn reasoning_that_a_message_cannot_hold_is_unread() {
 #[test]
 fn values_without_a_meaning_are_refused_with_their_place() {
     let image = json!({"type": "function_call_output", "output": [{"type": "input_image"}]});
+    let plot = json!({"type": "code_interpreter_call", "outputs": [{"type": "image", "url": "data:"}]});
     let named_tools = json!({"responses_create_params": {"input": "q", "tools": 1}});
     for (row, expected) in [
         (rollout(json!([image])), "response.output[0].output[0]: content must be text"),
         (rollout(json!([{"type": "image_generation_call"}])), "response.output[0]: content must be text"),
+        (rollout(json!([plot])), "response.output[0]: content must be text"),
         (rollout(json!([{"type": "function_call"}])), "response.output[0]: expected a name"),
         (rollout(json!([turn("tool_call", "add")])), "response.output[0].content: expected a name"),
         (rollout(json!([{"role": "assistant", "text": "a"}])), "response.output[0].content: content must be text"),
@@ -426,4 +428,14 @@ fn a_response_that_python_has_printed_is_refused() {
     }
     // trainers send groups, and a policy may write anything
     assert_eq!(messages(&json!({"prompt": "a", "responses": [printed]}))[1]["content"], printed);
+}
+
+#[test]
+fn a_second_rubric_beside_that_of_the_metadata_is_named() {
+    let row = json!({"prompt": "a", "response": "b", "metadata": {"rubric": "c"}});
+    for (column, rubric) in [("evaluation_criteria", r#""c""#), ("criteria", r#""d""#)] {
+        let found = read(&with(row.clone(), json!({column: "d"})));
+        assert_eq!((found.rubric, found.unread), (Ok(Some(rubric.to_owned())), Part::Rubric.into()));
+    }
+    assert!(read(&with(row, json!({"rubric": "c"}))).unread.is_empty());
 }

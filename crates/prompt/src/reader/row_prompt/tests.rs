@@ -146,6 +146,8 @@ fn a_prompt_with_its_response_has_the_turns_of_the_whole_text() {
     let llama = format!("{}a<|eot_id|>{}", header("user"), header("assistant"));
     let chatml = "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n";
     let glm = "[gMASK]<sop><|user|>a<|assistant|>";
+    let deepseek_results = "b<｜end▁of▁sentence｜><｜tool▁outputs▁begin｜><｜tool▁output▁begin｜>c\
+                            <｜tool▁output▁end｜><｜tool▁outputs▁end｜>";
     let results = "b<|observation|><tool_response>c</tool_response>\n<tool_response>d</tool_response>";
 
     for (prompt, response, expected) in [
@@ -153,6 +155,10 @@ fn a_prompt_with_its_response_has_the_turns_of_the_whole_text() {
         (&llama, &format!("b<|eom_id|>{}c<|eot_id|>", header("ipython")), &["assistant: b", "tool: c"]),
         (glm, results, &["assistant: b", "tool: c", "tool: d"]),
         (glm, "\n    b\n<|user|>", &["assistant:     b\n"]),
+        ("[INST]a[/INST]", "b</s>[TOOL_RESULTS]c[/TOOL_RESULTS]d</s>", &["assistant: b", "tool: c", "assistant: d"]),
+        ("[INST]a[/INST]", "b[TOOL_RESULTS]c", &["assistant: b[TOOL_RESULTS]c"]),
+        ("<｜User｜>a<｜Assistant｜>", deepseek_results, &["assistant: b", "tool: c"]),
+        ("[INST] a [/INST]", "     b", &["assistant:     b"]),
         ("[INST] a [/INST]", " b</s>", &["assistant: b"]),
         ("[INST] a [/INST]", "    b\n", &["assistant:     b\n"]),
     ] {

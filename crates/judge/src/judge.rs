@@ -117,7 +117,7 @@ impl Judge {
             min_mass,
             strict_special_tokens: file.strict_special_tokens.unwrap_or(true),
             default_kind: file.default_kind.unwrap_or(first.kind),
-            rubric: Rubric::from_value(&file.criteria(), "criteria", &rubric_reader)?,
+            rubric: Rubric::from_judge_file(&file.criteria(), &rubric_reader)?,
             rubric_reader,
             wordings,
             reads_last_exchange: file.reads_last_exchange(),

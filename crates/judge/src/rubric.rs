@@ -14,8 +14,8 @@ mod weights;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use prompt::ItemError;
-use serde_json::{Map, Value};
+use prompt::{Doubt, ItemError};
+use serde_json::{Map, Value, json};
 
 pub(crate) use self::criterion::check_labels;
 pub use self::criterion::{Criterion, CriterionOption};
@@ -47,6 +47,18 @@ impl Rubric {
         check_limit(json.len(), MAX_RUBRIC_BYTES, "bytes").map_err(|error| error.at(ROW_FIELD))?;
         let value = reader::parse_json(json).map_err(|error| error.at(ROW_FIELD))?;
         Self::from_value(&value, ROW_FIELD, reader)
+    }
+
+    /// Reads the criteria of a judge's file. A stored file has to open, so strings with ambiguous numbers stay texts.
+    pub(crate) fn from_judge_file(criteria: &Value, reader: &RubricReader) -> Result<Option<Self>, ItemError> {
+        let result = Self::from_value(criteria, "criteria", reader);
+        let (Err(_), Some(entries)) = (&result, criteria.as_array()) else { return result };
+
+        let objects =
+            entries.iter().map(|entry| if entry.is_string() { json!({ "text": entry }) } else { entry.clone() });
+        let rubric = Self::from_value(&objects.collect(), "criteria", reader)?;
+        Doubt::WeightsAsText.warn_once();
+        Ok(rubric)
     }
 
     /// Reads a rubric. Returns `None` if it has no criteria.

@@ -20,6 +20,8 @@ pub enum Doubt {
     ForeignTemplate,
     /// Items that may be levels are read as criteria.
     LevelsAsCriteria,
+    /// Numbers that may be weights stay in the criteria of a judge's file.
+    WeightsAsText,
     /// The highest level of a rating describes a bad response.
     ReversedLevels,
 }
@@ -63,6 +65,10 @@ impl Doubt {
             Self::LevelsAsCriteria => {
                 "each item of a rubric is read as a criterion of its own: if they are levels of one scale, give an \
                  object with text and levels; if not, set rubric.lines = \"criteria\" in the judge's file"
+            }
+            Self::WeightsAsText => {
+                "the numbers in the judge's criteria are read as text: if they are weights, give each criterion a text \
+                 and a weight; if not, set rubric.lines = \"text\""
             }
             Self::ReversedLevels => {
                 "the last level of a rating gets the highest reward, but describes a bad response: reorder the \

@@ -268,3 +268,11 @@ fn criteria_in_one_line_or_in_a_table_are_refused() {
         assert!(judge_of("rubric.lines = 'text'").read_rubric(&json!(text).to_string()).is_ok());
     }
 }
+
+#[test]
+fn a_judge_file_with_ambiguous_weights_opens_with_its_texts() {
+    for text in ["Names it (3 points); is rude (-2 points)", "Is rude (-2)"] {
+        let [string, object] = [format!("criteria = ['{text}']"), format!("criteria = [{{ text = '{text}' }}]")];
+        assert_eq!(judge_of(&string).digest(), judge_of(&object).digest());
+    }
+}

@@ -131,8 +131,24 @@ pub(crate) fn has_turn_start(text: &str) -> bool {
     starts.chain(RESULT_TOKENS.map(|(open, _)| open)).chain([INST_OPEN]).any(|token| text.contains(token))
 }
 
+/// Returns the function that trims a response to this prompt, as [`parse_rendered`] trims it in the whole text.
+pub(crate) fn response_trimmer(prompt: &str) -> fn(&str) -> &str {
+    let text = strip_start_tokens(prompt);
+    if is_mistral(text) {
+        trim_mistral_answer
+    } else if RoleTokenTemplate::find(text).is_some() {
+        strip_separator
+    } else {
+        |response| response
+    }
+}
+
+fn trim_mistral_answer(text: &str) -> &str {
+    strip_separator(text).trim_end_matches(' ')
+}
+
 /// Removes the whitespace between the token of a role and its text, but not the indentation of code.
-pub(crate) fn strip_separator(text: &str) -> &str {
+fn strip_separator(text: &str) -> &str {
     let line = text.trim_start_matches('\n');
     match line.bytes().take_while(|byte| *byte == b' ').count() {
         spaces @ 0..4 => line[spaces..].trim_start_matches(['\r', '\n']),
@@ -299,7 +315,7 @@ fn parse_mistral(text: &str) -> Turns<'_> {
             turns.push((Role::System, system.trim()));
             question = rest;
         }
-        turns.extend([(Role::User, question.trim()), (Role::Assistant, strip_separator(answer).trim_end_matches(' '))]);
+        turns.extend([(Role::User, question.trim()), (Role::Assistant, trim_mistral_answer(answer))]);
         rest = after;
     }
     Ok(turns)

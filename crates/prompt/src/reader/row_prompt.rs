@@ -9,7 +9,7 @@ use super::messages::{decode_messages, is_message};
 use super::names::{DOCUMENT_COLUMNS, PROMPT_END};
 use super::row::Record;
 use crate::rendered::{
-    has_turn_start, parse_rendered, parse_rendered_prompt, parse_transcript, strip_response_end, strip_separator,
+    has_turn_start, parse_rendered, parse_rendered_prompt, parse_transcript, response_trimmer, strip_response_end,
     strip_turn_end, template_marker,
 };
 use crate::{Doubt, Input, ItemError, Message, Role, VARIABLE_FIELDS};
@@ -34,6 +34,8 @@ struct RenderedPrompt {
     text: String,
     /// The text with which it begins the assistant's turn, such as `<think>`.
     prefill: String,
+    /// Removes the whitespace around a response that belongs to the template.
+    trim: fn(&str) -> &str,
 }
 
 /// Maximum size of a prefill whose copies do not count.
@@ -85,7 +87,8 @@ impl RowPrompt {
 
         let open_turn = messages.pop_if(|last| last.role() == Role::Assistant);
         let prefill = open_turn.as_ref().map(Message::text).unwrap_or_default().to_owned();
-        Ok(Self { messages, form: PromptForm::Rendered(RenderedPrompt { text, prefill }) })
+        let trim = response_trimmer(&text);
+        Ok(Self { messages, form: PromptForm::Rendered(RenderedPrompt { text, prefill, trim }) })
     }
 
     /// Parses the first text of a pair. Only special tokens show that it is a policy's prompt.
@@ -149,10 +152,9 @@ impl RowPrompt {
             PromptForm::Rendered(prompt) if prompt.prefill.is_empty() && prompt.text.ends_with(':') => {
                 strip_turn_end(response.strip_prefix(' ').unwrap_or(&response)).to_owned()
             }
-            PromptForm::Rendered(prompt) if prompt.prefill.is_empty() && prompt.text.ends_with([']', '>']) => {
-                strip_turn_end(strip_separator(&response)).to_owned()
+            PromptForm::Rendered(prompt) => {
+                (prompt.trim)(&[&prompt.prefill, strip_turn_end(&response)].concat()).to_owned()
             }
-            PromptForm::Rendered(prompt) => [&prompt.prefill, strip_turn_end(&response)].concat(),
         }
     }
 

@@ -159,7 +159,8 @@ fn a_prompt_with_its_response_has_the_turns_of_the_whole_text() {
         ("[INST]a[/INST]", "b[TOOL_RESULTS]c", &["assistant: b[TOOL_RESULTS]c"]),
         ("<｜User｜>a<｜Assistant｜>", deepseek_results, &["assistant: b", "tool: c"]),
         ("[INST] a [/INST]", "     b", &["assistant:     b"]),
-        ("[INST] a [/INST]", " b</s>", &["assistant: b"]),
+        (&format!("{glm}\n"), " b", &["assistant: b"]),
+        ("[INST] a [/INST]", "  b </s>", &["assistant: b"]),
         ("[INST] a [/INST]", "    b\n", &["assistant:     b\n"]),
     ] {
         assert_eq!(conversation(prompt, response).unwrap()[1..], *expected);

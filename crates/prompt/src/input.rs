@@ -153,6 +153,16 @@ impl Input {
         }
     }
 
+    /// Returns the messages, and the responses of a group with these indices; `None` for a text and for token ids.
+    pub(crate) fn messages_and_responses(&self, indices: &[usize]) -> Option<(&[Message], impl Iterator<Item = &str>)> {
+        let (messages, responses) = match self.without_variables() {
+            Self::Messages(messages) => (&messages[..], &[][..]),
+            Self::Group { prompt, responses } => (&prompt[..], &responses[..]),
+            _ => return None,
+        };
+        Some((messages, indices.iter().filter_map(|index| responses.get(*index)).map(String::as_str)))
+    }
+
     /// Sets the variables of the template.
     #[must_use]
     pub fn with_variables(self, variables: TemplateVariables) -> Self {

@@ -351,11 +351,7 @@ pub fn shows_verbatim(rendered: &str, input: &Input, responses: &[usize]) -> boo
     if input.variables().is_some_and(|variables| variables.lists().next().is_some()) {
         return false;
     }
-    let (messages, all_responses) = match input.without_variables() {
-        Input::Messages(messages) => (messages, &[][..]),
-        Input::Group { prompt, responses } => (prompt, &responses[..]),
-        _ => return false,
-    };
+    let Some((messages, responses)) = input.messages_and_responses(responses) else { return false };
 
     for (index, message) in messages.iter().enumerate() {
         let is_usual_role = matches!((index, message.role()), (0, Role::System) | (_, Role::User | Role::Assistant));
@@ -364,7 +360,6 @@ pub fn shows_verbatim(rendered: &str, input: &Input, responses: &[usize]) -> boo
         }
     }
 
-    let responses = responses.iter().filter_map(|index| all_responses.get(*index)).map(String::as_str);
     messages.iter().map(Message::text).chain(responses).try_fold(rendered, text_after).is_some()
 }
 

@@ -12,9 +12,9 @@ mod role_tokens;
 
 use self::inline_results::{RESULT_TOKENS, split_inline_results};
 pub(crate) use self::labelled::parse_transcript;
-pub(crate) use self::marker::strip_response_end;
 pub use self::marker::strip_turn_end;
 use self::marker::{END_TOKENS, find_marker, strip_end_tokens, strip_known_end, strip_start_tokens};
+pub(crate) use self::marker::{has_end_token, strip_response_end};
 pub(crate) use self::prompt::parse_rendered_prompt;
 use self::role_tokens::RoleTokenTemplate;
 use crate::reasoning::EMPTY_REASONING;

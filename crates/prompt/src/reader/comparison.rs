@@ -12,7 +12,7 @@ use super::preamble::Preamble;
 use super::row::Record;
 use super::row_prompt::{RowPrompt, parse_conversation};
 use super::rubric::row_rubric;
-use crate::rendered::strip_response_end;
+use crate::rendered::{has_end_token, strip_response_end};
 use crate::{Input, ItemError, Message, Part, Role, TemplateVariables, Unread};
 
 /// A prompt and its responses, some of which are better than the others.
@@ -234,7 +234,7 @@ pub(super) fn plain_text(response: &[Message]) -> Option<String> {
     let is_plain = message.role() == Role::Assistant && message.parts().is_none() && message.fields().len() == 2;
     // a message is read as it is, but a text would lose its end token
     let text = message.text();
-    (is_plain && strip_response_end(text).len() == text.len()).then(|| text.to_owned())
+    (is_plain && !has_end_token(text)).then(|| text.to_owned())
 }
 
 /// Parses one response or a list of them, and returns the whole conversation of each.

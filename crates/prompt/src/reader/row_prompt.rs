@@ -9,8 +9,8 @@ use super::messages::{decode_messages, is_message};
 use super::names::{DOCUMENT_COLUMNS, PROMPT_END};
 use super::row::Record;
 use crate::rendered::{
-    has_turn_start, parse_rendered, parse_rendered_prompt, parse_transcript, response_trimmer, strip_response_end,
-    strip_turn_end, template_marker,
+    has_end_token, has_turn_start, parse_rendered, parse_rendered_prompt, parse_transcript, response_trimmer,
+    strip_response_end, strip_turn_end, template_marker,
 };
 use crate::{Doubt, Input, ItemError, Message, Role, VARIABLE_FIELDS};
 
@@ -107,7 +107,7 @@ impl RowPrompt {
 
     /// True for a document with an end token. It has to become a message, because a gateway reads groups as responses.
     pub(super) fn keeps_end_of(&self, document: &str) -> bool {
-        matches!(self.form, PromptForm::Query) && strip_response_end(document).len() < document.len()
+        matches!(self.form, PromptForm::Query) && has_end_token(document)
     }
 
     /// True if a response that is text needs a copy of the prompt, or of a long part of it.

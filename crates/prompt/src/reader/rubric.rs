@@ -79,10 +79,14 @@ pub(super) fn has_unread_rubric(columns: &RowColumns<'_, impl Record>) -> bool {
 
 /// True if the rubric in a column takes the place of another one in [`RUBRIC_HOLDERS`], without the caller's choice.
 fn hides_held_rubric(columns: &RowColumns<'_, impl Record>) -> bool {
+    if columns.names.has(RUBRIC_FIELD) {
+        return false;
+    }
+
     let Ok(Some(held)) = find_in_holders(columns.row, MAX_HOLDER_DEPTH) else { return false };
     let Ok(Some(own)) = read_own_rubric(columns) else { return false };
     let [own, held] = [own, held].map(|json| parse_nested(serde_json::from_str(&json).unwrap_or_default()));
-    own != held && !columns.names.has(RUBRIC_FIELD)
+    own != held
 }
 
 fn filled_rubrics<'a>(columns: &RowColumns<'a, impl Record>) -> impl Iterator<Item = &'a str> {

@@ -114,6 +114,11 @@ pub(crate) fn strip_response_end(response: &str) -> &str {
     &response[..length]
 }
 
+/// True if [`strip_response_end`] would remove anything.
+pub(crate) fn has_end_token(text: &str) -> bool {
+    strip_response_end(text).len() < text.len()
+}
+
 /// Returns the end token or the padding with which a text ends.
 fn final_end_token(text: &str) -> Option<&str> {
     let mut known = END_TOKENS.iter().chain(&TURN_ENDS).chain(&OTHER_ENDS).chain(&PADDING);

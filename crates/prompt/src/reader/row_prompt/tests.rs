@@ -170,3 +170,18 @@ fn a_prompt_with_its_response_has_the_turns_of_the_whole_text() {
         assert_eq!(parse_conversation("response", json!(response), Some(&parsed)).unwrap(), whole);
     }
 }
+
+#[test]
+fn only_messages_and_documents_keep_an_end_token() {
+    for response in ["b<|im_end|>", "<|box_start|>b<|box_end|>"] {
+        assert!(Input::from_texts("a".into(), vec![response.into()]).unwrap().kept_end_token(&[0]).is_empty());
+    }
+
+    for input in [
+        Input::Messages(vec![Message::new(Role::Assistant, "b</s>")]),
+        Input::from_documents("a".into(), vec!["b</s>".into()]).unwrap(),
+        Input::from_document("inputs", "a".into(), "b</s>".into()).unwrap(),
+    ] {
+        assert_eq!(input.kept_end_token(&[0]).names(), ["end_token"]);
+    }
+}

@@ -15,13 +15,10 @@ DEMO_BINARY := scripts/stage.sh "build, which takes some minutes the first time"
 # benchmarks measure the build that users install
 BENCH := cargo bench --profile dist --package tests
 
-.PHONY: help demo demo-cluster first-run fit-demo curate-demo demo-model cuda dist images check lint test test-cluster test-arm test-clients test-cross-encoders test-deploy test-dist test-hf-hub test-kube test-ptx test-trainers test-upgrade fuzz check-cuda gpu-trial bench bench-judges lines fmt clean deps
+# no target is a file
+.PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))
 
-help: ## list these targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
-
-deps: ## check for what the build needs, and install what is missing
-	@scripts/deps.sh build
+##@ Start here
 
 demo: deps ## start a gateway and two shards, and score the model card's conversations through gRPC
 	@binary=$$($(DEMO_BINARY)); \
@@ -36,12 +33,15 @@ demo-cluster: deps ## score a file through etcd, a gateway and two replicas, and
 	binary=$$($(DEMO_BINARY) $$features); \
 	scripts/demo-cluster.sh "$$binary" "$(or $(MODEL),$(DEMO_MODEL))" "$(INPUT)" "$(DEVICE)"
 
+test: ## unit tests, golden scores and bits, commands, dialects, and a cluster with a killed rank; ONLY selects by name
+	@scripts/deps.sh build test
+	@scripts/deps.sh compare || echo "not all results are compared with Python's" >&2
+	@scripts/test.sh quick $(ONLY)
+
+##@ More demos
+
 first-run: deps ## let GRPO hack the demo's reward, repair the model and promote it; installs TRL and torch (6 GB)
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL)
-
-.PHONY: test-first-run
-test-first-run: deps ## the same, and find the hacked responses on the status page in Chromium; takes the README's picture
-	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
 
 fit-demo: deps ## fit a reward head to a real language model with 300 real pairs
 	@binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/fit-demo.sh "$$binary"
@@ -52,6 +52,11 @@ curate-demo: deps ## train with three sources of pairs, filter a fourth with the
 demo-model: deps ## train the model of the demo again, in target/demo-model
 	@binary=$$(scripts/stage.sh build $(BINARY) --release); demo/train.sh "$$binary" target/demo-model
 
+##@ Build
+
+deps: ## check for what the build needs, and install what is missing
+	@scripts/deps.sh build
+
 cuda: deps ## build the command for NVIDIA GPUs; what compiles the kernels is fetched where it is missing
 	@deploy/cuda/build.sh
 
@@ -61,6 +66,17 @@ dist: ## write to dist/ the wheel with the command, the client alone, an archive
 images: ## build the images assay and assay-cuda; TARGETS=cpu the first alone, REGISTRY=host/path and FLAGS are for the build
 	@deploy/images/build.sh $(FLAGS)
 
+docs: ## build the manual as a site with search, in target/docs/site, and check its links
+	@scripts/docs.sh site
+
+clean: ## remove what was built
+	@cargo clean
+
+##@ While you change the code
+
+fmt: ## format the code
+	@cargo fmt --all
+
 check: deps ## format, lints, and quick unit tests of changed crates; SINCE=revision compares with it instead of main
 	@scripts/check.sh $(SINCE)
 
@@ -68,15 +84,25 @@ lint: ## format, lints, licenses, and the CUDA kernels through nvcc
 	@scripts/deps.sh build test lint
 	@scripts/lint.sh
 
-test: ## unit tests, golden scores and bits, commands, dialects, and a cluster with a killed rank; ONLY selects by name
-	@scripts/deps.sh build test
-	@scripts/deps.sh compare || echo "not all results are compared with Python's" >&2
-	@scripts/test.sh quick $(ONLY)
-
 test-cluster: ## all other tests: faults under load, timing, simulations, fake GPUs, training and evaluation, the status page in a browser; ONLY selects by name
 	@scripts/deps.sh build test
 	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh page || echo "the status page is not tested in a browser" >&2
 	@scripts/test.sh cluster $(ONLY)
+
+docs-reference: deps ## write docs/reference/generated from the help, settings, metrics, chart values and docstrings
+	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/docs.sh reference "$$binary"
+
+lines: ## count lines of code, tests apart; SINCE=revision compares with it
+	@scripts/lines.py $(SINCE)
+
+help: ## list these targets
+	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } \
+		/^[a-z0-9-]+:.*## / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+##@ Longer tests (CONTRIBUTING.md says when to run each)
+
+test-docs: docs ## run the commands of the guides, and check that the generated reference is current
+	@scripts/deps.sh build test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/docs.sh test "$$binary"
 
 test-upgrade: deps ## upgrade a cluster under load to this program from the last release; BEFORE is another revision, or a program's path
 	@scripts/deps.sh test; scripts/test-upgrade.sh "$${BEFORE:-$(RELEASED)}"
@@ -96,21 +122,17 @@ test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 G
 test-cross-encoders: deps ## compare scores with those of sentence-transformers, which it installs with torch
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-cross-encoders.sh "$$binary"
 
-.PHONY: test-27b bench-disk
+test-first-run: deps ## run first-run, and find the hacked responses on the status page in Chromium; takes the README's picture
+	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
+
 test-27b: deps ## score with all 46 layers of the 27B in under 12 GB of memory (55 GB of disk, or DISK_GB); MODEL names the published one
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/test-27b.sh "$$binary"
-
-bench-disk: deps ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
-	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
 
 test-dist: ## install from dist/ in a new environment without Rust, and score; CHECKS may also name cuda and git
 	@tests/install/check.py $(CHECKS)
 
 test-arm: deps ## build the command for Linux on Arm, and compare its bits with the golden ones under qemu; CONVERSATIONS=N of each checkpoint, 3 by default
 	@scripts/deps.sh arm; scripts/test-arm.sh
-
-test-ptx: deps ## run the compiled GPU kernels in an interpreter, also with planted faults (800 MB to install); CASES selects some
-	@scripts/test-ptx.sh $(CASES)
 
 test-hf-hub: ## check that the newest hf-hub 1.x still has the gaps for which the hub client is our own
 	@rm -f tests/hf-hub/Cargo.lock; cargo test --manifest-path tests/hf-hub/Cargo.toml --target-dir target/hf-hub
@@ -121,18 +143,21 @@ test-deploy: ## the chart, rules, dashboards and images, with Helm, Prometheus a
 test-kube: ## install, upgrade and roll back the chart under load, on a real Kubernetes that it starts; needs root; FLAGS are for pytest
 	@scripts/test-kube.sh $(RELEASED) $(FLAGS)
 
+##@ GPU code
+
 # the second time as `make cuda` builds it, without what trials and tests add
 check-cuda: ## lint everything, what is for GPUs too, with kernels that $NVCC compiles, or a stand-in for it
 	@export NVCC="$${NVCC:-$(CURDIR)/deploy/cuda/nvcc-standin}"; \
 	cargo clippy --workspace --all-targets --all-features -- -D warnings; \
 	cargo clippy --package model --features cuda -- -D warnings
 
+test-ptx: deps ## run the compiled GPU kernels in an interpreter, also with planted faults (800 MB to install); CASES selects some
+	@scripts/test-ptx.sh $(CASES)
+
 gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everything on a machine with a GPU
 	@tests/gpu/archive.sh
 
-bench-judges: deps ## measure how well three small models judge, with two wordings; downloads 4.4 GB
-	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
-	"$${PYTHON:-python3}" tests/benches/judges/measure.py --assay "$$binary"
+##@ Benchmarks
 
 bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
@@ -146,22 +171,9 @@ bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp wh
 	scripts/stage.sh gateway $(BENCH) --bench gateway; \
 	scripts/stage.sh cluster scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
 
-.PHONY: docs docs-reference test-docs
+bench-disk: deps ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
+	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
 
-docs: ## build the manual as a site with search, in target/docs/site, and check its links
-	@scripts/docs.sh site
-
-docs-reference: deps ## write docs/reference/generated from the help, settings, metrics, chart values and docstrings
-	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/docs.sh reference "$$binary"
-
-test-docs: docs ## run the commands of the guides, and check that the generated reference is current
-	@scripts/deps.sh build test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/docs.sh test "$$binary"
-
-lines: ## count lines of code, tests apart; SINCE=revision compares with it
-	@scripts/lines.py $(SINCE)
-
-fmt: ## format the code
-	@cargo fmt --all
-
-clean: ## remove what was built
-	@cargo clean
+bench-judges: deps ## measure how well three small models judge, with two wordings; downloads 4.4 GB
+	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	"$${PYTHON:-python3}" tests/benches/judges/measure.py --assay "$$binary"

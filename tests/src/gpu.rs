@@ -32,11 +32,11 @@ use tests::{GOLDEN, golden};
 
 use self::fake::{Machine, inject_fault};
 use self::timeline::{TIMELINE, count_overlapping_exchanges, timeline};
-use crate::adapters::compare_mixed;
-use crate::assay::{self, golden_rows, token_ids};
-use crate::golden::{TOLERANCE, committed_scores};
-use crate::replica::{self, LocalReplica};
-use crate::worker;
+use crate::support::adapters::compare_mixed;
+use crate::support::assay::{self, golden_rows, token_ids};
+use crate::support::golden::{TOLERANCE, committed_scores};
+use crate::support::replica::{self, LocalReplica};
+use crate::support::worker;
 
 /// Tokens of the largest step.
 const STEP_TOKENS: usize = 5000;

@@ -3,7 +3,7 @@
 #
 #     tests/stored/make.sh PROGRAM REVISION
 #
-# tests/src/stored_runs.rs continues them with the same flags.
+# tests/src/slow/stored_runs.rs continues them with the same flags.
 set -euo pipefail
 
 program=$(realpath "${1:?name the released program}")

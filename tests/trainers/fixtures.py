@@ -1,4 +1,4 @@
-"""Write fixtures/, which tests/src/trained_by_others.rs replays, from the runs of all cases. This needs no torch.
+"""Write fixtures/, which tests/src/checkpoints/trained_by_others.rs replays, from the runs of all cases. This needs no torch.
 
 A file is stored once, under the first path that has its content. manifest.json lists the copies.
 Pickles, model cards and logs are not stored. They come back as empty files, because Assay still sees their names.

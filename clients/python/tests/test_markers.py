@@ -1,6 +1,6 @@
 """Tests with the real `assay` that every adapter gets each text of a random episode to the model, or warns of it.
 
-Each text has a marker. `tests/src/markers` does the same for files and routes.
+Each text has a marker. `tests/src/inputs/markers` does the same for files and routes.
 """
 
 from __future__ import annotations

@@ -22,9 +22,9 @@ use wire::status_service_client::StatusServiceClient;
 use wire::{ReplicaState, Status};
 
 use super::processes::{MODEL, START_TIMEOUT, STEP_TOKENS, ServiceProcess, dial, free_port};
-use crate::assay::{golden_rows, token_ids};
-use crate::trainers::post;
-use crate::{broken_model, replica};
+use crate::support::assay::{golden_rows, token_ids};
+use crate::support::http::post;
+use crate::support::{broken_model, replica};
 
 /// A token for which one rank of `rows` has another embedding.
 const DAMAGED_TOKEN: u32 = 64;

@@ -5,8 +5,8 @@ use serde_json::Value;
 use tests::golden;
 
 use super::processes::{ClusterShape, MODEL, ProcessCluster, START_TIMEOUT, STEP_TOKENS, free_port};
-use crate::assay::{CommandOutput, assay, wait_until};
-use crate::authority::CertificateAuthority;
+use crate::support::assay::{CommandOutput, assay, wait_until};
+use crate::support::authority::CertificateAuthority;
 
 /// Runs `assay check gateway` with the settings of the cluster's gateway, and additional flags and settings.
 fn check_as_gateway(cluster: &ProcessCluster, flags: &str, settings: &str) -> CommandOutput {

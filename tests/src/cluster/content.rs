@@ -12,8 +12,8 @@ use tests::golden;
 use super::load::{GoldenItems, LoadClients};
 use super::processes::{ClusterShape, MODEL, ProcessCluster, START_TIMEOUT, STEP_TOKENS, ServiceProcess};
 use super::promotion::{doubled_checkpoint, models};
-use crate::assay::{assay, wait_until};
-use crate::folder::{ModelFolder, WEIGHTS};
+use crate::support::assay::{assay, wait_until};
+use crate::support::folder::{ModelFolder, WEIGHTS};
 
 async fn start_two_replicas() -> ProcessCluster {
     ProcessCluster::start(1, &ClusterShape { gateways: 1, replicas: 2, tensor_parallel: 1, ranks: vec!["0..1"] }).await

@@ -10,7 +10,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use wire::item::Input;
 
 use super::processes::{ClusterShape, ProcessCluster, dial};
-use crate::assay::assay;
+use crate::support::assay::assay;
 
 /// Number of responses in a group, and of words in a response. Each response fills most of a step.
 const RESPONSES: usize = 8;

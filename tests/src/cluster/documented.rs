@@ -9,7 +9,7 @@ use runtime::tls::ClientTls;
 use tempfile::TempDir;
 use tests::repo_root;
 
-use crate::authority::CertificateAuthority;
+use crate::support::authority::CertificateAuthority;
 
 const MACHINES: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(60);

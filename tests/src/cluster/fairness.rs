@@ -15,7 +15,7 @@ use tonic::Request;
 use wire::item::Input;
 
 use super::processes::{ClusterShape, ExtraSettings, MODEL, ProcessCluster, dial};
-use crate::up::UpServer;
+use crate::support::up::UpServer;
 
 /// Tokens of a step, as in processes.rs.
 const STEP_TOKENS: u64 = 2_048;

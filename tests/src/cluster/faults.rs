@@ -9,7 +9,7 @@ use tonic::Request;
 
 use super::load::{GoldenItems, LoadClients};
 use super::processes::{ClusterShape, LEASE, ProcessCluster, ServiceProcess, dial};
-use crate::assay::previous_binary;
+use crate::support::assay::previous_binary;
 
 /// Maximum time until the cluster is complete after a fault has ended.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);

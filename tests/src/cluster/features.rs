@@ -4,8 +4,8 @@
 use discovery::etcd_cluster::EtcdCluster;
 
 use super::processes::{STEP_TOKENS, ServiceProcess, free_port};
-use crate::assay::{assay, golden_rows, messages, score};
-use crate::features::{FEATURE_FLAGS, language_model};
+use crate::support::assay::{assay, golden_rows, messages, score};
+use crate::support::features::{FEATURE_FLAGS, language_model};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn features_from_a_cluster_match_local_features() {

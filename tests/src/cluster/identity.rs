@@ -5,7 +5,7 @@ use discovery::{EtcdOptions, Registry};
 use tests::golden;
 
 use super::processes::{MODEL, STEP_TOKENS, ServiceProcess, free_port};
-use crate::worker;
+use crate::support::worker;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_of_a_stateful_set_are_replicas_by_their_ordinals() {

@@ -7,7 +7,7 @@ use serde_json::json;
 use tests::golden;
 
 use super::processes::{STEP_TOKENS, ServiceProcess, free_port};
-use crate::assay::{assay, score};
+use crate::support::assay::{assay, score};
 
 fn rows() -> String {
     let row = |index: usize| {

@@ -11,10 +11,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tests::{golden, repo_root};
 
-use crate::assay::{assay, wait_until};
-use crate::heads::with_head;
-use crate::trainers::post;
-use crate::up::UpServer;
+use crate::support::assay::{assay, wait_until};
+use crate::support::heads::with_head;
+use crate::support::http::post;
+use crate::support::up::UpServer;
 
 /// A kind of request.
 struct RequestKind {

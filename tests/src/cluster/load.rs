@@ -15,8 +15,8 @@ use wire::item::Input;
 use wire::reward_service_client::RewardServiceClient;
 
 use super::processes::{MODEL, dial};
-use crate::assay::{golden_rows, token_ids};
-use crate::replica;
+use crate::support::assay::{golden_rows, token_ids};
+use crate::support::replica;
 
 /// The deadline of a request.
 const DEADLINE: Duration = Duration::from_secs(10);

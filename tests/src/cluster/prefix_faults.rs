@@ -8,8 +8,8 @@ use tokio::task::block_in_place;
 
 use super::load::{GoldenItems, LoadClients};
 use super::processes::{ClusterShape, ExtraSettings, ProcessCluster, START_TIMEOUT, dial};
-use crate::assay::wait_until;
-use crate::prefix_pool::{EVICTIONS, REUSED, WAIT_TIMEOUT, dialogue, episodes, metric};
+use crate::support::assay::wait_until;
+use crate::support::prefix_pool::{EVICTIONS, REUSED, WAIT_TIMEOUT, dialogue, episodes, metric};
 
 /// Each of two ranks has 36 pages: little more than the gateway's longest conversation.
 const SHARD_FLAGS: &str = "--max-batch-tokens 128 --prefix-cache 9MiB --http 127.0.0.1:0";

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use wire::reward_service_client::RewardServiceClient;
 use wire::status_service_client::StatusServiceClient;
 
-use crate::assay::{binary, command_with_binary, previous_binary};
+use crate::support::assay::{binary, command_with_binary, previous_binary};
 
 /// The model that the clusters serve.
 pub(crate) const MODEL: &str = "gemma2-v4";

@@ -12,7 +12,7 @@ use tests::golden;
 
 use super::load::{GoldenItems, LoadClients, LoadStats};
 use super::processes::{ClusterShape, MODEL, ProcessCluster};
-use crate::assay::{CommandOutput, assay};
+use crate::support::assay::{CommandOutput, assay};
 
 const CLIENTS: usize = 4;
 /// Number of scores to wait for before and after each change.

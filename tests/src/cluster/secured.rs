@@ -17,9 +17,9 @@ use wire::ReplicaState;
 use wire::status_service_client::StatusServiceClient;
 
 use super::processes::{MODEL, STEP_TOKENS, ServiceProcess, free_port};
-use crate::assay::{assay, golden_rows, messages, score, wait_until};
-use crate::authority::{CertificateAuthority, Identity, read};
-use crate::up::get;
+use crate::support::assay::{assay, golden_rows, messages, score, wait_until};
+use crate::support::authority::{CertificateAuthority, Identity, read};
+use crate::support::up::get;
 
 /// The addresses of two simulated machines.
 const MACHINES: [&str; 2] = ["127.0.0.1", "127.0.0.2"];

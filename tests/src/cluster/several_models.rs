@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 
 use super::fairness::{tenant_request, unique_conversation};
 use super::processes::{STEP_TOKENS, ServiceProcess, dial, free_port};
-use crate::assay::{assay, golden_rows, messages, score, wait_until};
-use crate::golden::check_scores;
-use crate::up::get;
+use crate::support::assay::{assay, golden_rows, messages, score, wait_until};
+use crate::support::golden::check_scores;
+use crate::support::up::get;
 
 const MODELS: [&str; 2] = ["gemma2-v4", "qwen3"];
 /// Conversations in a request: about a step.

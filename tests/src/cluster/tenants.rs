@@ -12,7 +12,7 @@ use tonic_types::StatusExt as _;
 use wire::item::Input;
 
 use super::processes::{ClusterShape, ExtraSettings, LEASE, ProcessCluster, START_TIMEOUT, dial};
-use crate::assay::assay;
+use crate::support::assay::assay;
 
 /// Tokens of a conversation.
 const CONVERSATION_TOKENS: u64 = 20;

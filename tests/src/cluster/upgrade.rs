@@ -10,8 +10,8 @@ use tests::repo_root;
 
 use super::content::{apply, has_other_files, restart, succeed, wait_for_version};
 use super::processes::{ClusterShape, MODEL, ProcessCluster, START_TIMEOUT};
-use crate::folder::{ModelFolder, WEIGHTS};
-use crate::tools::install_packages;
+use crate::support::folder::{ModelFolder, WEIGHTS};
+use crate::support::tools::install_packages;
 
 /// Starts `trainer.py`; None if Python or its packages are missing.
 #[expect(clippy::disallowed_methods, reason = "developers configure the tests with environment variables")]

@@ -13,8 +13,8 @@ use tonic::{Code, Status};
 use wire::attach_response::Message as FromReplica;
 
 use super::processes::{MODEL, STEP_TOKENS, ServiceProcess};
-use crate::replica;
-use crate::worker::{self, VERSION_1};
+use crate::support::replica;
+use crate::support::worker::{self, VERSION_1};
 
 /// The versions of earlier builds, which a rolling upgrade meets.
 const RELEASED: Versions = Versions { lowest: 1, highest: 2 };

@@ -10,8 +10,8 @@ use std::time::SystemTime;
 use tempfile::TempDir;
 use tests::repo_root;
 
-use crate::tools::locked_folder;
-use crate::up::UpServer;
+use crate::support::tools::locked_folder;
+use crate::support::up::UpServer;
 
 /// A library: its source, and the names under which programs load it.
 struct FakeLibrary {

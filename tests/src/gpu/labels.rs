@@ -9,12 +9,12 @@ use protocol::{LabelLogits, MAX_LABELS};
 use tests::golden;
 
 use super::fake::Machine;
-use crate::assay::golden_rows;
-use crate::language_head::{
+use crate::support::assay::golden_rows;
+use crate::support::language_head::{
     LANGUAGE_MODEL, LabeledSequence, answer, bits, case_folder, check_answers, expected_logits, open_for_labels,
     questions, read_rows, step,
 };
-use crate::replica::{self, LocalReplica};
+use crate::support::replica::{self, LocalReplica};
 
 /// More than the tokens of the golden conversations that one step computes.
 const STEP_TOKENS: usize = 1200;

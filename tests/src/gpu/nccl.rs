@@ -13,7 +13,7 @@ use collective::{
 };
 
 use super::fake::{Machine, inject_fault, machine_variable};
-use crate::assay::wait_until;
+use crate::support::assay::wait_until;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The variable with the path of the file that the fake writes: tests/gpu/fake/nccl.cpp.

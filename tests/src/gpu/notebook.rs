@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tests::{golden, repo_root};
 
 use super::fake::Machine;
-use crate::assay;
-use crate::tools::has_python;
+use crate::support::assay;
+use crate::support::tools::has_python;
 
 /// Runs the cells in order. Like papermill, it replaces parameters after the cell with that tag.
 const RUN_CELLS: &str = r#"

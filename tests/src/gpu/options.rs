@@ -12,8 +12,8 @@ use tests::golden;
 use super::fake::{Machine, machine_variable};
 use super::timeline::{TIMELINE, count_operations, timeline};
 use super::{ALGORITHMS, ALL_ALGORITHMS, RankPair, compute, load_rank, sequences};
-use crate::assay::{self, assay, golden_rows};
-use crate::replica;
+use crate::support::assay::{self, assay, golden_rows};
+use crate::support::replica;
 
 const NCCL_LOG: &str = "FAKE_NCCL_LOG";
 /// The variable with which the fake of cuBLASLt adds in another order on fewer multiprocessors.

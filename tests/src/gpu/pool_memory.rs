@@ -3,9 +3,9 @@
 use tests::golden;
 
 use super::fake::Machine;
-use crate::adapters::adapter;
-use crate::assay::{command, wait_until};
-use crate::prefix_pool::{MODEL, PAGES, WAIT_TIMEOUT, dialogue, metric, models, served_scores};
+use crate::support::adapters::adapter;
+use crate::support::assay::{command, wait_until};
+use crate::support::prefix_pool::{MODEL, PAGES, WAIT_TIMEOUT, dialogue, metric, models, served_scores};
 
 const SERVER_FLAGS: [&str; 8] =
     ["--device", "cuda", "--dtype", "f32", "--max-batch-tokens", "96", "--prefix-cache", "200MiB"];

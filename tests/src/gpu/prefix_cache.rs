@@ -1,5 +1,5 @@
 //! Tests the prefix cache on GPUs: steps in flight, overlapped steps, and the memory of the pool. The kernels have
-//! their own checks, and `crate::prefix_bits` compares the bits of random trees.
+//! their own checks, and `crate::numerics::prefix_bits` compares the bits of random trees.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use protocol::{PAGE_TOKENS, empty_prefix_digest, page_digests};
 
 use super::fake::Machine;
 use super::{compute, load_rank};
-use crate::replica;
+use crate::support::replica;
 
 /// A checkpoint with attention and gated delta rules.
 const HYBRID: &str = "qwen3_5";

@@ -11,11 +11,11 @@ use tests::{GOLDEN, golden};
 use tokio::runtime::Runtime;
 
 use super::fake::{Machine, has_fault_struck, inject_fault};
-use crate::adapters::adapter;
-use crate::assay::{self, assay};
-use crate::folder::{ModelFolder, StoredTensor, WEIGHTS, question};
-use crate::up::UpServer;
-use crate::worker;
+use crate::support::adapters::adapter;
+use crate::support::assay::{self, assay};
+use crate::support::folder::{ModelFolder, StoredTensor, WEIGHTS, question};
+use crate::support::up::UpServer;
+use crate::support::worker;
 
 /// Enough for the conversations of the check, and for some sequences around them.
 const STEP_TOKENS: usize = 448;
@@ -59,7 +59,7 @@ fn load_error(model: &Path, flags: &[&str]) -> f64 {
 /// Returns a machine whose GPU 0 skips a kernel in the first step after a replica of one rank has started.
 fn breaking_after_the_start(gpus: usize) -> Machine {
     // the first layers launch this kernel 16 times; both steps of the prefix cache and the probe twice for each layer
-    let launches = 16 + 3 * 2 * crate::replica::config("gemma2-v5").layers.len();
+    let launches = 16 + 3 * 2 * crate::support::replica::config("gemma2-v5").layers.len();
     Machine::with_gpus(gpus).with_fault(&format!("rope_bf16 {} 1 gpu0", launches + 1))
 }
 

@@ -10,7 +10,7 @@ use tests::golden;
 
 use super::fake::{Machine, inject_fault};
 use super::{RankPair, compute, sequences};
-use crate::{assay, replica};
+use crate::support::{assay, replica};
 
 const REPO: &str = "owner/name";
 const MODEL: &str = "qwen3";

@@ -7,7 +7,7 @@ use model::{Compute, Device, Dtype};
 
 use super::fake::{Machine, machine_variable};
 use super::{RankPair, compute, sequences};
-use crate::replica::{self, LocalReplica};
+use crate::support::replica::{self, LocalReplica};
 
 fn load(name: &str) -> LocalReplica {
     let gpus = [0, 1].map(|gpu| Compute { step_tokens: 256, ..compute(Device::Cuda(gpu), Dtype::Bf16) });

@@ -11,12 +11,12 @@ use serde_json::Value;
 use tests::golden;
 
 use super::fake::Machine;
-use crate::adapters::{adapter, rows};
-use crate::assay::{assay, messages, score, token_ids, wait_until};
-use crate::folder::{ADAPTER_WEIGHTS, ModelFolder, StoredTensor, WEIGHTS};
-use crate::golden::check_scores;
-use crate::replica;
-use crate::up::UpServer;
+use crate::support::adapters::{adapter, rows};
+use crate::support::assay::{assay, messages, score, token_ids, wait_until};
+use crate::support::folder::{ADAPTER_WEIGHTS, ModelFolder, StoredTensor, WEIGHTS};
+use crate::support::golden::check_scores;
+use crate::support::replica;
+use crate::support::up::UpServer;
 
 const BASE: &str = "qwen3_5";
 /// An adapter that also changes `in_proj_a` and `in_proj_b`.

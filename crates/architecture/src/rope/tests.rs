@@ -1,4 +1,4 @@
-//! Tests the parameters of YaRN and the context length. tests/src/yarn.rs compares scores with transformers.
+//! Tests the parameters of YaRN and the context length. tests/src/numerics/yarn.rs compares scores with transformers.
 
 use std::path::Path;
 

@@ -22,7 +22,7 @@ fn every_built_in_judge_is_described_and_works_with_a_tokenizer() {
 }
 
 /// Digests are part of fingerprints, and the wordings of published judges are their models' input formats. The
-/// hash in a placeholder fixes its text. tests/src/judge_quotes.rs has the digests with the quotes filled in.
+/// hash in a placeholder fixes its text. tests/src/judging/judge_quotes.rs has the digests with the quotes filled in.
 #[test]
 fn the_digests_of_built_in_judges_do_not_change() {
     let digests: Vec<_> = BUILT_IN.iter().map(|name| unquoted(name).digest().to_owned()).collect();

@@ -1,4 +1,4 @@
-//! Tests the bits of encoder models. `tests/src/encoder_models.rs` compares their scores with those of transformers.
+//! Tests the bits of encoder models. `tests/src/checkpoints/encoder_models.rs` compares their scores with those of transformers.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -10,11 +10,11 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tests::golden;
 
-use crate::assay::{CommandOutput, assay, wait_until};
 use crate::cluster::load::GoldenItems;
 use crate::cluster::processes::{MODEL, START_TIMEOUT, STEP_TOKENS, ServiceProcess, dial, free_port};
 use crate::cluster::promotion::doubled_checkpoint;
-use crate::up::get;
+use crate::support::assay::{CommandOutput, assay, wait_until};
+use crate::support::up::get;
 
 /// The gateways and the shards of a cluster. Each shard is a replica.
 pub(super) struct Machines {

@@ -1,0 +1,11 @@
+//! Tests the folders of models and adapters, as trainers and publishers save them.
+
+mod adapter_folders;
+mod broken_model;
+mod cross_encoders;
+mod encoder_models;
+mod hub;
+mod normalization;
+mod published_files;
+mod read_rules;
+mod trained_by_others;

@@ -1,0 +1,87 @@
+//! Tests normalized scores: OpenRLHF's mean and std apply if a request asks for them, and never otherwise.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tests::golden;
+
+use crate::support::assay::{assay, golden_rows, messages, score};
+use crate::support::features::FEATURE_FLAGS;
+use crate::support::http::post;
+use crate::support::up::UpServer;
+
+const MODEL: &str = "qwen3";
+const MEAN: f64 = -0.75;
+const DEVIATION: f64 = 1.6;
+
+/// Copies a golden checkpoint as OpenRLHF saves it after an evaluation.
+fn evaluated() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    for file in fs::read_dir(golden(MODEL)).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
+    }
+
+    let path = folder.path().join("config.json");
+    let mut config: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    config["mean"] = json!(MEAN);
+    config["std"] = json!(DEVIATION);
+    fs::write(path, config.to_string()).unwrap();
+    folder
+}
+
+#[test]
+fn scores_are_normalized_on_request_only() {
+    let folder = evaluated();
+    let rows = golden_rows(MODEL);
+    let input = messages(&rows[..3]);
+    let raw = score(&golden(MODEL), &[], &input).all_scores();
+    let normalized: Vec<f32> = raw.iter().map(|raw| ((f64::from(*raw) - MEAN) / DEVIATION) as f32).collect();
+
+    assert_eq!(score(folder.path(), &[], &input).all_scores(), raw);
+    assert_eq!(score(folder.path(), &["--normalize"], &input).all_scores(), normalized);
+
+    let up = UpServer::start(folder.path(), &[]);
+    let remote = assay(&["score", "--endpoint", &up.endpoint, "--normalize"], input.as_bytes());
+    let line: Value = serde_json::from_str(remote.stdout.lines().next().unwrap()).unwrap();
+    assert_eq!(line["scores"][0].as_f64().unwrap() as f32, normalized[0]);
+
+    let ask = |options: Value| {
+        let body = json!({ "items": [{ "messages": rows[0]["messages"] }], "options": options });
+        let (status, answer) = post(&up.endpoint, "/assay/v1/score", &body);
+        assert_eq!(status, 200, "{answer}");
+        answer["items"][0]["results"][0]["score"].as_f64().unwrap() as f32
+    };
+    // the cache of scores has raw ones
+    assert_eq!(
+        [ask(json!({ "normalize": true })), ask(json!({})), ask(json!({ "normalize": true }))],
+        [normalized[0], raw[0], normalized[0]]
+    );
+}
+
+#[test]
+fn models_without_mean_and_std_refuse_to_normalize() {
+    let input = messages(&golden_rows(MODEL)[..1]);
+    let call = |model: &Path, flags: &[&str]| {
+        assay(&[&["score", "--normalize", "--model", model.to_str().unwrap()], flags].concat(), input.as_bytes())
+    };
+
+    let refused = call(&golden(MODEL), &[]);
+    assert!(refused.status == Some(2) && refused.stderr.contains("has no mean and std"), "{}", refused.stderr);
+
+    let features = call(evaluated().path(), &FEATURE_FLAGS);
+    let output = features.stdout + &features.stderr;
+    assert!(features.status != Some(0) && output.contains("only scores can be normalized"), "{output}");
+}
+
+#[test]
+fn the_normalization_of_a_base_does_not_apply_to_an_adapter() {
+    let folder = evaluated();
+    let adapter = golden("adapters").join("qwen3-lora");
+    let [model, adapter] = [folder.path(), &adapter].map(|path| path.to_str().unwrap());
+    let input = messages(&golden_rows(MODEL)[..1]);
+
+    let refused = assay(&["score", "--normalize", "--model", model, "--adapter", adapter], input.as_bytes());
+    assert!(refused.status == Some(2) && refused.stderr.contains("has no mean and std"), "{}", refused.stderr);
+}

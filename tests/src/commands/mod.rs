@@ -1,0 +1,15 @@
+//! Tests the commands of `assay` as users run them.
+
+mod client;
+mod decontaminate;
+mod demo;
+mod device;
+mod inspect;
+mod score;
+mod stats;
+mod stream;
+mod token_scores;
+mod up;
+mod up_commands;
+mod up_start;
+mod winners;

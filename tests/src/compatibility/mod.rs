@@ -1,0 +1,4 @@
+//! Tests that everything that users of a release depend on keeps working.
+
+mod fingerprints;
+mod surface;

@@ -1,0 +1,424 @@
+//! Holds the code to its map: which crate may depend on which, who may link what, and the habits that no lint checks.
+//!
+//! ARCHITECTURE.md explains the map; the tables here are the same map for the machine. A change of the map changes
+//! both, and its commit says why.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use tests::repo_root;
+
+use crate::support::sources::{assert_no_problems, files, relative};
+
+// === the map ===
+
+/// A crate of the workspace, its folder, and the crates of the workspace that it may depend on.
+type SourcePlace = (&'static str, &'static str, &'static [&'static str]);
+
+/// All crates. The two services meet only on the wire.
+const MAP: &[SourcePlace] = &[
+    ("fuzz", "tests/fuzz", &[]),
+    ("simulation", "tests/simulation", &["dispatch", "model", "protocol", "shard"]),
+    ("protocol", "crates/protocol", &[]),
+    ("proto", "crates/proto", &["protocol"]),
+    ("jinja", "crates/jinja", &[]),
+    ("prompt", "crates/prompt", &["architecture", "jinja"]),
+    ("architecture", "crates/architecture", &["protocol"]),
+    ("judge", "crates/judge", &["jinja", "prompt", "protocol"]),
+    ("collective", "crates/collective", &[]),
+    ("model", "crates/model", &["architecture", "collective", "protocol"]),
+    ("bidirectional", "crates/bidirectional", &["architecture", "model", "protocol"]),
+    ("discovery", "crates/discovery", &[]),
+    ("checkpoint", "crates/checkpoint", &[]),
+    ("config", "crates/config", &[]),
+    ("runtime", "crates/runtime", &["config", "limits"]),
+    ("client", "crates/client", &["proto", "runtime"]),
+    ("records", "crates/records", &["prompt"]),
+    ("job", "crates/job", &["client", "prompt", "proto", "records"]),
+    ("curate", "crates/curate", &["prompt", "records"]),
+    ("evaluate", "crates/evaluate", &["prompt", "records"]),
+    ("fit", "crates/fit", &[]),
+    ("train", "crates/train", &["architecture", "checkpoint", "fit", "prompt", "records"]),
+    ("limits", "crates/limits", &[]),
+    ("dispatch", "crates/dispatch", &["config", "limits", "protocol"]),
+    ("generations", "crates/generations", &["dispatch", "proto"]),
+    (
+        "gateway",
+        "services/gateway",
+        &[
+            "dispatch", "generations", "judge", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery",
+            "runtime",
+        ],
+    ),
+    (
+        "shard",
+        "services/shard",
+        &[
+            "generations", "proto", "protocol", "model", "bidirectional", "collective", "checkpoint", "discovery",
+            "runtime",
+        ],
+    ),
+    (
+        "engine",
+        "services/engine",
+        &[
+            "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "prompt", "proto",
+            "protocol", "runtime", "shard",
+        ],
+    ),
+    (
+        "assay",
+        "services/cli",
+        &[
+            "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
+            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine", "job", "judge",
+        ],
+    ),
+];
+
+/// Crates of others that only some may link. Dev-dependencies are free; deny.toml guards the ways around this list.
+const LINKS: &[(&str, &[&str])] = &[
+    ("tokio", &["discovery", "runtime", "client", "job", "gateway", "shard", "engine", "assay"]),
+    ("tonic", &["proto", "runtime", "client", "gateway", "shard", "engine", "assay"]),
+    ("tonic-health", &["runtime"]),
+    ("prost", &["prompt", "proto"]),
+    ("etcd-client", &["discovery"]),
+    ("candle-core", &["bidirectional", "train"]),
+    ("candle-nn", &["bidirectional", "train"]),
+    ("candle-transformers", &["bidirectional"]),
+    ("libloading", &["collective"]),
+    ("cc", &["model"]),
+    ("tokenizers", &["prompt"]),
+    ("minijinja", &["evaluate", "jinja"]),
+    ("hf-hub", &["checkpoint"]),
+    ("ureq", &["checkpoint"]),
+    ("flate2", &["records", "runtime"]),
+    ("zstd", &["records", "runtime"]),
+    ("parquet", &["records"]),
+    ("clap", &["assay"]),
+    ("anyhow", &["assay"]),
+    ("indicatif", &["checkpoint", "assay"]),
+    ("tracing-subscriber", &["runtime"]),
+    ("opentelemetry", &["runtime"]),
+    ("opentelemetry_sdk", &["runtime"]),
+    ("opentelemetry-otlp", &["runtime"]),
+    ("tracing-opentelemetry", &["runtime"]),
+    ("axum", &["runtime"]),
+    ("hyper", &["runtime"]),
+    ("tokio-rustls", &["runtime"]),
+    ("metrics", &["runtime", "gateway", "shard"]),
+    ("metrics-exporter-prometheus", &["runtime"]),
+    ("tonic-reflection", &["gateway"]),
+    ("toml", &["config", "judge", "assay"]),
+    ("comfy-table", &["assay"]),
+    ("hdrhistogram", &["assay"]),
+];
+
+/// The version of the program, and of all crates of the workspace.
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The crate that may depend on everything.
+const TESTS: &str = "tests";
+
+// === what files may say ===
+
+/// Text that only some places may hold: the text, the places (prefixes of paths), and why.
+struct TidyRule {
+    needle: &'static str,
+    extensions: &'static [&'static str],
+    in_comments: bool,
+    allowed: &'static [&'static str],
+    why: &'static str,
+}
+
+impl TidyRule {
+    const fn code(needle: &'static str, allowed: &'static [&'static str], why: &'static str) -> Self {
+        Self { needle, extensions: &["rs"], in_comments: false, allowed, why }
+    }
+
+    const fn anywhere(needle: &'static str, extensions: &'static [&'static str], why: &'static str) -> Self {
+        Self { needle, extensions, in_comments: true, allowed: &[], why }
+    }
+}
+
+const TEXT: &[&str] = &["rs", "toml", "py", "sh", "yml", "yaml", "md", "proto", "cu", "cpp", "h"];
+const UNSAFE_IS_FOR: &[&str] = &[
+    "crates/collective/src/driver.rs",
+    "crates/collective/src/library.rs",
+    "crates/collective/src/nccl/",
+    "crates/model/src/device/cuda/",
+    "crates/model/src/device/host.rs",
+    "crates/model/src/ops/f16.rs",
+    "crates/model/src/ops/int16/instructions.rs",
+    "crates/model/src/ops/prefetch.rs",
+    "services/cli/src/main.rs",
+    "tests/src/numerics/disk.rs",
+    "tests/src/gpu/nccl.rs",
+];
+
+const RULES: &[TidyRule] = &[
+    TidyRule::code(
+        "feature = \"cuda\"",
+        &["crates/collective/", "crates/model/", "tests/"],
+        "only collective and model know what device they run on",
+    ),
+    TidyRule::code(
+        "std::env",
+        &["services/cli/", "tests/", "crates/proto/build.rs", "crates/model/build", "crates/collective/src/library/"],
+        "environment and flags are read in services/cli; everything below takes structs",
+    ),
+    TidyRule::code("unsafe ", UNSAFE_IS_FOR, "unsafe needs a place in the list of this test, and a reason beside it"),
+    TidyRule::code(
+        "(unsafe_code",
+        UNSAFE_IS_FOR,
+        "unsafe needs a place in the list of this test, and a reason beside it",
+    ),
+    TidyRule::code("#[ignore", &[], "a test runs, or it goes"),
+    TidyRule::anywhere("[patch", &["toml"], "a forked foundation is nobody's: fix it upstream or do without"),
+    TidyRule::anywhere("TODO", TEXT, "what is left to do belongs in an issue"),
+    TidyRule::anywhere("FIXME", TEXT, "what is left to do belongs in an issue"),
+    TidyRule::anywhere("XXX", TEXT, "what is left to do belongs in an issue"),
+];
+
+/// This file spells out what the others may not.
+const SELF: &str = "tests/src/conventions/tidy.rs";
+
+// === the workspace, as cargo sees it ===
+
+/// A crate of the workspace, and the dependencies that end up in its build.
+struct Package {
+    name: String,
+    folder: String,
+    version: String,
+    published: bool,
+    dependencies: Vec<Dependency>,
+}
+
+struct Dependency {
+    name: String,
+    dev: bool,
+}
+
+fn workspace() -> Vec<Package> {
+    let root = repo_root();
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--format-version", "1", "--no-deps", "--offline"])
+        .current_dir(&root)
+        .output()
+        .expect("cargo metadata starts");
+    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo metadata is JSON");
+    metadata["packages"].as_array().unwrap().iter().map(|package| parse_package(package, &root)).collect()
+}
+
+fn parse_package(package: &Value, root: &Path) -> Package {
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    let manifest = PathBuf::from(text(&package["manifest_path"]));
+    let dependency =
+        |value: &Value| Dependency { name: text(&value["name"]), dev: value["kind"].as_str() == Some("dev") };
+    Package {
+        name: text(&package["name"]),
+        folder: relative(manifest.parent().unwrap(), root),
+        version: text(&package["version"]),
+        published: package["publish"].as_array().is_none_or(|registries| !registries.is_empty()),
+        dependencies: package["dependencies"].as_array().unwrap().iter().map(dependency).collect(),
+    }
+}
+
+// === the checks ===
+
+/// Returns every difference between these crates and the map.
+fn map_violations(packages: &[Package]) -> Vec<String> {
+    let places: BTreeMap<_, _> = MAP.iter().map(|(name, folder, edges)| (*name, (*folder, *edges))).collect();
+    let mut problems = Vec::new();
+    for package in packages.iter().filter(|package| package.name != TESTS) {
+        let Some((folder, edges)) = places.get(package.name.as_str()) else {
+            problems.push(format!("{} is not in the table in ARCHITECTURE.md", package.name));
+            continue;
+        };
+        if package.folder != *folder {
+            problems.push(format!("{} lies in {}, its place is {folder}", package.name, package.folder));
+        }
+        for dependency in &package.dependencies {
+            if let Some(reason) = refusal(&package.name, edges, dependency) {
+                problems.push(format!(
+                    "{} -> {}: {reason} (see the table in ARCHITECTURE.md)",
+                    package.name, dependency.name
+                ));
+            }
+        }
+    }
+    problems
+}
+
+/// Returns the reason why a dependency is not allowed, or `None` if it is.
+fn refusal(from: &str, edges: &[&str], to: &Dependency) -> Option<String> {
+    let name = to.name.as_str();
+    let place = MAP.iter().find(|(known, ..)| *known == name);
+
+    if to.dev {
+        let service = place.is_some_and(|(_, folder, _)| folder.starts_with("services/"));
+        return (service && name != from).then(|| "services are tested from the tests crate".to_owned());
+    }
+    if name == TESTS {
+        return Some("the tests are no part of the product".to_owned());
+    }
+
+    if place.is_some() {
+        let allowed = if edges.is_empty() { "no other crate of ours".to_owned() } else { edges.join(", ") };
+        return (!edges.contains(&name)).then(|| format!("{from} may depend on {allowed}"));
+    }
+
+    let (_, linkers) = LINKS.iter().find(|(known, _)| *known == name)?;
+    let allowed = if linkers.is_empty() { "nobody".to_owned() } else { linkers.join(", ") };
+    (!linkers.contains(&from)).then(|| format!("{name} may be linked by {allowed}"))
+}
+
+/// Returns every violation of the rules in a file.
+fn rule_violations(path: &str, text: &str) -> Vec<String> {
+    let extension = path.rsplit_once('.').map_or("", |(_, extension)| extension);
+    let is_unit_test = path.ends_with("/tests.rs");
+
+    let mut problems = Vec::new();
+    for rule in RULES.iter().filter(|rule| rule.extensions.contains(&extension) && path != SELF) {
+        let is_exempt = rule.needle == "std::env" && is_unit_test;
+        if is_exempt || rule.allowed.iter().any(|place| path.starts_with(place)) {
+            continue;
+        }
+
+        let lines = text.lines().enumerate();
+        let hits = lines.filter(|(_, line)| {
+            line.contains(rule.needle) && (rule.in_comments || !line.trim_start().starts_with("//"))
+        });
+        problems.extend(hits.map(|(n, _)| format!("{path}:{}: {:?}: {}", n + 1, rule.needle, rule.why)));
+    }
+
+    if extension == "rs" && !opens_with_a_paragraph(text) {
+        problems.push(format!("{path}:1: a file opens with a paragraph (//!) that says what it is for"));
+    }
+    problems
+}
+
+fn opens_with_a_paragraph(text: &str) -> bool {
+    let paragraph = text.lines().map_while(|line| line.strip_prefix("//! "));
+    paragraph.map(str::len).sum::<usize>() > 20
+}
+
+/// Returns the folders of all crates on the map.
+pub(crate) fn crate_folders() -> impl Iterator<Item = &'static str> {
+    MAP.iter().map(|(_, folder, _)| *folder)
+}
+
+// === tests ===
+
+#[test]
+fn every_dependency_is_allowed_by_the_architecture_map() {
+    assert_no_problems(&map_violations(&workspace()));
+}
+
+#[test]
+fn every_crate_is_private_and_takes_the_workspace_lints() {
+    let mut problems = Vec::new();
+    for package in workspace() {
+        let manifest = format!("{}/Cargo.toml", package.folder);
+        let text = fs::read_to_string(repo_root().join(&manifest)).unwrap();
+        if !text.contains("[lints]\nworkspace = true") {
+            problems.push(format!("{manifest}: [lints] workspace = true is missing"));
+        }
+        if package.published {
+            problems.push(format!("{manifest}: publish.workspace = true is missing"));
+        }
+        if package.version != VERSION {
+            problems.push(format!("{manifest}: version is {}, expected version.workspace = true", package.version));
+        }
+    }
+    assert_no_problems(&problems);
+}
+
+#[test]
+fn images_and_pages_name_the_version_of_the_program() {
+    let named = [
+        ("helm/assay/Chart.yaml", "appVersion: "),
+        ("deploy/compose/compose.yaml", "ASSAY_IMAGE:-assay:"),
+        ("docs/guide/kubernetes.md", "/assay:"),
+        ("docs/guide/kubernetes.md", "/assay-cuda:"),
+        ("docs/upgrade.md", "## To "),
+        ("clients/python/src/assay_reward/__init__.py", "__version__ = \""),
+    ];
+
+    let missing = named.into_iter().filter(|(file, before)| {
+        let text = fs::read_to_string(repo_root().join(file)).unwrap();
+        !text.contains(&format!("{before}{VERSION}"))
+    });
+    assert_no_problems(
+        &missing.map(|(file, before)| format!("{file}: expected {before:?} before {VERSION}")).collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn every_file_follows_the_placement_rules() {
+    let mut problems = Vec::new();
+    let mut files_read = 0;
+    for (name, path) in files() {
+        let Ok(text) = fs::read_to_string(&path) else { continue };
+        files_read += 1;
+        problems.extend(rule_violations(&name, &text));
+    }
+
+    assert!(files_read > 20, "the walk found only {files_read} files");
+    assert_no_problems(&problems);
+}
+
+#[test]
+fn the_architecture_names_every_crate() {
+    let text = fs::read_to_string(repo_root().join("ARCHITECTURE.md")).expect("ARCHITECTURE.md exists");
+    let unnamed = workspace().into_iter().filter(|package| package.name != TESTS && !text.contains(&package.folder));
+    let problems: Vec<_> = unnamed.map(|package| format!("ARCHITECTURE.md does not name {}", package.folder)).collect();
+    assert_no_problems(&problems);
+}
+
+#[test]
+fn a_forbidden_dependency_is_detected() {
+    let offences = |name: &str, folder: &str, dependency: &str, dev: bool| {
+        let dependencies = vec![Dependency { name: dependency.to_owned(), dev }];
+        let name = name.to_owned();
+        let folder = folder.to_owned();
+        let version = VERSION.to_owned();
+        map_violations(&[Package { name, folder, version, published: false, dependencies }])
+    };
+
+    let expected =
+        "prompt -> model: prompt may depend on architecture, jinja (see the table in ARCHITECTURE.md)".to_owned();
+    assert_eq!(offences("prompt", "crates/prompt", "model", false), [expected]);
+    assert_eq!(offences("model", "crates/model", "collective", false), [""; 0]);
+    assert_eq!(offences("model", "crates/model", "prompt", true), [""; 0]);
+    assert_eq!(offences("model", "crates/model", "shard", true).len(), 1);
+    assert_eq!(offences("model", "crates/model", "tests", false).len(), 1);
+    assert_eq!(offences("gateway", "services/gateway", "shard", false).len(), 1);
+    assert_eq!(offences("gateway", "services/gateway", "libloading", false).len(), 1);
+    assert_eq!(offences("model", "crates/model", "tokio", false).len(), 1);
+    assert_eq!(offences("model", "crates/model", "rayon", false), [""; 0]);
+    assert_eq!(offences("model", "crates/models", "rayon", false).len(), 1);
+    assert_eq!(offences("utils", "crates/utils", "rayon", false).len(), 1);
+}
+
+#[test]
+fn a_file_out_of_place_is_found() {
+    let opening = "//! Says at some length what this file is for.\n";
+    let offences = |path: &str, line: &str| rule_violations(path, &format!("{opening}{line}\n")).len();
+
+    assert_eq!(offences("crates/prompt/src/lib.rs", "#[cfg(feature = \"cuda\")]"), 1);
+    assert_eq!(offences("crates/model/src/lib.rs", "#[cfg(feature = \"cuda\")]"), 0);
+    assert_eq!(offences("crates/model/src/lib.rs", "let home = std::env::var(\"HOME\");"), 1);
+    assert_eq!(offences("crates/model/src/lib.rs", "// std::env is not read here"), 0);
+    assert_eq!(offences("services/cli/src/main.rs", "let home = std::env::var(\"HOME\");"), 0);
+    assert_eq!(offences("crates/model/src/lib.rs", "let x = unsafe { *p };"), 1);
+    assert_eq!(offences("crates/model/src/lib.rs", "// TODO: the rest"), 1);
+    assert_eq!(offences("Cargo.toml", "[patch.crates-io]"), 1);
+    assert_eq!(rule_violations("crates/model/src/lib.rs", "use std::fs;\n").len(), 1);
+    assert_eq!(rule_violations("crates/model/src/lib.rs", "//! placeholder\n").len(), 1);
+}

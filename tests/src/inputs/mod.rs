@@ -1,0 +1,7 @@
+//! Tests how rows and requests become the tokens that a model reads.
+
+mod long_rows;
+mod markers;
+mod rollouts;
+mod rows;
+mod trainers;

@@ -1,0 +1,137 @@
+//! Tests conversations with known scores: a replica that does not reproduce them does not serve.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use tests::{EOS_PAD, golden, repo_root};
+
+use crate::support::adapters;
+use crate::support::assay::{assay, golden_rows, jsonl, score};
+use crate::support::folder::{ModelFolder, question};
+use crate::support::up::UpServer;
+
+const ANSWERS: &str = "known_answers.jsonl";
+
+/// Returns rows with the scores of transformers, moved by `shift`.
+fn answers(rows: &[Value], shift: f64) -> String {
+    let answer = |row: &Value| json!({"messages": row["messages"], "expected": row["score"].as_f64().unwrap() + shift, "tolerance": 0.001});
+    jsonl(rows.iter().take(3).map(answer))
+}
+
+fn with_answers(name: &str, shift: f64) -> ModelFolder {
+    ModelFolder::copy_golden(name).write(ANSWERS, answers(&golden_rows(name), shift))
+}
+
+#[test]
+fn right_answers_change_nothing_however_the_file_was_saved() {
+    for name in ["qwen3", EOS_PAD] {
+        let expected = score(&golden(name), &[], question());
+        let from_windows = format!("\u{feff}{}\r\n", answers(&golden_rows(name), 0.0).replace('\n', "\r\n"));
+        let folder = ModelFolder::copy_golden(name).write(ANSWERS, from_windows);
+
+        let scored = score(folder.path(), &["--tensor-parallel", "2", "--log", "info"], question());
+        assert_eq!(scored.call.stderr.matches("a known answer is right").count(), 3, "{}", scored.call.stderr);
+        assert_eq!(scored.lines, expected.lines);
+    }
+}
+
+#[test]
+fn a_wrong_answer_stops_the_start_with_its_line_and_both_scores() {
+    with_answers("qwen3", 0.01).check_refused(&[], &["known_answers.jsonl:1: the score is", "± 0.001"]);
+}
+
+#[test]
+fn the_flag_takes_the_place_of_the_folders_file() {
+    let folder = with_answers("qwen3", 0.01).write("right.jsonl", answers(&golden_rows("qwen3"), 0.0));
+    let file = folder.path().join("right.jsonl");
+    let server = UpServer::start(folder.path(), &["--known-answers", file.to_str().unwrap()]);
+
+    let (_, metrics) = server.get("/metrics");
+    let line = metrics.lines().find(|line| line.starts_with("assay_shard_known_answer_error{")).unwrap();
+    assert!(line.rsplit(' ').next().unwrap().parse::<f32>().unwrap() < 0.001, "{line}");
+}
+
+#[test]
+fn new_weights_with_a_wrong_answer_are_not_served_and_the_old_ones_are() {
+    let base = with_answers("qwen3", 0.0);
+    let server = UpServer::start(base.path(), &[]);
+    let load = |folder: &ModelFolder| {
+        assay(&["models", "load", "--adapter", folder.path_str(), "--endpoint", &server.endpoint], b"")
+    };
+
+    // the base's answers do not apply to an adapter
+    let without_answers = load(&ModelFolder::adapter("qwen3-lora", base.path()));
+    assert_eq!(without_answers.status, Some(0), "{}", without_answers.stderr);
+
+    let wrong = answers(&adapters::rows("qwen3-lora"), 1.0);
+    let refused = load(&ModelFolder::adapter("qwen3-lora", base.path()).write(ANSWERS, wrong));
+    assert_ne!(refused.status, Some(0));
+    assert!(refused.stderr.contains("known_answers.jsonl:1: the score is"), "{}", refused.stderr);
+
+    let served = assay(&["score", "--endpoint", &server.endpoint], question().as_bytes());
+    assert_eq!(served.status, Some(0), "{}", served.stderr);
+}
+
+#[test]
+fn named_adapters_have_their_own_answers() {
+    let base = golden("qwen3");
+    let plain = ModelFolder::adapter("qwen3-lora", &base);
+    let with_shift = |shift| {
+        let folder = ModelFolder::adapter("qwen3-lora", &base);
+        let folder = folder.write(ANSWERS, answers(&adapters::rows("qwen3-lora"), shift));
+        (format!("a={},b={}", plain.path_str(), folder.path_str()), folder)
+    };
+
+    let (right, _folder) = with_shift(0.0);
+    drop(UpServer::start(&base, &["--adapters", &right]));
+
+    let (wrong, _folder) = with_shift(0.01);
+    let refused = assay(&["up", base.to_str().unwrap(), "--port", "0", "--adapters", &wrong], b"");
+    assert!(refused.stderr.contains("known_answers.jsonl:1: the score is"), "{}", refused.stderr);
+}
+
+#[test]
+fn answers_that_the_settings_make_invalid_are_left_out_with_a_warning() {
+    let call = score(with_answers("qwen3", 0.01).path(), &["--bos", "as-written"], question()).call;
+    assert_eq!(call.status, Some(0), "{}", call.stderr);
+    assert!(call.stderr.contains("known_answers.jsonl: not checked"), "{}", call.stderr);
+}
+
+#[test]
+fn an_invalid_row_is_named_with_its_line() {
+    for (row, problem) in [
+        (r#"{"prompt": "a", "response": "b"}"#, "expected: must be the known score"),
+        (r#"{"prompt": "a", "response": "b", "expected": NaN}"#, "expected: must be the known score"),
+        (r#"{"prompt": "a", "responses": ["b", "c"], "expected": 1}"#, "has 1 scores for 2 conversations"),
+        (r#"{"prompt": "a", "response": "b", "expected": 1, "tolerance": -1}"#, "tolerance: must be"),
+        (r#"{"prompt": "a", "response": "b", "expected": 1, "tolerence": 0}"#, "is called tolerance"),
+        (r#"{"expected": 1}"#, "messages"),
+        ("[]", "not a JSON object"),
+    ] {
+        let folder = ModelFolder::copy_golden("qwen3").write(ANSWERS, format!("\n{row}\n"));
+        folder.check_refused(&[], &["known_answers.jsonl:2: ", problem]);
+    }
+    ModelFolder::copy_golden("qwen3").write(ANSWERS, "").check_refused(&[], &["has no known answers"]);
+}
+
+#[test]
+fn other_weights_under_the_name_of_a_skywork_model_cause_a_warning() {
+    let parent = tempfile::tempdir().unwrap();
+    let in_cache = "models--Skywork--Skywork-Reward-Llama-3.1-8B-v0.2/snapshots/0123";
+    for (path, expected) in [("Skywork-Reward-Gemma-2-27B-v0.2", "-8.5 ± 0.5"), (in_cache, "13.6875 ± 0.5")] {
+        let folder = parent.path().join(path);
+        fs::create_dir_all(folder.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(golden("gemma2-v4"), &folder).unwrap();
+
+        let call = score(&folder, &[], question()).call;
+        assert_eq!(call.status, Some(0), "{}", call.stderr);
+        assert!(call.stderr.contains("the example of the model card, response"), "{}", call.stderr);
+        assert!(call.stderr.contains(expected), "{}", call.stderr);
+    }
+}
+
+#[test]
+fn the_built_in_example_is_that_of_the_demo() {
+    let read = |path: &str| fs::read_to_string(repo_root().join(path)).unwrap();
+    assert_eq!(read("services/engine/src/known_answers/model-card.jsonl"), read("docs/model-card.jsonl"));
+}

@@ -1,0 +1,219 @@
+//! Tests `assay fit` on golden backbones: the head is scikit-learn's optimum, and the new checkpoint scores with it.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tests::{golden, repo_root};
+
+use crate::support::assay::{CommandOutput, assay, score};
+use crate::support::features::{dot_product, head, language_model};
+use crate::support::folder::{ModelFolder, check_score};
+use crate::support::pairs::pairs;
+use crate::support::tools::install_packages;
+
+/// Fits a head to the pairs of a folder and writes it to `out` in the same folder.
+fn fit(model: &Path, folder: &TempDir, flags: &[&str]) -> CommandOutput {
+    let [pairs, output] = ["pairs.jsonl", "out"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
+    assay(&[&["fit", "--model", model.to_str().unwrap(), "--pairs", &pairs, "--output", &output], flags].concat(), b"")
+}
+
+fn report(folder: &TempDir) -> Value {
+    serde_json::from_slice(&fs::read(folder.path().join("out/fit.json")).unwrap()).unwrap()
+}
+
+#[test]
+fn a_fitted_model_keeps_no_head_and_no_rule_of_its_backbone() {
+    let openrlhf = json!({"architectures": ["RewardModel"], "value_head_prefix": "score", "normalize_reward": false});
+    for fields in [openrlhf, json!({"reward_head": "lm_head"})] {
+        let backbone = ModelFolder::copy_golden(tests::EOS_PAD).set("config.json", &fields);
+        let folder = pairs(20);
+        let call = fit(backbone.path(), &folder, &[]);
+        assert_eq!(call.status, Some(0), "{}", call.stderr);
+
+        let fitted = folder.path().join("out");
+        let scored = score(&fitted, &[], fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap());
+        let features = fs::read_to_string(fitted.join("features.jsonl")).unwrap();
+        let features: Value = serde_json::from_str(features.lines().next().unwrap()).unwrap();
+        check_score(scored.all_scores()[0], dot_product(&features["features"][0], &head(&fitted)));
+    }
+}
+
+#[test]
+fn the_pad_token_of_a_model_that_reads_images_is_written_to_its_text_config() {
+    let backbone = ModelFolder::copy_golden("qwen3_5-images")
+        .edit("config.json", |config| config["text_config"]["pad_token_id"] = Value::Null);
+    let folder = pairs(20);
+
+    assert_eq!(fit(backbone.path(), &folder, &[]).status, Some(0));
+    let config: Value = serde_json::from_slice(&fs::read(folder.path().join("out/config.json")).unwrap()).unwrap();
+    assert_eq!(config["text_config"]["pad_token_id"], 0);
+}
+
+#[test]
+fn the_fitted_checkpoint_scores_with_its_head() {
+    let model = language_model();
+    let folder = pairs(120);
+    let call = fit(model.path(), &folder, &[]);
+    assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""), "{}", call.stdout);
+    assert!(
+        ["the head", "shorter wins", "longer wins", "CHOSEN - REJECTED"].iter().all(|text| call.stdout.contains(text))
+    );
+
+    let report = report(&folder);
+    assert!(report["rest"].as_f64().unwrap() < 1e-9, "{report}");
+    assert_eq!((&report["held_out"]["pairs"], &report["loss"]), (&json!(120), &json!("bradley-terry")));
+
+    let fitted = folder.path().join("out");
+    let input = fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap();
+    let scored = score(&fitted, &[], &input);
+    assert_eq!(scored.call.stderr, "", "all tensors are used");
+    let scores = scored.all_scores();
+    let head = head(&fitted);
+
+    let features = fs::read_to_string(fitted.join("features.jsonl")).unwrap();
+    let features: Vec<Value> = features.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let products = features
+        .iter()
+        .flat_map(|line| line["features"].as_array().unwrap())
+        .map(|features| dot_product(features, &head));
+    for (score, product) in scores.iter().zip(products) {
+        assert!((f64::from(*score) - product).abs() < 1e-4 * product.abs().max(1.0), "{score} {product}");
+    }
+
+    let correct = scores.chunks(2).filter(|pair| pair[0] > pair[1]).count();
+    assert!(correct > 70, "{correct} of 120 pairs that it has seen");
+}
+
+#[test]
+fn transformers_can_pad_batches_for_the_fitted_checkpoint() {
+    let folder = pairs(20);
+    let end_of_turn = "<|eot_id|>";
+    // as Llama 3 is published: without a padding token, and with an end of turn that is also the end of text
+    let model = language_model();
+    let change = |file: &str, change: &dyn Fn(&mut Value)| {
+        let path = model.path().join(file);
+        let mut json: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        change(&mut json);
+        fs::write(path, json.to_string()).unwrap();
+    };
+    change("config.json", &|json| json["pad_token_id"] = Value::Null);
+    change("tokenizer_config.json", &|json| drop(json.as_object_mut().unwrap().remove("pad_token")));
+
+    let call = fit(model.path(), &folder, &[]);
+    assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""), "{}", call.stdout);
+
+    let read = |file: &str| -> Value {
+        serde_json::from_slice(&fs::read(folder.path().join("out").join(file)).unwrap()).unwrap()
+    };
+    let config = read("config.json");
+    let tokenizer = read("tokenizer_config.json");
+    assert_eq!((&config["pad_token_id"], &tokenizer["pad_token"]), (&json!(5), &json!("[PAD]")));
+    assert_eq!(tokenizer["eos_token"], end_of_turn);
+
+    // trl would use the end of a turn for padding, too
+    let [pairs, output] = ["pairs.jsonl", "train"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
+    for (model, line) in [(model.path(), "\npad_token: \"[PAD]\"\n"), (golden("llama-sharded").as_path(), "")] {
+        let model = model.to_str().unwrap();
+        let call = assay(&["recipe", "export", "trl", "--model", model, "--pairs", &pairs, "--output", &output], b"");
+        assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
+        let settings = fs::read_to_string(Path::new(&output).join("reward.yaml")).unwrap();
+        assert!(settings.contains(line) && settings.contains("pad_token") != line.is_empty(), "{settings}");
+    }
+}
+
+#[test]
+fn features_are_computed_once() {
+    let model = golden("qwen2");
+    let folder = pairs(20);
+    assert_eq!(fit(&model, &folder, &[]).status, Some(0));
+    let written = || fs::metadata(folder.path().join("out/features.jsonl")).unwrap().modified().unwrap();
+    let before = written();
+    let first = report(&folder);
+
+    for loss in ["hinge", "margin-mse", "cross-entropy"] {
+        let call = fit(&model, &folder, &["--loss", loss, "--l2", "1"]);
+        assert_eq!((call.status, report(&folder)["loss"].as_str()), (Some(0), Some(loss)), "{}", call.stderr);
+    }
+    assert_eq!(before, written());
+
+    // changed pairs need new features, and an invalid row is listed
+    let mut rows = fs::OpenOptions::new().append(true).open(folder.path().join("pairs.jsonl")).unwrap();
+    writeln!(rows, "{}", json!({"prompt": "a", "chosen": "b"})).unwrap();
+    let call = fit(&model, &folder, &[]);
+    assert_eq!(call.status, Some(1), "{}", call.stderr);
+    assert!(call.stderr.contains("1 rows cannot be used") && call.stderr.contains("pairs.jsonl:21"), "{}", call.stderr);
+    let second = report(&folder);
+    assert_eq!((&second["held_out"], &second["bad_rows"]["count"]), (&first["held_out"], &json!(1)));
+}
+
+#[test]
+fn cached_features_are_not_reused_for_other_pairs_or_models() {
+    let model = golden("qwen2");
+    let folder = pairs(20);
+    let fresh = pairs(20);
+    let read = |folder: &TempDir| fs::read_to_string(folder.path().join("pairs.jsonl")).unwrap();
+    assert_eq!(fit(&model, &folder, &[]).status, Some(0));
+
+    // the same numbers of rows and bytes, but another order
+    let reversed: String = read(&folder).lines().rev().map(|line| format!("{line}\n")).collect();
+    for folder in [&folder, &fresh] {
+        fs::write(folder.path().join("pairs.jsonl"), &reversed).unwrap();
+    }
+
+    let weights = |folder: &TempDir| {
+        assert_eq!(fit(&model, folder, &[]).status, Some(0));
+        head(&folder.path().join("out"))
+    };
+    assert_eq!(weights(&folder), weights(&fresh));
+
+    // another backbone in the same folder replaces all files of the first
+    let other = fit(&golden("llama-sharded"), &folder, &[]);
+    assert_eq!((other.status, other.stderr.as_str()), (Some(0), ""));
+    assert_eq!(fit(&golden("llama-sharded"), &fresh, &[]).status, Some(0));
+    let scores = |folder: &TempDir| score(&folder.path().join("out"), &[], &reversed).all_scores();
+    assert_eq!(scores(&folder), scores(&fresh));
+
+    // a model that this command has not created is not overwritten
+    let existing_model = folder.path().join("out");
+    let call = fit(&existing_model, &folder, &[]);
+    assert!(call.status == Some(2) && call.stderr.contains("this folder already contains a model"), "{}", call.stderr);
+}
+
+#[test]
+fn invalid_fit_options_are_refused_by_name() {
+    let folder = pairs(4);
+    for (flags, message) in [
+        (&["--loss", "focal"][..], "focal: is not convex"),
+        (&["--loss", "hinge", "--temperature", "2"], "--temperature applies to bradley-terry"),
+        (&["--l2", "0"], "l2 must be above 0"),
+        (&["--folds", "5"], "the pairs have only 4 different prompts"),
+    ] {
+        let call = fit(&golden("qwen2"), &folder, flags);
+        assert!(call.status == Some(2) && call.stderr.contains(message), "{flags:?}: {}", call.stderr);
+    }
+}
+
+// === scikit-learn ===
+
+#[test]
+fn the_head_is_scikit_learns_optimum() {
+    let Some(packages) = install_packages("scikit-learn", &["scikit-learn"]) else { return };
+    // fewer pairs than features, and more
+    for (count, l2) in [(40, "0.01"), (300, "0.1")] {
+        let folder = pairs(count);
+        assert_eq!(fit(&golden("qwen3"), &folder, &["--l2", l2]).status, Some(0));
+
+        let script = repo_root().join("tests/fit/optimum.py");
+        let mut python = Command::new("python3");
+        let output = python.env("PYTHONPATH", &packages).arg(script).arg(folder.path().join("out")).arg(l2).output();
+        let output = output.unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+        let distance: f64 = String::from_utf8(output.stdout).unwrap().trim().parse().unwrap();
+        assert!(distance < 1e-6, "{count} pairs: {distance:e} of the head's length");
+    }
+}

@@ -1,0 +1,244 @@
+//! Tests the status page in headless Chromium, if Debian's package of it is installed: the page shows the cluster's
+//! state, and no external input is interpreted as markup.
+
+use std::fmt::Write as _;
+
+use serde_json::{Value, json};
+use tests::golden;
+
+use crate::support::assay::{assay, jsonl, score};
+use crate::support::browser::{Browser, document, skip_without_browser};
+use crate::support::http::post;
+use crate::support::up::UpServer;
+
+const HOSTILE: &str =
+    "<script>document.title = \"owned\"</script><img src=x onerror='document.title = \"owned\"'> & \"it's\"";
+/// The same as escaped text in a document.
+const HOSTILE_ESCAPED: &str = "&lt;script&gt;document.title = \"owned\"&lt;/script&gt;&lt;img src=x onerror='document.title = \"owned\"'&gt; &amp; \"it's\"";
+
+/// Returns a link that fills the form and starts scoring.
+fn link(address: &str, fields: &[(&str, &str)]) -> String {
+    let mut url = format!("http://{address}/#");
+    for (name, value) in fields {
+        write!(url, "{name}=").unwrap();
+        value.bytes().for_each(|byte| write!(url, "%{byte:02X}").unwrap());
+        url.push('&');
+    }
+    url
+}
+
+/// Returns the text of all elements with this opening tag, up to the next tag.
+fn contents<'a>(document: &'a str, opening: &str) -> Vec<&'a str> {
+    document.split(opening).skip(1).map(|rest| rest.split('<').next().unwrap()).collect()
+}
+
+#[track_caller]
+fn check_contains(document: &str, texts: &[&str]) {
+    for text in texts {
+        assert!(document.contains(text), "{text} is not in\n{document}");
+    }
+}
+
+#[test]
+fn the_page_shows_ranks_and_responses_sorted_by_score() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let responses = ["Yes.", HOSTILE, "No, and this is why: 2 + 2 = 4."];
+    let input = jsonl([json!({ "prompt": "Is it so?", "responses": responses })]);
+    let model = golden("gemma2-v4");
+    let scores = score(&model, &["--tensor-parallel", "2"], &input).all_scores();
+
+    let up = UpServer::start(&model, &["--tensor-parallel", "2"]);
+    for change in ["sleep", "wake"] {
+        let changed = assay(&["models", change, "--endpoint", &format!("http://{}", up.endpoint)], b"");
+        assert_eq!(changed.status, Some(0), "{}", changed.stderr);
+    }
+
+    let mut fields = vec![("prompt", "Is it so?")];
+    fields.extend(responses.map(|response| ("response", response)));
+    let document = document(&link(&up.endpoint, &fields), &[".score", "#changes td", "#line.good"]);
+
+    check_contains(&document, &["rank 0 serving", "rank 1 serving", "replica-0", "gemma2-v4", "live", "<td>wake</td>"]);
+    assert!(document.find("<td>wake</td>") < document.find("<td>sleep</td>"), "the latest change comes first");
+    let mut ranked = scores.clone();
+    ranked.sort_by(|a, b| b.total_cmp(a));
+    let expected: Vec<String> = ranked.iter().map(ToString::to_string).collect();
+    assert_eq!(contents(&document, "<span class=\"score\">"), expected);
+
+    // external input is shown as text
+    check_contains(&document, &[HOSTILE_ESCAPED]);
+    assert!(!document.contains("<title>owned"), "{document}");
+}
+
+#[test]
+fn the_page_draws_the_run_and_colours_tokens() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let model = golden("gemma2-v4");
+    let response = format!("Größe 🙂 {HOSTILE}");
+    let scores = score(&model, &[], jsonl([json!({ "prompt": "Is it so?", "responses": [response] })])).all_scores();
+
+    let up = UpServer::start(&model, &[]);
+    let fields = [("prompt", "Is it so?"), ("response", &response), ("response", &response), ("colour", "1")];
+    let document = document(&link(&up.endpoint, &fields), &[".token", "figure"]);
+
+    let figures = ["repeated responses<b>50%</b>", "groups without spread<b>100%</b>", "longest response wins<b>–</b>"];
+    check_contains(&document, &figures);
+    check_contains(&document, &["role=\"status\">No text is kept"]);
+
+    // the tokens spell the response, and reading their scores does not change its own
+    let tokens = contents(&document, "<span class=\"token\"");
+    let text: String = tokens.iter().map(|token| token.split_once('>').unwrap().1).collect();
+    assert!(text.starts_with(&format!("Größe 🙂 {HOSTILE_ESCAPED}&lt;end_of_turn&gt;")), "{text}");
+    assert!(tokens.last().unwrap().contains(&format!("to {:.2}", scores[0])), "{tokens:?}");
+    assert_eq!(contents(&document, "<span class=\"score\">"), [scores[0].to_string(), scores[0].to_string()]);
+}
+
+#[test]
+fn the_page_asks_a_judge_and_shows_its_verdicts() {
+    if skip_without_browser() {
+        return;
+    }
+    let up = UpServer::start(&golden("language-model"), &["--judge", "default"]);
+    let item = json!({ "prompt": "Is it so?", "responses": ["Yes."], "rubric": ["Is it true?", HOSTILE] });
+    let (_, answer) = post(&up.endpoint, "/assay/v1/score", &json!({ "items": [item] }));
+    let result = &answer["items"][0]["results"][0];
+
+    // a judge has no scores of tokens, so the page does not ask for them
+    let criteria = format!("Is it true?\n\n{HOSTILE}");
+    let fields = [("prompt", "Is it so?"), ("response", "Yes."), ("criteria", &criteria), ("colour", "1")];
+    let document = document(&link(&up.endpoint, &fields), &[".verdicts"]);
+    check_contains(&document, &["<fieldset id=\"rubric\">", "<td>Is it true?</td>", HOSTILE_ESCAPED]);
+    assert_eq!(contents(&document, "<span class=\"score\">"), [result["score"].to_string()]);
+
+    let verdicts = result["criteria"].as_array().unwrap().iter();
+    let numbers = verdicts.flat_map(|verdict| [&verdict["value"], &verdict["label_mass"]]);
+    let expected: Vec<_> = numbers.map(|number| format!("{:.3}", number.as_f64().unwrap())).collect();
+    assert_eq!(contents(&document, "<td class=\"number\">"), expected);
+}
+
+#[test]
+fn the_page_shows_scoring_errors() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let up = UpServer::start(&golden("gemma2-v4"), &[]);
+    let document = document(
+        &link(&up.endpoint, &[("model", "another"), ("prompt", "Is it so?"), ("response", "Yes.")]),
+        &["#answer .fault"],
+    );
+
+    check_contains(&document, &["another", "class=\"fault\""]);
+    assert_eq!(contents(&document, "<span class=\"score\">"), [""; 0]);
+}
+
+/// Downloads the listed groups, and checks that `assay score` gives each row its scores again. Returns their number.
+fn check_download(browser: &mut Browser, up: &UpServer) -> usize {
+    let scores = |text: &str| -> Vec<Value> {
+        text.lines().map(|line| line.parse::<Value>().unwrap()["scores"].take()).collect()
+    };
+
+    browser.click("#download", 0.5);
+    let rows = browser.downloaded("samples.jsonl");
+    let again = assay(&["score", "--endpoint", &up.url()], rows.as_bytes());
+    assert_eq!(scores(&again.stdout), scores(&rows), "{}", again.stderr);
+    assert!(!again.stdout.contains("unread"), "{}", again.stdout);
+    rows.lines().count()
+}
+
+#[test]
+fn two_clicks_lead_from_the_curve_to_the_responses_of_that_time() {
+    if skip_without_browser() {
+        return;
+    }
+    let up = UpServer::start(&golden("gemma2-v4"), &["--keep-samples", "--max-length", "256"]);
+    let too_long = "long ".repeat(300);
+    for step in 0..10 {
+        let last = if step == 7 { &too_long } else { "No." };
+        let items =
+            ["a", "b"].map(|name| json!({ "prompt": format!("step {step}{name}"), "responses": [last, HOSTILE] }));
+        post(&up.endpoint, "/assay/v1/score", &json!({ "items": items }));
+    }
+
+    let mut browser = Browser::open(&up.url(), 390);
+    assert_eq!(browser.texts(".preview").len(), 20);
+    browser.click(".plot", 0.75);
+    let first = browser.texts(".turn .text").concat();
+    browser.click(".preview:last-child", 0.5);
+    let mut prompts = [first, browser.texts(".turn .text").concat()];
+    prompts.sort();
+    assert_eq!(prompts, ["step 7a", "step 7b"]);
+    assert_eq!(browser.texts("#group li .text"), [HOSTILE, &too_long]);
+    assert!(browser.texts("#group .fault")[0].contains("256"));
+
+    browser.click("#sample-colour", 0.5);
+    assert!(browser.texts("#group .token").concat().starts_with(HOSTILE));
+    assert_eq!(browser.evaluate("document.images.length"), 0);
+    assert_eq!(browser.evaluate("document.documentElement.scrollWidth <= innerWidth"), true);
+
+    browser.click("#whole-run", 0.5);
+    browser.enter("#order", "oldest first");
+    assert!(browser.texts(".preview")[0].contains("step 0"));
+    browser.enter("#filter", "with an unscored response");
+    assert_eq!(browser.texts(".preview").len(), 2);
+    browser.enter("#search", "7B");
+    assert_eq!(check_download(&mut browser, &up), 1);
+    assert!(!up.get("/metrics").1.contains("step 7"));
+}
+
+#[test]
+fn a_judge_has_curves_of_its_criteria_and_samples_with_verdicts() {
+    if skip_without_browser() {
+        return;
+    }
+    let up = UpServer::start(&golden("language-model"), &["--judge", "default", "--keep-samples"]);
+    let rubric = json!([{ "name": "right", "text": "It says {{ reference }}.", "weight": 2 }, HOSTILE]);
+    let item = json!({ "prompt": "Is it so?", "response": "Yes.", "rubric": rubric, "reference": "yes" });
+    let (_, answer) = post(&up.endpoint, "/assay/v1/score", &json!({ "items": [item] }));
+    let value = answer["items"][0]["results"][0]["criteria"][0]["value"].as_f64().unwrap();
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    let cells = browser.texts("#group .verdicts td");
+    assert_eq!(
+        [&cells[0], &cells[1], &cells[3]],
+        ["right It says {{ reference }}. (weight 2)", &format!("{value:.3}"), HOSTILE]
+    );
+    let captions = browser.texts("figcaption");
+    assert!(captions[3] == format!("right{value:.2}") && captions[4].starts_with("label mass"), "{captions:?}");
+    assert_eq!(check_download(&mut browser, &up), 1);
+
+    // the form's example has a criterion
+    browser.click("#go", 0.5);
+    assert_eq!(browser.texts("#answer .verdicts").len(), 2);
+}
+
+#[test]
+fn the_report_of_an_evaluation_filters_its_comparisons() {
+    if skip_without_browser() {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let [model, rows, output] = [golden("language-model"), folder.path().join("rows.jsonl"), folder.path().join("out")]
+        .map(|path| path.display().to_string());
+    // one of the two is wrong
+    let pairs = [["4", "five"], ["five", "4"]].map(|[chosen, rejected]| {
+        json!({"prompt": "2 + 2?", "chosen": chosen, "rejected": rejected, "subset": chosen, "rubric": [HOSTILE]})
+    });
+    std::fs::write(&rows, jsonl(pairs)).unwrap();
+    let run = assay(&["eval", "pairs", &rows, "--model", &model, "--judge", "default", "--output", &output], b"");
+    assert_eq!(run.status, Some(0), "{}", run.stderr);
+
+    let mut browser = Browser::open(&format!("file://{output}/report.html"), 390);
+    assert_eq!(browser.texts("output:not(:empty)"), ["2 shown"]);
+    for (name, value) in [("outcome", "right"), ("subset", "five"), ("criterion", HOSTILE), ("text", "JSONL:2")] {
+        browser.enter(&format!("[name={name}]"), value);
+        assert_eq!(browser.texts("details:not([hidden])").len(), 1, "{name}");
+        browser.enter(&format!("[name={name}]"), "");
+    }
+    assert_eq!(browser.evaluate("document.documentElement.scrollWidth <= 390"), true);
+}

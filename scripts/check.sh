@@ -7,11 +7,6 @@
 # and then runs only some of the test programs.
 set -euo pipefail
 
-# names of tests that take more than some seconds, as an extended regular expression
-SLOW='fuzz_|::etcd$|::faults::|_etcd_agree|a_chain_of_thousands_of_prefixes|every_kernel_agrees_with_float64'
-SLOW+='|matches_agree_with_the_python_reference|published_tokenizers_give|random_templates_are_rendered'
-SLOW+='|flooding_gateways_get|flood_fills|in_time_under_faults|an_occasional_tenant_waits'
-
 stage=scripts/stage.sh root=$PWD
 
 main_branch() {
@@ -41,7 +36,7 @@ changed_crates() { # revision
 with_dependents() { # folders...
     local folder name
     for folder in "$@"; do
-        name=$(sed -n '/^name = /{s/.*"\(.*\)"/\1/p;q}' "$folder/Cargo.toml")
+        name=$(sed -n '/^name = /{s/.*"\(.*\)"/\1/p;q;}' "$folder/Cargo.toml")
         cargo tree --workspace --invert "$name" --prefix none --format '{p}' || exit
     done | sed -n 's|.* (\(/[^)]*\)).*|\1|p' | sort -u
 }
@@ -58,22 +53,22 @@ $stage clippy cargo clippy --workspace --all-targets --all-features -- -D warnin
 
 branch=${1:-$(main_branch)}
 since=$(git merge-base HEAD "$branch")
-mapfile -t changed < <(changed_crates "$since")
+changed=()
+while read -r folder; do changed+=("$folder"); done < <(changed_crates "$since")
 echo "==> changed since $branch: ${changed[*]:-no crate}" >&2
 status=0
 if [ ${#changed[@]} -gt 0 ]; then
     crates=$(with_dependents "${changed[@]}")
+    scripts/deps.sh test
     build=(cargo test --workspace --features tests/cuda --lib --bins --no-run)
     messages=$($stage build "${build[@]}" --message-format json-render-diagnostics)
     while read -r folder program; do
         grep -qxF "$folder" <<<"$crates" || continue
-        mapfile -t tests < <("$program" --list | sed -n 's/: test$//p' | grep -vE "$SLOW")
-        [ ${#tests[@]} -gt 0 ] || continue
         name="unit tests of ${folder#"$root/"}"
-        (cd "$folder" && "$root/$stage" "$name" "$program" --quiet --exact "${tests[@]}" </dev/null) ||
+        (cd "$folder" && "$root/$stage" "$name" "$program" --quiet --skip slow:: --skip timed:: </dev/null) ||
             status=1
     done < <(test_programs <<<"$messages")
 fi
-echo "==> $SECONDS s. Left to .ci/run: the tests in tests/, slow unit tests (${SLOW//|/, }), examples," \
+echo "==> $SECONDS s. Left to .ci/run: the tests in tests/, the modules slow and timed, examples," \
     "licenses, and lints without CUDA" >&2
 exit $status

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# Build the binary and the tests, and run one of the two suites into which .config/nextest.toml divides them.
+# Build the binary and the tests, and run one of the two suites.
 #
 #     scripts/test.sh quick|cluster [FILTER...]      only tests whose names contain a FILTER, if there is one
 set -euo pipefail
+
+# the modules of the suite `cluster`; all other tests are quick
+SLOW_MODULES='^(cluster|gpu)::|(^|::)(slow|timed)::'
 
 suite=$1
 shift
@@ -17,20 +20,19 @@ export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
 export NVCC=$PWD/deploy/cuda/nvcc-standin
 
 with_nextest() {
-    local selection=()
-    [ "$suite" = quick ] || selection=(--ignore-default-filter --filterset 'not default()')
-    $stage tests cargo nextest run "${targets[@]}" --profile "$suite" --test-threads $threads "${selection[@]}" "$@"
+    local tests="package(simulation) | test(/$SLOW_MODULES/)"
+    [ "$suite" = cluster ] || tests="not ($tests)"
+    $stage tests cargo nextest run "${targets[@]}" --profile "$suite" --test-threads $threads --filterset "$tests" "$@"
 }
 
 with_cargo() {
-    local patterns names selection=(-vE)
+    local names selection=-vE
     echo "cargo-nextest is not installed, so \`cargo test\` runs the tests, which takes longer" >&2
     if [ "$suite" = cluster ]; then
-        selection=(-E)
+        selection=-E
         threads=1 # cargo cannot tell which tests measure time
     fi
-    patterns=$(sed -n '/^default-filter/,/^$/s|.*test(/\(.*\)/)$|\1|p' .config/nextest.toml)
-    names=$(cargo test --quiet "${targets[@]}" -- --list "$@" | sed -n 's/: test$//p' | grep "${selection[@]}" "$patterns")
+    names=$(cargo test --quiet "${targets[@]}" -- --list "$@" | sed -n 's/: test$//p' | grep $selection "$SLOW_MODULES")
     # shellcheck disable=SC2086 # one argument for each name
     $stage tests cargo test --no-fail-fast "${targets[@]}" -- --test-threads $threads --exact $names
 }

@@ -1,8 +1,8 @@
 //! Tests of both registries. Each test runs in memory and with a real etcd, over a connection with fault injection.
 
-mod faults;
 mod proxy;
 mod random;
+mod slow;
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -123,77 +123,81 @@ fn adapters_in_int16_score_the_same_merged_and_beside_their_base() {
     assert!(largest[0] < 5e-3 && largest[0] == largest[1], "{largest:?}");
 }
 
-#[test]
-fn adapters_share_the_steps_of_a_gpu() {
-    for (name, ranks) in [("gemma2-lora", 2), ("llama-rslora", 4), ("qwen3-lora", 1)] {
-        let largest = compare_mixed(name, 3, &vec![gpu(Dtype::F32); ranks]);
-        assert!(largest < 2e-5, "{name}, {ranks} ranks: {largest}");
-    }
-}
+mod slow {
+    use super::*;
 
-/// With four ranks, a rank has fewer strengths and decays than the kernels write at once.
-#[test]
-fn an_adapter_beside_its_base_updates_the_rates_of_a_gated_delta_rule_on_a_gpu() {
-    let name = "qwen3_5-lora";
-    let folder = ModelFolder::adapter(name, &golden("qwen3_5"))
-        .edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| !name.contains("in_proj_b")));
-    let only_decays = PathBuf::from(folder.path_str());
-    let adapted = Adapted { adapters: [only_decays.clone(), adapter(name)], ..Adapted::new(name) };
-
-    let rows = &rows(name)[..2];
-    let sequences: Vec<Arc<[u32]>> = rows.iter().map(|row| token_ids(row).into()).collect();
-    let merged = replica::scores(&adapted.merged(Some(&only_decays), &[Compute::default()]), &sequences);
-    let merged_rows: Vec<_> = merged.iter().map(|score| json!({ "score": score })).collect();
-    let mixed: Vec<_> =
-        [1, 2].iter().flat_map(|&id| sequences.iter().map(move |ids| with_adapter_id(id, ids))).collect();
-
-    for ranks in [1, 4] {
-        let found = replica::scores(&adapted.unmerged(&vec![gpu(Dtype::F32); ranks]), &mixed);
-        check_scores("without in_proj_b", &found[..2], &merged_rows);
-        check_scores(name, &found[2..], rows);
-        assert!((found[0] - found[2]).abs() > 1e-3, "in_proj_b changes nothing: {found:?}");
-    }
-}
-
-/// Compares the errors in bf16 with those of merged weights, which are rounded to bf16 too.
-#[test]
-fn adapters_beside_their_base_are_as_exact_as_merged_ones_in_bf16() {
-    for (name, ranks) in [("gemma2-lora", 4), ("llama-rslora", 1), ("qwen3-lora", 2), ("qwen3_5-lora", 2)] {
-        let adapted = Adapted::new(name);
-        let computes = vec![gpu(Dtype::Bf16); ranks];
-        let sequences: Vec<Arc<[u32]>> = rows(name).iter().map(|row| token_ids(row).into()).collect();
-        let unmerged = adapted.unmerged(&computes);
-        let [original, stronger] = &adapted.adapters;
-
-        let mut errors = Vec::new();
-        let mut merged_errors = Vec::new();
-        for (adapter, weights) in [(1, original), (2, stronger)] {
-            let exact = replica::scores(&adapted.merged(Some(weights), &[Compute::default()]), &sequences);
-            let merged = replica::scores(&adapted.merged(Some(weights), &computes), &sequences);
-            let inputs: Vec<_> = sequences.iter().map(|sequence| with_adapter_id(adapter, sequence)).collect();
-            let found = replica::scores(&unmerged, &inputs);
-            errors.extend(found.iter().zip(&exact).map(|(found, exact)| found - exact));
-            merged_errors.extend(merged.iter().zip(&exact).map(|(merged, exact)| merged - exact));
+    #[test]
+    fn adapters_share_the_steps_of_a_gpu() {
+        for (name, ranks) in [("gemma2-lora", 2), ("llama-rslora", 4), ("qwen3-lora", 1)] {
+            let largest = compare_mixed(name, 3, &vec![gpu(Dtype::F32); ranks]);
+            assert!(largest < 2e-5, "{name}, {ranks} ranks: {largest}");
         }
-
-        let rms = |errors: &[f32]| (errors.iter().map(|x| x * x).sum::<f32>() / errors.len() as f32).sqrt();
-        println!("{name}, {ranks} ranks: {:.1e}, merged {:.1e}", rms(&errors), rms(&merged_errors));
-        assert!(rms(&errors) < 2.0 * rms(&merged_errors), "{name}: {errors:?}, merged {merged_errors:?}");
     }
-}
 
-/// Several GPUs compute a step of more than 4,096 tokens in two parts.
-#[test]
-fn adapters_share_a_large_step_of_two_gpus() {
-    let unmerged = Adapted::new("llama-rslora").unmerged(&[gpu(Dtype::Bf16); 2]);
-    let tokens = |seed: u32| (0..230).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
-    let sequences: Vec<_> = (0..20).map(|seed| with_adapter_id(seed % 3, &tokens(seed))).collect();
-    assert!(replica::step(&sequences).tokens.len() > 4096);
+    /// With four ranks, a rank has fewer strengths and decays than the kernels write at once.
+    #[test]
+    fn an_adapter_beside_its_base_updates_the_rates_of_a_gated_delta_rule_on_a_gpu() {
+        let name = "qwen3_5-lora";
+        let folder = ModelFolder::adapter(name, &golden("qwen3_5"))
+            .edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| !name.contains("in_proj_b")));
+        let only_decays = PathBuf::from(folder.path_str());
+        let adapted = Adapted { adapters: [only_decays.clone(), adapter(name)], ..Adapted::new(name) };
 
-    let together = replica::scores(&unmerged, &sequences);
-    // the rows are ordered by adapter: these are the first, middle and last ones
-    for number in [2, 5, 1, 10, 0, 18] {
-        assert_eq!(replica::scores(&unmerged, &sequences[number..=number]), [together[number]], "{number}");
+        let rows = &rows(name)[..2];
+        let sequences: Vec<Arc<[u32]>> = rows.iter().map(|row| token_ids(row).into()).collect();
+        let merged = replica::scores(&adapted.merged(Some(&only_decays), &[Compute::default()]), &sequences);
+        let merged_rows: Vec<_> = merged.iter().map(|score| json!({ "score": score })).collect();
+        let mixed: Vec<_> =
+            [1, 2].iter().flat_map(|&id| sequences.iter().map(move |ids| with_adapter_id(id, ids))).collect();
+
+        for ranks in [1, 4] {
+            let found = replica::scores(&adapted.unmerged(&vec![gpu(Dtype::F32); ranks]), &mixed);
+            check_scores("without in_proj_b", &found[..2], &merged_rows);
+            check_scores(name, &found[2..], rows);
+            assert!((found[0] - found[2]).abs() > 1e-3, "in_proj_b changes nothing: {found:?}");
+        }
+    }
+
+    /// Compares the errors in bf16 with those of merged weights, which are rounded to bf16 too.
+    #[test]
+    fn adapters_beside_their_base_are_as_exact_as_merged_ones_in_bf16() {
+        for (name, ranks) in [("gemma2-lora", 4), ("llama-rslora", 1), ("qwen3-lora", 2), ("qwen3_5-lora", 2)] {
+            let adapted = Adapted::new(name);
+            let computes = vec![gpu(Dtype::Bf16); ranks];
+            let sequences: Vec<Arc<[u32]>> = rows(name).iter().map(|row| token_ids(row).into()).collect();
+            let unmerged = adapted.unmerged(&computes);
+            let [original, stronger] = &adapted.adapters;
+
+            let mut errors = Vec::new();
+            let mut merged_errors = Vec::new();
+            for (adapter, weights) in [(1, original), (2, stronger)] {
+                let exact = replica::scores(&adapted.merged(Some(weights), &[Compute::default()]), &sequences);
+                let merged = replica::scores(&adapted.merged(Some(weights), &computes), &sequences);
+                let inputs: Vec<_> = sequences.iter().map(|sequence| with_adapter_id(adapter, sequence)).collect();
+                let found = replica::scores(&unmerged, &inputs);
+                errors.extend(found.iter().zip(&exact).map(|(found, exact)| found - exact));
+                merged_errors.extend(merged.iter().zip(&exact).map(|(merged, exact)| merged - exact));
+            }
+
+            let rms = |errors: &[f32]| (errors.iter().map(|x| x * x).sum::<f32>() / errors.len() as f32).sqrt();
+            println!("{name}, {ranks} ranks: {:.1e}, merged {:.1e}", rms(&errors), rms(&merged_errors));
+            assert!(rms(&errors) < 2.0 * rms(&merged_errors), "{name}: {errors:?}, merged {merged_errors:?}");
+        }
+    }
+
+    /// Several GPUs compute a step of more than 4,096 tokens in two parts.
+    #[test]
+    fn adapters_share_a_large_step_of_two_gpus() {
+        let unmerged = Adapted::new("llama-rslora").unmerged(&[gpu(Dtype::Bf16); 2]);
+        let tokens = |seed: u32| (0..230).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
+        let sequences: Vec<_> = (0..20).map(|seed| with_adapter_id(seed % 3, &tokens(seed))).collect();
+        assert!(replica::step(&sequences).tokens.len() > 4096);
+
+        let together = replica::scores(&unmerged, &sequences);
+        // the rows are ordered by adapter: these are the first, middle and last ones
+        for number in [2, 5, 1, 10, 0, 18] {
+            assert_eq!(replica::scores(&unmerged, &sequences[number..=number]), [together[number]], "{number}");
+        }
     }
 }
 

@@ -128,19 +128,24 @@ fn polar_keeps_the_length_of_a_step() {
     assert_eq!(scored.lines, score(folder.path(), &[&flags[..], &NO_CACHE].concat(), &input).lines);
 }
 
-#[test]
-fn max_length_raises_the_step_only_without_a_prefix_cache() {
-    let folder = ModelFolder::copy_golden("qwen3").set("config.json", &json!({ "max_position_embeddings": 10_000 }));
-    let input = jsonl([row(0, 8200)]);
+mod timed {
+    use super::*;
 
-    let one_step = score(folder.path(), &[&NO_CACHE[..], &["--max-length", "9000"]].concat(), &input);
-    let split = score(folder.path(), &["--max-length", "9000"], &input);
-    assert_eq!(split.all_scores(), one_step.all_scores());
-    assert_eq!(one_step.stats["steps"], json!(1));
-    assert!(split.stats["steps"].as_u64().unwrap() > 1, "{}", split.stats);
+    #[test]
+    fn max_length_raises_the_step_only_without_a_prefix_cache() {
+        let folder =
+            ModelFolder::copy_golden("qwen3").set("config.json", &json!({ "max_position_embeddings": 10_000 }));
+        let input = jsonl([row(0, 8200)]);
 
-    let server = UpServer::start(folder.path(), &[&NO_CACHE[..], &["--max-length", "9000"]].concat());
-    assert_eq!(score_at(&server, &[], &input).all_scores(), one_step.all_scores());
-    let too_long = score_at(&server, &[], &jsonl([row(0, 9001)]));
-    assert!(first_error(&too_long).contains("9001 tokens exceed the limit of 9000"));
+        let one_step = score(folder.path(), &[&NO_CACHE[..], &["--max-length", "9000"]].concat(), &input);
+        let split = score(folder.path(), &["--max-length", "9000"], &input);
+        assert_eq!(split.all_scores(), one_step.all_scores());
+        assert_eq!(one_step.stats["steps"], json!(1));
+        assert!(split.stats["steps"].as_u64().unwrap() > 1, "{}", split.stats);
+
+        let server = UpServer::start(folder.path(), &[&NO_CACHE[..], &["--max-length", "9000"]].concat());
+        assert_eq!(score_at(&server, &[], &input).all_scores(), one_step.all_scores());
+        let too_long = score_at(&server, &[], &jsonl([row(0, 9001)]));
+        assert!(first_error(&too_long).contains("9001 tokens exceed the limit of 9000"));
+    }
 }

@@ -111,26 +111,30 @@ fn a_rank_that_leaves_frees_all_others() {
     }
 }
 
-#[test]
-fn a_hung_rank_times_out() {
-    let group = TcpGroup {
-        world_size: 2,
-        connect_timeout: Duration::from_millis(300),
-        read_timeout: Duration::from_millis(300),
-        ..GROUP
-    };
-    let waited = on_each_rank(group, |rank| match rank.rank() {
-        0 => {
-            let start = Instant::now();
-            assert!(matches!(sum(&rank, part(0, 0)), Err(Error::RankLeft { rank: 1 })));
-            start.elapsed()
-        }
-        _ => {
-            thread::sleep(Duration::from_millis(900));
-            Duration::ZERO
-        }
-    });
-    assert!(waited[0] >= Duration::from_millis(250) && waited[0] < Duration::from_millis(800), "{waited:?}");
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_hung_rank_times_out() {
+        let group = TcpGroup {
+            world_size: 2,
+            connect_timeout: Duration::from_millis(300),
+            read_timeout: Duration::from_millis(300),
+            ..GROUP
+        };
+        let waited = on_each_rank(group, |rank| match rank.rank() {
+            0 => {
+                let start = Instant::now();
+                assert!(matches!(sum(&rank, part(0, 0)), Err(Error::RankLeft { rank: 1 })));
+                start.elapsed()
+            }
+            _ => {
+                thread::sleep(Duration::from_millis(900));
+                Duration::ZERO
+            }
+        });
+        assert!(waited[0] >= Duration::from_millis(250) && waited[0] < Duration::from_millis(800), "{waited:?}");
+    }
 }
 
 #[test]

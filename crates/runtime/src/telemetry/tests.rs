@@ -192,25 +192,29 @@ fn a_configured_service_name_is_distinguished_from_the_sdk_default() {
     assert!(is_named(&Resource::builder().with_service_name("reward-model").build()));
 }
 
-#[test]
-fn an_unreachable_collector_blocks_neither_spans_nor_shutdown() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let free = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let silent = format!("http://{}", silent.local_addr().unwrap());
+mod timed {
+    use super::*;
 
-    for (endpoint, max_seconds) in [(free, 1), (silent, 6)] {
-        let start = Instant::now();
-        let (dispatch, guard) = build(&exporting_to(&endpoint), "tests", false, io::sink).unwrap();
-        with_default(&dispatch, || {
-            for _ in 0..10_000 {
-                info_span!("span").in_scope(|| ());
-            }
-        });
-        assert!(start.elapsed() < Duration::from_secs(1), "spans took {:?}", start.elapsed());
-        drop(guard);
-        assert!(start.elapsed() < Duration::from_secs(1 + max_seconds), "the end took {:?}", start.elapsed());
+    #[test]
+    fn an_unreachable_collector_blocks_neither_spans_nor_shutdown() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let free = format!("http://{}", listener.local_addr().unwrap());
+        drop(listener);
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let silent = format!("http://{}", silent.local_addr().unwrap());
+
+        for (endpoint, max_seconds) in [(free, 1), (silent, 6)] {
+            let start = Instant::now();
+            let (dispatch, guard) = build(&exporting_to(&endpoint), "tests", false, io::sink).unwrap();
+            with_default(&dispatch, || {
+                for _ in 0..10_000 {
+                    info_span!("span").in_scope(|| ());
+                }
+            });
+            assert!(start.elapsed() < Duration::from_secs(1), "spans took {:?}", start.elapsed());
+            drop(guard);
+            assert!(start.elapsed() < Duration::from_secs(1 + max_seconds), "the end took {:?}", start.elapsed());
+        }
     }
 }
 

@@ -269,38 +269,42 @@ async fn reflection_knows_the_protocol() {
     }
 }
 
-/// Checks that tokenizing stops soon after the client has gone, so that the only thread is free for others.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_leaves_stops_its_tokenizing_within_50_ms() {
-    let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let words = "many words that are as good as others, ";
-    let tokenize = |items| {
-        let mut client = cluster.client.clone();
-        async move { client.tokenize(v1::TokenizeRequest { items, options: None }).await.unwrap() }
-    };
+mod timed {
+    use super::*;
 
-    // too large to run within another job
-    let next = || vec![text(&words.repeat(1000))];
-    let mut alone = Vec::new();
-    let mut after_abort = Vec::new();
+    /// Checks that tokenizing stops soon after the client has gone, so that the only thread is free for others.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_client_that_leaves_stops_its_tokenizing_within_50_ms() {
+        let (cluster, _fakes) = TestCluster::start(&["a"]).await;
+        let words = "many words that are as good as others, ";
+        let tokenize = |items| {
+            let mut client = cluster.client.clone();
+            async move { client.tokenize(v1::TokenizeRequest { items, options: None }).await.unwrap() }
+        };
 
-    for _ in 0..9 {
-        let start = Instant::now();
-        tokenize(next()).await;
-        alone.push(start.elapsed());
+        // too large to run within another job
+        let next = || vec![text(&words.repeat(1000))];
+        let mut alone = Vec::new();
+        let mut after_abort = Vec::new();
 
-        let large = tokio::spawn(tokenize(vec![group("p", &vec![&*words.repeat(20); 8000])]));
-        sleep(Duration::from_millis(100)).await;
-        assert!(!large.is_finished(), "it is too small to be left");
+        for _ in 0..9 {
+            let start = Instant::now();
+            tokenize(next()).await;
+            alone.push(start.elapsed());
 
-        let start = Instant::now();
-        large.abort();
-        tokenize(next()).await;
-        after_abort.push(start.elapsed());
+            let large = tokio::spawn(tokenize(vec![group("p", &vec![&*words.repeat(20); 8000])]));
+            sleep(Duration::from_millis(100)).await;
+            assert!(!large.is_finished(), "it is too small to be left");
+
+            let start = Instant::now();
+            large.abort();
+            tokenize(next()).await;
+            after_abort.push(start.elapsed());
+        }
+
+        alone.sort_unstable();
+        after_abort.sort_unstable();
+        println!("a text alone takes {:.1?}, after one that was left {:.1?}", alone[4], after_abort[4]);
+        assert!(after_abort[4] < alone[4] + Duration::from_millis(50), "{after_abort:?}, alone {alone:?}");
     }
-
-    alone.sort_unstable();
-    after_abort.sort_unstable();
-    println!("a text alone takes {:.1?}, after one that was left {:.1?}", alone[4], after_abort[4]);
-    assert!(after_abort[4] < alone[4] + Duration::from_millis(50), "{after_abort:?}, alone {alone:?}");
 }

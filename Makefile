@@ -110,7 +110,7 @@ test-upgrade: deps ## upgrade a cluster under load to this program from the last
 fuzz: deps ## give all parsers and loaders what is damaged at random: millions of times, on all cores
 	@export NVCC="$${NVCC:-$(CURDIR)/deploy/cuda/nvcc-standin}"; \
 	scripts/stage.sh build cargo test --workspace --features tests/cuda --lib --bins --no-run; \
-	FUZZ_LONG=1 cargo test --workspace --features tests/cuda --lib --bins fuzz_ -- --nocapture --test-threads 1
+	TEST_DEPTH=fuzz cargo test --workspace --features tests/cuda --lib --bins fuzz_ -- --nocapture --test-threads 1
 
 test-clients: deps ## test the Python client against the command, the real trainers (14 GB to install) and the SDKs of others
 	@binary=$$(scripts/stage.sh build $(BINARY)); export ASSAY_BINARY="$$binary"; \

@@ -3,13 +3,15 @@
 //!
 //! A target is a plain function of bytes in the tests of the code that it covers. [`run`] calls it with valid files or
 //! messages, and then with mutations of them. Each mutation depends only on its number, so failures are reproducible.
-//! `make test` runs some thousands of them, and `make fuzz` millions by setting `FUZZ_LONG`; the build is the same.
+//! The [`Depth`] sets their number; the build is the same.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stderr,
     reason = "a test panics on the first failure and prints it"
 )]
+
+mod depth;
 
 use std::fs;
 use std::panic::catch_unwind;
@@ -21,12 +23,14 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
+pub use self::depth::{Depth, by_depth};
+
 /// The number of mutations for a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Parsers of a message or a line: 10^5 mutations, or 10^7 in long runs.
+    /// Parsers of a message or a line.
     Parser,
-    /// Slower functions that load a file: 10^4 mutations, or 10^5 in long runs.
+    /// Slower functions that load a file.
     Loader,
 }
 
@@ -99,18 +103,15 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Kind {
     fn mutations(self) -> u64 {
-        match (self, is_long()) {
-            (Self::Parser, true) => 10_000_000,
-            (Self::Parser, false) | (Self::Loader, true) => 100_000,
-            (Self::Loader, false) => 10_000,
+        match (self, Depth::from_env()) {
+            (Self::Parser, Depth::Quick) => 2_000,
+            (Self::Parser, Depth::Full) => 100_000,
+            (Self::Parser, Depth::Fuzz) => 10_000_000,
+            (Self::Loader, Depth::Quick) => 200,
+            (Self::Loader, Depth::Full) => 10_000,
+            (Self::Loader, Depth::Fuzz) => 100_000,
         }
     }
-}
-
-/// Returns true for a long run, which uses all cores.
-#[allow(clippy::disallowed_methods, reason = "only tests read this variable")]
-fn is_long() -> bool {
-    std::env::var_os("FUZZ_LONG").is_some()
 }
 
 /// Returns the contents of a folder's files, sorted by name.
@@ -154,7 +155,8 @@ pub fn run(name: &str, kind: Kind, corpus: &[Vec<u8>], target: fn(&[u8])) {
     };
 
     // short runs share the machine with other tests
-    let threads = if is_long() { thread::available_parallelism().map_or(1, usize::from) } else { 1 };
+    let threads =
+        if Depth::from_env() == Depth::Fuzz { thread::available_parallelism().map_or(1, usize::from) } else { 1 };
     thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
     assert!(peak_memory_mib() < MAX_MEMORY_MIB, "{name} took {} MiB", peak_memory_mib());
 }

@@ -22,6 +22,11 @@ struct ComputedWork {
 }
 
 const SEEDS: u64 = 300;
+/// The seeds of a quick run. They include 16, which has found a fault.
+const QUICK_SEEDS: u64 = 50;
+/// A run takes further seeds until it has seen these.
+const RARE_EVENTS: [&str; 8] =
+    ["asked elsewhere", "declined", "drained", "late answers", "out of step", "overdue", "promoted", "stalled"];
 const STEP_TOKENS: usize = 128;
 /// Duration of load and faults.
 const STORM_DURATION: Micros = 800_000;
@@ -162,15 +167,17 @@ fn every_conversation_is_answered_once_correctly_and_in_time_under_faults() {
         for (name, count) in world.clients.event_counts {
             *seen.entry(name).or_insert(0) += count;
         }
+
+        if seed >= fuzz::by_depth(QUICK_SEEDS, SEEDS) && RARE_EVENTS.iter().all(|rare| seen.contains_key(rare)) {
+            break;
+        }
     }
 
-    println!("{SEEDS} seeds, {events} events, {answers} answers, {scores} of them scores; seen: {seen:?}");
+    println!("{events} events, {answers} answers, {scores} of them scores; seen: {seen:?}");
     // Faults must not dominate, and rare events must have occurred.
     assert!(scores * 3 > answers * 2);
 
-    for rare in
-        ["asked elsewhere", "declined", "drained", "late answers", "out of step", "overdue", "promoted", "stalled"]
-    {
+    for rare in RARE_EVENTS {
         assert!(seen.contains_key(rare), "{rare} was not seen in {SEEDS} seeds");
     }
 }

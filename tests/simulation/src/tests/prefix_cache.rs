@@ -48,7 +48,8 @@ fn every_conversation_is_answered_once_and_correctly_under_faults_with_small_poo
     let mut reused_tokens = 0;
     let mut evicted_pages = 0;
 
-    for seed in 0..SEEDS / 3 {
+    let seeds = fuzz::by_depth(QUICK_SEEDS, SEEDS) / 3;
+    for seed in 0..=seeds {
         let Ok(world) = catch_unwind(AssertUnwindSafe(|| run_storm_with_pools(seed))) else {
             panic!("seed {seed} fails: run_storm_with_pools({seed}) repeats it");
         };
@@ -60,7 +61,7 @@ fn every_conversation_is_answered_once_and_correctly_under_faults_with_small_poo
     }
 
     println!("{reused_tokens} reused tokens, {evicted_pages} evicted pages");
-    assert!(reused_tokens > 100_000 && evicted_pages > 1_000);
+    assert!(reused_tokens > 1_000 * seeds && evicted_pages > 10 * seeds);
 }
 
 #[test]

@@ -13,6 +13,7 @@ use super::host::SETTINGS_GENERATION;
 type Scenario = fn(u64, Option<PlantedFault>) -> WeightsCluster;
 
 const SEEDS: u64 = 250;
+const QUICK_SEEDS: u64 = 50;
 const FAULTS_PER_STORM: usize = 80;
 const NEW_FOLDER: &str = "/new";
 
@@ -71,7 +72,7 @@ fn replacement(seed: u64, planted_fault: Option<PlantedFault>) -> WeightsCluster
     cluster
 }
 
-/// Runs a scenario for all seeds, and checks that they have covered these events.
+/// Runs a scenario for the seeds of this depth, and for further ones until they have covered these events.
 fn run_seeds(scenario: Scenario, wanted_events: &[&str]) {
     let mut events = BTreeMap::<_, u64>::new();
     for seed in 0..SEEDS {
@@ -79,12 +80,13 @@ fn run_seeds(scenario: Scenario, wanted_events: &[&str]) {
         for (event, count) in cluster.events {
             *events.entry(event).or_default() += count;
         }
-    }
 
-    println!("{events:?}");
-    for event in wanted_events {
-        assert!(events.get(event).is_some_and(|count| *count >= 10), "{event} is too rare: {events:?}");
+        let is_covered = wanted_events.iter().all(|event| events.get(event).is_some_and(|count| *count >= 10));
+        if is_covered && seed + 1 >= fuzz::by_depth(QUICK_SEEDS, SEEDS) {
+            return;
+        }
     }
+    panic!("one of {wanted_events:?} is too rare: {events:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Compares ten thousand random templates with Python's Jinja. `tests-data/jinja_cases.py` generates them.
+//! Compares random templates with Python's Jinja. `tests-data/jinja_cases.py` generates them.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -51,7 +51,8 @@ fn random_templates_are_rendered_as_jinja_renders_them() {
         return skip("there is no python3 with jinja2 to compare templates with");
     };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests-data/jinja_cases.py");
-    let output = Command::new(python).args([script, "1", "10000"]).output().unwrap();
+    let count = fuzz::by_depth(500, 10_000);
+    let output = Command::new(python).args([script, "1", &count.to_string()]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
     let mut cases = 0;
@@ -70,5 +71,5 @@ fn random_templates_are_rendered_as_jinja_renders_them() {
     }
 
     println!("{cases} templates, {refused} refused");
-    assert!(cases > 9_000 && refused * 100 < cases, "{cases} cases, {refused} refused");
+    assert!(cases * 10 > count * 9 && refused * 100 < cases, "{cases} cases, {refused} refused");
 }

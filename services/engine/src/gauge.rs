@@ -150,6 +150,7 @@ mod tests {
             write_group(&root.join("other"), files, "600");
             assert_eq!(free(), Some(300));
         }
+        #[cfg(target_os = "linux")]
         assert!(free_in_machine().is_some_and(|free| free > 1 << 20));
     }
 }

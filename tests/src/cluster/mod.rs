@@ -2,6 +2,7 @@
 //! faults.
 
 mod bad_input;
+#[cfg(target_os = "linux")]
 mod check;
 mod commands;
 mod content;
@@ -22,6 +23,7 @@ mod promotion;
 mod promotion_latency;
 mod replacement;
 mod same_bits;
+#[cfg(target_os = "linux")]
 mod secured;
 mod several_models;
 mod tenants;

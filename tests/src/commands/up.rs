@@ -279,6 +279,7 @@ fn several_models_are_served_on_the_same_cores() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn idle_sockets_beyond_the_descriptor_limit_do_not_block_clients() {
     let up = UpServer::start(&golden("gemma2-v4"), &[]);

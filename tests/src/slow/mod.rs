@@ -3,9 +3,12 @@
 mod curate;
 mod eval;
 mod fit;
+#[cfg(target_os = "linux")]
 mod memory;
+#[cfg(target_os = "linux")]
 mod page;
 mod stored_runs;
 mod train;
 mod trained;
+#[cfg(target_os = "linux")]
 mod trial;

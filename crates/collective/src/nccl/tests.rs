@@ -5,6 +5,7 @@ use super::*;
 use crate::Collective;
 use crate::tcp::tests as tcp;
 
+#[cfg(target_os = "linux")]
 #[test]
 fn a_missing_or_wrong_library_is_named_in_the_error() {
     let error = Library::load(&["libassay-absent.so.2", "libassay-absent.so"], |_| Ok(())).err().unwrap();

@@ -6,6 +6,8 @@ set -euo pipefail
 
 # the modules of the suite `cluster`; all other tests are quick
 SLOW_MODULES='^(cluster|gpu)::|(^|::)(slow|timed)::'
+# the modules that only `make test-upgrade` runs
+UPGRADE_MODULES=released_program::
 
 suite=$1
 shift
@@ -22,7 +24,8 @@ export NVCC=$PWD/deploy/cuda/nvcc-standin
 with_nextest() {
     local tests="package(simulation) | test(/$SLOW_MODULES/)"
     [ "$suite" = cluster ] || tests="not ($tests)"
-    $stage tests cargo nextest run "${targets[@]}" --profile "$suite" --test-threads $threads --filterset "$tests" "$@"
+    $stage tests cargo nextest run "${targets[@]}" --profile "$suite" --test-threads $threads \
+        --filterset "($tests) - test($UPGRADE_MODULES)" "$@"
 }
 
 with_cargo() {
@@ -32,7 +35,7 @@ with_cargo() {
         selection=-E
         threads=1 # cargo cannot tell which tests measure time
     fi
-    names=$(cargo test --quiet "${targets[@]}" -- --list "$@" | sed -n 's/: test$//p' | grep $selection "$SLOW_MODULES")
+    names=$(cargo test --quiet "${targets[@]}" -- --list --skip $UPGRADE_MODULES "$@" | sed -n 's/: test$//p' | grep $selection "$SLOW_MODULES")
     # shellcheck disable=SC2086 # one argument for each name
     $stage tests cargo test --no-fail-fast "${targets[@]}" -- --test-threads $threads --exact $names
 }

@@ -51,7 +51,7 @@ async fn a_trainer_gets_the_same_rewards_during_a_rolling_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_with_one_other_bit_is_refused_after_an_upgrade() {
+async fn a_copy_with_one_other_bit_is_refused_during_a_rolling_restart() {
     let weights =
         ModelFolder::copy_golden(MODEL).set("config.json", &serde_json::json!({"transformers_version": "4.99"}));
     let mut cluster = start_cluster(1).await;

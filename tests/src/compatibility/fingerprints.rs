@@ -1,6 +1,4 @@
 //! Tests that a fingerprint covers every byte, and that pins and runs of the last release still hold.
-//!
-//! `make test-upgrade` runs the tests with `after_an_upgrade` in their names with the released program.
 
 use std::fs;
 use std::path::Path;
@@ -10,12 +8,12 @@ use engine::{AdapterSpec, ModelSpec, Purpose};
 use model::{AdapterMode, Compute};
 use proptest::prelude::*;
 use proptest::sample::Index;
-use serde_json::{Value, json};
+use serde_json::json;
 use tests::golden;
 
-use crate::support::assay::{assay, binary, command, command_with_binary, jsonl, previous_binary};
-use crate::support::folder::{ADAPTER_WEIGHTS, ModelFolder, WEIGHTS, question};
-use crate::support::up::UpServer;
+use crate::support::assay::{assay, command_with_binary, jsonl, previous_binary};
+use crate::support::folder::{ADAPTER_WEIGHTS, ModelFolder, WEIGHTS};
+use crate::support::tools::report_skipped;
 
 fn spec(model: &Path) -> ModelSpec {
     ModelSpec { source: model.display().to_string(), ..ModelSpec::default() }
@@ -69,14 +67,6 @@ proptest! {
     }
 }
 
-/// Runs the released program if there is one, and otherwise this one. Returns its output.
-#[track_caller]
-fn run_released(arguments: &[&str]) -> String {
-    let output = command_with_binary(previous_binary().as_deref().unwrap_or(binary()), arguments).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
-}
-
 /// Returns the command that evaluates the model in a folder on one pair, and stores the result there.
 fn eval_line(folder: &ModelFolder, flags: &str) -> String {
     let path = folder.path_str();
@@ -97,58 +87,62 @@ fn stored_scores_are_not_used_for_weights_with_one_other_bit() {
     assert!(refused.status == Some(2) && refused.stderr.contains("fingerprint is"), "{}", refused.stderr);
 }
 
-#[test]
-fn stored_scores_are_used_after_an_upgrade() {
-    let adapter = format!("--adapter {}", golden("adapters/qwen3-lora").display());
-    let cases = [
-        ("qwen3", ""),
-        ("qwen3", adapter.as_str()),
-        ("language-model", "--judge pairwise"),
-        ("encoders/bert", "--score-label bad"),
-        ("encoders/deberta-v3", ""),
-    ];
-    for (model, flags) in cases {
-        let folder = ModelFolder::copy_golden(model);
-        let line = eval_line(&folder, flags);
-        let arguments: Vec<_> = line.split_whitespace().collect();
-        run_released(&arguments);
-        let file = folder.path().join("results/scores.jsonl");
-        let stored = fs::read_to_string(&file).unwrap();
+mod released_program {
+    use super::*;
 
-        let continued = assay(&arguments, b"");
-        assert_eq!(continued.status, Some(0), "{flags}: {}", continued.stderr);
-        assert_eq!(fs::read_to_string(&file).unwrap(), stored);
+    #[test]
+    fn stored_scores_are_used_after_an_upgrade() {
+        let Some(released) = previous_binary() else {
+            return report_skipped("only `make test-upgrade` has the released program");
+        };
+        let adapter = format!("--adapter {}", golden("adapters/qwen3-lora").display());
+        let cases = [
+            ("qwen3", ""),
+            ("qwen3", adapter.as_str()),
+            ("language-model", "--judge pairwise"),
+            ("encoders/bert", "--score-label bad"),
+            ("encoders/deberta-v3", ""),
+        ];
+        for (model, flags) in cases {
+            let folder = ModelFolder::copy_golden(model);
+            let line = eval_line(&folder, flags);
+            let arguments: Vec<_> = line.split_whitespace().collect();
+            let output = command_with_binary(&released, &arguments).output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            let file = folder.path().join("results/scores.jsonl");
+            let stored = fs::read_to_string(&file).unwrap();
+
+            let continued = assay(&arguments, b"");
+            assert_eq!(continued.status, Some(0), "{flags}: {}", continued.stderr);
+            assert_eq!(fs::read_to_string(&file).unwrap(), stored);
+        }
     }
 }
 
+/// No command prints these, but processes of two releases compare them. The values are those of b610a15b.
 #[test]
-fn a_pinned_key_and_a_digest_hold_after_an_upgrade() {
-    let folder = ModelFolder::copy_golden("qwen3").write("row.jsonl", question());
-    let damaged = ModelFolder::copy_golden("qwen3").flip_unsampled_bit();
-    let path = folder.path_str();
-    let released: Value = serde_json::from_str(&run_released(&["inspect", "--json", "--model", path])).unwrap();
-    let [pin, digest] = ["fingerprint", "digest"].map(|field| released[field].as_str().unwrap());
+fn the_identity_of_a_replica_in_the_inner_protocol_does_not_change() {
+    let lora = ModelFolder::copy_golden("adapters/qwen3-lora");
+    let with_tools = ModelFolder::copy_golden("adapters/qwen3-lora").copy(&golden("qwen3"), &["chat_template.jinja"]);
+    let with_tools = with_tools.with_tool_template();
+    let adapters = vec![
+        AdapterSpec { source: lora.path_str().to_owned(), mode: AdapterMode::Default },
+        AdapterSpec { source: with_tools.path_str().to_owned(), mode: AdapterMode::Named("a".into()) },
+    ];
+    let base = ModelFolder::copy_golden("qwen3").with_tool_template();
+    let base = base.write("additional_chat_templates/tool_use.jinja", "{{ messages | tojson }}");
+    let spec = ModelSpec { adapters, ..spec(base.path()) };
+    let model = engine::open(&spec, &HubOptions::default(), Purpose::Compute).unwrap();
 
-    let keys = format!("{path}/keys.toml");
-    let key =
-        run_released(&["keys", "create", "--file", &keys, "--tenant=t", "--manages-models", "--fingerprint", pin]);
-    let server = UpServer::start(folder.path(), &["--keys", &keys]);
-    let run = |line: &str| {
-        let mut command = command(&line.split(' ').collect::<Vec<_>>());
-        let output = command.args(["--endpoint", &server.endpoint]).env("ASSAY_API_KEY", key.trim()).output().unwrap();
-        if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr).unwrap()) }
-    };
-
-    let score = format!("score --input {path}/row.jsonl --retry-for 1ms");
-    run(&score).unwrap();
-    run(&format!("models load {path} --digest {digest} --promote")).unwrap();
-    run(&score).unwrap();
-
-    let refused = run(&format!("models load {} --digest {digest}", damaged.path_str())).unwrap_err();
-    assert!(refused.contains(&format!("{}/{WEIGHTS} differs", damaged.path_str())), "{refused}");
-    run(&format!("models load {} --promote", damaged.path_str())).unwrap();
-    let refused = run(&score).unwrap_err();
-    assert!(refused.contains("is pinned"), "{refused}");
+    let full = model.identity(&[Compute::default()], 1).unwrap();
+    let sampled = model.sampled_identity(&[Compute::default()], 1).unwrap();
+    assert_eq!(full.replica, "89a0eed4a3d1616ec4dd98a1654db1ff");
+    assert_eq!(sampled.replica, "97377126bf839049fdbbb4789c0182fe");
+    assert_eq!(full.digest, "f35dc9a04b304d5df2bc0aed8a373a0609a39a22ef561a9b8e89dca372ab55ce");
+    assert_eq!(sampled.digest, "1b0eabfebdab85e152e7d77b257c495e59f7e4af458e8a247e1b557818a47836");
+    assert_eq!(model.text_digest().unwrap(), "2709cffb5e7833c7e7df4d3d407fbbc5343f2b8f62c54daaf15bd51e2f5e831c");
+    assert_eq!(model.tool_template_digest(), "0302802c19fc5b40091ae954cb5c312d98d697a8281542c0cf171ee6c33f2d48");
+    assert_eq!(model.adapter_rules()["a"], "a0d8e574f538b305c6fa34848de38c063323c9d15c0b42d23ffa5a55f1200396");
 }
 
 #[test]

@@ -1,4 +1,5 @@
 //! Tests that everything that users of a release depend on keeps working.
 
 mod fingerprints;
+mod releases;
 mod surface;

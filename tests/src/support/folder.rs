@@ -106,6 +106,12 @@ impl ModelFolder {
         self
     }
 
+    /// Adds a template for conversations with tools.
+    pub(crate) fn with_tool_template(self) -> Self {
+        fs::create_dir(self.path().join("additional_chat_templates")).unwrap();
+        self.write("additional_chat_templates/tool_use.jinja", "{{ tools | tojson }}{{ messages | tojson }}")
+    }
+
     /// Removes a file, if the folder has it.
     pub(crate) fn remove(self, file: &str) -> Self {
         if self.path().join(file).exists() {

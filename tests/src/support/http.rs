@@ -5,6 +5,27 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
+/// The ends of the paths that take a body and return no score.
+const PATHS_WITHOUT_SCORES: [&str; 3] = ["/tokenize", "/seed_session", "/aggregate_metrics"];
+
+/// Returns the paths at which the gateway's dialects score, each with the prefix of its dialect.
+pub(crate) fn dialect_paths(model: &str) -> Vec<String> {
+    let endpoints = gateway::endpoints();
+    let mut paths = Vec::new();
+    for line in &endpoints {
+        if let ["POST", path, dialect] = line.split(' ').collect::<Vec<_>>()[..]
+            && path.starts_with(&format!("/{dialect}/"))
+            && endpoints.contains(&format!("POST /assay/v1/explain{path}"))
+            && !PATHS_WITHOUT_SCORES.iter().any(|end| path.ends_with(end))
+        {
+            let path = path.replace("{model}/{name}", "{model}").replace("{version}", "1");
+            paths.push(path.replace("{model}", model));
+        }
+    }
+    paths.dedup();
+    paths
+}
+
 /// Sends a request like aiohttp's over a new connection.
 pub(crate) fn post(address: &str, path: &str, body: &Value) -> (u16, Value) {
     let (head, body) = post_with_head(address, path, body);

@@ -21,7 +21,7 @@ use self::bodies::{CONVERSATION_BODIES, ROWS, TEXT_BODIES, fill};
 use self::episode::{Episode, MESSAGE_FORMATS, chat};
 use self::routes::*;
 use crate::support::assay::{assay, jsonl, score};
-use crate::support::http::post;
+use crate::support::http::{dialect_paths, post};
 use crate::support::up::UpServer;
 
 const EPISODES: u64 = 16;

@@ -13,9 +13,6 @@ use crate::support::assay::{assay, jsonl};
 use crate::support::http::{header, post, post_with_head};
 use crate::support::up::UpServer;
 
-/// The ends of the paths that take a body and return no score.
-const PATHS_WITHOUT_SCORES: [&str; 3] = ["/tokenize", "/seed_session", "/aggregate_metrics"];
-
 /// The tokens of a conversation, and the names of its unread parts.
 #[derive(Debug, PartialEq)]
 pub(super) struct ModelInput {
@@ -33,24 +30,6 @@ impl ModelInput {
             unread: serde_json::from_value(unread.clone()).unwrap_or_default(),
         }
     }
-}
-
-/// Returns the paths at which the gateway's dialects score, each with the prefix of its dialect.
-pub(super) fn dialect_paths(model: &str) -> Vec<String> {
-    let endpoints = gateway::endpoints();
-    let mut paths = Vec::new();
-    for line in &endpoints {
-        if let ["POST", path, dialect] = line.split(' ').collect::<Vec<_>>()[..]
-            && path.starts_with(&format!("/{dialect}/"))
-            && endpoints.contains(&format!("POST /assay/v1/explain{path}"))
-            && !PATHS_WITHOUT_SCORES.iter().any(|end| path.ends_with(end))
-        {
-            let path = path.replace("{model}/{name}", "{model}").replace("{version}", "1");
-            paths.push(path.replace("{model}", model));
-        }
-    }
-    paths.dedup();
-    paths
 }
 
 pub(super) fn through_dialect(up: &UpServer, address: &str, body: &Value) -> Reception {

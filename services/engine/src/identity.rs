@@ -1,4 +1,9 @@
 //! The fingerprints of a model's scores, and the digests by which gateways and shards check that they read text alike.
+//!
+//! This module reads their inputs from files and devices. `format` and `legacy` have the formulas.
+
+mod format;
+mod legacy;
 
 use std::collections::BTreeMap;
 
@@ -7,9 +12,9 @@ use model::{Compute, Config, Output, Projections};
 use protocol::Fingerprints;
 use shard::{ReplicaIdentity, SourceDigests};
 
+use self::format::{FingerprintInputs, describe_tool_template, replica_fingerprint, variant_fingerprint};
 use crate::error::{Error, Result};
 use crate::open::OpenModel;
-use crate::scoring_head::FormulaChoice;
 use crate::text::read_to_string;
 use crate::variant::Variant;
 
@@ -48,20 +53,6 @@ pub fn numerics(config: &Config, computes: &[Compute], world_size: usize) -> Res
     Ok(first.clone())
 }
 
-/// Returns the text that stands for a template for tools in a hash; empty if there is none.
-fn describe_tool_template(digest: Option<Digest>) -> String {
-    digest.map(|digest| format!(" tool template={digest}")).unwrap_or_default()
-}
-
-/// Returns the text that stands for a choice in a hash.
-fn describe_choice(choice: &FormulaChoice) -> String {
-    match choice {
-        FormulaChoice::Head(id) => format!(" reward_head={id}"),
-        FormulaChoice::ScoreLabel(label) => format!(" score_label={label}"),
-        FormulaChoice::Backbone(fields) => format!(" config={fields}"),
-    }
-}
-
 // === impl OpenModel ===
 
 impl OpenModel {
@@ -72,10 +63,11 @@ impl OpenModel {
     pub fn identity(&self, computes: &[Compute], world_size: usize) -> Result<ReplicaIdentity> {
         let sampled = Fingerprinter::new(self, Coverage::Sampled, computes, world_size)?;
         let full = Fingerprinter::new(self, Coverage::Full(&self.hasher), computes, world_size)?;
-        full.identity(|variant| {
-            let mut earlier = vec![sampled.current(variant, "")?];
-            earlier.extend(sampled.earlier(variant)?);
-            earlier.extend(full.of_earlier_encoder(variant)?);
+        full.identity(|variant, inputs| {
+            let sampled_inputs = sampled.inputs(variant)?;
+            let mut earlier = vec![variant_fingerprint(&sampled_inputs)];
+            earlier.extend(sampled.legacy_fingerprints(variant, &sampled_inputs)?);
+            earlier.extend(legacy::with_first_encoder_kernels(inputs, full.earlier_encoder_numerics.as_deref()));
             Ok(earlier)
         })
     }
@@ -86,7 +78,7 @@ impl OpenModel {
     /// If the weights cannot be read, or a device is not available.
     pub fn sampled_identity(&self, computes: &[Compute], world_size: usize) -> Result<ReplicaIdentity> {
         let sampled = Fingerprinter::new(self, Coverage::Sampled, computes, world_size)?;
-        sampled.identity(|variant| sampled.earlier(variant))
+        sampled.identity(|variant, inputs| sampled.legacy_fingerprints(variant, inputs))
     }
 
     /// Returns the digests of the files that a generation stands for: those of the base and of the adapter without a name.
@@ -193,88 +185,62 @@ impl<'a> Fingerprinter<'a> {
     }
 
     /// Computes the identity. `earlier` returns the fingerprints that earlier releases gave to a variant.
-    fn identity(&self, earlier: impl Fn(&Variant) -> Result<Vec<String>>) -> Result<ReplicaIdentity> {
+    fn identity(
+        &self,
+        earlier: impl Fn(&Variant, &FingerprintInputs<'_>) -> Result<Vec<String>>,
+    ) -> Result<ReplicaIdentity> {
         let model = self.model;
         let is_only_a_base = model.main.config.output == Output::Score && model.lacks_head();
         let digest = model.content_digest(self.coverage)?;
         let mut fingerprints = Fingerprints { digest: Some(digest.clone()), is_only_a_base, ..Fingerprints::default() };
 
         let unnamed = model.default_variant();
-        fingerprints.model = fingerprints.add(self.current(unnamed, "")?, earlier(unnamed)?);
+        let unnamed_inputs = self.inputs(unnamed)?;
+        fingerprints.model = fingerprints.add(variant_fingerprint(&unnamed_inputs), earlier(unnamed, &unnamed_inputs)?);
         for (name, variant) in model.named_variants() {
-            let fingerprint = fingerprints.add(self.current(variant, "")?, earlier(variant)?);
+            let inputs = self.inputs(variant)?;
+            let fingerprint = fingerprints.add(variant_fingerprint(&inputs), earlier(variant, &inputs)?);
             fingerprints.adapters.insert(name.into(), fingerprint);
         }
 
-        let adapters_suffix: String =
-            fingerprints.adapters.iter().map(|(name, fingerprint)| format!(" {name}={fingerprint}")).collect();
-        let replica = self.current(unnamed, &adapters_suffix)?;
+        let replica = replica_fingerprint(&unnamed_inputs, &fingerprints);
         Ok(ReplicaIdentity { digest, replica, fingerprints })
     }
 
-    /// Computes the fingerprint of a variant. `suffix` is further text that it covers.
-    fn current(&self, variant: &Variant, suffix: &str) -> Result<String> {
-        let tool_template = describe_tool_template(self.tool_template(variant));
-        self.without_tool_template(variant, &self.numerics, &format!("{suffix}{tool_template}"))
+    fn inputs<'v>(&'v self, variant: &'v Variant) -> Result<FingerprintInputs<'v>> {
+        let baseline = &self.model.baseline;
+        let unmerged_adapter =
+            if variant.is_unmerged() { Some(variant.checkpoint.adapter_digest(self.coverage)?) } else { None };
+        Ok(FingerprintInputs {
+            checkpoint: self.digest,
+            numerics: &self.numerics,
+            named_rules: &baseline.named_rules,
+            changed_rules: variant.rules.describe_differences(&baseline.rules),
+            formula_choices: &variant.formula_choices,
+            unmerged_adapter,
+            tool_template: variant.tool_template.or(self.model.tool_template),
+        })
     }
 
-    /// Computes the fingerprints that earlier versions gave to the same scores.
-    fn earlier(&self, variant: &Variant) -> Result<Vec<String>> {
-        let mut fingerprints = self.of_earlier_kernels(variant)?;
-        fingerprints.extend(self.of_earlier_encoder(variant)?);
-        // Versions that refused tools did not read their template.
-        if self.tool_template(variant).is_some() {
-            fingerprints.push(self.without_tool_template(variant, &self.numerics, "")?);
+    /// Applies the formulas of all earlier releases to a variant.
+    fn legacy_fingerprints(&self, variant: &Variant, inputs: &FingerprintInputs<'_>) -> Result<Vec<String>> {
+        let mut fingerprints = Vec::new();
+        if !self.earlier_numerics.is_empty() {
+            let files = self.digest_with_adapter(variant)?;
+            for numerics in &self.earlier_numerics {
+                fingerprints.extend(legacy::with_second_kernels(inputs, &files, numerics));
+            }
         }
+        fingerprints.extend(legacy::with_first_encoder_kernels(inputs, self.earlier_encoder_numerics.as_deref()));
+        fingerprints.extend(legacy::before_tools(inputs));
         Ok(fingerprints)
     }
 
-    fn tool_template(&self, variant: &Variant) -> Option<Digest> {
-        variant.tool_template.or(self.model.tool_template)
-    }
-
-    fn without_tool_template(&self, variant: &Variant, numerics: &str, suffix: &str) -> Result<String> {
-        // The bits of an adapter beside its base differ from those of a merged one.
-        let adapter = if variant.is_unmerged() {
-            format!(" beside it: {}", variant.checkpoint.adapter_digest(self.coverage)?)
-        } else {
-            String::new()
-        };
-
-        let text = format!("{numerics}{}{adapter}{suffix}{}", self.model.baseline.named_rules, self.changes(variant));
-        Ok(checkpoint::fingerprint(&self.digest, &text).to_string())
-    }
-
-    /// Computes the fingerprint that an encoder model had on this machine with the previous kernels.
-    fn of_earlier_encoder(&self, variant: &Variant) -> Result<Option<String>> {
-        let Some(numerics) = &self.earlier_encoder_numerics else { return Ok(None) };
-        self.without_tool_template(variant, numerics, &describe_tool_template(self.tool_template(variant))).map(Some)
-    }
-
-    /// Computes the fingerprints that the previous kernels gave to the same scores.
-    fn of_earlier_kernels(&self, variant: &Variant) -> Result<Vec<String>> {
-        if self.earlier_numerics.is_empty() || !self.changes(variant).is_empty() {
-            return Ok(Vec::new());
-        }
-
-        // These fingerprints have one digest over the files of the base and of the adapter.
+    fn digest_with_adapter(&self, variant: &Variant) -> Result<Digest> {
         let main = &self.model.main.checkpoint;
-        let digest = if variant.checkpoint.adapter == main.adapter {
-            self.digest
-        } else {
-            Checkpoint { adapter: variant.checkpoint.adapter.clone(), ..main.clone() }.digest(self.coverage)?
-        };
-
-        let adapter = if variant.is_unmerged() { " adapter beside its base" } else { "" };
-        let rules = &self.model.baseline.named_rules;
-        let fingerprint =
-            |numerics| checkpoint::fingerprint(&digest, &format!("{numerics}{adapter}{rules}")).to_string();
-        Ok(self.earlier_numerics.iter().map(fingerprint).collect())
-    }
-
-    /// Returns everything in which a variant's scores differ from those of the baseline.
-    fn changes(&self, variant: &Variant) -> String {
-        let choices: String = variant.formula_choices.iter().map(describe_choice).collect();
-        variant.rules.describe_differences(&self.model.baseline.rules) + &choices
+        if variant.checkpoint.adapter == main.adapter {
+            return Ok(self.digest);
+        }
+        Ok(Checkpoint { adapter: variant.checkpoint.adapter.clone(), ..main.clone() }.digest(self.coverage)?)
     }
 }

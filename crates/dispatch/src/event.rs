@@ -9,7 +9,7 @@ use protocol::{
 
 use crate::{
     AdmissionError, LinkError, LinkId, RankHolder, RegistryChange, ReplicaId, RequestId, ScoringRequest, Serving,
-    TenantId, Welcome,
+    StepTime, TenantId, Welcome,
 };
 
 /// An input of the core.
@@ -52,6 +52,13 @@ pub enum Event {
         link: LinkId,
         /// The prefixes that it holds, and those that it has dropped.
         changes: PrefixChanges,
+    },
+    /// A replica has finished a step, for any gateway.
+    Stepped {
+        /// The link to the replica.
+        link: LinkId,
+        /// The cost and the duration of the step.
+        step: StepTime,
     },
     /// A replica answers conversations.
     Answered {

@@ -5,12 +5,13 @@
 //!
 //! This file has the state and the handling of events. The submodules follow the life of a request: `admitting`,
 //! `sending`, `answering`. `deadlines` gives up requests that cannot finish in time, and `lengths` conversations that
-//! no replica holds.
+//! no replica holds. `overdue` takes pieces back from slow replicas.
 
 mod admitting;
 mod answering;
 mod deadlines;
 mod lengths;
+mod overdue;
 mod sending;
 
 use std::collections::{BTreeSet, HashMap};
@@ -25,9 +26,10 @@ use crate::membership::Membership;
 use crate::preferences::Preferences;
 use crate::queue::FairQueue;
 use crate::routing::Fleet;
+use crate::speeds::Speeds;
 use crate::{
-    CoreAction, Event, LaneId, LinkError, LinkId, QueueLimits, ReplicaRequirements, ReplicaView, Routing,
-    ScoringFailure, TenantId, Time, Version, Welcome,
+    CoreAction, Event, LaneId, LinkError, LinkId, QueueLimits, ReplicaId, ReplicaRequirements, ReplicaRole,
+    ReplicaView, Routing, ScoringFailure, TenantId, Time, Version, Welcome,
 };
 
 /// Settings of a core.
@@ -47,6 +49,7 @@ pub struct Core {
     settings: Settings,
     membership: Membership,
     fleet: Fleet,
+    speeds: Speeds,
 
     admission: Admission,
     ledger: Ledger,
@@ -66,6 +69,7 @@ pub struct Core {
 
     discarded_answers: u64,
     retried_pieces: u64,
+    moved_tokens: u64,
 }
 
 /// One of the two queues of a core.
@@ -104,6 +108,8 @@ pub struct CoreStats {
     pub discarded: u64,
     /// Pieces sent again since the start.
     pub retried: u64,
+    /// Tokens taken back from slow replicas since the start.
+    pub moved_tokens: u64,
 }
 
 /// The waiting pieces of one tenant.
@@ -133,6 +139,7 @@ impl Core {
             settings,
             membership: Membership::new(terms),
             fleet: Fleet::new(settings.routing),
+            speeds: Speeds::new(settings.routing.overdue_after),
             admission: Admission::new(settings.limits),
             ledger: Ledger::default(),
             served_queue: FairQueue::new(settings.step_tokens / 2),
@@ -145,6 +152,7 @@ impl Core {
             last_event: Time::default(),
             discarded_answers: 0,
             retried_pieces: 0,
+            moved_tokens: 0,
         }
     }
 
@@ -167,6 +175,9 @@ impl Core {
         if now >= self.next_report {
             self.fail_too_long(now, &mut actions);
         }
+        if now >= self.speeds.next_review() {
+            self.review_speeds(now, &mut actions);
+        }
 
         self.send_waiting(now, &mut actions);
         self.report_demand(now, &mut actions);
@@ -177,16 +188,28 @@ impl Core {
     pub fn wakes_at(&self) -> Option<Time> {
         let next_report = self.has_waiting_pieces().then(|| self.next_report_at());
         let pause_check = (self.fleet.sent_tokens() > 0).then(|| self.last_event + MAX_EVENT_GAP);
+        let next_review = (self.fleet.sent_tokens() > 0 && self.fleet.has_choice()).then(|| self.speeds.next_review());
 
-        [self.ledger.next_deadline(), self.membership.wakes_at(), self.fleet.wakes_at(), pause_check, next_report]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.ledger.next_deadline(),
+            self.membership.wakes_at(),
+            self.fleet.wakes_at(),
+            pause_check,
+            next_report,
+            next_review,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Returns all known replicas, those of other models included.
     pub fn replicas(&self) -> impl Iterator<Item = ReplicaView> {
-        self.membership.replicas()
+        self.membership.replicas().map(|view| {
+            let id = ReplicaId::from_name(&view.name);
+            let slowdown = if view.role == ReplicaRole::Ready { self.speeds.measured_slowdown(id) } else { None };
+            ReplicaView { tokens_per_second: self.speeds.tokens_per_second(id), slowdown, ..view }
+        })
     }
 
     /// Returns the generation that operators have promoted.
@@ -210,6 +233,7 @@ impl Core {
             tokens_per_second: self.drain_rate.per_second(),
             discarded: self.discarded_answers,
             retried: self.retried_pieces,
+            moved_tokens: self.moved_tokens,
         }
     }
 
@@ -292,6 +316,11 @@ impl Core {
             Event::Announced { link, changes } => {
                 if let Some(replica) = self.membership.replica_at(link) {
                     self.fleet.record_prefixes(replica, &changes);
+                }
+            }
+            Event::Stepped { link, step } => {
+                if let Some(replica) = self.membership.replica_at(link) {
+                    self.speeds.record_step(replica, step);
                 }
             }
             Event::Answered { link, answers } => match self.membership.replica_at(link) {

@@ -95,6 +95,8 @@ pub(crate) struct TrackedPiece {
     open: usize,
     /// Number of times it was sent.
     attempt: u32,
+    /// Number of times it was taken back from a slow replica.
+    moves: u32,
     assignment: Option<Assignment>,
     /// The replica at which it failed last.
     failed_at: Option<ReplicaId>,
@@ -394,6 +396,13 @@ impl Ledger {
         self.pieces.get(&id).is_some_and(|piece| piece.open == 0)
     }
 
+    /// Records that a piece leaves a slow replica. Returns the tag that it has there.
+    pub(crate) fn record_move(&mut self, id: PieceId) -> Option<Tag> {
+        let piece = self.pieces.get_mut(&id)?;
+        piece.moves += 1;
+        Some(Tag { piece: id, attempt: piece.attempt })
+    }
+
     /// Takes a piece back from its replica. All its conversations without an answer are open again.
     pub(crate) fn take_back(&mut self, id: PieceId) -> Option<Assignment> {
         let piece = self.pieces.get_mut(&id)?;
@@ -492,6 +501,7 @@ impl TrackedPiece {
             size: item.size_of(range.conversations.clone()),
             open: tails.len(),
             attempt: 0,
+            moves: 0,
             assignment: None,
             failed_at: None,
         })
@@ -505,12 +515,17 @@ impl TrackedPiece {
             prompt_hash: self.prompt_hash,
             avoid: self.failed_at,
             urgent: false,
+            backlog_tokens: 0,
         }
     }
 
-    /// Returns the number of times it was sent.
+    /// Returns the number of times it was sent, except to slow replicas that it was taken back from.
     pub(crate) fn attempts(&self) -> u32 {
-        self.attempt
+        self.attempt - self.moves
+    }
+
+    pub(crate) fn moves(&self) -> u32 {
+        self.moves
     }
 
     /// Returns the work that is held for it.

@@ -13,6 +13,7 @@
 //! | `queue` | order the waiting pieces fairly |
 //! | `membership` | track replicas and dial their leaders |
 //! | `routing` | choose a replica for a piece |
+//! | `speeds` | measure replicas, and find the slow ones |
 //! | `holders`, `preferences` | remember which replica holds a prefix, and which pieces wait for it |
 //! | `work_size`, `sent_work` | measure work, and sum up what is at replicas |
 //! | `ledger` | track requests and pieces until they are answered |
@@ -34,6 +35,7 @@ mod replica;
 mod request;
 mod routing;
 mod sent_work;
+mod speeds;
 mod time;
 mod work_size;
 
@@ -48,4 +50,5 @@ pub use self::replica::{
 };
 pub use self::request::{Item, LaneId, RequestId, ScoringRequest, TenantId};
 pub use self::routing::Routing;
+pub use self::speeds::StepTime;
 pub use self::time::Time;

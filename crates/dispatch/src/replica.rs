@@ -240,6 +240,10 @@ pub struct ReplicaView {
     pub epoch: u64,
     /// Its role for this gateway.
     pub role: ReplicaRole,
+    /// The speed of its last steps, for tokens at the start of a conversation.
+    pub tokens_per_second: Option<u64>,
+    /// The factor by which its steps take longer than those of other replicas, if it counts as slow.
+    pub slowdown: Option<u32>,
 }
 
 /// A rank, as its record describes it.

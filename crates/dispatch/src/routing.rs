@@ -1,5 +1,5 @@
 //! Routing: chooses a replica for each piece, by the credits that replicas grant, the replica that holds its prefix,
-//! and recent failures.
+//! their speeds and recent failures.
 //!
 //! A replica has room for a piece in any of these cases:
 //! - The piece fits into its balance of credits.
@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::holders::{HeldPrefix, Holder, PrefixHolders};
 use crate::preferences::Preference;
 use crate::replica::Announcement;
+use crate::speeds::ReviewedReplica;
 use crate::{ReplicaId, Time, Version};
 
 /// Rules for choosing replicas and for dropping those that fail.
@@ -34,6 +35,10 @@ pub struct Routing {
     /// the longest step.
     #[serde(with = "DurationText")]
     pub stalled_after: Duration,
+    /// Work moves to other replicas if its replica finishes no step for this long, and for as long as three full steps
+    /// of the others take. A step that is late by less than a tenth of this never counts as slow.
+    #[serde(with = "DurationText")]
+    pub overdue_after: Duration,
     /// Number of failures in a row after which a replica gets no work for a while.
     pub failures: u32,
     /// Length of the first pause. It doubles with each further failure.
@@ -58,6 +63,19 @@ pub(crate) struct PieceNeeds {
     pub(crate) avoid: Option<ReplicaId>,
     /// True if it goes ahead of work that was sent and is not computed yet.
     pub(crate) urgent: bool,
+    /// Tokens that its tenant has in the queue. They matter only while a replica rests.
+    pub(crate) backlog_tokens: u64,
+}
+
+/// The suitability of a replica for a piece, from the worst to the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Suitability {
+    Unable,
+    /// The piece has failed there.
+    Avoided,
+    /// Other replicas would finish the tenant's whole queue earlier.
+    TooSlow,
+    Suitable,
 }
 
 /// The first conversation of a piece, by which a cached prefix is found.
@@ -104,7 +122,7 @@ pub(crate) struct Fleet {
 #[derive(Debug, Default)]
 struct StepGroup {
     replicas: usize,
-    /// Replicas that may get work.
+    /// Replicas that may get work and do not rest.
     open: BTreeSet<RoutingOrder>,
     /// Those of them that have no work of this gateway.
     idle: BTreeSet<RoutingOrder>,
@@ -135,6 +153,8 @@ struct ReplicaEpoch {
     is_draining: bool,
     /// True if a pause has not ended.
     is_paused: bool,
+    /// The factor by which it is slower than others, while it rests for that reason.
+    resting_slowdown: Option<u32>,
     /// Credits granted and not used. Negative if the last piece took more, or if credits were taken back.
     balance: i64,
     /// Number of pieces that it has, and of their tokens.
@@ -157,12 +177,15 @@ struct IndexEntry {
     order: RoutingOrder,
     is_open: bool,
     is_idle: bool,
+    is_resting: bool,
     alarm: Option<Time>,
     last_report: u64,
     tokens: u64,
     served_tokens: u64,
 }
 
+/// Number of steps until a busy replica answers a new piece: two are planned, and credits fill a third.
+const STEPS_UNTIL_ANSWER: u64 = 3;
 /// Number of replicas that are told about a waiting piece.
 const REPORT_TARGETS: usize = 2;
 /// Maximum number of replicas that are remembered after they failed and left.
@@ -175,6 +198,7 @@ impl Default for Routing {
         Self {
             attempts: 4,
             stalled_after: Duration::from_secs(120),
+            overdue_after: Duration::from_millis(250),
             failures: 3,
             pause: Duration::from_millis(500),
             longest_pause: Duration::from_secs(30),
@@ -273,6 +297,7 @@ impl Fleet {
                 announcement,
                 is_draining: false,
                 is_paused: replica.paused_until > now,
+                resting_slowdown: None,
                 balance: 0,
                 pieces: 0,
                 tokens: 0,
@@ -401,12 +426,30 @@ impl Fleet {
         self.holders.replica(needs.prompt_hash?)
     }
 
-    /// Returns true if a replica may get a piece. The one at which it failed gets it only if no other one may.
+    /// Returns true if a replica may get a piece: it is able to compute it, and no other one is more suitable.
     pub(crate) fn may_take(&self, id: ReplicaId, needs: PieceNeeds) -> bool {
-        let is_able =
-            |id| self.open_epoch(id).is_some_and(|epoch| epoch.announcement.holds(needs.max_conversation_tokens));
-        let has_rival = || self.by_last_report.iter().any(|(_, other)| *other != id && is_able(*other));
-        is_able(id) && (needs.avoid != Some(id) || !has_rival())
+        match self.suitability(id, needs) {
+            Suitability::Unable => false,
+            Suitability::Suitable => true,
+            suitability => !self.has_better_than(suitability, needs),
+        }
+    }
+
+    fn has_better_than(&self, suitability: Suitability, needs: PieceNeeds) -> bool {
+        self.by_last_report.iter().any(|(_, id)| self.suitability(*id, needs) > suitability)
+    }
+
+    fn suitability(&self, id: ReplicaId, needs: PieceNeeds) -> Suitability {
+        let Some(epoch) = self.open_epoch(id) else { return Suitability::Unable };
+        if !epoch.announcement.holds(needs.max_conversation_tokens) {
+            Suitability::Unable
+        } else if needs.avoid == Some(id) {
+            Suitability::Avoided
+        } else if self.outlasts_backlog(epoch, STEPS_UNTIL_ANSWER, needs) {
+            Suitability::TooSlow
+        } else {
+            Suitability::Suitable
+        }
     }
 
     /// Returns the current epoch of a replica, if it may get work.
@@ -414,9 +457,9 @@ impl Fleet {
         self.replicas.get(&id)?.open_epoch(&self.routing, self.served.as_ref())
     }
 
-    /// Returns the current epoch of a replica, if it has room for the piece.
+    /// Returns the current epoch of a replica, if it has room for the piece and does not rest.
     fn epoch_with_room(&self, id: ReplicaId, needs: PieceNeeds) -> Option<&ReplicaEpoch> {
-        self.open_epoch(id).filter(|epoch| epoch.has_room(needs))
+        self.open_epoch(id).filter(|epoch| epoch.resting_slowdown.is_none() && epoch.has_room(needs))
     }
 
     /// Records that a replica gets a piece, which uses its credits.
@@ -557,6 +600,53 @@ impl Fleet {
     }
 }
 
+// === slow replicas ===
+
+impl Fleet {
+    /// Returns true if several replicas may get work.
+    pub(crate) fn has_choice(&self) -> bool {
+        self.by_last_report.len() > 1
+    }
+
+    /// Returns the replicas that may get work, including those that rest.
+    pub(crate) fn open_replicas(&self) -> Vec<ReviewedReplica> {
+        let describe = |epoch: &ReplicaEpoch| {
+            let Announcement { replica, step_tokens, cost, .. } = epoch.announcement;
+            ReviewedReplica {
+                id: replica,
+                sent_tokens: epoch.tokens,
+                full_step_cost: cost.cost(0..step_tokens as usize),
+            }
+        };
+        self.by_last_report.iter().filter_map(|(_, id)| self.open_epoch(*id)).map(describe).collect()
+    }
+
+    /// Lets a replica rest because it is slower than others by this factor, or ends its rest.
+    pub(crate) fn set_resting(&mut self, id: ReplicaId, slowdown: Option<u32>) {
+        self.update_epoch(id, |epoch| epoch.resting_slowdown = slowdown);
+    }
+
+    pub(crate) fn has_resting(&self) -> bool {
+        self.groups.values().map(|group| group.open.len()).sum::<usize>() < self.by_last_report.len()
+    }
+
+    /// Returns true if another replica can take a piece from one that rests, and the tenant's queue will be empty before
+    /// that one finishes another step.
+    pub(crate) fn is_better_elsewhere(&self, id: ReplicaId, needs: PieceNeeds) -> bool {
+        let Some(epoch) = self.open_epoch(id) else { return false };
+        let needs = PieceNeeds { avoid: Some(id), ..needs };
+        self.outlasts_backlog(epoch, 1, needs) && self.has_better_than(Suitability::TooSlow, needs)
+    }
+
+    /// Returns true if a replica rests, and the others finish the queue of a piece's tenant within this many of its steps.
+    fn outlasts_backlog(&self, epoch: &ReplicaEpoch, steps: u64, needs: PieceNeeds) -> bool {
+        let Some(slowdown) = epoch.resting_slowdown else { return false };
+        // A long conversation takes further steps.
+        let steps = steps + needs.max_conversation_tokens / epoch.announcement.step_tokens.max(1);
+        needs.backlog_tokens < self.total_step_tokens().saturating_mul(steps).saturating_mul(slowdown.into())
+    }
+}
+
 // === cached prefixes ===
 
 impl Fleet {
@@ -584,7 +674,7 @@ impl Fleet {
 
     /// Returns true if replicas announce prefixes, and there is a choice between replicas.
     pub(crate) fn routes_by_prefix(&self) -> bool {
-        self.shares_pages.is_some() && self.by_last_report.len() > 1
+        self.shares_pages.is_some() && self.has_choice()
     }
 
     /// Returns the preference of a new piece, if a replica holds a prefix that saves at least as much as is left to
@@ -624,6 +714,9 @@ pub(crate) fn to_credits(tokens: u64) -> i64 {
 impl StepGroup {
     fn insert(&mut self, entry: &IndexEntry) {
         self.replicas += 1;
+        if entry.is_resting {
+            return;
+        }
         if entry.is_open {
             self.open.insert(entry.order);
         }
@@ -675,6 +768,7 @@ impl RoutedReplica {
             order: epoch.order(),
             is_open,
             is_idle: is_open && epoch.pieces == 0,
+            is_resting: epoch.resting_slowdown.is_some(),
             alarm: epoch.stalls_at(routing).into_iter().chain(pause_end).min(),
             last_report: epoch.last_report,
             tokens: epoch.tokens,

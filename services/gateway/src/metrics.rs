@@ -52,6 +52,10 @@ pub const METRICS: &[Metric] = &[
     Metric::gauge("assay_gateway_credits", "Tokens that replicas would take now"),
     Metric::gauge("assay_gateway_tokens_per_second", "Tokens computed a second while there is something to compute"),
     Metric::counter("assay_gateway_retries_total", "Pieces that were sent again, because a replica went away"),
+    Metric::counter(
+        "assay_gateway_moved_tokens_total",
+        "Tokens that were taken from a slow replica and sent to another",
+    ),
     Metric::counter("assay_gateway_discarded_answers_total", "Answers that came too late, or of an earlier epoch"),
     // tokenizer
     Metric::gauge("assay_gateway_tokenizer_waiting_jobs", "Calls and items that wait to be tokenized"),
@@ -268,6 +272,7 @@ pub(crate) fn set_core_stats(model: &str, stats: &CoreStats) {
     gauge!("assay_gateway_credits", model).set(stats.credits as f64);
     gauge!("assay_gateway_tokens_per_second", model).set(stats.tokens_per_second.unwrap_or_default());
     counter!("assay_gateway_retries_total", model).absolute(stats.retried);
+    counter!("assay_gateway_moved_tokens_total", model).absolute(stats.moved_tokens);
     counter!("assay_gateway_discarded_answers_total", model).absolute(stats.discarded);
 }
 

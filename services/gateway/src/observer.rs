@@ -213,7 +213,7 @@ fn replica_status(replica: ReplicaView) -> v1::ReplicaStatus {
     use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
 
     let reason = replica.reason();
-    let ReplicaView { name, model, address, ranks, world_size, epoch, role } = replica;
+    let ReplicaView { name, model, address, ranks, world_size, epoch, role, tokens_per_second, slowdown } = replica;
 
     let state = match role {
         ReplicaRole::Away => Away,
@@ -234,7 +234,18 @@ fn replica_status(replica: ReplicaView) -> v1::ReplicaStatus {
     let ranks =
         ranks.into_iter().map(|(rank, view)| v1::RankStatus { rank, progress: progress(view).into() }).collect();
 
-    v1::ReplicaStatus { name, model, address, epoch, world_size, ranks, state: state.into(), reason }
+    v1::ReplicaStatus {
+        name,
+        model,
+        address,
+        epoch,
+        world_size,
+        ranks,
+        state: state.into(),
+        reason,
+        tokens_per_second: tokens_per_second.unwrap_or_default(),
+        slowdown,
+    }
 }
 
 /// Waits until one of the receivers is notified. Removes a receiver whose task has ended, and waits forever once none

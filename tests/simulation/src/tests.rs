@@ -13,6 +13,7 @@ use crate::workload::{Conversations, random_conversation, random_group};
 use crate::world::{CacheShape, ClientTenant, ClusterShape, Simulation};
 
 mod prefix_cache;
+mod slow_replicas;
 
 /// The work that all replicas have computed.
 #[derive(Clone, Copy, Default)]

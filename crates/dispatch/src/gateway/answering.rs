@@ -68,6 +68,7 @@ impl Core {
             self.fleet.record_success(replica);
         }
         self.fleet.record_progress(now, replica);
+        self.speeds.record_answer(replica);
     }
 
     /// Counts a failure of the replica that had no finite score for a conversation, now that another one has one.
@@ -84,7 +85,7 @@ impl Core {
         if is_not_finite(failure) {
             max_attempts = max_attempts.min(MAX_NOT_FINITE_ATTEMPTS);
         }
-        tag.attempt < max_attempts
+        self.ledger.piece(tag.piece).is_some_and(|piece| piece.attempts() < max_attempts)
     }
 
     pub(super) fn answer_conversation(
@@ -115,6 +116,7 @@ impl Core {
             self.end_attempt(now, piece, actions);
         }
         self.fleet.leave(replica);
+        self.speeds.forget(replica);
     }
 
     /// Takes a piece back from its replica. The piece is then done, queued again, or given up.
@@ -122,16 +124,14 @@ impl Core {
         let Some(assignment) = self.ledger.take_back(id) else { return };
         self.fleet.record_returned(assignment.replica, assignment.size.tokens);
 
-        let (Some(piece), Some(queue_key)) = (self.ledger.piece(id), self.ledger.queue_key(id)) else { return };
+        let Some(piece) = self.ledger.piece(id) else { return };
         let remaining = piece.size();
         if remaining.conversations == 0 {
             // The tails were recorded with their scores. The prefix is left.
             self.drain_rate.record(if self.has_served_version(id) { remaining } else { WorkSize::default() });
         } else if piece.attempts() < self.settings.routing.attempts {
-            let queue_key = queue_key.clone();
             self.retried_pieces += 1;
-            self.queue_for_piece(id).put_back(id, &queue_key, remaining.tokens);
-            self.unreported.insert(queue_key.tenant);
+            self.queue_again(id);
             return;
         }
 
@@ -139,6 +139,16 @@ impl Core {
         if let Some(released) = self.remove_piece(now, id, &ScoringFailure::Unavailable) {
             actions.extend(released.outcomes.into_iter().map(CoreAction::Answer));
         }
+    }
+
+    /// Puts a piece that was taken back at the front of its tenant's queue.
+    pub(super) fn queue_again(&mut self, id: PieceId) {
+        let (Some(piece), Some(queue_key)) = (self.ledger.piece(id), self.ledger.queue_key(id).cloned()) else {
+            return;
+        };
+        let tokens = piece.size().tokens;
+        self.queue_for_piece(id).put_back(id, &queue_key, tokens);
+        self.unreported.insert(queue_key.tenant);
     }
 
     /// Returns true if a piece is computed with the version that is served.

@@ -12,7 +12,6 @@ use std::time::Duration;
 use protocol::{Demand, PieceId};
 
 use super::{Core, QueueKind};
-use crate::ledger::TrackedPiece;
 use crate::routing::{PieceNeeds, to_credits};
 use crate::{CoreAction, ReplicaId, ScoringFailure, TenantId, Time, Version};
 
@@ -190,12 +189,18 @@ impl Core {
     }
 
     /// Returns true if a piece has a conversation that is longer than a step.
-    fn is_long(&self, piece: PieceId) -> bool {
+    pub(super) fn is_long(&self, piece: PieceId) -> bool {
         self.piece_needs(piece).is_some_and(|needs| needs.max_conversation_tokens > self.step_tokens())
     }
 
-    fn piece_needs(&self, piece: PieceId) -> Option<PieceNeeds> {
-        self.ledger.piece(piece).map(TrackedPiece::needs)
+    pub(super) fn piece_needs(&self, piece: PieceId) -> Option<PieceNeeds> {
+        let needs = self.ledger.piece(piece)?.needs();
+        if !self.fleet.has_resting() {
+            return Some(needs);
+        }
+
+        let queued = self.served_queue.peek_tenant(&self.ledger.queue_key(piece)?.tenant);
+        Some(PieceNeeds { backlog_tokens: queued.map_or(0, |queued| queued.waiting_tokens), ..needs })
     }
 }
 

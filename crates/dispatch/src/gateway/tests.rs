@@ -56,6 +56,7 @@ fn new_core(replicas: u64) -> Core {
         routing: Routing {
             attempts: 3,
             stalled_after: Duration::from_secs(1),
+            overdue_after: Duration::from_secs(10),
             failures: 2,
             pause: Duration::from_secs(5),
             longest_pause: Duration::from_secs(5),

@@ -12,6 +12,7 @@ fn routing() -> Routing {
     Routing {
         attempts: 3,
         stalled_after: Duration::from_secs(10),
+        overdue_after: Duration::from_secs(10),
         failures: 2,
         pause: Duration::from_secs(1),
         longest_pause: Duration::from_secs(3),
@@ -57,7 +58,14 @@ fn fleet(credits: &[i64]) -> Fleet {
 }
 
 fn needs(tokens: u64) -> PieceNeeds {
-    PieceNeeds { tokens, max_conversation_tokens: tokens, prompt_hash: None, avoid: None, urgent: false }
+    PieceNeeds {
+        tokens,
+        max_conversation_tokens: tokens,
+        prompt_hash: None,
+        avoid: None,
+        urgent: false,
+        backlog_tokens: 0,
+    }
 }
 
 fn choose(fleet: &Fleet, needs: PieceNeeds) -> Option<u64> {
@@ -287,6 +295,7 @@ fn apply_event(fleet: &mut Fleet, now: Time, kind: u8, replica: u64, number: u64
                 prompt_hash: Some(number % 3).filter(|hash| *hash > 0),
                 avoid: number.is_multiple_of(5).then_some(ReplicaId(number % 4)),
                 urgent: number.is_multiple_of(7),
+                backlog_tokens: 0,
             };
 
             let chosen = fleet.choose(needs);

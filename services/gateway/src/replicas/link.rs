@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch::{Event, LinkError, LinkId, RankHolder, TenantId, Version, Welcome};
+use dispatch::{Event, LinkError, LinkId, RankHolder, StepTime, TenantId, Version, Welcome};
 use proto::shard::v1::attach_request::Message as Request;
 use proto::shard::v1::attach_response::Message as Response;
 use proto::shard::v1::leader_service_client::LeaderServiceClient;
@@ -145,7 +145,10 @@ fn decode_response(link: LinkId, message: AttachResponse, outputs: usize) -> Res
             let wire::PrefixChanges { dropped, held, tokens_per_second } = prefixes;
             Ok(Event::Announced { link, changes: PrefixChanges { dropped, held, tokens_per_second } })
         }
-        Some(Response::Credits(wire::Credits { tokens, tenant, prefixes: None })) => {
+        Some(Response::Credits(wire::Credits { finished_step: Some(step), .. })) => {
+            Ok(Event::Stepped { link, step: StepTime::new(step.cost, Duration::from_micros(step.micros)) })
+        }
+        Some(Response::Credits(wire::Credits { tokens, tenant, .. })) => {
             let tenant = tenant.map(|tenant| TenantId::new(&tenant));
             Ok(Event::Granted { link, tenant, tokens })
         }

@@ -88,6 +88,7 @@ pub(super) fn options() -> ServiceOptions {
     let routing = Routing {
         attempts: 3,
         stalled_after: Duration::from_secs(20),
+        overdue_after: Duration::from_secs(10),
         failures: 100,
         pause: Duration::from_millis(10),
         longest_pause: Duration::from_millis(10),

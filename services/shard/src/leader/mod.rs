@@ -134,6 +134,8 @@ pub struct LeaderStats {
     pub steps: u64,
     /// Duration of the last one.
     pub last_step_duration: Duration,
+    /// Cost of the last one.
+    pub last_step_cost: u64,
     /// Number of computed tokens.
     pub computed_tokens: u64,
     /// Number of tokens of all computed sequences, with shared prefixes counted for each.
@@ -608,6 +610,7 @@ impl Leader {
         let duration = self.watchdog.finish_step(now, step.stamp.step).unwrap_or_default();
         self.stats.steps += 1;
         self.stats.last_step_duration = duration;
+        self.stats.last_step_cost = StepWork::of(&step.batch, self.settings.plan.cost).cost;
         self.stats.computed_tokens += step.batch.tokens.len() as u64;
 
         let answers = step.into_answers(&mut self.unfinished);

@@ -1,7 +1,7 @@
 //! The gateways that are connected to the leader during an epoch: an id, an outbox and a reader task for each.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use proto::shard::v1 as wire;
 use protocol::{PrefixChanges, ReadoutKind};
@@ -86,6 +86,12 @@ impl Gateways {
         self.broadcast(&wire::Credits::default());
     }
 
+    /// Tells all gateways of a finished step, so that they can compare the speeds of replicas.
+    pub(super) fn report_step(&self, cost: u64, duration: Duration) {
+        let finished_step = Some(wire::FinishedStep { cost, micros: duration.as_micros() as u64 });
+        self.broadcast(&wire::Credits { finished_step, ..wire::Credits::default() });
+    }
+
     /// Sends a message that may be lost to all gateways.
     fn broadcast(&self, credits: &wire::Credits) {
         for attached in self.attached.values() {
@@ -101,7 +107,8 @@ impl Gateways {
         let (id, messages) = match action {
             LeaderAction::Credit(grant) => {
                 let tenant = grant.tenant.map(|tenant| tenant.to_string());
-                let credits = ToGateway::Credits(wire::Credits { tokens: grant.tokens as i64, tenant, prefixes: None });
+                let credits =
+                    ToGateway::Credits(wire::Credits { tokens: grant.tokens as i64, tenant, ..Default::default() });
                 (grant.gateway, vec![convert::to_gateway(credits)])
             }
             LeaderAction::Announce(PrefixChanges { dropped, held, tokens_per_second }) => {

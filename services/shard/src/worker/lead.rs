@@ -324,6 +324,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let replica = &self.epoch.context.options.replica;
         if stats.steps > before.steps {
             metrics::record_step_duration(replica, stats.last_step_duration);
+            self.gateways.report_step(stats.last_step_cost, stats.last_step_duration);
         }
         if stats.canaries > before.canaries {
             metrics::record_canary(replica);

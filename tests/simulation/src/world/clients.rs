@@ -90,6 +90,7 @@ struct SentConversation {
     link: usize,
     tag: Tag,
     has_reply: bool,
+    is_withdrawn: bool,
 }
 
 // === impl ClientTenant ===
@@ -324,11 +325,21 @@ impl Simulation {
             assert!(is_in_item(&tracked.request.items[item], tail));
             assert!(!tracked.answered.contains(&index), "a conversation is sent after it was answered");
 
-            let attempt = SentConversation { link, tag: piece.tag, has_reply: false };
+            let attempt = SentConversation { link, tag: piece.tag, has_reply: false, is_withdrawn: false };
             if let Some(previous) = tracked.attempts.insert(index, attempt) {
-                let is_over = previous.has_reply || !self.links[previous.link].is_open_at_gateway;
+                let is_over =
+                    previous.has_reply || previous.is_withdrawn || !self.links[previous.link].is_open_at_gateway;
                 assert!(is_over, "{:?} is sent again while it may still be answered", previous.tag);
             }
+        }
+    }
+
+    /// Records that a gateway has withdrawn a piece from its replica.
+    pub(super) fn track_withdrawal(&mut self, gateway: usize, tag: Tag) {
+        let Some((id, _)) = self.gateways[gateway].pieces.get(&tag.piece) else { return };
+        let tracked = self.clients.open.get_mut(id).expect("pieces are forgotten with their request");
+        for attempt in tracked.attempts.values_mut().filter(|attempt| attempt.tag == tag) {
+            attempt.is_withdrawn = true;
         }
     }
 
@@ -402,6 +413,7 @@ impl Simulation {
         assert_eq!(computed.outputs.score.to_bits(), expected.to_bits(), "a wrong score");
         assert_eq!(computed.fingerprint, fingerprint(generation));
 
+        assert!(!tracked.attempts[&index].is_withdrawn, "a score of a withdrawn attempt");
         let link = &self.links[tracked.attempts[&index].link];
         assert_eq!(computed.replica, self.replicas[link.replica].id, "a score of another replica");
         assert_eq!(computed.stamp.epoch, link.epoch, "a score of another epoch");

@@ -23,10 +23,11 @@ enum ReplicaFault {
     FollowerCrashes,
     RankFallsSilent,
     RankSkipsStep,
+    RanksSlowDown,
 }
 
 /// The faults to choose from. One that is listed twice is twice as likely.
-const FAULTS: [InjectedFault; 13] = [
+const FAULTS: [InjectedFault; 14] = [
     InjectedFault::KillGateway,
     InjectedFault::BreakLink,
     InjectedFault::Drain,
@@ -39,6 +40,7 @@ const FAULTS: [InjectedFault; 13] = [
     InjectedFault::InReplica(ReplicaFault::LeaderHangs),
     InjectedFault::InReplica(ReplicaFault::RankFallsSilent),
     InjectedFault::InReplica(ReplicaFault::RankSkipsStep),
+    InjectedFault::InReplica(ReplicaFault::RanksSlowDown),
     InjectedFault::Promote,
 ];
 
@@ -154,6 +156,11 @@ impl Simulation {
             ReplicaFault::RankFallsSilent => {
                 epoch.silent_rank = Some(rank);
                 (heartbeat_timeout, crash(CrashKind::Orderly))
+            }
+            ReplicaFault::RanksSlowDown => {
+                let event = SimulationEvent::InReplica { replica, epoch: epoch.number, event: ReplicaEvent::SpeedUp };
+                epoch.set_slowdown(10);
+                (duration, event)
             }
             ReplicaFault::RankSkipsStep => {
                 epoch.skipping_rank = Some(rank);

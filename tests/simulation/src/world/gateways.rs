@@ -51,6 +51,8 @@ impl Simulation {
         let routing = Routing {
             attempts: 4,
             stalled_after: steps(42),
+            // A tenth of it covers the messages of a call.
+            overdue_after: steps(1) + Duration::from_micros(60 * self.shape.max_delay),
             failures: 3,
             pause: steps(8),
             longest_pause: steps(28),
@@ -191,6 +193,7 @@ impl Simulation {
             CoreAction::Withdraw { link: id, tag } => {
                 // The link may have ended meanwhile.
                 if let Some(&link) = self.gateways[gateway].links.get(&id) {
+                    self.track_withdrawal(gateway, tag);
                     self.send_to_leader(link, LeaderMessage::Withdraw(tag));
                 }
             }
@@ -279,6 +282,7 @@ impl Simulation {
                 Event::Granted { link: id, tenant: tenant.map(|name| TenantId::new(&name)), tokens }
             }
             GatewayMessage::Prefixes(changes) => Event::Announced { link: id, changes },
+            GatewayMessage::FinishedStep(step) => Event::Stepped { link: id, step },
             GatewayMessage::Results(mut answers) => {
                 self.maybe_duplicate(link, &answers);
                 self.maybe_corrupt(&mut answers);

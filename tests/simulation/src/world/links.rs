@@ -1,6 +1,6 @@
 //! Links between gateways and leaders. They delay messages at random, but keep their order.
 
-use dispatch::{LinkId, Welcome};
+use dispatch::{LinkId, StepTime, Welcome};
 use protocol::{Demand, Piece, PrefixChanges, ReplicaAnswer, Tag};
 use shard::plan::CreditGrant;
 
@@ -44,6 +44,7 @@ pub(super) enum GatewayMessage {
     Welcome(Welcome),
     Credits(CreditGrant),
     Prefixes(PrefixChanges),
+    FinishedStep(StepTime),
     Results(Vec<ReplicaAnswer>),
     Rejections(Vec<ReplicaAnswer>),
     Draining,

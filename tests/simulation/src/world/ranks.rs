@@ -32,7 +32,8 @@ impl Simulation {
         let is_slow = self.slow_step_permille > 0 && self.random.chance(self.slow_step_permille);
         let positions = |segment: &Segment| segment.position..segment.position + segment.rows.len();
         let cost: u64 = step.batch.segments.iter().map(|segment| self.shape.cache.cost.cost(positions(segment))).sum();
-        let duration = self.shape.step_duration(cost as usize) * if is_slow { 3 } else { 1 };
+        let slowdown = self.replicas[replica].epoch_mut().slowdown * if is_slow { 3 } else { 1 };
+        let duration = self.shape.step_duration(cost as usize) * slowdown;
 
         let epoch = self.replicas[replica].epoch_mut();
         self.meter.busy_time += duration;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
-use dispatch::{RankPhase, ReplicaId, Version, Welcome};
+use dispatch::{RankPhase, ReplicaId, StepTime, Version, Welcome};
 use model::Packer;
 use protocol::{Fingerprints, PAGE_TOKENS, Partials, Piece, RankStep, ReadoutKind, Stamp, Tag};
 use shard::leader::{EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
@@ -54,6 +54,10 @@ pub(crate) struct Epoch {
 
     /// True if a fault was injected, so that the leader may end the epoch.
     pub(super) has_fault: bool,
+    /// The factor by which its steps take longer.
+    pub(super) slowdown: u64,
+    /// The largest such factor so far. The leader may still expect it.
+    max_slowdown: u64,
     /// A rank that does not respond any more.
     pub(super) silent_rank: Option<usize>,
     /// A rank that has skipped a step.
@@ -74,6 +78,8 @@ pub(super) enum ReplicaEvent {
     Computed(Vec<RankReport>),
     /// The ranks have finished a step.
     StepDone,
+    /// Slow ranks return to their usual speed.
+    SpeedUp,
     Drain,
     Crash(CrashKind),
 }
@@ -143,6 +149,8 @@ impl Simulation {
             idle_since: Some(self.backlog_clock.read(self.now)),
             last_report_arrivals: vec![0; self.shape.ranks],
             has_fault: false,
+            slowdown: 1,
+            max_slowdown: 1,
             silent_rank: None,
             skipping_rank: None,
         };
@@ -225,6 +233,7 @@ impl Simulation {
                     epoch.idle_since = Some(self.backlog_clock.read(self.now));
                 }
             }
+            ReplicaEvent::SpeedUp => epoch.set_slowdown(1),
             ReplicaEvent::Crash(kind) => {
                 self.had_faults = true;
                 self.end_epoch(replica, kind);
@@ -322,10 +331,19 @@ impl Simulation {
     /// Passes an event to the leader. It acts a moment later, on all events that it has by then.
     fn handle_in_leader(&mut self, replica: usize, event: LeaderEvent) {
         let Some(epoch) = &mut self.replicas[replica].epoch else { return };
+        let steps_before = epoch.leader.stats().steps;
         epoch.leader.handle(epoch.leader_time(self.now), event, &mut epoch.pending_actions);
 
         let advance_at = self.now + self.random.below(50);
         epoch.advance_at.get_or_insert(advance_at);
+
+        let stats = epoch.leader.stats();
+        if stats.steps > steps_before {
+            let step = StepTime::new(stats.last_step_cost, stats.last_step_duration);
+            for link in epoch.links.clone() {
+                self.send_to_gateway(link, GatewayMessage::FinishedStep(step));
+            }
+        }
         self.schedule_leader_wake(replica);
     }
 
@@ -362,7 +380,7 @@ impl Simulation {
         epoch.advance_at = None;
         // Tokens that are cached take no room in a step, so with a pool any number of them may wait.
         if self.is_thorough && self.shape.cache.pool.pages == 0 {
-            let latest_next_step = self.now + 4 * self.shape.full_step();
+            let latest_next_step = self.now + 4 * epoch.max_slowdown * self.shape.full_step();
             epoch.check_waiting(self.now, latest_next_step, self.shape.step_tokens);
         }
 
@@ -424,6 +442,12 @@ impl Simulation {
 // === impl Epoch ===
 
 impl Epoch {
+    /// Makes the steps from now on take longer by this factor.
+    pub(crate) fn set_slowdown(&mut self, factor: u64) {
+        self.slowdown = factor;
+        self.max_slowdown = self.max_slowdown.max(factor);
+    }
+
     /// Converts a time to the leader's clock, which starts with the epoch.
     fn leader_time(&self, time: Micros) -> Duration {
         Duration::from_micros(time - self.start)

@@ -40,7 +40,7 @@ fn models_table(status: &GetStatusResponse) -> Option<Table> {
 }
 
 fn replicas_table(status: &GetStatusResponse) -> Option<Table> {
-    let mut table = table(&["REPLICA", "MODEL", "STATE", "EPOCH", "RANKS", "ADDRESS", "REASON"], &[3]);
+    let mut table = table(&["REPLICA", "MODEL", "STATE", "EPOCH", "RANKS", "ADDRESS", "TOKENS/S", "REASON"], &[3, 6]);
     for replica in &status.replicas {
         table.add_row([
             replica.name.clone(),
@@ -49,7 +49,11 @@ fn replicas_table(status: &GetStatusResponse) -> Option<Table> {
             replica.epoch.to_string(),
             ranks(replica),
             replica.address.clone(),
-            replica.reason.clone(),
+            if replica.tokens_per_second == 0 { "-".to_owned() } else { replica.tokens_per_second.to_string() },
+            match replica.slowdown {
+                Some(factor) => format!("{factor} times slower than others"),
+                None => replica.reason.clone(),
+            },
         ]);
     }
     (!status.replicas.is_empty()).then_some(table)

@@ -36,6 +36,8 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         ranks: vec![rank(0, v1::RankProgress::Serving), rank(1, v1::RankProgress::Serving)],
         state: v1::ReplicaState::Ready.into(),
         reason: String::new(),
+        tokens_per_second: 1300,
+        slowdown: Some(9),
     };
     let lost = v1::ReplicaStatus {
         name: "r1".to_owned(),
@@ -43,6 +45,8 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         world_size: 4,
         state: v1::ReplicaState::Lost.into(),
         reason: "connection refused".to_owned(),
+        tokens_per_second: 0,
+        slowdown: None,
         ..replica.clone()
     };
 

@@ -34,6 +34,8 @@ class Gateway(ThreadingHTTPServer):
         self.models: list[dict[str, Any]] = [
             {"name": "fake", "generation": 1, "fingerprint": "f1", "max_length": 64, "replicas_ready": 1}
         ]
+        self.waits: list[dict[str, str]] = []
+        self.listing_fault: Fault | None = None
         self.largest = 8 << 20
         self.url = f"http://127.0.0.1:{self.server_port}"
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
@@ -65,7 +67,11 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
-        self.answer(200, {"models": self.server.models, "largest_message": self.server.largest})
+        server = self.server
+        if server.listing_fault:
+            server.listing_fault(self)
+            return
+        self.answer(200, {"models": server.models, "largest_message": server.largest, "waits": server.waits})
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))

@@ -168,7 +168,7 @@ def test_another_gateway_takes_over(gateway: Gateway, connect: Connect) -> None:
 def test_a_call_to_a_hung_gateway_fails_over_to_another(
     gateway: Gateway, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("random.randrange", lambda _: 0)  # start with the first gateway
+    monkeypatch.setattr("assay_reward.exchange.RANDOM.randrange", lambda _: 0)  # start with the first gateway
     other = Gateway()
     gateway.faults.append(hang)
     assert connect(gateway.url, other.url, timeout=6).score(text="a").ok

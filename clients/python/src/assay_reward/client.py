@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import queue
-import random
 import re
-import socket
 import threading
 import time
 from collections.abc import (
@@ -23,10 +21,9 @@ from collections.abc import (
 from dataclasses import replace
 from typing import Any, Literal, TypeVar, get_args, overload
 
-import httpx2
-
 from . import exchange
 from .columns import KNOWN_FIELDS, is_missing
+from .connections import AsyncConnections, Connections, transport_defaults
 from .exchange import Gateways, Lost, Reply, Send, Steps
 from .lease import Lease
 from .results import Fingerprints, Result, ResultList, Tokenized
@@ -38,14 +35,6 @@ Truncation = Literal["none", "left", "right"]
 SystemMessage = Literal["refuse", "join", "drop"]
 Reasoning = Literal["keep", "drop"]
 UnreadAction = Literal["warn", "refuse"]
-
-CONNECT_SECONDS = 5.0
-# Detects dead hosts: the kernel sends a probe after 30 s of silence, and closes the connection 30 s later.
-KEEP_ALIVE = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
-    (socket.IPPROTO_TCP, getattr(socket, name), value)
-    for name, value in (("TCP_KEEPIDLE", 30), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 3))
-    if hasattr(socket, name)
-]
 
 
 class _Settings:
@@ -78,7 +67,7 @@ class _Settings:
         """Creates a client for one gateway, or for several that serve the same models.
 
         Args:
-            url: the gateway's address, such as `http://127.0.0.1:7600`, or several; if one fails, the next is used.
+            url: the gateway's address, such as `http://127.0.0.1:7600`, or several, of which each copy picks one.
                 By default `ASSAY_URL`, separated by commas.
             key: the API key; by default `ASSAY_API_KEY`.
             model: the model to use; optional if only one is served.
@@ -137,26 +126,20 @@ class _Settings:
             headers={"content-type": "application/json"} | {name: text for name, text in headers.items() if text},
             options={name: value for name, value in options.items() if value is not None},
             timeout=timeout,
-            current=random.randrange(len(urls)),
+            process=None,
         )
         self._mixed = mixed_fingerprints
-        self._transport = {
-            # reading the system's certificates is slow, so do it only for https
-            "verify": any(url.startswith("https:") for url in urls),
-            "limits": httpx2.Limits(max_connections=100, keepalive_expiry=60),
-            "socket_options": KEEP_ALIVE,
-            **(transport or {}),
-        }
+        self._transport = {**transport_defaults(urls), **(transport or {})}
         self._open: dict[Any, Any] = {}
         self._lease: Lease | None = None
 
     @property
     def url(self) -> str:
         """The address of the gateway in use. A browser shows its status page there."""
-        return self._gateways.urls[self._gateways.current]
+        return self._gateways.url
 
     def __getstate__(self) -> dict[str, Any]:
-        return {**self.__dict__, "_open": {}}
+        return {**self.__dict__, "_open": {}, "_gateways": replace(self._gateways, process=None)}
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({', '.join(self._gateways.urls)})"
@@ -171,11 +154,11 @@ class _Settings:
         encoded = yield from _encode_arguments(self._gateways, "tokenize", row)
         return (yield from exchange.tokens(self._gateways, encoded))
 
-    def _lost(self, error: httpx2.RequestError) -> Lost:
+    def _check_server(self, reply: Reply | Lost) -> Reply | Lost:
         # nothing restarts a server of `serve`, so retries would only hide its error
-        if self._lease:
+        if self._lease and isinstance(reply, Lost):
             self._lease.check()
-        return Lost(f"{type(error).__name__}: {error}" if str(error) else type(error).__name__)
+        return reply
 
     def _models(self) -> Steps[list[dict[str, Any]]]:
         patience = exchange.Patience(self._gateways.timeout)
@@ -355,8 +338,8 @@ class Client(_Settings):
 
     def close(self) -> None:
         """Closes the connections. The next call opens new ones. A client of `serve` also ends its server."""
-        if http := self._open.pop(os.getpid(), None):
-            http.close()
+        for connections in self._open.pop(os.getpid(), {}).values():
+            connections.close()
         if self._lease:
             self._lease.release()
 
@@ -391,14 +374,10 @@ class Client(_Settings):
 
     def _send(self, send: Send) -> Reply | Lost:
         # a forked process does not use the connections of its parent
-        http = self._open.get(os.getpid()) or self._open.setdefault(os.getpid(), self._connections())
-        try:
-            return _reply(http.request(**_request(send)))
-        except httpx2.RequestError as error:
-            return self._lost(error)
-
-    def _connections(self) -> httpx2.Client:
-        return httpx2.Client(transport=httpx2.HTTPTransport(**self._transport))
+        by_url = self._open.setdefault(os.getpid(), {})
+        if send.url not in by_url:
+            by_url.setdefault(send.url, Connections(send.url, self._gateways, self._transport))
+        return self._check_server(by_url[send.url].send(send))
 
 
 class AsyncClient(_Settings):
@@ -522,8 +501,8 @@ class AsyncClient(_Settings):
 
     async def close(self) -> None:
         """Closes the connections of this event loop. The next call opens new ones."""
-        if http := self._open.pop((os.getpid(), asyncio.get_running_loop()), None):
-            await http.aclose()
+        for connections in self._open.pop((os.getpid(), asyncio.get_running_loop()), {}).values():
+            await connections.close()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -541,21 +520,16 @@ class AsyncClient(_Settings):
             reply = await (self._send(step) if isinstance(step, Send) else asyncio.sleep(step.seconds))
 
     async def _send(self, send: Send) -> Reply | Lost:
-        try:
-            return _reply(await self._http().request(**_request(send)))
-        except httpx2.RequestError as error:
-            return self._lost(error)
-
-    def _http(self) -> httpx2.AsyncClient:
-        """Returns the HTTP client of this event loop in this process."""
         mine = (os.getpid(), asyncio.get_running_loop())
         if mine not in self._open:
             for process, loop in list(self._open):
                 if process == mine[0] and loop.is_closed():
                     del self._open[process, loop]
-            self._open[mine] = httpx2.AsyncClient(transport=httpx2.AsyncHTTPTransport(**self._transport))
-        http: httpx2.AsyncClient = self._open[mine]
-        return http
+
+        by_url = self._open.setdefault(mine, {})
+        if send.url not in by_url:
+            by_url[send.url] = AsyncConnections(send.url, self._gateways, self._transport)
+        return self._check_server(await by_url[send.url].send(send))
 
 
 async def _each(rows: Iterable[Row] | AsyncIterable[Row]) -> AsyncGenerator[Row, None]:
@@ -565,20 +539,6 @@ async def _each(rows: Iterable[Row] | AsyncIterable[Row]) -> AsyncGenerator[Row,
     else:
         for row in records(rows):
             yield row
-
-
-def _request(send: Send) -> dict[str, Any]:
-    return {
-        "method": "GET" if send.body is None else "POST",
-        "url": send.url,
-        "content": send.body,
-        "headers": send.headers,
-        "timeout": httpx2.Timeout(send.timeout, connect=min(send.timeout, CONNECT_SECONDS)),
-    }
-
-
-def _reply(response: httpx2.Response) -> Reply:
-    return Reply(response.status_code, response.headers, response.content)
 
 
 def _encode_arguments(gateways: Gateways, method: str, row: Mapping[str, Any]) -> Steps[Encoded]:

@@ -6,6 +6,7 @@ and `AsyncClient` only execute these steps.
 | event | reaction |
 |---|---|
 | no connection, a truncated response, 408, 429, 502, 503, 504 | try the next gateway; pause if all have failed |
+| the `watchdog` has found a gateway that can score, while this one cannot | the same |
 | 500, or 200 with an invalid response | the same, at most three times |
 | Assay's 429 without `Retry-After` | an error: the request can never be accepted |
 | conversations `unavailable` or `deadline_exceeded` | send only these again, after a pause |
@@ -21,12 +22,13 @@ from __future__ import annotations
 import functools
 import json
 import logging
+import os
 import random
 import re
 import time
 import uuid
 from collections.abc import Callable, Generator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias, TypeVar
 
 from .errors import RefusedError, UnavailableError
@@ -36,6 +38,8 @@ from .rows import Encoded, encode
 
 log = logging.getLogger("assay_reward")
 T = TypeVar("T")
+# Trainers seed the global generator, often alike in all workers, and must get the same numbers from it in every run.
+RANDOM = random.SystemRandom()
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.1, 8.0  # seconds
 ANSWERS_AFTER_ERRORS = 3
@@ -51,6 +55,7 @@ class Send:
     """Send this request and wait for the response for at most `timeout` seconds."""
 
     url: str
+    path: str
     headers: Mapping[str, str]
     body: bytes | None
     timeout: float
@@ -96,7 +101,7 @@ class Patience:
     """The deadline of a call, and its backoff."""
 
     def __init__(
-        self, seconds: float, clock: Callable[[], float] = time.monotonic, chance: Callable[[], float] = random.random
+        self, seconds: float, clock: Callable[[], float] = time.monotonic, chance: Callable[[], float] = RANDOM.random
     ) -> None:
         self.seconds, self.clock, self.chance = seconds, clock, chance
         self.end = clock() + seconds
@@ -125,6 +130,8 @@ class Gateways:
     timeout: float
     current: int = 0
     """The index of the gateway in use. It changes only after a failure."""
+    process: int | None = field(default_factory=os.getpid)
+    """The process that has chosen `current`. Any other one chooses again, so that copies of a client spread."""
     largest: int | None = None
     """Maximum size of a request in bytes; None until it was needed."""
     has_checked_rendered: bool = False
@@ -132,9 +139,17 @@ class Gateways:
     served: ServedModel | None = None
     """The properties of the model; None until it was needed."""
 
+    @property
+    def url(self) -> str:
+        """The address of the gateway in use."""
+        if self.process != os.getpid():
+            self.current = RANDOM.randrange(len(self.urls))
+            self.process = os.getpid()
+        return self.urls[self.current]
+
     def leave(self, url: str) -> None:
         """Changes to the next gateway, unless another call has done so."""
-        if self.urls[self.current] == url:
+        if self.url == url:
             self.current = (self.current + 1) % len(self.urls)
 
 
@@ -297,12 +312,12 @@ def request(
     request_id = uuid.uuid4().hex
     tries, broken, afters = 0, 0, list[float]()
     while True:
-        url, left = gateways.urls[gateways.current], max(patience.left(), 0.001)
+        url, left = gateways.url, max(patience.left(), 0.001)
         if len(gateways.urls) > 1:
             left /= 2  # leave time for the next gateway if this one hangs
         # the gateway's deadline is earlier, so that it can still report the state of each conversation
         headers = {**gateways.headers, "x-request-id": request_id, "x-assay-timeout": f"{left - min(1, left / 10):.3f}"}
-        reply = yield Send(url + path, headers, body, left)
+        reply = yield Send(url, path, headers, body, left)
         answer = _judge(url, reply, read)
         if not isinstance(answer, Again):
             return answer
@@ -319,7 +334,7 @@ def request(
                 f"no answer after {tries} tries in {patience.seconds - patience.left():.1f} s "
                 f"(timeout {patience.seconds:g} s, request {request_id}); the last one: {failure}"
             )
-        log.warning("%s; trying %s in %.1f s", failure, gateways.urls[gateways.current], pause.seconds)
+        log.warning("%s; trying %s in %.1f s", failure, gateways.url, pause.seconds)
         yield pause
 
 

@@ -24,16 +24,21 @@ class ServedModel:
     @classmethod
     def find(cls, listing: Sequence[Mapping[str, Any]], name: str | None) -> ServedModel:
         """Looks a model up in a gateway's list. Without a name, the list has one model with its adapters and judges."""
-        models = (
-            [model for model in listing if name == model["name"]]
-            or [model for model in listing if name in model.get("aliases", ())]
-            or listing
-        )
+        models = find_models(listing, name)
         return cls(
             is_judge=any(model.get("judge") for model in models),
             compares_responses=all(model.get("compares_responses") for model in models),
             columns=frozenset(name for model in models for name in model.get("columns", ())),
         )
+
+
+def find_models(listing: Sequence[Mapping[str, Any]], name: str | None) -> Sequence[Mapping[str, Any]]:
+    """Returns the entry of a gateway's list that has this name or alias, or else all entries."""
+    return (
+        [model for model in listing if name == model["name"]]
+        or [model for model in listing if name in model.get("aliases", ())]
+        or listing
+    )
 
 
 @dataclass(frozen=True, slots=True)

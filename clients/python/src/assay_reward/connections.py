@@ -1,0 +1,147 @@
+"""The connections of one process or event loop to one gateway. Their watchdog can abort all requests on them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import threading
+import weakref
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import httpx2
+
+from .exchange import Gateways, Lost, Reply, Send
+from .watchdog import Watchdog
+
+CONNECT_SECONDS = 5.0
+# Detects a dead host behind a load balancer, where the watchdog reaches another one. The kernel closes a connection
+# after 13 s of silence, unless it still has data to deliver.
+KEEP_ALIVE = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
+    (socket.IPPROTO_TCP, getattr(socket, name), value)
+    for name, value in (("TCP_KEEPIDLE", 5), ("TCP_KEEPINTVL", 2), ("TCP_KEEPCNT", 4))
+    if hasattr(socket, name)
+]
+
+
+def transport_defaults(urls: Sequence[str]) -> dict[str, Any]:
+    """Returns the default arguments of `httpx2.HTTPTransport`."""
+    return {
+        # reading the system's certificates is slow, so do it only for https
+        "verify": any(url.startswith("https:") for url in urls),
+        "limits": httpx2.Limits(max_connections=100, keepalive_expiry=60),
+        "socket_options": KEEP_ALIVE,
+    }
+
+
+class Connections:
+    """Connections for threads. A blocked request is aborted by shutting its socket down."""
+
+    def __init__(self, url: str, gateways: Gateways, transport: Mapping[str, Any]) -> None:
+        self._http = httpx2.Client(transport=httpx2.HTTPTransport(**transport))
+        self._watchdog = Watchdog(url, gateways, transport, self._abort)
+        self._lock = threading.Lock()
+        self._sockets = weakref.WeakSet[socket.socket]()
+        self._last_abort = Lost("")
+
+    def send(self, send: Send) -> Reply | Lost:
+        """Sends a request and waits for its response."""
+        earlier_abort = self._last_abort
+
+        def trace(event: str, details: Mapping[str, Any]) -> None:
+            if event.endswith(("connect_tcp.complete", "start_tls.complete")):
+                with self._lock:
+                    self._sockets.add(details["return_value"].get_extra_info("socket"))
+            # a request that waited for a connection had no socket to shut down
+            is_starting = event.endswith(("connect_tcp.started", "send_request_headers.started"))
+            if is_starting and self._last_abort is not earlier_abort:
+                raise httpx2.ConnectError(self._last_abort.why)
+
+        try:
+            with self._watchdog.watch():
+                return _reply(self._http.request(**_request(send), extensions={"trace": trace}))
+        except httpx2.RequestError as error:
+            return _lost(error) if self._last_abort is earlier_abort else self._last_abort
+
+    def close(self) -> None:
+        """Closes all connections."""
+        self._http.close()
+
+    def _abort(self, why: str) -> None:
+        with self._lock:
+            self._last_abort = Lost(why)
+            for connection in self._sockets:
+                with contextlib.suppress(OSError):  # already closed
+                    # the method of a TLS socket would also drop the state that its reader uses
+                    socket.socket.shutdown(connection, socket.SHUT_RDWR)
+
+
+class AsyncConnections:
+    """Connections for the running event loop. A request is aborted by cancelling its task."""
+
+    def __init__(self, url: str, gateways: Gateways, transport: Mapping[str, Any]) -> None:
+        self._transport = httpx2.AsyncHTTPTransport(**transport)
+        self._http = httpx2.AsyncClient(transport=self._transport)
+        self._watchdog = Watchdog(url, gateways, transport, self._abort)
+        self._loop = asyncio.get_running_loop()
+        self._requests: set[asyncio.Task[Reply | Lost]] = set()
+        self._last_abort = Lost("the request was cancelled")
+        self._has_stale_connections = False
+
+    async def send(self, send: Send) -> Reply | Lost:
+        """Sends a request and waits for its response."""
+        if self._has_stale_connections:
+            self._has_stale_connections = False
+            await self._transport.aclose()
+
+        request = asyncio.create_task(self._send(send))
+        self._requests.add(request)
+        try:
+            await asyncio.wait([request])
+        except asyncio.CancelledError:
+            request.cancel()
+            await asyncio.wait([request])
+            raise
+        finally:
+            self._requests.discard(request)
+        return self._last_abort if request.cancelled() else request.result()
+
+    async def close(self) -> None:
+        """Closes all connections."""
+        await self._http.aclose()
+
+    async def _send(self, send: Send) -> Reply | Lost:
+        try:
+            with self._watchdog.watch():
+                return _reply(await self._http.request(**_request(send)))
+        except httpx2.RequestError as error:
+            return _lost(error)
+
+    def _abort(self, why: str) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._cancel_requests, why)
+
+    def _cancel_requests(self, why: str) -> None:
+        self._last_abort = Lost(why)
+        self._has_stale_connections = True
+        for request in self._requests:
+            request.cancel()
+
+
+def _request(send: Send) -> dict[str, Any]:
+    return {
+        "method": "GET" if send.body is None else "POST",
+        "url": send.url + send.path,
+        "content": send.body,
+        "headers": send.headers,
+        "timeout": httpx2.Timeout(send.timeout, connect=min(send.timeout, CONNECT_SECONDS)),
+    }
+
+
+def _reply(response: httpx2.Response) -> Reply:
+    return Reply(response.status_code, response.headers, response.content)
+
+
+def _lost(error: httpx2.RequestError) -> Lost:
+    return Lost(f"{type(error).__name__}: {error}" if str(error) else type(error).__name__)

@@ -10,13 +10,14 @@ const FILES: [&str; 6] = [
 ];
 
 /// Messages that can also be serialized as JSON.
-const SERIALIZED: [&str; 15] = [
+const SERIALIZED: [&str; 16] = [
     "GetStatusResponse", "ModelStatus", "TenantStatus", "ReplicaStatus", "RankStatus", "Usage", "ScoreSpread",
     "ModelVersions", "ModelVersion", "VersionChange", "VersionComparison", "ComparedPair", "ComparedConversation",
-    "ReplacementProgress", "CurvePoint",
+    "ReplacementProgress", "CurvePoint", "Wait",
 ];
 /// Enum fields of these messages, with the functions that serialize them as words.
-const SERIALIZED_AS_WORDS: [(&str, &str); 2] = [
+const SERIALIZED_AS_WORDS: [(&str, &str); 3] = [
+    ("Wait.reason", "crate::words::serialize_wait_reason"),
     ("ReplicaStatus.state", "crate::words::serialize_state"),
     ("RankStatus.progress", "crate::words::serialize_progress"),
 ];

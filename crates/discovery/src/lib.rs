@@ -14,6 +14,7 @@
 
 mod change;
 mod claim;
+mod contest;
 mod encoding;
 mod error;
 mod etcd;
@@ -33,6 +34,7 @@ use tokio::sync::mpsc;
 
 pub use change::Change;
 pub use claim::{Claim, MAX_KEYS};
+pub use contest::contested_key;
 pub use error::Error;
 pub use etcd::{Credentials, EtcdOptions, NodeState, node_states};
 pub use etcd_client::TlsOptions;

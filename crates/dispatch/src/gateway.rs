@@ -212,6 +212,11 @@ impl Core {
         })
     }
 
+    /// Returns the replicas of the model that have recently left the registry without draining.
+    pub fn vanished_replicas(&self, now: Time) -> impl Iterator<Item = &ReplicaView> {
+        self.membership.vanished.views(now)
+    }
+
     /// Returns the generation that operators have promoted.
     pub fn promoted(&self) -> Option<u64> {
         self.membership.promoted()

@@ -11,7 +11,7 @@
 //! | `replica` | replicas, as the registry and their leaders describe them |
 //! | `admission` | admit a request, or refuse it with a reason and a retry delay |
 //! | `queue` | order the waiting pieces fairly |
-//! | `membership` | track replicas and dial their leaders |
+//! | `membership`, `vanished` | track replicas, dial their leaders, and remember lost ones |
 //! | `routing` | choose a replica for a piece |
 //! | `speeds` | measure replicas, and find the slow ones |
 //! | `holders`, `preferences` | remember which replica holds a prefix, and which pieces wait for it |
@@ -37,6 +37,7 @@ mod routing;
 mod sent_work;
 mod speeds;
 mod time;
+mod vanished;
 mod work_size;
 
 pub use self::admission::{AdmissionError, QueueLimits, Scope};

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use crate::election::elect;
 use crate::replica::Announcement;
+use crate::vanished::VanishedReplicas;
 use crate::{
     CoreAction, LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId,
     ReplicaRequirements, ReplicaRole, ReplicaView, Serving, Time, Version, Welcome,
@@ -29,6 +30,7 @@ pub(crate) struct Membership {
     redials: BTreeSet<(Time, ReplicaId)>,
     /// The versions and length limits of replicas that have left, and the times until which they are expected back.
     awaited_limits: BTreeMap<(Version, u64), Time>,
+    pub(crate) vanished: VanishedReplicas,
     serving: Serving,
     /// The generation that operators have promoted.
     promoted: Option<u64>,
@@ -48,6 +50,8 @@ struct Member {
     dialed_at: Time,
     /// The wait before the next dial, if this link ends.
     backoff: Duration,
+    /// The name in its settings, from its welcome until it drains. If it leaves meanwhile, it has vanished.
+    expected_name: Option<String>,
 }
 
 /// The leader of a replica, and the version it serves.
@@ -96,6 +100,7 @@ impl Membership {
             links: HashMap::new(),
             redials: BTreeSet::new(),
             awaited_limits: BTreeMap::new(),
+            vanished: VanishedReplicas::default(),
             serving: Serving::default(),
             promoted: None,
             needs_election: false,
@@ -152,6 +157,10 @@ impl Membership {
             record;
         let id = ReplicaId::from_name(&replica);
         let member = self.members.entry(id).or_default();
+        self.vanished.remove(&configured_replica);
+        if state == RankPhase::Draining {
+            member.expected_name = None;
+        }
 
         let view = &mut member.view;
         view.name = replica;
@@ -213,7 +222,7 @@ impl Membership {
             _ => {}
         }
 
-        self.forget_if_unused(id);
+        self.forget_if_unused(now, id);
         lost
     }
 
@@ -238,9 +247,16 @@ impl Membership {
     }
 
     /// Removes a replica that has neither a record nor a link.
-    fn forget_if_unused(&mut self, id: ReplicaId) {
-        if self.members.get(&id).is_some_and(|member| member.view.ranks.is_empty() && !member.link.is_active()) {
-            self.members.remove(&id);
+    fn forget_if_unused(&mut self, now: Time, id: ReplicaId) {
+        if self.members.get(&id).is_some_and(|member| !member.view.ranks.is_empty() || member.link.is_active()) {
+            return;
+        }
+        let Some(Member { view, expected_name: Some(name), .. }) = self.members.remove(&id) else { return };
+
+        // Its workers may still run with another version.
+        let mut ranks = self.members.values().flat_map(|member| member.view.ranks.values());
+        if ranks.all(|rank| rank.configured_replica != name) {
+            self.vanished.insert(now, name, view);
         }
     }
 
@@ -263,6 +279,7 @@ impl Membership {
         match welcome.check(id, target.leader.epoch, &self.terms) {
             Ok(announcement) => {
                 let target = target.clone();
+                member.expected_name = member.view.ranks.get(&0).map(|leader| leader.configured_replica.clone());
                 self.needs_election = true;
                 member.link =
                     LinkState::Open { id: link, target, announcement: announcement.clone(), is_draining: false };
@@ -326,8 +343,10 @@ impl Membership {
     /// Marks a replica as draining and returns it.
     pub(crate) fn drain(&mut self, link: LinkId) -> Option<ReplicaId> {
         let id = *self.links.get(&link)?;
+        let member = self.members.get_mut(&id)?;
 
-        if let LinkState::Open { is_draining, .. } = &mut self.members.get_mut(&id)?.link {
+        member.expected_name = None;
+        if let LinkState::Open { is_draining, .. } = &mut member.link {
             self.needs_election |= !std::mem::replace(is_draining, true);
         }
         Some(id)

@@ -412,6 +412,11 @@ impl ReplicaView {
         self.ranks.values().next().is_some_and(|rank| rank.configured_replica != self.name)
     }
 
+    /// Returns true if it says that it serves, but this gateway has no link to it.
+    pub fn is_unreached(&self) -> bool {
+        matches!(self.role, ReplicaRole::Dialing | ReplicaRole::Lost(_))
+    }
+
     /// Returns true if a rank loads its weights.
     pub fn is_loading(&self) -> bool {
         self.ranks.values().any(|rank| rank.state == RankPhase::Loading)

@@ -3,7 +3,7 @@
 
 use serde::Serializer;
 
-use crate::v1::{Bos, ProblemCode, RankProgress, ReplicaState, Status};
+use crate::v1::{Bos, ProblemCode, RankProgress, ReplicaState, Status, WaitReason};
 
 fn word(name: &str, prefix: &str) -> String {
     name.strip_prefix(prefix).unwrap_or(name).to_ascii_lowercase()
@@ -42,6 +42,18 @@ impl RankProgress {
     pub fn word(self) -> String {
         word(self.as_str_name(), "RANK_PROGRESS_")
     }
+}
+
+impl WaitReason {
+    /// Returns a word such as `asleep`.
+    pub fn word(self) -> String {
+        word(self.as_str_name(), "WAIT_REASON_")
+    }
+}
+
+/// Serializes a [`WaitReason`] as a word.
+pub(crate) fn serialize_wait_reason<S: Serializer>(reason: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&WaitReason::try_from(*reason).unwrap_or_default().word())
 }
 
 /// Serializes a [`ReplicaState`] as a word.

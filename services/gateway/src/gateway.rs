@@ -23,6 +23,7 @@ use crate::grpc;
 use crate::http::{self, Hosts, origins};
 use crate::observer::Observer;
 use crate::options::{Dialects, ServedModel, ServiceLimits, ServiceOptions};
+use crate::outages::OutageMonitor;
 use crate::replicas::{self, Aliases, Dialer};
 use crate::runner::Runner;
 use crate::scoring::{Model, Scorer, ScoringService};
@@ -104,6 +105,13 @@ impl Gateway {
         let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry));
         for model in scoring.bases() {
             tokio::spawn(Arc::clone(&versions).run_replacements(Arc::clone(model), stop.clone()));
+            let monitor = OutageMonitor {
+                model: Arc::clone(model),
+                versions: Arc::clone(&versions),
+                facts: Arc::clone(&observer.facts),
+                waits: Arc::clone(&scoring.accounts.waits),
+            };
+            tokio::spawn(scoring.draining.clone().run_until_cancelled_owned(monitor.run()));
         }
 
         Ok(Self {
@@ -229,6 +237,16 @@ fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Regis
         }
     }
 
+    let cache = Arc::clone(&scoring.cache);
+    let facts = Arc::clone(&observer.facts);
+    let inspect = move |event: &discovery::Event| {
+        facts.apply(event);
+        // a replica that turns out to be faulty may have filled the cache with wrong scores
+        if replicas::reports_fault(event) {
+            cache.clear();
+        }
+    };
+
     let runners: Vec<_> = scoring.bases().map(|model| model.runner.clone()).collect();
     let publish = move |change: RegistryChange| {
         for runner in &runners {
@@ -238,9 +256,7 @@ fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Regis
             observer.set_registry_read();
         }
     };
-    // a replica that turns out to be faulty may have filled the cache with wrong scores
-    let cache = Arc::clone(&scoring.cache);
-    tokio::spawn(replicas::follow(registry, publish, move || cache.clear(), aliases, stop));
+    tokio::spawn(replicas::follow(registry, publish, inspect, aliases, stop));
 }
 
 // === impl ModelStarter ===

@@ -19,6 +19,7 @@
 //! | `headers` | the headers of gRPC that HTTP handlers and middleware read too |
 //! | `options`, `error` | the options of a gateway, and the errors of its start |
 //! | `observer` | the status service of the public protocol |
+//! | `waits`, `outages` | the reasons why calls wait, and the task that finds those of a model without replicas |
 //! | `metrics` | the metrics of the gateway |
 
 mod class_labels;
@@ -34,6 +35,7 @@ mod metrics;
 mod missing;
 mod observer;
 mod options;
+mod outages;
 mod problem;
 mod replicas;
 mod runner;
@@ -41,6 +43,7 @@ mod scoring;
 pub mod tenants;
 mod tokenizers;
 mod versions;
+mod waits;
 
 pub use self::class_labels::ClassLabels;
 pub use self::error::{ServeError, StartError};

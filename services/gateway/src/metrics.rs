@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ::metrics::{Gauge, counter, gauge, histogram};
-use dispatch::{CoreStats, Serving};
+use dispatch::{CoreStats, ReplicaView, Serving};
 use prompt::Part;
 use proto::v1::{self, TenantStatus};
 use runtime::metrics::Metric;
@@ -43,7 +43,16 @@ pub const METRICS: &[Metric] = &[
     Metric::counter("assay_gateway_prompt_cache_misses_total", "Prompts whose token ids were not in the cache"),
     Metric::counter("assay_gateway_cached_total", "Conversations whose score another call of the tenant had computed"),
     // replicas and queues
-    Metric::gauge("assay_gateway_replicas", "Replicas by state: ready, standby, loading or failed"),
+    Metric::gauge("assay_gateway_replicas", "Replicas by state: ready, standby, loading, failed or lost"),
+    Metric::gauge(
+        "assay_gateway_slow_replicas",
+        "Ready replicas whose steps take at least three times as long as usual",
+    ),
+    Metric::gauge(
+        "assay_gateway_duplicate_workers",
+        "Workers that are idle because another has their replica name and rank",
+    ),
+    Metric::gauge("assay_gateway_wait_reason", "1 while calls for a model have to wait for this reason"),
     Metric::gauge("assay_gateway_promoted_generation", "The generation of the weights that was promoted; 0 for none"),
     Metric::gauge("assay_gateway_held_requests", "Requests that came in and are not answered"),
     Metric::gauge("assay_gateway_held_conversations", "Conversations that came in and are not answered"),
@@ -251,10 +260,30 @@ pub(crate) fn set_replicas(model: &str, serving: &Serving) {
     gauge!("assay_gateway_replicas", "model" => model.to_owned(), "state" => "standby").set(serving.standby as f64);
 }
 
-/// Sets the number of replicas that load weights, and of those that cannot load or serve them.
-pub(crate) fn set_unready_replicas(model: &str, loading: usize, failed: usize) {
-    gauge!("assay_gateway_replicas", "model" => model.to_owned(), "state" => "loading").set(loading as f64);
-    gauge!("assay_gateway_replicas", "model" => model.to_owned(), "state" => "failed").set(failed as f64);
+/// Sets the numbers of a model's replicas that load, have failed, are lost or are slow.
+pub(crate) fn set_troubled_replicas(model: &str, replicas: &[ReplicaView], vanished: usize) {
+    let count = |condition: fn(&ReplicaView) -> bool| replicas.iter().filter(|replica| condition(replica)).count();
+    let states = [
+        ("loading", count(|replica| replica.is_loading() && !replica.has_failed())),
+        ("failed", count(ReplicaView::has_failed)),
+        ("lost", count(ReplicaView::is_unreached) + vanished),
+    ];
+    for (state, replicas) in states {
+        gauge!("assay_gateway_replicas", "model" => model.to_owned(), "state" => state).set(replicas as f64);
+    }
+
+    let slow = count(|replica| replica.slowdown.is_some());
+    gauge!("assay_gateway_slow_replicas", "model" => model.to_owned()).set(slow as f64);
+}
+
+/// Sets the number of workers that wait for a rank which another one holds.
+pub(crate) fn set_duplicate_workers(count: usize) {
+    gauge!("assay_gateway_duplicate_workers").set(count as f64);
+}
+
+/// Sets whether calls for a model wait for this reason.
+pub(crate) fn set_wait_reason(model: &str, reason: v1::WaitReason, applies: bool) {
+    gauge!("assay_gateway_wait_reason", "model" => model.to_owned(), "reason" => reason.word()).set(f64::from(applies));
 }
 
 /// Sets the generation that operators have promoted; 0 if there is none.

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 
 use crate::lengths::LengthLimits;
 use crate::problem::Problem;
+use crate::replicas::RegistryFacts;
 use crate::runner::{self, Observation};
 use crate::scoring::{Model, saturating_u32};
 use crate::tenants::Accounts;
@@ -24,6 +25,7 @@ pub struct Observer {
     models: Arc<BTreeMap<String, ObservedModel>>,
     accounts: Arc<Accounts>,
     has_read_registry: Arc<AtomicBool>,
+    pub(crate) facts: Arc<RegistryFacts>,
 }
 
 /// The state of a gateway for those who send it requests.
@@ -33,6 +35,8 @@ pub enum Readiness {
     Starting,
     /// Replicas are registered, but it has no link to any.
     Connecting,
+    /// It has no link to any replica, while another gateway has.
+    CutOff,
     /// It does not fit its replicas, for this reason.
     Refused(String),
     /// No replica accepts work. Requests wait, and the versions can be changed.
@@ -67,7 +71,13 @@ impl Observer {
             });
             base.adapters.push(Arc::clone(&model.adapter));
         }
-        Self { gateway: gateway.into(), models: Arc::new(bases), accounts, has_read_registry: Arc::default() }
+        Self {
+            gateway: gateway.into(),
+            models: Arc::new(bases),
+            accounts,
+            has_read_registry: Arc::default(),
+            facts: Arc::default(),
+        }
     }
 
     /// Records that the tasks of the models have received the content of the registry.
@@ -97,6 +107,9 @@ impl Observer {
                     _ => {}
                 }
             }
+        }
+        if readiness == Readiness::Connecting && self.accounts.waits.is_cut_off() {
+            return Readiness::CutOff;
         }
         readiness
     }
@@ -143,10 +156,11 @@ impl Observer {
             let mut observation = model.watcher.observe().await.unwrap_or_default();
             observation.waiting.retain(|waiting| is_visible(&waiting.tenant));
 
-            for replica in std::mem::take(&mut observation.replicas) {
+            for replica in observation.vanished.drain(..).chain(observation.replicas.drain(..)) {
                 // each model's core lists all replicas; the entry of the replica's own model has more detail
                 if replica.model == *name || !replicas.contains_key(&replica.name) {
-                    replicas.insert(replica.name.clone(), replica_status(replica));
+                    let duplicates = self.facts.duplicates(&replica.name);
+                    replicas.insert(replica.name.clone(), replica_status(replica, duplicates));
                 }
             }
             models.extend(model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation)));
@@ -157,6 +171,7 @@ impl Observer {
             gateway: self.gateway.to_string(),
             models,
             replicas: replicas.into_values().collect(),
+            waits: self.accounts.waits.list(&is_visible),
             usage: self.accounts.usage(is_visible),
         }
     }
@@ -209,7 +224,7 @@ impl ObservedModel {
     }
 }
 
-fn replica_status(replica: ReplicaView) -> v1::ReplicaStatus {
+fn replica_status(replica: ReplicaView, duplicates: Vec<String>) -> v1::ReplicaStatus {
     use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
 
     let reason = replica.reason();
@@ -245,6 +260,7 @@ fn replica_status(replica: ReplicaView) -> v1::ReplicaStatus {
         reason,
         tokens_per_second: tokens_per_second.unwrap_or_default(),
         slowdown,
+        duplicates,
     }
 }
 

@@ -22,3 +22,4 @@ mod sizes;
 mod statistics;
 mod streams;
 mod versions;
+mod waits;

@@ -321,7 +321,11 @@ impl RewardService for Service {
             ..v1::Model::default()
         };
         let models = behaviour.models.iter().map(model).collect();
-        Ok(Response::new(v1::ListModelsResponse { models, largest_message: behaviour.max_message_bytes }))
+        Ok(Response::new(v1::ListModelsResponse {
+            models,
+            largest_message: behaviour.max_message_bytes,
+            waits: Vec::new(),
+        }))
     }
 }
 
@@ -347,6 +351,6 @@ impl StatusService for Service {
         };
         let models = behaviour.models.iter().map(model).collect();
         let gateway = "fake-0".to_owned();
-        Ok(Response::new(v1::GetStatusResponse { gateway, models, replicas: vec![replica], usage: Vec::new() }))
+        Ok(Response::new(v1::GetStatusResponse { gateway, models, replicas: vec![replica], ..Default::default() }))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use client::{Endpoint, Endpoints, status_text};
-use proto::v1::{GetStatusResponse, ModelStatus, ReplicaState, ReplicaStatus};
+use proto::v1::{GetStatusResponse, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
 use runtime::health::HealthReport;
 use tonic::{Code, Status};
 
@@ -23,6 +23,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
         match query_gateway(endpoint.clone()).await {
             Ok((status, sign)) => {
                 findings.extend(judge_models(name, &status));
+                findings.extend(status.replicas.iter().flat_map(|replica| judge_replica(name, replica)));
                 findings.extend(sign.clock.and_then(|remote_time| judge_clock(name, remote_time, SystemTime::now())));
                 statuses.push(status);
             }
@@ -67,12 +68,12 @@ fn judge_failure(name: &str, status: &Status) -> Finding {
 
 /// Returns a finding for each model of a gateway.
 fn judge_models(name: &str, status: &GetStatusResponse) -> Vec<Finding> {
-    status.models.iter().map(|model| judge_model(name, model, &status.replicas)).collect()
+    status.models.iter().map(|model| judge_model(name, model, status)).collect()
 }
 
-fn judge_model(gateway: &str, model: &ModelStatus, replicas: &[ReplicaStatus]) -> Finding {
+fn judge_model(gateway: &str, model: &ModelStatus, status: &GetStatusResponse) -> Finding {
     let mut problems = String::new();
-    for replica in replicas.iter().filter(|replica| replica.model == model.name) {
+    for replica in status.replicas.iter().filter(|replica| replica.model == model.name) {
         if !matches!(replica.state(), ReplicaState::Ready | ReplicaState::Standby) {
             let reason = if replica.reason.is_empty() { String::new() } else { format!(", {}", replica.reason) };
             problems += &format!("; {} is {}{reason}", replica.name, replica.state().word());
@@ -80,7 +81,13 @@ fn judge_model(gateway: &str, model: &ModelStatus, replicas: &[ReplicaStatus]) -
     }
 
     let text = format!("{gateway}: {}: ready replicas: {}{problems}", model.name, model.replicas_ready);
-    if model.replicas_ready == 0 {
+    let outage = status.waits.iter().find(|wait| wait.model == model.name && wait.tenant.is_empty());
+    if let Some(outage) = outage
+        && outage.reason() != WaitReason::NoReplica
+        && model.replicas_ready == 0
+    {
+        Finding::error(text, format!("{} (docs/runbook.md#a-trainer-hangs)", outage.message))
+    } else if model.replicas_ready == 0 {
         Finding::error(
             text,
             "run `assay check gateway ...` on the gateway's machine for the cause (docs/runbook.md#assayhasnoreplica)",
@@ -88,8 +95,30 @@ fn judge_model(gateway: &str, model: &ModelStatus, replicas: &[ReplicaStatus]) -
     } else if problems.is_empty() {
         Finding::ok(text)
     } else {
-        Finding::warning(text, "see the logs of these replicas (docs/runbook.md#assayepochsend, #assayreplicaisfaulty)")
+        Finding::warning(
+            text,
+            "see the logs of these replicas (docs/runbook.md#assayreplicaislost, #assayreplicaisfaulty)",
+        )
     }
+}
+
+/// Returns the findings about a replica that its state does not show.
+fn judge_replica(gateway: &str, replica: &ReplicaStatus) -> Vec<Finding> {
+    let ReplicaStatus { name, slowdown, duplicates, .. } = replica;
+    let mut findings = Vec::new();
+    if let Some(factor) = slowdown {
+        findings.push(Finding::warning(
+            format!("{gateway}: {name} is slow: its steps take {factor} times as long as those of other replicas"),
+            "check its devices and the network between its ranks (docs/runbook.md#assayreplicaisslow)",
+        ));
+    }
+    if !duplicates.is_empty() {
+        findings.push(Finding::warning(
+            format!("{gateway}: {name} is a duplicate replica name: workers at {} are idle", duplicates.join(", ")),
+            "give each replica its own --replica (docs/runbook.md#assayreplicanameistaken)",
+        ));
+    }
+    findings
 }
 
 /// Returns a finding for each model of which gateways serve different versions.

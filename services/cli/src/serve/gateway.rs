@@ -18,6 +18,8 @@ use crate::settings::{GatewaySettings, Settings as _};
 
 /// Interval at which the readiness is checked while no replica starts or stops to accept work.
 const READINESS_INTERVAL: Duration = Duration::from_millis(200);
+/// The same while the gateway may turn out to be cut off.
+const CONNECTING_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
@@ -62,7 +64,7 @@ pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<G
 
 /// Reports the readiness, and logs the address and the routes.
 pub(super) async fn announce(gateway: &Gateway, listener: &Listener, health: &Health) {
-    set_readiness(health, &gateway.observer().readiness().await).await;
+    set_readiness(health, &gateway.observer().readiness().await, false).await;
     tracing::info!(address = listener.address(), "the gateway serves");
     for dialect in gateway.dialects() {
         tracing::info!("{dialect}");
@@ -87,23 +89,28 @@ pub(super) async fn serve(
 
 /// Updates the readiness until the shutdown begins.
 async fn track_readiness(observer: Observer, health: Health, shutdown: Shutdown) {
+    let mut was_ready = false;
     loop {
+        was_ready |= health.unready().await.is_none();
         let readiness = observer.readiness().await;
-        set_readiness(&health, &readiness).await;
+        set_readiness(&health, &readiness, was_ready).await;
+
+        let interval = if readiness == Readiness::Connecting { CONNECTING_INTERVAL } else { READINESS_INTERVAL };
         tokio::select! {
-            _ = timeout(READINESS_INTERVAL, observer.until(readiness != Readiness::Scoring)) => {}
+            _ = timeout(interval, observer.until(readiness != Readiness::Scoring)) => {}
             () = shutdown.begun() => return health.set_unready("draining").await,
         }
     }
 }
 
-async fn set_readiness(health: &Health, readiness: &Readiness) {
+async fn set_readiness(health: &Health, readiness: &Readiness, was_ready: bool) {
     match readiness {
         Readiness::Scoring => health.set_ready(true).await,
         Readiness::Queueing => health.set_queueing().await,
         // A gateway stays ready when its replicas die. A new one that cannot reach them must not replace one that can.
-        Readiness::Connecting if health.unready().await.is_none() => health.set_queueing().await,
+        Readiness::Connecting if was_ready => health.set_queueing().await,
         Readiness::Connecting => health.set_unready("no replica is ready: connecting to them").await,
+        Readiness::CutOff => health.set_unready("no replica is ready: only other gateways reach them").await,
         Readiness::Refused(reason) => health.set_unready(&format!("no replica is ready: {reason}")).await,
         Readiness::Starting => health.set_unready("waiting for the registry").await,
     }

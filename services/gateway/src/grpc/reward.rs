@@ -53,12 +53,17 @@ impl RewardService for RewardHandler {
 
     async fn list_models(
         &self,
-        _request: Request<v1::ListModelsRequest>,
+        request: Request<v1::ListModelsRequest>,
     ) -> Result<Response<v1::ListModelsResponse>, Status> {
         let models =
             self.scoring.models.values().map(|model| convert::model(model, self.scoring.default_messages)).collect();
+        let waits = self.scoring.waits_for(request.metadata().as_ref());
         CallCounter::new("ListModels").finish(tonic::Code::Ok);
-        Ok(Response::new(v1::ListModelsResponse { models, largest_message: self.scoring.max_message_bytes as u64 }))
+        Ok(Response::new(v1::ListModelsResponse {
+            models,
+            largest_message: self.scoring.max_message_bytes as u64,
+            waits,
+        }))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The gateway's connections to replicas: watches the registry for them, and opens links to their leaders.
 
 mod convert;
+mod facts;
 mod link;
 mod record;
 
@@ -11,7 +12,9 @@ use dispatch::{RegisteredRank, RegistryChange};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::convert::Outgoing;
+pub(crate) use self::facts::RegistryFacts;
 pub(crate) use self::link::Dialer;
+pub(crate) use self::record::reports_fault;
 
 /// Converts the events of the registry, and warns once of each invalid record.
 #[derive(Default)]
@@ -27,11 +30,11 @@ const MAX_WARNED_KEYS: usize = 1024;
 pub(crate) type Aliases = HashMap<String, String>;
 
 /// Passes all changes in the registry to `publish` until the gateway ends. A replica whose model has an alias as its
-/// name is assigned to the model that the alias stands for. Calls `on_fault` when a replica reports faulty devices.
+/// name is assigned to the model that the alias stands for. `inspect` sees each event before that.
 pub(crate) async fn follow(
     registry: Registry,
     publish: impl Fn(RegistryChange),
-    on_fault: impl Fn(),
+    inspect: impl Fn(&discovery::Event),
     aliases: Aliases,
     stop: CancellationToken,
 ) {
@@ -48,9 +51,7 @@ pub(crate) async fn follow(
     };
 
     while let Some(event) = stop.run_until_cancelled(watch.next()).await {
-        if record::reports_fault(&event) {
-            on_fault();
-        }
+        inspect(&event);
 
         for mut change in reader.changes(event) {
             match &mut change {

@@ -25,7 +25,7 @@ pub(super) fn read_promotion(member: &Member) -> Option<RegistryChange> {
 }
 
 /// Returns true if an event has the record of a rank whose devices are faulty.
-pub(super) fn reports_fault(event: &Event) -> bool {
+pub(crate) fn reports_fault(event: &Event) -> bool {
     let members = match event {
         Event::Reset(members) => &members[..],
         Event::Add(member) => std::slice::from_ref(member),

@@ -64,6 +64,8 @@ pub(crate) struct Observation {
     /// Totals of the model, under an empty name, and of each adapter.
     pub(crate) scored: BTreeMap<Arc<str>, Totals>,
     pub(crate) replicas: Vec<ReplicaView>,
+    /// Replicas that have left the registry without draining.
+    pub(crate) vanished: Vec<ReplicaView>,
 }
 
 /// Totals of what was scored since the start.
@@ -301,6 +303,7 @@ impl Runner {
             waiting: self.waiting(),
             scored: self.scored.clone(),
             replicas: self.core.replicas().collect(),
+            vanished: self.core.vanished_replicas(self.now()).cloned().collect(),
         }
     }
 
@@ -320,16 +323,8 @@ impl Runner {
         metrics::set_core_stats(&self.model, &self.core.stats());
         metrics::set_promoted(&self.model, self.core.promoted());
 
-        let mut loading = 0;
-        let mut failed = 0;
-        for replica in self.core.replicas().filter(|replica| *replica.model == *self.model) {
-            if replica.has_failed() {
-                failed += 1;
-            } else if replica.is_loading() {
-                loading += 1;
-            }
-        }
-        metrics::set_unready_replicas(&self.model, loading, failed);
+        let replicas: Vec<_> = self.core.replicas().filter(|replica| *replica.model == *self.model).collect();
+        metrics::set_troubled_replicas(&self.model, &replicas, self.core.vanished_replicas(self.now()).count());
 
         let label = |tenant: &str| self.accounts.metrics_label(tenant);
         self.tenants_with_gauges =

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch::{AdmissionError, Item, ScoringFailure, ScoringOutcome, ScoringRequest};
+use futures_util::TryFutureExt as _;
 use prompt::{Normalization, Steps, Unread};
 use proto::v1;
 use protocol::ReadoutKind;
@@ -233,7 +234,12 @@ impl ScoringService {
         let submit = |request: ScoringRequest| {
             let outcomes = runner.score(request);
             lane.release_turn();
-            outcomes
+            outcomes.inspect_err(|error| {
+                if let RequestError::Refused(AdmissionError::Full { retry_after, .. }) = error {
+                    let model = Some(options.model.base.as_str());
+                    self.accounts.waits.hold(caller.tenant.as_str(), model, v1::WaitReason::QueueFull, *retry_after);
+                }
+            })
         };
 
         if !lane.waits_for_room {

@@ -62,7 +62,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prompt::MessageOptions;
-use proto::v1::ProblemCode;
+use proto::v1::{ProblemCode, Wait};
+use runtime::axum::http::HeaderMap;
 use runtime::server::Ledger;
 use tokio_util::sync::CancellationToken;
 
@@ -84,6 +85,7 @@ use crate::options::ServiceLimits;
 use crate::problem::Problem;
 use crate::tenants::Accounts;
 use crate::tokenizers::Tokenizers;
+use crate::waits::concerns;
 
 /// State that all calls share.
 pub(crate) struct ScoringService {
@@ -165,6 +167,18 @@ impl ScoringService {
     /// Returns the models that are neither adapters nor further judges.
     pub(crate) fn bases(&self) -> impl Iterator<Item = &Arc<Model>> + Clone {
         self.models.values().filter(|model| model.is_base())
+    }
+
+    /// Returns the main reason why calls with these headers wait, for each model and adapter that has one.
+    pub(crate) fn waits_for(&self, headers: &HeaderMap) -> Vec<Wait> {
+        let Ok(account) = self.accounts.identify(headers) else { return Vec::new() };
+        let waits = self.accounts.waits.list(|tenant| tenant == account.tenant.as_str());
+
+        let main_wait = |model: &Arc<Model>| {
+            let wait = waits.iter().find(|wait| concerns(wait, &model.base))?;
+            Some(Wait { model: model.name.clone(), ..wait.clone() })
+        };
+        self.models.values().filter_map(main_wait).collect()
     }
 
     /// Looks up a model by its name, an alias or its path. An empty name and `default` stand for the only model.

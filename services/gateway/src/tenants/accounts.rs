@@ -3,6 +3,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use discovery::Registry;
 use dispatch::TenantId;
@@ -10,7 +11,7 @@ use limits::{Cost, KeyStatus};
 use proto::TENANT_KEY;
 use proto::v1::{self, ProblemCode as Code};
 use runtime::axum::http::HeaderMap;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -33,6 +34,7 @@ use super::weights::{DEFAULT_TENANT, Tenants};
 use crate::error::StartError;
 use crate::metrics::{self, Owner};
 use crate::problem::Problem;
+use crate::waits::Waits;
 
 /// Authenticates requests, enforces the limits of keys, and records usage.
 pub(crate) struct Accounts {
@@ -42,6 +44,7 @@ pub(crate) struct Accounts {
     keys: Option<Arc<CurrentKeys>>,
     pins: Arc<GenerationPins>,
     limiters: Arc<Limiters>,
+    pub(crate) waits: Arc<Waits>,
 
     usage: UsageTable,
     statistics: ScoreStatistics,
@@ -106,6 +109,7 @@ impl Accounts {
             keys: options.requires_keys().then_some(keys),
             pins,
             limiters,
+            waits: Arc::default(),
             usage: UsageTable::default(),
             statistics: ScoreStatistics::default(),
             samples: None,
@@ -253,14 +257,17 @@ impl Accounts {
                 Err(rejection) => rejection,
             };
 
-            let retry_at = rejection.retry_delay(wait_until.is_some()).map(|delay| Instant::now() + delay);
-            match retry_at {
-                Some(retry_at) if wait_until.is_none_or(|deadline| retry_at < deadline) => sleep_until(retry_at).await,
-                _ => {
-                    metrics::count_limited(key.tenant.as_str(), rejection.exceeded.limit.label(), true);
-                    return Err(rejection.problem);
-                }
+            let is_in_time = |delay: &Duration| wait_until.is_none_or(|deadline| Instant::now() + *delay < deadline);
+            let delay = rejection.retry_delay(wait_until.is_some()).filter(is_in_time);
+            if let Some(reason) = rejection.wait_reason() {
+                self.waits.hold(key.tenant.as_str(), None, reason, delay.unwrap_or_default());
             }
+
+            let Some(delay) = delay else {
+                metrics::count_limited(key.tenant.as_str(), rejection.exceeded.limit.label(), true);
+                return Err(rejection.problem);
+            };
+            sleep(delay).await;
         }
     }
 

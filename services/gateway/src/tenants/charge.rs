@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use limits::{CapacityRequest, Cost, Limit, LimitExceeded, Retry};
-use proto::v1::ProblemCode as Code;
+use proto::v1::{ProblemCode as Code, WaitReason};
 use tokio::time::Instant;
 
 use super::key_set::ApiKey;
@@ -122,6 +122,16 @@ impl Rejection {
             }
         };
         Self { exceeded, problem }
+    }
+
+    /// Returns the reason to show for the wait; None if the request never fits, or only waits for a part of the budget
+    /// from the registry.
+    pub(super) fn wait_reason(&self) -> Option<WaitReason> {
+        match (self.exceeded.limit, self.exceeded.retry) {
+            (_, Retry::Never) | (Limit::Budget, Retry::Poll(_)) => None,
+            (Limit::Budget, Retry::After(_)) => Some(WaitReason::KeyBudget),
+            _ => Some(WaitReason::KeyRate),
+        }
     }
 
     /// Returns the time until the next attempt, or `None` if the request fails now.

@@ -249,6 +249,10 @@ async fn stream_items_wait_for_rate_limits_beyond_the_request_timeout() {
         let result = &answer.item.unwrap().results[0];
         assert_eq!(result.status(), v1::Status::Ok, "{}", result.error);
     }
+
+    let request = with_key(v1::ListModelsRequest {}, &keys[0]);
+    let waits = cluster.client.clone().list_models(request).await.unwrap().into_inner().waits;
+    assert_eq!((&*waits[0].tenant, waits[0].reason()), ("slow", v1::WaitReason::KeyRate));
 }
 
 #[tokio::test]

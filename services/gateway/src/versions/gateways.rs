@@ -1,10 +1,11 @@
 //! The records in which gateways say which generations they serve, so that a promotion can name those that have not
 //! followed it. A record ends with its lease: a gateway that has been without the registry for longer is not known.
+//! The records also say which models each gateway reaches, so that one can tell a broken network from dead replicas.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use discovery::{Claim, Error, Key};
+use discovery::{Claim, Error, Key, Member};
 use futures_util::future::select_all;
 use proto::Message as _;
 use proto::shard::v1::GatewayRecord;
@@ -16,7 +17,7 @@ use super::Versions;
 
 /// Time limit for removing the record at the end.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Time limit for listing the records for the status page.
+/// Time limit for listing the records.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a failed write.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -40,9 +41,23 @@ impl Versions {
 
     /// Returns the names and addresses of all gateways; None if the registry does not answer.
     pub(crate) async fn gateway_names(&self) -> Option<Vec<String>> {
-        let folder = Key::new(GATEWAYS).ok()?.below();
-        let members = timeout(LIST_TIMEOUT, self.registry.list(&folder)).await.ok()?.ok()?;
+        let members = self.list_gateways().await?;
         Some(members.iter().map(|member| GatewayRecord::decode(&*member.value).unwrap_or_default().name).collect())
+    }
+
+    /// Returns true if the records say that another gateway reaches a replica of the model, and that this one does not.
+    /// Both come from one revision, so it is never true for the last gateway that loses its replicas.
+    pub(crate) async fn only_others_reach(&self, model: &str) -> bool {
+        let mut members = self.list_gateways().await.unwrap_or_default();
+        members.retain(|member| {
+            GatewayRecord::decode(&*member.value).is_ok_and(|record| record.reached.iter().any(|name| name == model))
+        });
+        !members.is_empty() && members.iter().all(|member| member.holder != self.writer)
+    }
+
+    async fn list_gateways(&self) -> Option<Vec<Member>> {
+        let folder = Key::new(GATEWAYS).ok()?.below();
+        timeout(LIST_TIMEOUT, self.registry.list(&folder)).await.ok()?.ok()
     }
 
     /// Waits until all gateways serve this generation of a model, or none. Returns those that do not at the deadline,
@@ -107,7 +122,8 @@ impl Versions {
 
     fn gateway_record(&self, name: &str) -> GatewayRecord {
         let models = self.scoring.bases();
+        let reached = models.clone().filter(|model| model.runner.serving().ready > 0).map(|model| model.base.clone());
         let served = models.filter_map(|model| Some((model.base.clone(), model.runner.serving().version?.generation)));
-        GatewayRecord { name: name.to_owned(), served: served.collect() }
+        GatewayRecord { name: name.to_owned(), served: served.collect(), reached: reached.collect() }
     }
 }

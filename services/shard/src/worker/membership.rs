@@ -1,6 +1,7 @@
 //! Holds the registry claims of a worker's ranks and keeps their record up to date, in a task that survives registry
 //! outages. Registry problems never end an epoch.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ struct ClaimHolder {
 
 /// Pause after a failed write.
 const UPDATE_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Pause before a worker without its claim looks for the holder.
+const RIVAL_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which a release checks that the task has dropped the claim.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -119,7 +122,11 @@ impl ClaimHolder {
     async fn run(&mut self) -> Error {
         loop {
             let record = self.record.borrow_and_update().encode_to_vec();
-            let claim = match self.registry.claim_when_free(&self.keys, self.incarnation, &record).await {
+            let claimed = tokio::select! {
+                claimed = self.registry.claim_when_free(&self.keys, self.incarnation, &record) => claimed,
+                never = self.report_duplicate(&record) => match never {},
+            };
+            let claim = match claimed {
                 Ok(claim) => Arc::new(claim),
                 Err(error) => return error,
             };
@@ -129,6 +136,26 @@ impl ClaimHolder {
 
             tracing::warn!(key = %self.keys[0], "lost the claim of this worker's ranks, claiming again");
             self.claim.send_replace(None);
+        }
+    }
+
+    /// Warns if a living worker holds one of the ranks, and tells the gateways until the future is dropped.
+    async fn report_duplicate(&self, record: &[u8]) -> Infallible {
+        loop {
+            tokio::time::sleep(RIVAL_CHECK_DELAY).await;
+            // errors of the registry are logged by the attempts to claim
+            let Ok(Some(rival)) = self.registry.find_living_rival(&self.keys, self.incarnation).await else { continue };
+
+            let holder = RankRecord::decode(&*rival.value).unwrap_or_default().address;
+            tracing::warn!(
+                key = %rival.key,
+                holder,
+                "a running worker has the same replica name and rank, so this one is idle: give each replica its own \
+                 --replica"
+            );
+            if let Ok(contest) = self.registry.contest(&rival.key, self.incarnation, record).await {
+                contest.lost().await;
+            }
         }
     }
 

@@ -66,9 +66,12 @@ impl Machines {
     }
 
     pub(super) fn add_shard(&mut self, lease: Duration) {
-        let name = format!("r{}", self.shards.len());
+        self.add_named_shard(&format!("r{}", self.shards.len()), lease);
+    }
+
+    pub(super) fn add_named_shard(&mut self, name: &str, lease: Duration) {
         let command = format!("shard --replica {name} --threads 1 --max-batch-tokens {STEP_TOKENS}");
-        self.shards.push(MachineProcess::start(&name, &command, &registry_settings(&self.etcd, lease)));
+        self.shards.push(MachineProcess::start(name, &command, &registry_settings(&self.etcd, lease)));
     }
 
     /// Starts a gateway, and waits until it listens.

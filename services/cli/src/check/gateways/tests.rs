@@ -35,3 +35,22 @@ fn gateways_serve_one_version() {
     assert_eq!(judge_versions(&[serves("f"), serves("f"), serves("")]), []);
     assert_eq!(judge_versions(&[serves("f"), serves("g")])[0].severity, Severity::Error);
 }
+
+#[test]
+fn slow_replicas_duplicate_names_and_cut_off_gateways_are_named() {
+    let mut status = status(0, "f", ReplicaState::Dialing);
+    assert_eq!(judge_replica("gw", &status.replicas[0]), []);
+
+    let replica = ReplicaStatus { slowdown: Some(9), duplicates: vec!["b:1".to_owned()], ..status.replicas[0].clone() };
+    let findings = judge_replica("gw", &replica);
+    assert!(findings[0].text.contains("9 times") && findings[1].text.contains("b:1"), "{findings:?}");
+
+    let reason = WaitReason::CutOff.into();
+    status.waits.push(proto::v1::Wait {
+        model: "m".to_owned(),
+        reason,
+        message: "cut off".to_owned(),
+        tenant: String::new(),
+    });
+    assert!(judge_models("gw", &status)[0].hint.starts_with("cut off"));
+}

@@ -140,11 +140,13 @@ fn measure_since(status: &mut v1::GetStatusResponse, previous: &v1::GetStatusRes
     }
 }
 
-/// Returns the names of the models that sleep. A gateway that does not show its versions has none.
+/// Returns the names of the models that sleep. An older gateway tells it only with its versions.
 async fn sleeping_models(gateway: &GatewayConnection, status: &v1::GetStatusResponse) -> Vec<String> {
     let mut asleep = Vec::new();
     for model in status.models.iter().filter(|model| model.replicas_ready == 0) {
-        if gateway.versions(&model.name).await.is_ok_and(|versions| versions.asleep) {
+        let is_named =
+            status.waits.iter().any(|wait| wait.model == model.name && wait.reason() == v1::WaitReason::Asleep);
+        if is_named || gateway.versions(&model.name).await.is_ok_and(|versions| versions.asleep) {
             asleep.push(model.name.clone());
         }
     }

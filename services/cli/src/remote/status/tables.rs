@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use comfy_table::Table;
-use proto::v1::{GetStatusResponse, ReplicaStatus};
+use proto::v1::{GetStatusResponse, ReplicaStatus, WaitReason};
 
 use super::scores::scores_table;
 use crate::screen::{render_table, short_fingerprint, table};
@@ -11,7 +11,13 @@ use crate::screen::{render_table, short_fingerprint, table};
 /// Formats all tables.
 pub(super) fn render(status: &GetStatusResponse) -> String {
     let mut text = format!("gateway {}\n", status.gateway);
-    let tables = [models_table(status), replicas_table(status), waiting_table(status), tokens_table(status)];
+    let tables = [
+        models_table(status),
+        replicas_table(status),
+        waiting_table(status),
+        reasons_table(status),
+        tokens_table(status),
+    ];
     for table in tables.into_iter().flatten().chain(status.usage.iter().filter_map(scores_table)) {
         let _ = write!(text, "\n{}", render_table(&table));
     }
@@ -50,10 +56,7 @@ fn replicas_table(status: &GetStatusResponse) -> Option<Table> {
             ranks(replica),
             replica.address.clone(),
             if replica.tokens_per_second == 0 { "-".to_owned() } else { replica.tokens_per_second.to_string() },
-            match replica.slowdown {
-                Some(factor) => format!("{factor} times slower than others"),
-                None => replica.reason.clone(),
-            },
+            remarks(replica),
         ]);
     }
     (!status.replicas.is_empty()).then_some(table)
@@ -68,6 +71,25 @@ fn waiting_table(status: &GetStatusResponse) -> Option<Table> {
         }
     }
     (table.row_count() > 0).then_some(table)
+}
+
+/// Lists the reasons why calls wait. Sleep has a line of its own, which older gateways get too.
+fn reasons_table(status: &GetStatusResponse) -> Option<Table> {
+    let mut table = table(&["MODEL", "TENANT", "CALLS WAIT BECAUSE"], &[]);
+    for wait in status.waits.iter().filter(|wait| wait.reason() != WaitReason::Asleep) {
+        table
+            .add_row([&wait.model, &wait.tenant, &wait.message].map(|text| if text.is_empty() { "all" } else { text }));
+    }
+    (table.row_count() > 0).then_some(table)
+}
+
+/// Says what is wrong with a replica; empty if nothing is.
+fn remarks(replica: &ReplicaStatus) -> String {
+    let mut remarks = vec![replica.reason.clone()];
+    remarks.extend(replica.slowdown.map(|factor| format!("{factor} times slower than others")));
+    remarks.extend(replica.duplicates.iter().map(|address| format!("{address} has the same name")));
+    remarks.retain(|remark| !remark.is_empty());
+    remarks.join("; ")
 }
 
 /// Lists the tenants of which the prefix cache has saved tokens.

@@ -38,6 +38,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         reason: String::new(),
         tokens_per_second: 1300,
         slowdown: Some(9),
+        duplicates: Vec::new(),
     };
     let lost = v1::ReplicaStatus {
         name: "r1".to_owned(),
@@ -75,6 +76,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         models: vec![model],
         replicas: vec![replica, lost],
         usage: vec![usage],
+        waits: Vec::new(),
     }
 }
 

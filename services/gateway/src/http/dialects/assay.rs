@@ -233,6 +233,9 @@ pub(in crate::http) struct Models {
     models: Vec<ModelListing>,
     /// Maximum size of a request body, in bytes.
     largest_message: usize,
+    /// The reason why the caller's requests wait, for each model that has one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    waits: Vec<proto::v1::Wait>,
 }
 
 /// The items that can be read, and the errors of all other conversations.
@@ -339,7 +342,8 @@ fn row_results<T, R>(items: Vec<Vec<T>>, convert: fn(usize, T) -> R) -> Vec<RowR
 fn models(request: &DialectRequest) -> Response {
     let scoring = &request.state.scoring;
     let models = scoring.models.values().map(|model| model.listing()).collect();
-    Json(Models { models, largest_message: scoring.max_message_bytes }).into_response()
+    let waits = scoring.waits_for(&request.headers);
+    Json(Models { models, largest_message: scoring.max_message_bytes, waits }).into_response()
 }
 
 // === impl Options ===

@@ -43,7 +43,7 @@ function draw(status) {
   show("models", ...status.models.map(drawModel));
   const replicas = status.replicas.map(drawReplica);
   show("replicas", ...(replicas.length ? replicas : [make("span", "quiet", "none is there")]));
-  drawQueue(status.models);
+  drawQueue(status);
 }
 
 function measure(status) {
@@ -98,15 +98,17 @@ function drawReplica(replica) {
   if (replica.slowdown) first.append(make("span", "tag bad", replica.slowdown + " times slower than others"));
   const box = make("div", "replica", first, make("p", "", ...tags));
   if (replica.reason) box.append(make("div", COLOURS[replica.state] === "bad" ? "why fault" : "why", replica.reason));
+  for (const address of replica.duplicates) box.append(make("div", "why fault", "the worker at " + address + " has the same name, and is idle"));
   return box;
 }
 
-function drawQueue(models) {
+function drawQueue({ models, waits }) {
+  const reasons = waits.map((it) => make("div", "why fault", [it.model, it.tenant, it.message].filter(Boolean).join(": ")));
   const rows = models.flatMap((model) => model.waiting.map((it) => make("tr", "",
     make("td", "name", it.tenant), make("td", "", model.name), make("td", "number", count(it.tokens)), make("td", "number", age(it.oldest_seconds)))));
-  if (!rows.length) return show("queue", make("span", "quiet", "nothing waits"));
+  if (!rows.length) return show("queue", ...(reasons.length ? reasons : [make("span", "quiet", "nothing waits")]));
   const names = [["tenant", ""], ["model", ""], ["tokens", "number"], ["oldest", "number"]].map(([name, kind]) => make("th", kind, name));
-  show("queue", make("div", "scroll", make("table", "", make("thead", "", make("tr", "", ...names)), make("tbody", "", ...rows))));
+  show("queue", ...reasons, make("div", "scroll", make("table", "", make("thead", "", make("tr", "", ...names)), make("tbody", "", ...rows))));
 }
 
 // === changes of weights, for those who may make them ===

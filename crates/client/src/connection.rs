@@ -1,5 +1,6 @@
 //! Connections to gateways, and single requests over them: models, status, health, scores and tokens.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use proto::v1;
@@ -118,6 +119,17 @@ impl Endpoint {
     pub fn name(&self) -> &str {
         &self.name
     }
+
+    pub(crate) async fn dial(self) -> Result<GatewayConnection, (String, Status)> {
+        let name = self.name.clone();
+        match self.network.dial(&self.address, SHORT_TIMEOUT).await {
+            Ok(channel) => Ok(GatewayConnection { name, endpoint: self, channel }),
+            Err(error) => {
+                let unavailable = || Status::unavailable(error_with_causes(&error));
+                Err((name, tls_refusal(&error).map_or_else(unavailable, Status::failed_precondition)))
+            }
+        }
+    }
 }
 
 // === impl Endpoints ===
@@ -147,27 +159,28 @@ impl Endpoints {
     /// The name of the endpoint and the reason, if the connection fails.
     pub async fn dial(&mut self) -> Result<GatewayConnection, (String, Status)> {
         let endpoint = self.endpoints[self.next].clone();
-        let name = endpoint.name.clone();
         self.next = (self.next + 1) % self.endpoints.len();
+        endpoint.dial().await
+    }
 
-        match endpoint.network.dial(&endpoint.address, SHORT_TIMEOUT).await {
-            Ok(channel) => Ok(GatewayConnection { name, endpoint, channel }),
-            Err(error) => {
-                let unavailable = || Status::unavailable(error_with_causes(&error));
-                Err((name, tls_refusal(&error).map_or_else(unavailable, Status::failed_precondition)))
-            }
-        }
+    /// Begins with a random endpoint, so that clients with the same list spread.
+    pub(crate) fn with_random_start(self) -> Self {
+        Self { next: RandomState::new().hash_one(0_u8) as usize % self.endpoints.len(), ..self }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Endpoint> {
+        self.endpoints.iter()
+    }
+
+    /// Makes the endpoint with this index the next one.
+    pub(crate) fn skip_to(&mut self, index: usize) {
+        self.next = index;
     }
 }
 
 // === impl GatewayConnection ===
 
 impl GatewayConnection {
-    /// Returns true if requests carry a key, which may have limits.
-    pub(crate) fn has_key(&self) -> bool {
-        self.endpoint.key.0.is_some()
-    }
-
     /// Returns the models that the gateway serves.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use crate::Error;
 use crate::connection::{Endpoints, GatewayConnection, RequestParams, SHORT_TIMEOUT, no_answer};
 use crate::error::{is_final, retry_after, status_text};
 use crate::exchange::Exchange;
+use crate::probe::find_scoring_endpoint;
 
 /// Connects to one gateway after the other, with backoff.
 pub(crate) struct Connector {
@@ -149,10 +150,11 @@ impl Connector {
         Ok(())
     }
 
-    /// Returns true if the gateway reports a ready replica of the model.
-    pub(crate) async fn is_ready(&self, gateway: &GatewayConnection) -> bool {
-        let served = gateway.models().await.unwrap_or_default();
-        gateway.select_model(served, &self.terms.options).is_ok_and(|model| model.replicas_ready > 0)
+    /// Looks for a gateway that can score, and makes it the next one. Returns false if there is none.
+    pub(crate) async fn select_scoring_gateway(&mut self) -> bool {
+        let Some(index) = find_scoring_endpoint(&self.endpoints, &self.terms).await else { return false };
+        self.endpoints.skip_to(index);
+        true
     }
 
     /// Creates the error for a model that had no ready replica for too long.

@@ -2,6 +2,7 @@
 //!
 //! - The number of unanswered items is bounded, and so are their bytes.
 //! - When the gateway is lost, unanswered items are sent to the next one. Only the first answer to an item is returned.
+//! - A silent gateway is left if it cannot score and another one can.
 //! - Items are retried if no replica could compute them, or if the gateway had no room. [`Options::progress_timeout`] limits
 //!   the time without progress.
 //! - The crate does not know files, flags or terminals.
@@ -34,6 +35,7 @@
 //! | `scores` | the main loop: sends items, returns answers, changes gateways |
 //! | `window` | the unanswered items, without I/O |
 //! | `connector` | finds a gateway, and gives up after a time |
+//! | `probe` | asks gateways if they can score, and why calls wait |
 //! | `connection` | a connection: models, status, single requests |
 //! | `exchange` | items to a gateway and answers from it, without retries |
 //! | `answer` | types of items and results |
@@ -43,6 +45,7 @@ mod connection;
 mod connector;
 mod error;
 mod exchange;
+mod probe;
 mod scores;
 mod window;
 
@@ -129,7 +132,7 @@ impl Default for Options {
 // === impl Client ===
 
 impl Client {
-    /// Connects to a gateway that serves the model. The endpoints are tried in turn.
+    /// Connects to a gateway that serves the model. The endpoints are tried in turn, from a random one on.
     ///
     /// # Errors
     /// If the gateways reject the options, or none is found within [`Options::progress_timeout`].
@@ -143,7 +146,7 @@ impl Client {
 
         let Options { request_options: reading, tenant, timeout, progress_timeout: patience, .. } = options.clone();
         let terms = RequestParams { options: reading, tenant, timeout };
-        let mut connector = Connector::new(Endpoints::new(endpoints)?, terms, patience);
+        let mut connector = Connector::new(Endpoints::new(endpoints)?.with_random_start(), terms, patience);
         let gateway = connector.connect().await?;
         connector.adopt_defaults(&gateway.model);
         if options.has_fixed_limit {

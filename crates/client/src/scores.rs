@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::time::Duration;
 
-use proto::v1::ProblemCode;
+use proto::v1::{ProblemCode, WaitReason};
 use proto::{Message as _, v1};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 use tokio_stream::{Stream, StreamExt as _};
@@ -15,6 +15,7 @@ use crate::answer::convert_results;
 use crate::connector::{ConnectedGateway, Connector};
 use crate::error::retry_after;
 use crate::exchange::Reply;
+use crate::probe::GatewayProbe;
 use crate::window::{Unanswered, Window};
 use crate::{Error, ItemAnswer, Options, Order, Score, ScoreFailure, WorkItem};
 
@@ -52,8 +53,14 @@ struct ActiveGateway {
     /// False if the gateway accepts no more requests. The reason then arrives as a reply.
     is_open: bool,
     replica_checks: Interval,
-    /// Time of the last reply.
-    last_reply: Instant,
+    /// Time of the last final answer, or of the first item after a pause.
+    last_answer: Instant,
+    /// True if the last answer since the previous probe was `unavailable`.
+    is_failing: bool,
+    last_probe: Instant,
+    connected_at: Instant,
+    /// The reason for a wait that was logged, until it ends.
+    logged_reason: Option<WaitReason>,
 }
 
 /// The event that has ended a wait.
@@ -70,8 +77,8 @@ enum ScoreEvent<T> {
 
 /// Interval in which a silent gateway is asked for ready replicas.
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Time without a reply after which a warning is logged.
-const SILENCE_BEFORE_WARNING: Duration = Duration::from_secs(10);
+/// Time after which the reason for a wait is logged.
+const WAIT_BEFORE_WARNING: Duration = Duration::from_secs(10);
 
 /// Maximum number of answers that wait for earlier ones.
 const MAX_BUFFERED_ANSWERS: usize = 16 * 1024;
@@ -207,9 +214,11 @@ impl<T> Scores<T> {
 
     /// Stores the answer to an item, or schedules a retry.
     fn handle_answer(&mut self, answer: v1::ScoreStreamResponse) -> Result<(), Error> {
-        self.reset_silence();
         let wire_results = answer.item.unwrap_or_default().results;
         if let Some(result) = wire_results.iter().find(|result| result.status() == v1::Status::Unavailable) {
+            if let Some(active) = &mut self.active {
+                active.is_failing = true;
+            }
             let timeout = self.connector.progress.limit;
             if let Some(at) = self.window.next_retry(answer.id, Instant::now(), timeout) {
                 self.resend(answer.id, at);
@@ -220,6 +229,7 @@ impl<T> Scores<T> {
             }
         } else {
             self.connector.record_answer();
+            self.reset_silence();
         }
 
         if let Some(Unanswered { item, token, .. }) = self.window.remove(answer.id) {
@@ -287,40 +297,39 @@ impl<T> Scores<T> {
 
     /// Schedules a retry of an item, unless it is answered.
     fn resend(&mut self, number: u64, at: Instant) {
-        self.reset_silence();
         self.resent += u64::from(self.window.resend(number, at));
     }
 
     fn reset_silence(&mut self) {
         if let Some(active) = &mut self.active {
-            active.last_reply = Instant::now();
+            active.last_answer = Instant::now();
+            active.is_failing = false;
         }
     }
 
-    /// Looks for a ready replica if the gateway has been silent.
+    /// Asks the gateway why items wait. Leaves it if it cannot score and another one can.
     async fn check_replicas(&mut self) -> Result<(), Error> {
-        let Some(active) = self.active.as_ref().filter(|active| active.last_reply.elapsed() >= REPLICA_CHECK_INTERVAL)
-        else {
-            return Ok(());
-        };
-        let gateway = &active.gateway.connection;
-        let silence = active.last_reply.elapsed();
-
-        if self.connector.is_ready(gateway).await {
-            self.connector.progress.reset();
-            // warn once for each silence
-            if gateway.has_key()
-                && (SILENCE_BEFORE_WARNING..SILENCE_BEFORE_WARNING + REPLICA_CHECK_INTERVAL).contains(&silence)
-            {
-                let endpoint = &gateway.name;
-                let silence = silence.as_secs();
-                tracing::warn!(
-                    endpoint,
-                    "no answer for {silence} s: replicas are busy, or the key has reached a limit"
-                );
+        let Some(active) = self.active.as_mut().filter(|active| active.needs_probe()) else { return Ok(()) };
+        let probe = GatewayProbe::of(&active.gateway.connection, self.connector.terms()).await;
+        active.record_probe(probe.wait.as_ref());
+        if probe.can_score {
+            // a ready replica is no progress if the gateway answers that it is unavailable
+            if !std::mem::take(&mut active.is_failing) {
+                self.connector.progress.reset();
             }
+            return Ok(());
+        }
+
+        let reason = probe.wait.unwrap_or_default().message;
+        let has_other = self.connector.select_scoring_gateway().await;
+        // probes that outlast the interval must leave time for replies
+        active.replica_checks.reset();
+        if has_other {
+            tracing::warn!(endpoint = active.gateway.connection.name, "{reason}; changing to a gateway that can score");
+            self.active = None;
+            self.resent += self.window.resend_all(Instant::now());
         } else if self.connector.progress.expires_within(Duration::ZERO) {
-            return Err(self.connector.no_replica(String::new()));
+            return Err(self.connector.no_replica(reason));
         }
         Ok(())
     }
@@ -368,6 +377,37 @@ impl ActiveGateway {
         let mut replica_checks = interval(REPLICA_CHECK_INTERVAL);
         replica_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-        Self { gateway, unsent_options: Some(options), is_open: true, replica_checks, last_reply: Instant::now() }
+        let now = Instant::now();
+        Self {
+            gateway,
+            unsent_options: Some(options),
+            is_open: true,
+            replica_checks,
+            last_answer: now,
+            last_probe: now,
+            is_failing: false,
+            connected_at: now,
+            logged_reason: None,
+        }
+    }
+
+    /// Returns true if the gateway is silent, and now and then otherwise: a key's rate lets answers trickle in.
+    fn needs_probe(&self) -> bool {
+        self.last_answer.elapsed() >= REPLICA_CHECK_INTERVAL || self.last_probe.elapsed() >= WAIT_BEFORE_WARNING
+    }
+
+    /// Logs the reason for a long wait, once.
+    fn record_probe(&mut self, wait: Option<&v1::Wait>) {
+        self.last_probe = Instant::now();
+        let Some(wait) = wait else {
+            self.logged_reason = None;
+            return;
+        };
+
+        let since = if wait.reason() == WaitReason::KeyRate { self.connected_at } else { self.last_answer };
+        if since.elapsed() >= WAIT_BEFORE_WARNING && self.logged_reason != Some(wait.reason()) {
+            self.logged_reason = Some(wait.reason());
+            tracing::warn!(endpoint = self.gateway.connection.name, "waiting: {}", wait.message);
+        }
     }
 }

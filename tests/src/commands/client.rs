@@ -184,27 +184,39 @@ fn the_next_endpoint_takes_over() {
     let fake = FakeGateway::start(Behaviour::default());
     let endpoints = format!("{address},http://{}", fake.address);
 
-    let call = assay(&["score", "--endpoint", &endpoints], numbered_lines(20).as_bytes());
-    check_numbers(&call, 20);
-    assert!(call.stderr.contains("trying again"), "{}", call.stderr);
+    // each run begins with a random endpoint
+    let begins_with_the_dead = |_| {
+        let call = assay(&["score", "--endpoint", &endpoints], numbered_lines(20).as_bytes());
+        check_numbers(&call, 20);
+        call.stderr.contains("trying again")
+    };
+    assert!((0..40).any(begins_with_the_dead) && !(0..40).all(begins_with_the_dead));
+}
+
+#[test]
+fn a_gateway_without_replicas_is_left_for_one_that_scores() {
+    let cut_off = FakeGateway::start(Behaviour { silent: true, ready_replicas: 0, ..Behaviour::default() });
+    let healthy = FakeGateway::start(Behaviour::default());
+    while cut_off.recorded().streams.is_empty() {
+        check_numbers(&score(&[&cut_off, &healthy], &["--retry-for", "15s"], &numbered_lines(20)), 20);
+    }
 }
 
 #[test]
 fn a_gateway_that_dies_is_replaced_by_the_next() {
     let slow = || Behaviour { delay: Duration::from_millis(5), ..Behaviour::default() };
-    let first = FakeGateway::start(slow());
-    let second = FakeGateway::start(slow());
-    let endpoints = format!("{},{}", first.address, second.address);
+    let mut fakes = vec![FakeGateway::start(slow()), FakeGateway::start(slow())];
+    let endpoints = format!("{},{}", fakes[0].address, fakes[1].address);
 
     let call = std::thread::scope(|scope| {
         let call = scope.spawn(|| assay(&["score", "--endpoint", &endpoints], numbered_lines(200).as_bytes()));
-        wait_until("50 answers", WAIT_TIMEOUT, || first.recorded().responses >= 50);
-        drop(first);
+        wait_until("50 answers", WAIT_TIMEOUT, || fakes.iter().any(|fake| fake.recorded().responses >= 50));
+        fakes.retain(|fake| fake.recorded().responses == 0);
         call.join().unwrap()
     });
 
     check_numbers(&call, 200);
-    assert!(second.recorded().responses < 200);
+    assert!(fakes[0].recorded().responses < 200);
 }
 
 #[test]

@@ -79,27 +79,25 @@ fn unanswered_items_are_resent_when_a_stream_breaks() {
 #[test]
 fn a_gateway_that_goes_away_is_replaced() {
     let slow = || Behaviour { delay: Duration::from_millis(5), ..Behaviour::default() };
-    let first = FakeGateway::start(slow());
-    let second = FakeGateway::start(slow());
-    let endpoints = endpoints(&[&first, &second]);
+    let mut fakes = vec![FakeGateway::start(slow()), FakeGateway::start(slow())];
+    let endpoints = endpoints(&[&fakes[0], &fakes[1]]);
 
     let seen = run(async {
         let mut scores = Client::connect(endpoints, Options::default()).await.unwrap().score(numbered_items(200));
         let mut seen = 0;
-        let mut first = Some(first);
         while let Some(answer) = scores.next().await {
             check_answers(vec![answer.unwrap()]);
             seen += 1;
             if seen == 50 {
-                first = None;
+                fakes.retain(|fake| fake.recorded().responses == 0);
             }
         }
-        assert!(first.is_none());
+        assert_eq!(fakes.len(), 1);
         seen
     });
 
     assert_eq!(seen, 200);
-    assert!(second.recorded().responses >= 100);
+    assert!(fakes[0].recorded().responses >= 100);
 }
 
 #[test]

@@ -39,6 +39,40 @@ tests:
       - {eval_time: 1h, alertname: AssayScoresDrift}
       - {eval_time: 1h, alertname: AssayHasFewDescriptors}
       - {eval_time: 1h, alertname: AssayEtcdHasNoLeader}
+  - name: faults that a redundant cluster hides from its clients, and then the loss of all replicas
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_replicas{namespace="lab",instance="a",model="m",state="ready"}', values: "2x30 0x10"}
+      - {series: 'assay_gateway_replicas{namespace="lab",instance="b",model="m",state="ready"}', values: "2x10 0x30"}
+      - {series: 'assay_gateway_replicas{namespace="lab",instance="a",model="m",state="lost"}', values: "0x10 1x30"}
+      - {series: 'assay_gateway_slow_replicas{namespace="lab",instance="a",model="m"}', values: "0x3 1 0x5 1x30"}
+      - {series: 'assay_gateway_duplicate_workers{namespace="lab",instance="a"}', values: "0x10 2x30"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: AssayGatewayIsCutOff}
+      - eval_time: 25m
+        alertname: AssayGatewayIsCutOff
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, model: m, instance: b}
+            exp_annotations: {summary: Gateway b reaches no replica of m while others do, runbook: docs/runbook.md#assaygatewayiscutoff}
+      - {eval_time: 10m, alertname: AssayReplicaIsLost}
+      - eval_time: 25m
+        alertname: AssayReplicaIsLost
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, model: m}
+            exp_annotations: {summary: A replica of m is lost, runbook: docs/runbook.md#assayreplicaislost}
+      - {eval_time: 10m, alertname: AssayReplicaIsSlow}
+      - eval_time: 25m
+        alertname: AssayReplicaIsSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, model: m}
+            exp_annotations: {summary: A replica of m is much slower than the others, runbook: docs/runbook.md#assayreplicaisslow}
+      - {eval_time: 10m, alertname: AssayReplicaNameIsTaken}
+      - eval_time: 25m
+        alertname: AssayReplicaNameIsTaken
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab}
+            exp_annotations: {summary: Workers are idle because others have their replica name, runbook: docs/runbook.md#assayreplicanameistaken}
+      - {eval_time: 40m, alertname: AssayGatewayIsCutOff}
   - name: a version is loaded on purpose, and one replica cannot load it
     interval: 1m
     input_series:

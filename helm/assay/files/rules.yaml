@@ -38,6 +38,36 @@ groups:
         annotations:
           summary: No replica of {{ $labels.model }} takes work
           runbook: docs/runbook.md#assayhasnoreplica
+      - alert: AssayGatewayIsCutOff
+        expr: >-
+          max by (namespace, model, instance) (assay_gateway_replicas{state="ready"}) == 0
+          and on (namespace, model) assay_gateway_replicas{state="ready"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Gateway {{ $labels.instance }} reaches no replica of {{ $labels.model }} while others do
+          runbook: docs/runbook.md#assaygatewayiscutoff
+      - alert: AssayReplicaIsLost
+        expr: max by (namespace, model) (assay_gateway_replicas{state="lost"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A replica of {{ $labels.model }} is lost
+          runbook: docs/runbook.md#assayreplicaislost
+      - alert: AssayReplicaIsSlow
+        expr: max by (namespace, model) (avg_over_time(assay_gateway_slow_replicas[5m])) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A replica of {{ $labels.model }} is much slower than the others
+          runbook: docs/runbook.md#assayreplicaisslow
+      - alert: AssayReplicaNameIsTaken
+        expr: max by (namespace) (assay_gateway_duplicate_workers) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Workers are idle because others have their replica name
+          runbook: docs/runbook.md#assayreplicanameistaken
       - alert: AssayConversationsFail
         expr: assay:failed:ratio5m > 0.01
         for: 5m

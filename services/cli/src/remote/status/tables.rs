@@ -55,7 +55,7 @@ fn replicas_table(status: &GetStatusResponse) -> Option<Table> {
             replica.epoch.to_string(),
             ranks(replica),
             replica.address.clone(),
-            if replica.tokens_per_second == 0 { "-".to_owned() } else { replica.tokens_per_second.to_string() },
+            if replica.tokens_per_second == 0 { String::new() } else { replica.tokens_per_second.to_string() },
             remarks(replica),
         ]);
     }

@@ -13,7 +13,7 @@ skywork           3  0123456789ab      1        2    40    12000   800      1234
 
 REPLICA  MODEL    STATE  EPOCH  RANKS                     ADDRESS         TOKENS/S  REASON
 r0       skywork  ready      7  2/2 serving               10.0.0.1:50061      1300  9 times slower than others
-r1       skywork  lost       7  2/4 (1 ready, 2 loading)  10.0.0.1:50061         -  connection refused
+r1       skywork  lost       7  2/4 (1 ready, 2 loading)  10.0.0.1:50061            connection refused
 
 MODEL    TENANT  WAITING  OLDEST
 skywork  team-a    12000   2.2 s

@@ -226,7 +226,7 @@ async fn an_expired_lease_does_not_close_the_link() {
     fakes[0].deregister().await;
     cluster.until(|replicas, _| replicas[0].ranks.is_empty()).await;
     fakes[0].disconnect();
-    cluster.until(|replicas, ready| replicas.is_empty() && ready == 0).await;
+    cluster.until(|replicas, ready| replicas[0].state() == ReplicaState::Lost && ready == 0).await;
     sleep(Duration::from_millis(100)).await;
     assert_eq!(fakes[0].attached(), 1);
 

@@ -1,7 +1,7 @@
 # Everything a person runs. `make` alone lists it; scripts/ holds what takes more than a line.
 
-SHELL := bash
-.SHELLFLAGS := -euo pipefail -c
+# not .SHELLFLAGS, which the make 3.81 of macOS ignores
+SHELL := /usr/bin/env bash -euo pipefail
 .DEFAULT_GOAL := help
 
 # a small Gemma-2, trained with generated word problems: docs/guide/train.md

@@ -11,9 +11,9 @@ server=$!
 trap 'kill "$server" 2>/dev/null; wait "$server" 2>/dev/null || true; rm -f "$log"' EXIT
 
 endpoint=
-for _ in $(seq 1 600); do
+for _ in {1..600}; do
     # the port is chosen by the system and read from the log
-    endpoint=$(sed -n 's/.*the gateway serves.*address="\?\([0-9.:]*\)"\?.*/\1/p' "$log" | head -1)
+    endpoint=$(sed -En 's/.*the gateway serves.*address="?([0-9.:]*).*/\1/p' "$log" | head -n 1)
     [ -z "$endpoint" ] || break
     kill -0 "$server" 2>/dev/null || { cat "$log" >&2; exit 1; }
     sleep 0.1

@@ -42,15 +42,15 @@ has() { # program, or python3:MODULE
 }
 
 install() { # packages...
-    local as_root=()
+    local as_root=env
     if command -v apt-get >/dev/null; then
         if [ "$(id -u)" -ne 0 ]; then
             command -v sudo >/dev/null || return 1
-            as_root=(sudo)
+            as_root=sudo
         fi
         echo "installing with apt-get: $*" >&2
-        "${as_root[@]}" apt-get update -qq >&2 || true # an outdated list may be sufficient
-        "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >&2
+        $as_root apt-get update -qq >&2 || true # an outdated list may be sufficient
+        $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >&2
     elif command -v brew >/dev/null; then
         echo "installing with brew: $*" >&2
         brew install --quiet "$@" >&2

@@ -13,7 +13,7 @@ export PATH=$folder/bin:$PATH RUFF_CACHE_DIR=$folder/ruff MYPY_CACHE_DIR=$folder
 pip install --quiet --disable-pip-version-check 'ruff==0.17.*' 'mypy==2.5.*' pytest httpx2
 exec 9>&-
 
-git grep -lzE '^#!.*\b(bash|sh)$' | xargs -0 shellcheck
+git grep -lzE '^#!.*[ /](bash|sh)$' | xargs -0 shellcheck
 # the files of recipes are parts of scripts, whose names are defined when they are put together
 ruff check --quiet --isolated --select E9,F --exclude clients --per-file-ignores 'services/cli/src/research/recipe/*:F821'
 mypy --strict --ignore-missing-imports tests/kube tests/benches/judges tests/benches/score

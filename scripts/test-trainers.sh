@@ -15,7 +15,8 @@ runs=${RUNS:-$installed/runs}
 
 # Installs an environment, unless its variable names an interpreter, and prints the interpreter.
 interpreter() { # environment
-    local variable=${1^^}_PYTHON folder=$installed/$1
+    local variable folder=$installed/$1
+    variable=$(tr '[:lower:]' '[:upper:]' <<<"$1")_PYTHON
     if [ -n "${!variable:-}" ]; then
         echo "${!variable}"
         return

@@ -20,6 +20,7 @@ test  | etcdctl  | etcd-client       | etcd
 test  | python3  | python3           | python
 lint  | python3:ensurepip | python3-venv | python
 lint  | shellcheck | shellcheck      | shellcheck
+lint  | npm      | npm               | node
 compare | python3:ensurepip | python3-venv | -
 compare | python3:pip       | python3-pip  | -
 page  | chromium | chromium          | -

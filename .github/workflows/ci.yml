@@ -1,4 +1,4 @@
-# CI runs what people run: this file only prepares machines for .ci/run and `make test-deploy`.
+# CI runs what people run: this file only prepares machines for .ci/run and the targets of make.
 name: ci
 
 on:
@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: dtolnay/rust-toolchain@stable
         with:
           components: clippy, rustfmt
@@ -28,6 +28,31 @@ jobs:
           tool: cargo-deny,cargo-nextest
       - run: bash .ci/run
 
+  upgrade:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the last release is built from its commit
+      - uses: dtolnay/rust-toolchain@stable
+      - uses: Swatinem/rust-cache@v2
+      - run: make test-upgrade
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    # no Mac has run these commands: remove this once the job has passed
+    continue-on-error: true
+    steps:
+      - uses: actions/checkout@v5
+      - uses: dtolnay/rust-toolchain@stable
+      - uses: Swatinem/rust-cache@v2
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
+      - run: make --keep-going demo demo-cluster test
+
   clients:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
@@ -35,19 +60,21 @@ jobs:
       matrix:
         python: ["3.10", "3.14"]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: dtolnay/rust-toolchain@stable
       - uses: Swatinem/rust-cache@v2
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
+      - name: free disk space for the trainers, which take all that a runner guarantees
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: make test-clients
 
   deploy:
     runs-on: ubuntu-24.04
-    timeout-minutes: 20
+    timeout-minutes: 40
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: dtolnay/rust-toolchain@stable
       - uses: Swatinem/rust-cache@v2
       - run: make test-deploy

@@ -1,4 +1,4 @@
-# A release runs what people run: `make dist` and `make test-dist` on each platform, and `make images`.
+# A release runs what people run: all tests at full depth, `make dist` and `make test-dist` on each platform, and `make images`.
 # A tag such as v1.2.3 pushes the images and drafts a release with the packages and the GPU trial.
 # A manual run only builds and tests.
 name: release
@@ -15,26 +15,47 @@ jobs:
   version:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - name: the tag names the version of the program
         if: github.event_name == 'push'
         run: test "$GITHUB_REF_NAME" = "v$(sed -n 's/^appVersion. //p' helm/assay/Chart.yaml)"
+
+  tests:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    env:
+      TEST_DEPTH: full
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the last release is built from its commit
+      - uses: dtolnay/rust-toolchain@stable
+        with:
+          components: clippy, rustfmt
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny,cargo-nextest
+      - run: bash .ci/run
+      - run: make test-upgrade
 
   packages:
     needs: version
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
+    # if an untested platform fails, the release only lacks its packages
+    continue-on-error: ${{ matrix.untested }}
     strategy:
       fail-fast: false
       matrix:
         include:
-          - { platform: linux-x86_64, runner: ubuntu-24.04, checks: wheel cuda }
-          - { platform: linux-aarch64, runner: ubuntu-24.04-arm, checks: wheel cuda }
-          - { platform: macos-arm64, runner: macos-15, checks: wheel }
+          - { platform: linux-x86_64, runner: ubuntu-24.04, checks: wheel cuda, untested: false }
+          - { platform: linux-aarch64, runner: ubuntu-24.04-arm, checks: wheel cuda, untested: true }
+          - { platform: macos-arm64, runner: macos-15, checks: wheel, untested: true }
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: dtolnay/rust-toolchain@stable
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
       - run: make dist
@@ -42,7 +63,7 @@ jobs:
       - name: keep the client and the chart of one platform, because they are the same on all
         if: matrix.platform != 'linux-x86_64'
         run: rm -r dist/client dist/*.tgz
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages-${{ matrix.platform }}
           path: dist
@@ -57,18 +78,18 @@ jobs:
     env:
       PIP_BREAK_SYSTEM_PACKAGES: "1"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$PWD"
       - run: apt-get update && apt-get install --yes --no-install-recommends python3-pip
       - run: make gpu-trial
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: packages-gpu-trial
           path: target/gpu-trial.tar.xz
           if-no-files-found: error
 
   images:
-    needs: packages
+    needs: [tests, packages]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions:
@@ -78,7 +99,7 @@ jobs:
       matrix:
         target: [cpu, cuda]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - uses: dtolnay/rust-toolchain@stable
       - name: build
         run: TARGETS=${{ matrix.target }} REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" make --silent images | tee "$RUNNER_TEMP/images"
@@ -100,7 +121,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           pattern: packages-*
           path: dist

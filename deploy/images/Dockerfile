@@ -60,7 +60,8 @@ USER 65532:65532
 ENTRYPOINT ["assay"]
 
 FROM base AS cuda
-ENV LD_LIBRARY_PATH=/usr/local/lib/cuda NVIDIA_DRIVER_CAPABILITIES=compute,utility
+# GKE mounts the driver in the second folder, and does not add it to the loader's cache
+ENV LD_LIBRARY_PATH=/usr/local/lib/cuda:/usr/local/nvidia/lib64 NVIDIA_DRIVER_CAPABILITIES=compute,utility
 COPY --from=cuda-libraries /libraries /usr/local/lib/cuda
 COPY --from=cuda-program /programs/assay-cuda /usr/local/bin/assay
 

@@ -1,6 +1,7 @@
 """Tests the images' contents and, with COMPILE=1, that the shipped Dockerfile compiles both programs."""
 import json
 import os
+import re
 import shutil
 import subprocess
 import tomllib
@@ -70,3 +71,8 @@ def test_the_image_for_gpus_has_all_but_the_driver(for_gpus):
     assert "nvidia_nccl" in run(for_gpus, "/usr/local/lib/cuda/licenses", program="ls").stdout
     without = run(for_gpus, "score", "--model", "/model", "--input", "/card.jsonl", "--device", "cuda")
     assert without.returncode == 2 and "libcuda.so" in without.stderr, without
+
+
+def test_the_loader_searches_the_driver_of_gke_after_the_libraries_of_the_image() -> None:
+    [path] = re.findall(r"^ENV LD_LIBRARY_PATH=(\S+)", (ROOT / "deploy/images/Dockerfile").read_text(), re.MULTILINE)
+    assert path.split(":") == ["/usr/local/lib/cuda", "/usr/local/nvidia/lib64"]

@@ -38,7 +38,7 @@ shards:
   device: cpu
   # The GPUs of a pod, with device: cuda.
   gpu:
-    # The name of the GPU resource on the nodes.
+    # The name of the GPU resource on the nodes. Without `queue` and podSpec.tolerations, pods tolerate its taint.
     resource: nvidia.com/gpu
     # A ResourceClaimTemplate for a pod's GPUs, used instead of the resource (Kubernetes 1.34 or newer).
     claimTemplate: ""
@@ -63,7 +63,9 @@ shards:
   # Additional volumes of the pod, and where to mount them in the container.
   volumes: []
   volumeMounts: []
-  # Resource requests and limits, without GPUs.
+  # Resource requests and limits, without GPUs. With device: cuda and no `queue`, those that you do not name are
+  # requested: 1 CPU and 4Gi of memory for each GPU, and without a `volume`, ephemeral-storage for the download. That is
+  # 4Gi plus 2Gi for each billion parameters in the model's name (58Gi for 27B), or 20Gi if the name has no size.
   resources: {}
   # Fields that override the pod's spec: nodeSelector, tolerations, affinity, priorityClassName, runtimeClassName ...
   podSpec: {}

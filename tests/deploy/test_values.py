@@ -17,6 +17,7 @@ PARENT = [{"name": "edge"}]
 SETTINGS = "template: metadata annotations assay.dev/settings"
 KEY = {"weights.env": [{"name": "ASSAY_API_KEY", "value": "k"}]}
 CACHE = {"shards.volume": {"persistentVolumeClaim": {"claimName": "c"}}}
+DISK = "shards: resources requests ephemeral-storage"
 
 TABLE = [
     # images
@@ -57,6 +58,20 @@ TABLE = [
     ({**GPU, "shards.rdma": "rdma/ib"}, "shards: resources limits rdma/ib", 1),
     ({**GPU, "shards.rdma": "rdma/ib"}, "shards: securityContext capabilities add", ["IPC_LOCK"]),
     ({**GPU, "shards.sharedMemory": "9Gi"}, "shards.pod: volumes 1 emptyDir", {"medium": "Memory", "sizeLimit": "9Gi"}),
+    # the defaults for GPUs
+    ({**GPU, **TWO}, "shards: resources requests", {"cpu": "2", "memory": "8Gi", "ephemeral-storage": "20Gi"}),
+    ({**GPU, "shards.model": "Skywork/Skywork-Reward-Gemma-2-27B-v0.2"}, DISK, "58Gi"),
+    ({**GPU, "shards.model": "Skywork/Skywork-Reward-V2-Qwen3-0.6B"}, DISK, "6Gi"),
+    ({**GPU, "shards.model": "lab-70b/16bit_llama_3b_rm"}, DISK, "10Gi"),
+    ({**GPU, **CACHE}, DISK, None),
+    ({**GPU, **FOLDER}, DISK, None),
+    ({**GPU, "shards.resources": {"requests": {"ephemeral-storage": "0"}}}, DISK, "0"),
+    ({**GPU, **CACHE, "shards.resources": {"limits": {"memory": "2Gi"}}}, "shards: resources requests", {"cpu": "1"}),
+    ({**GPU, "shards.queue": "q"}, "shards: resources requests", None),
+    ({}, "shards: resources requests", None),
+    (GPU, "shards.pod: tolerations", [{"key": "nvidia.com/gpu", "operator": "Exists", "effect": "NoSchedule"}]),
+    ({**GPU, "shards.podSpec": {"tolerations": [{"key": "a"}]}}, "shards.pod: tolerations", [{"key": "a"}]),
+    ({}, "shards.pod: tolerations", None),
     # shards
     ({"shards.config": "threads = 3"}, f"shards.{SETTINGS}", "threads = 3"),
     ({"shards.gatewayConfig": "max_length = 9"}, f"gateway.{SETTINGS}", 'model = "owner/name"\nmax_length = 9'),

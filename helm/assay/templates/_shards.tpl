@@ -13,6 +13,10 @@ spec: {{- include "assay.over" (dict "spec" (include "assay.shards.spec" .) "pod
 {{- $onGpus := eq .model.device "cuda" -}}
 {{ include "assay.pod" .root }}
 terminationGracePeriodSeconds: {{ .model.terminationGracePeriodSeconds }}
+{{- if include "assay.shards.hasGpuDefaults" .model }}
+tolerations:
+  - {key: {{ .model.gpu.resource | quote }}, operator: Exists, effect: NoSchedule}
+{{- end }}
 containers:
   - name: shard
     image: {{ include "assay.image" (dict "root" .root "key" .model.device) }}
@@ -82,7 +86,7 @@ volumes:
 {{- end }}
 {{- end }}
 
-{{/* The resources from the values, plus the GPUs and the RDMA device of a pod. */}}
+{{/* The resources from the values, plus the GPUs, the RDMA device and the default requests of a pod. */}}
 {{- define "assay.shards.resources" -}}
 {{- $devices := dict -}}
 {{- $claims := dict -}}
@@ -92,8 +96,35 @@ volumes:
 {{- else if eq .device "cuda" }}{{ $_ := set $devices .gpu.resource (div .tensorParallel .nodes) }}
 {{- end }}
 {{- if $devices }}{{ $_ := set $claims "limits" $devices }}{{ end }}
+{{- if include "assay.shards.hasGpuDefaults" . }}
+{{- with fromYaml (include "assay.shards.defaultRequests" .) }}{{ $_ := set $claims "requests" . }}{{ end }}
+{{- end }}
 {{- mustMergeOverwrite (deepCopy .resources) $claims | toYaml }}
 {{- end }}
+{{- end }}
+
+{{/* Not empty if a model gets default requests and a toleration. Kueue admits no pod that requests a resource without
+a quota, and adds the tolerations itself. */}}
+{{- define "assay.shards.hasGpuDefaults" -}}
+{{- if and (eq .device "cuda") (not .queue) }}true{{ end }}
+{{- end }}
+
+{{/* The requests of a model on GPUs, for the resources that its values do not name. A limit alone is a request too. */}}
+{{- define "assay.shards.defaultRequests" -}}
+{{- $gpus := div .tensorParallel .nodes }}
+{{- $requests := dict "cpu" (toString $gpus) "memory" (printf "%dGi" (mul 4 $gpus)) }}
+{{- if not .volume }}{{ $_ := set $requests "ephemeral-storage" (include "assay.shards.downloadSize" .model) }}{{ end }}
+{{- range keys (.resources.requests | default dict) (.resources.limits | default dict) }}
+{{- $_ := unset $requests . }}
+{{- end }}
+{{- toYaml $requests }}
+{{- end }}
+
+{{/* Estimates the disk for owner/name from the billions of parameters in the name, or for 8 billion, at 16 bits each.
+Helm cannot ask the hub, and the size of the 27B for all would keep small models off the nodes that they fit. */}}
+{{- define "assay.shards.downloadSize" -}}
+{{- $billions := base . | lower | regexFind `[0-9]+(\.[0-9]+)?b(\b|_)` | trimAll "b_" | default "8" }}
+{{- add 4 (mulf 2 $billions | ceil) }}Gi
 {{- end }}
 
 {{/* The label selector for the pods of one replica: (dict "model" MODEL "copy" NUMBER). */}}

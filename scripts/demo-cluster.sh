@@ -2,7 +2,7 @@
 # Start etcd, a gateway and two replicas with a process for each rank. Score a file twice, kill a shard during the second
 # run, and compare the scores.
 #
-#     scripts/demo-cluster.sh BINARY MODEL [INPUT] [DEVICE]
+#     scripts/demo-cluster.sh BINARY MODEL [INPUT] [DEVICE] [FLAGS OF ASSAY SCORE]
 #
 # INPUT is by default a file of generated word problems. DEVICE is as for `assay up --device`.
 set -euo pipefail
@@ -59,7 +59,7 @@ start_shards() {
 
 start_scoring() { # name of the output
     : >"$folder/$1.jsonl"
-    "$binary" score --endpoint "$gateway" --input "$input" >"$folder/$1.jsonl" &
+    "$binary" score --endpoint "$gateway" "${score_flags[@]}" >"$folder/$1.jsonl" &
     scoring=$!
 }
 
@@ -79,6 +79,7 @@ if [ -z "$input" ]; then
     input=$folder/word-problems.jsonl
     python3 demo/problems.py unseen 600 1 >"$input"
 fi
+score_flags=(--input "$input" "${@:5}")
 ranks=$(choose_ranks)
 etcd=http://$(free_address)
 gateway=$(free_address)
@@ -99,7 +100,7 @@ start_scoring undisturbed
 wait_for_scoring
 total_rows=$(rows undisturbed)
 head -n 3 "$folder/undisturbed.jsonl"
-grep -qE '"status":\[[^]]*"ok"' "$folder/undisturbed.jsonl" || fail "no row of $input has a score"
+grep -qE '"status":\[[^]]*"(ok|truncated)"' "$folder/undisturbed.jsonl" || fail "no row of $input has a score"
 
 step "Score it again, and kill a shard in the middle"
 start_scoring disturbed
@@ -120,3 +121,4 @@ step "Compare the two runs"
 diff "$folder/undisturbed.jsonl" "$folder/disturbed.jsonl" | head -n 10 || fail "the runs differ"
 echo "All $total_rows rows arrived, and every score has the same bits."
 if unscored=$(grep -c '"errors":' "$folder/disturbed.jsonl"); then echo "In both runs, $unscored of them lack a score."; fi
+if grep -q '"too_long"' "$folder/disturbed.jsonl"; then echo 'FLAGS="--truncate left" scores those that are too long.'; fi

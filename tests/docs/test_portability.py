@@ -44,3 +44,14 @@ def test_the_demo_scores_with_a_posix_sed(tmp_path: Path) -> None:
 
     right, wrong = json.loads(output.splitlines()[-1])["scores"]
     assert right > wrong
+
+
+def test_the_cluster_demo_truncates_with_the_flags_of_the_user(tmp_path: Path) -> None:
+    rows = tmp_path / "long rows.jsonl"
+    rows.write_text(json.dumps({"prompt": "What is 12 - 4? " * 20, "response": "It is 8."}) + "\n")
+
+    command = ["scripts/demo-cluster.sh", os.environ["ASSAY_BINARY"], "demo/word-problems", str(rows), ""]
+    output = subprocess.check_output([*command, "--max-length", "32", "--truncate", "left"], cwd=ROOT, text=True)
+
+    assert '"tokens":[32],"status":["truncated"]' in output
+    assert output.endswith("every score has the same bits.\n")

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Build the packages of the Python client, and run its tests.
 #
-#     scripts/test-python.sh [sdks] [trl]     also with clients of other servers; with TRL and torch (6 GB)
+#     scripts/test-python.sh                  the tests that need only the command
+#     scripts/test-python.sh [sdks] [trl]     also with the hub and clients of other servers; with TRL and torch (6 GB)
 #
 # Tools and packages are installed in target/python/. PYTHON is the interpreter, python3 by default. ASSAY_BINARY is the
 # command that the client is tested against.
@@ -18,10 +19,14 @@ scripts/lock.sh
 export PATH=$folder/bin:$PATH PIP_DISABLE_PIP_VERSION_CHECK=1
 cd clients/python
 pip install --quiet --upgrade "pip>=25.1" # the first version with dependency groups
-$stage "tools of $("$python" -V)" pip install --quiet --group dev "${@/#/--group=}"
+$stage "tools of $("$python" -V)" pip install --quiet --no-compile --group dev "${@/#/--group=}"
 rm -rf "$folder/dist"
 $stage "sdist and wheel" python -m build --outdir "$folder/dist" . >"$folder/build.log" 2>&1 || { cat "$folder/build.log"; exit 1; }
 pip install --quiet --force-reinstall "$folder"/dist/*.whl
 (cd / && python -c 'import assay_reward.trl as it, pathlib; assert pathlib.Path(it.__file__).with_name("py.typed").exists()')
-$stage "python tests" pytest
-[ -z "${ASSAY_BINARY:-}" ] || $stage "TRL as in the guide" pytest ../../tests/docs -k trl
+if [ $# -eq 0 ]; then
+    $stage "python tests" pytest --quiet --ignore tests/test_cross_encoder.py --ignore tests/test_sdks.py --ignore tests/test_trl.py
+else
+    $stage "python tests" pytest
+fi
+if [[ -n ${ASSAY_BINARY:-} && $* == *trl* ]]; then $stage "TRL as in the guide" pytest ../../tests/docs -k trl; fi

@@ -50,4 +50,5 @@ fi
 if cargo nextest --version &>/dev/null; then with_nextest "$@"; else with_cargo "$@"; fi
 if [ "$suite" = cluster ] && [ $# -eq 0 ]; then
     $stage "the manual" scripts/docs.sh test "$ASSAY_TESTED"
+    ASSAY_BINARY=$ASSAY_TESTED $stage "the Python client" scripts/test-python.sh
 fi

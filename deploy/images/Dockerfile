@@ -53,7 +53,7 @@ FROM ${RUNTIME_IMAGE} AS base
 RUN [ -e /etc/ssl/certs/ca-certificates.crt ] || { apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
 COPY target/images/sbom.json /usr/share/sbom/assay.cdx.json
-COPY LICENSE NOTICE /usr/share/doc/assay/
+COPY LICENSE LICENSE-THIRD-PARTY NOTICE /usr/share/doc/assay/
 # the only folder that is written to: the GPU driver's cache, and models of the hub without another cache folder
 ENV HOME=/tmp
 USER 65532:65532

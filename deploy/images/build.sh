@@ -8,6 +8,7 @@ version=$(sed -n 's/^appVersion: //p' helm/assay/Chart.yaml)
 revision=$(git describe --always --dirty --exclude '*' 2>/dev/null || echo unknown)
 mkdir -p target/images
 deploy/images/sbom.py >target/images/sbom.json
+deploy/licenses.py
 for target in ${TARGETS:-cpu cuda}; do
     licenses=Apache-2.0 name=assay
     if [ "$target" = cuda ]; then licenses="Apache-2.0 AND LicenseRef-NVIDIA-EULA AND BSD-3-Clause" name=assay-cuda; fi

@@ -26,6 +26,7 @@ fi
 export PATH=$tools/bin:$PATH PIP_DISABLE_PIP_VERSION_CHECK=1
 pip install --quiet "pip>=25.1" # the first version with dependency groups
 $stage tools pip install --quiet --no-compile --group dist
+$stage "licenses of the crates" deploy/licenses.py
 
 # dist/ is replaced only by a complete set
 packages=$(mktemp -d)
@@ -41,7 +42,7 @@ archive=assay-$version-$platform
 python -m zipfile --extract "$packages"/dist/*.whl "$packages/wheel"
 mkdir "$packages/$archive"
 install -m 755 "$packages"/wheel/*.data/scripts/assay "$packages/$archive"
-cp LICENSE NOTICE "$packages/$archive"
+cp LICENSE LICENSE-THIRD-PARTY NOTICE "$packages/$archive"
 export COPYFILE_DISABLE=1 # macOS would add files with extended attributes
 tar -czf "$packages/dist/$archive.tar.gz" -C "$packages" "$archive"
 

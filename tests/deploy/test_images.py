@@ -26,6 +26,7 @@ def test_the_image_has_labels_and_an_sbom_and_runs_as_non_root(images):
     assert {"assay", "pulp", "tonic"} <= {part["name"] for part in parts}
     assert {(part["name"], part["version"]) for part in parts} <= locked
     assert all(part["licenses"] for part in parts)
+    assert "Tokio Contributors" in run(f"assay:{VERSION}", "/usr/share/doc/assay/LICENSE-THIRD-PARTY", program="cat").stdout
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,8 @@ folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 mkdir -p "$folder/gpu-trial/golden"
 strip -o "$folder/gpu-trial/gpu" "$binary"
-cp tests/gpu/*.py "$folder/gpu-trial/"
+deploy/licenses.py
+cp tests/gpu/*.py LICENSE LICENSE-THIRD-PARTY NOTICE "$folder/gpu-trial/"
 for checkpoint in tests/golden/*/; do
     cp -r "$checkpoint" "$folder/gpu-trial/golden/"
 done

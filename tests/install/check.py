@@ -113,6 +113,20 @@ def check_glibc(environment: Environment) -> None:
     print(f"glibc: {needed[0]}.{needed[1]}")
 
 
+def check_licenses(environment: Environment) -> None:
+    """Checks that the wheel and the archive have a license for each crate of others that the command links."""
+    [installed] = environment.prefix.glob("lib/*/site-packages/assay_reward-*/licenses/LICENSE-THIRD-PARTY")
+    text = installed.read_text(encoding="utf-8")
+    tree = ["cargo", "tree", "--locked", "--package", "assay", "--edges", "normal", "--prefix", "none"]
+    linked = re.findall(r"^(\S+) v(\S+)$", subprocess.check_output(tree, cwd=ROOT, text=True), re.MULTILINE)
+    missing = [name for name, version in linked if f"\n  {name} {version}" not in text]
+    assert linked and not missing, missing
+    assert "Tokio Contributors" in text and "NOTICE.txt\n  parquet " in text and "zstd/LICENSE\n" in text
+
+    with tarfile.open(only_file("*.tar.gz")) as archive:
+        assert any(name.endswith("/LICENSE-THIRD-PARTY") for name in archive.getnames())
+
+
 def check_wheel(folder: Path) -> None:
     """Checks the files of dist/."""
     environment = Environment(folder, BUILD_TOOLS)
@@ -128,6 +142,7 @@ def check_wheel(folder: Path) -> None:
     assert not re.search("^(nvidia|cuda|torch)", packages, re.MULTILINE), packages
 
     check_command(environment)
+    check_licenses(environment)
     if sys.platform == "linux":
         check_glibc(environment)
 

@@ -20,6 +20,7 @@ if ! nvcc=$(deploy/cuda/tree.sh target/cuda); then
     echo "==> THE CUDA KERNELS ARE NOT COMPILED HERE: there is no nvcc (see above)" >&2
     nvcc=$standin
 fi
+export NVCC_APPEND_FLAGS="-isystem \"$PWD/tests/gpu/new-glibc\""
 # as `make cuda` builds it, without what trials and tests add
 NVCC=$nvcc $stage "nvcc, and clippy of the GPU code" cargo clippy --package model --features cuda -- -D warnings
 [ "$nvcc" = "$standin" ] || $stage "PTX, if the kernels have changed" scripts/test-ptx.sh --if-changed

@@ -23,7 +23,11 @@ fn main() {
 
 fn compile_kernels() -> Result<(), String> {
     #[cfg(feature = "cuda")]
-    nvcc::compile("kernels/device.cu")?;
+    nvcc::compile("kernels/device.cu").map_err(|problem| {
+        format!(
+            "{problem}\nto build for CPUs alone, pass `--config-settings cuda=off` to pip, or omit the feature `cuda`"
+        )
+    })?;
     #[cfg(feature = "host-kernels")]
     compile_for_host("kernels/host.cpp")?;
     Ok(())

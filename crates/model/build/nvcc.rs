@@ -15,7 +15,19 @@ use crate::{portable, ptxas};
 const PORTABLE_TARGETS: [(u32, &str); 2] = [(75, "turing.ptx"), (80, "portable.ptx")];
 /// The machine code that is compiled from the PTX for Hopper.
 const HOPPER_CODE: &str = "sm_90,sm_100,sm_120";
-const FLAGS: &[&str] = &["-fatbin", "-Xfatbin=-compress-all", "-O3", "-std=c++17", "--threads=2", "-Xptxas=-v"];
+const FLAGS: &[&str] = &[
+    "-fatbin",
+    "-Xfatbin=-compress-all",
+    "-O3",
+    "-std=c++17",
+    "--threads=2",
+    "-Xptxas=-v",
+    // with GNU's extensions, glibc 2.42 and later declare rsqrt, and not as CUDA 13.0 does
+    "-U_GNU_SOURCE",
+    "-D_DEFAULT_SOURCE",
+    // nvcc refuses a compiler that is newer than itself, although it only preprocesses here
+    "-allow-unsupported-compiler",
+];
 
 /// Compiles `source` to OUT_DIR.
 pub(crate) fn compile(source: &str) -> Result<(), String> {
@@ -36,7 +48,8 @@ pub(crate) fn compile(source: &str) -> Result<(), String> {
     command.arg(format!("-gencode=arch=compute_90,code=[{HOPPER_CODE},compute_90]"));
     command.arg("--keep").arg("--keep-dir").arg(&intermediates);
     command.arg("-o").arg(folder.join("kernels.fatbin")).arg(source);
-    let log = run(command).map_err(|problem| format!("{problem}\n{source} needs nvcc 12.8 or newer"))?;
+    let advice = "needs nvcc 12.8 or newer, and a C++ compiler that it supports: $NVCC and $NVCC_CCBIN name others";
+    let log = run(command).map_err(|problem| format!("{problem}\n{source} {advice}"))?;
     for warning in log.lines().filter(|line| line.contains("warning")) {
         println!("cargo::warning={warning}");
     }

@@ -151,9 +151,9 @@ fn check_bits_match_host(dtype: Dtype, check: impl Fn(&str, &[f32])) {
     let compute = |device| Compute { step_tokens: 700, ..compute(device, dtype) };
 
     // golden.rs sends all checkpoints through the kernels; these add the launches for windows, biases and delta rules
-    for name in ["gemma2-v4", "qwen2", "qwen3_5"] {
+    for (name, quick_ranks) in [("gemma2-v4", 4), ("qwen2", 1), ("qwen3_5", 2)] {
         let sequences = sequences(name, 5);
-        for ranks in [1, 2, 4] {
+        for ranks in fuzz::by_depth(vec![quick_ranks], vec![1, 2, 4]) {
             let gpus = (0..ranks).map(|rank| compute(Device::Cuda(rank))).collect();
             let found = scores(&replica::load_with(name, ranks, gpus), &sequences);
             let host = compute(Device::HostKernels);

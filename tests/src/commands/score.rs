@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tests::{GOLDEN, golden};
 
 use crate::support::assay::{ScoreOutput, assay, command, golden_rows, jsonl, messages, score, token_ids};
-use crate::support::golden::TOLERANCE;
+use crate::support::golden::{TOLERANCE, checkpoints_by_depth};
 use crate::support::invalid_rows::INVALID;
 use crate::support::replica;
 
@@ -66,7 +66,8 @@ fn statuses(line: &Value) -> Vec<&str> {
 fn the_command_gives_every_golden_score_on_1_2_and_4_ranks() {
     for name in GOLDEN {
         let rows = golden_rows(name);
-        for ranks in ["1", "2", "4"] {
+        let rank_counts = if checkpoints_by_depth().contains(&name) { &["1", "2", "4"][..] } else { &["1"] };
+        for &ranks in rank_counts {
             let scored = score(&golden(name), &["--tensor-parallel", ranks, "--threads", "2"], messages(&rows));
             let scores = scored.all_scores();
             assert_eq!((scores.len(), scored.call.stderr.as_str()), (rows.len(), ""));
@@ -82,7 +83,7 @@ fn the_command_gives_every_golden_score_on_1_2_and_4_ranks() {
 
 #[test]
 fn a_printed_score_is_the_score_to_the_last_bit() {
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let rows = golden_rows(name);
         let scored = score(&golden(name), &[], messages(&rows));
         let replica = replica::load(name, 1, 2);
@@ -328,7 +329,7 @@ fn a_conversation_beyond_the_limit_is_refused_with_both_lengths() {
 #[test]
 fn truncation_keeps_the_side_and_the_bos_that_it_promises() {
     const LIMIT: usize = 40;
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let rows = golden_rows(name);
         let full = token_ids(&rows[0]);
         let bos = usize::from(!name.starts_with("qwen"));

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tests::{GOLDEN, golden};
 
 use crate::support::assay::{ScoreOutput, assay, golden_rows, jsonl, messages, score, token_ids};
+use crate::support::golden::checkpoints_by_depth;
 
 /// The flag with which every step computes its prefixes again.
 const WITHOUT_CACHE: [&str; 2] = ["--prefix-cache", "0"];
@@ -47,7 +48,7 @@ fn steps(scored: &ScoreOutput) -> usize {
 
 #[test]
 fn a_group_computes_its_prompt_once() {
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let (prompt, responses) = group(8);
         let as_group = jsonl([json!({ "prompt": prompt, "responses": responses })]);
         let alone = |response: &String| {
@@ -79,7 +80,7 @@ fn a_group_computes_its_prompt_once() {
 #[test]
 fn a_group_beyond_the_budget_computes_its_prompt_once_a_step() {
     const BUDGET: usize = 300;
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let (prompt, responses) = group(24);
         let input = jsonl([json!({ "prompt": prompt, "responses": responses })]);
         let sequences = inspected(name, &input);

@@ -10,12 +10,13 @@ use std::time::Duration;
 use proto::v1;
 use proto::v1::reward_service_client::RewardServiceClient;
 use serde_json::{Value, json};
-use tests::{GOLDEN, golden};
+use tests::golden;
 use tokio::time::timeout;
 
 use crate::support::assay::{assay, command, golden_rows, jsonl, messages, score, token_ids, wait_until};
 use crate::support::authority::{CertificateAuthority, Identity};
 use crate::support::broken_model;
+use crate::support::golden::checkpoints_by_depth;
 use crate::support::invalid_rows::INVALID;
 use crate::support::up::{UpServer, get};
 
@@ -57,7 +58,7 @@ fn mixed_input(name: &str) -> String {
 
 #[test]
 fn the_output_is_the_same_with_a_server_and_without() {
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let input = mixed_input(name);
         let local = score(&golden(name), &["--tensor-parallel", "2", "--max-batch-tokens", "2048"], &input);
         let flags = ["--tensor-parallel", "2", "--replicas", "2", "--threads", "2", "--max-batch-tokens", "2048"];

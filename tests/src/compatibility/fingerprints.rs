@@ -40,7 +40,7 @@ fn check_flipped_bit(spec: &ModelSpec, file: &Path, bit: Index) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(ProptestConfig::with_cases(fuzz::by_depth(12, 40)))]
 
     #[test]
     fn any_flipped_bit_of_a_checkpoint_changes_the_fingerprint(

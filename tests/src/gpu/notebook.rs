@@ -41,17 +41,24 @@ fn report(machine: &Machine, model: &str) -> String {
     machine.expect_success(command).rsplit("NEXT CELL").next().unwrap().to_owned()
 }
 
-#[test]
-fn the_notebook_passes_on_two_t4() {
-    if !has_python() {
-        return;
-    }
+mod full_depth {
+    use super::*;
 
-    let report = report(&Machine::with_gpus(2).set("FAKE_CUDA_CAPABILITY", 7.5), golden("qwen3").to_str().unwrap());
-    for step in ["assay check", "CPU", "one GPU in f32", "one GPU in f16", "two ranks in f16", "speed of Assay"] {
-        assert!(report.contains(&format!("passed: {step}")), "{step}: {report}");
+    #[test]
+    fn the_notebook_passes_on_two_t4() {
+        if !has_python() {
+            return;
+        }
+
+        let report = report(&Machine::with_gpus(2).set("FAKE_CUDA_CAPABILITY", 7.5), golden("qwen3").to_str().unwrap());
+        for step in ["assay check", "CPU", "one GPU in f32", "one GPU in f16", "two ranks in f16", "speed of Assay"] {
+            assert!(report.contains(&format!("passed: {step}")), "{step}: {report}");
+        }
+        assert!(
+            report.contains("Fake, sm_75") && report.contains("tokens/s") && !report.contains("FAILED"),
+            "{report}"
+        );
     }
-    assert!(report.contains("Fake, sm_75") && report.contains("tokens/s") && !report.contains("FAILED"), "{report}");
 }
 
 #[test]

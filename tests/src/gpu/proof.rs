@@ -7,13 +7,14 @@ use std::time::Duration;
 use discovery::Registry;
 use model::{Compute, Device, Dtype};
 use shard::{Fault, Patience, WorkerOptions};
-use tests::{GOLDEN, golden};
+use tests::golden;
 use tokio::runtime::Runtime;
 
 use super::fake::{Machine, has_fault_struck, inject_fault};
 use crate::support::adapters::adapter;
 use crate::support::assay::{self, assay};
 use crate::support::folder::{ModelFolder, StoredTensor, WEIGHTS, question};
+use crate::support::golden::checkpoints_by_depth;
 use crate::support::up::UpServer;
 use crate::support::worker;
 
@@ -73,7 +74,7 @@ fn worker_on_gpus(patience: Patience) -> WorkerOptions {
 
 #[test]
 fn every_architecture_passes_the_check_at_load() {
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let in_bf16 = load_error(&golden(name), &TWO_RANKS);
         let in_f32 = load_error(&golden(name), &["--dtype", "f32"]);
         println!("{name}: {in_bf16:.4} in bf16, {in_f32:.1e} in f32");

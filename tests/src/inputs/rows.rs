@@ -358,64 +358,68 @@ fn kill_after_progress(flags: &[&str], answers: &str) {
     run.wait().unwrap();
 }
 
-#[test]
-fn a_killed_run_resumes_where_it_stopped() {
-    let folder = RowFiles::new();
-    let rows = many_rows();
-    let input = folder.write("rows.parquet", &rows);
-    let uninterrupted = folder.path("whole.jsonl");
-    assert_eq!(successful_lines(&score(&["--input", &input, "--output", &uninterrupted])), [Value::Null; 0]);
+mod slow {
+    use super::*;
 
-    for (name, suffix, flags) in [("a.jsonl", "", &[][..]), ("b.parquet", ".answers", &["--with-input"])] {
-        let output = folder.path(name);
-        let answers = folder.path(&format!("{name}{suffix}"));
-        let flags = [&["--input", &input, "--output", &output], flags].concat();
-        kill_after_progress(&flags, &answers);
+    #[test]
+    fn a_killed_run_resumes_where_it_stopped() {
+        let folder = RowFiles::new();
+        let rows = many_rows();
+        let input = folder.write("rows.parquet", &rows);
+        let uninterrupted = folder.path("whole.jsonl");
+        assert_eq!(successful_lines(&score(&["--input", &input, "--output", &uninterrupted])), [Value::Null; 0]);
 
-        let other = score(&[&flags[..], &["--truncate", "left"]].concat());
-        assert!(other.status == Some(2) && other.stderr.contains("with a different truncate"), "{}", other.stderr);
+        for (name, suffix, flags) in [("a.jsonl", "", &[][..]), ("b.parquet", ".answers", &["--with-input"])] {
+            let output = folder.path(name);
+            let answers = folder.path(&format!("{name}{suffix}"));
+            let flags = [&["--input", &input, "--output", &output], flags].concat();
+            kill_after_progress(&flags, &answers);
 
-        kill_after_progress(&flags, &answers);
-        let finished_rows = fs::read(&answers).unwrap().iter().filter(|byte| **byte == b'\n').count();
-        let stats = folder.path("stats.json");
-        let call = score(&[&flags[..], &["--stats", &stats]].concat());
-        assert_eq!(call.status, Some(0), "{}", call.stderr);
-        assert!(
-            call.stderr.contains(&format!("the results of {finished_rows} rows: resuming")),
-            "{finished_rows}: {}",
-            call.stderr
-        );
+            let other = score(&[&flags[..], &["--truncate", "left"]].concat());
+            assert!(other.status == Some(2) && other.stderr.contains("with a different truncate"), "{}", other.stderr);
 
-        let stats: Value = serde_json::from_slice(&fs::read(stats).unwrap()).unwrap();
-        assert_eq!(stats["conversations"], rows.len());
-        assert!(finished_rows < rows.len() && stats["computed_tokens"].as_u64().unwrap() < 6 * rows.len() as u64);
-        let scores = |path: &str| read(path).into_iter().map(|mut row| row["scores"].take()).collect::<Vec<_>>();
-        assert!(scores(&output) == scores(&uninterrupted), "{name} is another than without a stop");
+            kill_after_progress(&flags, &answers);
+            let finished_rows = fs::read(&answers).unwrap().iter().filter(|byte| **byte == b'\n').count();
+            let stats = folder.path("stats.json");
+            let call = score(&[&flags[..], &["--stats", &stats]].concat());
+            assert_eq!(call.status, Some(0), "{}", call.stderr);
+            assert!(
+                call.stderr.contains(&format!("the results of {finished_rows} rows: resuming")),
+                "{finished_rows}: {}",
+                call.stderr
+            );
+
+            let stats: Value = serde_json::from_slice(&fs::read(stats).unwrap()).unwrap();
+            assert_eq!(stats["conversations"], rows.len());
+            assert!(finished_rows < rows.len() && stats["computed_tokens"].as_u64().unwrap() < 6 * rows.len() as u64);
+            let scores = |path: &str| read(path).into_iter().map(|mut row| row["scores"].take()).collect::<Vec<_>>();
+            assert!(scores(&output) == scores(&uninterrupted), "{name} is another than without a stop");
+        }
+
+        assert_eq!(fs::read(folder.path("a.jsonl")).unwrap(), fs::read(&uninterrupted).unwrap());
     }
 
-    assert_eq!(fs::read(folder.path("a.jsonl")).unwrap(), fs::read(&uninterrupted).unwrap());
-}
+    #[test]
+    fn a_killed_features_run_resumes_where_it_stopped() {
+        let folder = RowFiles::new();
+        let rows = many_rows();
+        let input = folder.write("rows.jsonl", &rows);
+        let output = folder.path("b.parquet");
+        let uninterrupted = folder.path("a.jsonl");
+        let kind = ["--input", &input, "--output-kind", "features", "--output"];
+        assert_eq!(successful_lines(&score(&[&kind[..], &[&uninterrupted]].concat())), [Value::Null; 0]);
 
-#[test]
-fn a_killed_features_run_resumes_where_it_stopped() {
-    let folder = RowFiles::new();
-    let rows = many_rows();
-    let input = folder.write("rows.jsonl", &rows);
-    let output = folder.path("b.parquet");
-    let uninterrupted = folder.path("a.jsonl");
-    let kind = ["--input", &input, "--output-kind", "features", "--output"];
-    assert_eq!(successful_lines(&score(&[&kind[..], &[&uninterrupted]].concat())), [Value::Null; 0]);
+        let flags = [&kind[..], &[&output]].concat();
+        kill_after_progress(&flags, &format!("{output}.answers"));
+        let call = score(&flags);
+        assert!(call.status == Some(0) && call.stderr.contains("rows: resuming"), "{}", call.stderr);
 
-    let flags = [&kind[..], &[&output]].concat();
-    kill_after_progress(&flags, &format!("{output}.answers"));
-    let call = score(&flags);
-    assert!(call.status == Some(0) && call.stderr.contains("rows: resuming"), "{}", call.stderr);
-
-    let numbers = |path: &str| {
-        let numbers = |row: Value| serde_json::from_value::<Vec<Vec<f32>>>(row["features"].clone()).unwrap();
-        read(path).into_iter().map(numbers).collect::<Vec<_>>()
-    };
-    assert!(numbers(&output) == numbers(&uninterrupted));
+        let numbers = |path: &str| {
+            let numbers = |row: Value| serde_json::from_value::<Vec<Vec<f32>>>(row["features"].clone()).unwrap();
+            read(path).into_iter().map(numbers).collect::<Vec<_>>()
+        };
+        assert!(numbers(&output) == numbers(&uninterrupted));
+    }
 }
 
 // === elsewhere ===

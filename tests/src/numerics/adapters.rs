@@ -98,7 +98,7 @@ fn unsupported_adapter_settings_are_refused_by_name() {
 fn adapters_share_a_base_and_its_steps() {
     for name in ADAPTERS {
         for ranks in [1, 2, 4] {
-            let largest = compare_mixed(name, 8, &vec![Compute::default(); ranks]);
+            let largest = compare_mixed(name, fuzz::by_depth(3, 8), &vec![Compute::default(); ranks]);
             assert!(largest < 2e-5, "{name}, {ranks} ranks: {largest}");
         }
     }
@@ -161,7 +161,8 @@ mod slow {
     /// Compares the errors in bf16 with those of merged weights, which are rounded to bf16 too.
     #[test]
     fn adapters_beside_their_base_are_as_exact_as_merged_ones_in_bf16() {
-        for (name, ranks) in [("gemma2-lora", 4), ("llama-rslora", 1), ("qwen3-lora", 2), ("qwen3_5-lora", 2)] {
+        let cases = [("llama-rslora", 1), ("gemma2-lora", 4), ("qwen3-lora", 2), ("qwen3_5-lora", 2)];
+        for &(name, ranks) in fuzz::by_depth(&cases[..1], &cases) {
             let adapted = Adapted::new(name);
             let computes = vec![gpu(Dtype::Bf16); ranks];
             let sequences: Vec<Arc<[u32]>> = rows(name).iter().map(|row| token_ids(row).into()).collect();

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tests::{GOLDEN, golden};
 
 use crate::support::assay::{golden_rows, jsonl, score, token_ids};
+use crate::support::golden::checkpoints_by_depth;
 use crate::support::replica::{self, LocalReplica};
 
 type Sequence = Arc<[u32]>;
@@ -163,7 +164,7 @@ fn check_case(case: &Case, replicas: &mut Replicas) -> Result<(), TestCaseError>
 fn a_score_has_the_same_bits_in_any_batch() {
     let mut replicas: Vec<Vec<Replicas>> =
         GOLDEN.iter().map(|name| RANKS.iter().map(|ranks| Replicas::load(name, *ranks)).collect()).collect();
-    let config = Config { cases: 16, failure_persistence: None, ..Config::default() };
+    let config = Config { cases: fuzz::by_depth(8, 16), failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new(config);
     let replicas = std::cell::RefCell::new(&mut replicas);
 
@@ -183,7 +184,7 @@ fn printed_bits(name: &str, flags: &[&str], lines: &[Value]) -> HashMap<String, 
 
 #[test]
 fn the_command_prints_the_same_bits_for_every_order_budget_and_number_of_threads() {
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let rows = golden_rows(name);
         // the conversations and their first halves, so that prefixes are shared
         let line = |(id, row): (usize, &Value)| {

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use collective::{Collective, threads};
 use model::{Compute, Config, Device, Dtype, Model, PackedBatch};
 use protocol::{Disagreement, Partials};
-use tests::{GOLDEN, add_up, golden};
+use tests::{add_up, golden};
 
 use crate::support::broken_model::with_another_row;
+use crate::support::golden::checkpoints_by_depth;
 use crate::support::replica;
 
 /// Length of the common prompt of all conversations but the last; long enough to be shared.
@@ -64,7 +65,7 @@ fn devices() -> [Compute; 3] {
 
 /// Returns the golden checkpoints whose weights are in one file.
 fn checkpoints() -> impl Iterator<Item = &'static str> {
-    GOLDEN.into_iter().filter(|name| golden(name).join("model.safetensors").exists())
+    checkpoints_by_depth().iter().copied().filter(|name| golden(name).join("model.safetensors").exists())
 }
 
 #[test]

@@ -163,7 +163,7 @@ fn a_server_outlives_the_files_of_its_former_version() {
 
     run(&["models", "rollback"]);
     fs::remove_file(former.path().join(WEIGHTS)).unwrap();
-    assert_ne!(run(&["score", "--timeout", "2s"]).status, Some(0));
+    assert_ne!(run(&["score", "--timeout", "2s", "--retry-for", "1s"]).status, Some(0));
 
     assert_eq!(run(&["models", "promote", "2"]).status, Some(0));
     assert_eq!(run(&["score"]).status, Some(0));

@@ -10,7 +10,9 @@ use tests::{EOS_PAD, GOLDEN, golden};
 
 use crate::support::assay::{golden_rows, jsonl, messages, score, token_ids};
 use crate::support::features::{FEATURE_FLAGS, dot_product, head};
-use crate::support::golden::{Bits, TOLERANCE, bits_file, committed_bits, compute, is_to_commit, numerics};
+use crate::support::golden::{
+    Bits, TOLERANCE, bits_file, checkpoints_by_depth, committed_bits, compute, is_to_commit, numerics,
+};
 use crate::support::replica;
 
 /// Maximum error of bf16 against float64, relative to that of Hugging Face's own bf16.
@@ -94,8 +96,11 @@ fn check_golden_scores(compute: Compute) {
     let device = compute.device;
     let dtype = compute.dtype_name();
     let mut bits = Bits::new();
-    for name in GOLDEN {
-        for ranks in RANKS {
+    for (index, name) in GOLDEN.into_iter().enumerate() {
+        // a quick run compares the other checkpoints on 2 or 4 ranks
+        let has_all_ranks = is_to_commit() || checkpoints_by_depth().contains(&name);
+        let rank_counts = if has_all_ranks { &RANKS[..] } else { &[RANKS[1 + index % 2]] };
+        for &ranks in rank_counts {
             let scores = scores(name, compute, ranks);
             let error = relative_error(name, compute, &scores);
             println!("{name}, {device} {dtype}, {ranks} ranks: {error:.4} of the error that is allowed");

@@ -89,14 +89,14 @@ impl Trial {
         Self::new(name, replica::load_with(name, 2, computes.to_vec()), replica::config(name), computes)
     }
 
-    /// Runs a number of epochs, and more until prefixes were reused and evicted, and a conversation was split.
+    /// Runs until prefixes were reused and evicted, and a conversation was split. At full depth, it runs at least `epochs`.
     fn run(mut self, epochs: usize) {
         for epoch in 1..=epochs + 10 {
             self.run_epoch();
 
             let Coverage { reused_tokens, evicted_pages, long_conversations } = self.coverage;
             let has_split = long_conversations > 0 || self.config.gate.is_some();
-            if epoch >= epochs && reused_tokens > 0 && evicted_pages > 0 && has_split {
+            if epoch >= fuzz::by_depth(1, epochs) && reused_tokens > 0 && evicted_pages > 0 && has_split {
                 return;
             }
         }
@@ -289,19 +289,23 @@ fn the_cache_changes_no_bit_in_int16() {
     Trial::golden("qwen3_5", &[int16; 2]).run(1);
 }
 
-#[test]
-fn the_cache_changes_no_bit_in_the_gpu_kernels() {
-    for (name, dtype, ranks) in [("gemma2-v5", Dtype::Bf16, 1), ("qwen3_5", Dtype::F32, 2)] {
-        Trial::golden(name, &vec![compute(Device::HostKernels, dtype); ranks]).run(1);
-    }
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn the_cache_changes_no_bit_of_adapters_in_the_gpu_kernels() {
-    let adapted = Adapted::new("qwen3-lora");
-    let computes = [compute(Device::HostKernels, Dtype::Bf16)];
-    let trial = Trial::new("qwen3-lora", adapted.unmerged(&computes), adapted.config.clone(), &computes);
-    Trial { adapters: vec!["first".into(), "second".into()], ..trial }.run(1);
+    #[test]
+    fn the_cache_changes_no_bit_in_the_gpu_kernels() {
+        for (name, dtype, ranks) in [("gemma2-v5", Dtype::Bf16, 1), ("qwen3_5", Dtype::F32, 2)] {
+            Trial::golden(name, &vec![compute(Device::HostKernels, dtype); ranks]).run(1);
+        }
+    }
+
+    #[test]
+    fn the_cache_changes_no_bit_of_adapters_in_the_gpu_kernels() {
+        let adapted = Adapted::new("qwen3-lora");
+        let computes = [compute(Device::HostKernels, Dtype::Bf16)];
+        let trial = Trial::new("qwen3-lora", adapted.unmerged(&computes), adapted.config.clone(), &computes);
+        Trial { adapters: vec!["first".into(), "second".into()], ..trial }.run(1);
+    }
 }
 
 #[test]

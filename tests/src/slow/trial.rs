@@ -82,29 +82,33 @@ fn states<'a>(results: &'a Value, name: &str) -> Vec<&'a str> {
     part.into_iter().chain(matching.map(|promise| promise["state"].as_str().unwrap())).collect()
 }
 
-#[test]
-fn the_trial_on_a_gpu_runs_without_one() {
-    if !has_python() {
-        return;
+mod full_depth {
+    use super::*;
+
+    #[test]
+    fn the_trial_on_a_gpu_runs_without_one() {
+        if !has_python() {
+            return;
+        }
+
+        let folder = tempfile::tempdir().unwrap();
+        let out = folder.path().join("trial.json");
+        let mut command = script();
+        command.args(["A", "B", "--small", "--binary", env!("CARGO_BIN_EXE_gpu"), "--golden"]);
+        command.arg(repo_root().join("tests/golden")).arg("--out").arg(&out).arg("--scratch").arg(folder.path());
+
+        let output = command.output().unwrap();
+        println!("{}", all_output(&output));
+        assert!(output.status.success(), "{}", all_output(&output));
+
+        let results: Value = serde_json::from_str(&std::fs::read_to_string(&out).unwrap()).unwrap();
+        let promises = results["promises"].as_array().unwrap();
+        let passed = promises.iter().filter(|promise| promise["state"] == "pass").count();
+        // all promises except those about speed and Hugging Face: kernels, golden, bits, ranks, the hash, two loads
+        assert_eq!(states(&results, "several ranks"), ["pass"]);
+        assert_eq!(states(&results, "a language model"), ["pass", "skipped"]);
+        assert!(passed >= 10, "only {passed} of {} promises were judged", promises.len());
     }
-
-    let folder = tempfile::tempdir().unwrap();
-    let out = folder.path().join("trial.json");
-    let mut command = script();
-    command.args(["A", "B", "--small", "--binary", env!("CARGO_BIN_EXE_gpu"), "--golden"]);
-    command.arg(repo_root().join("tests/golden")).arg("--out").arg(&out).arg("--scratch").arg(folder.path());
-
-    let output = command.output().unwrap();
-    println!("{}", all_output(&output));
-    assert!(output.status.success(), "{}", all_output(&output));
-
-    let results: Value = serde_json::from_str(&std::fs::read_to_string(&out).unwrap()).unwrap();
-    let promises = results["promises"].as_array().unwrap();
-    let passed = promises.iter().filter(|promise| promise["state"] == "pass").count();
-    // all promises except those about speed and Hugging Face: kernels, golden, bits, ranks, the hash, two loads
-    assert_eq!(states(&results, "several ranks"), ["pass"]);
-    assert_eq!(states(&results, "a language model"), ["pass", "skipped"]);
-    assert!(passed >= 10, "only {passed} of {} promises were judged", promises.len());
 }
 
 /// One part hangs and one fails. Their findings are kept, and the other parts still run.

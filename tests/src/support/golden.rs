@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use model::{Compute, Config, Device, Dtype, WeightFiles};
 use serde_json::Value;
-use tests::repo_root;
+use tests::{GOLDEN, repo_root};
 
 use crate::support::replica;
 
@@ -17,6 +17,12 @@ const STEP_TOKENS: usize = 5000;
 
 /// The bits of scores by checkpoint and numerics. Each score is an f32 as eight hexadecimal digits, in order.
 pub(crate) type Bits = BTreeMap<String, BTreeMap<String, String>>;
+
+/// Returns the checkpoints for an expensive test: all at full depth, and otherwise one with windows and soft caps and one
+/// with linear attention.
+pub(crate) fn checkpoints_by_depth() -> &'static [&'static str] {
+    fuzz::by_depth(&["gemma2-v4", "qwen3_5"][..], &GOLDEN)
+}
 
 /// Checks scores against the rows of a file with expected ones.
 #[track_caller]
@@ -37,18 +43,18 @@ pub(crate) fn check_on_ranks(
     sequences: &[Arc<[u32]>],
     rows: &[Value],
 ) {
-    let scores = |ranks: usize, compute: Compute| {
+    let scores = |ranks: usize, compute: Compute, count: usize| {
         let replica = replica::load_from(config.clone(), weights.clone(), ranks, vec![compute; ranks]);
-        let scores = replica::scores(&replica, sequences);
-        check_scores(name, &scores, rows);
+        let scores = replica::scores(&replica, &sequences[..count]);
+        check_scores(name, &scores, &rows[..count]);
         scores
     };
 
-    let one_rank = scores(1, Compute::default());
+    let one_rank = scores(1, Compute::default(), rows.len());
     for ranks in [2, 4] {
-        assert_eq!(scores(ranks, Compute::default()), one_rank, "{name}, {ranks} ranks: other bits");
+        assert_eq!(scores(ranks, Compute::default(), rows.len()), one_rank, "{name}, {ranks} ranks: other bits");
     }
-    scores(2, compute(Device::HostKernels, Dtype::F32));
+    scores(2, compute(Device::HostKernels, Dtype::F32), fuzz::by_depth(rows.len().min(2), rows.len()));
 }
 
 pub(crate) fn compute(device: Device, dtype: Dtype) -> Compute {

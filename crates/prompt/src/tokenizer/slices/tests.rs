@@ -114,7 +114,7 @@ pub(crate) fn check_slices(name: &str, tokenizer: &Tokenizer, texts: usize) {
 fn slices_have_the_ids_of_the_whole() {
     for name in ["gemma2-v4", "llama-sharded", "qwen2", "qwen3", "mistral"] {
         let file = format!("{}/../../tests/golden/{name}/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
-        check_slices(name, &tokenizer(&std::fs::read(file).unwrap()), 20_000);
+        check_slices(name, &tokenizer(&std::fs::read(file).unwrap()), fuzz::by_depth(2_000, 20_000));
     }
 }
 
@@ -122,7 +122,7 @@ fn slices_have_the_ids_of_the_whole() {
 fn slices_have_the_ids_of_the_whole_if_words_include_marks() {
     let file = format!("{}/../../tests/golden/qwen3_5/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
     let tokenizer = tokenizer_of_class(&std::fs::read(file).unwrap(), TokenizerClass::Qwen3_5);
-    check_slices("qwen3_5", &tokenizer, 20_000);
+    check_slices("qwen3_5", &tokenizer, fuzz::by_depth(2_000, 20_000));
 }
 
 #[test]

@@ -80,7 +80,7 @@ fmt: ## format the code
 check: deps ## format, lints, and quick unit tests of changed crates; SINCE=revision compares with it instead of main
 	@scripts/check.sh $(SINCE)
 
-lint: ## format, lints, licenses, and the CUDA kernels through nvcc
+lint: ## format, lints, licenses, and changed CUDA kernels through nvcc
 	@scripts/deps.sh build test lint
 	@scripts/lint.sh
 

@@ -1,22 +1,49 @@
 #!/usr/bin/env bash
-# Run all checks that need no test program, the fastest first.
+# Run all checks that need no test program.
 set -euo pipefail
 
 stage=scripts/stage.sh
 # lints need no machine code, so a stand-in for nvcc is enough
 standin=$PWD/deploy/cuda/nvcc-standin
+export PIP_COMPILE=0
+
+lint_without_compiler() {
+    $stage "lints of shell and Python code" scripts/lint-scripts.sh
+    $stage "names in rules, dashboards and the chart" python3 tests/deploy/test_names.py
+    $stage "links of the manual" scripts/docs.sh site
+    $stage "bans, licenses and sources" scripts/cargo-deny.sh --log-level error check bans licenses sources
+}
+
+finish() {
+    local status=$?
+    wait "$background" || status=$?
+    cat "$log" >&2
+    rm "$log"
+    exit "$status"
+}
+
+is_quick() { [ "${TEST_DEPTH:-quick}" = quick ]; }
 
 $stage format cargo fmt --all --check
-$stage "lints of shell and Python code" scripts/lint-scripts.sh
-$stage "names in rules, dashboards and the chart" python3 tests/deploy/test_names.py
-$stage "links of the manual" scripts/docs.sh site
-$stage "bans, licenses and sources" scripts/cargo-deny.sh --log-level error check bans licenses sources
+
+# these mostly download or use one core, so they run beside the compiler
+log=$(mktemp)
+lint_without_compiler >"$log" 2>&1 &
+background=$!
+trap finish EXIT
+
 NVCC=$standin $stage clippy cargo clippy --workspace --all-targets --all-features -- -D warnings
 RUSTDOCFLAGS="-D warnings" NVCC=$standin $stage rustdoc cargo doc --workspace --all-features --no-deps --document-private-items
 # code that only CUDA or the research commands use must not be dead code without them
-$stage "clippy without optional features" cargo clippy --workspace --all-targets --no-default-features -- -D warnings
+targets=(--all-targets)
+# with one test, dependencies keep their features and are not checked again
+if is_quick; then targets=(--bin assay --test tests); fi
+$stage "clippy without optional features" cargo clippy --workspace "${targets[@]}" --no-default-features -- -D warnings
 
-if ! nvcc=$(deploy/cuda/tree.sh target/cuda); then
+if is_quick && scripts/test-ptx.sh --has-passed; then
+    echo "==> these CUDA kernels have compiled and passed before; TEST_DEPTH=full compiles them again" >&2
+    nvcc=$standin
+elif ! nvcc=$(deploy/cuda/tree.sh target/cuda); then
     echo "==> THE CUDA KERNELS ARE NOT COMPILED HERE: there is no nvcc (see above)" >&2
     nvcc=$standin
 fi

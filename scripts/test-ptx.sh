@@ -3,6 +3,7 @@
 #
 #     scripts/test-ptx.sh                all cases
 #     scripts/test-ptx.sh --if-changed   the same, unless these kernels have passed before
+#     scripts/test-ptx.sh --has-passed   only succeed if they have
 #     scripts/test-ptx.sh CASE...        some cases of tests/gpu/ptx/check.py; records nothing
 set -euo pipefail
 
@@ -13,6 +14,10 @@ record=tests/gpu/ptx/passed.sha256
 # the sources of the kernels, and the version and the flags of their compiler
 digest=$(LC_ALL=C && cat crates/model/kernels/* crates/model/build/nvcc.rs deploy/cuda/nvcc.txt |
     python3 -c 'import hashlib, sys; print(hashlib.sha256(sys.stdin.buffer.read()).hexdigest())')
+if [ "${1:-}" = --has-passed ]; then
+    [ "$digest" = "$(cat $record)" ]
+    exit
+fi
 if [ "${1:-}" = --if-changed ]; then
     shift
     if [ "$digest" = "$(cat $record)" ]; then

@@ -8,7 +8,7 @@ SHELL := /usr/bin/env bash -euo pipefail
 DEMO_MODEL := demo/word-problems
 DEMO_INPUT := docs/model-card.jsonl
 # the last released revision: upgrades start from it
-RELEASED := de741c65
+RELEASED = $(shell tail -n 1 tests/stored/releases.txt)
 # builds the command where that has to be, and prints its path
 BINARY := scripts/binary.sh --package assay
 DEMO_BINARY := scripts/stage.sh "build, which takes some minutes the first time" $(BINARY) --profile demo --no-default-features

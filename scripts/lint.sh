@@ -11,7 +11,7 @@ lint_without_compiler() {
     $stage "lints of shell and Python code" scripts/lint-scripts.sh
     $stage "names in rules, dashboards and the chart" python3 tests/deploy/test_names.py
     $stage "links of the manual" scripts/docs.sh site
-    $stage "bans, licenses and sources" scripts/cargo-deny.sh --log-level error check bans licenses sources
+    $stage "bans, licenses and sources" scripts/cargo-deny.sh --workspace --log-level error check bans licenses sources
 }
 
 finish() {

@@ -74,6 +74,19 @@ def test_a_call_reconnects_to_the_only_address_if_its_gateway_is_cut_off(gateway
     assert connect(gateway.url, timeout=15).score(text="a").ok
 
 
+@pytest.mark.usefixtures("other")
+def test_a_call_reconnects_if_its_host_acknowledges_nothing(
+    gateway: Gateway, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def vanish(handler: Handler) -> None:
+        counts = iter([5])
+        monkeypatch.setattr("assay_reward.sockets._retransmits", lambda _: next(counts, 0))
+        hold(handler)
+
+    gateway.faults.append(vanish)
+    assert connect(gateway.url, timeout=15).score(text="a").ok
+
+
 @pytest.mark.parametrize("reason", ["asleep", "key_rate"])
 def test_a_call_that_would_wait_anywhere_stays_and_says_why(
     gateway: Gateway, other: Gateway, connect: Connect, reason: str, caplog: pytest.LogCaptureFixture

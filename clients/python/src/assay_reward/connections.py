@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-import threading
-import weakref
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -17,7 +15,7 @@ from .watchdog import Watchdog
 
 CONNECT_SECONDS = 5.0
 # Detects a dead host behind a load balancer, where the watchdog reaches another one. The kernel closes a connection
-# after 13 s of silence, unless it still has data to deliver.
+# after 13 s of silence, unless it still has data to deliver: then the watchdog sees its retransmissions.
 KEEP_ALIVE = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
     (socket.IPPROTO_TCP, getattr(socket, name), value)
     for name, value in (("TCP_KEEPIDLE", 5), ("TCP_KEEPINTVL", 2), ("TCP_KEEPCNT", 4))
@@ -41,8 +39,6 @@ class Connections:
     def __init__(self, url: str, gateways: Gateways, transport: Mapping[str, Any]) -> None:
         self._http = httpx2.Client(transport=httpx2.HTTPTransport(**transport))
         self._watchdog = Watchdog(url, gateways, transport, self._abort)
-        self._lock = threading.Lock()
-        self._sockets = weakref.WeakSet[socket.socket]()
         self._last_abort = Lost("")
 
     def send(self, send: Send) -> Reply | Lost:
@@ -50,9 +46,7 @@ class Connections:
         earlier_abort = self._last_abort
 
         def trace(event: str, details: Mapping[str, Any]) -> None:
-            if event.endswith(("connect_tcp.complete", "start_tls.complete")):
-                with self._lock:
-                    self._sockets.add(details["return_value"].get_extra_info("socket"))
+            self._watchdog.sockets.record(event, details)
             # a request that waited for a connection had no socket to shut down
             is_starting = event.endswith(("connect_tcp.started", "send_request_headers.started"))
             if is_starting and self._last_abort is not earlier_abort:
@@ -69,12 +63,8 @@ class Connections:
         self._http.close()
 
     def _abort(self, why: str) -> None:
-        with self._lock:
-            self._last_abort = Lost(why)
-            for connection in self._sockets:
-                with contextlib.suppress(OSError):  # already closed
-                    # the method of a TLS socket would also drop the state that its reader uses
-                    socket.socket.shutdown(connection, socket.SHUT_RDWR)
+        self._last_abort = Lost(why)
+        self._watchdog.sockets.shut_down()
 
 
 class AsyncConnections:
@@ -112,9 +102,12 @@ class AsyncConnections:
         await self._http.aclose()
 
     async def _send(self, send: Send) -> Reply | Lost:
+        async def trace(event: str, details: Mapping[str, Any]) -> None:
+            self._watchdog.sockets.record(event, details)
+
         try:
             with self._watchdog.watch():
-                return _reply(await self._http.request(**_request(send)))
+                return _reply(await self._http.request(**_request(send), extensions={"trace": trace}))
         except httpx2.RequestError as error:
             return _lost(error)
 

@@ -18,6 +18,7 @@ import httpx2
 
 from .exchange import Gateways, log
 from .groups import find_models
+from .sockets import OpenSockets
 
 PROBE_INTERVAL = 2.0  # seconds
 PROBE_TIMEOUT = 4.0
@@ -41,6 +42,7 @@ class Watchdog:
     def __init__(
         self, url: str, gateways: Gateways, transport: Mapping[str, Any], abort: Callable[[str], None]
     ) -> None:
+        self.sockets = OpenSockets()
         self._url = url
         self._gateways = gateways
         self._transport = transport
@@ -76,6 +78,11 @@ class Watchdog:
                 waited = time.monotonic() - next(iter(self._starts.values()))
             if waited < PROBE_INTERVAL / 2:
                 explained = ""
+                continue
+
+            if self.sockets.has_dead_peer():
+                # behind a load balancer, a probe would reach another host
+                self._abort("the host acknowledges no data")
                 continue
 
             state = self._check()

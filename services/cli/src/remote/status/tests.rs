@@ -51,6 +51,16 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         ..replica.clone()
     };
 
+    v1::GetStatusResponse {
+        gateway: "gw-0".to_owned(),
+        models: vec![model],
+        replicas: vec![replica, lost],
+        usage: vec![example_usage()],
+        waits: Vec::new(),
+    }
+}
+
+fn example_usage() -> v1::Usage {
     let lately = v1::ScoreSpread {
         scores: 120,
         mean: 3.456,
@@ -63,20 +73,12 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         without_spread: Some(1.0),
         ..v1::ScoreSpread::default()
     };
-    let usage = v1::Usage {
+    v1::Usage {
         tenant: "team-a".to_owned(),
         model: "27b".to_owned(),
         generations: vec![v1::ScoreSpread { scores: 900, ..lately.clone() }],
         lately: Some(lately),
         ..v1::Usage::default()
-    };
-
-    v1::GetStatusResponse {
-        gateway: "gw-0".to_owned(),
-        models: vec![model],
-        replicas: vec![replica, lost],
-        usage: vec![usage],
-        waits: Vec::new(),
     }
 }
 

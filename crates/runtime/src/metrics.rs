@@ -70,12 +70,21 @@ static GROUPS: Mutex<BTreeMap<String, Weak<PrometheusRecorder>>> = Mutex::new(BT
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Metrics that every process records.
-const PROCESS_METRICS: [Metric; 5] = [
+const PROCESS_METRICS: [Metric; 8] = [
     Metric::gauge("assay_build_info", "The version of Assay that runs; always 1"),
     Metric::gauge("assay_connections", "Connections of clients, of all ports"),
     Metric::counter(
         "assay_accept_errors_total",
         "Connections that could not be accepted, for want of descriptors mostly",
+    ),
+    Metric::counter(
+        "assay_closed_connections_total",
+        "Connections without a request that were closed, by reason: timeout or port_full",
+    ),
+    Metric::gauge("assay_waiting_messages", "Messages that wait for memory before they are read"),
+    Metric::counter(
+        "assay_refused_messages_total",
+        "Messages that were refused before they were parsed, by reason: no_memory, too_large, bad_encoding, slow or idle",
     ),
     Metric::counter("assay_log_lines_dropped_total", "Lines of the log that nobody read in time"),
     Metric::gauge(

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_rustls::rustls::{self, AlertDescription, ServerConfig};
@@ -65,6 +65,8 @@ pub type IncomingConnection = Either<TcpStream, DuplexStream>;
 
 /// Maximum number of connections inside a process that wait to be accepted.
 const MEMORY_BACKLOG: usize = 64;
+/// Number of TCP connections that may wait to be accepted. The system lowers it to its own limit, `somaxconn`.
+const TCP_BACKLOG: u32 = 32_767;
 /// Buffer size of a connection inside a process, in bytes.
 const MEMORY_BUFFER_BYTES: usize = 256 * 1024;
 
@@ -133,7 +135,7 @@ impl Network {
     pub async fn listen(&self, address: &str) -> io::Result<Listener> {
         match &self.kind {
             NetworkKind::Tcp(_) => {
-                let listener = TcpListener::bind(address).await?;
+                let listener = bind(address).await?;
                 let address = listener.local_addr()?.to_string();
                 Ok(Listener { kind: ListenerKind::Tcp(listener), address })
             }
@@ -312,6 +314,25 @@ fn with_causes(mut text: String, mut cause: Option<&(dyn Error + 'static)>) -> S
         cause = error.source();
     }
     text
+}
+
+/// Listens on the first usable address of a name. `TcpListener::bind` has a backlog of 128, which a burst overflows.
+async fn bind(address: &str) -> io::Result<TcpListener> {
+    let mut result = Err(io::Error::new(io::ErrorKind::InvalidInput, "the name has no address"));
+    for address in lookup_host(address).await? {
+        result = bind_socket(address);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+fn bind_socket(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(TCP_BACKLOG)
 }
 
 // === impl Listener ===

@@ -3,7 +3,7 @@
 //!
 //! Each connection occupies a slot. While it has no open request, the slot has a deadline for the next event: the TLS
 //! handshake, the first request head, or the next request. A connection that misses its deadline is closed. When all
-//! slots are taken, the idle connection with the earliest deadline is closed for a new one. So idle clients cannot lock
+//! slots are taken, the connection that has been idle longest is closed for a new one. So idle clients cannot lock
 //! others out.
 
 mod bodies;
@@ -30,7 +30,7 @@ use hyper_util::server::conn::auto::Builder;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, sink};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
@@ -42,7 +42,7 @@ use tokio_util::task::TaskTracker;
 use tower::Service as _;
 
 use self::bodies::BodyLimiter;
-pub use self::bodies::{BodyLimits, BodyReservation, Refused, TenantResolver};
+pub use self::bodies::{BodyLimits, BodyReservation, RESERVE_TIMEOUT, Refused, TenantResolver};
 use self::ledger::HeldBytes;
 pub use self::ledger::{Ledger, Permit};
 use self::slots::{ConnectionSlot, ConnectionSlots, OpenRequest};
@@ -54,15 +54,15 @@ use crate::net::{HTTP2_PREFACE, IncomingConnection, Listener, Network, Pings};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConnectionLimits {
-    /// Maximum number of connections.
+    /// Maximum number of connections. Further ones replace idle ones, or wait.
     pub most: NonZeroUsize,
-    /// Maximum number of concurrent TLS handshakes.
+    /// Maximum number of concurrent TLS handshakes. Further ones wait, but not for slow clients.
     pub handshakes: NonZeroUsize,
     /// Time limit for a TLS handshake.
     #[serde(with = "DurationText")]
     pub handshake: Duration,
     /// Time limit for receiving the head of a request. It starts with the connection for the first request, and with
-    /// the first byte for later ones over HTTP/1.1.
+    /// the first byte for later ones over HTTP/1.1. Every 1,024 open connections add it to all time limits here.
     #[serde(with = "DurationText")]
     pub head: Duration,
     /// Maximum size of a request head; at least 8 KiB.
@@ -80,6 +80,7 @@ pub struct Server {
     limits: ConnectionLimits,
     pings: Pings,
     tls: Option<watch::Receiver<Arc<ServerConfig>>>,
+    handshakes: Semaphore,
     limiter: Arc<BodyLimiter>,
     /// Cancelled when HTTP/1 connections are no longer kept open after a response.
     lame_duck: CancellationToken,
@@ -100,12 +101,14 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for closing a connection without open requests.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time after which a TLS handshake lets the next one begin, so that slow clients keep nobody out.
+const MAX_HANDSHAKE_TURN: Duration = Duration::from_millis(50);
 
 /// Pause after a failed `accept`, which usually means that no file descriptors are left.
 const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// Number of idle connections that are closed after a failed `accept`, to free file descriptors.
 const CONNECTIONS_CLOSED_ON_ERROR: usize = 16;
-/// Minimum time between two warnings about a failed `accept`.
+/// Minimum time between two warnings about a full port or a failed `accept`.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The smallest limit on a request head that hyper accepts.
@@ -127,7 +130,7 @@ const PENDING_RESETS_PER_STREAM: u32 = 8;
 impl Default for ConnectionLimits {
     fn default() -> Self {
         Self {
-            most: NonZeroUsize::MIN.saturating_add(4095),
+            most: NonZeroUsize::MIN.saturating_add(16_383),
             handshakes: NonZeroUsize::MIN.saturating_add(255),
             handshake: Duration::from_secs(10),
             head: Duration::from_secs(10),
@@ -147,6 +150,7 @@ impl Network {
             limits,
             pings: self.pings(),
             tls: self.server_tls(),
+            handshakes: Semaphore::new(limits.handshakes.get().min(Semaphore::MAX_PERMITS)),
             limiter: Arc::new(BodyLimiter::new(BodyLimits::default())),
             lame_duck: CancellationToken::new(),
         }
@@ -179,7 +183,6 @@ impl Server {
     async fn accept(self, mut listener: Listener, router: Router, shutdown: CancellationToken) {
         let server = Arc::new(self);
         let slots = ConnectionSlots::new(server.limits.most);
-        let handshakes = ConnectionSlots::new(server.limits.handshakes);
         let closing = shutdown.child_token();
         let connections = TaskTracker::new();
         let _close_on_drop = closing.clone().drop_guard();
@@ -194,18 +197,22 @@ impl Server {
             match pending.take() {
                 // a new connection replaces an idle one, if there is any
                 Some(connection) if slots.is_full() => {
+                    if is_warning_due(&mut last_warning) {
+                        tracing::warn!(
+                            "the port is full, so new connections replace idle ones or wait: raise connections.most"
+                        );
+                    }
                     slots.close_idle(1);
                     pending = Some(connection);
                 }
                 Some(connection) => {
                     let server = Arc::clone(&server);
-                    let handshakes = handshakes.clone();
                     let router = router.clone();
                     let slot = Arc::new(slots.take(server.limits.head));
                     let closing = closing.clone();
                     connections.spawn(async move {
                         gauge!("assay_connections").increment(1.0);
-                        let open = server.open(connection, &slot, &handshakes);
+                        let open = server.open(connection, &slot);
                         if let Some(Some(io)) = closing.run_until_cancelled(open).await {
                             server.serve_requests(io, slot, router, closing).await;
                         }
@@ -217,7 +224,7 @@ impl Server {
 
             tokio::select! {
                 () = closing.cancelled() => {}
-                _ = sweep.tick() => slots.sweep(),
+                _ = sweep.tick() => slots.sweep(server.limits.head),
                 () = slots.changed(), if pending.is_some() => {}
                 accepted = listener.accept(), if pending.is_none() => match accepted {
                     Ok(connection) => pending = Some(connection),
@@ -233,32 +240,38 @@ impl Server {
         loop {
             tokio::select! {
                 () = &mut all_closed => return,
-                _ = sweep.tick() => slots.sweep(),
+                _ = sweep.tick() => slots.sweep(server.limits.head),
             }
         }
     }
 
     /// Performs the TLS handshake if the port uses TLS. Returns None if it fails.
-    async fn open(
-        &self,
-        connection: IncomingConnection,
-        slot: &ConnectionSlot,
-        handshakes: &ConnectionSlots,
-    ) -> Option<impl Io> {
+    async fn open(&self, connection: IncomingConnection, slot: &ConnectionSlot) -> Option<impl Io> {
         let Some(tls) = &self.tls else { return Some(Either::Left(connection)) };
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.borrow()));
 
+        // the client is not idle while it waits for its turn
+        slot.clear_timeout();
+        let turn = self.handshakes.acquire().await.ok()?;
         slot.set_timeout(self.limits.handshake);
-        let handshake_slot = handshakes.take(self.limits.handshake);
 
+        let handshake = async {
+            // boxed, so that the task of every connection does not keep room for it
+            let mut handshake = Box::pin(accept_tls(&acceptor, connection));
+            if let Ok(accepted) = timeout(MAX_HANDSHAKE_TURN, &mut handshake).await {
+                return accepted;
+            }
+            drop(turn);
+            handshake.await
+        };
         let accepted = tokio::select! {
-            accepted = accept_tls(&acceptor, connection) => accepted,
-            () = handshake_slot.expired() => Err(io::ErrorKind::TimedOut.into()),
+            accepted = handshake => accepted,
             () = slot.expired() => Err(io::ErrorKind::TimedOut.into()),
         };
 
         slot.set_timeout(self.limits.head);
-        accepted.inspect_err(|error| tracing::debug!(%error, "a TLS handshake failed")).ok().map(Either::Right)
+        let stream = accepted.inspect_err(|error| tracing::debug!(%error, "a TLS handshake failed")).ok()?;
+        Some(Either::Right(Box::new(stream)))
     }
 
     /// Serves the requests of a connection.
@@ -288,6 +301,8 @@ impl Server {
         let builder = self.builder();
         let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
         tokio::select! {
+            // a request that has arrived is read first, however late this task runs
+            biased;
             // errors of a connection concern only its client
             _ = connection.as_mut() => return,
             () = closing.cancelled() => {}
@@ -362,13 +377,21 @@ async fn handle_accept_error(error: &io::Error, slots: &ConnectionSlots, last_wa
     }
 
     counter!("assay_accept_errors_total").increment(1);
-    if last_warning.is_none_or(|last_warning| last_warning.elapsed() > WARNING_INTERVAL) {
+    if is_warning_due(last_warning) {
         tracing::warn!(%error, "cannot accept connections");
-        *last_warning = Some(Instant::now());
     }
 
     slots.close_idle(CONNECTIONS_CLOSED_ON_ERROR);
     sleep(ACCEPT_ERROR_PAUSE).await;
+}
+
+/// Returns true at most once in [`WARNING_INTERVAL`].
+fn is_warning_due(last_warning: &mut Option<Instant>) -> bool {
+    if last_warning.is_some_and(|last_warning| last_warning.elapsed() < WARNING_INTERVAL) {
+        return false;
+    }
+    *last_warning = Some(Instant::now());
+    true
 }
 
 /// Handles a request. It counts as open, and its memory stays reserved, until the response is sent or dropped.

@@ -223,6 +223,7 @@ impl Gateway {
             budget_bytes: self.limits.queue_bytes,
             resolve_tenant: Arc::new(move |headers| accounts.memory_tenant(headers)),
             estimate_decoded_bytes: proto::estimate_decoded_bytes,
+            is_control_path: |path| grpc::is_control_path(path) || http::is_control_path(path),
         }
     }
 }

@@ -3,6 +3,8 @@
 
 mod bad_input;
 #[cfg(target_os = "linux")]
+mod bursts;
+#[cfg(target_os = "linux")]
 mod check;
 mod commands;
 mod content;

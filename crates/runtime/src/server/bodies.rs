@@ -6,14 +6,14 @@
 //! - a plain body: its `content-length`
 //! - a compressed body: the maximum size that it may decompress to
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::BoxError;
 use axum::body::{Body, Bytes};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, Request};
-use futures_util::stream;
+use futures_util::{FutureExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -21,7 +21,8 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::decompress::{DecompressError, decompress, max_decompressed_bytes};
-use super::ledger::{HeldBytes, Ledger, Owner, Permit};
+use super::ledger::{HeldBytes, Ledger, MAX_BLOCKING_TIME, Owner, Permit};
+use crate::metrics::{counter, gauge};
 
 /// Limits on the memory for request bodies.
 #[derive(Clone)]
@@ -38,6 +39,9 @@ pub struct BodyLimits {
     /// Estimates the memory that a decoded message takes beyond its own bytes. The first argument is the path of the
     /// request.
     pub estimate_decoded_bytes: fn(&str, &[u8]) -> usize,
+    /// Returns true for the paths that observe or manage the server. They have a budget of their own, because the
+    /// requests that hold the other one may be waiting for them.
+    pub is_control_path: fn(&str) -> bool,
 }
 
 /// A function that determines the tenant from the request's headers.
@@ -47,12 +51,23 @@ pub type TenantResolver = dyn Fn(&HeaderMap) -> Arc<str> + Send + Sync;
 pub(super) struct BodyLimiter {
     limits: BodyLimits,
     ledger: Ledger,
+    control_ledger: Ledger,
 }
 
 /// The memory that is reserved for a request; an extension of the request. It is released with the response. On a
 /// stream of messages it is released when the next message is read, unless a handler has taken it.
 #[derive(Clone, Default)]
-pub struct BodyReservation(Arc<Mutex<Option<Permit>>>);
+pub struct BodyReservation(Arc<ReservationState>);
+
+#[derive(Default)]
+struct ReservationState {
+    permit: Mutex<Option<Permit>>,
+    /// The end of the wait for memory, if the handler has chosen one.
+    deadline: OnceLock<Instant>,
+}
+
+/// Counts a message in the gauge of those that wait for memory.
+struct WaitingMessage;
 
 /// The reason why a body is not read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -94,6 +109,7 @@ pub enum Refused {
 /// Reads the body of a request.
 struct BodyReader {
     limiter: Arc<BodyLimiter>,
+    ledger: Ledger,
     body: Incoming,
     path: String,
     owner: Arc<Owner>,
@@ -123,9 +139,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of the read buffer that an idle stream may always keep.
 const MAX_IDLE_BUFFER_BYTES: usize = 64 << 10;
 
-/// Time limit of the first message of a request for getting memory. Later messages of a stream wait until earlier ones
-/// are answered.
-const RESERVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit of the first message of a request for getting memory, unless its handler sets another. Later messages of a
+/// stream wait until earlier ones are answered.
+pub const RESERVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Memory for the messages to control paths.
+const CONTROL_BUDGET_BYTES: usize = 32 << 20;
 /// The `retry-after` of a refused request.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Length of the header of a gRPC message: a compression flag and the message length.
@@ -150,6 +168,7 @@ impl Default for BodyLimits {
             budget_bytes: 256 << 20,
             resolve_tenant: Arc::new(|_| Arc::default()),
             estimate_decoded_bytes: |_, _| 0,
+            is_control_path: |_| false,
         }
     }
 }
@@ -159,7 +178,7 @@ impl Default for BodyLimits {
 impl BodyLimiter {
     pub(super) fn new(limits: BodyLimits) -> Self {
         let ledger = Ledger::new(limits.budget_bytes);
-        Self { limits, ledger }
+        Self { limits, ledger, control_ledger: Ledger::new(CONTROL_BUDGET_BYTES) }
     }
 
     /// Wraps the body of a request so that it is read only when its memory is reserved. Also returns the handle of the
@@ -183,7 +202,13 @@ impl BodyLimiter {
             header(&CONTENT_ENCODING).filter(|encoding| *encoding != "identity").unwrap_or_default().to_owned();
         let is_grpc = header(&CONTENT_TYPE).is_some_and(|kind| kind.starts_with("application/grpc"));
 
+        let (ledger, connection) = if (self.limits.is_control_path)(parts.uri.path()) {
+            (&self.control_ledger, &HeldBytes::default())
+        } else {
+            (&self.ledger, connection)
+        };
         let reader = BodyReader {
+            ledger: ledger.clone(),
             limiter: Arc::clone(self),
             body,
             path: parts.uri.path().to_owned(),
@@ -201,6 +226,13 @@ impl BodyLimiter {
     }
 }
 
+fn count_refusal(error: BoxError) -> BoxError {
+    if let Some(refused) = error.downcast_ref::<Refused>() {
+        refused.count();
+    }
+    error
+}
+
 /// Converts a refusal into a gRPC status. Other errors stay as they are.
 fn refusal_to_status(error: BoxError) -> BoxError {
     match error.downcast::<Refused>() {
@@ -212,13 +244,18 @@ fn refusal_to_status(error: BoxError) -> BoxError {
 // === impl BodyReservation ===
 
 impl BodyReservation {
+    /// Lets the request wait for memory until this time. Call it once, before the body is read.
+    pub fn wait_until(&self, deadline: Instant) {
+        self.0.deadline.get_or_init(|| deadline);
+    }
+
     /// Takes over the reservation, for handlers that answer a message after the next one is read.
     pub fn take(&self) -> Option<Permit> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.permit.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     fn put(&self, permit: Permit) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
+        *self.0.permit.lock().unwrap_or_else(PoisonError::into_inner) = Some(permit);
     }
 }
 
@@ -228,7 +265,7 @@ impl BodyReader {
     /// Returns a body that yields one whole gRPC message at a time.
     fn into_grpc_body(self) -> Body {
         Body::new(StreamBody::new(stream::try_unfold(self, async |mut reader| {
-            let message = reader.read_message().await.map_err(refusal_to_status)?;
+            let message = reader.read_message().await.map_err(count_refusal).map_err(refusal_to_status)?;
             Ok::<_, BoxError>(message.map(|message| (Frame::data(message), reader)))
         })))
     }
@@ -236,7 +273,7 @@ impl BodyReader {
     /// Returns a body that yields the bytes as they arrive, or all at once if they are compressed.
     fn into_plain_body(self) -> Body {
         Body::new(StreamBody::new(stream::try_unfold(self, async |mut reader| {
-            let part = reader.read_part().await?;
+            let part = reader.read_part().await.map_err(count_refusal)?;
             Ok::<_, BoxError>(part.map(|part| (Frame::data(part), reader)))
         })))
     }
@@ -265,7 +302,7 @@ impl BodyReader {
         // replace the estimate by the real weight of the message
         let payload = message.get(GRPC_HEADER_BYTES..).unwrap_or_default();
         let weight = bytes + (self.limiter.limits.estimate_decoded_bytes)(&self.path, payload);
-        if weight > self.limiter.ledger.max_message_bytes() {
+        if weight > self.ledger.max_message_bytes() {
             return Err(Refused::TooHeavy { bytes, weight }.into());
         }
         if weight > permit.bytes() {
@@ -300,9 +337,10 @@ impl BodyReader {
 
     /// Waits for this many bytes. Only the first message of a request has a time limit.
     async fn reserve(&mut self, bytes: usize) -> Result<Permit, BoxError> {
-        let pending = self.limiter.ledger.reserve(&self.owner, bytes);
+        let pending = wait_for_memory(&self.ledger, &self.owner, bytes);
         let permit = if std::mem::take(&mut self.is_first) {
-            timeout(RESERVE_TIMEOUT, pending).await.map_err(|_| Refused::Full)?
+            let deadline = self.reservation.0.deadline.get().copied().unwrap_or(Instant::now() + RESERVE_TIMEOUT);
+            timeout_at(deadline, pending).await.map_err(|_| Refused::Full)?
         } else {
             pending.await
         };
@@ -314,11 +352,11 @@ impl BodyReader {
     /// long while they do.
     async fn reserve_more(&mut self, held_bytes: usize, bytes: usize) -> Result<Permit, Refused> {
         let held_bytes = held_bytes + self.buffer.as_ref().map_or(0, Permit::bytes);
-        let mut pending = self.limiter.ledger.reserve_more(&self.owner, held_bytes, bytes);
+        let mut pending = self.ledger.reserve_more(&self.owner, held_bytes, bytes);
         loop {
             match timeout(RESERVE_TIMEOUT, &mut pending).await {
                 Ok(permit) => return permit.ok_or(Refused::Full),
-                Err(_) if self.limiter.ledger.is_contended() => return Err(Refused::Full),
+                Err(_) if self.ledger.is_contended() => return Err(Refused::Full),
                 Err(_) => {}
             }
         }
@@ -391,7 +429,7 @@ impl BodyReader {
                     rate.bytes += part.as_ref().map_or(0, Bytes::len);
                     return Ok(part);
                 }
-                Err(_) if rate.bytes < MIN_BYTES_PER_SECOND && self.limiter.ledger.is_contended() => {
+                Err(_) if rate.bytes < MIN_BYTES_PER_SECOND && self.ledger.is_contended() => {
                     return Err(Refused::Slow.into());
                 }
                 Err(_) => *rate = RateCheck::new(),
@@ -406,7 +444,7 @@ impl BodyReader {
             let Ok(frame) = timeout(CHECK_INTERVAL, self.body.frame()).await else {
                 let buffer = self.buffer.as_ref().map_or(0, Permit::bytes);
                 let is_idle = buffer > MAX_IDLE_BUFFER_BYTES && self.owner.held() == buffer;
-                if is_idle && self.limiter.ledger.is_contended() {
+                if is_idle && self.ledger.is_contended() {
                     return Err(Refused::Idle.into());
                 }
                 continue;
@@ -416,9 +454,39 @@ impl BodyReader {
     }
 }
 
+async fn wait_for_memory(ledger: &Ledger, owner: &Arc<Owner>, bytes: usize) -> Option<Permit> {
+    let mut pending = ledger.reserve(owner, bytes);
+    if let Some(permit) = (&mut pending).now_or_never() {
+        return permit;
+    }
+
+    let _waiting = WaitingMessage::new();
+    if let Ok(permit) = timeout(MAX_BLOCKING_TIME, &mut pending).await {
+        return permit;
+    }
+    // the ledger has no timer, and small tenants may pass this request from now on
+    ledger.settle();
+    pending.await
+}
+
 /// Returns the bytes of a frame; trailers have none.
 fn frame_bytes(frame: Option<hyper::Result<Frame<Bytes>>>) -> hyper::Result<Option<Bytes>> {
     Ok(frame.transpose()?.map(|frame| frame.into_data().unwrap_or_default()))
+}
+
+// === impl WaitingMessage ===
+
+impl WaitingMessage {
+    fn new() -> Self {
+        gauge!("assay_waiting_messages").increment(1.0);
+        Self
+    }
+}
+
+impl Drop for WaitingMessage {
+    fn drop(&mut self) {
+        gauge!("assay_waiting_messages").decrement(1.0);
+    }
 }
 
 // === impl RateCheck ===
@@ -432,6 +500,18 @@ impl RateCheck {
 // === impl Refused ===
 
 impl Refused {
+    /// Adds this refusal to the metrics.
+    pub fn count(&self) {
+        let reason = match self {
+            Self::TooLarge { .. } | Self::TooHeavy { .. } => "too_large",
+            Self::Full => "no_memory",
+            Self::BadEncoding => "bad_encoding",
+            Self::Slow => "slow",
+            Self::Idle => "idle",
+        };
+        counter!("assay_refused_messages_total", "reason" => reason).increment(1);
+    }
+
     /// Returns the delay after which a retry makes sense.
     pub fn retry_after(&self) -> Option<Duration> {
         (*self == Self::Full).then_some(RETRY_DELAY)

@@ -6,16 +6,20 @@
 //! Requests for memory are served in order, with these exceptions:
 //! - One that exceeds the limit of its stream or connection blocks no other.
 //! - One that exceeds the limit of its tenant blocks only later ones of this tenant.
-//! - One whose tenant holds nothing blocks all later ones.
+//! - One whose tenant holds nothing blocks all later ones. After [`MAX_BLOCKING_TIME`] small tenants may pass it.
+//! - One for a message that already holds memory comes first, because others may wait for that memory.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use limits::shortfall;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// The memory budget. Clones share it.
 #[derive(Clone)]
@@ -28,7 +32,9 @@ pub struct Ledger {
 struct State {
     held: usize,
     tenants: HashMap<Arc<str>, usize>,
-    waiting: VecDeque<Waiter>,
+    /// A queue for each tenant, so that the thousands of requests of a blocked tenant cost no time.
+    waiting: HashMap<Arc<str>, BTreeMap<QueuePosition, Waiter>>,
+    next_number: u64,
     is_contended: bool,
 }
 
@@ -42,7 +48,15 @@ pub(super) struct Owner {
 /// Number of bytes that a connection or a stream holds.
 pub(super) type HeldBytes = Arc<AtomicUsize>;
 
+/// The order of requests for memory, across tenants.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct QueuePosition {
+    is_new_message: bool,
+    number: u64,
+}
+
 struct Waiter {
+    since: Instant,
     owner: Arc<Owner>,
     /// Number of bytes that the same message already holds.
     held_by_message: usize,
@@ -53,6 +67,8 @@ struct Waiter {
 /// A future that resolves when the memory is reserved.
 pub(super) struct PendingPermit {
     ledger: Ledger,
+    tenant: Arc<str>,
+    position: QueuePosition,
     permit: oneshot::Receiver<Permit>,
 }
 
@@ -75,6 +91,11 @@ enum ExceededLimit {
     /// The budget itself, for a tenant that holds nothing.
     Budget,
 }
+
+/// Time for which a request that waits for the budget itself may hold up small tenants.
+pub(super) const MAX_BLOCKING_TIME: Duration = Duration::from_secs(5);
+/// A small tenant holds at most the budget divided by this.
+const SMALL_TENANT_DIVISOR: usize = 64;
 
 // === impl Owner ===
 
@@ -122,11 +143,11 @@ impl Ledger {
     /// Reserves more bytes for a message that already holds `held_by_message` bytes. Succeeds at once if nothing else is reserved.
     pub(super) fn reserve_more(&self, owner: &Arc<Owner>, held_by_message: usize, bytes: usize) -> PendingPermit {
         let (grant, permit) = oneshot::channel();
-        let waiter =
-            Waiter { owner: Arc::clone(owner), held_by_message, bytes: bytes.min(self.max_message_bytes()), grant };
-        self.lock().waiting.push_back(waiter);
+        let bytes = bytes.min(self.max_message_bytes());
+        let waiter = Waiter { since: Instant::now(), owner: Arc::clone(owner), held_by_message, bytes, grant };
+        let position = self.lock().push(waiter);
         self.settle();
-        PendingPermit { ledger: self.clone(), permit }
+        PendingPermit { ledger: self.clone(), tenant: Arc::clone(&owner.tenant), position, permit }
     }
 
     /// Returns true if a request for memory waits for more than its own stream.
@@ -135,7 +156,7 @@ impl Ledger {
     }
 
     /// Grants all requests for memory that now fit.
-    fn settle(&self) {
+    pub(super) fn settle(&self) {
         // permits are made outside the lock, because dropping one locks again
         let granted = self.lock().settle(self.budget);
         for Waiter { grant, owner, bytes, .. } in granted {
@@ -152,41 +173,66 @@ impl Ledger {
 // === impl State ===
 
 impl State {
-    /// Removes the requests that now fit from the queue, in order, and reserves their memory.
+    fn push(&mut self, waiter: Waiter) -> QueuePosition {
+        let position = QueuePosition { is_new_message: waiter.held_by_message == 0, number: self.next_number };
+        self.next_number += 1;
+        self.waiting.entry(Arc::clone(&waiter.owner.tenant)).or_default().insert(position, waiter);
+        position
+    }
+
+    fn remove(&mut self, tenant: &str, position: QueuePosition) -> Option<Waiter> {
+        let queue = self.waiting.get_mut(tenant)?;
+        let waiter = queue.remove(&position);
+        if queue.is_empty() {
+            self.waiting.remove(tenant);
+        }
+        waiter
+    }
+
+    /// Removes the requests that now fit from the queues, in order, and reserves their memory.
     fn settle(&mut self, budget: usize) -> Vec<Waiter> {
         let mut granted = Vec::new();
-        let mut blocked_tenants = HashSet::new();
         let mut is_budget_full = false;
         self.is_contended = false;
 
-        for waiter in std::mem::take(&mut self.waiting) {
-            if waiter.grant.is_closed() {
+        // the next request of each tenant that is not blocked
+        let mut candidates = BTreeMap::new();
+        for (tenant, queue) in &self.waiting {
+            candidates.extend(queue.keys().next().map(|first| (*first, Arc::clone(tenant))));
+        }
+
+        while let Some((position, tenant)) = candidates.pop_first() {
+            let queue = &self.waiting[&tenant];
+            let waiter = &queue[&position];
+            let next = queue.range((Excluded(position), Unbounded)).next().map(|(next, _)| *next);
+            if is_budget_full && self.held_by(&tenant) + waiter.bytes > budget / SMALL_TENANT_DIVISOR {
                 continue;
             }
 
-            let tenant = &waiter.owner.tenant;
-            let exceeded = if is_budget_full {
-                Some(ExceededLimit::Budget)
-            } else if blocked_tenants.contains(tenant) {
-                Some(ExceededLimit::Tenant)
-            } else {
-                self.exceeded_limit(budget, &waiter)
-            };
-            let Some(exceeded) = exceeded else {
-                self.hold(&waiter.owner, waiter.bytes);
-                granted.push(waiter);
-                continue;
-            };
-
-            self.is_contended |= exceeded != ExceededLimit::Stream;
+            let exceeded = self.exceeded_limit(budget, waiter);
+            self.is_contended |= exceeded.is_some_and(|limit| limit != ExceededLimit::Stream);
             match exceeded {
-                ExceededLimit::Tenant => drop(blocked_tenants.insert(Arc::clone(tenant))),
-                ExceededLimit::Budget => is_budget_full = true,
-                ExceededLimit::Stream | ExceededLimit::Connection => {}
+                Some(ExceededLimit::Budget) if waiter.since.elapsed() < MAX_BLOCKING_TIME => break,
+                Some(ExceededLimit::Budget) => {
+                    is_budget_full = true;
+                    continue;
+                }
+                Some(ExceededLimit::Tenant) => continue,
+                Some(ExceededLimit::Stream | ExceededLimit::Connection) => {}
+                None => {
+                    if let Some(waiter) = self.remove(&tenant, position) {
+                        self.hold(&waiter.owner, waiter.bytes);
+                        granted.push(waiter);
+                    }
+                }
             }
-            self.waiting.push_back(waiter);
+            candidates.extend(next.map(|next| (next, tenant)));
         }
         granted
+    }
+
+    fn held_by(&self, tenant: &str) -> usize {
+        self.tenants.get(tenant).copied().unwrap_or_default()
     }
 
     /// Returns the limit that a request for memory exceeds; None if it fits.
@@ -196,7 +242,7 @@ impl State {
             let held = held.load(Ordering::Relaxed);
             held > held_by_message && held + bytes > limit
         };
-        let held_by_tenant = self.tenants.get(&owner.tenant).copied().unwrap_or_default();
+        let held_by_tenant = self.held_by(&owner.tenant);
 
         if exceeds(&owner.stream, budget / 8) {
             Some(ExceededLimit::Stream)
@@ -243,8 +289,8 @@ impl Future for PendingPermit {
 impl Drop for PendingPermit {
     fn drop(&mut self) {
         // a cancelled request may have blocked others
-        self.permit.close();
-        if self.permit.try_recv().is_err() {
+        let cancelled = self.ledger.lock().remove(&self.tenant, self.position);
+        if cancelled.is_some() {
             self.ledger.settle();
         }
     }

@@ -9,6 +9,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::metrics::counter;
+
 /// The slots of a port. Clones share them.
 #[derive(Clone)]
 pub(super) struct ConnectionSlots {
@@ -29,6 +31,8 @@ struct State {
     next_number: u64,
     /// The slots of idle connections, ordered by deadline.
     idle: BTreeMap<(Instant, u64), CancellationToken>,
+    /// The same slots, ordered by the time from which they give way to a new connection.
+    evictable: BTreeMap<(Instant, u64), CancellationToken>,
 }
 
 /// The slot of a connection. Dropping it frees the slot.
@@ -43,6 +47,7 @@ struct SlotState {
     requests: usize,
     /// The deadline, unless a request comes before.
     deadline: Instant,
+    evictable_from: Instant,
     /// True if the next byte starts a new request.
     is_between_requests: bool,
 }
@@ -53,6 +58,12 @@ pub(super) struct OpenRequest {
     idle: Duration,
 }
 
+/// Time for which a connection that is about to send a request keeps its slot. Without it, the connections of a burst
+/// would close each other.
+const EVICTION_GRACE: Duration = Duration::from_secs(1);
+/// Number of open connections from which deadlines are extended.
+const BURST_CONNECTIONS: usize = 1024;
+
 // === impl ConnectionSlots ===
 
 impl ConnectionSlots {
@@ -60,24 +71,20 @@ impl ConnectionSlots {
         Self { max_slots: max_slots.get(), shared: Arc::default() }
     }
 
-    /// Takes a slot with a deadline after `timeout`. If all are taken, the idle connection with the earliest deadline is
-    /// closed.
+    /// Takes a free slot, with a deadline after `timeout`.
     pub(super) fn take(&self, timeout: Duration) -> ConnectionSlot {
-        if self.is_full() {
-            self.close_idle(1);
-        }
-
-        let closed = CancellationToken::new();
-        let deadline = Instant::now() + timeout;
-
         let mut state = self.lock();
         let number = state.next_number;
         state.next_number += 1;
         state.in_use += 1;
-        state.idle.insert((deadline, number), closed.clone());
+        drop(state);
 
-        let slot_state = Mutex::new(SlotState { requests: 0, deadline, is_between_requests: false });
-        ConnectionSlot { slots: self.clone(), number, closed, slot_state }
+        let now = Instant::now();
+        let slot_state =
+            Mutex::new(SlotState { requests: 0, deadline: now, evictable_from: now, is_between_requests: false });
+        let slot = ConnectionSlot { slots: self.clone(), number, closed: CancellationToken::new(), slot_state };
+        slot.set_timeout(timeout);
+        slot
     }
 
     /// Returns true if no slot is free.
@@ -90,26 +97,52 @@ impl ConnectionSlots {
         self.shared.changed.notified().await;
     }
 
-    /// Closes all connections whose deadline has passed.
-    pub(super) fn sweep(&self) {
-        let now = Instant::now();
+    /// Closes all connections whose deadline has passed. In a burst, all deadlines are later by `extension` for every
+    /// [`BURST_CONNECTIONS`]: a client that opens thousands at once needs long to return to each.
+    pub(super) fn sweep(&self, extension: Duration) {
         let mut state = self.lock();
-        while let Some(earliest) = state.idle.first_entry().filter(|earliest| earliest.key().0 <= now) {
-            earliest.remove().cancel();
-        }
+        let bursts = u32::try_from(state.in_use / BURST_CONNECTIONS).unwrap_or(u32::MAX);
+        close_due(&mut state.idle, extension.saturating_mul(bursts), usize::MAX, "timeout");
     }
 
-    /// Closes this many idle connections, those with the earliest deadlines first.
+    /// Closes up to this many connections, those that have been idle longest first.
     pub(super) fn close_idle(&self, count: usize) {
-        let mut state = self.lock();
-        for _ in 0..count {
-            let Some((_, closed)) = state.idle.pop_first() else { break };
-            closed.cancel();
-        }
+        close_due(&mut self.lock().evictable, Duration::ZERO, count, "port_full");
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Closes up to `max_count` connections whose time has passed at least `delay` ago.
+fn close_due(
+    slots: &mut BTreeMap<(Instant, u64), CancellationToken>,
+    delay: Duration,
+    max_count: usize,
+    reason: &'static str,
+) {
+    let now = Instant::now();
+    let mut count = 0;
+    while count < max_count
+        && let Some(earliest) = slots.first_entry()
+        && now.checked_duration_since(earliest.key().0).is_some_and(|overdue| overdue >= delay)
+    {
+        let closed = earliest.remove();
+        if !closed.is_cancelled() {
+            closed.cancel();
+            counter!("assay_closed_connections_total", "reason" => reason).increment(1);
+            count += 1;
+        }
+    }
+}
+
+// === impl State ===
+
+impl State {
+    fn remove_idle(&mut self, slot_state: &SlotState, number: u64) {
+        self.idle.remove(&(slot_state.deadline, number));
+        self.evictable.remove(&(slot_state.evictable_from, number));
     }
 }
 
@@ -128,14 +161,20 @@ impl ConnectionSlot {
 
     /// Sets the deadline for the next event.
     pub(super) fn set_timeout(&self, timeout: Duration) {
-        self.set_deadline(&mut self.lock(), timeout);
+        self.set_deadline(&mut self.lock(), timeout, EVICTION_GRACE);
+    }
+
+    /// Keeps the slot until the next deadline is set.
+    pub(super) fn clear_timeout(&self) {
+        let slot_state = self.lock();
+        self.slots.lock().remove_idle(&slot_state, self.number);
     }
 
     /// Records received bytes. If they start a request, its head must arrive within `head`.
     pub(super) fn start_head(&self, head: Duration) {
         let mut slot_state = self.lock();
         if std::mem::take(&mut slot_state.is_between_requests) {
-            self.set_deadline(&mut slot_state, head);
+            self.set_deadline(&mut slot_state, head, EVICTION_GRACE);
         }
     }
 
@@ -144,7 +183,7 @@ impl ConnectionSlot {
     pub(super) fn start_http2(&self, idle: Duration) {
         let mut slot_state = self.lock();
         if !std::mem::replace(&mut slot_state.is_between_requests, true) {
-            self.set_deadline(&mut slot_state, idle);
+            self.set_deadline(&mut slot_state, idle, EVICTION_GRACE);
         }
     }
 
@@ -152,23 +191,25 @@ impl ConnectionSlot {
     pub(super) fn start_request(self: &Arc<Self>, idle: Duration) -> OpenRequest {
         let mut slot_state = self.lock();
         if slot_state.requests == 0 {
-            self.slots.lock().idle.remove(&(slot_state.deadline, self.number));
+            self.slots.lock().remove_idle(&slot_state, self.number);
         }
         slot_state.requests += 1;
         OpenRequest { slot: Arc::clone(self), idle }
     }
 
     /// Moves the deadline, unless a request is open.
-    fn set_deadline(&self, slot_state: &mut SlotState, timeout: Duration) {
+    fn set_deadline(&self, slot_state: &mut SlotState, timeout: Duration, grace: Duration) {
         if slot_state.requests > 0 {
             return;
         }
 
         let mut state = self.slots.lock();
-        state.idle.remove(&(slot_state.deadline, self.number));
+        state.remove_idle(slot_state, self.number);
+        slot_state.evictable_from = Instant::now() + grace;
         slot_state.deadline = Instant::now() + timeout;
         if !self.closed.is_cancelled() {
             state.idle.insert((slot_state.deadline, self.number), self.closed.clone());
+            state.evictable.insert((slot_state.evictable_from, self.number), self.closed.clone());
         }
     }
 
@@ -179,10 +220,10 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let deadline = self.lock().deadline;
+        let slot_state = self.lock();
         let mut state = self.slots.lock();
         state.in_use -= 1;
-        state.idle.remove(&(deadline, self.number));
+        state.remove_idle(&slot_state, self.number);
         drop(state);
         self.slots.shared.changed.notify_one();
     }
@@ -195,7 +236,7 @@ impl Drop for OpenRequest {
         let mut slot_state = self.slot.lock();
         slot_state.requests -= 1;
         slot_state.is_between_requests = true;
-        self.slot.set_deadline(&mut slot_state, self.idle);
+        self.slot.set_deadline(&mut slot_state, self.idle, Duration::ZERO);
 
         // the connection may be closed for a new one now
         self.slot.slots.shared.changed.notify_one();

@@ -185,7 +185,7 @@ async fn idle_connections_are_evicted_at_the_limit_and_busy_ones_stay() {
     let port = TestPort::open(ConnectionLimits { most: non_zero(8), ..limits() }).await;
     let mut busy = port.send_text(&get_request(&port.address, "/slow")).await;
     let mut silent = Vec::new();
-    for _ in 0..40 {
+    for _ in 0..16 {
         silent.push(port.connect().await);
     }
 
@@ -196,6 +196,28 @@ async fn idle_connections_are_evicted_at_the_limit_and_busy_ones_stay() {
     wait_until_closed(&mut silent[0]).await;
     assert_stays_open(silent.last_mut().unwrap(), SHORT_TIMEOUT / 4).await;
     port.assert_shuts_down().await;
+}
+
+#[tokio::test]
+async fn connections_between_requests_give_way_before_new_ones() {
+    let port = TestPort::open(ConnectionLimits { most: non_zero(8), head: TEST_TIMEOUT, ..limits() }).await;
+    let request = get_request(&port.address, "/");
+    let mut idle = Vec::new();
+    for _ in 0..8 {
+        let mut stream = port.send_text(&request).await;
+        read_response(&mut stream).await;
+        idle.push(stream);
+    }
+
+    // an event loop opens the connections of all its tasks before it sends
+    let new = [port.connect().await, port.connect().await, port.connect().await];
+    for stream in &mut idle[..new.len()] {
+        wait_until_closed(stream).await;
+    }
+    for mut stream in new {
+        stream.write_all(request.as_bytes()).await.unwrap();
+        assert!(read_response(&mut stream).await.ends_with("here"));
+    }
 }
 
 #[tokio::test]
@@ -232,7 +254,7 @@ async fn silent_handshakes_end_and_keep_nobody_out() {
 
     let channel = network.dial(&port.address, TEST_TIMEOUT).await.unwrap();
     crate::tests::check(&channel, "liveness").await.unwrap();
-    wait_until_closed(&mut silent).await;
+    assert_stays_open(&mut silent, SHORT_TIMEOUT / 4).await;
 
     let slow = TestPort::open_on(&network, ConnectionLimits { handshake: SHORT_TIMEOUT, ..limits() }).await;
     wait_until_closed(&mut slow.send_text("\x16\x03\x01").await).await;
@@ -313,4 +335,17 @@ fn the_http2_preface_is_detected_in_any_chunks() {
     assert!(matches!(after(&[b"P"]), DetectedProtocol::Preface(1)));
     assert!(matches!(after(&[b"P", b"OST /"]), DetectedProtocol::Http1));
     assert!(matches!(after(&[b"GET"]), DetectedProtocol::Http1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_connections_of_a_burst_have_more_time_for_their_requests() {
+    use futures_util::FutureExt as _;
+
+    let slots = ConnectionSlots::new(non_zero(4096));
+    let burst: Vec<_> = (0..2048).map(|_| slots.take(SHORT_TIMEOUT)).collect();
+    for is_expired in [false, false, true] {
+        tokio::time::advance(SHORT_TIMEOUT).await;
+        slots.sweep(SHORT_TIMEOUT);
+        assert_eq!(burst[0].expired().now_or_never().is_some(), is_expired);
+    }
 }

@@ -48,6 +48,8 @@ pub(crate) struct DialectRequest {
     pub(crate) uri: Uri,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
+    /// Time that the body has taken to get memory and to arrive. It counts against the timeout.
+    pub(crate) body_wait: Duration,
     /// Set if the request asks for the texts and tokens that the model reads, instead of scores.
     pub(crate) explain: Option<ExplainFormatter>,
 }
@@ -148,6 +150,7 @@ impl DialectRequest {
             uri: Uri::default(),
             headers,
             body: Bytes::new(),
+            body_wait: Duration::ZERO,
             explain: None,
         }
     }
@@ -235,9 +238,8 @@ impl DialectRequest {
         }
     }
 
-    /// Authenticates the client. Its timeout is the first of these: `timeout_seconds` from the address, a header, or
-    /// the default of the dialect.
-    pub(crate) fn caller(&self, mut timeout_seconds: Option<f64>) -> Result<Caller, Problem> {
+    /// Returns the timeout that the client has chosen: `timeout_seconds` from the address, or else that of a header.
+    fn chosen_timeout(&self, mut timeout_seconds: Option<f64>) -> Result<Option<Duration>, Problem> {
         let invalid = || Problem::bad_request(TIMEOUT_HEADER, "expected seconds");
         if timeout_seconds.is_none()
             && let Some(header) = self.headers.get(TIMEOUT_HEADER)
@@ -245,12 +247,23 @@ impl DialectRequest {
             timeout_seconds = Some(header.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(invalid)?);
         }
 
-        let timeout = match timeout_seconds {
+        Ok(match timeout_seconds {
             Some(seconds) => Some(Duration::try_from_secs_f64(seconds).map_err(|_| invalid())?),
             None => grpc_timeout(&self.headers)?,
-        };
+        })
+    }
+
+    /// Returns the deadline of a request that arrives now.
+    pub(crate) fn deadline(&self, timeout_seconds: Option<f64>) -> Result<Instant, Problem> {
+        let timeout = self.chosen_timeout(timeout_seconds)?.or(self.clients.wait_timeout);
+        Ok(Instant::now() + Caller::time_budget(timeout, self.state.scoring.default_timeout))
+    }
+
+    /// Authenticates the client. Unless it has chosen a timeout, it gets that of the dialect.
+    pub(crate) fn caller(&self, timeout_seconds: Option<f64>) -> Result<Caller, Problem> {
+        let timeout = self.chosen_timeout(timeout_seconds)?;
         let caller = self.state.scoring.caller(&self.headers, timeout.or(self.clients.wait_timeout))?;
-        Ok(Caller { has_chosen_timeout: timeout.is_some(), ..caller })
+        Ok(Caller { has_chosen_timeout: timeout.is_some(), ..caller.after_waiting(self.body_wait) })
     }
 
     /// Returns the model that the path names, or the only model.

@@ -53,6 +53,13 @@ pub(crate) fn routes(state: &Arc<GatewayState>, routes: Routes) -> Result<Routes
         .add_service(reflection().build_v1alpha()?))
 }
 
+/// Returns true for the methods that observe or manage the gateway. `/grpc.` covers health and reflection.
+pub(crate) fn is_control_path(path: &str) -> bool {
+    const PREFIXES: [&str; 4] =
+        ["/assay.v1.StatusService/", "/assay.v1.VersionService/", "/assay.v1.RewardService/ListModels", "/grpc."];
+    PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+}
+
 /// Creates a response with HTTP headers as its metadata.
 fn response_with_headers<M>(message: M, headers: HeaderMap) -> Response<M> {
     Response::from_parts(MetadataMap::from_headers(headers), message, Extensions::default())

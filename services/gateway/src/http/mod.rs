@@ -32,6 +32,7 @@ use runtime::axum::routing::get;
 use runtime::axum::{Json, Router};
 use tonic::Status;
 
+pub(crate) use self::dialects::versions::is_control_path;
 pub(crate) use self::hosts::Hosts;
 use self::items::QueryItems;
 use self::labels::{LabelParams, insert_mass_header, label_probabilities, read_labels};

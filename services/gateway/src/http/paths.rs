@@ -4,9 +4,12 @@
 //! - Most dialects also have the paths that their clients know, without a prefix.
 //! - If several dialects have the same path, the fields of the body decide, or else the settings.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
+use proto::v1::ProblemCode;
 use runtime::axum::Router;
 use runtime::axum::body::{Body, Bytes, to_bytes};
 use runtime::axum::extract::{Request, State};
@@ -14,8 +17,9 @@ use runtime::axum::response::Response;
 use runtime::axum::routing::{MethodFilter, on};
 use runtime::config::{Unusable, ensure};
 use runtime::net::causes;
-use runtime::server::Refused;
+use runtime::server::{BodyReservation, RESERVE_TIMEOUT, Refused};
 use serde::de::IgnoredAny;
+use tokio::time::Instant;
 
 use super::dialects::{DIALECTS, assay};
 use super::origins::is_origin;
@@ -24,6 +28,7 @@ use crate::exchange::{DialectRequest, ExplainFormatter, GatewayState, replace_no
 use crate::large_calls;
 use crate::options::Dialects;
 use crate::problem::Problem;
+use crate::scoring::ScoringService;
 
 /// A route of a dialect that may answer the requests to a path.
 #[derive(Clone, Copy)]
@@ -148,32 +153,51 @@ async fn handle(
     state: Arc<GatewayState>,
     request: Request,
 ) -> Response {
+    let received = Instant::now();
     let (parts, body) = request.into_parts();
-    let body = read_body(body, state.scoring.max_message_bytes).await;
 
-    // a body that cannot be read gets the error of the first dialect
-    let DialectRoute { dialect, route } = select_dialect(&candidates, body.as_deref().unwrap_or_default());
-    let clients = route.clients;
-    let body = match body {
-        Ok(body) => body,
-        Err(problem) => return clients.error_response(&problem),
-    };
-
-    let request = DialectRequest {
+    // until the body tells its dialect, the request may wait as long as any of them allows
+    let longest_waiting = candidates.iter().min_by_key(|candidate| Reverse(candidate.route.clients.wait_timeout));
+    let DialectRoute { dialect, route } = longest_waiting.unwrap_or(&candidates[0]);
+    let head = DialectRequest {
         state: Arc::clone(&state),
         dialect,
-        clients,
+        clients: route.clients,
         uri: parts.uri,
         headers: parts.headers,
-        body,
+        body: Bytes::new(),
+        body_wait: Duration::ZERO,
         explain,
     };
+    let deadline = memory_deadline(&head);
+    if let Some(reservation) = parts.extensions.get::<BodyReservation>() {
+        reservation.wait_until(deadline);
+    }
+    let body = match read_body(body, &state.scoring).await {
+        Ok(body) => body,
+        Err(problem) if problem.code == ProblemCode::QueueFull => return head.clients.error_response(&problem),
+        Err(problem) => return candidates[0].route.clients.error_response(&problem),
+    };
+
+    let DialectRoute { dialect, route } = select_dialect(&candidates, &body);
+    let clients = route.clients;
     let response = async {
-        large_calls::report_size(request.body.len()).await;
-        (route.handler)(request).await
+        large_calls::report_size(body.len()).await;
+        (route.handler)(DialectRequest { dialect, clients, body, body_wait: received.elapsed(), ..head }).await
     };
     let result = state.scoring.call(route.path, response).await;
     result.unwrap_or_else(|problem| clients.error_response(&problem))
+}
+
+/// Returns the time until which a request waits for memory. Clients that retry after a 429 get it early.
+fn memory_deadline(head: &DialectRequest) -> Instant {
+    let early = Instant::now() + RESERVE_TIMEOUT;
+    match head.query().and_then(|query| head.deadline(query.timeout)) {
+        Ok(deadline) if head.clients.wait_timeout.is_some() => deadline,
+        Ok(deadline) => deadline.min(early),
+        // the handler reports it
+        Err(_) => early,
+    }
 }
 
 /// Selects the first dialect that the fields of the body identify, or else the first of all.
@@ -189,8 +213,9 @@ fn select_dialect<'a>(candidates: &'a [DialectRoute], body: &[u8]) -> &'a Dialec
 }
 
 /// Reads the whole body. The server limits the memory for all bodies.
-async fn read_body(body: Body, max_bytes: usize) -> Result<Bytes, Problem> {
-    to_bytes(body, max_bytes).await.map_err(|error| {
+async fn read_body(body: Body, scoring: &ScoringService) -> Result<Bytes, Problem> {
+    let read = scoring.aborted.run_until_cancelled(to_bytes(body, scoring.max_message_bytes)).await;
+    read.ok_or_else(Problem::shutting_down)?.map_err(|error| {
         let refused = causes(&error).find_map(|cause| cause.downcast_ref::<Refused>());
         refused.map_or_else(|| Problem::bad_request("", format!("the body cannot be read: {error}")), Problem::from)
     })

@@ -83,8 +83,7 @@ impl Caller {
         trace::set_parent(&span, traceparent);
 
         let received = Instant::now();
-        let budget = timeout.map_or(default_timeout, |timeout| timeout - MAX_MARGIN.min(timeout / MARGIN_DIVISOR));
-        let deadline = received + budget.min(MAX_TIMEOUT);
+        let deadline = received + Self::time_budget(timeout, default_timeout);
 
         let Account { tenant, weight, key } = account;
         Ok(Self {
@@ -101,6 +100,12 @@ impl Caller {
             span,
             is_probe: headers.contains_key(PROBE_HEADER),
         })
+    }
+
+    /// Returns the time until the deadline of a client with this timeout.
+    pub(crate) fn time_budget(timeout: Option<Duration>, default_timeout: Duration) -> Duration {
+        let budget = timeout.map_or(default_timeout, |timeout| timeout - MAX_MARGIN.min(timeout / MARGIN_DIVISOR));
+        budget.min(MAX_TIMEOUT)
     }
 
     /// Returns the time at which this caller's stream ends.
@@ -123,6 +128,12 @@ impl Caller {
 
         let span = tracing::debug_span!(target: STAGE, parent: &self.span, "item");
         Self { received, deadline, limits_deadline, span, ..self.clone() }
+    }
+
+    /// Returns this caller with a part of its timeout used up.
+    pub(crate) fn after_waiting(self, wait: Duration) -> Self {
+        let deadline = self.deadline - wait;
+        Self { deadline, limits_deadline: deadline, ..self }
     }
 
     /// Returns this caller with the latest possible deadline.

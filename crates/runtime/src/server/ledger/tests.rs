@@ -115,3 +115,19 @@ fn a_message_grows_at_once_if_alone_and_otherwise_waits_for_earlier_ones() {
     drop(second);
     assert_eq!(ledger.lock().held, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_waits_long_for_the_budget_lets_only_small_tenants_pass() {
+    let ledger = Ledger::new(BUDGET_BYTES);
+    let held = try_reserve(&ledger, &owner("a"), 100).unwrap();
+    let huge = ledger.reserve(&owner("b"), BUDGET_BYTES / 2);
+    assert!(try_reserve(&ledger, &owner("c"), 10).is_none());
+
+    tokio::time::advance(MAX_BLOCKING_TIME).await;
+    assert!(try_reserve(&ledger, &owner("c"), 10).is_some());
+    assert!(try_reserve(&ledger, &owner("a"), 10).is_none());
+
+    drop(held);
+    assert!(huge.now_or_never().is_some());
+    assert!(ledger.lock().waiting.is_empty());
+}

@@ -43,6 +43,11 @@ pub(in crate::http) const SLEEP: &[Route] = &[
 
 const CLIENTS: ClientProfile = ClientProfile { wait_timeout: None, error_body: openai_error };
 
+/// Returns true for the paths of these routes, with any prefix.
+pub(crate) fn is_control_path(path: &str) -> bool {
+    ROUTES.iter().chain(SLEEP).any(|route| path.ends_with(route.path))
+}
+
 /// vLLM's default level of sleep.
 const DEFAULT_SLEEP_LEVEL: u32 = 1;
 

@@ -1,0 +1,131 @@
+//! Sends the rollouts of a large batch at once, each on its own connection, while the model sleeps.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use runtime::server::RESERVE_TIMEOUT;
+use serde_json::json;
+use tests::golden;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+
+use super::processes::MODEL;
+use crate::support::assay::{assay, wait_until};
+use crate::support::authority::CertificateAuthority;
+use crate::support::tools::report_skipped;
+use crate::support::up::UpServer;
+
+/// A client that opens a connection for each request.
+#[derive(Clone)]
+struct BurstClient {
+    address: String,
+    tls: Option<TlsConnector>,
+}
+
+const ROLLOUTS: usize = 8192;
+/// Maximum number of them whose bodies fit into the memory of a tenant.
+const MAX_READ_ROLLOUTS: usize = 512;
+const MAX_MEMORY_GROWTH: u64 = 600 << 20;
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl BurstClient {
+    /// Returns the whole response.
+    async fn send(self, request: Arc<str>) -> String {
+        let stream = TcpStream::connect(&self.address).await.unwrap();
+        match self.tls {
+            Some(tls) => exchange(tls.connect("127.0.0.1".try_into().unwrap(), stream).await.unwrap(), &request).await,
+            None => exchange(stream, &request).await,
+        }
+    }
+}
+
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.flush().await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+fn request(path: &str, tenant: &str, body: &serde_json::Value) -> Arc<str> {
+    let body = body.to_string();
+    let headers =
+        format!("host: localhost\r\nconnection: close\r\ncontent-type: application/json\r\nx-assay-tenant: {tenant}");
+    format!("POST {path} HTTP/1.1\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into()
+}
+
+fn metric(up: &UpServer, series: &str) -> usize {
+    up.get("/metrics").1.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok()).unwrap_or_default()
+}
+
+async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &[&str]) {
+    if runtime::descriptors::raise().is_some_and(|limit| limit < ROLLOUTS as u64 + 1000) {
+        return report_skipped("the limit on file descriptors is too low for a burst");
+    }
+    let client = BurstClient { address: up.endpoint.clone(), tls };
+    let run_models = |action| {
+        let output = assay(&[&["models", action], endpoint_flags].concat(), b"");
+        assert_eq!(output.status, Some(0), "{action}: {}", output.stderr);
+    };
+    let memory_before = up.peak_memory();
+    run_models("sleep");
+
+    // most bytes are in a field that costs no time to tokenize
+    let padding = "x".repeat(32 << 10);
+    let rollouts = [
+        request("/get_reward", "default", &json!({ "query": ["eight"], "prompts": [padding] })),
+        request("/classify", "default", &json!({ "input": "eight", "user": padding })),
+    ];
+    let calls: JoinSet<_> =
+        rollouts.iter().cycle().take(ROLLOUTS).map(|rollout| client.clone().send(rollout.clone())).collect();
+    wait_until("the burst waits", ARRIVAL_TIMEOUT, || {
+        std::thread::sleep(Duration::from_millis(200));
+        metric(up, "assay_waiting_messages") >= ROLLOUTS - MAX_READ_ROLLOUTS
+    });
+    let beyond_short_wait = sleep(RESERVE_TIMEOUT + Duration::from_secs(1));
+
+    let short = json!({ "query": ["eight"] });
+    let other_tenant = client.clone().send(request("/assay/v1/explain/get_reward", "small", &short)).await;
+    assert!(other_tenant.starts_with("HTTP/1.1 200"), "{other_tenant}");
+    let impatient = client.clone().send(request("/get_reward?timeout=1", "default", &short)).await;
+    assert!(impatient.starts_with("HTTP/1.1 503") && impatient.contains("no memory is free"), "{impatient}");
+
+    beyond_short_wait.await;
+    run_models("wake");
+    for response in calls.join_all().await {
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
+    assert_eq!(metric(up, r#"assay_refused_messages_total{reason="no_memory"}"#), 1);
+
+    let growth = up.peak_memory() - memory_before;
+    println!("{endpoint_flags:?}: {} MiB, {:?} of processor time", growth >> 20, up.processor_time());
+    assert!(growth <= MAX_MEMORY_GROWTH, "the memory has grown by {} MiB", growth >> 20);
+}
+
+/// One test for both, because two bursts in one process would need twice the descriptors.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_waits_for_a_sleeping_model_in_bounded_memory_with_and_without_tls() {
+    let up = UpServer::start(&golden(MODEL), &["--threads", "1"]);
+    check_burst(&up, None, &["--endpoint", &up.url()]).await;
+    drop(up);
+
+    let authority = CertificateAuthority::new();
+    let identity = authority.sign("127.0.0.1");
+    let settings = tempfile::NamedTempFile::new().unwrap();
+    let tls = format!("[tls]\ncertificate = {:?}\nkey = {:?}\n", identity.certificate, identity.key);
+    std::fs::write(settings.path(), tls).unwrap();
+    let up = UpServer::start(&golden(MODEL), &["--threads", "1", "--config", settings.path().to_str().unwrap()]);
+
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(authority.ca()).unwrap()).unwrap();
+    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let url = format!("https://{}", up.endpoint);
+    check_burst(&up, Some(Arc::new(config).into()), &["--endpoint", &url, "--ca", authority.ca().to_str().unwrap()])
+        .await;
+}

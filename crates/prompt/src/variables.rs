@@ -86,7 +86,7 @@ impl TemplateVariables {
     }
 
     /// Returns the values by the names that the template uses.
-    pub(crate) fn values(&self) -> &Map<String, Value> {
+    pub fn values(&self) -> &Map<String, Value> {
         &self.values
     }
 }

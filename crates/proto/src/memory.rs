@@ -3,7 +3,10 @@
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use crate::v1::{Item, Message};
+use crate::json::{MAX_ITEM_JSON_BYTES, estimate_json_bytes};
+use crate::v1::group::Prompt;
+use crate::v1::item::Input;
+use crate::v1::{Group, Item, Message};
 
 /// The memory that a type of message takes by itself, and by its fields.
 struct MessageCost {
@@ -17,6 +20,10 @@ struct MessageCost {
 enum FieldCost {
     /// A message.
     Nested(&'static MessageCost),
+    /// An item, with its JSON.
+    Item,
+    /// A text that is parsed as JSON.
+    Json,
     /// Another response, which is a conversation of its own.
     Response,
     /// Integers that take at least one byte encoded and four decoded.
@@ -46,8 +53,23 @@ const ITEM: MessageCost = MessageCost {
         (4, FieldCost::Nested(&TOKEN_IDS)),
     ],
 };
-const ITEMS_REQUEST: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCost::Nested(&ITEM))] };
-const STREAM_REQUEST: MessageCost = MessageCost { size: 0, fields: &[(2, FieldCost::Nested(&ITEM))] };
+const ITEMS_REQUEST: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCost::Item)] };
+const STREAM_REQUEST: MessageCost = MessageCost { size: 0, fields: &[(2, FieldCost::Item)] };
+
+// the JSON of an item, which has a limit of its own
+const MESSAGE_JSON: MessageCost = MessageCost { size: 0, fields: &[(5, FieldCost::Json), (6, FieldCost::Json)] };
+const MESSAGES_JSON: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCost::Nested(&MESSAGE_JSON))] };
+const GROUP_JSON: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCost::Nested(&MESSAGES_JSON))] };
+const ITEM_JSON: MessageCost = MessageCost {
+    size: 0,
+    fields: &[
+        (1, FieldCost::Nested(&MESSAGES_JSON)),
+        (2, FieldCost::Nested(&GROUP_JSON)),
+        (6, FieldCost::Json),
+        (7, FieldCost::Json),
+        (8, FieldCost::Json),
+    ],
+};
 
 // requests of the protocols of other servers
 const TENSOR_CONTENTS: MessageCost = MessageCost {
@@ -75,6 +97,23 @@ pub fn estimate_decoded_bytes(path: &str, message: &[u8]) -> usize {
     }
 }
 
+// === impl Item ===
+
+impl Item {
+    /// Returns the memory of its messages' JSON and of its template variables, once they are parsed.
+    pub fn json_bytes(&self) -> usize {
+        let messages = match &self.input {
+            Some(Input::Messages(list) | Input::Group(Group { prompt: Some(Prompt::Messages(list)), .. })) => {
+                &list.messages[..]
+            }
+            _ => &[],
+        };
+        let of_messages = messages.iter().flat_map(|message| [&message.tool_calls, &message.extra]);
+        let fields = of_messages.chain([&self.tools, &self.documents, &self.chat_template_kwargs]);
+        fields.map(|json| estimate_json_bytes(json.as_bytes())).sum()
+    }
+}
+
 // === impl MessageCost ===
 
 impl MessageCost {
@@ -83,6 +122,9 @@ impl MessageCost {
         while let Some((number, value)) = read_field(&mut message) {
             bytes += match self.fields.iter().find(|(field_number, _)| *field_number == number) {
                 Some((_, FieldCost::Nested(nested))) => nested.estimate(value),
+                // an item beyond the limit is refused before it is parsed
+                Some((_, FieldCost::Item)) => ITEM.estimate(value) + ITEM_JSON.estimate(value).min(MAX_ITEM_JSON_BYTES),
+                Some((_, FieldCost::Json)) => estimate_json_bytes(value),
                 Some((_, FieldCost::Response)) => CONVERSATION_BYTES + size_of::<String>() + ALLOCATION_OVERHEAD,
                 Some((_, FieldCost::Ids)) => size_of::<u32>() * value.len().max(1),
                 Some((_, FieldCost::Raw)) => RAW_EXPANSION * value.len().max(1),

@@ -36,6 +36,8 @@ struct RequestKind {
 #[derive(Clone, Copy, PartialEq)]
 enum TestedModel {
     Reward,
+    /// A reward model whose template shows tools and their calls.
+    Agent,
     Preference,
     Judge,
     Encoder,
@@ -45,13 +47,16 @@ enum TestedModel {
 const KIND_ENUMS: [(&str, &str); 2] =
     [("Scorer", "services/gateway/src/scoring/scorer/mod.rs"), ("ReadoutKind", "crates/protocol/src/readout.rs")];
 
+const AGENT_TEMPLATE: &str = "{% if tools %}{{ tools | tojson }}{% endif %}{% for message in messages %}\
+    <|im_start|>{{ message.content }}{% if message.tool_calls %}{{ message.tool_calls | tojson }}{% endif %}\
+    <|im_end|>{% endfor %}";
 const SCORE: &str = "/assay/v1/score";
 const MAX_MEMORY_GROWTH: u64 = 300 << 20;
 /// Maximum processor time of the server during a small call. The gateway of a debug build is several times slower.
 const MAX_WAIT: Duration = Duration::from_millis(if cfg!(debug_assertions) { 400 } else { 100 });
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(300);
 
-const KINDS: [RequestKind; 8] = [
+const KINDS: [RequestKind; 10] = [
     RequestKind {
         name: "plain",
         // features are encoded like scores
@@ -76,6 +81,27 @@ const KINDS: [RequestKind; 8] = [
         sequences: 14_800,
         refused_item: || json!({ "prompt": words(6000), "responses": responses(15_000, 0) }),
         refusal: "the limit is 512 MiB",
+    },
+    RequestKind {
+        name: "tool calls",
+        covers: &[],
+        model: TestedModel::Agent,
+        path: SCORE,
+        largest_call: || call(vec![with_arguments(460_000), short_group()]),
+        sequences: 9,
+        // a message of 5 MB
+        refused_item: || with_arguments(2_600_000),
+        refusal: "when parsed, and the limit is 32 MiB",
+    },
+    RequestKind {
+        name: "tools",
+        covers: &[],
+        model: TestedModel::Agent,
+        path: SCORE,
+        largest_call: || call(vec![with_tools(31_000), short_group()]),
+        sequences: 9,
+        refused_item: || with_tools(33_000),
+        refusal: "when parsed, and the limit is 32 MiB",
     },
     RequestKind {
         name: "steps",
@@ -172,6 +198,21 @@ fn with_steps(response_count: usize) -> Value {
     json!({ "prompt": words(4000), "responses": responses(response_count, 0), "step_positions": positions })
 }
 
+fn with_arguments(numbers: usize) -> Value {
+    let arguments = format!(r#"{{"values":[{}1]}}"#, "1,".repeat(numbers));
+    let calls = json!([{ "id": "c", "type": "function", "function": { "name": "plot", "arguments": arguments } }]);
+    json!({ "messages": [{ "role": "user", "content": "Plot it." }, { "role": "assistant", "tool_calls": calls }] })
+}
+
+fn with_tools(count: usize) -> Value {
+    let tool = json!({ "type": "function", "function": { "name": "f", "description": "d" } });
+    json!({ "prompt": "Why?", "response": "So.", "tools": vec![tool; count] })
+}
+
+fn short_group() -> Value {
+    json!({ "prompt": "Why?", "responses": responses(8, 1) })
+}
+
 fn with_rubric(responses: Vec<String>, criteria: usize, kind: &str) -> Value {
     let rubric: Vec<_> =
         (0..criteria).map(|index| json!({ "text": format!("criterion {index}"), "type": kind })).collect();
@@ -188,6 +229,11 @@ impl RequestKind {
     fn check(&self) {
         match self.model {
             TestedModel::Reward => self.check_with(&golden("llama-sharded"), &[]),
+            TestedModel::Agent => {
+                let template = tempfile::NamedTempFile::new().unwrap();
+                std::fs::write(template.path(), AGENT_TEMPLATE).unwrap();
+                self.check_with(&golden("qwen3"), &["--chat-template", template.path().to_str().unwrap()]);
+            }
             TestedModel::Preference => self.check_with(with_head("gpm", false).path(), &["--reward-head", "gpm"]),
             TestedModel::Judge => self.check_with(&golden("language-model"), &["--judge", "default"]),
             TestedModel::Encoder => self.check_with(&golden("encoders/xlm-roberta"), &[]),
@@ -293,4 +339,25 @@ fn every_kind_of_request_is_in_the_table() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn an_item_with_too_much_json_fails_alone_over_grpc_before_it_is_parsed() {
+    use proto::v1;
+
+    let up = UpServer::start(&golden("qwen3"), &["--threads", "1"]);
+    let memory_before = up.peak_memory();
+    let group = v1::Group { prompt: Some(v1::group::Prompt::Text("Why?".to_owned())), responses: responses(1, 1) };
+    let small = v1::Item { input: Some(v1::item::Input::Group(group)), ..v1::Item::default() };
+    let large = v1::Item { tools: format!("[{}[1]]", "[1],".repeat(1_000_000)), ..small.clone() };
+
+    let request = v1::ScoreRequest { items: vec![small, large], options: None };
+    let items = super::processes::dial(up.url()).await.unwrap().score(request).await.unwrap().into_inner().items;
+    assert!(items[0].results[0].score.is_some(), "{items:?}");
+    assert!(items[1].results[0].error.contains("the limit is 32 MiB"), "{items:?}");
+
+    // an HTTP body is parsed as a whole, so it has a limit too
+    let (status, body) = post(&up.endpoint, "/classify", &json!({ "input": "a", "tools": vec![[1]; 1_000_000] }));
+    assert_eq!(status, 413, "{body}");
+    assert!(up.peak_memory() - memory_before < 100 << 20);
 }

@@ -24,6 +24,10 @@ use crate::scoring::{
 /// Converts an item.
 pub(super) fn score_input(item: v1::Item, scorer: &Scorer) -> ScoreInput {
     let conversations = item.conversations();
+    if let Err(error) = crate::scoring::check_json_size(item.json_bytes()) {
+        return ScoreInput::new(conversations, Err(error));
+    }
+
     let variables = template_variables(&item);
     let input = match item.input {
         None => Err(ItemErrorKind::Empty("the item").into()),

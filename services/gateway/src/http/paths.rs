@@ -183,6 +183,7 @@ async fn handle(
     let clients = route.clients;
     let response = async {
         large_calls::report_size(body.len()).await;
+        let _json_memory = state.scoring.reserve_json(&head.headers, &body, deadline).await?;
         (route.handler)(DialectRequest { dialect, clients, body, body_wait: received.elapsed(), ..head }).await
     };
     let result = state.scoring.call(route.path, response).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use judge::Rubric;
 use prompt::{Input, ItemError, Message, Steps, Unread};
 
-use super::size::CONVERSATION_BYTES;
+use super::size::{CONVERSATION_BYTES, check_json_size};
 use crate::problem::Problem;
 use crate::tokenizers::MEMORY_LIMIT;
 
@@ -14,6 +14,8 @@ pub(crate) struct ScoreInput {
     /// Number of conversations, and so of answers.
     pub(crate) conversations: usize,
     pub(super) texts: TextSizes,
+    /// Memory of its parsed tool calls, tools and other JSON.
+    pub(super) json_bytes: usize,
     pub(crate) content: Result<Input, ItemError>,
     /// Positions at which its scores are also read, instead of those of the call.
     pub(super) steps: Steps,
@@ -44,8 +46,14 @@ const TURN_MARKER_BYTES: usize = 32;
 impl ScoreInput {
     /// Creates an input with this number of conversations.
     pub(crate) fn new(conversations: usize, content: Result<Input, ItemError>) -> Self {
+        let json_bytes = content.as_ref().map_or(0, json_bytes);
+        if let Err(error) = check_json_size(json_bytes) {
+            return Self::new(conversations, Err(error));
+        }
+
         Self {
             conversations,
+            json_bytes,
             texts: content.as_ref().map(TextSizes::new).unwrap_or_default(),
             content,
             steps: Steps::None,
@@ -122,6 +130,23 @@ impl TextSizes {
     fn single(bytes: usize) -> Self {
         Self { prompt: 0, all_responses: bytes, longest_response: bytes }
     }
+}
+
+/// Returns the memory of the lists and objects in an input's messages and variables.
+fn json_bytes(input: &Input) -> usize {
+    match input {
+        Input::Messages(messages) | Input::Group { prompt: messages, .. } => {
+            messages.iter().flat_map(|message| message.fields().values()).map(value_bytes).sum()
+        }
+        Input::WithVariables { input, variables } => {
+            json_bytes(input) + variables.values().values().map(value_bytes).sum::<usize>()
+        }
+        Input::Text(_) | Input::TokenIds(_) => 0,
+    }
+}
+
+fn value_bytes(value: &serde_json::Value) -> usize {
+    if value.is_array() || value.is_object() { proto::estimate_json_bytes(value.to_string().as_bytes()) } else { 0 }
 }
 
 /// Returns the size of messages when they are rendered.

@@ -19,7 +19,7 @@
 //! | `model` | a model or an adapter, and its served version |
 //! | `encode`, `readout` | token ids, and the positions at which they are read |
 //! | `conversion`, `size` | the way of all inputs to the tokenizer threads, and the limits on their size |
-//! | `reservation` | the memory of the answers |
+//! | `reservation` | the memory of parsed JSON and of the answers |
 //! | `scorer` | the way in which a model scores: by its head, by preferences, or as a judge |
 //! | `draft`, `cache` | the answers while they are filled in, and the cache of recent scores |
 //! | `substitute` | the reward of a response without a score |
@@ -79,6 +79,7 @@ pub(crate) use self::readout::check_offered;
 pub(crate) use self::samples::{ServedScore, TrafficSample, TrafficSamples};
 pub(crate) use self::scorer::{Scorer, TokenizedText};
 use self::sequence::Sequences;
+pub(crate) use self::size::check_json_size;
 pub(crate) use self::substitute::advise_substitutes;
 use crate::large_calls;
 use crate::options::ServiceLimits;
@@ -93,6 +94,7 @@ pub(crate) struct ScoringService {
     pub(crate) models: BTreeMap<String, Arc<Model>>,
     pub(crate) accounts: Arc<Accounts>,
     tokenizers: Tokenizers,
+    json_memory: Ledger,
     answer_memory: Ledger,
     pub(crate) cache: Arc<ScoreCache>,
     next_lane: AtomicU64,
@@ -134,6 +136,7 @@ impl ScoringService {
             models,
             accounts,
             tokenizers,
+            json_memory: Ledger::new(reservation::JSON_MEMORY),
             answer_memory: Ledger::new(reservation::ANSWER_MEMORY),
             cache: Arc::new(ScoreCache::new(limits.score_cache)),
             next_lane: AtomicU64::new(0),

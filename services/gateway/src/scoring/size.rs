@@ -15,6 +15,8 @@ pub(crate) struct InputSize {
     /// Bytes of all sequences. A prompt or a response counts for each sequence that has it.
     pub(super) text_bytes: usize,
     pub(super) longest_text_bytes: usize,
+    /// Memory of its parsed tool calls, tools and other JSON.
+    pub(super) json_bytes: usize,
     /// Memory that the result takes whatever the tokens are.
     pub(super) min_result_bytes: usize,
     /// Maximum memory that each token adds to it.
@@ -40,6 +42,8 @@ pub(super) const STEP_BYTES: usize = 32;
 pub(super) const MAX_RENDERED_BYTES: usize = 4 << 20;
 /// Memory for each rendered byte: the copies that a template makes, and at worst a token.
 const MEMORY_PER_RENDERED_BYTE: usize = 8;
+/// Memory for each byte of parsed JSON: the copies of the template and of the probe, and the markers.
+const MEMORY_PER_JSON_BYTE: usize = 5;
 
 /// Maximum of [`InputSize::text_bytes`]. It limits the time for which an input has a thread.
 const MAX_TEXT_BYTES: usize = 512 << 20;
@@ -65,7 +69,9 @@ impl InputSize {
         let rendered_bytes = self.text_bytes.min(MAX_RENDERED_BYTES).max(self.longest_text_bytes);
         InputCost {
             bytes: self.text_bytes.max(self.min_result_bytes),
-            working_memory: encoder.working_memory(self.longest_text_bytes) + rendered_bytes * MEMORY_PER_RENDERED_BYTE,
+            working_memory: encoder.working_memory(self.longest_text_bytes)
+                + rendered_bytes * MEMORY_PER_RENDERED_BYTE
+                + self.json_bytes * MEMORY_PER_JSON_BYTE,
             result_memory: MAX_RESULT_BYTES.min(self.min_result_bytes + self.text_bytes * self.bytes_per_token),
         }
     }
@@ -83,6 +89,20 @@ impl ResultMeter {
     pub(super) fn bytes(&self) -> usize {
         self.bytes.get()
     }
+}
+
+/// Refuses an item whose parsed JSON takes too much memory.
+pub(crate) fn check_json_size(bytes: usize) -> Result<(), ItemError> {
+    if bytes <= proto::MAX_ITEM_JSON_BYTES {
+        return Ok(());
+    }
+    let message = format!(
+        "the item is too large: its tool calls, tools and other JSON take {} MiB when parsed, and the limit is {} MiB; \
+         send fewer values",
+        bytes.div_ceil(1 << 20),
+        proto::MAX_ITEM_JSON_BYTES >> 20
+    );
+    Err(ItemErrorKind::TooLarge(message).into())
 }
 
 fn check_limit(bytes: usize, limit: usize, content: &str) -> Result<(), ItemError> {

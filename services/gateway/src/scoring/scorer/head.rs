@@ -33,6 +33,7 @@ pub(super) fn size(input: &ScoreInput, call_steps: &Steps) -> InputSize {
     InputSize {
         text_bytes: input.conversations * texts.prompt + texts.all_responses,
         longest_text_bytes: if input.is_tokenized() { 0 } else { texts.prompt + texts.longest_response },
+        json_bytes: input.json_bytes,
         min_result_bytes: input.conversations * (answer_bytes(input) + step_bytes),
         bytes_per_token,
     }

@@ -34,6 +34,7 @@ pub(super) fn size(judge: &Judge, input: &ScoreInput) -> InputSize {
             + size.questions * texts.prompt
             + size.questions_per_response * texts.all_responses,
         longest_text_bytes: size.bytes_per_question + texts.prompt + shown_responses * texts.longest_response,
+        json_bytes: input.json_bytes,
         min_result_bytes: size.questions * QUESTION_BYTES,
         bytes_per_token: TOKEN_BYTES,
     }

@@ -39,6 +39,7 @@ tests:
       - {eval_time: 1h, alertname: AssayScoresDrift}
       - {eval_time: 1h, alertname: AssayHasFewDescriptors}
       - {eval_time: 1h, alertname: AssayEtcdHasNoLeader}
+      - {eval_time: 1h, alertname: AssayEtcdHasAFault}
   - name: faults that a redundant cluster hides from its clients, and then the loss of all replicas
     interval: 1m
     input_series:
@@ -183,7 +184,14 @@ tests:
       - {series: 'process_max_fds{namespace="lab",instance="a"}', values: "1024x60"}
       - {series: 'etcd_server_has_leader{namespace="lab",instance="e-0"}', values: "1x60"}
       - {series: 'etcd_server_has_leader{namespace="lab",instance="e-1"}', values: "1 1 0x58"}
+      - {series: 'assay_gateway_registry_fault{namespace="lab",fault="full",instance="a"}', values: "0 0 1x58"}
+      - {series: 'assay_gateway_registry_fault{namespace="lab",fault="unreachable",instance="a"}', values: "0x60"}
     alert_rule_test:
+      - eval_time: 4m
+        alertname: AssayEtcdHasAFault
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, fault: full}
+            exp_annotations: {summary: "A gateway reports a fault of etcd: full", runbook: docs/runbook.md#assayetcdhasafault}
       - eval_time: 4m
         alertname: AssayEtcdHasNoLeader
         exp_alerts:

@@ -20,6 +20,8 @@ use crate::{Credentials, EtcdOptions, TlsOptions};
 /// A cluster of etcd nodes.
 pub struct EtcdCluster {
     nodes: Vec<EtcdProcess>,
+    /// The address for clients.
+    host: &'static str,
     tls: Option<ServerTls>,
     credentials: Option<Credentials>,
     folder: TempDir,
@@ -55,6 +57,15 @@ impl EtcdCluster {
         Self::with_tls(nodes, None).await
     }
 
+    /// Starts one node at an address of the test's own network namespace.
+    pub async fn start_at(host: &'static str) -> Self {
+        let mut cluster = Self::new(1, None);
+        cluster.host = host;
+        cluster.launch(0);
+        assert!(cluster.wait_ready().await, "etcd does not start");
+        cluster
+    }
+
     /// Starts nodes that require TLS certificates of their clients.
     pub async fn with_tls(nodes: usize, tls: Option<ServerTls>) -> Self {
         // Another process may take a port between the check and the start. Nodes that failed to start leave data behind
@@ -79,7 +90,7 @@ impl EtcdCluster {
             }
         }
         let node = |_| EtcdProcess { client_port: free_port(), peer_port: free_port(), child: None };
-        Self { nodes: (0..nodes).map(node).collect(), tls, credentials: None, folder }
+        Self { nodes: (0..nodes).map(node).collect(), host: "127.0.0.1", tls, credentials: None, folder }
     }
 
     /// Returns the client URLs of all nodes.
@@ -90,7 +101,7 @@ impl EtcdCluster {
     /// Returns the client URL of a node.
     pub fn endpoint(&self, node: usize) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        format!("{scheme}://127.0.0.1:{}", self.nodes[node].client_port)
+        format!("{scheme}://{}:{}", self.host, self.nodes[node].client_port)
     }
 
     /// Returns options for these nodes with short times: leases of 3 s, attempts of 1 s.
@@ -207,6 +218,43 @@ impl EtcdCluster {
         std::fs::remove_dir_all(self.path(&format!("n{node}"))).unwrap();
     }
 
+    /// Copies the data of the only node, which is restarted for that.
+    pub async fn back_up(&mut self) {
+        self.kill(0);
+        self.copy("n0", "backup");
+        self.launch(0);
+        assert!(self.wait_ready().await);
+    }
+
+    /// Restarts the only node with the data of [`Self::back_up`].
+    pub async fn return_to_backup(&mut self) {
+        self.kill(0);
+        self.copy("backup", "n0");
+        self.launch(0);
+        assert!(self.wait_ready().await);
+    }
+
+    /// Restarts the only node without data.
+    pub async fn return_empty(&mut self) {
+        self.kill(0);
+        self.wipe(0);
+        self.launch(0);
+        assert!(self.wait_ready().await);
+    }
+
+    fn copy(&self, from: &str, to: &str) {
+        // The target may not exist.
+        let _ = std::fs::remove_dir_all(self.path(to));
+        assert!(Command::new("cp").arg("-Rp").args([self.path(from), self.path(to)]).status().unwrap().success());
+    }
+
+    /// Raises or disarms the alarm with which etcd refuses writes beyond its quota.
+    pub async fn set_full(&self, is_full: bool) {
+        use etcd_client::{AlarmAction, AlarmType};
+        let action = if is_full { AlarmAction::Activate } else { AlarmAction::Deactivate };
+        self.client(0).await.alarm(action, AlarmType::Nospace, None).await.unwrap();
+    }
+
     /// Waits until all running nodes respond. Returns false if they do not, or if one has ended.
     pub async fn wait_ready(&mut self) -> bool {
         let start = Instant::now();
@@ -232,10 +280,9 @@ impl EtcdCluster {
     }
 
     fn launch(&mut self, node: usize) {
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
         let peer = |node: &EtcdProcess| format!("http://127.0.0.1:{}", node.peer_port);
         let peers = self.nodes.iter().enumerate().map(|(index, node)| format!("n{index}={}", peer(node)));
-        let client = format!("{scheme}://127.0.0.1:{}", self.nodes[node].client_port);
+        let client = self.endpoint(node);
         let name = format!("n{node}");
         let log = std::fs::File::create(self.path(&format!("{name}.log"))).unwrap();
 

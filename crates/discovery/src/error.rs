@@ -56,7 +56,21 @@ pub enum Error {
     #[error("the registry refused the request: {0}")]
     Refused(String),
 
-    /// The registry did not respond in time. A write may have succeeded. It is safe to retry.
-    #[error("the registry cannot be reached: {0}")]
+    /// The registry did not respond in time, or has a [`Fault`]. A write may have succeeded. It is safe to retry.
+    #[error("the registry is unavailable: {0}")]
     Unavailable(String),
+}
+
+/// A state of the registry that needs an operator. Scoring continues in all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Fault {
+    /// No node answers.
+    #[error("etcd cannot be reached: check its nodes and the network")]
+    Unreachable,
+    /// It accepts no writes.
+    #[error("etcd is full (database space exceeded): compact and defragment it, and disarm its alarm")]
+    Full,
+    /// Processes hold entries that it has lost.
+    #[error("etcd has lost data, and running processes keep their weights and keys: run `assay settle`")]
+    DataLost,
 }

@@ -10,6 +10,7 @@ mod state;
 mod watch;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, GetOptions, GetResponse, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse};
@@ -17,9 +18,9 @@ use tokio::sync::mpsc;
 
 use crate::encoding::decode;
 use crate::store::{
-    BoxFuture, Commit, CommitOutcome, ExpectedRevision, Lease, Listing, Store, StoreFailure, StoredEntry,
+    BoxFuture, Commit, CommitOutcome, ExpectedRevision, Lease, Listing, Store, StoreFailure, StoredEntry, WatchUpdate,
 };
-use crate::{Error, Event, Key, Member, Prefix};
+use crate::{Error, Key, Member, Prefix};
 use nodes::Nodes;
 pub use options::{Credentials, EtcdOptions};
 pub use state::{NodeState, node_states};
@@ -41,6 +42,7 @@ struct EtcdStore {
     root: String,
     lease_ttl: Duration,
     deadline: Duration,
+    is_full: AtomicBool,
 }
 
 // === impl Etcd ===
@@ -49,7 +51,8 @@ impl Etcd {
     pub(crate) async fn new(options: EtcdOptions) -> Result<Self, Error> {
         let nodes = Nodes::new(&options).await?;
         let root = format!("{}/", options.namespace);
-        let store = EtcdStore { nodes, root, lease_ttl: options.lease, deadline: options.deadline };
+        let store =
+            EtcdStore { nodes, root, lease_ttl: options.lease, deadline: options.deadline, is_full: false.into() };
         Ok(Self { store: Arc::new(store) })
     }
 }
@@ -76,15 +79,19 @@ impl Store for Etcd {
     }
 
     fn list<'a>(&'a self, prefix: &'a Prefix) -> BoxFuture<'a, Result<Listing, StoreFailure>> {
-        Box::pin(self.store.list(prefix))
+        Box::pin(self.store.list(prefix, None))
     }
 
     fn commit<'a>(&'a self, commit: &'a Commit) -> BoxFuture<'a, Result<CommitOutcome, StoreFailure>> {
         Box::pin(self.store.commit(commit))
     }
 
-    fn watch(&self, prefix: Prefix, events: mpsc::Sender<Event>) -> BoxFuture<'static, ()> {
+    fn watch(&self, prefix: Prefix, events: mpsc::Sender<WatchUpdate>) -> BoxFuture<'static, ()> {
         Box::pin(watch::run(Arc::clone(&self.store), prefix, events))
+    }
+
+    fn is_full(&self) -> bool {
+        self.store.is_full.load(Ordering::Relaxed)
     }
 }
 
@@ -144,14 +151,16 @@ impl EtcdStore {
         Ok(self.read(self.path(key), None).await?.kvs().first().map(stored_entry))
     }
 
-    async fn list(&self, prefix: &Prefix) -> Result<Listing, StoreFailure> {
+    /// Lists the members at a revision, or the current ones.
+    async fn list(&self, prefix: &Prefix, revision: Option<u64>) -> Result<Listing, StoreFailure> {
         let mut start = self.path(prefix);
         // The end of the range is the prefix with its last byte, the slash, incremented. Only keys below the prefix
         // sort before it.
         let end = format!("{}0", start.trim_end_matches('/'));
 
         let mut members = Vec::new();
-        let mut revision = 0; // 0 is the latest; the other pages use the revision of the first
+        // 0 is the latest; the other pages use the revision of the first
+        let mut revision = revision.map_or(0, u64::cast_signed);
 
         loop {
             let options = GetOptions::new().with_range(end.as_str()).with_limit(PAGE_ENTRIES).with_revision(revision);
@@ -186,7 +195,13 @@ impl EtcdStore {
             .or_else(reads.collect::<Vec<_>>());
 
         let mut node = self.nodes.pick().await?;
-        let response = self.nodes.await_response(node.index, node.client.txn(txn)).await?;
+        let response = self.nodes.await_response(node.index, node.client.txn(txn)).await;
+        // A full etcd still accepts removals.
+        if commit.writes.iter().any(|write| write.bytes.is_some()) {
+            self.is_full.store(matches!(response, Err(StoreFailure::Full)), Ordering::Relaxed);
+        }
+
+        let response = response?;
         if response.succeeded() {
             return Ok(CommitOutcome::Done(revision_of(response.header())));
         }

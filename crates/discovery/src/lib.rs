@@ -5,6 +5,8 @@
 //! - While it holds the claim, it may [open an epoch](Claim::open_epoch). Epoch numbers only grow.
 //! - Any process may [watch](Registry::watch) the members below a prefix, as a stream of [`Event`]s.
 //! - Entries without a claim are [changed](Registry::change) by compare-and-swap.
+//! - A watch may [keep](Registry::watch_keeping) such entries when etcd loses them, until an operator
+//!   [settles](Registry::settle) the loss.
 //!
 //! The registry does not interpret values.
 //!
@@ -21,11 +23,15 @@ mod etcd;
 #[cfg(any(test, feature = "test-etcd"))]
 #[path = "../../../tests/servers/etcd.rs"]
 pub mod etcd_cluster;
+mod health;
+mod keeper;
 mod key;
 mod lease;
 mod member;
 mod memory;
 mod retry;
+mod settlement;
+mod snapshot;
 mod store;
 
 use std::sync::Arc;
@@ -35,25 +41,29 @@ use tokio::sync::mpsc;
 pub use change::Change;
 pub use claim::{Claim, MAX_KEYS};
 pub use contest::contested_key;
-pub use error::Error;
+pub use error::{Error, Fault};
 pub use etcd::{Credentials, EtcdOptions, NodeState, node_states};
 pub use etcd_client::TlsOptions;
+pub use health::RegistryHealth;
 pub use key::{InvalidKey, Key, MAX_KEY_BYTES, Prefix};
 pub use member::{Event, Incarnation, MAX_VALUE_BYTES, Member};
 pub use memory::Memory;
 use retry::Retry;
-use store::{BoxFuture, Commit, ExpectedRevision, NO_LEASE, Store, Write};
+pub use settlement::Settlement;
+use snapshot::HeldSnapshots;
+use store::{BoxFuture, Commit, ExpectedRevision, NO_LEASE, Store, WatchUpdate, Write};
 
 /// A registry of members. Clones are handles of the same registry.
 #[derive(Clone)]
 pub struct Registry {
     store: Arc<dyn Store>,
     is_durable: bool,
+    held: HeldSnapshots,
 }
 
 /// A stream of changes to the members below a prefix.
 pub struct Watch {
-    events: mpsc::Receiver<Event>,
+    events: mpsc::Receiver<WatchUpdate>,
 }
 
 /// Maximum number of events that are queued for a slow reader. Beyond it, changes stay in the registry's history.
@@ -62,6 +72,10 @@ const MAX_PENDING_EVENTS: usize = 64;
 // === impl Registry ===
 
 impl Registry {
+    fn new(store: Arc<dyn Store>, is_durable: bool) -> Self {
+        Self { store, is_durable, held: HeldSnapshots::default() }
+    }
+
     /// Creates a registry in this process. [`Memory`] is the same with fault injection.
     pub fn memory() -> Self {
         Memory::new().registry()
@@ -73,7 +87,7 @@ impl Registry {
     /// [`Error::Option`] or [`Error::Key`] if the options are invalid.
     pub fn etcd(options: EtcdOptions) -> BoxFuture<'static, Result<Self, Error>> {
         // Boxed, because each crate that awaits an `async fn` compiles it again, with all of etcd's client.
-        Box::pin(async { Ok(Self { store: Arc::new(etcd::Etcd::new(options).await?), is_durable: true }) })
+        Box::pin(async { Ok(Self::new(Arc::new(etcd::Etcd::new(options).await?), true)) })
     }
 
     /// Returns true if its contents outlive this process.
@@ -129,11 +143,20 @@ impl Registry {
         }
     }
 
-    /// Returns the current members below a prefix, ordered by key.
+    /// Returns the current members below a prefix, ordered by key. They include those that this process keeps.
     ///
     /// # Errors
     /// [`Error::Refused`] or [`Error::Unavailable`].
     pub async fn list(&self, prefix: &Prefix) -> Result<Vec<Member>, Error> {
+        let mut members = self.list_stored(prefix).await?;
+        for snapshot in self.held.all() {
+            members = snapshot.replace_in(members);
+        }
+        members.retain(|member| prefix.contains(&member.key));
+        Ok(members)
+    }
+
+    async fn list_stored(&self, prefix: &Prefix) -> Result<Vec<Member>, Error> {
         Ok(Retry::new(&*self.store).call(|| self.store.list(prefix)).await?.members)
     }
 
@@ -154,6 +177,11 @@ impl Registry {
     /// # Errors
     /// [`Error::TooLarge`], [`Error::Option`] for too many changes, [`Error::Refused`], [`Error::Unavailable`].
     pub async fn change(&self, changes: &[Change], writer: Incarnation) -> Result<bool, Error> {
+        for snapshot in self.held.all() {
+            if changes.iter().any(|change| snapshot.covers(&change.key)) {
+                return Err(Error::Unavailable(Fault::DataLost.to_string()));
+            }
+        }
         change::apply(&*self.store, changes, writer).await
     }
 
@@ -176,8 +204,15 @@ impl Watch {
     /// Waits for the next event, also while the registry cannot be reached. The first one is an [`Event::Reset`].
     /// Dropping the future loses no event.
     pub async fn next(&mut self) -> Event {
+        match self.next_update().await {
+            WatchUpdate::Event(event) => event,
+            WatchUpdate::DataLost(members) => Event::Reset(members),
+        }
+    }
+
+    async fn next_update(&mut self) -> WatchUpdate {
         match self.events.recv().await {
-            Some(event) => event,
+            Some(update) => update,
             // The runtime is shutting down, and this future with it.
             None => std::future::pending().await,
         }

@@ -1,5 +1,6 @@
 //! Members of the registry, and the events of a watch.
 
+use std::collections::BTreeMap;
 use std::collections::hash_map::RandomState;
 use std::fmt;
 use std::hash::{BuildHasher, Hasher};
@@ -35,6 +36,22 @@ pub enum Event {
     Add(Member),
     /// A member was removed: it was released or closed, or its lease has ended.
     Remove(Key),
+}
+
+pub(crate) fn by_key(members: &[Member]) -> BTreeMap<Key, Member> {
+    members.iter().map(|member| (member.key.clone(), member.clone())).collect()
+}
+
+// === impl Event ===
+
+impl Event {
+    pub(crate) fn apply_to(&self, members: &mut BTreeMap<Key, Member>) {
+        match self {
+            Self::Reset(all) => *members = by_key(all),
+            Self::Add(member) => drop(members.insert(member.key.clone(), member.clone())),
+            Self::Remove(key) => drop(members.remove(key)),
+        }
+    }
 }
 
 // === impl Incarnation ===

@@ -10,7 +10,9 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
 use crate::encoding::decode;
-use crate::store::{BoxFuture, Commit, CommitOutcome, Lease, Listing, NO_LEASE, Store, StoreFailure, StoredEntry};
+use crate::store::{
+    BoxFuture, Commit, CommitOutcome, Lease, Listing, NO_LEASE, Store, StoreFailure, StoredEntry, WatchUpdate,
+};
 use crate::{Event, Key, Member, Prefix, Registry};
 
 /// Maximum number of changes that a watch can catch up on.
@@ -86,7 +88,7 @@ impl Memory {
 
     /// Returns a registry that uses this connection.
     pub fn registry(&self) -> Registry {
-        Registry { store: Arc::new(self.clone()), is_durable: false }
+        Registry::new(Arc::new(self.clone()), false)
     }
 
     /// Cuts or restores this connection. While it is cut, calls fail, watches send nothing, and the holder of a lease
@@ -152,14 +154,14 @@ impl Memory {
     }
 
     /// Sends the events below a prefix until their receiver is dropped.
-    async fn follow(self, prefix: Prefix, events: mpsc::Sender<Event>) {
+    async fn follow(self, prefix: Prefix, events: mpsc::Sender<WatchUpdate>) {
         let mut changed = self.shared.changed.subscribe();
         let mut position = None;
 
         loop {
             changed.mark_unchanged();
             for event in self.poll_events(&prefix, &mut position) {
-                if events.send(event).await.is_err() {
+                if events.send(WatchUpdate::Event(event)).await.is_err() {
                     return;
                 }
             }
@@ -236,7 +238,7 @@ impl Store for Memory {
         Box::pin(async { self.change(|state| state.commit(commit)) })
     }
 
-    fn watch(&self, prefix: Prefix, events: mpsc::Sender<Event>) -> BoxFuture<'static, ()> {
+    fn watch(&self, prefix: Prefix, events: mpsc::Sender<WatchUpdate>) -> BoxFuture<'static, ()> {
         Box::pin(self.clone().follow(prefix, events))
     }
 }

@@ -62,7 +62,7 @@ impl Retry {
     /// Waits before the next attempt. Returns the failure if it is permanent, or if the deadline would pass.
     pub(crate) async fn back_off(&mut self, failure: StoreFailure) -> Result<(), Error> {
         let delay = self.delays.next_delay();
-        let is_temporary = matches!(failure, StoreFailure::Unavailable(_));
+        let is_temporary = matches!(failure, StoreFailure::Unavailable(_) | StoreFailure::Full);
         if !is_temporary || Instant::now() + delay >= self.deadline {
             return Err(failure.into());
         }

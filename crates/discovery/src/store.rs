@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::{Error, Event, Key, Member, Prefix};
+use crate::{Error, Event, Fault, Key, Member, Prefix};
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -41,7 +41,19 @@ pub(crate) trait Store: Send + Sync + 'static {
     fn commit<'a>(&'a self, commit: &'a Commit) -> BoxFuture<'a, Result<CommitOutcome, StoreFailure>>;
 
     /// Sends the events below a prefix, starting with a reset, until the receiver is dropped.
-    fn watch(&self, prefix: Prefix, events: mpsc::Sender<Event>) -> BoxFuture<'static, ()>;
+    fn watch(&self, prefix: Prefix, events: mpsc::Sender<WatchUpdate>) -> BoxFuture<'static, ()>;
+
+    /// Returns true if the last write was refused for lack of space.
+    fn is_full(&self) -> bool {
+        false
+    }
+}
+
+/// A message from the task of a watch.
+pub(crate) enum WatchUpdate {
+    Event(Event),
+    /// All members of a store that has lost changes: it is empty, or was restored from a snapshot.
+    DataLost(Vec<Member>),
 }
 
 /// A lease that was granted.
@@ -106,6 +118,8 @@ pub(crate) enum CommitOutcome {
 pub(crate) enum StoreFailure {
     /// There was no response, or only a temporary error. Retry.
     Unavailable(String),
+    /// The store has no space for a write. Retry.
+    Full,
     /// A retry would fail too.
     Refused(String),
     /// The lease does not exist any more.
@@ -118,6 +132,7 @@ impl From<StoreFailure> for Error {
     fn from(failure: StoreFailure) -> Self {
         match failure {
             StoreFailure::Unavailable(reason) => Self::Unavailable(reason),
+            StoreFailure::Full => Self::Unavailable(Fault::Full.to_string()),
             StoreFailure::Refused(reason) => Self::Refused(reason),
             StoreFailure::LeaseEnded => Self::Unavailable("the lease ended during the request".to_owned()),
         }
@@ -128,6 +143,7 @@ impl std::fmt::Display for StoreFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Unavailable(reason) | Self::Refused(reason) => f.write_str(reason),
+            Self::Full => Fault::Full.fmt(f),
             Self::LeaseEnded => f.write_str("the lease has ended"),
         }
     }

@@ -720,7 +720,7 @@ async fn calls_to_an_unreachable_registry_eventually_fail() {
     let claim = registry.claim(&keys(&["r/0"]), A, b"0").await.unwrap();
 
     memory.set_reachable(false);
-    let message = "the registry cannot be reached: the connection is cut";
+    let message = "the registry is unavailable: the connection is cut";
     assert_eq!(claim.update(b"1").await.unwrap_err().to_string(), message);
     assert_eq!(registry.check().await.unwrap_err().to_string(), message);
     assert_eq!(registry.list(&Prefix::all()).await.unwrap_err().to_string(), message);

@@ -49,6 +49,11 @@ pub fn epoch(replica: &str) -> String {
     format!("{REPLICAS}/{replica}/epoch")
 }
 
+/// Returns the folder of the records of all models.
+pub fn models() -> String {
+    format!("{REPLICAS}/{MODELS}")
+}
+
 /// Returns the key of a model's record.
 pub fn model(model: &str) -> String {
     format!("{REPLICAS}/{MODELS}/{}", escape(model))

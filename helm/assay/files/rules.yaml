@@ -173,3 +173,10 @@ groups:
         annotations:
           summary: A node of etcd has no leader
           runbook: docs/runbook.md#assayetcdhasnoleader
+      - alert: AssayEtcdHasAFault
+        expr: max by (namespace, fault) (assay_gateway_registry_fault) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A gateway reports a fault of etcd: {{ $labels.fault }}'
+          runbook: docs/runbook.md#assayetcdhasafault

@@ -22,6 +22,7 @@ mod score;
 mod screen;
 mod serve;
 mod settings;
+mod settle;
 mod sources;
 
 use std::io::{IsTerminal as _, Write as _};
@@ -92,6 +93,7 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         Command::Check(check) => with_log(log, || check::run(&check, Args::command())),
         Command::Plan(plan) => with_log(log, || plan::run(&plan)),
         Command::Keys(keys) => with_log(log, || keys::run(&keys)),
+        Command::Settle(settle) => with_log(log, || settle::run(&settle)),
         Command::Config(config) => serve::config(&config),
         Command::Commands => {
             screen::print(&commands::list_commands())?;

@@ -24,6 +24,7 @@ use crate::http::{self, Hosts, origins};
 use crate::observer::Observer;
 use crate::options::{Dialects, ServedModel, ServiceLimits, ServiceOptions};
 use crate::outages::OutageMonitor;
+use crate::registry_monitor;
 use crate::replicas::{self, Aliases, Dialer};
 use crate::runner::Runner;
 use crate::scoring::{Model, Scorer, ScoringService};
@@ -82,6 +83,7 @@ impl Gateway {
         let name = Arc::<str>::from(options.name);
         let accounts = Accounts::start(&options.keys, options.tenants, &registry, &stop)?;
         let accounts = Arc::new(accounts.with_samples(options.samples));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(registry_monitor::run(accounts.registry_health.clone())));
         // more jobs than cores would only take time from small calls
         let cores = std::thread::available_parallelism().unwrap_or(limits.tokenizer_threads);
         let tokenizers = Tokenizers::new(limits.tokenizer_threads.min(cores).get())?;

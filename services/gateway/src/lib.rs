@@ -14,6 +14,7 @@
 //! | `large_calls` | keeps large calls off the threads that serve clients |
 //! | `runner` | one task per model that drives its core: clock, inbox and outbox |
 //! | `replicas` | watches the registry and connects to the leaders of replicas |
+//! | `registry_monitor` | reports a registry that is down or full, or has lost data |
 //! | `versions` | loads, promotes, compares and unloads weights |
 //! | `problem` | errors as values, and the one table that maps them to gRPC and HTTP |
 //! | `headers` | the headers of gRPC that HTTP handlers and middleware read too |
@@ -37,6 +38,7 @@ mod observer;
 mod options;
 mod outages;
 mod problem;
+mod registry_monitor;
 mod replicas;
 mod runner;
 mod scoring;

@@ -70,6 +70,7 @@ pub const METRICS: &[Metric] = &[
     Metric::gauge("assay_gateway_tokenizer_waiting_jobs", "Calls and items that wait to be tokenized"),
     Metric::gauge("assay_gateway_tokenizer_waiting_bytes", "Bytes of text that wait to be tokenized"),
     Metric::gauge("assay_gateway_tokenizer_memory_bytes", "Estimated memory of tokenizing"),
+    Metric::gauge("assay_gateway_registry_fault", "1 while etcd has this fault: unreachable, full or data_lost"),
     // tenants and keys
     Metric::gauge("assay_gateway_waiting_tokens", "Tokens that wait for a replica, by tenant"),
     Metric::gauge("assay_gateway_waiting_pieces", "Pieces that wait for a replica, by tenant"),
@@ -338,6 +339,14 @@ pub(crate) fn set_backlogs(
         gauge!("assay_gateway_waiting_oldest_seconds", &labels).set(total.oldest_seconds);
     }
     totals.into_iter().map(|total| total.tenant).collect()
+}
+
+/// Sets the fault that the registry has.
+pub(crate) fn set_registry_fault(current: Option<discovery::Fault>) {
+    use discovery::Fault::{DataLost, Full, Unreachable};
+    for (fault, label) in [(Unreachable, "unreachable"), (Full, "full"), (DataLost, "data_lost")] {
+        gauge!("assay_gateway_registry_fault", "fault" => label).set(u8::from(current == Some(fault)));
+    }
 }
 
 /// Sets the number of valid and of broken keys.

@@ -173,6 +173,7 @@ impl Observer {
             replicas: replicas.into_values().collect(),
             waits: self.accounts.waits.list(&is_visible),
             usage: self.accounts.usage(is_visible),
+            registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),
         }
     }
 }

@@ -420,14 +420,15 @@ impl Host {
 impl RecordWatch {
     fn new(registry: &Registry, model: &str) -> Result<Self, Error> {
         let key = Key::new(protocol::registry::model(model))?;
-        Ok(Self { watch: registry.watch(&key.folder()), key })
+        let folder = Key::new(protocol::registry::models())?;
+        Ok(Self { watch: registry.watch_keeping(&folder.below(), &folder), key })
     }
 
-    /// Waits for the next record. The first one is that of the start, or an empty one. A record that disappears changes
-    /// nothing: only a registry that has lost its data forgets one.
+    /// Waits for the next record. It is empty if the registry has none at the start, or when a loss of its data is
+    /// settled. A record that is removed changes nothing.
     async fn next(&mut self) -> ModelRecord {
         loop {
-            let (member, is_first) = match self.watch.next().await {
+            let (member, is_listing) = match self.watch.next().await {
                 Event::Reset(members) => (members.into_iter().find(|member| member.key == self.key), true),
                 Event::Add(member) => (Some(member).filter(|member| member.key == self.key), false),
                 Event::Remove(_) => (None, false),
@@ -435,7 +436,7 @@ impl RecordWatch {
             match member.map(|member| ModelRecord::decode(&member.value)) {
                 Some(Ok(record)) => return record,
                 Some(Err(error)) => tracing::warn!(key = %self.key, %error, "invalid model record"),
-                None if is_first => return ModelRecord::default(),
+                None if is_listing => return ModelRecord::default(),
                 None => {}
             }
         }

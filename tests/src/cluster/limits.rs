@@ -98,7 +98,7 @@ const KINDS: [RequestKind; 10] = [
         covers: &[],
         model: TestedModel::Agent,
         path: SCORE,
-        largest_call: || call(vec![with_tools(31_000), short_group()]),
+        largest_call: || call(vec![with_tools(28_000), short_group()]),
         sequences: 9,
         refused_item: || with_tools(33_000),
         refusal: "when parsed, and the limit is 32 MiB",
@@ -199,13 +199,15 @@ fn with_steps(response_count: usize) -> Value {
 }
 
 fn with_arguments(numbers: usize) -> Value {
-    let arguments = format!(r#"{{"values":[{}1]}}"#, "1,".repeat(numbers));
+    // the words give the tokenizer places to split the text
+    let thousand = "1,".repeat(999) + r#""and so","#;
+    let arguments = format!(r#"{{"values":[{}1]}}"#, thousand.repeat(numbers / 1000));
     let calls = json!([{ "id": "c", "type": "function", "function": { "name": "plot", "arguments": arguments } }]);
     json!({ "messages": [{ "role": "user", "content": "Plot it." }, { "role": "assistant", "tool_calls": calls }] })
 }
 
 fn with_tools(count: usize) -> Value {
-    let tool = json!({ "type": "function", "function": { "name": "f", "description": "d" } });
+    let tool = json!({ "type": "function", "function": { "name": "f", "description": "it does" } });
     json!({ "prompt": "Why?", "response": "So.", "tools": vec![tool; count] })
 }
 

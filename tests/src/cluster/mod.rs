@@ -11,6 +11,7 @@ mod content;
 mod deadlines;
 #[cfg(target_os = "linux")]
 mod documented;
+mod etcd_faults;
 mod fairness;
 mod faults;
 mod features;

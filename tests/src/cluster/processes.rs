@@ -34,6 +34,8 @@ pub(crate) struct ServiceProcess {
     folder: PathBuf,
     /// The working directory; None for that of the test.
     directory: Option<PathBuf>,
+    /// The file of its network namespace; None for that of the test.
+    namespace: Option<String>,
     starts: usize,
 }
 
@@ -118,7 +120,7 @@ impl ServiceProcess {
         let folder = folder.to_owned();
         let arguments = line.split_whitespace().map(str::to_owned).collect();
         let variables = variables.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
-        Self { name, arguments, variables, child: None, folder, directory: None, starts: 0 }
+        Self { name, arguments, variables, child: None, folder, directory: None, namespace: None, starts: 0 }
     }
 
     /// Waits until the process has ended, and starts it again.
@@ -129,7 +131,14 @@ impl ServiceProcess {
         let log = File::create(self.folder.join(format!("{}.{}.log", self.name, self.starts))).unwrap();
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
         let program = previous_binary().filter(|_| self.starts == 1);
-        let mut command = command_with_binary(program.as_deref().unwrap_or(binary()), &arguments);
+        let program = program.as_deref().unwrap_or(binary());
+        let mut command = match &self.namespace {
+            Some(file) => {
+                command_with_binary(Path::new("nsenter"), &[&format!("--net={file}"), program.to_str().unwrap()])
+            }
+            None => command_with_binary(program, &[]),
+        };
+        command.args(arguments);
         command.envs(self.variables.iter().cloned()).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
@@ -309,6 +318,14 @@ impl ProcessCluster {
     }
 }
 
+/// Runs the binary with an API key and the arguments in a line. Returns its output, or all that it printed if it failed.
+pub(crate) fn run_with_key(key: &str, line: &str) -> Result<String, String> {
+    let arguments: Vec<_> = line.split_whitespace().collect();
+    let output = command_with_binary(binary(), &arguments).env("ASSAY_API_KEY", key).output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    if output.status.success() { Ok(stdout) } else { Err(stdout + &String::from_utf8_lossy(&output.stderr)) }
+}
+
 /// Connects to a gateway.
 pub(crate) async fn dial(endpoint: String) -> Result<RewardServiceClient<Channel>, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(endpoint)?.connect_timeout(Duration::from_secs(1));
@@ -322,7 +339,7 @@ async fn linked_replicas(endpoint: String) -> Option<u32> {
 }
 
 /// Returns the number of replicas that a gateway can use; `None` if it does not respond.
-async fn ready_replicas(endpoint: String, key: Option<&str>) -> Option<u32> {
+pub(crate) async fn ready_replicas(endpoint: String, key: Option<&str>) -> Option<u32> {
     let mut request = tonic::Request::new(wire::ListModelsRequest {});
     if let Some(key) = key {
         request.metadata_mut().insert("authorization", format!("Bearer {key}").parse().ok()?);

@@ -11,6 +11,7 @@ mod code {
     pub(super) const INVALID_ARGUMENT: i32 = 3;
     pub(super) const NOT_FOUND: i32 = 5;
     pub(super) const PERMISSION_DENIED: i32 = 7;
+    pub(super) const RESOURCE_EXHAUSTED: i32 = 8;
     pub(super) const FAILED_PRECONDITION: i32 = 9;
     pub(super) const UNIMPLEMENTED: i32 = 12;
 }
@@ -27,6 +28,7 @@ pub(super) fn classify(error: &EtcdError) -> StoreFailure {
             code::INVALID_ARGUMENT | code::PERMISSION_DENIED | code::FAILED_PRECONDITION | code::UNIMPLEMENTED => {
                 StoreFailure::Refused(reason)
             }
+            code::RESOURCE_EXHAUSTED if reason.contains("space exceeded") => StoreFailure::Full,
             // Only leases are looked up by id, so this cannot be anything else.
             code::NOT_FOUND => StoreFailure::LeaseEnded,
             _ => StoreFailure::Unavailable(reason),
@@ -37,6 +39,11 @@ pub(super) fn classify(error: &EtcdError) -> StoreFailure {
         EtcdError::LeaseKeepAliveError(reason) if reason == "lease not found" => StoreFailure::LeaseEnded,
         _ => StoreFailure::Unavailable(reason),
     }
+}
+
+/// Returns true if a read has failed because etcd no longer has the revision.
+pub(super) fn is_compacted(failure: &StoreFailure) -> bool {
+    matches!(failure, StoreFailure::Unavailable(reason) if reason.contains("revision has been compacted"))
 }
 
 /// Returns the error's message, with the causes that the client's own message omits.

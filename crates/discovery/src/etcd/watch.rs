@@ -4,6 +4,7 @@
 //! for too long, it opens another one after the last revision that it has seen. It lists the members again only if etcd
 //! has compacted the changes in between or has lost its data. Progress requests check that a silent stream is alive.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +12,12 @@ use etcd_client::{EventType, WatchOptions, WatchResponse, WatchResponseStream, W
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{EtcdStore, revision_of};
+use super::EtcdStore;
+use super::errors::is_compacted;
+use crate::member::by_key;
 use crate::retry::RetryDelays;
-use crate::store::StoreFailure;
-use crate::{Event, Prefix};
+use crate::store::{StoreFailure, WatchUpdate};
+use crate::{Event, Key, Member, Prefix};
 
 /// Maximum size of a message. etcd may pack up to a thousand missed transactions into one.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
@@ -23,8 +26,10 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 enum StreamEnd {
     /// The stream failed. Another one can continue from the same revision.
     Lost(StoreFailure),
-    /// The members must be listed again.
-    Relist(&'static str),
+    /// The missed changes were compacted, so the members must be listed again.
+    Compacted,
+    /// The history of etcd is not the one that was seen.
+    DataLost,
     /// The receiver of the events was dropped.
     Closed,
 }
@@ -33,16 +38,25 @@ enum StreamEnd {
 struct Follower {
     store: Arc<EtcdStore>,
     prefix: Prefix,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<WatchUpdate>,
     /// The first revision that was not seen yet.
     next_revision: u64,
+    /// The members before that revision.
+    members: BTreeMap<Key, Member>,
     /// Set while attempts fail.
     retry_delays: Option<RetryDelays>,
 }
 
 /// Watches until the receiver of the events is dropped.
-pub(super) async fn run(store: Arc<EtcdStore>, prefix: Prefix, events: mpsc::Sender<Event>) {
-    let mut follower = Follower { store, prefix, events: events.clone(), next_revision: 0, retry_delays: None };
+pub(super) async fn run(store: Arc<EtcdStore>, prefix: Prefix, events: mpsc::Sender<WatchUpdate>) {
+    let mut follower = Follower {
+        store,
+        prefix,
+        events: events.clone(),
+        next_revision: 0,
+        members: BTreeMap::new(),
+        retry_delays: None,
+    };
     tokio::select! {
         () = follower.run() => {}
         () = events.closed() => {}
@@ -53,17 +67,17 @@ pub(super) async fn run(store: Arc<EtcdStore>, prefix: Prefix, events: mpsc::Sen
 
 impl Follower {
     async fn run(&mut self) {
-        while self.send_members().await.is_ok() {
-            loop {
+        let mut is_data_lost = false;
+        while self.send_members(is_data_lost).await.is_ok() {
+            is_data_lost = loop {
                 match self.follow().await {
                     StreamEnd::Lost(failure) => self.back_off(&failure, "lost a watch, reopening it").await,
-                    StreamEnd::Relist(reason) => {
-                        tracing::info!(prefix = %self.prefix, reason, "listing members again");
-                        break;
-                    }
+                    StreamEnd::Compacted => break false,
+                    StreamEnd::DataLost => break true,
                     StreamEnd::Closed => return,
                 }
-            }
+            };
+            tracing::info!(prefix = %self.prefix, is_data_lost, "listing members again");
         }
     }
 
@@ -76,21 +90,32 @@ impl Follower {
     }
 
     /// Sends the current members. Returns an error if the receiver was dropped.
-    async fn send_members(&mut self) -> Result<(), StreamEnd> {
+    async fn send_members(&mut self, is_data_lost: bool) -> Result<(), StreamEnd> {
         let listing = loop {
-            match self.store.list(&self.prefix).await {
+            match self.store.list(&self.prefix, None).await {
                 Ok(listing) => break listing,
                 Err(failure) => self.back_off(&failure, "cannot list members, retrying").await,
             }
         };
 
+        // Without the history, a loss still shows in an entry that is too old to have been missed.
+        let has_outdated_member = listing
+            .members
+            .iter()
+            .any(|member| member.revision < self.next_revision && self.members.get(&member.key) != Some(member));
+
+        self.members = by_key(&listing.members);
         self.next_revision = listing.revision + 1;
         self.retry_delays = None;
-        self.send(Event::Reset(listing.members)).await
+        if is_data_lost || has_outdated_member {
+            self.send(WatchUpdate::DataLost(listing.members)).await
+        } else {
+            self.send(WatchUpdate::Event(Event::Reset(listing.members))).await
+        }
     }
 
-    async fn send(&self, event: Event) -> Result<(), StreamEnd> {
-        self.events.send(event).await.map_err(|_| StreamEnd::Closed)
+    async fn send(&self, update: WatchUpdate) -> Result<(), StreamEnd> {
+        self.events.send(update).await.map_err(|_| StreamEnd::Closed)
     }
 
     /// Opens a stream and follows it until it ends.
@@ -149,14 +174,14 @@ impl Follower {
     /// Sends the events of a response, and records the revision to continue from.
     async fn apply(&mut self, response: &WatchResponse) -> Result<(), StreamEnd> {
         if response.compact_revision() > 0 {
-            return Err(StreamEnd::Relist("the missed changes were compacted"));
+            return Err(StreamEnd::Compacted);
         }
         if response.canceled() {
             return Err(StreamEnd::Lost(StoreFailure::Unavailable(format!("canceled: {}", response.cancel_reason()))));
         }
 
         if response.created() {
-            if revision_of(response.header()) + 1 < self.next_revision {
+            if self.retry_delays.is_some() {
                 self.check_for_data_loss().await?;
             }
             self.retry_delays = None;
@@ -169,7 +194,11 @@ impl Follower {
                 EventType::Delete => self.store.decode_key(kv).map(Event::Remove),
             };
             if let Some(event) = event {
-                self.send(event).await?;
+                event.apply_to(&mut self.members);
+                self.send(WatchUpdate::Event(event)).await?;
+            } else if let Some(key) = self.store.decode_key(kv) {
+                // A listing leaves out an invalid entry too.
+                self.members.remove(&key);
             }
         }
 
@@ -179,13 +208,20 @@ impl Follower {
         Ok(())
     }
 
-    /// Checks a node whose revision is lower than one that was already seen. Either the node is behind, or etcd has
-    /// lost its data.
+    /// Checks after an interruption that etcd has the members that were seen, at the revision at which they were seen.
+    /// Its current revision alone does not tell: after a loss, new writes may have reached the old number.
     async fn check_for_data_loss(&self) -> Result<(), StreamEnd> {
-        if self.store.revision().await.map_err(StreamEnd::Lost)? + 1 < self.next_revision {
-            return Err(StreamEnd::Relist("etcd has lost its data"));
+        let seen_revision = self.next_revision - 1;
+        if self.store.revision().await.map_err(StreamEnd::Lost)? < seen_revision {
+            return Err(StreamEnd::DataLost);
         }
-        Ok(())
+
+        match self.store.list(&self.prefix, Some(seen_revision)).await {
+            Ok(listing) if listing.members.iter().eq(self.members.values()) => Ok(()),
+            Ok(_) => Err(StreamEnd::DataLost),
+            Err(failure) if is_compacted(&failure) => Err(StreamEnd::Compacted),
+            Err(failure) => Err(StreamEnd::Lost(failure)),
+        }
     }
 }
 

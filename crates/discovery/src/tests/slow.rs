@@ -173,6 +173,43 @@ async fn a_cluster_that_lost_its_data_is_listed_again() {
 }
 
 #[tokio::test]
+async fn after_two_losses_the_entries_from_before_the_first_are_restored() {
+    let mut cluster = EtcdCluster::start(1).await;
+    let folder = crate::Key::new("kept").unwrap();
+    let reports = crate::Key::new("losses/reports").unwrap().below();
+    let operator = registry(&cluster, 0).await;
+    let create = async |name: usize| {
+        let change = crate::Change { key: folder.join(name).unwrap(), expected_revision: 0, value: Some(vec![b'x']) };
+        assert!(operator.change(&[change], A).await.unwrap());
+    };
+    let wait_for_reports = async |count| {
+        while operator.list(&reports).await.unwrap().len() < count {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+
+    // more than one transaction holds
+    let count = crate::MAX_KEYS + 1;
+    for name in 0..count {
+        create(name).await;
+    }
+    let mut early = registry(&cluster, 0).await.watch_keeping(&folder.below(), &folder);
+    let original = next_event(&mut early).await;
+
+    cluster.return_empty().await;
+    within_timeout(wait_for_reports(1)).await;
+    assert_eq!(next_event(&mut early).await, original);
+    create(count).await;
+    let mut late = registry(&cluster, 0).await.watch_keeping(&folder.below(), &folder);
+    next_event(&mut late).await;
+
+    cluster.return_empty().await;
+    within_timeout(wait_for_reports(2)).await;
+    operator.settle(crate::Settlement::KeepRunning).await.unwrap();
+    assert_eq!(next_event(&mut operator.watch(&folder.below())).await, original);
+}
+
+#[tokio::test]
 async fn node_states_report_each_etcd_node() {
     let mut cluster = EtcdCluster::start(3).await;
     let options = cluster.options();
@@ -431,7 +468,7 @@ async fn options_are_checked() {
     // An etcd that is down does not prevent the start.
     let registry = Registry::etcd(EtcdOptions { deadline: Duration::from_secs(2), ..valid() }).await.unwrap();
     let error = registry.check().await.unwrap_err().to_string();
-    assert!(error.starts_with("the registry cannot be reached: http://127.0.0.1:1: "), "{error}");
+    assert!(error.starts_with("the registry is unavailable: http://127.0.0.1:1: "), "{error}");
     assert!(error.contains("refused"), "{error}");
     sleep(Duration::ZERO).await;
 }

@@ -25,6 +25,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
                 findings.extend(judge_models(name, &status));
                 findings.extend(status.replicas.iter().flat_map(|replica| judge_replica(name, replica)));
                 findings.extend(sign.clock.and_then(|remote_time| judge_clock(name, remote_time, SystemTime::now())));
+                findings.extend(judge_registry(name, &status));
                 statuses.push(status);
             }
             Err(status) => findings.push(match name.strip_prefix("http://") {
@@ -64,6 +65,14 @@ fn judge_failure(name: &str, status: &Status) -> Finding {
         }
     };
     Finding::error(format!("{name}: {}", status_text(status)), hint)
+}
+
+fn judge_registry(name: &str, status: &GetStatusResponse) -> Option<Finding> {
+    if status.registry_fault.is_empty() {
+        return None;
+    }
+    let hint = "scoring continues, but avoid restarts until this is repaired (docs/runbook.md#assayetcdhasafault)";
+    Some(Finding::error(format!("{name}: {}", status.registry_fault), hint))
 }
 
 /// Returns a finding for each model of a gateway.

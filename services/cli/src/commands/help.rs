@@ -10,7 +10,7 @@ use clap::{Arg, Command};
 const COMMAND_GROUPS: [(&str, &str); 4] = [
     ("Serve and score", "up score inspect judges"),
     ("Run a cluster", "plan gateway shard config check"),
-    ("Manage a server", "status models keys usage bench"),
+    ("Manage a server", "status models keys settle usage bench"),
     ("Make and evaluate reward models", "eval fit train recipe curate decontaminate"),
 ];
 

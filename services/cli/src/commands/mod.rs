@@ -9,7 +9,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 pub(crate) use self::listing::list_commands;
 #[cfg(feature = "research")]
 use crate::research;
-use crate::{check, inspect, judges, keys, plan, remote, score, serve};
+use crate::{check, inspect, judges, keys, plan, remote, score, serve, settle};
 
 /// Scores conversations with reward models and judges, with the same bits in any batch.
 #[derive(Debug, Parser)]
@@ -57,6 +57,7 @@ pub(crate) enum Command {
     Check(check::args::Check),
     Plan(plan::args::Plan),
     Keys(keys::args::Keys),
+    Settle(settle::Settle),
     Config(serve::args::Config),
     /// List all commands and their arguments, for tests
     #[command(hide = true)]

@@ -35,6 +35,7 @@ pub(super) fn change(
 ) -> Result<()> {
     runtime()?.block_on(async {
         let registry = settings.connect().await?;
+        registry.check_settled().await?;
         let writer = Incarnation::random();
         let key = Key::new(format!("{REGISTRY_KEYS}/{id}"))?;
 

@@ -8,7 +8,7 @@ mod record;
 use std::collections::{HashMap, HashSet};
 
 use discovery::{Key, Member, Registry};
-use dispatch::{RegisteredRank, RegistryChange};
+use dispatch::{RankPhase, RegisteredRank, RegistryChange};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::convert::Outgoing;
@@ -21,6 +21,8 @@ pub(crate) use self::record::reports_fault;
 struct EventReader {
     /// The keys that a warning was logged for.
     warned_keys: HashSet<Key>,
+    /// The epoch of each registered leader, by replica.
+    epochs: HashMap<String, u64>,
 }
 
 /// Maximum number of these keys. Beyond it they are forgotten, and warnings repeat.
@@ -38,11 +40,11 @@ pub(crate) async fn follow(
     aliases: Aliases,
     stop: CancellationToken,
 ) {
-    let folder = match Key::new(protocol::registry::REPLICAS) {
-        Ok(folder) => folder.below(),
-        Err(error) => return tracing::error!(%error, "the registry folder of the replicas is not a valid key"),
+    let (Ok(replicas), Ok(models)) = (Key::new(protocol::registry::REPLICAS), Key::new(protocol::registry::models()))
+    else {
+        return tracing::error!("the registry folder of the replicas is not a valid key");
     };
-    let mut watch = registry.watch(&folder);
+    let mut watch = registry.watch_keeping(&replicas.below(), &models);
     let mut reader = EventReader::default();
     let resolve_alias = |name: &mut String| {
         if let Some(served) = aliases.get(name) {
@@ -74,8 +76,21 @@ impl EventReader {
     fn changes(&mut self, event: discovery::Event) -> Vec<RegistryChange> {
         match event {
             discovery::Event::Reset(members) => {
-                let records = members.iter().filter_map(|member| self.read_rank(member)).collect();
-                members.iter().filter_map(record::read_promotion).chain([RegistryChange::Reset(records)]).collect()
+                let epochs_before = std::mem::take(&mut self.epochs);
+                let records: Vec<_> = members.iter().filter_map(|member| self.read_rank(member)).collect();
+                let mut changes: Vec<_> = members.iter().filter_map(record::read_promotion).collect();
+
+                // After a loss, etcd numbers epochs anew. Without the end of the old epoch, the new one seems outdated.
+                for leader in records.iter().filter(|record| record.rank == 0) {
+                    if epochs_before.get(&leader.replica).is_some_and(|before| leader.holder.epoch < *before) {
+                        changes.push(RegistryChange::Written(RegisteredRank {
+                            state: RankPhase::Ready,
+                            ..leader.clone()
+                        }));
+                    }
+                }
+                changes.push(RegistryChange::Reset(records));
+                changes
             }
             discovery::Event::Add(member) => {
                 let written = self.read_rank(&member).map(RegistryChange::Written);
@@ -83,6 +98,9 @@ impl EventReader {
             }
             discovery::Event::Remove(key) => {
                 let Some((replica, rank)) = record::parse_rank_key(&key) else { return Vec::new() };
+                if rank == 0 {
+                    self.epochs.remove(replica);
+                }
                 vec![RegistryChange::Removed { replica: replica.to_owned(), rank }]
             }
         }
@@ -92,6 +110,10 @@ impl EventReader {
     /// logged.
     fn read_rank(&mut self, member: &Member) -> Option<RegisteredRank> {
         match record::read_rank(member) {
+            Ok(Some(leader)) if leader.rank == 0 => {
+                self.epochs.insert(leader.replica.clone(), leader.holder.epoch);
+                Some(leader)
+            }
             Ok(record) => record,
             Err(problem) => {
                 if self.warned_keys.len() >= MAX_WARNED_KEYS {

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use discovery::Registry;
+use discovery::{Registry, RegistryHealth};
 use dispatch::TenantId;
 use limits::{Cost, KeyStatus};
 use proto::TENANT_KEY;
@@ -45,6 +45,8 @@ pub(crate) struct Accounts {
     pins: Arc<GenerationPins>,
     limiters: Arc<Limiters>,
     pub(crate) waits: Arc<Waits>,
+    /// The health of the registry through which the limits are shared.
+    pub(crate) registry_health: RegistryHealth,
 
     usage: UsageTable,
     statistics: ScoreStatistics,
@@ -110,6 +112,7 @@ impl Accounts {
             pins,
             limiters,
             waits: Arc::default(),
+            registry_health: RegistryHealth::new(registry.clone()),
             usage: UsageTable::default(),
             statistics: ScoreStatistics::default(),
             samples: None,
@@ -265,7 +268,7 @@ impl Accounts {
 
             let Some(delay) = delay else {
                 metrics::count_limited(key.tenant.as_str(), rejection.exceeded.limit.label(), true);
-                return Err(rejection.problem);
+                return Err(rejection.into_problem(self.registry_health.fault()));
             };
             sleep(delay).await;
         }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use discovery::Fault;
 use limits::{CapacityRequest, Cost, Limit, LimitExceeded, Retry};
 use proto::v1::{ProblemCode as Code, WaitReason};
 use tokio::time::Instant;
@@ -132,6 +133,16 @@ impl Rejection {
             (Limit::Budget, Retry::After(_)) => Some(WaitReason::KeyBudget),
             _ => Some(WaitReason::KeyRate),
         }
+    }
+
+    /// Returns the error for the client. It names a fault of the registry that may be the real cause.
+    pub(super) fn into_problem(mut self, fault: Option<Fault>) -> Problem {
+        if let Some(fault @ (Fault::Full | Fault::Unreachable)) = fault
+            && !matches!(self.exceeded.retry, Retry::Never)
+        {
+            self.problem.message += &format!("; this gateway has only its part of the limit, because {fault}");
+        }
+        self.problem
     }
 
     /// Returns the time until the next attempt, or `None` if the request fails now.

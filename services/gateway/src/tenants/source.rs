@@ -146,7 +146,7 @@ pub(super) async fn follow_registry(registry: Registry, keys: Arc<CurrentKeys>) 
         Err(error) => return tracing::error!(%error, "invalid registry folder for keys"),
     };
 
-    let mut watch = registry.watch(&folder.below());
+    let mut watch = registry.watch_keeping(&folder.below(), &folder);
     let mut registry_keys = RegistryKeys::default();
 
     loop {

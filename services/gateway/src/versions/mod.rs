@@ -211,6 +211,7 @@ impl Versions {
 
     /// Writes the record of a model. Returns false if it has changed since it was read at `revision`.
     async fn write_record(&self, model: &Model, revision: u64, record: &ModelRecord) -> Result<bool, Problem> {
+        self.registry.check_settled().await.map_err(unavailable)?;
         let write = Write { key: record_key(&model.base)?, expected_revision: revision, value: Some(record.encode()) };
         self.registry.change(&[write], self.writer).await.map_err(unavailable)
     }
@@ -279,7 +280,7 @@ fn record_key(model: &str) -> Result<Key, Problem> {
 }
 
 fn unavailable(error: discovery::Error) -> Problem {
-    Problem::new(Code::Unavailable, format!("the registry cannot be reached: {error}"))
+    Problem::new(Code::Unavailable, error.to_string())
 }
 
 /// Returns this gateway's view of the versions of a model.

@@ -107,6 +107,9 @@ fn render_text(report: GatewayReport) -> String {
     };
 
     let mut text = tables::render(&status);
+    if !status.registry_fault.is_empty() {
+        let _ = writeln!(text, "\n{}", status.registry_fault);
+    }
     for model in asleep {
         let _ = writeln!(text, "\n{model} is asleep: calls wait until `assay models wake`");
     }

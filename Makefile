@@ -87,6 +87,7 @@ lint: ## format, lints, licenses, and changed CUDA kernels through nvcc
 test-cluster: ## all other tests: faults under load, timing, simulations, fake GPUs, training and evaluation, the status page in a browser; ONLY selects by name
 	@scripts/deps.sh build test
 	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh page || echo "the status page is not tested in a browser" >&2
+	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh hosts || echo "no run under network faults is tested" >&2
 	@scripts/test.sh cluster $(ONLY)
 
 docs-reference: deps ## write docs/reference/generated from the help, settings, metrics, chart values and docstrings
@@ -103,6 +104,12 @@ help: ## list these targets
 
 test-docs: docs ## run the commands of the guides, and check that the generated reference is current
 	@scripts/deps.sh build test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/docs.sh test "$$binary"
+
+test-run: ## send the batches of trainers to hosts in network namespaces under faults, for MINUTES (30), in the order of SEED (1); needs root
+	@scripts/deps.sh build test
+	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh hosts
+	@NVCC="$(CURDIR)/deploy/cuda/nvcc-standin" ASSAY_RUN_MINUTES=$(or $(MINUTES),30) ASSAY_RUN_SEED=$(or $(SEED),1) \
+		scripts/stage.sh run cargo test --workspace --features tests/cuda --test tests -- cluster::run:: --nocapture
 
 test-upgrade: deps ## upgrade a cluster under load to this program from the last release; BEFORE is another revision, or a program's path
 	@scripts/deps.sh test; scripts/test-upgrade.sh "$${BEFORE:-$(RELEASED)}"

@@ -2,7 +2,7 @@
 # Check for the programs that a stage needs, and install missing ones with apt on Debian and Ubuntu or brew on macOS.
 # Without a package manager or the right to use it, print one line for each missing program.
 #
-#     scripts/deps.sh [build] [test] [lint] [compare] [page] [deploy] [wheel] [arm]
+#     scripts/deps.sh [build] [test] [lint] [compare] [page] [hosts] [deploy] [wheel] [arm]
 #
 # Only tests that compare results with Python's need `compare`, and only those of the status page need `page`. Without
 # these programs the tests are skipped, but fail in CI.
@@ -23,6 +23,8 @@ lint  | shellcheck | shellcheck      | shellcheck
 lint  | npm      | npm               | node
 compare | python3:ensurepip | python3-venv | -
 compare | python3:pip       | python3-pip  | -
+hosts | tc       | iproute2          | -
+hosts | nsenter  | util-linux        | -
 page  | chromium | chromium          | -
 deploy | npm     | npm               | node
 deploy | promtool | prometheus       | prometheus

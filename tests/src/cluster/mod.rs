@@ -25,6 +25,8 @@ mod processes;
 mod promotion;
 mod promotion_latency;
 mod replacement;
+#[cfg(target_os = "linux")]
+mod run;
 mod same_bits;
 #[cfg(target_os = "linux")]
 mod secured;

@@ -115,6 +115,15 @@ impl ServiceProcess {
         process
     }
 
+    /// Starts the binary in a network namespace.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn start_in_namespace(name: &str, line: &str, folder: &Path, namespace: String) -> Self {
+        let mut process = Self::new(name, line, &[], folder);
+        process.namespace = Some(namespace);
+        process.restart();
+        process
+    }
+
     fn new(name: &str, line: &str, variables: &[(&'static str, &str)], folder: &Path) -> Self {
         let name = name.to_owned();
         let folder = folder.to_owned();

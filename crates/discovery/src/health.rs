@@ -1,5 +1,6 @@
 //! Finds the faults of a registry that an idle process would not notice.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -32,13 +33,24 @@ impl RegistryHealth {
 
     /// Asks the registry. This changes nothing in it.
     pub async fn probe(&self) {
-        if self.registry.is_durable() {
-            let fault = match timeout(PROBE_TIMEOUT, self.read_and_write()).await {
-                Ok(Ok(fault)) => fault,
-                Ok(Err(_)) | Err(_) => Some(Fault::Unreachable),
-            };
-            *self.probed_fault.lock().unwrap_or_else(PoisonError::into_inner) = fault;
+        if !self.registry.is_durable() {
+            return;
         }
+
+        let mut probe = pin!(self.read_and_write());
+        let result = match timeout(PROBE_TIMEOUT, &mut probe).await {
+            Ok(result) => result,
+            Err(_) => {
+                // It is not cancelled: it may be in a slow login, which all calls of this process wait for.
+                self.set_fault(Some(Fault::Unreachable));
+                probe.await
+            }
+        };
+        self.set_fault(result.unwrap_or(Some(Fault::Unreachable)));
+    }
+
+    fn set_fault(&self, fault: Option<Fault>) {
+        *self.probed_fault.lock().unwrap_or_else(PoisonError::into_inner) = fault;
     }
 
     async fn read_and_write(&self) -> Result<Option<Fault>, Error> {

@@ -78,7 +78,7 @@ def test_the_columns_of_logged_rollouts_are_sent(gateway: Gateway, connect: Conn
 
 
 def test_the_client_knows_the_columns_of_the_gateway() -> None:
-    table = (ROOT / "crates/prompt/src/reader/names.rs").read_text()
+    table = (ROOT / "crates/conversation/src/reader/names.rs").read_text()
     lists = re.findall(r"(?:names: &|signs: &|RUBRIC_HOLDERS: .*?=\s*)\[(.*?)\]", table, re.DOTALL)
     known = {name for names in vars(columns).values() if isinstance(names, tuple) for name in names}
     assert known == {"rubric", *re.findall(r'"(\w+)"', " ".join(lists))}

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use prompt::{Role, row_rubric};
+use conversation::{Role, row_rubric};
 use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
 use serde_json::{Map, Value};

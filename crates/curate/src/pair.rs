@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use prompt::{Message, RUBRIC_FIELD, Role};
+use conversation::{Message, RUBRIC_FIELD, Role};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use prompt::Message;
+use conversation::Message;
 use records::{BadRow, Row};
 use serde::Deserialize;
 use serde_json::value::RawValue;

@@ -1,6 +1,6 @@
 //! A comparison of a benchmark, before it is scored.
 
-use prompt::{ItemError, Unread, row_rubric};
+use conversation::{ItemError, Unread, row_rubric};
 use records::{BadRow, Comparison, Row, RowLocation};
 use serde_json::Value;
 

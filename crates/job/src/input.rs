@@ -3,7 +3,7 @@
 //! Parsing never fails. An unreadable row has one invalid conversation, so that the output still has a line for it.
 //! Nothing here depends on the model, so a row means the same for a gateway and for a model in this process.
 
-use prompt::{ColumnNames, Conversations, Unread};
+use conversation::{ColumnNames, Conversations, Unread};
 use records::{Row, RowLocation, Unparsed};
 use serde_json::value::RawValue;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::{mem, vec};
 
 use client::ScoreFailure;
-use prompt::{Input, Message, TemplateVariables, find_column, format_fields, placeholders};
+use conversation::{Input, Message, TemplateVariables, find_column, format_fields, placeholders};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};

@@ -1,7 +1,7 @@
 //! The rows of a job, before and after they are scored.
 
 use client::Score;
-use prompt::{Input, ItemError, Part, Unread};
+use conversation::{Input, ItemError, Part, Unread};
 use proto::v1::{Status, Verdict};
 use records::Row;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Once;
 
-use prompt::{MessageOptions, Reasoning, SystemMessage};
+use conversation::{MessageOptions, Reasoning, SystemMessage};
 use proto::v1;
 use records::Row;
 use serde::Deserialize;

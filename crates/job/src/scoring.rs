@@ -4,7 +4,7 @@
 use std::thread::{self, JoinHandle};
 
 use client::{Client, ItemAnswer, Score, ScoreFailure, Scores, WorkItem};
-use prompt::{Part, Unread};
+use conversation::{Part, Unread};
 use proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -2,7 +2,8 @@
 
 use std::borrow::Cow;
 
-use prompt::{ItemErrorKind, Placeholder, placeholders, remove_markers};
+use conversation::{ItemErrorKind, Placeholder, placeholders};
+use prompt::remove_markers;
 use serde_json::{Map, Value};
 
 use crate::error::{check_limit, invalid};

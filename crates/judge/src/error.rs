@@ -1,6 +1,6 @@
 //! The error of a judge's file, and the errors of items that this crate creates.
 
-use prompt::{ItemError, ItemErrorKind};
+use conversation::{ItemError, ItemErrorKind};
 
 /// A judge cannot be used. The message names the line or the field, and not the file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -3,7 +3,8 @@
 use std::iter;
 use std::sync::Arc;
 
-use prompt::{ItemErrorKind, format_fields, placeholders, remove_markers};
+use conversation::{ItemErrorKind, format_fields, placeholders};
+use prompt::remove_markers;
 
 use crate::columns::{ColumnValues, single_braces, unfilled};
 use crate::error::invalid;

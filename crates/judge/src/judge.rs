@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use prompt::{Encoder, Input, ItemError, ItemErrorKind, Message, Options, Role};
+use conversation::{Input, ItemError, ItemErrorKind, Message, Role};
+use prompt::{Encoder, Options};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 

@@ -3,10 +3,8 @@
 
 use std::collections::HashMap;
 
-use prompt::{
-    Encoder, Input, ItemError, ItemErrorKind, Message, Options, REASONING_FIELDS, Role, TemplateVariables, Truncate,
-    remove_markers,
-};
+use conversation::{Input, ItemError, ItemErrorKind, Message, REASONING_FIELDS, Role, TemplateVariables, Truncate};
+use prompt::{Encoder, Options, remove_markers};
 use serde_json::Value;
 
 /// The text between two turns of a transcript, and between the parts of a turn.

@@ -4,7 +4,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use prompt::{Encoded, ItemError, ItemErrorKind, Unread};
+use conversation::{ItemError, ItemErrorKind, Unread};
+use prompt::Encoded;
 
 use crate::limits::MAX_QUESTIONS_BYTES;
 use crate::shared_ids::SharedIds;

@@ -7,7 +7,8 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use prompt::{Encoded, ItemError, ItemErrorKind, Options, QuestionEncoder, QuestionText, Truncate, Unread};
+use conversation::{ItemError, ItemErrorKind, Truncate, Unread};
+use prompt::{Encoded, Options, QuestionEncoder, QuestionText};
 
 use crate::inquiry::Inquiry;
 use crate::judged::{Excerpt, Judged};

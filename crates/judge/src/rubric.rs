@@ -14,7 +14,7 @@ mod weights;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use prompt::{Doubt, ItemError};
+use conversation::{Doubt, ItemError};
 use serde_json::{Map, Value, json};
 
 pub(crate) use self::criterion::check_labels;

@@ -16,7 +16,8 @@ mod verdicts;
 use std::fs;
 use std::path::Path;
 
-use prompt::{Encoder, Input, ItemError, Message, Options, Role, Sources};
+use conversation::{Input, ItemError, Message, Role};
+use prompt::{Encoder, Options, Sources};
 
 use crate::{Judge, JudgeFile, Question, Questionnaire, Rubric, Subject, built_in_text};
 

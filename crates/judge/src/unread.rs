@@ -1,6 +1,7 @@
 //! Checks that the texts of an item reach the model, through the judge's wording and the model's chat template.
 
-use prompt::{Input, ItemError, MessageOptions, Omissions, Part, Probe, QuestionEncoder, Unread, shows_verbatim};
+use conversation::{Input, ItemError, MessageOptions, Omissions, Part, Probe, Unread, shows_verbatim};
+use prompt::QuestionEncoder;
 
 use crate::error::invalid;
 use crate::inquiry::Inquiry;

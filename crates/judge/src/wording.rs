@@ -3,11 +3,11 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use jinja::{CompileOptions, RenderError, Template};
-use prompt::{
-    ItemError, ItemErrorKind, Message, QuestionEncoder, QuestionText, Role, SystemMessage, TemplateVariables,
-    format_fields, placeholders,
+use conversation::{
+    ItemError, ItemErrorKind, Message, Role, SystemMessage, TemplateVariables, format_fields, placeholders,
 };
+use jinja::{CompileOptions, RenderError, Template};
+use prompt::{QuestionEncoder, QuestionText};
 use serde::Serialize;
 use serde_json::{Map, Value};
 

@@ -1,6 +1,6 @@
 //! The results of encoding an input.
 
-use crate::{ItemError, Unread};
+use conversation::{ItemError, Unread};
 
 /// The token ids of one conversation, and the changes that were made to them.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use aho_corasick::AhoCorasick;
+use conversation::{Input, ItemError, ItemErrorKind, Message, Reasoning, Role, drop_reasoning, template_marker};
 
 pub use self::question::{QuestionEncoder, QuestionText};
 use self::render::RenderOptions;
@@ -21,13 +22,11 @@ use self::unread::{TemplateGaps, UnreadCheck};
 use crate::cache::PromptCache;
 use crate::files::ModelFiles;
 use crate::pair::{PairLayout, PairTokens};
-use crate::reasoning::drop_reasoning;
-use crate::rendered::template_marker;
 use crate::template::ChatTemplate;
 use crate::tokenizer::{EncodeLimits, Tokenizer, TokenizerClass};
 use crate::{
-    Batch, BosRule, Encoded, EndRule, Error, FinalToken, Input, ItemError, ItemErrorKind, Message, Normalization,
-    Options, Pooling, Reasoning, Role, SavedActivation, Sources, Steps, TemplateSource, polar, strict,
+    Batch, BosRule, Encoded, EndRule, Error, FinalToken, Normalization, Options, Pooling, SavedActivation, Sources,
+    Steps, TemplateSource, polar, strict,
 };
 
 /// Bytes of memory that the tokenizer needs for each byte of text that it encodes in one call. The worst case is a text

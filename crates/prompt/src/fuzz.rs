@@ -1,9 +1,10 @@
 //! Fuzz tests for a checkpoint's text files and for rows of JSON Lines.
 
 use ::fuzz::{Kind, files, run};
+use conversation::{ColumnNames, Conversations, Input, JsonRow, Message};
 use serde_json::{Value, json};
 
-use crate::{ColumnNames, Conversations, Encoder, Input, JsonRow, Message, Options, Sources};
+use crate::{Encoder, Options, Sources};
 
 const TOKENIZER: &[u8] = include_bytes!("../tests-data/corpus/tokenizer/wordlevel.json");
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests-data/corpus/");

@@ -14,12 +14,12 @@
 //!   `default` is used. It runs as in `apply_chat_template(..., add_generation_prompt=False)` of transformers 5, with
 //!   one difference: `strftime_now` returns a fixed date ([`Sources::date`]), so that scores do not change from day to
 //!   day.
-//! - **Variables.** [`TemplateVariables`] reach the template, and `tools` select the one named `tool_use` if there is
+//! - **Variables.** [`conversation::TemplateVariables`] reach the template, and `tools` select the one named `tool_use` if there is
 //!   one. A variable that the template does not read is an error, where transformers ignores it.
 //! - **Unread parts.** [`Encoded::unread`] names the texts that the template leaves out. A conversation that loses its
 //!   prompt or its response is an error.
 //! - **Special tokens.** Rendered messages are tokenized without the tokens of the post-processor, as in
-//!   `apply_chat_template`; only the BOS rule adds a token. An [`Input::Text`] ends with exactly one copy of the tokens
+//!   `apply_chat_template`; only the BOS rule adds a token. A rendered text ends with exactly one copy of the tokens
 //!   that the post-processor appends ([`EndRule`]), even if the text already ends with them or is truncated.
 //! - **BOS.** If the tokenizer prepends a token to every text ([`BosRule`]), the ids start with exactly one of it,
 //!   whether the template or the text contains none, one or several. Otherwise the ids are those of the text. The
@@ -43,68 +43,43 @@
 mod activation;
 mod cache;
 mod config;
-mod doubt;
 mod encoded;
 mod encoder;
-mod end_token;
 mod ending;
 mod error;
 mod files;
 #[cfg(test)]
 mod fuzz;
-mod input;
 mod normalization;
 mod options;
 mod padding;
 mod pair;
 mod polar;
 mod pooling;
-mod probe;
 mod properties;
-mod reader;
-mod reasoning;
-mod rendered;
-mod role;
 mod sentencepiece;
-mod shape;
 mod steps;
 mod strict;
 mod system;
 mod template;
 mod token_rules;
 mod tokenizer;
-mod unread;
-mod variables;
 
 pub use activation::SavedActivation;
 pub use config::{CrossEncoderSources, Sources, TemplateSource, chat_template, saved_max_length};
-pub use doubt::Doubt;
 pub use encoded::{Batch, Bos, Encoded};
 pub use encoder::{Encoder, QuestionEncoder, QuestionText};
 pub use ending::FinalToken;
-pub use error::{Error, ItemError, ItemErrorKind};
-pub use input::{Input, Message};
+pub use error::Error;
 pub use jinja::Date;
 pub use normalization::Normalization;
-pub use options::{MessageOptions, Options, Reasoning, SystemMessage, Truncate, UnreadAction};
+pub use options::Options;
 pub use padding::Padding;
 pub use pair::type_separator;
 pub use pooling::Pooling;
-pub use probe::{Omissions, Probe, shows_verbatim};
 pub use properties::encoding_properties;
-pub use reader::{
-    COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, OPTIONAL_COLUMNS, Placeholder,
-    RUBRIC_FIELD, Record, find_column, find_rubric, find_rubric_in, format_fields, join_columns, placeholders,
-    row_rubric, split_columns, split_elements, standard_name,
-};
-pub use reasoning::REASONING_FIELDS;
-pub use rendered::{is_rendered, parse_rendered, strip_turn_end};
-pub use role::Role;
 pub use sentencepiece::tokenizer_from_sentencepiece;
-pub use shape::NOT_UTF8;
 pub use steps::Steps;
 pub use strict::remove_markers;
 pub use token_rules::{Baseline, LastToken, TokenRules};
 pub use tokenizer::{BosReason, BosRule, EndRule};
-pub use unread::{Part, Unread};
-pub use variables::{TemplateVariables, VARIABLE_FIELDS};

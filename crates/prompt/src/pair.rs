@@ -4,11 +4,12 @@
 //! Replicas get token ids without types. They give type 1 to all tokens after the first separator, so the first text
 //! must not contain one.
 
+use conversation::{ItemError, ItemErrorKind, Truncate};
 use serde::Serialize;
 
 use crate::files::ModelFiles;
 use crate::tokenizer::TokenizerClass;
-use crate::{Error, ItemError, ItemErrorKind, Options, Sources, Truncate};
+use crate::{Error, Options, Sources};
 
 /// The id that stands for a text when the post-processor is tried.
 const SAMPLE_ID: u32 = u32::MAX;

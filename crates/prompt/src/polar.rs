@@ -5,11 +5,11 @@
 //! - The prompt keeps its last tokens: half of what 16,384 tokens leave, without those between the parts.
 //! - Special tokens are removed from all three.
 
+use conversation::{ItemError, Message};
 use serde_json::json;
 
 use crate::config::Config;
 use crate::tokenizer::{BosRule, Tokenizer};
-use crate::{ItemError, Message};
 
 /// Maximum number of tokens of the whole input.
 const MAX_INPUT_TOKENS: usize = 16_384;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{ItemError, ItemErrorKind};
+use conversation::{ItemError, ItemErrorKind};
 
 /// The rule that selects these positions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

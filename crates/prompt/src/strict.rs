@@ -8,12 +8,12 @@
 //!    join to form a token.
 
 use aho_corasick::{AhoCorasick, MatchKind};
+use conversation::{ItemError, ItemErrorKind};
 use jinja::is_space;
 use serde_json::Value;
 use tokenizers::AddedToken;
 
 use crate::tokenizer::Tokenizer;
-use crate::{ItemError, ItemErrorKind};
 
 const START_MARKER: char = '\u{f0000}';
 const END_MARKER: char = '\u{f0001}';

@@ -1,6 +1,6 @@
 //! Rewrites a conversation whose system messages the template refuses, for [`SystemMessage`].
 
-use crate::{Message, Role, SystemMessage};
+use conversation::{Message, Role, SystemMessage};
 
 /// The text between a system message and the user message that it is joined with.
 const SEPARATOR: &str = "\n\n";
@@ -9,7 +9,7 @@ const SEPARATOR: &str = "\n\n";
 /// system message.
 pub(crate) fn alternatives(messages: &[Message], choice: SystemMessage) -> Vec<Vec<Message>> {
     let rewrite = |messages: &[Message]| match choice {
-        SystemMessage::Drop => messages.iter().filter(|message| !is_system(message)).cloned().collect(),
+        SystemMessage::Drop => messages.iter().filter(|message| !message.is_system()).cloned().collect(),
         // a refusal names the option only if joining would help
         SystemMessage::Join | SystemMessage::Refuse => join(messages),
     };
@@ -17,17 +17,13 @@ pub(crate) fn alternatives(messages: &[Message], choice: SystemMessage) -> Vec<V
 
     let mut alternatives = Vec::new();
     // many templates accept a system message at the start, and only there
-    if first.role() == Role::System && rest.iter().any(is_system) {
+    if first.role() == Role::System && rest.iter().any(Message::is_system) {
         alternatives.push([vec![first.clone()], rewrite(rest)].concat());
     }
-    if messages.iter().any(is_system) {
+    if messages.iter().any(Message::is_system) {
         alternatives.push(rewrite(messages));
     }
     alternatives
-}
-
-pub(crate) fn is_system(message: &Message) -> bool {
-    matches!(message.role(), Role::System | Role::Developer)
 }
 
 /// Moves the text of each system message to the start of the user message that follows it. Without one, the text ends
@@ -37,7 +33,7 @@ fn join(messages: &[Message]) -> Vec<Message> {
     let mut pending = Vec::new();
 
     for message in messages {
-        if is_system(message) {
+        if message.is_system() {
             pending.extend(Some(message.text()).filter(|text| !text.is_empty()));
             continue;
         }

@@ -5,14 +5,14 @@
 
 mod pair_roles;
 
+use conversation::{ItemErrorKind, REASONING_FIELDS, Role};
 use jinja::{CompileOptions, Date, RenderError, Template};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use self::pair_roles::PairRoles;
+use crate::Error;
 use crate::config::{Config, TemplateText};
-use crate::reasoning::REASONING_FIELDS;
-use crate::{Error, ItemErrorKind, Role};
 
 /// Texts of the parts in the list with which a template is probed.
 const PROBE_PARTS: [&str; 2] = ["first-part", "second-part"];

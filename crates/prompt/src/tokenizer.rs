@@ -13,6 +13,7 @@ mod slices;
 use std::collections::{BTreeMap, HashSet};
 
 use architecture::Ending;
+use conversation::{ItemError, ItemErrorKind};
 use serde_json::json;
 use tokenizers::tokenizer::pre_tokenizer::PreTokenizedString;
 use tokenizers::{AddedToken, Model, ModelWrapper, NormalizedString, Normalizer, PreTokenizer};
@@ -27,8 +28,8 @@ pub use self::rules::{BosReason, BosRule, EndRule};
 #[cfg(test)]
 pub(crate) use self::slices::tests::check_slices;
 use self::slices::{MIN_SLICE_BYTES, Slicer};
+use crate::Error;
 use crate::config::Config;
-use crate::{Error, ItemError, ItemErrorKind};
 
 /// Maximum length of a part of a text that is tokenized in one call, if texts can be split.
 const MAX_PART_BYTES: usize = 512 << 10;

@@ -1,10 +1,10 @@
 //! Implements the trait with which `prompt` reads conversations and comparisons from a row.
 
-pub use prompt::{Columns, Comparison};
+pub use conversation::{Columns, Comparison};
 
 use crate::{BadRow, Row};
 
-impl prompt::Record for Row {
+impl conversation::Record for Row {
     type Error = BadRow;
 
     fn columns(&self) -> impl Iterator<Item = &str> {

@@ -14,7 +14,7 @@
 use std::collections::HashMap;
 use std::iter;
 
-use prompt::{ColumnNames, Conversations, JsonRow, join_columns, split_columns, split_elements};
+use conversation::{ColumnNames, Conversations, JsonRow, join_columns, split_columns, split_elements};
 
 use crate::lines::{BoxedLines, NumberedLine};
 

@@ -1,6 +1,6 @@
 //! Detects the format of a file from its first bytes. For unsupported formats, it knows how to convert them.
 
-use prompt::ColumnNames;
+use conversation::ColumnNames;
 
 use crate::table::TableLayout;
 

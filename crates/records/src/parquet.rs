@@ -10,12 +10,12 @@ use std::collections::HashSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use conversation::ColumnNames;
 use parquet::basic::Compression;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::ParquetMetaData;
 use parquet::file::reader::{ChunkReader, FileReader as _, SerializedFileReader};
 use parquet::schema::types::Type;
-use prompt::ColumnNames;
 
 use self::read::ValueReader;
 pub(crate) use self::shape::ColumnTypes;

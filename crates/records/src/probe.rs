@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Cursor, Read as _};
 
-use prompt::ColumnNames;
+use conversation::ColumnNames;
 
 use crate::form::{Form, MAX_PROBE_BYTES};
 

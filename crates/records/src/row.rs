@@ -33,7 +33,7 @@ impl Row {
         }
         line.truncate(line.trim_ascii_end().len());
 
-        let columns = prompt::split_columns(&line).map(|columns| {
+        let columns = conversation::split_columns(&line).map(|columns| {
             let start = line.as_ptr() as usize;
             let range =
                 |value: &str| (value.as_ptr() as usize - start)..(value.as_ptr() as usize - start + value.len());
@@ -83,7 +83,9 @@ impl Row {
     pub fn get<T: DeserializeOwned>(&self, column: &str) -> Result<Option<T>, BadRow> {
         let parse = |text: &str| {
             serde_json::from_str(text).map_err(|error| match text.strip_prefix("{\"") {
-                Some(bytes) if bytes.starts_with(prompt::NOT_UTF8) => self.error(format!("{column} is not UTF-8")),
+                Some(bytes) if bytes.starts_with(conversation::NOT_UTF8) => {
+                    self.error(format!("{column} is not UTF-8"))
+                }
                 _ => self.error(format!("{column}: {error}")),
             })
         };
@@ -106,7 +108,7 @@ impl Row {
         let kept = self.columns.iter().filter(|(name, _)| added.iter().all(|(other, _)| name != other));
         let kept = kept.map(|(name, range)| (&**name, Cow::from(&self.text[range.clone()])));
         let added = added.iter().map(|(name, value)| (*name, Cow::from(value.to_string())));
-        prompt::join_columns(kept.chain(added))
+        conversation::join_columns(kept.chain(added))
     }
 
     /// Creates an error for this row.
@@ -117,7 +119,7 @@ impl Row {
 
 /// Returns the JSON text of the value at a path in an object.
 fn value_at_path<'a>(text: &'a str, path: &str) -> Option<&'a str> {
-    let columns = prompt::split_columns(text.as_bytes()).ok()?;
+    let columns = conversation::split_columns(text.as_bytes()).ok()?;
     let find = |name: &str| columns.iter().rfind(|(known, _)| known == name).map(|(_, value)| *value);
     find(path).or_else(|| {
         let (outer, path) = path.split_once('.')?;

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{iter, mem};
 
+use conversation::ColumnNames;
 use flate2::bufread::MultiGzDecoder;
-use prompt::ColumnNames;
 use sha2::{Digest as _, Sha256};
 
 use crate::document::unwrap_rows;

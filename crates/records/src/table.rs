@@ -9,7 +9,7 @@ mod write;
 use std::collections::HashSet;
 use std::io::{self, BufRead};
 
-use prompt::ColumnNames;
+use conversation::ColumnNames;
 
 use self::cell::Column;
 use self::cells::{Cells, RowEnd};

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use conversation::ColumnNames;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use prompt::ColumnNames;
 
 use crate::Error;
 #[cfg(feature = "parquet")]

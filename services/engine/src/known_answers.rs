@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 
 use architecture::Output;
 use checkpoint::CheckpointSource;
+use conversation::{ColumnNames, Conversations, JsonRow, Record as _};
 use model::ADAPTER_ID_BASE;
-use prompt::{ColumnNames, Conversations, Encoder, JsonRow, Options, Record as _};
+use prompt::{Encoder, Options};
 use serde_json::Value;
 use shard::KnownAnswer;
 

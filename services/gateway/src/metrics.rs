@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use ::metrics::{Gauge, counter, gauge, histogram};
+use conversation::Part;
 use dispatch::{CoreStats, ReplicaView, Serving};
-use prompt::Part;
 use proto::v1::{self, TenantStatus};
 use runtime::metrics::Metric;
 use tonic::Code;

@@ -5,9 +5,10 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conversation::MessageOptions;
 use dispatch::Routing;
 use judge::Judge;
-use prompt::{Encoder, MessageOptions};
+use prompt::Encoder;
 pub use proto::TENANT_KEY;
 use protocol::Versions;
 use runtime::config::{BytesText, DurationText, Unusable, ensure};

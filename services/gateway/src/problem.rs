@@ -42,8 +42,8 @@
 
 use std::time::Duration;
 
+use conversation::{ItemError, ItemErrorKind};
 use dispatch::{AdmissionError, ScoringFailure};
-use prompt::{ItemError, ItemErrorKind};
 use proto::MAX_BUDGET_WAIT;
 use proto::v1::{self, ProblemCode as Code};
 use runtime::axum::http::StatusCode;

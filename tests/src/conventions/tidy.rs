@@ -25,9 +25,10 @@ const MAP: &[SourcePlace] = &[
     ("protocol", "crates/protocol", &[]),
     ("proto", "crates/proto", &["protocol"]),
     ("jinja", "crates/jinja", &[]),
-    ("prompt", "crates/prompt", &["architecture", "jinja"]),
+    ("conversation", "crates/conversation", &[]),
+    ("prompt", "crates/prompt", &["architecture", "conversation", "jinja"]),
     ("architecture", "crates/architecture", &["protocol"]),
-    ("judge", "crates/judge", &["jinja", "prompt", "protocol"]),
+    ("judge", "crates/judge", &["jinja", "conversation", "prompt", "protocol"]),
     ("collective", "crates/collective", &[]),
     ("model", "crates/model", &["architecture", "collective", "protocol"]),
     ("bidirectional", "crates/bidirectional", &["architecture", "model", "protocol"]),
@@ -36,12 +37,12 @@ const MAP: &[SourcePlace] = &[
     ("config", "crates/config", &[]),
     ("runtime", "crates/runtime", &["config", "limits"]),
     ("client", "crates/client", &["proto", "runtime"]),
-    ("records", "crates/records", &["prompt"]),
-    ("job", "crates/job", &["client", "prompt", "proto", "records"]),
-    ("curate", "crates/curate", &["prompt", "records"]),
-    ("evaluate", "crates/evaluate", &["prompt", "records"]),
+    ("records", "crates/records", &["conversation"]),
+    ("job", "crates/job", &["client", "conversation", "proto", "records"]),
+    ("curate", "crates/curate", &["conversation", "records"]),
+    ("evaluate", "crates/evaluate", &["conversation", "records"]),
     ("fit", "crates/fit", &[]),
-    ("train", "crates/train", &["architecture", "checkpoint", "fit", "prompt", "records"]),
+    ("train", "crates/train", &["architecture", "checkpoint", "fit", "conversation", "prompt", "records"]),
     ("limits", "crates/limits", &[]),
     ("dispatch", "crates/dispatch", &["config", "limits", "protocol"]),
     ("generations", "crates/generations", &["dispatch", "proto"]),
@@ -49,8 +50,8 @@ const MAP: &[SourcePlace] = &[
         "gateway",
         "services/gateway",
         &[
-            "dispatch", "generations", "judge", "limits", "proto", "protocol", "prompt", "checkpoint", "discovery",
-            "runtime",
+            "dispatch", "generations", "judge", "limits", "proto", "protocol", "conversation", "prompt", "checkpoint",
+            "discovery", "runtime",
         ],
     ),
     (
@@ -65,8 +66,8 @@ const MAP: &[SourcePlace] = &[
         "engine",
         "services/engine",
         &[
-            "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "prompt", "proto",
-            "protocol", "runtime", "shard",
+            "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "conversation",
+            "prompt", "proto", "protocol", "runtime", "shard",
         ],
     ),
     (
@@ -74,7 +75,8 @@ const MAP: &[SourcePlace] = &[
         "services/cli",
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
-            "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine", "job", "judge",
+            "conversation", "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine",
+            "job", "judge",
         ],
     ),
 ];
@@ -392,7 +394,8 @@ fn a_forbidden_dependency_is_detected() {
     };
 
     let expected =
-        "prompt -> model: prompt may depend on architecture, jinja (see the table in ARCHITECTURE.md)".to_owned();
+        "prompt -> model: prompt may depend on architecture, conversation, jinja (see the table in ARCHITECTURE.md)"
+            .to_owned();
     assert_eq!(offences("prompt", "crates/prompt", "model", false), [expected]);
     assert_eq!(offences("model", "crates/model", "collective", false), [""; 0]);
     assert_eq!(offences("model", "crates/model", "prompt", true), [""; 0]);

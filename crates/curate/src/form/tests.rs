@@ -124,7 +124,7 @@ fn pairs_keep_their_variables_and_tool_calls() {
 
     let group: Value = serde_json::from_str(&pair.group()).unwrap();
     assert_eq!(group["responses"], json!([[call, result, answer], "4"]));
-    for column in prompt::VARIABLE_FIELDS {
+    for column in conversation::VARIABLE_FIELDS {
         assert_eq!(group[column], row[column]);
 
         let mut without = row.clone();

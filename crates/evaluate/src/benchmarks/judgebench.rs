@@ -3,7 +3,7 @@
 //!
 //! The official judge answers "A>B" if A has the higher score, and "B>A" otherwise. B therefore wins ties.
 
-use prompt::{Message, Role};
+use conversation::{Message, Role};
 use records::{BadRow, Columns, Comparison, Row};
 use serde_json::Value;
 

@@ -10,7 +10,7 @@ mod rmbench;
 
 use std::num::NonZeroUsize;
 
-use prompt::Truncate;
+use conversation::Truncate;
 use records::{BadRow, Columns, Comparison, Row};
 use serde_json::Value;
 

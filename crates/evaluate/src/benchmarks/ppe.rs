@@ -1,7 +1,7 @@
 //! PPE: human preferences from an arena, without ties, and sets of 32 responses whose correctness can be verified. Of
 //! the latter, only the pairs that the data names are compared. Each data set is a subset.
 
-use prompt::{Message, Role};
+use conversation::{Message, Role};
 use records::{BadRow, Columns, Comparison, Row};
 use serde_json::Value;
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use prompt::Truncate;
+use conversation::Truncate;
 use records::{BadRow, Columns, Row};
 use serde_json::Value;
 

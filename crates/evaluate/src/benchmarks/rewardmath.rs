@@ -1,7 +1,7 @@
 //! RewardMATH: one right solution of a problem among nine wrong ones, each in a row of its own. The metrics are whether
 //! it beats all of them, and its reciprocal rank. Wrong solutions with the same score rank before it.
 
-use prompt::{Message, Role};
+use conversation::{Message, Role};
 use records::{BadRow, Columns, Comparison, Row};
 use serde_json::Value;
 

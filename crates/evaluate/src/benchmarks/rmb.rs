@@ -1,7 +1,7 @@
 //! RMB: pairs, and best-of-n with up to six worse responses, about helpfulness and harmlessness. The score is the mean
 //! of these four subsets.
 
-use prompt::{Message, Role};
+use conversation::{Message, Role};
 use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
 use serde_json::Value;

@@ -5,9 +5,9 @@ mod plots;
 
 use std::fmt::Write as _;
 
+use conversation::{Message, Role};
 use minijinja::value::Serde;
 use minijinja::{Environment, Error, Value, context};
-use prompt::{Message, Role};
 use records::{Comparison, RowLocation};
 use serde::Serialize;
 use serde_json::json;

@@ -37,7 +37,7 @@ fn a_report_is_one_self_contained_html_file() {
         comparison,
         rubric: Ok(None),
         source: None,
-        unread: prompt::Unread::default(),
+        unread: conversation::Unread::default(),
     };
 
     let scored = [ScoredComparison { tokens: vec![7, 9], ..item.scored(vec![0.25, 2.0]) }];

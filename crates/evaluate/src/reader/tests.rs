@@ -21,7 +21,7 @@ fn items(benchmark: &str, rows: &[Value]) -> (Vec<Result<ComparisonItem, String>
 /// Returns the subset, the responses and the number of right ones.
 fn read_one(benchmark: &str, row: Value) -> (String, Vec<String>, usize) {
     let item = items(benchmark, &[row]).0.remove(0).unwrap();
-    let text = |messages: &Vec<prompt::Message>| messages[0].fields()["content"].as_str().unwrap().to_owned();
+    let text = |messages: &Vec<conversation::Message>| messages[0].fields()["content"].as_str().unwrap().to_owned();
     (item.subset, item.comparison.responses.iter().map(text).collect(), item.comparison.chosen)
 }
 

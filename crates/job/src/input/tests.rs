@@ -1,6 +1,6 @@
 //! Tests that any input gives one line for each row, and a score or an error for each conversation.
 
-use prompt::Input;
+use conversation::Input;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proto::v1::Status;

@@ -7,8 +7,8 @@ use super::*;
 
 fn first_input(row: &Value) -> Input {
     let text = row.to_string();
-    let row = prompt::JsonRow::parse(text.as_bytes()).unwrap();
-    prompt::Conversations::from_row(&row, &prompt::ColumnNames::default()).inputs.remove(0)
+    let row = conversation::JsonRow::parse(text.as_bytes()).unwrap();
+    conversation::Conversations::from_row(&row, &conversation::ColumnNames::default()).inputs.remove(0)
 }
 
 fn first_item(row: Value) -> WireInput {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use prompt::ColumnNames;
+use conversation::ColumnNames;
 use records::{Row, Rows, Writer};
 use serde_json::Value;
 
@@ -88,7 +88,7 @@ fn spread_lists(line: &Row, conversations: usize) -> Result<Row> {
     let mut fields = Vec::new();
     for column in line.columns() {
         let json = line.json_text(column).unwrap_or("null");
-        match prompt::split_elements(json) {
+        match conversation::split_elements(json) {
             Ok(entries) if column != "id" => {
                 for index in 0..conversations {
                     let name = if conversations > 1 { format!("{column}_{}", index + 1) } else { column.to_owned() };
@@ -98,5 +98,5 @@ fn spread_lists(line: &Row, conversations: usize) -> Result<Row> {
             _ => fields.push((column.to_owned(), json)),
         }
     }
-    Ok(Row::parse(line.place().clone(), prompt::join_columns(fields).into_bytes())?)
+    Ok(Row::parse(line.place().clone(), conversation::join_columns(fields).into_bytes())?)
 }

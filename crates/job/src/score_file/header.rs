@@ -1,6 +1,6 @@
 //! The header of a score file: everything that determines its scores. Field names and their order are a file format.
 
-use prompt::MessageOptions;
+use conversation::MessageOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;

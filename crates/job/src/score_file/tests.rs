@@ -28,7 +28,7 @@ fn header() -> ScoreHeader {
             max_length: Some(512),
             truncate: "left".to_owned(),
             strict_special_tokens: false,
-            messages: prompt::MessageOptions::default(),
+            messages: conversation::MessageOptions::default(),
             normalize: false,
             step_token: None,
         },

@@ -1,6 +1,6 @@
 //! A criterion, with the checks that need no judge.
 
-use prompt::ItemErrorKind;
+use conversation::ItemErrorKind;
 use protocol::MAX_LABELS;
 use serde::Serialize;
 

@@ -1,7 +1,7 @@
 //! The fields of one object of a rubric, by their meaning. An empty field is absent, because Parquet and CSV give
 //! every criterion the fields of all others.
 
-use prompt::{ItemError, ItemErrorKind};
+use conversation::{ItemError, ItemErrorKind};
 use serde_json::{Map, Value};
 
 use super::format::{Meaning, RubricFormat, ambiguous_field, is_unweighted_penalty};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use prompt::ItemErrorKind;
+use conversation::ItemErrorKind;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

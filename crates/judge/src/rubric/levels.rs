@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use prompt::{Doubt, ItemErrorKind};
+use conversation::{Doubt, ItemErrorKind};
 use regex::Regex;
 use serde::Deserialize;
 use serde_json::Value;

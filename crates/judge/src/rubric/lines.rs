@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use prompt::{Doubt, ItemErrorKind};
+use conversation::{Doubt, ItemErrorKind};
 use regex::Regex;
 use serde_json::{Map, Value, json};
 

@@ -1,6 +1,6 @@
 //! Turns a rubric, as people and data sets write it, into criteria.
 
-use prompt::{Doubt, ItemError, ItemErrorKind};
+use conversation::{Doubt, ItemError, ItemErrorKind};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use prompt::ItemErrorKind;
+use conversation::ItemErrorKind;
 use regex::Regex;
 
 use super::criterion::Criterion;

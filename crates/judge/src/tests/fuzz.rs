@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use ::fuzz::{Kind, run};
-use prompt::Truncate;
+use conversation::Truncate;
 use protocol::{LABEL_OUTPUTS, Outputs};
 
 use super::*;

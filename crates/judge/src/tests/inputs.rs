@@ -1,6 +1,6 @@
 //! Tests of the text of questions: every kind of input reaches the model whole, or is refused.
 
-use prompt::{ItemErrorKind, MessageOptions, Reasoning, SystemMessage, TemplateVariables};
+use conversation::{ItemErrorKind, MessageOptions, Reasoning, SystemMessage, TemplateVariables};
 use serde_json::{Value, json};
 
 use super::*;
@@ -245,7 +245,7 @@ fn an_episode_may_end_with_any_role() {
 #[test]
 fn a_long_last_result_does_not_displace_the_response() {
     let input = episode("tool", &"row ".repeat(500));
-    for truncate in [prompt::Truncate::Left, prompt::Truncate::Right] {
+    for truncate in [conversation::Truncate::Left, conversation::Truncate::Right] {
         let options = Options { max_length: Some(400), truncate, ..Options::default() };
         let questions = questions_with(&default_judge(), &encoder(LLAMA), &input, CRITERION, &options).unwrap();
         assert_contains(&questions[0].text, "Assistant: Yes.\n\nTool result: row row");

@@ -187,12 +187,15 @@ fn requirements_are_no_scale() {
 #[test]
 fn the_criteria_of_a_dimension_divide_its_weight() {
     let row = |shares: Value| json!({"dimension_weight": shares, "criterions": {"x": weighted(1.0, 3.0), "y": ["c"]}});
-    let json = prompt::find_rubric(&row(json!({"y": 0.5, "x": 2})).to_string()).unwrap().unwrap();
+    let json = conversation::find_rubric(&row(json!({"y": 0.5, "x": 2})).to_string()).unwrap().unwrap();
     let rubric = default_judge().read_rubric(&json).unwrap().unwrap();
     assert_eq!(Vec::from_iter(rubric.criteria().iter().map(|criterion| criterion.weight)), [0.5, 1.5, 0.5]);
 
     for shares in [json!({"x": 1}), json!({"x": 1, "y": 1, "z": 1})] {
-        assert_contains(&prompt::find_rubric(&row(shares).to_string()).unwrap_err().to_string(), "dimension_weight");
+        assert_contains(
+            &conversation::find_rubric(&row(shares).to_string()).unwrap_err().to_string(),
+            "dimension_weight",
+        );
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of rubrics: their spellings, their errors and the limits.
 
-use prompt::ItemErrorKind;
+use conversation::ItemErrorKind;
 use serde_json::json;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Tests of questions that share their ids, and of the size of a questionnaire.
 
-use prompt::Truncate;
+use conversation::Truncate;
 use protocol::common_prefix;
 
 use super::*;

@@ -1,6 +1,7 @@
 //! Tests of the ids of questions: special tokens, BOS, labels, and the reuse of tokenized text.
 
-use prompt::{BosRule, ItemErrorKind};
+use conversation::ItemErrorKind;
+use prompt::BosRule;
 use serde_json::json;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Tests of long inputs: truncation cuts the judged text, and never the question.
 
-use prompt::{ItemErrorKind, Truncate};
+use conversation::{ItemErrorKind, Truncate};
 use serde_json::json;
 
 use super::*;

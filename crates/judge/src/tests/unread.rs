@@ -1,6 +1,6 @@
 //! Tests wordings and chat templates that leave out texts of an item.
 
-use prompt::{MessageOptions, UnreadAction};
+use conversation::{MessageOptions, UnreadAction};
 use serde_json::json;
 
 use super::*;

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use conversation::{Input, Message, Role};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{Encoder, Input, Message, Options, Role, Sources};
+use crate::{Encoder, Options, Sources};
 
 const CHECKPOINTS: [&str; 4] = ["gemma2-v4", "gemma2-v5", "llama-sharded", "qwen3"];
 

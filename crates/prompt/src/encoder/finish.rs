@@ -1,8 +1,10 @@
 //! The last stage of the encoder: applies the BOS rule, appends the end tokens, enforces the limit, and checks that the
 //! model can score the ids.
 
+use conversation::{ItemError, ItemErrorKind, Truncate, Unread};
+
 use super::Encoder;
-use crate::{Bos, Encoded, ItemError, ItemErrorKind, Options, Pooling, Truncate, Unread};
+use crate::{Bos, Encoded, Options, Pooling};
 
 impl Encoder {
     /// Completes the ids of a tokenized text. `end_ids` are the tokens that the tokenizer appends to it.
@@ -20,7 +22,7 @@ impl Encoder {
         self.finish(ids, &[end_ids, final_id.as_slice()].concat(), bos, options)
     }
 
-    /// Checks the ids of [`Input::TokenIds`](crate::Input::TokenIds). Only truncation changes them.
+    /// Checks the ids of [`Input::TokenIds`](conversation::Input::TokenIds). Only truncation changes them.
     pub(super) fn finish_token_ids(&self, ids: &[u32], options: &Options) -> Result<Encoded, ItemError> {
         if ids.is_empty() {
             return Err(ItemErrorKind::NoTokenIds.at("token_ids"));

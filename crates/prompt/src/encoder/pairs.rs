@@ -3,13 +3,13 @@
 //! The response is the last message. The prompt is the text of all others, without roles. RewardBench joins them with
 //! nothing between; here a space keeps two words apart. A plain text, or that of a chat template, is read as a single text.
 
+use conversation::{Input, ItemError, ItemErrorKind, Message, Unread, unread_error};
 use serde_json::Value;
 
 use super::render::{RenderOptions, check_last_turn};
 use super::{Encoder, locate_in_group};
 use crate::pair::{PairLayout, TextIds};
-use crate::variables::unread_error;
-use crate::{Batch, Bos, Encoded, Input, ItemError, ItemErrorKind, Message, Options, Unread, strict};
+use crate::{Batch, Bos, Encoded, Options, strict};
 
 /// The texts of conversations that share their prompt.
 pub(super) struct Pairs<'a> {

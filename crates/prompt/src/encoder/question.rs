@@ -10,14 +10,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use aho_corasick::AhoCorasick;
+use conversation::{
+    Input, ItemError, ItemErrorKind, Message, REASONING_TAGS, SystemMessage, TemplateVariables, Unread, parse_rendered,
+};
 
 use super::render::RenderOptions;
 use super::{Encoder, apply_reasoning_option};
-use crate::reasoning::REASONING_TAGS;
-use crate::{
-    Bos, BosRule, Encoded, Input, ItemError, ItemErrorKind, Message, Options, SystemMessage, TemplateVariables, Unread,
-    parse_rendered, strict,
-};
+use crate::{Bos, BosRule, Encoded, Options, strict};
 
 /// Length in bytes after which a slice ends at the next safe place, if nothing ends it before.
 const MAX_SLICE_BYTES: usize = 1024;

@@ -3,12 +3,14 @@
 use std::borrow::Cow;
 
 use aho_corasick::AhoCorasick;
+use conversation::{
+    Input, ItemError, ItemErrorKind, Message, Role, SystemMessage, TOOLS, TemplateVariables, is_list_name, unread_error,
+};
 use serde_json::{Map, Value, json};
 
 use super::Encoder;
 use crate::template::{ChatTemplate, message_value};
-use crate::variables::{TOOLS, is_list_name, unread_error};
-use crate::{Input, ItemError, ItemErrorKind, Message, Role, SystemMessage, TemplateVariables, strict, system};
+use crate::{strict, system};
 
 /// The variables with which templates switch reasoning on and off.
 const THINKING_SWITCHES: [&str; 2] = ["enable_thinking", "thinking"];

@@ -1,11 +1,13 @@
 //! Encodes pairs as sentence-transformers does for a decoder without a chat template, and for a template with the roles
 //! `query` and `document`.
 
+use conversation::{Input, ItemError, ItemErrorKind, Message, Role, Truncate};
+
 use super::pairs::{Pairs, conversation_count};
 use super::unread::UnreadCheck;
 use super::{Encoder, list_conversations, locate_in_group};
 use crate::pair::PairTokens;
-use crate::{Batch, Bos, Encoded, Input, ItemError, ItemErrorKind, Message, Options, Role, Truncate};
+use crate::{Batch, Bos, Encoded, Options};
 
 /// Two texts that end with different tokens.
 const FILLERS: [&str; 2] = ["0", "1 2 3 4"];

@@ -1,17 +1,21 @@
 //! Compares the encoder with transformers (`tests-data/expected.json`), and tests this crate's own rules: BOS,
 //! truncation, groups, strict mode, limits.
 
+mod round_trip;
+mod variables;
+
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use conversation::Truncate;
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
 use super::*;
-use crate::{Bos, BosReason, Truncate};
+use crate::{Bos, BosReason};
 
 const GEMMA: &[u8] = include_bytes!("../../tests-data/gemma.json");
 const LLAMA: &[u8] = include_bytes!("../../tests-data/llama.json");
@@ -278,7 +282,12 @@ fn the_bos_rule_applies_to_text_but_not_to_token_ids() {
     let from_ids = encode_one(&encoder, &Input::TokenIds(vec![5, 6, 5]), &Options::default()).unwrap();
     assert_eq!(
         from_ids,
-        Encoded { ids: vec![5, 6, 5], bos: Bos::Unchanged, truncated_from: None, unread: crate::Unread::default() }
+        Encoded {
+            ids: vec![5, 6, 5],
+            bos: Bos::Unchanged,
+            truncated_from: None,
+            unread: conversation::Unread::default()
+        }
     );
 }
 

@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 
+use conversation::{ItemError, ItemErrorKind, Truncate};
+
 use super::Encoder;
 use super::render::RenderedText;
 use crate::tokenizer::{BosRule, EncodeLimits, PartialIds};
-use crate::{ItemError, ItemErrorKind, Options, Truncate, strict};
+use crate::{Options, strict};
 
 /// Texts longer than this are tokenized only as far as necessary, or refused by their length alone.
 const LONG_TEXT_BYTES: usize = 64 << 10;

@@ -1,11 +1,12 @@
 //! Checks that the texts of a conversation reach the model: for samples when the model is opened, and then for each
 //! conversation that is encoded.
 
-use super::{Encoder, locate_in_group};
-use crate::{
-    Doubt, Encoded, Input, ItemError, ItemErrorKind, Message, Omissions, Options, Part, Probe, Role, Unread,
-    shows_verbatim,
+use conversation::{
+    Doubt, Input, ItemError, ItemErrorKind, Message, Omissions, Part, Probe, Role, Unread, shows_verbatim,
 };
+
+use super::{Encoder, locate_in_group};
+use crate::{Encoded, Options};
 
 /// The texts that a template leaves out of plain samples.
 #[derive(Debug, Clone, Copy, Default)]

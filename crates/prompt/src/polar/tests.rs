@@ -1,6 +1,8 @@
 //! Tests that inputs are cut and cleaned as by the client of POLAR.
 
-use crate::{Encoded, Encoder, Input, Message, Options, Role, Sources};
+use conversation::{Input, Message, Role};
+
+use crate::{Encoded, Encoder, Options, Sources};
 
 const MAX_LENGTH: usize = 204;
 

@@ -2,10 +2,11 @@
 //! between the special tokens.
 
 use ::fuzz::{Kind, run};
+use conversation::Input;
 
 use super::*;
 use crate::tokenizer::{Tokenizer, TokenizerClass, TokenizerFile, check_slices};
-use crate::{Encoder, Input, Options};
+use crate::{Encoder, Options};
 
 fn piece(text: &str, score: f32, kind: i32) -> VocabularyPiece {
     VocabularyPiece { text: text.to_owned(), score, kind: Some(kind) }

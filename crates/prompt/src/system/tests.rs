@@ -1,7 +1,9 @@
 //! Tests the option for system messages, with templates that refuse all, some or none of them.
 
+use conversation::{Input, MessageOptions};
+
 use super::*;
-use crate::{Encoder, Input, MessageOptions, Options, Sources};
+use crate::{Encoder, Options, Sources};
 
 /// Renders `role:content` pairs with a template that refuses a message if `condition` holds for it, as `m`.
 fn render(condition: &str, choice: SystemMessage, turns: &str) -> String {

@@ -1,13 +1,12 @@
 //! Gives the template of a reranker the roles `query` and `document`, as sentence-transformers and vLLM do.
 
+use conversation::{ItemErrorKind, PAIR_ROLES};
 use jinja::Template;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::RenderVariables;
-use crate::ItemErrorKind;
 use crate::config::{Config, ContentFormat};
-use crate::reader::names::PAIR_ROLES;
 
 const CHAT_ROLES: [&str; 2] = ["user", "assistant"];
 const FORMATS: [ContentFormat; 2] = [ContentFormat::Flat, ContentFormat::Structured];

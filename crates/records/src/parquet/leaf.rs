@@ -207,7 +207,7 @@ impl BytesKind {
                 // write an object, so that reading it as text fails with an error
                 Err(_) => {
                     let base64 = Field::Bytes(value.clone()).to_json_value();
-                    Value::from_iter([(prompt::NOT_UTF8, base64)]).serialize(&mut serializer(out))
+                    Value::from_iter([(conversation::NOT_UTF8, base64)]).serialize(&mut serializer(out))
                 }
             },
         }

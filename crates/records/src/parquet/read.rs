@@ -1,10 +1,10 @@
 //! Assembles rows from columns, as in the Dremel paper: each value has levels that determine its position in the row.
 
+use conversation::ColumnNames;
 use parquet::basic::{ConvertedType, LogicalType, Repetition};
 use parquet::errors::{ParquetError, Result};
 use parquet::file::reader::RowGroupReader;
 use parquet::schema::types::{Type, TypePtr};
-use prompt::ColumnNames;
 
 use super::leaf::Leaf;
 use crate::lines::MAX_LINE_BYTES;

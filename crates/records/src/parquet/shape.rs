@@ -4,7 +4,7 @@
 use std::fmt;
 use std::io;
 
-use prompt::ColumnNames;
+use conversation::ColumnNames;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// The common type of the values in a column.
@@ -48,7 +48,7 @@ impl ColumnTypes {
     /// # Errors
     /// If the row is not an object, or there are too many columns.
     pub(crate) fn add_row(&mut self, row: &str) -> io::Result<()> {
-        for (name, value) in prompt::split_columns(row.as_bytes()).map_err(io::Error::other)? {
+        for (name, value) in conversation::split_columns(row.as_bytes()).map_err(io::Error::other)? {
             self.add(name, ColumnType::from_json(value));
         }
         if self.fields.len() > MAX_COLUMNS {

@@ -6,6 +6,7 @@ use std::io::{self, BufRead};
 use std::mem;
 use std::sync::Arc;
 
+use conversation::ColumnNames;
 use parquet::basic::{Compression, LogicalType, Repetition, Type as Physical};
 use parquet::column::writer::ColumnWriterImpl;
 use parquet::data_type::{BoolType, ByteArray, ByteArrayType, DataType, DoubleType, Int64Type};
@@ -13,7 +14,6 @@ use parquet::errors::ParquetError;
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::types::Type;
-use prompt::ColumnNames;
 use serde_json::Value;
 
 use super::leaf::LevelBuffers;
@@ -90,7 +90,7 @@ fn columns(types: &ColumnTypes) -> Vec<(String, Column)> {
 
 /// Adds a row to the columns.
 fn add_row(columns: &mut [(String, Column)], line: &[u8]) -> io::Result<()> {
-    let mut values = prompt::split_columns(line).map_err(io::Error::other)?;
+    let mut values = conversation::split_columns(line).map_err(io::Error::other)?;
     for (name, column) in columns {
         // the last duplicate takes precedence, as in JSON
         let value = match values.iter().rposition(|(known, _)| known == name).map(|index| values.swap_remove(index)) {

@@ -1,6 +1,6 @@
 //! Converts cells to JSON values. Tables have no types, so the type follows from the column's name and the cell's text.
 
-use prompt::{COLUMN_NAMES, ColumnNames, Message, RUBRIC_FIELD, join_columns, standard_name};
+use conversation::{COLUMN_NAMES, ColumnNames, Message, RUBRIC_FIELD, join_columns, standard_name};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Detects a table from the start of a text: its separator, and the title above its header.
 
-use prompt::{COLUMN_NAMES, ColumnNames};
+use conversation::{COLUMN_NAMES, ColumnNames};
 
 use super::cell::Column;
 use super::cells::{Cells, RowEnd};

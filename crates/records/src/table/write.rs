@@ -56,7 +56,7 @@ impl TableColumns {
 }
 
 fn split_row(row: &str) -> io::Result<Vec<(String, &str)>> {
-    prompt::split_columns(row.as_bytes()).map_err(io::Error::other)
+    conversation::split_columns(row.as_bytes()).map_err(io::Error::other)
 }
 
 fn to_header(name: &str) -> String {

@@ -3,7 +3,8 @@
 
 use std::collections::HashSet;
 
-use prompt::{Encoded, Encoder, Message, Options};
+use conversation::Message;
+use prompt::{Encoded, Encoder, Options};
 use records::{BadRow, Comparison, Row};
 
 use super::error::RunError;

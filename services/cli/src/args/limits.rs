@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
+use conversation::Truncate;
 use engine::Variant;
-use prompt::Truncate;
 use shard::WorkerOptions;
 
 use super::messages::MessageArgs;

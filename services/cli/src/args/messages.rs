@@ -1,7 +1,7 @@
 //! Flags for system messages, reasoning and unread parts, and their values in the protocol.
 
 use clap::ValueEnum;
-use prompt::{MessageOptions, Reasoning, SystemMessage, UnreadAction};
+use conversation::{MessageOptions, Reasoning, SystemMessage, UnreadAction};
 use proto::v1;
 
 /// Handling of system messages, reasoning and unread parts.

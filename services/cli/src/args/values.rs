@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prompt::{COLUMN_NAMES, OPTIONAL_COLUMNS};
+use conversation::{COLUMN_NAMES, OPTIONAL_COLUMNS};
 use runtime::config::DurationText;
 use tonic::metadata::{Ascii, MetadataValue};
 

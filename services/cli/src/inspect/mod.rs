@@ -12,8 +12,9 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
+use conversation::ColumnNames;
 use engine::Purpose;
-use prompt::{ColumnNames, Encoder, Steps};
+use prompt::{Encoder, Steps};
 use serde::Serialize;
 
 use self::args::Inspect;

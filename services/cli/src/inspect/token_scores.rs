@@ -6,8 +6,9 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::ColorChoice;
+use conversation::{Input, Unread};
 use job::{JobRow, RowSink, ScoredRow};
-use prompt::{Encoder, Input, Unread};
+use prompt::Encoder;
 use serde::Serialize;
 
 use super::args::Inspect;

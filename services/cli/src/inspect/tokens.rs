@@ -7,10 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
+use conversation::{ColumnNames, Conversations, Input, ItemError, Part, Unread};
 use judge::{Judge, Question, Questionnaire, Rubric, Subject};
-use prompt::{
-    Bos, ColumnNames, Conversations, Encoded, Encoder, Input, ItemError, Options, Part, Pooling, Steps, Unread,
-};
+use prompt::{Bos, Encoded, Encoder, Options, Pooling, Steps};
 use records::{Row, Rows, Unparsed};
 use serde::Serialize;
 
@@ -130,7 +129,7 @@ impl TokenReader {
         of_row: Result<Option<String>, ItemError>,
     ) -> Result<Option<Rubric>, ItemError> {
         let json = if self.rubric.is_some() { self.rubric.clone() } else { of_row? };
-        judge.read_row(&json.unwrap_or_default(), |name| prompt::find_column(row.text().as_bytes(), name))
+        judge.read_row(&json.unwrap_or_default(), |name| conversation::find_column(row.text().as_bytes(), name))
     }
 
     /// Returns the questions that a judge asks about each conversation of an input.

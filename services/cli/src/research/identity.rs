@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 
+use conversation::{MessageOptions, Reasoning, SystemMessage, UnreadAction};
 use model::AttentionKernel;
-use prompt::{MessageOptions, Reasoning, SystemMessage, UnreadAction};
 
 use crate::args::{ComputeArgs, LimitArgs, TruncateArg};
 use crate::settings::{Devices, DtypeName};

@@ -4,8 +4,8 @@ use std::iter;
 use std::path::Path;
 
 use anyhow::Result;
+use conversation::ColumnNames;
 use indicatif::{ProgressBar, ProgressStyle};
-use prompt::ColumnNames;
 use rayon::iter::{IntoParallelIterator as _, ParallelIterator as _};
 use records::{Rows, Unparsed};
 

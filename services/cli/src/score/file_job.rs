@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use conversation::ColumnNames;
 use job::{InputRow, JoinedInput, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow};
-use prompt::ColumnNames;
 
 use super::STANDARD_STREAM;
 use super::input::{JobInput, ReadProgress, text_bytes};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
+use conversation::ColumnNames;
 use job::{InputRow, JobRow};
-use prompt::ColumnNames;
 use records::{Rows, Unparsed};
 
 use super::STANDARD_STREAM;

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use client::{Client, Endpoint, Endpoints, RequestParams};
+use conversation::Truncate;
 use engine::ModelSpec;
 use job::{JobRow, JobSummary, RowSink, ScoreSettings, ScoreStats, ScoringJob};
 use model::Output;
-use prompt::Truncate;
 use proto::v1;
 use shard::StepCounters;
 
@@ -57,7 +57,7 @@ impl ScorerPlan {
             normalize: false,
             step_token: None,
             // known once a gateway has named its defaults
-            messages: prompt::MessageOptions::default(),
+            messages: conversation::MessageOptions::default(),
         };
         let mut options = client::Options {
             request_options: request_options(&spec.source, &args.limits),

@@ -7,7 +7,7 @@
 //! - A field that could change a score is accepted only with its server's default value.
 //! - A field that is not in the table is an error.
 
-use prompt::{ItemError, Part, Truncate, Unread, find_rubric};
+use conversation::{ItemError, Part, Truncate, Unread, find_rubric};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};

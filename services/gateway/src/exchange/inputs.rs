@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use prompt::{Input, Message, TemplateVariables};
+use conversation::{Input, Message, TemplateVariables};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;

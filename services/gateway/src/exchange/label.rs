@@ -3,7 +3,7 @@
 
 use std::sync::Once;
 
-use prompt::{ItemErrorKind, find_rubric};
+use conversation::{ItemErrorKind, find_rubric};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -68,7 +68,7 @@ pub(super) fn find_in_labels(labels: &[Value], name: &str) -> Option<Value> {
     if others.iter().any(|other| other != first) {
         return None;
     }
-    prompt::find_column(serde_json::json!({ "label": first }).to_string().as_bytes(), name)
+    conversation::find_column(serde_json::json!({ "label": first }).to_string().as_bytes(), name)
 }
 
 /// True for a list of objects that are criteria. A list of texts may as well be the accepted answers.

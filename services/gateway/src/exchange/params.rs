@@ -1,6 +1,6 @@
 //! The parameters of a request for scores. Each dialect converts its bodies to this one form.
 
-use prompt::{ColumnNames, Conversations, ItemError, JsonRow, Unread};
+use conversation::{ColumnNames, Conversations, ItemError, JsonRow, Unread};
 use serde_json::Value;
 
 use super::fields::{OtherFields, Truncation};

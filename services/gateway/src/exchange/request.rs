@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use prompt::{
+use conversation::{
     Input, ItemErrorKind, Message, MessageOptions, Part, RUBRIC_FIELD, Reasoning, SystemMessage, UnreadAction,
 };
 use proto::v1::ProblemCode;
@@ -485,7 +485,7 @@ fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Resu
 
     let rubric = match rubric {
         json if scorer.reads_rubrics() => {
-            let column = |name: &str| prompt::find_column(body, name).or_else(|| find_in_labels(&labels, name));
+            let column = |name: &str| conversation::find_column(body, name).or_else(|| find_in_labels(&labels, name));
             let rubric = json.transpose().and_then(|json| scorer.read_rubric(&json.unwrap_or_default(), column));
             rubric.map_err(|error| Problem::from(&error))?.map(Arc::new)
         }
@@ -515,7 +515,7 @@ fn percent_decode(text: &str) -> Option<String> {
 /// Replaces a rendered text by the messages that it was rendered from.
 fn parse_into_messages(input: &mut Input) -> Result<(), ItemErrorKind> {
     if let Input::Text(text) = input {
-        *input = Input::Messages(prompt::parse_rendered(text)?.1);
+        *input = Input::Messages(conversation::parse_rendered(text)?.1);
     }
     Ok(())
 }

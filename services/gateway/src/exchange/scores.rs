@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use prompt::{SavedActivation, Unread};
+use conversation::Unread;
+use prompt::SavedActivation;
 use runtime::axum::http::header::{HeaderMap, HeaderName};
 
 use crate::class_labels::{ClassLabels, DEFAULT_LABEL};

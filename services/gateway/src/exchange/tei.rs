@@ -1,7 +1,7 @@
 //! The bodies of text-embeddings-inference, for HTTP and gRPC. A single text is a rendered conversation, and a pair is a
 //! question with its answer.
 
-use prompt::{Input, Truncate};
+use conversation::{Input, Truncate};
 use serde::{Deserialize, Serialize};
 
 use super::fields::{Documents, OtherFields, Strings, Truncation, texts_to_rank};

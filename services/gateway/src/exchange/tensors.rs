@@ -4,7 +4,7 @@
 //! - A tensor of integers holds token ids, in a row for each conversation. A tensor `sequence_lengths` beside it may
 //!   hold the number of valid ids in each row.
 
-use prompt::Input;
+use conversation::Input;
 
 use super::inputs::Inputs;
 use crate::problem::Problem;

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use judge::{Question, Verdict};
-use prompt::{
-    Bos, Input, ItemError, ItemErrorKind, Message, MessageOptions, Part, Reasoning, Role, SystemMessage,
-    TemplateVariables, Truncate, Unread, UnreadAction,
+use conversation::{
+    Input, ItemError, ItemErrorKind, Message, MessageOptions, Part, Reasoning, Role, SystemMessage, TemplateVariables,
+    Truncate, Unread, UnreadAction,
 };
+use judge::{Question, Verdict};
+use prompt::Bos;
 use proto::v1;
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
@@ -38,7 +39,7 @@ pub(super) fn score_input(item: v1::Item, scorer: &Scorer) -> ScoreInput {
     };
 
     let input = input.and_then(|input| Ok(input.with_variables(variables?)));
-    let rubric = scorer.read_rubric(&item.rubric, |name| prompt::find_column(item.columns.as_bytes(), name));
+    let rubric = scorer.read_rubric(&item.rubric, |name| conversation::find_column(item.columns.as_bytes(), name));
     match (rubric, unread_parts(&item.unread)) {
         (Ok(rubric), Ok(unread)) => ScoreInput::new(conversations, input)
             .with_step_positions(item.step_positions)

@@ -1,6 +1,6 @@
 //! A query and the items that are joined to it, as in SGLang's `/v1/score` and vLLM's `/generative_scoring`.
 
-use prompt::Input;
+use conversation::Input;
 
 use crate::exchange::{Inputs, TextInput};
 use crate::problem::Problem;

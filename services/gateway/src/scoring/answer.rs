@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use conversation::{ItemError, ItemErrorKind, Unread};
 use dispatch::ComputedScore;
 use judge::Verdict;
-use prompt::{Encoded, ItemError, ItemErrorKind, Unread};
+use prompt::Encoded;
 use proto::v1;
 
 use super::cache::{CacheKey, Promise};

@@ -6,9 +6,10 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conversation::Unread;
 use dispatch::{AdmissionError, Item, ScoringFailure, ScoringOutcome, ScoringRequest};
 use futures_util::TryFutureExt as _;
-use prompt::{Normalization, Steps, Unread};
+use prompt::{Normalization, Steps};
 use proto::v1;
 use protocol::ReadoutKind;
 use runtime::trace;

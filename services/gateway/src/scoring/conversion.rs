@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use conversation::ItemError;
 use dispatch::{LaneId, QueueKey};
-use prompt::{Encoder, ItemError};
+use prompt::Encoder;
 
 use super::ScoringService;
 use super::caller::Caller;

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use conversation::ItemError;
 use dispatch::{LaneId, TenantId};
-use prompt::{Encoder, ItemError};
+use prompt::Encoder;
 use proto::v1::ProblemCode;
 
 use super::ScoringService;

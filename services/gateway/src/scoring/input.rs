@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use conversation::{Input, ItemError, Message, Unread};
 use judge::Rubric;
-use prompt::{Input, ItemError, Message, Steps, Unread};
+use prompt::Steps;
 
 use super::size::{CONVERSATION_BYTES, check_json_size};
 use crate::problem::Problem;

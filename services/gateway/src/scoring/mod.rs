@@ -61,7 +61,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use prompt::MessageOptions;
+use conversation::MessageOptions;
 use proto::v1::{ProblemCode, Wait};
 use runtime::axum::http::HeaderMap;
 use runtime::server::Ledger;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use conversation::Truncate;
 use dispatch::TenantId;
-use prompt::{Normalization, Steps, Truncate};
+use prompt::{Normalization, Steps};
 use protocol::ReadoutKind;
 
 use super::ScoringService;

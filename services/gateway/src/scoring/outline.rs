@@ -3,7 +3,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-use prompt::{Input, Message, Role, parse_rendered};
+use conversation::{Input, Message, Role, parse_rendered};
 use serde_json::Value;
 
 use crate::tenants::{Outline, PromptSplit};

@@ -8,8 +8,9 @@
 
 use std::sync::Arc;
 
+use conversation::{ItemError, ItemErrorKind};
 use dispatch::ComputedScore;
-use prompt::{Encoder, ItemError, ItemErrorKind, Steps};
+use prompt::{Encoder, Steps};
 use proto::v1::ProblemCode;
 use protocol::{MAX_LABELS, Readout, ReadoutKind};
 

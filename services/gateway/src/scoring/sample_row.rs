@@ -3,8 +3,8 @@
 
 use std::time::SystemTime;
 
+use conversation::{Input, Message, MessageOptions, TemplateVariables, Truncate, parse_rendered};
 use judge::{Rubric, Verdict};
-use prompt::{Input, Message, MessageOptions, TemplateVariables, Truncate, parse_rendered};
 use serde::Serialize;
 use serde_json::{Map, Value};
 

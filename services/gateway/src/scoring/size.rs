@@ -5,7 +5,8 @@
 
 use std::cell::Cell;
 
-use prompt::{Encoder, ItemError, ItemErrorKind};
+use conversation::{ItemError, ItemErrorKind};
+use prompt::Encoder;
 
 use crate::tokenizers::InputCost;
 

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::iter;
 
-use prompt::{Input, Message};
+use conversation::{Input, Message};
 use proto::v1::ProblemCode as Code;
 use protocol::ReadoutKind;
 

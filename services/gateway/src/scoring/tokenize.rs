@@ -1,6 +1,7 @@
 //! Returns the rendered text and the token ids of conversations, without scoring them.
 
-use prompt::{Encoder, ItemError, Steps};
+use conversation::ItemError;
+use prompt::{Encoder, Steps};
 use tracing::Instrument;
 
 use super::conversion::Conversion;

@@ -3,7 +3,8 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use prompt::{Encoder, Input, ItemError, ItemErrorKind, Steps};
+use conversation::{Input, ItemError, ItemErrorKind};
+use prompt::{Encoder, Steps};
 use tracing::Instrument;
 
 use super::conversion::Conversion;

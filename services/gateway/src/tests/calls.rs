@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use prompt::{Message, Role as Speaker};
+use conversation::{Message, Role as Speaker};
 use proto::v1;
 use proto::v1::{Bos, Status};
 use protocol::MIN_SHARED_PREFIX;
@@ -15,7 +15,7 @@ use crate::TENANT_KEY;
 /// Returns the token ids that the encoder produces for a conversation.
 fn encoded(prompt: &str, response: &str) -> Vec<u32> {
     let turns = vec![Message::new(Speaker::User, prompt), Message::new(Speaker::Assistant, response)];
-    encoder().encode(&prompt::Input::Messages(turns), &prompt::Options::default()).items.remove(0).unwrap().ids
+    encoder().encode(&conversation::Input::Messages(turns), &prompt::Options::default()).items.remove(0).unwrap().ids
 }
 
 const PROMPT: &str = "Jane has 12 apples. She gives 4 apples to her friend Mark. How many has she?";

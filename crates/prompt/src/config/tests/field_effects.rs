@@ -3,11 +3,12 @@
 //! `__init__` in tokenization_utils_base.py, tokenization_utils_tokenizers.py and
 //! models/{gemma,gpt2,llama,qwen2,qwen3_5}/tokenization_*.py.
 
+use conversation::{Input, Message, Role};
 use serde_json::{Value, json};
 
 use self::Effect::{ChangesIds, NoChange, Refused};
 use crate::config::fields::FIELDS_WITHOUT_EFFECT;
-use crate::{Encoder, Input, Message, Options, Role, Sources};
+use crate::{Encoder, Options, Sources};
 
 /// The effect of a field.
 #[derive(Debug, PartialEq, Eq)]

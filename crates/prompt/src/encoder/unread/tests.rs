@@ -1,9 +1,10 @@
 //! Tests the names of unread parts, with templates that leave out texts by role, position, field and content.
 
+use conversation::{MessageOptions, Reasoning, SystemMessage, TemplateVariables, UnreadAction};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{MessageOptions, Reasoning, Sources, SystemMessage, TemplateVariables, UnreadAction};
+use crate::Sources;
 
 const CONTENT: &str = "{{ m.content }}";
 

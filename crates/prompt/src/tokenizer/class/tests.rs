@@ -1,7 +1,9 @@
 //! Tests the selection of the class. The encoder's tests compare the resulting tokenizers with transformers.
 
+use conversation::Input;
+
 use super::*;
-use crate::{Baseline, Encoder, Input, Options, Sources, TokenRules};
+use crate::{Baseline, Encoder, Options, Sources, TokenRules};
 
 fn names(tokenizer_class: &str, model_type: &str) -> ClassNames {
     let non_empty = |name: &str| (!name.is_empty()).then(|| name.to_owned());

@@ -1,7 +1,7 @@
 //! Short forms of the prompt and the responses of a row, for a terminal.
 
+use conversation::{ColumnNames, Input, Message, parse_rendered};
 use job::JobRow;
-use prompt::{ColumnNames, Input, Message, parse_rendered};
 use records::Unparsed;
 use serde::Deserialize;
 

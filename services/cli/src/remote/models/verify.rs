@@ -7,9 +7,9 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, ensure};
 use checkpoint::HubOptions;
 use client::Client;
+use conversation::ColumnNames;
 use gateway::ScoreDifferences;
 use job::{InputRow, ScoredRow, ScoredRows, ScoringJob};
-use prompt::ColumnNames;
 use proto::v1::{self, ComparedConversation, VersionComparison};
 use records::{Rows, Unparsed};
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
+use conversation::{ColumnNames, ItemError, ItemErrorKind, Part};
 use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
-use prompt::{ColumnNames, ItemError, ItemErrorKind, Part};
 use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
 use super::args::Eval;
@@ -116,6 +116,6 @@ impl BenchmarkData {
 }
 
 fn read_rubric(row: &Row, column: &str) -> Result<String, ItemError> {
-    let rubric = prompt::find_rubric_in(row, column)?;
+    let rubric = conversation::find_rubric_in(row, column)?;
     rubric.ok_or_else(|| ItemErrorKind::Row(format!("the column {column} has no rubric")).into())
 }

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use conversation::Message;
 use evaluate::{
     Benchmark, Board, ComparisonItem, EvaluationReport, Example, Grid, Kind, OrderResults, ScoredComparison, Table,
     TableLine, criteria_grid, details, leaderboard,
 };
-use prompt::Message;
 use records::{BadRows, Writer};
 use serde::Serialize;
 use serde_json::ser::PrettyFormatter;

@@ -48,7 +48,7 @@ pub(super) struct Header {
     pub(super) reads_row_rubrics: bool,
     /// The treatment of system messages and of reasoning, without defaults.
     #[serde(flatten)]
-    pub(super) messages: prompt::MessageOptions,
+    pub(super) messages: conversation::MessageOptions,
     #[serde(default)]
     pub(super) reader: job::ReaderVersion,
 }

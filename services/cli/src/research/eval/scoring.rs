@@ -162,7 +162,7 @@ async fn bos_handling(client: &Client, data: &BenchmarkData) -> Result<String> {
     let tokenized = client.tokenize(first_items).await.map_err(explain_client_error)?;
     let first = tokenized.first().and_then(|item| item.conversations.first());
     if let Some(problem) = first.and_then(|conversation| conversation.problem.as_ref())
-        && problem.path.starts_with(prompt::RUBRIC_FIELD)
+        && problem.path.starts_with(conversation::RUBRIC_FIELD)
     {
         bail!(
             "the first row: {}; for rows without rubrics, the judge's file needs criteria, as that of `assay judges pairwise` has",

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use conversation::Message;
 use engine::{ModelSpec, OpenModel, ReadoutSpec};
 use fit::{PreferencePair, PreferencePairs};
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use model::Output;
-use prompt::Message;
 use records::{BadRow, BadRows, Comparison, Row, Rows};
 use serde::{Deserialize, Serialize};
 

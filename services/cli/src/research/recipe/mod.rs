@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use prompt::Message;
+use conversation::Message;
 use records::{BadRow, BadRows, Comparison, Row, Rows, Writer};
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use anyhow::Result;
+use conversation::MessageOptions;
 use evaluate::{Kind, TableLine, wilson_interval};
-use prompt::MessageOptions;
 use records::{BadRows, Writer};
 use serde::Serialize;
 use serde_json::{Map, Value, json};

@@ -1,6 +1,6 @@
 //! The settings of a run in words, for report.html.
 
-use prompt::{Reasoning, SystemMessage};
+use conversation::{Reasoning, SystemMessage};
 use train::{Decay, Method, Schedule, StepPlan, TrainerSettings};
 
 use super::args::Train as Args;

@@ -13,11 +13,12 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use judge::{Question, Verdict};
-use prompt::{
-    Bos, ColumnNames, Conversations, JsonRow, MessageOptions, Part, Reasoning, SystemMessage, UnreadAction,
-    split_columns, split_elements,
+use conversation::{
+    ColumnNames, Conversations, JsonRow, MessageOptions, Part, Reasoning, SystemMessage, UnreadAction, split_columns,
+    split_elements,
 };
+use judge::{Question, Verdict};
+use prompt::Bos;
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::response::{IntoResponse as _, Response};
@@ -415,7 +416,7 @@ fn parse_row(text: &str, model: &Model) -> (Vec<Option<Problem>>, Vec<ScoreInput
         unread.insert(Part::Rubric);
     }
     let json = if model.scorer.reads_rubrics() { rubric } else { Ok(None) };
-    let column = |name: &str| prompt::find_column(text.as_bytes(), name);
+    let column = |name: &str| conversation::find_column(text.as_bytes(), name);
     let rubric = match json.and_then(|json| model.scorer.read_rubric(&json.unwrap_or_default(), column)) {
         Ok(rubric) => rubric.map(Arc::new),
         Err(error) => return refuse(Problem::from(&error)),

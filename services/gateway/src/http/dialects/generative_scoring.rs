@@ -6,7 +6,8 @@
 use std::mem;
 use std::time::Duration;
 
-use prompt::{BosRule, Input};
+use conversation::Input;
+use prompt::BosRule;
 use runtime::axum::response::Response;
 use serde::{Deserialize, Serialize};
 

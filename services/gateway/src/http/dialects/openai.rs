@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prompt::Input;
+use conversation::Input;
 use runtime::axum::Json;
 use runtime::axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;

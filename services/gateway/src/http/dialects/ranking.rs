@@ -1,7 +1,7 @@
 //! NVIDIA NIM's ranking of passages. The query is a user message, and each passage is an assistant message, as in
 //! `rerank`.
 
-use prompt::Truncate;
+use conversation::Truncate;
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::{

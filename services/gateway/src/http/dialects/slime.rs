@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prompt::{Input, TemplateVariables, find_rubric, is_rendered, strip_turn_end};
+use conversation::{Input, TemplateVariables, find_rubric, is_rendered, strip_turn_end};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -200,7 +200,7 @@ fn models(request: &DialectRequest) -> Response {
 
 /// Returns the place of an error in the body. `names` are those of the questions.
 fn path_in_body(names: &[&str], path: &str) -> String {
-    let Some(rest) = path.strip_prefix(prompt::RUBRIC_FIELD) else { return String::new() };
+    let Some(rest) = path.strip_prefix(conversation::RUBRIC_FIELD) else { return String::new() };
     let index = rest.strip_prefix('[').and_then(|rest| rest.split(']').next()?.parse::<usize>().ok());
     index.and_then(|index| names.get(index)).map_or_else(|| "questions".to_owned(), |name| format!("questions.{name}"))
 }

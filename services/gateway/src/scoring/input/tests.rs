@@ -1,6 +1,6 @@
 //! Tests of the memory that inputs need.
 
-use prompt::Role;
+use conversation::Role;
 
 use super::*;
 use crate::scoring::Scorer;

@@ -1,8 +1,9 @@
 //! The arguments and the results of a scorer's work on one input.
 
+use conversation::{ItemError, ItemErrorKind};
 use dispatch::{Item, TenantId};
 use judge::{Question, Tally};
-use prompt::{Encoded, Encoder, ItemError, ItemErrorKind, Steps};
+use prompt::{Encoded, Encoder, Steps};
 use protocol::ReadoutKind;
 
 use crate::lengths::REPLICA_LIMIT_ADVICE;

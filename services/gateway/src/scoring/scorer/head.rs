@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use conversation::{Input, ItemError, ItemErrorKind};
 use dispatch::Item;
-use prompt::{Batch, Encoded, Input, ItemError, ItemErrorKind, Steps};
+use prompt::{Batch, Encoded, Steps};
 use protocol::ReadoutKind;
 
 use super::context::{EncodeContext, EncodedInput, TokenizedText, UnscoredItem};

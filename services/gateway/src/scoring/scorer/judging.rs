@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use conversation::{ItemError, ItemErrorKind};
 use dispatch::{ComputedScore, Item};
 use judge::{Judge, Judgement, Question, Questionnaire, SharedQuestion, Subject, Tally};
-use prompt::{ItemError, ItemErrorKind, Steps};
+use prompt::Steps;
 use proto::v1::{self, ProblemCode};
 use protocol::{MIN_SHARED_PREFIX, Outputs, Tail};
 

@@ -11,8 +11,9 @@ mod preference;
 
 use std::sync::Arc;
 
+use conversation::{ItemError, ItemErrorKind, Unread};
 use judge::{Criterion, Judge, Rubric, Tally};
-use prompt::{Encoder, ItemError, ItemErrorKind, Normalization, Steps, Unread};
+use prompt::{Encoder, Normalization, Steps};
 use protocol::ReadoutKind;
 use serde_json::Value;
 

@@ -9,7 +9,8 @@
 //! The score of a response is the mean of its preferences over the other responses of its input. The score cache holds
 //! the replica's values, which do not depend on these others.
 
-use prompt::{ItemError, ItemErrorKind, Steps};
+use conversation::{ItemError, ItemErrorKind};
+use prompt::Steps;
 use protocol::Outputs;
 
 use super::context::{EncodeContext, EncodedInput};

@@ -29,7 +29,7 @@ fn header(fingerprint: &str) -> Header {
         strict_special_tokens: false,
         reader: job::ReaderVersion::CURRENT,
         reads_row_rubrics: false,
-        messages: prompt::MessageOptions::default(),
+        messages: conversation::MessageOptions::default(),
     }
 }
 
@@ -163,7 +163,8 @@ fn old_scores_of_rows_with_rubrics_are_removed_once() {
 
 #[test]
 fn an_option_that_refuses_the_first_row_is_named_as_the_change() {
-    let messages = prompt::MessageOptions { unread: Some(prompt::UnreadAction::Refuse), ..Default::default() };
+    let messages =
+        conversation::MessageOptions { unread: Some(conversation::UnreadAction::Refuse), ..Default::default() };
     let refusing = Header { bos: "unspecified".to_owned(), messages, ..header("f") };
     assert_refused(begin(&folder_with_a_score(), refusing), "unread is \"refuse\"");
 }

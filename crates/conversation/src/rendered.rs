@@ -117,7 +117,7 @@ pub fn is_rendered(text: &str) -> bool {
 }
 
 /// Returns a special token of the template that has rendered a text.
-pub(crate) fn template_marker(text: &str) -> Option<&str> {
+pub fn template_marker(text: &str) -> Option<&str> {
     let turns = strip_start_tokens(text);
     if let Some(template) = find_header_template(turns) {
         return Some(template.open);

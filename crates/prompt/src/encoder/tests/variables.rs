@@ -1,13 +1,15 @@
 //! Compares conversations that have variables with transformers (`tests-data/variables.json`), and tests which
 //! variables are refused.
 
-use serde_json::json;
+use conversation::{
+    ColumnNames, Comparison, Conversations, DOCUMENTS, Input, ItemError, JsonRow, KWARGS, RESERVED_NAMES, TOOLS,
+};
+use serde_json::{Value, json};
 
-use super::*;
-use crate::{ColumnNames, Comparison, Conversations, Encoder, Input, JsonRow, Options, Sources};
+use crate::{Encoder, Options, Sources};
 
 fn sources(config: &Value) -> Sources {
-    let tokenizer = include_bytes!("../../tests-data/qwen.json").to_vec();
+    let tokenizer = include_bytes!("../../../tests-data/qwen.json").to_vec();
     Sources { tokenizer, tokenizer_config: Some(config.to_string().into_bytes()), ..Sources::default() }
 }
 
@@ -26,7 +28,7 @@ fn render(sources: &Sources, field: &str, value: &Value) -> String {
 
 #[test]
 fn texts_and_ids_match_transformers() {
-    let fixture: Value = serde_json::from_str(include_str!("../../tests-data/variables.json")).unwrap();
+    let fixture: Value = serde_json::from_str(include_str!("../../../tests-data/variables.json")).unwrap();
     for case in fixture["cases"].as_array().unwrap() {
         let encoder = Encoder::new(&sources(&fixture["configs"][case["config"].as_str().unwrap()])).unwrap();
         // all cases share one prompt, so a cache that ignored variables would show

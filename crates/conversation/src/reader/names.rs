@@ -204,7 +204,7 @@ pub(super) const TOOL_CALLS: &str = "tool_calls";
 /// The fields with calls that a template gets. The reader leaves the last two to the few templates that know them.
 pub(crate) const TEMPLATE_CALL_FIELDS: [&str; 3] = [TOOL_CALLS, "function_calls", "toolCalls"];
 /// The roles of a reranker's pair. Without a query before it, a document is context, and no response.
-pub(crate) const PAIR_ROLES: [&str; 2] = ["query", "document"];
+pub const PAIR_ROLES: [&str; 2] = ["query", "document"];
 /// Fields of a message with its reasoning as a list of blocks.
 pub(super) const REASONING_BLOCK_FIELDS: [&str; 2] = ["thinking_blocks", "reasoning_details"];
 /// Fields that servers and trainers add to a message, and that hold none of its text.

@@ -9,7 +9,7 @@ pub(crate) const OMITTED_REASONING: &str = "omitted_reasoning";
 /// Text that Qwen's templates add before an answer without reasoning.
 pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 /// The tags with which templates open a block of reasoning, and those that close it.
-pub(crate) const REASONING_TAGS: [[&str; 2]; 4] =
+pub const REASONING_TAGS: [[&str; 2]; 4] =
     [["<think>", "</think>"], ["[THINK]", "[/THINK]"], ["<seed:think>", "</seed:think>"], ["<thought>", "</thought>"]];
 
 /// The channel in which gpt-oss reasons, and the text around its messages.
@@ -21,7 +21,7 @@ const ANALYSIS_TAGS: [&str; 2] =
 ///
 /// # Errors
 /// If a rendered text has reasoning: it is not known where its messages begin and end.
-pub(crate) fn drop_reasoning(input: &Input) -> Result<Input, ItemError> {
+pub fn drop_reasoning(input: &Input) -> Result<Input, ItemError> {
     Ok(match input {
         Input::Messages(messages) => Input::Messages(messages.iter().map(drop_from_message).collect()),
         Input::Group { prompt, responses } => Input::Group {

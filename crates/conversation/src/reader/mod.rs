@@ -36,7 +36,7 @@ mod variables;
 pub use self::column::ColumnNames;
 pub use self::comparison::{Columns, Comparison};
 pub use self::conversations::Conversations;
-pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, RUBRIC_FIELD, standard_name};
+pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PAIR_ROLES, RUBRIC_FIELD, standard_name};
 pub use self::placeholders::{Placeholder, find_column, format_fields, placeholders};
 pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements};
 pub use self::rubric::{find_rubric, find_rubric_in, row_rubric};

@@ -7,7 +7,6 @@ use super::column::RowColumns;
 use super::messages::is_message;
 use super::row::Record;
 use super::tools::parse_nested;
-use crate::system::is_system;
 use crate::{ItemError, Message, Role};
 
 /// The system text and the earlier turns of a row's conversations.
@@ -38,11 +37,11 @@ impl Preamble {
 
     /// Puts both before the messages. Their own system message takes precedence, as in ms-swift and LLaMA-Factory.
     pub(super) fn prepend_to(&self, messages: &mut Vec<Message>) {
-        let first_turn = messages.iter().take_while(|message| is_system(message)).count();
+        let first_turn = messages.iter().take_while(|message| message.is_system()).count();
         if !messages.starts_with(&self.history) && !messages[first_turn..].starts_with(&self.history) {
             messages.splice(first_turn..first_turn, self.history.iter().cloned());
         }
-        if !self.system.is_empty() && !messages.first().is_some_and(is_system) {
+        if !self.system.is_empty() && !messages.first().is_some_and(Message::is_system) {
             messages.insert(0, Message::new(Role::System, self.system.as_str()));
         }
     }

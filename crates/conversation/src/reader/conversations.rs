@@ -27,7 +27,6 @@ use super::row_prompt::RowPrompt;
 use super::rubric::read_rubric;
 use crate::input::numbers_from_json;
 use crate::shape::shape_error;
-use crate::system::is_system;
 use crate::{Input, ItemError, ItemErrorKind, Message, Role, Unread};
 
 /// The conversations of a row.
@@ -233,7 +232,7 @@ impl<R: Record> RowColumns<'_, R> {
         }
 
         let mut messages = messages?;
-        let first_turn = messages.iter().take_while(|message| is_system(message)).count();
+        let first_turn = messages.iter().take_while(|message| message.is_system()).count();
         if self.has("prompt") && messages.get(first_turn).is_some_and(|turn| turn.role() == Role::Assistant) {
             let prompt = RowPrompt::read(self)?.messages;
             if !prompt.is_empty() && !messages.windows(prompt.len()).any(|window| window == prompt) {

@@ -87,13 +87,19 @@ impl Message {
         self.role
     }
 
+    /// True for a system or a developer message.
+    pub fn is_system(&self) -> bool {
+        matches!(self.role, Role::System | Role::Developer)
+    }
+
     /// Returns the content as one text; empty if there are only tool calls.
     pub fn text(&self) -> &str {
         self.fields.get("content").and_then(Value::as_str).unwrap_or_default()
     }
 
     /// Replaces the content.
-    pub(crate) fn with_text(mut self, text: String) -> Self {
+    #[must_use]
+    pub fn with_text(mut self, text: String) -> Self {
         self.fields.insert("content".to_owned(), Value::String(text));
         Self { parts: None, ..self }
     }

@@ -15,12 +15,15 @@ pub struct TemplateVariables {
 /// The fields of a row or an item that hold variables.
 pub const VARIABLE_FIELDS: [&str; 3] = [TOOLS, DOCUMENTS, KWARGS];
 
-pub(crate) const TOOLS: &str = "tools";
-pub(crate) const DOCUMENTS: &str = "documents";
-pub(crate) const KWARGS: &str = "chat_template_kwargs";
+/// The field with the definitions of tools.
+pub const TOOLS: &str = "tools";
+/// The field with documents.
+pub const DOCUMENTS: &str = "documents";
+/// The field with all other variables.
+pub const KWARGS: &str = "chat_template_kwargs";
 
 /// Parameters of `apply_chat_template`. They change what it does, and are not passed on as variables.
-pub(crate) const RESERVED_NAMES: [&str; 17] = [
+pub const RESERVED_NAMES: [&str; 17] = [
     "messages",
     "conversation",
     "conversations",
@@ -92,17 +95,14 @@ impl TemplateVariables {
 }
 
 /// True for the variables that are fields of their own, and not part of `chat_template_kwargs`.
-pub(crate) fn is_list_name(name: &str) -> bool {
+pub fn is_list_name(name: &str) -> bool {
     [TOOLS, DOCUMENTS].contains(&name)
 }
 
 /// Returns the error for a variable that has no effect on the rendered text.
-pub(crate) fn unread_error(name: &str) -> ItemError {
+pub fn unread_error(name: &str) -> ItemError {
     const MAX_QUOTED_CHARS: usize = 80;
 
     let name: String = name.chars().take(MAX_QUOTED_CHARS).collect();
     ItemErrorKind::UnreadVariable(if is_list_name(&name) { name } else { format!("{KWARGS}.{name}") }).into()
 }
-
-#[cfg(test)]
-mod tests;

@@ -21,7 +21,16 @@ pub struct Message {
 
 /// One input: a conversation, or a group of conversations that share a prompt.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Input {
+pub struct Input {
+    /// The conversations.
+    pub content: Content,
+    /// The values that the template reads beside the messages.
+    pub variables: TemplateVariables,
+}
+
+/// The conversations of an input.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Content {
     /// A conversation that ends with an assistant message.
     Messages(Vec<Message>),
     /// One prompt with N responses: N conversations, each the prompt followed by one assistant message.
@@ -35,13 +44,6 @@ pub enum Input {
     Text(String),
     /// A conversation that is already tokenized. The ids are used unchanged.
     TokenIds(Vec<u32>),
-    /// Messages or a group, with values that the template also reads. [`Input::with_variables`] creates it.
-    WithVariables {
-        /// The conversations. They have no variables of their own.
-        input: Box<Self>,
-        /// The variables of all conversations; never empty.
-        variables: TemplateVariables,
-    },
 }
 
 // === impl Role ===
@@ -141,52 +143,75 @@ impl Message {
 // === impl Input ===
 
 impl Input {
+    /// Creates the input of one conversation.
+    pub fn messages(messages: Vec<Message>) -> Self {
+        Content::Messages(messages).into()
+    }
+
+    /// Creates the input of a prompt with its responses.
+    pub fn group(prompt: Vec<Message>, responses: Vec<String>) -> Self {
+        Content::Group { prompt, responses }.into()
+    }
+
+    /// Creates the input of a text that no template is applied to.
+    pub fn text(text: String) -> Self {
+        Content::Text(text).into()
+    }
+
+    /// Creates the input of token ids.
+    pub fn token_ids(ids: Vec<u32>) -> Self {
+        Content::TokenIds(ids).into()
+    }
+
     /// Returns the number of conversations.
     pub fn conversation_count(&self) -> usize {
-        if let Self::Group { responses, .. } = self.without_variables() { responses.len() } else { 1 }
+        if let Content::Group { responses, .. } = &self.content { responses.len() } else { 1 }
+    }
+
+    /// True unless it is a text or token ids.
+    pub fn has_messages(&self) -> bool {
+        matches!(self.content, Content::Messages(_) | Content::Group { .. })
     }
 
     /// Returns a group with only the responses at these indices. Any other input stays as it is.
     #[must_use]
     pub fn select(&self, indices: &[usize]) -> Self {
-        match self {
-            Self::Group { prompt, responses } => {
-                let responses = indices.iter().filter_map(|index| responses.get(*index)).cloned().collect();
-                Self::Group { prompt: prompt.clone(), responses }
-            }
-            Self::WithVariables { input, variables } => input.select(indices).with_variables(variables.clone()),
-            other => other.clone(),
-        }
+        let Content::Group { prompt, responses } = &self.content else { return self.clone() };
+        let responses = indices.iter().filter_map(|index| responses.get(*index)).cloned().collect();
+        self.with_content(Content::Group { prompt: prompt.clone(), responses })
     }
 
     /// Returns the messages, and the responses of a group with these indices; `None` for a text and for token ids.
     pub(crate) fn messages_and_responses(&self, indices: &[usize]) -> Option<(&[Message], impl Iterator<Item = &str>)> {
-        let (messages, responses) = match self.without_variables() {
-            Self::Messages(messages) => (&messages[..], &[][..]),
-            Self::Group { prompt, responses } => (&prompt[..], &responses[..]),
-            _ => return None,
+        let (messages, responses) = match &self.content {
+            Content::Messages(messages) => (&messages[..], &[][..]),
+            Content::Group { prompt, responses } => (&prompt[..], &responses[..]),
+            Content::Text(_) | Content::TokenIds(_) => return None,
         };
         Some((messages, indices.iter().filter_map(|index| responses.get(*index)).map(String::as_str)))
+    }
+
+    /// Returns other conversations with the same variables.
+    #[must_use]
+    pub fn with_content(&self, content: Content) -> Self {
+        Self::from(content).with_variables(self.variables.clone())
     }
 
     /// Sets the variables of the template.
     #[must_use]
     pub fn with_variables(self, variables: TemplateVariables) -> Self {
-        match self {
-            Self::WithVariables { input, .. } => input.with_variables(variables),
-            input if variables.is_empty() => input,
-            input => Self::WithVariables { input: Box::new(input), variables },
-        }
+        Self { variables, ..self }
     }
 
     /// Returns the variables of the template, if there are any.
     pub fn variables(&self) -> Option<&TemplateVariables> {
-        if let Self::WithVariables { variables, .. } = self { Some(variables) } else { None }
+        if self.variables.is_empty() { None } else { Some(&self.variables) }
     }
+}
 
-    /// Returns the conversations alone.
-    pub fn without_variables(&self) -> &Self {
-        if let Self::WithVariables { input, .. } = self { input } else { self }
+impl From<Content> for Input {
+    fn from(content: Content) -> Self {
+        Self { content, variables: TemplateVariables::default() }
     }
 }
 

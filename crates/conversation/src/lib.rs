@@ -17,7 +17,7 @@ mod variables;
 
 pub use doubt::Doubt;
 pub use error::{ItemError, ItemErrorKind};
-pub use input::{Input, Message};
+pub use input::{Content, Input, Message};
 pub use options::{MessageOptions, Reasoning, SystemMessage, Truncate, UnreadAction};
 pub use probe::{Omissions, Probe, shows_verbatim};
 pub use reader::{

@@ -18,7 +18,7 @@ use self::passages::split_at_tags;
 use crate::reader::names::{CALL_ID_KEYS, SERVER_KEYS, TEMPLATE_CALL_FIELDS, is_annotation};
 use crate::reasoning::OMITTED_REASONING;
 use crate::variables::TOOLS;
-use crate::{Input, ItemError, Message, Part, REASONING_FIELDS, Role, TemplateVariables, Unread};
+use crate::{Content, Input, ItemError, Message, Part, REASONING_FIELDS, Role, TemplateVariables, Unread};
 
 /// The digits with which each marker starts. Its number follows, and both together fit into 64 bits.
 const MARKER_PREFIX: &str = "7314159265";
@@ -78,23 +78,18 @@ impl Probe {
     /// # Errors
     /// If a marked message is not valid.
     pub fn mark_input(&mut self, input: &Input) -> Result<Input, ItemError> {
-        Ok(match input {
-            Input::Messages(messages) => {
+        let marked = match &input.content {
+            Content::Messages(messages) => {
                 let response = messages.iter().rposition(|message| message.role() == Role::Assistant);
-                Input::Messages(self.mark_messages(messages, response.unwrap_or(messages.len()))?)
+                Input::messages(self.mark_messages(messages, response.unwrap_or(messages.len()))?)
             }
-            Input::Group { prompt, responses } => Input::Group {
-                prompt: self.mark_messages(prompt, prompt.len())?,
-                responses: responses
-                    .iter()
-                    .map(|text| self.mark_content(text, Part::Response, Part::Reasoning))
-                    .collect(),
-            },
-            Input::WithVariables { input, variables } => {
-                self.mark_input(input)?.with_variables(self.mark_variables(variables)?)
-            }
-            Input::Text(_) | Input::TokenIds(_) => input.clone(),
-        })
+            Content::Group { prompt, responses } => Input::group(
+                self.mark_messages(prompt, prompt.len())?,
+                responses.iter().map(|text| self.mark_content(text, Part::Response, Part::Reasoning)).collect(),
+            ),
+            Content::Text(_) | Content::TokenIds(_) => return Ok(input.clone()),
+        };
+        Ok(marked.with_variables(self.mark_variables(&input.variables)?))
     }
 
     /// Returns a text with markers.

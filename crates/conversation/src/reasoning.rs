@@ -1,6 +1,6 @@
 //! Removes the reasoning from the assistant's messages, for [`Reasoning::Drop`](crate::Reasoning::Drop).
 
-use crate::{Input, ItemError, ItemErrorKind, Message, Role};
+use crate::{Content, Input, ItemError, ItemErrorKind, Message, Role};
 
 /// The fields that contain a message's reasoning, in order of precedence. Templates read the first.
 pub const REASONING_FIELDS: [&str; 3] = ["reasoning_content", "thinking", "reasoning"];
@@ -22,18 +22,17 @@ const ANALYSIS_TAGS: [&str; 2] =
 /// # Errors
 /// If a rendered text has reasoning: it is not known where its messages begin and end.
 pub fn drop_reasoning(input: &Input) -> Result<Input, ItemError> {
-    Ok(match input {
-        Input::Messages(messages) => Input::Messages(messages.iter().map(drop_from_message).collect()),
-        Input::Group { prompt, responses } => Input::Group {
+    Ok(input.with_content(match &input.content {
+        Content::Messages(messages) => Content::Messages(messages.iter().map(drop_from_message).collect()),
+        Content::Group { prompt, responses } => Content::Group {
             prompt: prompt.iter().map(drop_from_message).collect(),
             responses: responses.iter().map(|response| drop_from_text(response)).collect(),
         },
-        Input::WithVariables { input, variables } => drop_reasoning(input)?.with_variables(variables.clone()),
-        Input::Text(text) if text.split(EMPTY_REASONING).any(has_tags) => {
+        Content::Text(text) if text.split(EMPTY_REASONING).any(has_tags) => {
             return Err(ItemErrorKind::RenderedReasoning.into());
         }
-        Input::Text(_) | Input::TokenIds(_) => input.clone(),
-    })
+        Content::Text(_) | Content::TokenIds(_) => input.content.clone(),
+    }))
 }
 
 fn has_tags(text: &str) -> bool {

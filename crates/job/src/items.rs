@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::{mem, vec};
 
 use client::ScoreFailure;
-use conversation::{Input, Message, TemplateVariables, find_column, format_fields, placeholders};
+use conversation::{Content, Input, Message, TemplateVariables, find_column, format_fields, placeholders};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
@@ -55,16 +55,15 @@ pub fn judge_columns(row: Option<&Row>, rubric: &str, model: &v1::Model) -> Stri
 
 /// Returns the items of an input, without its variables. These add `variables_bytes` to each item.
 fn split_input(input: Input, variables_bytes: usize) -> InputItems {
-    match input {
-        Input::Messages(messages) => InputItems::Single(Some(WireInput::Messages(to_wire_messages(messages)))),
-        Input::Text(text) => InputItems::Single(Some(WireInput::Text(text))),
-        Input::TokenIds(ids) => InputItems::Single(Some(WireInput::TokenIds(v1::TokenIds { ids }))),
-        Input::Group { prompt, responses } => {
+    match input.content {
+        Content::Messages(messages) => InputItems::Single(Some(WireInput::Messages(to_wire_messages(messages)))),
+        Content::Text(text) => InputItems::Single(Some(WireInput::Text(text))),
+        Content::TokenIds(ids) => InputItems::Single(Some(WireInput::TokenIds(v1::TokenIds { ids }))),
+        Content::Group { prompt, responses } => {
             let prompt = to_wire_messages(prompt);
             let part_sizes = split_group(prompt.encoded_len() + variables_bytes, &responses).into_iter();
             InputItems::Group { prompt, responses: responses.into_iter(), part_sizes }
         }
-        Input::WithVariables { input, .. } => split_input(*input, variables_bytes),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use conversation::{Input, ItemError, ItemErrorKind, Message, Role};
+use conversation::{Content, Input, ItemError, ItemErrorKind, Message, Role};
 use prompt::{Encoder, Options};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -49,7 +49,7 @@ pub struct Subject<'a> {
     pub input: &'a Input,
     /// The rubric that replaces the judge's own.
     pub rubric: Option<&'a Rubric>,
-    /// True if an [`Input::Text`] is any text, and not a rendered conversation.
+    /// True if an [`Content::Text`] is any text, and not a rendered conversation.
     pub is_state: bool,
 }
 
@@ -277,7 +277,7 @@ impl Judge {
     /// prompt, the response or the criterion.
     pub fn check(&self, encoder: &Encoder) -> Result<(), Error> {
         let prompt = vec![Message::new(Role::User, "What is 2 + 2?")];
-        let input = Input::Group { prompt, responses: vec!["4".to_owned(), "5".to_owned()] };
+        let input = Input::group(prompt, vec!["4".to_owned(), "5".to_owned()]);
         let options = self.resolve_options(&Options::default());
         let read = |input: &Input| Judged::read(encoder, input, &options);
         let judged = read(&input)?;
@@ -360,15 +360,15 @@ impl Judge {
             rubric.check_weights()?;
         }
 
-        let input = match subject.input {
-            Input::Text(_) | Input::TokenIds(_) if !subject.is_state => {
+        let input = match subject.input.content {
+            Content::Text(_) | Content::TokenIds(_) if !subject.is_state => {
                 &encoder.read_messages(subject.input, options)?
             }
-            input => input,
+            _ => subject.input,
         };
-        let read = |input: &Input| match input {
-            Input::Text(state) => Ok(Judged::state(state)),
-            input => self.read_input(encoder, input, options),
+        let read = |input: &Input| match &input.content {
+            Content::Text(state) => Ok(Judged::state(state)),
+            _ => self.read_input(encoder, input, options),
         };
         let judged = read(input)?;
         let check = QuestionCheck { input, read: &read, options: options.messages, is_sample: false };

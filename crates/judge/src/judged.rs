@@ -3,7 +3,9 @@
 
 use std::collections::HashMap;
 
-use conversation::{Input, ItemError, ItemErrorKind, Message, REASONING_FIELDS, Role, TemplateVariables, Truncate};
+use conversation::{
+    Content, Input, ItemError, ItemErrorKind, Message, REASONING_FIELDS, Role, TemplateVariables, Truncate,
+};
 use prompt::{Encoder, Options, remove_markers};
 use serde_json::Value;
 
@@ -48,12 +50,12 @@ impl Judged {
     /// Reads the conversations of an input.
     pub(crate) fn read(encoder: &Encoder, input: &Input, options: &Options) -> Result<Self, ItemError> {
         let input = encoder.read_messages(input, options)?;
-        let (messages, responses, later_turns) = match input.without_variables() {
-            Input::Group { responses, .. } if responses.is_empty() => return Err(ItemErrorKind::NoResponses.into()),
-            Input::Group { prompt, responses } if !prompt.is_empty() => {
+        let (messages, responses, later_turns) = match &input.content {
+            Content::Group { responses, .. } if responses.is_empty() => return Err(ItemErrorKind::NoResponses.into()),
+            Content::Group { prompt, responses } if !prompt.is_empty() => {
                 (prompt.as_slice(), responses.iter().map(|response| remove_markers(response)).collect(), Vec::new())
             }
-            Input::Messages(messages) => {
+            Content::Messages(messages) => {
                 let index = find_response(messages)?;
                 (&messages[..index], vec![full_text(&messages[index])], as_plain_text(&messages[index..]).split_off(1))
             }

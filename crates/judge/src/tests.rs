@@ -75,11 +75,11 @@ fn rubric(json: &str) -> Rubric {
 
 fn group(prompt: &str, responses: &[&str]) -> Input {
     let responses = responses.iter().map(|response| (*response).to_owned()).collect();
-    Input::Group { prompt: vec![Message::new(Role::User, prompt)], responses }
+    Input::group(vec![Message::new(Role::User, prompt)], responses)
 }
 
 fn messages(json: serde_json::Value) -> Input {
-    Input::Messages(Message::list_from_json("messages", json).unwrap())
+    Input::messages(Message::list_from_json("messages", json).unwrap())
 }
 
 /// Asks a rubric, or the judge's own if the JSON is empty.

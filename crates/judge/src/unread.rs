@@ -1,6 +1,6 @@
 //! Checks that the texts of an item reach the model, through the judge's wording and the model's chat template.
 
-use conversation::{Input, ItemError, MessageOptions, Omissions, Part, Probe, Unread, shows_verbatim};
+use conversation::{Content, Input, ItemError, MessageOptions, Omissions, Part, Probe, Unread, shows_verbatim};
 use prompt::QuestionEncoder;
 
 use crate::error::invalid;
@@ -64,9 +64,9 @@ impl QuestionCheck<'_> {
         inquiry: &Inquiry<'_>,
         responses: &[usize],
     ) -> Result<String, ItemError> {
-        let input = match self.input {
-            Input::Text(state) => Input::Text(probe.mark_text(state, Part::Response)),
-            input => probe.mark_input(&input.select(responses))?,
+        let input = match &self.input.content {
+            Content::Text(state) => Input::text(probe.mark_text(state, Part::Response)),
+            _ => probe.mark_input(&self.input.select(responses))?,
         };
         let mut shown = inquiry.show();
         if inquiry.wording.shows.criterion {

@@ -14,7 +14,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use aho_corasick::AhoCorasick;
-use conversation::{Input, ItemError, ItemErrorKind, Message, Reasoning, Role, drop_reasoning, template_marker};
+use conversation::{
+    Content, Input, ItemError, ItemErrorKind, Message, Reasoning, Role, drop_reasoning, template_marker,
+};
 
 pub use self::question::{QuestionEncoder, QuestionText};
 use self::render::RenderOptions;
@@ -370,16 +372,16 @@ impl Encoder {
 
     /// Renders, tokenizes and finishes the conversations of an input.
     fn run_stages(&self, input: &Input, options: &Options, keep_going: &(dyn Fn() -> bool + Sync)) -> Batch {
-        if let Input::TokenIds(ids) = input {
+        if let Content::TokenIds(ids) = &input.content {
             return Batch { items: vec![self.finish_token_ids(ids, options)], tokenized_bytes: 0, prompt_tokens: 0 };
         }
 
-        let is_text = matches!(input, Input::Text(_));
+        let is_text = matches!(input.content, Content::Text(_));
         let is_strict = (options.strict_special_tokens || self.is_always_strict) && !is_text;
         let system_message = options.messages.system_message.unwrap_or_default();
-        let texts = match input {
+        let texts = match &input.content {
             // the end tokens are appended to the ids, so that they are there exactly once
-            Input::Text(text) if !text.is_empty() => vec![Ok(self.tokenizer.strip_end_tokens(text).into())],
+            Content::Text(text) if !text.is_empty() => vec![Ok(self.tokenizer.strip_end_tokens(text).into())],
             _ => self.render_texts(input, RenderOptions { is_strict, system_message }, keep_going),
         };
         let mut texts: Vec<_> = texts.into_iter().map(|text| Ok(self.apply_ending(text?))).collect();
@@ -421,7 +423,7 @@ impl Encoder {
         let mut tokenized_bytes = 0;
         let mut encode = |messages: Vec<Message>, removed_tokens: usize| {
             let variables = input.variables().cloned().unwrap_or_default();
-            let batch = self.run_stages(&Input::Messages(messages).with_variables(variables), options, keep_going);
+            let batch = self.run_stages(&Input::messages(messages).with_variables(variables), options, keep_going);
             tokenized_bytes += batch.tokenized_bytes;
 
             let mut encoded = batch.items.into_iter().next().ok_or(ItemErrorKind::EmptyConversation)??;
@@ -446,6 +448,9 @@ impl Encoder {
 
 /// Returns the input without its reasoning, if the options say so.
 fn apply_reasoning_option<'a>(input: &'a Input, options: &Options) -> Result<Cow<'a, Input>, ItemError> {
+    if !input.has_messages() && !input.variables.is_empty() {
+        return Err(ItemErrorKind::VariablesWithoutMessages.into());
+    }
     match options.messages.reasoning.unwrap_or_default() {
         Reasoning::Keep => Ok(Cow::Borrowed(input)),
         Reasoning::Drop => drop_reasoning(input).map(Cow::Owned),
@@ -454,22 +459,21 @@ fn apply_reasoning_option<'a>(input: &'a Input, options: &Options) -> Result<Cow
 
 /// Returns the messages of each conversation; `None` if the input has no messages.
 fn list_conversations(input: &Input) -> Option<Vec<Vec<Message>>> {
-    match input {
-        Input::Messages(messages) => Some(vec![messages.clone()]),
-        Input::Group { prompt, responses } => {
+    match &input.content {
+        Content::Messages(messages) => Some(vec![messages.clone()]),
+        Content::Group { prompt, responses } => {
             let with_prompt =
                 |response: &String| [&prompt[..], &[Message::new(Role::Assistant, response.as_str())]].concat();
             Some(responses.iter().map(with_prompt).collect())
         }
-        Input::WithVariables { input, .. } => list_conversations(input),
-        Input::Text(_) | Input::TokenIds(_) => None,
+        Content::Text(_) | Content::TokenIds(_) => None,
     }
 }
 
 /// Names the response in the error of a conversation, if the input is a group.
 fn locate_in_group(error: ItemError, input: &Input, index: usize) -> ItemError {
-    match input.without_variables() {
-        Input::Group { responses, .. } if !responses.is_empty() => error.kind.at(format!("responses[{index}]")),
+    match &input.content {
+        Content::Group { responses, .. } if !responses.is_empty() => error.kind.at(format!("responses[{index}]")),
         _ => error,
     }
 }

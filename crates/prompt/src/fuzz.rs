@@ -42,12 +42,12 @@ fn encode(sources: Sources) {
     let parts = json!([{ "type": "text", "text": "hi <s>" }]);
     let messages =
         json!([message("system", "S".into()), message("user", parts), message("assistant", "é\n🙂 yo".into())]);
-    let input = Input::Messages(Message::list_from_json("messages", messages).unwrap());
+    let input = Input::messages(Message::list_from_json("messages", messages).unwrap());
 
     for strict_special_tokens in [false, true] {
         encoder.encode(&input, &Options { strict_special_tokens, ..Options::default() });
     }
-    encoder.encode(&Input::Text("hi <s> é\u{0}".to_owned()), &Options::default());
+    encoder.encode(&Input::text("hi <s> é\u{0}".to_owned()), &Options::default());
 }
 
 #[test]

@@ -182,8 +182,8 @@ impl Comparison {
     pub fn inputs(&self) -> Vec<Input> {
         let texts = self.responses.iter().map(|messages| plain_text(messages));
         let inputs: Vec<_> = match texts.collect() {
-            Some(responses) => vec![Input::Group { prompt: self.prompt.clone(), responses }],
-            None => (0..self.responses.len()).map(|response| Input::Messages(self.conversation(response))).collect(),
+            Some(responses) => vec![Input::group(self.prompt.clone(), responses)],
+            None => (0..self.responses.len()).map(|response| Input::messages(self.conversation(response))).collect(),
         };
         inputs.into_iter().map(|input| input.with_variables(self.variables.clone())).collect()
     }

@@ -27,7 +27,7 @@ use super::row_prompt::RowPrompt;
 use super::rubric::read_rubric;
 use crate::input::numbers_from_json;
 use crate::shape::shape_error;
-use crate::{Input, ItemError, ItemErrorKind, Message, Role, Unread};
+use crate::{Content, Input, ItemError, ItemErrorKind, Message, Role, Unread};
 
 /// The conversations of a row.
 #[derive(Debug, PartialEq)]
@@ -44,6 +44,21 @@ pub struct Conversations {
     pub unread: Unread,
 }
 
+/// The form in which a row has its conversations.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RowKind {
+    Messages,
+    Prompt,
+    Text,
+    TokenIds,
+    Pair,
+    /// A request and a response of the Responses API.
+    Rollout,
+}
+
+/// The kind that each of [`KIND_COLUMNS`] gives a row.
+const COLUMN_KINDS: [RowKind; KIND_COLUMNS.len()] =
+    [RowKind::Messages, RowKind::Prompt, RowKind::Text, RowKind::TokenIds];
 const PAIR_COLUMNS: [&str; 2] = ["chosen", "rejected"];
 const ATTENTION_MASK: &str = "attention_mask";
 const STEP_POSITIONS: &str = "step_positions";
@@ -84,33 +99,35 @@ impl From<Input> for Conversations {
 // === the kind of a row ===
 
 impl<R: Record> RowColumns<'_, R> {
-    /// Returns the name of the column that determines the kind of the row.
-    fn kind(&self) -> Result<&'static str, ItemError> {
+    fn kind(&self) -> Result<RowKind, ItemError> {
         if self.find(OUTPUT_ITEMS).is_some() {
-            return Ok(OUTPUT_ITEMS);
+            return Ok(RowKind::Rollout);
         }
         if PAIR_COLUMNS.into_iter().all(|name| self.json(name).is_some_and(is_response)) {
-            return Ok("chosen");
+            return Ok(RowKind::Pair);
         }
 
         // beside messages, a prompt without responses only repeats their start
         let has_responses = self.has("responses") || self.has("response");
-        let is_redundant = |kind: &str| kind == "prompt" && self.has("messages") && !has_responses;
-        let mut kinds = KIND_COLUMNS.into_iter().filter(|kind| self.has(kind) && !is_redundant(kind));
+        let is_redundant = |kind| kind == RowKind::Prompt && self.has("messages") && !has_responses;
+        let mut kinds =
+            KIND_COLUMNS.into_iter().zip(COLUMN_KINDS).filter(|(name, kind)| self.has(name) && !is_redundant(*kind));
         match (kinds.next(), kinds.next()) {
-            (Some("prompt"), None) if self.responses_name().is_none() => self.incomplete_pair().unwrap_or(Ok("prompt")),
-            (Some(kind), None) => Ok(kind),
-            (Some(first), Some(second)) => Err(unknown_kind_error(format!("{first} and {second}"))),
+            (Some((_, RowKind::Prompt)), None) if self.responses_name().is_none() => {
+                self.incomplete_pair().unwrap_or(Ok(RowKind::Prompt))
+            }
+            (Some((_, kind)), None) => Ok(kind),
+            (Some((first, _)), Some((second, _))) => Err(unknown_kind_error(format!("{first} and {second}"))),
             (None, _) => self.closest_kind(),
         }
     }
 
     /// Handles rows with only one column of a pair, or with values that are not responses. Returns an error for the
     /// former. The latter are read as a pair, which reports the problem.
-    fn incomplete_pair(&self) -> Option<Result<&'static str, ItemError>> {
+    fn incomplete_pair(&self) -> Option<Result<RowKind, ItemError>> {
         let (present, absent) = match PAIR_COLUMNS.map(|name| self.has_value(name)) {
             [false, false] => return None,
-            [true, true] => return Some(Ok("chosen")),
+            [true, true] => return Some(Ok(RowKind::Pair)),
             [true, false] => ("chosen", "rejected"),
             [false, true] => ("rejected", "chosen"),
         };
@@ -123,11 +140,11 @@ impl<R: Record> RowColumns<'_, R> {
     }
 
     /// Returns the column that is most like a conversation, so that reading it reports the problem.
-    fn closest_kind(&self) -> Result<&'static str, ItemError> {
+    fn closest_kind(&self) -> Result<RowKind, ItemError> {
         if let Some(pair) = self.incomplete_pair() {
             return pair;
         }
-        if let Some(kind) = KIND_COLUMNS.into_iter().find(|kind| self.has_value(kind)) {
+        if let Some((_, kind)) = KIND_COLUMNS.into_iter().zip(COLUMN_KINDS).find(|(name, _)| self.has_value(name)) {
             return Ok(kind);
         }
         if let Some(name) = self.responses_name() {
@@ -183,30 +200,30 @@ fn unknown_kind_error(found: impl Into<String>) -> ItemError {
 impl<R: Record> RowColumns<'_, R> {
     fn read(&self) -> Result<Conversations, ItemError> {
         match self.kind()? {
-            "chosen" => {
+            RowKind::Pair => {
                 let comparison = Comparison::read(self, |_, _| Ok(()))?;
                 Ok(Conversations::new(vec![None; comparison.responses.len()], comparison.inputs()))
             }
-            "prompt" => self.read_group(RowPrompt::read(self)),
-            "messages" => self.read_messages(),
-            OUTPUT_ITEMS => Ok(Input::Messages(read_rollout(self)?).into()),
-            "text" => match self.take("text")? {
-                Value::String(text) => Ok(Input::Text(text).into()),
+            RowKind::Prompt => self.read_group(RowPrompt::read(self)),
+            RowKind::Messages => self.read_messages(),
+            RowKind::Rollout => Ok(Input::messages(read_rollout(self)?).into()),
+            RowKind::Text => match self.take("text")? {
+                Value::String(text) => Ok(Input::text(text).into()),
                 other => Err(shape_error("text", "a string", &other)),
             },
-            _ => Ok(Input::TokenIds(self.read_token_ids()?).into()),
+            RowKind::TokenIds => Ok(Input::token_ids(self.read_token_ids()?).into()),
         }
     }
 
     /// Adds the preamble and the variables of the template. Rendered text and token ids already contain them.
     fn complete(&self, mut inputs: Vec<Input>) -> Result<Vec<Input>, ItemError> {
-        if matches!(inputs[..], [] | [Input::Text(_) | Input::TokenIds(_)]) {
+        if !inputs.iter().any(Input::has_messages) {
             return Ok(inputs);
         }
 
         let preamble = Preamble::read(self)?;
         for input in &mut inputs {
-            if let Input::Messages(messages) | Input::Group { prompt: messages, .. } = input {
+            if let Content::Messages(messages) | Content::Group { prompt: messages, .. } = &mut input.content {
                 preamble.prepend_to(messages);
             }
         }
@@ -241,7 +258,7 @@ impl<R: Record> RowColumns<'_, R> {
                 messages.splice(start..first_turn, prompt);
             }
         }
-        Ok(Input::Messages(messages).into())
+        Ok(Input::messages(messages).into())
     }
 
     /// Reads the responses to a prompt. An invalid prompt is the failure of each response that is valid itself.

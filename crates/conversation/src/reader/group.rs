@@ -6,7 +6,7 @@ use super::block::read_text;
 use super::comparison::plain_text;
 use super::messages::{is_message, read_assistant_blocks};
 use super::row_prompt::{RowPrompt, parse_conversation};
-use crate::{Input, ItemError, ItemErrorKind, Message};
+use crate::{Content, Input, ItemError, ItemErrorKind, Message};
 
 /// A response to a prompt.
 pub(super) enum GroupResponse {
@@ -65,14 +65,14 @@ impl GroupResponse {
 
 /// Returns the inputs for the responses to a prompt, in order. Adjacent texts form a group.
 pub(super) fn group_inputs(prompt: &[Message], responses: Vec<GroupResponse>) -> Vec<Input> {
-    let mut inputs = Vec::new();
+    let mut inputs: Vec<Input> = Vec::new();
     for response in responses {
-        match (response, inputs.last_mut()) {
-            (GroupResponse::Text(text), Some(Input::Group { responses, .. })) => responses.push(text),
+        match (response, inputs.last_mut().map(|input| &mut input.content)) {
+            (GroupResponse::Text(text), Some(Content::Group { responses, .. })) => responses.push(text),
             (GroupResponse::Text(text), _) => {
-                inputs.push(Input::Group { prompt: prompt.to_vec(), responses: vec![text] });
+                inputs.push(Input::group(prompt.to_vec(), vec![text]));
             }
-            (GroupResponse::Conversation(messages), _) => inputs.push(Input::Messages(messages)),
+            (GroupResponse::Conversation(messages), _) => inputs.push(Input::messages(messages)),
         }
     }
     inputs

@@ -12,7 +12,7 @@ use super::row::Record;
 use super::rubric::has_unread_rubric;
 use super::tools::{parse_nested, standard_tool};
 use crate::variables::TOOLS;
-use crate::{Input, Message, Part, Unread};
+use crate::{Content, Input, Message, Part, Unread};
 
 /// Returns the parts that the row has, and the inputs lack.
 pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[Input]) -> Unread {
@@ -21,11 +21,13 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
         unread.insert(Part::Rubric);
     }
     // other types were checked with the ids; only the encoder knows if zeros are right
-    if matches!(inputs, [Input::TokenIds(_)]) && columns.json(TOKEN_TYPES).is_some_and(|types| !types.contains('1')) {
+    if matches!(inputs, [Input { content: Content::TokenIds(_), .. }])
+        && columns.json(TOKEN_TYPES).is_some_and(|types| !types.contains('1'))
+    {
         unread.insert(Part::TokenTypes);
     }
     // token ids cannot be compared with the texts that they were made of
-    if matches!(inputs, [] | [Input::TokenIds(_)]) {
+    if matches!(inputs, [] | [Input { content: Content::TokenIds(_), .. }]) {
         return unread;
     }
 
@@ -58,11 +60,11 @@ fn lists_tools(input: &Input, tools: Vec<Value>) -> bool {
 fn texts_of(inputs: &[Input]) -> HashSet<&str> {
     let mut texts = HashSet::from([""]);
     for input in inputs {
-        let (messages, others) = match input.without_variables() {
-            Input::Messages(messages) => (&messages[..], &[][..]),
-            Input::Group { prompt, responses } => (&prompt[..], &responses[..]),
-            Input::Text(text) => (&[][..], std::slice::from_ref(text)),
-            Input::TokenIds(_) | Input::WithVariables { .. } => continue,
+        let (messages, others) = match &input.content {
+            Content::Messages(messages) => (&messages[..], &[][..]),
+            Content::Group { prompt, responses } => (&prompt[..], &responses[..]),
+            Content::Text(text) => (&[][..], std::slice::from_ref(text)),
+            Content::TokenIds(_) => continue,
         };
         let fields = messages.iter().flat_map(Message::fields).filter(|(key, _)| *key != "role");
         texts.extend(fields.filter_map(|(_, value)| value.as_str()));

@@ -172,12 +172,12 @@ impl RowPrompt {
 
     fn into_conversation(mut self, response: String) -> Input {
         self.messages.push(Message::new(Role::Assistant, self.response_content(response)));
-        Input::Messages(self.messages)
+        Input::messages(self.messages)
     }
 
     fn into_group(self, responses: Vec<String>) -> Input {
         let responses = responses.into_iter().map(|response| self.response_content(response)).collect();
-        Input::Group { prompt: self.messages, responses }
+        Input::group(self.messages, responses)
     }
 }
 

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Input, Message, Part, Probe, Unread};
+use crate::{Content, Input, Message, Part, Probe, Unread};
 
 fn read_with(row: &Value, names: &[(&str, &str)]) -> Conversations {
     let text = row.to_string();
@@ -21,9 +21,9 @@ fn messages(row: &Value) -> Value {
     assert_eq!((&failures[0], unread), (&None, Unread::default()), "{row}");
 
     let fields = |message: &Message| Value::Object(message.fields().clone());
-    match inputs[0].without_variables() {
-        Input::Messages(messages) => messages.iter().map(fields).collect(),
-        Input::Group { prompt, responses } => {
+    match &inputs[0].content {
+        Content::Messages(messages) => messages.iter().map(fields).collect(),
+        Content::Group { prompt, responses } => {
             prompt.iter().map(fields).chain([turn("assistant", responses[0].as_str())]).collect()
         }
         other => panic!("{other:?}"),
@@ -305,7 +305,10 @@ fn messages_and_documents_keep_their_end_tokens() {
         json!({"query": "q", "documents": ["a</s>"]}),
         json!({"text": "q", "text_pair": "a</s>"}),
     ] {
-        assert!(matches!(&read(&row).inputs[..], [Input::Messages(turns)] if turns[1].text() == "a</s>"), "{row}");
+        assert!(
+            matches!(&read(&row).inputs[..], [Input { content: Content::Messages(turns), .. }] if turns[1].text() == "a</s>"),
+            "{row}"
+        );
     }
 }
 
@@ -409,7 +412,9 @@ fn citations_and_encrypted_pages_are_named() {
         turn("assistant", json!([{"type": "web_search_tool_result", "content": [{"encrypted_content": "E1"}]}])),
     ] {
         let mut probe = Probe::default();
-        let Ok(Input::Messages(marked)) = probe.mark_input(&read(&rollout(json!([response]))).inputs[0]) else {
+        let Ok(Input { content: Content::Messages(marked), .. }) =
+            probe.mark_input(&read(&rollout(json!([response]))).inputs[0])
+        else {
             panic!()
         };
         let contents: String = marked.iter().map(Message::text).collect();

@@ -21,7 +21,7 @@ fn blocks_are_removed_even_if_a_tag_is_missing() {
 
 #[test]
 fn only_the_assistant_loses_its_reasoning() {
-    let conversation = |messages| Input::Messages(Message::list_from_json("messages", messages).unwrap());
+    let conversation = |messages| Input::messages(Message::list_from_json("messages", messages).unwrap());
     let user = json!({"role": "user", "content": "Use <think> and </think>."});
     let with_reasoning = conversation(json!([
         user,
@@ -40,9 +40,9 @@ fn only_the_assistant_loses_its_reasoning() {
 
 #[test]
 fn a_rendered_text_with_reasoning_is_refused() {
-    let empty_block = Input::Text(format!("assistant\n{EMPTY_REASONING}4"));
+    let empty_block = Input::text(format!("assistant\n{EMPTY_REASONING}4"));
     assert_eq!(drop_reasoning(&empty_block), Ok(empty_block));
-    assert_eq!(drop_reasoning(&Input::Text("<think>a".to_owned())), Err(ItemErrorKind::RenderedReasoning.into()));
+    assert_eq!(drop_reasoning(&Input::text("<think>a".to_owned())), Err(ItemErrorKind::RenderedReasoning.into()));
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn parse_and_check(bytes: &[u8]) -> Vec<JobRow<InputRow>> {
 fn valid_lines_of_every_kind_are_read() {
     let counts = VALID_ROWS.map(|line| parse(line).conversations.iter().filter(|validity| validity.is_ok()).count());
     assert_eq!(counts, [1, 3, 2, 1, 1, 1]);
-    assert_eq!(parse(VALID_ROWS[4]).inputs, [Input::TokenIds(vec![2, 4, 325, 323, 384, 6, 767])]);
+    assert_eq!(parse(VALID_ROWS[4]).inputs, [Input::token_ids(vec![2, 4, 325, 323, 384, 6, 767])]);
 
     let mixed_line_ends = format!("{0}\n{0}\r\n\r\n{0}", VALID_ROWS[4]);
     let rows = parse_and_check(mixed_line_ends.as_bytes());

@@ -60,7 +60,7 @@ fn all_forms_of_a_conversation_give_the_same_question() {
             messages(json!([{"role": "user", "content": "Où?"}, {"role": "assistant", "content": "Ici, à 5 m."}]));
         let text = encoder.render(&turns, &Options::default()).remove(0).unwrap();
         let ids = encoder.encode(&turns, &Options::default()).items.remove(0).unwrap().ids;
-        for input in [turns, Input::Text(text), Input::TokenIds(ids)] {
+        for input in [turns, Input::text(text), Input::token_ids(ids)] {
             assert_eq!(questions(&judge, &encoder, &input, CRITERION), expected, "{family}: {input:?}");
         }
     }
@@ -69,16 +69,16 @@ fn all_forms_of_a_conversation_give_the_same_question() {
 #[test]
 fn an_input_without_a_response_is_refused() {
     let cases = [
-        (Input::Text("Just a text".to_owned()), "a judge needs to know the response: give messages"),
-        (Input::TokenIds(vec![100, 101]), "a judge needs to know the response"),
+        (Input::text("Just a text".to_owned()), "a judge needs to know the response: give messages"),
+        (Input::token_ids(vec![100, 101]), "a judge needs to know the response"),
         (
-            Input::TokenIds(vec![99_999]),
+            Input::token_ids(vec![99_999]),
             "token_ids: the text cannot be parsed into messages: the tokenizer has no token",
         ),
-        (Input::TokenIds(Vec::new()), "token_ids: the list is empty"),
+        (Input::token_ids(Vec::new()), "token_ids: the list is empty"),
         (messages(json!([{"role": "user", "content": "a"}])), "the last turn must be the assistant's"),
         (group("a", &[]), "the group has no responses"),
-        (Input::Group { prompt: Vec::new(), responses: vec!["a".to_owned()] }, "the conversation is empty"),
+        (Input::group(Vec::new(), vec!["a".to_owned()]), "the conversation is empty"),
     ];
     for (input, expected) in cases {
         assert_contains(&refusal(&default_judge(), &encoder(LLAMA), &input, CRITERION), expected);
@@ -87,7 +87,7 @@ fn an_input_without_a_response_is_refused() {
 
 #[test]
 fn a_state_is_any_text_and_needs_no_weights() {
-    let input = Input::Text("User: this is no conversation".to_owned());
+    let input = Input::text("User: this is no conversation".to_owned());
     let rubric = rubric(r#"[{"text": "Is kind", "weight": 0, "type": "yes_no", "options": ["it is", "it is not"]}]"#);
     let subject = Subject { input: &input, rubric: Some(&rubric), is_state: true };
 
@@ -166,7 +166,7 @@ fn reasoning_is_judged_unless_it_is_dropped() {
     let inputs = [
         messages(json!([{"role": "user", "content": "a"}, {"role": "assistant", "content": "b", "reasoning": "hmm"}])),
         group("a", &["<think>hmm</think>b"]),
-        Input::Text("<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n<think>hmm</think>b<|im_end|>\n".to_owned()),
+        Input::text("<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n<think>hmm</think>b<|im_end|>\n".to_owned()),
     ];
     for input in inputs {
         for reasoning in [Reasoning::Keep, Reasoning::Drop] {
@@ -274,7 +274,7 @@ fn the_results_of_parallel_calls_have_the_order_of_the_calls() {
         {"role": "tool", "tool_call_id": "Oslo", "content": "cold"},
         {"role": "tool", "tool_call_id": "Rome", "content": "hot"},
     ]);
-    let input = Input::Messages(Message::list_from_json("messages", episode).unwrap());
+    let input = Input::messages(Message::list_from_json("messages", episode).unwrap());
     let questions = questions(&default_judge(), &encoder(LLAMA), &input, r#"["b"]"#);
     assert_contains(&questions[0].text, "Tool result: hot\n\nTool result: cold");
 }

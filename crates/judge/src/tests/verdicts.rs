@@ -109,7 +109,7 @@ fn a_pair_is_judged_in_both_orders_against_each_other_response() {
 
 #[test]
 fn a_state_without_weights_has_the_reward_zero() {
-    let input = Input::Text("a".to_owned());
+    let input = Input::text("a".to_owned());
     let rubric = rubric(r#"[{"text": "b", "weight": 0}]"#);
     let subject = Subject { input: &input, rubric: Some(&rubric), is_state: true };
     let tally = default_judge().ask(&encoder(LLAMA), subject, &Options::default(), &|| true).unwrap().tally;

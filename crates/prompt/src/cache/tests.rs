@@ -58,13 +58,13 @@ fn ids_are_the_same_with_a_cache() {
 
             let messages: Vec<_> = roles.zip(&texts).map(|(role, text)| Message::new(role, text.as_str())).collect();
             let responses = texts[1..].to_vec();
-            check_same_ids(&plain, &cached, &Input::Text(texts[0].clone()), &options)?;
-            check_same_ids(&plain, &cached, &Input::Messages(messages[..2].to_vec()), &options)?;
-            check_same_ids(&plain, &cached, &Input::Messages(messages), &options)?;
+            check_same_ids(&plain, &cached, &Input::text(texts[0].clone()), &options)?;
+            check_same_ids(&plain, &cached, &Input::messages(messages[..2].to_vec()), &options)?;
+            check_same_ids(&plain, &cached, &Input::messages(messages), &options)?;
             check_same_ids(
                 &plain,
                 &cached,
-                &Input::Group { prompt: vec![Message::new(Role::User, &*texts[0])], responses },
+                &Input::group(vec![Message::new(Role::User, &*texts[0])], responses),
                 &options,
             )
         };
@@ -83,7 +83,7 @@ fn a_prompt_that_comes_again_is_not_tokenized_again() {
 
         let encode = |response: &str| {
             let messages = vec![Message::new(Role::User, &*prompt), Message::new(Role::Assistant, response)];
-            encoder.encode(&Input::Messages(messages), &Options::default())
+            encoder.encode(&Input::messages(messages), &Options::default())
         };
         let first = encode("She has eight.");
         let second = encode("I do not know.");
@@ -112,7 +112,7 @@ fn the_cache_is_bounded() {
 fn a_prompt_that_fails_is_not_cached() {
     let encoder = encoder("gemma2-v4").with_cache(1 << 20);
     let prompt = "How many apples has Jane? ".repeat(20);
-    let input = Input::Messages(vec![Message::new(Role::User, prompt), Message::new(Role::Assistant, "Eight.")]);
+    let input = Input::messages(vec![Message::new(Role::User, prompt), Message::new(Role::Assistant, "Eight.")]);
 
     assert!(encoder.encode_while(&input, &Options::default(), &|| false).items[0].is_err());
     assert!(encoder.encode(&input, &Options::default()).items[0].is_ok());
@@ -123,6 +123,6 @@ fn a_prompt_that_fails_is_not_cached() {
 fn prompts_are_not_split_off_without_a_cache() {
     let encoder = encoder("gemma2-v4").with_cache(0);
     let text = format!("<start_of_turn>{}<start_of_turn>b", "a".repeat(200));
-    let batch = encoder.encode(&Input::Text(text), &Options::default());
+    let batch = encoder.encode(&Input::text(text), &Options::default());
     assert_eq!((batch.prompt_tokens, encoder.cache_hits_and_misses()), (0, (0, 0)));
 }

@@ -22,7 +22,7 @@ impl Encoder {
         self.finish(ids, &[end_ids, final_id.as_slice()].concat(), bos, options)
     }
 
-    /// Checks the ids of [`Input::TokenIds`](conversation::Input::TokenIds). Only truncation changes them.
+    /// Checks the ids of [`Content::TokenIds`](conversation::Content::TokenIds). Only truncation changes them.
     pub(super) fn finish_token_ids(&self, ids: &[u32], options: &Options) -> Result<Encoded, ItemError> {
         if ids.is_empty() {
             return Err(ItemErrorKind::NoTokenIds.at("token_ids"));

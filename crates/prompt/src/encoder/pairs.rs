@@ -3,7 +3,7 @@
 //! The response is the last message. The prompt is the text of all others, without roles. RewardBench joins them with
 //! nothing between; here a space keeps two words apart. A plain text, or that of a chat template, is read as a single text.
 
-use conversation::{Input, ItemError, ItemErrorKind, Message, Unread, unread_error};
+use conversation::{Content, Input, ItemError, ItemErrorKind, Message, Unread, unread_error};
 use serde_json::Value;
 
 use super::render::{RenderOptions, check_last_turn};
@@ -37,12 +37,13 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Batch {
-        let is_strict = (options.strict_special_tokens || self.is_always_strict) && !matches!(input, Input::Text(_));
+        let is_strict =
+            (options.strict_special_tokens || self.is_always_strict) && !matches!(input.content, Content::Text(_));
         let mut encoder = PairEncoder { encoder: self, layout, options, is_strict, tokenized_bytes: 0 };
         let check_wanted = || if keep_going() { Ok(()) } else { Err(ItemError::from(ItemErrorKind::Cancelled)) };
 
-        let items: Vec<_> = match (input, self.find_pairs(input)) {
-            (Input::TokenIds(ids), _) => vec![encoder.encode_ids(ids)],
+        let items: Vec<_> = match (&input.content, self.find_pairs(input)) {
+            (Content::TokenIds(ids), _) => vec![encoder.encode_ids(ids)],
             (_, Some(Err(error))) => vec![Err(error); conversation_count(input)],
             (_, Some(Ok(Pairs { prompt, responses }))) => {
                 let prompt_ids = encoder.tokenize_content(&self.query_prefix, &prompt);
@@ -104,15 +105,15 @@ impl Encoder {
 
     /// Returns the texts of an input; `None` if it has no messages, or a chat template renders them.
     pub(super) fn find_pairs<'a>(&self, input: &'a Input) -> Option<Result<Pairs<'a>, ItemError>> {
-        let pairs = match input.without_variables() {
+        let pairs = match &input.content {
             _ if self.template.is_some() => return None,
-            Input::Messages(messages) => check_last_turn(messages).and_then(|()| {
+            Content::Messages(messages) => check_last_turn(messages).and_then(|()| {
                 let (prompt, response) = messages.split_at(messages.len() - 1);
                 check_only_text(messages)?;
                 Pairs::new(prompt, response.iter().map(Message::text).collect())
             }),
-            Input::Group { responses, .. } if responses.is_empty() => Err(ItemErrorKind::NoResponses.into()),
-            Input::Group { prompt, responses } => check_only_text(prompt)
+            Content::Group { responses, .. } if responses.is_empty() => Err(ItemErrorKind::NoResponses.into()),
+            Content::Group { prompt, responses } => check_only_text(prompt)
                 .and_then(|()| Pairs::new(prompt, responses.iter().map(String::as_str).collect())),
             _ => return None,
         };
@@ -132,8 +133,8 @@ fn check_only_text(messages: &[Message]) -> Result<(), ItemError> {
 }
 
 pub(super) fn conversation_count(input: &Input) -> usize {
-    match input.without_variables() {
-        Input::Group { responses, .. } => responses.len().max(1),
+    match &input.content {
+        Content::Group { responses, .. } => responses.len().max(1),
         _ => 1,
     }
 }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use aho_corasick::AhoCorasick;
 use conversation::{
-    Input, ItemError, ItemErrorKind, Message, REASONING_TAGS, SystemMessage, TemplateVariables, Unread, parse_rendered,
+    Content, Input, ItemError, ItemErrorKind, Message, REASONING_TAGS, SystemMessage, TemplateVariables, Unread,
+    parse_rendered,
 };
 
 use super::render::RenderOptions;
@@ -62,19 +63,19 @@ impl Encoder {
     /// # Errors
     /// If ids cannot be decoded, or a text is not the output of a known template.
     pub fn read_messages(&self, input: &Input, options: &Options) -> Result<Input, ItemError> {
-        let messages = match input.without_variables() {
-            Input::Messages(_) | Input::Group { .. } | Input::WithVariables { .. } => {
+        let messages = match &input.content {
+            Content::Messages(_) | Content::Group { .. } => {
                 return Ok(apply_reasoning_option(input, options)?.into_owned());
             }
             _ if input.variables().is_some() => return Err(ItemErrorKind::VariablesWithoutMessages.into()),
-            Input::Text(text) => parse_for_judge(text)?,
-            Input::TokenIds(ids) if ids.is_empty() => return Err(ItemErrorKind::NoTokenIds.at("token_ids")),
-            Input::TokenIds(ids) => {
+            Content::Text(text) => parse_for_judge(text)?,
+            Content::TokenIds(ids) if ids.is_empty() => return Err(ItemErrorKind::NoTokenIds.at("token_ids")),
+            Content::TokenIds(ids) => {
                 self.check_vocabulary(ids)?;
                 parse_for_judge(&self.tokenizer.decode(ids)?)?
             }
         };
-        Ok(apply_reasoning_option(&Input::Messages(messages), options)?.into_owned())
+        Ok(apply_reasoning_option(&Input::messages(messages), options)?.into_owned())
     }
 
     /// Creates the encoder of the questions about one input. It never truncates.

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 
 use aho_corasick::AhoCorasick;
 use conversation::{
-    Input, ItemError, ItemErrorKind, Message, Role, SystemMessage, TOOLS, TemplateVariables, is_list_name, unread_error,
+    Content, Input, ItemError, ItemErrorKind, Message, Role, SystemMessage, TOOLS, TemplateVariables, is_list_name,
+    unread_error,
 };
 use serde_json::{Map, Value, json};
 
@@ -50,22 +51,21 @@ impl Encoder {
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Vec<RenderedText<'a>> {
         let renderer = || self.renderer(input.variables(), options);
-        match input.without_variables() {
-            Input::Messages(messages) => {
+        match &input.content {
+            Content::Messages(messages) => {
                 vec![check_last_turn(messages).and_then(|()| renderer()?.render_messages(messages))]
             }
-            Input::Group { responses, .. } if responses.is_empty() => vec![Err(ItemErrorKind::NoResponses.into())],
-            Input::Group { prompt, responses } if prompt.is_empty() => {
+            Content::Group { responses, .. } if responses.is_empty() => vec![Err(ItemErrorKind::NoResponses.into())],
+            Content::Group { prompt, responses } if prompt.is_empty() => {
                 vec![Err(ItemErrorKind::EmptyConversation.into()); responses.len()]
             }
-            Input::Group { prompt, responses } => match renderer() {
+            Content::Group { prompt, responses } => match renderer() {
                 Ok(renderer) => renderer.render_group(prompt, responses, keep_going),
                 Err(error) => vec![Err(error); responses.len()],
             },
-            _ if input.variables().is_some() => vec![Err(ItemErrorKind::VariablesWithoutMessages.into())],
-            Input::Text(text) if text.is_empty() => vec![Err(ItemErrorKind::Empty("text").into())],
-            Input::Text(text) => vec![Ok(Cow::Borrowed(text))],
-            Input::TokenIds(_) | Input::WithVariables { .. } => Vec::new(),
+            Content::Text(text) if text.is_empty() => vec![Err(ItemErrorKind::Empty("text").into())],
+            Content::Text(text) => vec![Ok(Cow::Borrowed(text))],
+            Content::TokenIds(_) => Vec::new(),
         }
     }
 

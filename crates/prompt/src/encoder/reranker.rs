@@ -20,7 +20,7 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Option<Batch> {
-        if matches!(input.without_variables(), Input::Text(_) | Input::TokenIds(_)) {
+        if !input.has_messages() {
             return None;
         }
         if let Some(tokens) = &self.decoder_pair {
@@ -83,7 +83,7 @@ impl Encoder {
         for filler in FILLERS {
             let pair = [Message::new(Role::User, filler), Message::new(Role::Assistant, filler)];
             let variables = input.variables().cloned().unwrap_or_default();
-            let sample = Input::Messages([&system[..], &pair].concat()).with_variables(variables);
+            let sample = Input::messages([&system[..], &pair].concat()).with_variables(variables);
             let mut batch = self.run_stages(&sample, &Options { max_length: None, ..*options }, &|| true);
             samples.push(batch.items.pop().ok_or(ItemErrorKind::EmptyConversation)??.ids);
         }

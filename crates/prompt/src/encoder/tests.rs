@@ -70,11 +70,11 @@ fn user(text: &str) -> Vec<Message> {
 }
 
 fn group(prompt: &str, responses: &[&str]) -> Input {
-    Input::Group { prompt: user(prompt), responses: responses.iter().map(|&text| text.to_owned()).collect() }
+    Input::group(user(prompt), responses.iter().map(|&text| text.to_owned()).collect())
 }
 
 fn conversation(prompt: &str, response: &str) -> Input {
-    Input::Messages(vec![Message::new(Role::User, prompt), Message::new(Role::Assistant, response)])
+    Input::messages(vec![Message::new(Role::User, prompt), Message::new(Role::Assistant, response)])
 }
 
 fn ids_of(value: &Json) -> Vec<u32> {
@@ -110,7 +110,7 @@ fn rendered_texts_and_ids_match_transformers() {
         let encoder = encoder(name);
         for case in expected["cases"].as_array().unwrap().iter().filter(|case| case["template"] == **name) {
             let turns = &expected["conversations"][case["conversation"].as_u64().unwrap() as usize];
-            let input = Input::Messages(messages(turns));
+            let input = Input::messages(messages(turns));
             let text = encoder.render(&input, &Options::default()).remove(0);
 
             if let Some(error) = case["error"].as_str() {
@@ -139,7 +139,7 @@ fn rendered_texts_and_ids_match_transformers() {
 #[test]
 fn auxiliary_tokenizer_files_are_interpreted_as_in_transformers() {
     let expected: Json = serde_json::from_str(include_str!("../../tests-data/files.json")).unwrap();
-    let chat = Input::Messages(messages(&expected["chat"]));
+    let chat = Input::messages(messages(&expected["chat"]));
     for case in expected["cases"].as_array().unwrap() {
         let name = &case["name"];
         let mut tokenizer: Json = serde_json::from_slice(tokenizer_file(case["tokenizer"].as_str().unwrap())).unwrap();
@@ -168,7 +168,7 @@ fn auxiliary_tokenizer_files_are_interpreted_as_in_transformers() {
         {
             let text = text.as_str().unwrap();
             if !text.is_empty() {
-                let ids = encode_one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
+                let ids = encode_one(&encoder, &Input::text(text.to_owned()), &Options::default()).unwrap().ids;
                 assert_eq!(
                     ids,
                     with_end(&encoder, with_bos(&encoder, ids_of(ids_with_special_tokens))),
@@ -199,7 +199,7 @@ fn content_parts_are_joined_unless_the_template_iterates_over_them() {
     let parts = json!([{"type": "text", "text": "Look: "}, {"type": "text", "text": "\n 1 + 1"}]);
     let turns = json!([{"role": "user", "content": parts}, {"role": "assistant", "content": "2"}]);
     let rendered =
-        |encoder: &Encoder| encoder.render(&Input::Messages(messages(&turns)), &Options::default()).remove(0).unwrap();
+        |encoder: &Encoder| encoder.render(&Input::messages(messages(&turns)), &Options::default()).remove(0).unwrap();
 
     let iterating = encoder_with("qwen3", &json!({ "chat_template": template }));
     assert!(rendered(&iterating).contains("<|im_start|>user\nLook:1 + 1<|im_end|>"));
@@ -272,14 +272,14 @@ fn exactly_one_bos_whatever_the_template_did() {
 #[test]
 fn the_bos_rule_applies_to_text_but_not_to_token_ids() {
     let encoder = encoder("gemma2");
-    let encode = |text: &str| encode_one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap();
+    let encode = |text: &str| encode_one(&encoder, &Input::text(text.to_owned()), &Options::default()).unwrap();
     let plain = encode("hello");
     assert_eq!(plain.bos, Bos::Added);
     assert_eq!(encode("<bos>hello"), Encoded { bos: Bos::Kept, ..plain.clone() });
     assert_eq!(encode("<bos><bos>hello"), Encoded { bos: Bos::Deduplicated { removed: 1 }, ..plain });
     assert_eq!(encode("hello<bos>").ids.last(), encode("<bos>").ids.first());
 
-    let from_ids = encode_one(&encoder, &Input::TokenIds(vec![5, 6, 5]), &Options::default()).unwrap();
+    let from_ids = encode_one(&encoder, &Input::token_ids(vec![5, 6, 5]), &Options::default()).unwrap();
     assert_eq!(
         from_ids,
         Encoded {
@@ -313,7 +313,7 @@ fn encoder_with_end_tokens(end_tokens: &[(&str, u32)]) -> Encoder {
 fn end_tokens_of_the_tokenizer_are_appended_exactly_once() {
     for end_tokens in [&[("<|eot_id|>", 4)][..], &[("<|eot_id|>", 4), ("<|end_of_text|>", 1)]] {
         let encoder = encoder_with_end_tokens(end_tokens);
-        let ids = |text: &str| encode_one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
+        let ids = |text: &str| encode_one(&encoder, &Input::text(text.to_owned()), &Options::default()).unwrap().ids;
         let end: Vec<u32> = end_tokens.iter().map(|(_, id)| *id).collect();
         let end_text: String = end_tokens.iter().map(|(token, _)| *token).collect();
 
@@ -334,7 +334,7 @@ fn end_tokens_of_the_tokenizer_are_appended_exactly_once() {
         let long = "<|start_header_id|>user<|end_header_id|>\n\nhow many? ".repeat(20) + "<|eot_id|>two apples";
         let cached = encoder_with_end_tokens(end_tokens).with_cache(1 << 20);
         for _ in 0..2 {
-            assert_eq!(encode_one(&cached, &Input::Text(long.clone()), &Options::default()).unwrap().ids, ids(&long));
+            assert_eq!(encode_one(&cached, &Input::text(long.clone()), &Options::default()).unwrap().ids, ids(&long));
         }
         assert_eq!(cached.cache_hits_and_misses(), (1, 1));
     }
@@ -346,12 +346,12 @@ fn truncated_text_keeps_its_bos_and_end_tokens() {
     let encoder = encoder_with_end_tokens(&[("<|eot_id|>", 4)]);
     let encode_limited = |text: &str, limit, truncate| {
         let options = Options { max_length: Some(limit), truncate, ..Options::default() };
-        encode_one(&encoder, &Input::Text(text.to_owned()), &options)
+        encode_one(&encoder, &Input::text(text.to_owned()), &options)
     };
 
     let long = "two apples and three pears ".repeat(10_000);
     for text in ["two apples and three pears", "two apples and three pears<|eot_id|>", &long] {
-        let all_ids = encode_one(&encoder, &Input::Text(text.to_owned()), &Options::default()).unwrap().ids;
+        let all_ids = encode_one(&encoder, &Input::text(text.to_owned()), &Options::default()).unwrap().ids;
         let tokens = all_ids.len();
         assert_eq!(encode_limited(text, tokens, Truncate::None).unwrap().ids, all_ids);
         assert!(matches!(
@@ -382,7 +382,7 @@ fn a_model_can_ask_for_strict_special_tokens() {
     assert_eq!(ids(&strict_encoder, &Options::default()), ids(&default_encoder, &strict));
     assert_ne!(ids(&strict_encoder, &Options::default()), ids(&default_encoder, &Options::default()));
 
-    let text = Input::Text("a<end_of_turn>b".to_owned());
+    let text = Input::text("a<end_of_turn>b".to_owned());
     assert_eq!(
         strict_encoder.encode(&text, &Options::default()).items,
         default_encoder.encode(&text, &Options::default()).items
@@ -432,7 +432,7 @@ fn a_tokenizer_without_a_rule_gets_no_bos() {
     assert_eq!(*encoder.bos_rule(), BosRule::None);
     assert_eq!(encode_one(&encoder, &conversation("a", "b"), &Options::default()).unwrap().bos, Bos::NotUsed);
     let doubled =
-        encode_one(&encoder, &Input::Text("<|im_start|><|im_start|>a".to_owned()), &Options::default()).unwrap();
+        encode_one(&encoder, &Input::text("<|im_start|><|im_start|>a".to_owned()), &Options::default()).unwrap();
     assert_eq!(doubled.ids[0], doubled.ids[1]);
 }
 
@@ -490,7 +490,7 @@ fn token_ids_are_cut_and_checked_too() {
     let encoder = Encoder::new(&sources).unwrap();
     let BosRule::One { id: bos, .. } = *encoder.bos_rule() else { panic!("no rule") };
     let options = Options { max_length: Some(2), truncate: Truncate::Left, ..Options::default() };
-    let encode_limited = |ids: &[u32]| encode_one(&encoder, &Input::TokenIds(ids.to_vec()), &options);
+    let encode_limited = |ids: &[u32]| encode_one(&encoder, &Input::token_ids(ids.to_vec()), &options);
 
     assert_eq!(encode_limited(&[bos, 7, 8, 9]).unwrap().ids, [bos, 9]);
     assert_eq!(encode_limited(&[6, 7, 8, 9]).unwrap().ids, [8, 9]);
@@ -613,7 +613,7 @@ fn strict_content_never_ends_a_turn() {
 #[test]
 fn strict_leaves_rendered_text_alone() {
     let encoder = encoder("gemma2");
-    let text = Input::Text("<start_of_turn>user\na<end_of_turn>".to_owned());
+    let text = Input::text("<start_of_turn>user\na<end_of_turn>".to_owned());
     let strict = Options { strict_special_tokens: true, ..Options::default() };
     assert_eq!(encoder.encode(&text, &strict), encoder.encode(&text, &Options::default()));
 }
@@ -625,14 +625,14 @@ fn unscorable_conversations_get_specific_errors() {
     let encoder = encoder("gemma2");
     let error = |input: &Input| encode_one(&encoder, input, &Options::default()).unwrap_err();
 
-    assert_eq!(error(&Input::Messages(Vec::new())), ItemErrorKind::EmptyConversation.into());
-    assert_eq!(error(&Input::Messages(user("a"))), ItemErrorKind::LastTurn(Role::User).into());
-    assert_eq!(error(&Input::Text(String::new())), ItemErrorKind::Empty("text").into());
+    assert_eq!(error(&Input::messages(Vec::new())), ItemErrorKind::EmptyConversation.into());
+    assert_eq!(error(&Input::messages(user("a"))), ItemErrorKind::LastTurn(Role::User).into());
+    assert_eq!(error(&Input::text(String::new())), ItemErrorKind::Empty("text").into());
     assert_eq!(
-        error(&Input::Group { prompt: Vec::new(), responses: vec!["a".to_owned()] }),
+        error(&Input::group(Vec::new(), vec!["a".to_owned()])),
         ItemErrorKind::EmptyConversation.at("responses[0]")
     );
-    assert_eq!(error(&Input::Group { prompt: user("a"), responses: Vec::new() }), ItemErrorKind::NoResponses.into());
+    assert_eq!(error(&Input::group(user("a"), Vec::new())), ItemErrorKind::NoResponses.into());
 
     let no_template = Encoder::new(&Sources { tokenizer: GEMMA.to_vec(), ..Sources::default() }).unwrap();
     assert_eq!(no_template.template_source(), None);
@@ -640,7 +640,7 @@ fn unscorable_conversations_get_specific_errors() {
         encode_one(&no_template, &conversation("a", "b"), &Options::default()),
         Err(ItemErrorKind::NoTemplate.into())
     );
-    assert!(encode_one(&no_template, &Input::Text("a".to_owned()), &Options::default()).is_ok());
+    assert!(encode_one(&no_template, &Input::text("a".to_owned()), &Options::default()).is_ok());
 }
 
 #[test]
@@ -653,8 +653,8 @@ fn the_encoder_exposes_template_source_bos_rule_and_tokens() {
     );
     assert_eq!(encoder.token(2).as_deref(), Some("<bos>"));
     assert_eq!(encoder.token(1 << 30), None);
-    assert_eq!(encoder.render(&Input::TokenIds(vec![1]), &Options::default()), []);
-    assert_eq!(encoder.render(&Input::Text("a".to_owned()), &Options::default()), [Ok("a".to_owned())]);
+    assert_eq!(encoder.render(&Input::token_ids(vec![1]), &Options::default()), []);
+    assert_eq!(encoder.render(&Input::text("a".to_owned()), &Options::default()), [Ok("a".to_owned())]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! conversation that is encoded.
 
 use conversation::{
-    Doubt, Input, ItemError, ItemErrorKind, Message, Omissions, Part, Probe, Role, Unread, shows_verbatim,
+    Content, Doubt, Input, ItemError, ItemErrorKind, Message, Omissions, Part, Probe, Role, Unread, shows_verbatim,
 };
 
 use super::{Encoder, locate_in_group};
@@ -30,7 +30,7 @@ pub(super) struct UnreadCheck<'a> {
 impl Encoder {
     /// Returns those unread parts of a row that matter for this model. Token types of 0 do only if it gets others.
     pub fn unread_of_row(&self, unread: Unread, input: Option<&Input>) -> Unread {
-        if let (Some(layout), Some(Input::TokenIds(ids))) = (&self.pair_layout, input)
+        if let (Some(layout), Some(Content::TokenIds(ids))) = (&self.pair_layout, input.map(|input| &input.content))
             && layout.has_types
             && ids.split_last().is_some_and(|(_, before)| before.contains(&layout.separator))
         {
@@ -61,7 +61,7 @@ impl Encoder {
 
     /// Probes a conversation with these roles. One that the template refuses has no omissions.
     fn probe_sample(&self, roles: &[Role]) -> Omissions {
-        let sample = Input::Messages(roles.iter().map(|role| Message::new(*role, "a")).collect());
+        let sample = Input::messages(roles.iter().map(|role| Message::new(*role, "a")).collect());
         let mut probe = Probe::default();
         match self.render_marked(&mut probe, &sample, &Options::default()) {
             Some(marked) => probe.find_markers(&marked),
@@ -89,7 +89,7 @@ impl UnreadCheck<'_> {
     }
 
     fn find_unread(&self, index: usize, text: &str) -> Result<Unread, ItemError> {
-        if matches!(self.input, Input::Text(_)) && self.encoder.foreign_marker(text).is_some() {
+        if matches!(self.input.content, Content::Text(_)) && self.encoder.foreign_marker(text).is_some() {
             Doubt::ForeignTemplate.warn_once();
         }
         self.options.messages.check_unread(self.find_omitted(index, text)? | self.input.kept_end_token(&[index]))
@@ -97,9 +97,9 @@ impl UnreadCheck<'_> {
 
     fn find_omitted(&self, index: usize, text: &str) -> Result<Unread, ItemError> {
         let Self { encoder, input, options, keep_going } = *self;
-        let prompt = match input.without_variables() {
-            Input::Messages(messages) => &messages[..messages.len().saturating_sub(1)],
-            Input::Group { prompt, .. } => prompt,
+        let prompt = match &input.content {
+            Content::Messages(messages) => &messages[..messages.len().saturating_sub(1)],
+            Content::Group { prompt, .. } => prompt,
             _ => return Ok(Unread::default()),
         };
 

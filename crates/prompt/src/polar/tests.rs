@@ -28,14 +28,14 @@ fn encoder_with(template: Option<&str>) -> Encoder {
 fn encode(encoder: &Encoder, words: usize) -> Vec<Encoded> {
     let message = serde_json::json!({"role": "user", "content": vec!["One"; words].join(" "), "reference": "One two."});
     let prompt = vec![Message::from_json("prompt", message).unwrap()];
-    let input = Input::Group { prompt, responses: vec!["Two one.".to_owned(), "One two.".to_owned()] };
+    let input = Input::group(prompt, vec!["Two one.".to_owned(), "One two.".to_owned()]);
     let options = Options { max_length: Some(MAX_LENGTH), ..Options::default() };
     encoder.encode(&input, &options).items.into_iter().map(Result::unwrap).collect()
 }
 
 fn conversation(prompt: &str, reference: &str, response: &str) -> Input {
     let message = serde_json::json!({"role": "user", "content": prompt, "reference": reference});
-    Input::Messages(vec![Message::from_json("messages", message).unwrap(), Message::new(Role::Assistant, response)])
+    Input::messages(vec![Message::from_json("messages", message).unwrap(), Message::new(Role::Assistant, response)])
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn the_input_is_that_of_the_client() {
         (conversation("Count.", "One.", ""), "Count.\nOne.<|reward|>Count."),
         (conversation("Count.", "One.", "<|im_end|>"), "Count.\nOne.<|reward|>Count."),
     ] {
-        assert_eq!(encode(input), encode(Input::Text(text.to_owned())), "{text}");
+        assert_eq!(encode(input), encode(Input::text(text.to_owned())), "{text}");
     }
 }
 
@@ -80,7 +80,7 @@ fn a_long_response_keeps_its_start() {
     let words = |count: usize| vec!["One"; count].join(" ");
     let encode = |reference: usize, response: usize| {
         let prompt = Message::from_json("messages", message(words(reference))).unwrap();
-        let input = Input::Messages(vec![prompt, Message::new(Role::Assistant, words(response))]);
+        let input = Input::messages(vec![prompt, Message::new(Role::Assistant, words(response))]);
         encoder.encode(&input, &Options::default()).items.remove(0).unwrap()
     };
     let long = encode(5000, 5000);

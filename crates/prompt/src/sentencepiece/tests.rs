@@ -49,7 +49,7 @@ fn encoder(model: &[u8], config: &Value) -> Result<Encoder, Error> {
 }
 
 fn ids(encoder: &Encoder, text: &str) -> Vec<u32> {
-    encoder.encode(&Input::Text(text.to_owned()), &Options::default()).items.remove(0).unwrap().ids
+    encoder.encode(&Input::text(text.to_owned()), &Options::default()).items.remove(0).unwrap().ids
 }
 
 /// Returns the pieces of a text, separated by spaces.
@@ -157,7 +157,7 @@ fn fuzz_sentencepiece_models() {
 
     run("SentencePiece models", Kind::Loader, &[model().encode_to_vec(), with_prefix.encode_to_vec()], |bytes| {
         if let Ok(encoder) = encoder(bytes, &config()) {
-            encoder.encode(&Input::Text("then  ——<|reward|>é\u{0}".to_owned()), &Options::default());
+            encoder.encode(&Input::text("then  ——<|reward|>é\u{0}".to_owned()), &Options::default());
         }
     });
 }

@@ -13,7 +13,7 @@ fn render(condition: &str, choice: SystemMessage, turns: &str) -> String {
     let encoder = Encoder::new(&Sources { tokenizer, chat_template: Some(template.into()), ..Sources::default() });
 
     let turns = turns.split(' ').map(|turn| turn.split_once(':').unwrap());
-    let input = Input::Messages(turns.map(|(role, text)| Message::new(Role::from_name(role).unwrap(), text)).collect());
+    let input = Input::messages(turns.map(|(role, text)| Message::new(Role::from_name(role).unwrap(), text)).collect());
     let options = Options {
         messages: MessageOptions { system_message: Some(choice), ..MessageOptions::default() },
         ..Options::default()

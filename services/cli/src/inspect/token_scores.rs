@@ -87,7 +87,7 @@ fn first_position(tokens: &ConversationTokens) -> usize {
 /// Asks for the scores from the end of the prompt up to the token at which the conversation's score is read.
 fn to_job_row(tokens: ConversationTokens) -> JobRow<ConversationTokens> {
     let positions = first_position(&tokens)..=tokens.scored_at.unwrap_or_default();
-    let inputs = Vec::from_iter(tokens.is_valid().then(|| Input::TokenIds(tokens.input_ids.clone())));
+    let inputs = Vec::from_iter(tokens.is_valid().then(|| Input::token_ids(tokens.input_ids.clone())));
 
     JobRow {
         tag: tokens,

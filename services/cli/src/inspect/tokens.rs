@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use conversation::{ColumnNames, Conversations, Input, ItemError, Part, Unread};
+use conversation::{ColumnNames, Content, Conversations, Input, ItemError, Part, Unread};
 use judge::{Judge, Question, Questionnaire, Rubric, Subject};
 use prompt::{Bos, Encoded, Encoder, Options, Pooling, Steps};
 use records::{Row, Rows, Unparsed};
@@ -204,15 +204,12 @@ impl TokenReader {
 
 /// Returns the prompt of an input as a group with [`PROBE_RESPONSES`].
 fn with_probe_responses(input: &Input) -> Option<Input> {
-    let prompt = match input {
-        Input::Messages(messages) => messages[..messages.len().saturating_sub(1)].to_vec(),
-        Input::Group { prompt, .. } => prompt.clone(),
-        Input::Text(_) | Input::TokenIds(_) => return None,
-        Input::WithVariables { input, variables } => {
-            return Some(with_probe_responses(input)?.with_variables(variables.clone()));
-        }
+    let prompt = match &input.content {
+        Content::Messages(messages) => messages[..messages.len().saturating_sub(1)].to_vec(),
+        Content::Group { prompt, .. } => prompt.clone(),
+        Content::Text(_) | Content::TokenIds(_) => return None,
     };
-    Some(Input::Group { prompt, responses: PROBE_RESPONSES.map(str::to_owned).to_vec() })
+    Some(input.with_content(Content::Group { prompt, responses: PROBE_RESPONSES.map(str::to_owned).to_vec() }))
 }
 
 fn describe_bos(bos: Bos) -> String {

@@ -51,8 +51,8 @@ impl Inputs {
     /// Creates conversations from rendered texts.
     pub(crate) fn from_texts(field: &'static str, texts: Strings) -> Self {
         match texts {
-            Strings::One(text) => Self::single(field, Input::Text(text)),
-            Strings::Many(texts) => Self { list: texts.into_iter().map(Input::Text).collect(), field, is_list: true },
+            Strings::One(text) => Self::single(field, Input::text(text)),
+            Strings::Many(texts) => Self { list: texts.into_iter().map(Input::text).collect(), field, is_list: true },
         }
     }
 
@@ -74,7 +74,7 @@ impl Inputs {
     /// Creates a conversation from a list of messages.
     pub(crate) fn from_messages(field: &'static str, messages: Value) -> Result<Self, Problem> {
         let messages = Message::list_from_json(field, messages).map_err(|error| Problem::from(&error))?;
-        Ok(Self::single(field, Input::Messages(messages)))
+        Ok(Self::single(field, Input::messages(messages)))
     }
 
     /// Creates conversations from a question and its answers: a user message, followed by an assistant message for each
@@ -112,11 +112,11 @@ impl TextInput {
     /// Converts a text or a list of token ids; None for anything else.
     fn into_conversation(self) -> Option<Input> {
         match self {
-            Self::Text(text) => Some(Input::Text(text)),
+            Self::Text(text) => Some(Input::text(text)),
             Self::Id(_) => None,
             Self::List(elements) => {
                 let token_id = |element| if let Self::Id(id) = element { Some(id) } else { None };
-                elements.into_iter().map(token_id).collect::<Option<_>>().map(Input::TokenIds)
+                elements.into_iter().map(token_id).collect::<Option<_>>().map(Input::token_ids)
             }
         }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use conversation::{
-    Input, ItemErrorKind, Message, MessageOptions, Part, RUBRIC_FIELD, Reasoning, SystemMessage, UnreadAction,
+    Content, Input, ItemErrorKind, Message, MessageOptions, Part, RUBRIC_FIELD, Reasoning, SystemMessage, UnreadAction,
 };
 use proto::v1::ProblemCode;
 use runtime::axum::Json;
@@ -355,7 +355,7 @@ impl DialectRequest {
         limits: PartLimits,
         input: &mut Input,
     ) -> Result<(), Problem> {
-        let Input::Group { prompt, responses } = input else { return Ok(()) };
+        let Content::Group { prompt, responses } = &mut input.content else { return Ok(()) };
         let scoring = &self.state.scoring;
 
         if limits.answer > 0 {
@@ -514,16 +514,18 @@ fn percent_decode(text: &str) -> Option<String> {
 
 /// Replaces a rendered text by the messages that it was rendered from.
 fn parse_into_messages(input: &mut Input) -> Result<(), ItemErrorKind> {
-    if let Input::Text(text) = input {
-        *input = Input::Messages(conversation::parse_rendered(text)?.1);
+    if let Content::Text(text) = &input.content
+        && input.variables.is_empty()
+    {
+        *input = Input::messages(conversation::parse_rendered(text)?.1);
     }
     Ok(())
 }
 
 /// Returns a warning if a text has the markers of a template that the model does not know.
 fn warn_of_foreign_text(model: &Model, inputs: &[Input]) -> Option<String> {
-    let marker = inputs.iter().find_map(|input| match input {
-        Input::Text(text) => model.encoder.foreign_marker(text),
+    let marker = inputs.iter().find_map(|input| match &input.content {
+        Content::Text(text) => model.encoder.foreign_marker(text),
         _ => None,
     })?;
     let warning = format!(

@@ -109,9 +109,9 @@ impl PredictOptions {
 /// Converts a rendered text, or a question and its answer.
 fn to_conversation(texts: &Strings) -> Result<Input, Problem> {
     match texts {
-        Strings::One(text) => Ok(Input::Text(text.clone())),
+        Strings::One(text) => Ok(Input::text(text.clone())),
         Strings::Many(texts) => match &texts[..] {
-            [text] => Ok(Input::Text(text.clone())),
+            [text] => Ok(Input::text(text.clone())),
             [question, answer] => {
                 Input::from_document("inputs", question.clone(), answer.clone()).map_err(|error| Problem::from(&error))
             }

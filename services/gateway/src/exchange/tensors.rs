@@ -111,7 +111,7 @@ pub(crate) fn to_inputs(tensors: Vec<Tensor>) -> Result<Inputs, Problem> {
     }
 
     let list = match (texts, rows, lengths) {
-        (Some(texts), None, None) => texts.into_iter().map(Input::Text).collect(),
+        (Some(texts), None, None) => texts.into_iter().map(Input::text).collect(),
         (None, Some((name, shape, ids)), lengths) => {
             token_ids(&ids, &shape, lengths).map_err(|problem| problem.within(&name))?
         }
@@ -137,7 +137,7 @@ fn token_ids(ids: &[i64], shape: &[usize], lengths: Option<Vec<i64>>) -> Result<
         let valid = usize::try_from(length).ok().and_then(|length| row.get(..length));
         let valid = valid.ok_or_else(|| Problem::bad_request(LENGTHS_NAME, format!("{length}, a row has {width}")))?;
         let ids = valid.iter().map(|id| u32::try_from(*id)).collect::<Result<_, _>>();
-        Ok(Input::TokenIds(ids.map_err(|_| Problem::bad_request("", "expected token ids"))?))
+        Ok(Input::token_ids(ids.map_err(|_| Problem::bad_request("", "expected token ids"))?))
     };
     ids.chunks(width).zip(lengths).map(|(row, length)| row_input(row, length)).collect()
 }

@@ -32,9 +32,9 @@ pub(super) fn score_input(item: v1::Item, scorer: &Scorer) -> ScoreInput {
     let variables = template_variables(&item);
     let input = match item.input {
         None => Err(ItemErrorKind::Empty("the item").into()),
-        Some(WireInput::Text(text)) => Ok(Input::Text(text)),
-        Some(WireInput::TokenIds(ids)) => Ok(Input::TokenIds(ids.ids)),
-        Some(WireInput::Messages(messages)) => convert_messages("messages", messages).map(Input::Messages),
+        Some(WireInput::Text(text)) => Ok(Input::text(text)),
+        Some(WireInput::TokenIds(ids)) => Ok(Input::token_ids(ids.ids)),
+        Some(WireInput::Messages(messages)) => convert_messages("messages", messages).map(Input::messages),
         Some(WireInput::Group(group)) => group_input(group),
     };
 

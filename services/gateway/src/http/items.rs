@@ -1,6 +1,6 @@
 //! A query and the items that are joined to it, as in SGLang's `/v1/score` and vLLM's `/generative_scoring`.
 
-use conversation::Input;
+use conversation::{Content, Input};
 
 use crate::exchange::{Inputs, TextInput};
 use crate::problem::Problem;
@@ -49,18 +49,18 @@ impl QueryItems {
 }
 
 fn input_bytes(input: &Input) -> usize {
-    match input {
-        Input::Text(text) => text.len(),
-        Input::TokenIds(ids) => size_of_val(&ids[..]),
+    match &input.content {
+        Content::Text(text) => text.len(),
+        Content::TokenIds(ids) => size_of_val(&ids[..]),
         _ => 0,
     }
 }
 
 /// Concatenates two texts, or two lists of token ids; None for anything else.
 fn concatenate(first: &Input, second: &Input) -> Option<Input> {
-    match (first, second) {
-        (Input::Text(first), Input::Text(second)) => Some(Input::Text(format!("{first}{second}"))),
-        (Input::TokenIds(first), Input::TokenIds(second)) => Some(Input::TokenIds([&first[..], second].concat())),
+    match (&first.content, &second.content) {
+        (Content::Text(first), Content::Text(second)) => Some(Input::text(format!("{first}{second}"))),
+        (Content::TokenIds(first), Content::TokenIds(second)) => Some(Input::token_ids([&first[..], second].concat())),
         _ => None,
     }
 }

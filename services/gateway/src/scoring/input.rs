@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conversation::{Input, ItemError, Message, Unread};
+use conversation::{Content, Input, ItemError, Message, Unread};
 use judge::Rubric;
 use prompt::Steps;
 
@@ -72,7 +72,7 @@ impl ScoreInput {
 
     /// Creates an input of any text, about which a judge answers the questions of a rubric.
     pub(crate) fn state(text: String, rubric: Rubric) -> Self {
-        Self { rubric: Some(Arc::new(rubric)), is_state: true, ..Self::valid(Input::Text(text)) }
+        Self { rubric: Some(Arc::new(rubric)), is_state: true, ..Self::valid(Input::text(text)) }
     }
 
     /// Sets the criteria by which a judge scores it.
@@ -104,7 +104,7 @@ impl ScoreInput {
 
     /// Returns true if there is nothing to tokenize.
     pub(super) fn is_tokenized(&self) -> bool {
-        matches!(self.content, Ok(Input::TokenIds(_)) | Err(_))
+        matches!(self.content, Ok(Input { content: Content::TokenIds(_), .. }) | Err(_))
     }
 }
 
@@ -112,20 +112,17 @@ impl ScoreInput {
 
 impl TextSizes {
     fn new(input: &Input) -> Self {
-        match input {
-            Input::Messages(messages) => Self::single(message_bytes(messages)),
-            Input::Text(text) => Self::single(text.len()),
-            Input::TokenIds(ids) => Self::single(size_of_val(ids.as_slice())),
-            Input::WithVariables { input, variables } => {
-                let sizes = Self::new(input);
-                Self { prompt: sizes.prompt + variables.bytes(), ..sizes }
-            }
-            Input::Group { prompt, responses } => Self {
+        let sizes = match &input.content {
+            Content::Messages(messages) => Self::single(message_bytes(messages)),
+            Content::Text(text) => Self::single(text.len()),
+            Content::TokenIds(ids) => Self::single(size_of_val(ids.as_slice())),
+            Content::Group { prompt, responses } => Self {
                 prompt: message_bytes(prompt),
                 all_responses: responses.iter().map(String::len).sum(),
                 longest_response: responses.iter().map(String::len).max().unwrap_or_default(),
             },
-        }
+        };
+        Self { prompt: sizes.prompt + input.variables.bytes(), ..sizes }
     }
 
     fn single(bytes: usize) -> Self {
@@ -135,15 +132,12 @@ impl TextSizes {
 
 /// Returns the memory of the lists and objects in an input's messages and variables.
 fn json_bytes(input: &Input) -> usize {
-    match input {
-        Input::Messages(messages) | Input::Group { prompt: messages, .. } => {
-            messages.iter().flat_map(|message| message.fields().values()).map(value_bytes).sum()
-        }
-        Input::WithVariables { input, variables } => {
-            json_bytes(input) + variables.values().values().map(value_bytes).sum::<usize>()
-        }
-        Input::Text(_) | Input::TokenIds(_) => 0,
-    }
+    let messages = match &input.content {
+        Content::Messages(messages) | Content::Group { prompt: messages, .. } => &messages[..],
+        Content::Text(_) | Content::TokenIds(_) => &[],
+    };
+    let fields = messages.iter().flat_map(|message| message.fields().values());
+    fields.chain(input.variables.values().values()).map(value_bytes).sum()
 }
 
 fn value_bytes(value: &serde_json::Value) -> usize {

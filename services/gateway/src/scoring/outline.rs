@@ -3,7 +3,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-use conversation::{Input, Message, Role, parse_rendered};
+use conversation::{Content, Input, Message, Role, parse_rendered};
 use serde_json::Value;
 
 use crate::tenants::{Outline, PromptSplit};
@@ -13,21 +13,25 @@ const OTHER_RESPONSE_FIELDS: [&str; 2] = ["reasoning_content", "tool_calls"];
 
 /// Returns the outline of each conversation of an input.
 pub(super) fn outlines(input: &Input) -> Vec<Outline> {
-    match input {
-        Input::Group { prompt, responses } => {
+    let outlines = outline_content(&input.content);
+    let Some(variables) = input.variables() else { return outlines };
+
+    let variables_hash = hash(&variables.to_fields());
+    outlines.into_iter().map(|outline| mix_into_prompt(outline, variables_hash)).collect()
+}
+
+fn outline_content(content: &Content) -> Vec<Outline> {
+    match content {
+        Content::Group { prompt, responses } => {
             let prompt_hash = hash_prompt(prompt);
             responses.iter().map(|response| outline_response(prompt_hash, response)).collect()
         }
-        Input::Messages(messages) => outline_messages(messages).into_iter().collect(),
-        Input::Text(text) => {
+        Content::Messages(messages) => outline_messages(messages).into_iter().collect(),
+        Content::Text(text) => {
             let outline = parse_rendered(text).ok().and_then(|(_, messages)| outline_messages(&messages));
             vec![outline.unwrap_or_else(|| Outline { conversation_hash: hash(text), split: None })]
         }
-        Input::TokenIds(ids) => vec![Outline { conversation_hash: hash(ids), split: None }],
-        Input::WithVariables { input, variables } => {
-            let variables_hash = hash(&variables.to_fields());
-            outlines(input).into_iter().map(|outline| mix_into_prompt(outline, variables_hash)).collect()
-        }
+        Content::TokenIds(ids) => vec![Outline { conversation_hash: hash(ids), split: None }],
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::SystemTime;
 
-use conversation::{Input, Message, MessageOptions, TemplateVariables, Truncate, parse_rendered};
+use conversation::{Content, Input, Message, MessageOptions, TemplateVariables, Truncate, parse_rendered};
 use judge::{Rubric, Verdict};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -103,8 +103,8 @@ impl SampleRow<'_> {
         let content = self.input.content.as_ref().ok()?;
         let rubric = self.input.rubric.as_deref();
         let criteria = self.options.scorer().criteria(rubric).iter();
-        let turns = match content {
-            Input::Text(text) => parse_rendered(text).ok().map(|(_, messages)| to_fields(&messages)),
+        let turns = match &content.content {
+            Content::Text(text) => parse_rendered(text).ok().map(|(_, messages)| to_fields(&messages)),
             _ => None,
         };
 
@@ -132,12 +132,11 @@ impl SampleRow<'_> {
 
 impl<'a> ConversationColumns<'a> {
     fn new(input: &'a Input) -> Self {
-        match input {
-            Input::Group { prompt, responses } => Self::Group { prompt: to_fields(prompt), responses },
-            Input::Messages(messages) => Self::Messages { messages: to_fields(messages) },
-            Input::Text(text) => Self::Text { text },
-            Input::TokenIds(input_ids) => Self::TokenIds { input_ids },
-            Input::WithVariables { input, .. } => Self::new(input),
+        match &input.content {
+            Content::Group { prompt, responses } => Self::Group { prompt: to_fields(prompt), responses },
+            Content::Messages(messages) => Self::Messages { messages: to_fields(messages) },
+            Content::Text(text) => Self::Text { text },
+            Content::TokenIds(input_ids) => Self::TokenIds { input_ids },
         }
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::iter;
 
-use conversation::{Input, Message};
+use conversation::{Content, Input, Message};
 use proto::v1::ProblemCode as Code;
 use protocol::ReadoutKind;
 
@@ -82,10 +82,10 @@ fn prompt_hash(input: &ScoreInput) -> Option<u64> {
 }
 
 fn quote_response(input: &Input, index: usize) -> String {
-    let text = match input.without_variables() {
-        Input::Group { responses, .. } => responses.get(index).map(String::as_str),
-        Input::Messages(messages) => messages.last().map(Message::text),
-        Input::Text(text) => Some(text.as_str()),
+    let text = match &input.content {
+        Content::Group { responses, .. } => responses.get(index).map(String::as_str),
+        Content::Messages(messages) => messages.last().map(Message::text),
+        Content::Text(text) => Some(text.as_str()),
         _ => None,
     };
     let Some(text) = text else { return String::new() };

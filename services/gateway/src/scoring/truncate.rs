@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use conversation::{Input, ItemError, ItemErrorKind};
+use conversation::{Content, Input, ItemError, ItemErrorKind};
 use prompt::{Encoder, Steps};
 use tracing::Instrument;
 
@@ -70,7 +70,7 @@ impl ScoringService {
         texts: Vec<String>,
         function: impl Fn(&Encoder, &str, IsWanted<'_>) -> Result<T, ItemError> + Send + Sync + 'static,
     ) -> Result<Vec<T>, Problem> {
-        let inputs = texts.into_iter().map(|text| ScoreInput::valid(Input::Text(text))).collect();
+        let inputs = texts.into_iter().map(|text| ScoreInput::valid(Input::text(text))).collect();
         let conversion = TextConversion { encoder: Arc::clone(&options.model.encoder), function };
         let results = self.convert(caller, self.new_lane(), conversion, inputs).instrument(caller.span.clone()).await?;
         results.into_iter().collect()
@@ -101,7 +101,9 @@ where
         meter: &ResultMeter,
         is_wanted: IsWanted<'_>,
     ) -> Result<Self::Output, ItemError> {
-        let Ok(Input::Text(text)) = &input.content else { return Err(ItemErrorKind::Empty("text").into()) };
+        let Ok(Input { content: Content::Text(text), .. }) = &input.content else {
+            return Err(ItemErrorKind::Empty("text").into());
+        };
         let converted = (self.function)(&self.encoder, text, is_wanted)?;
         meter.add(size_of_val(&*converted))?;
         Ok(Ok(converted))

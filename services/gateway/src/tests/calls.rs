@@ -15,7 +15,7 @@ use crate::TENANT_KEY;
 /// Returns the token ids that the encoder produces for a conversation.
 fn encoded(prompt: &str, response: &str) -> Vec<u32> {
     let turns = vec![Message::new(Speaker::User, prompt), Message::new(Speaker::Assistant, response)];
-    encoder().encode(&conversation::Input::Messages(turns), &prompt::Options::default()).items.remove(0).unwrap().ids
+    encoder().encode(&conversation::Input::messages(turns), &prompt::Options::default()).items.remove(0).unwrap().ids
 }
 
 const PROMPT: &str = "Jane has 12 apples. She gives 4 apples to her friend Mark. How many has she?";

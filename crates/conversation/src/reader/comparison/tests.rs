@@ -80,13 +80,13 @@ fn plain_text_responses_become_a_group_with_one_prompt() {
     let correct = message("assistant", "4");
     let pair = read(json!({"prompt": "2 + 2?", "chosen": "4", "rejected": "5"})).unwrap();
     let responses = vec!["4".to_owned(), "5".to_owned()];
-    assert_eq!(pair.inputs(), [Input::Group { prompt: pair.prompt.clone(), responses }]);
+    assert_eq!(pair.inputs(), [Input::group(pair.prompt.clone(), responses)]);
 
     // messages with more than text, and responses of several messages, become separate conversations
     let named = json!({"role": "assistant", "content": "5", "name": "b"});
     let several = [question.clone(), correct.clone(), message("user", "sure?"), message("assistant", "no")];
     for rejected in [json!([question, named]), json!(several)] {
         let pair = read(json!({"chosen": [question, correct], "rejected": rejected})).unwrap();
-        assert_eq!(pair.inputs(), [Input::Messages(pair.conversation(0)), Input::Messages(pair.conversation(1))]);
+        assert_eq!(pair.inputs(), [Input::messages(pair.conversation(0)), Input::messages(pair.conversation(1))]);
     }
 }

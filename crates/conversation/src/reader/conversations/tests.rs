@@ -24,12 +24,12 @@ fn error(value: Value) -> String {
 fn messages_groups_text_and_token_ids_are_parsed() {
     let messages = vec![Message::new(Role::User, "q"), Message::new(Role::Assistant, "a")];
     let list = json!([{"role": "user", "content": "q"}, {"role": "assistant", "content": "a"}]);
-    assert_eq!(parse(json!({"id": 1, "messages": list})), Ok(Input::Messages(messages.clone())));
-    let group = Input::Group { prompt: messages[..1].to_vec(), responses: vec!["a".to_owned(), String::new()] };
+    assert_eq!(parse(json!({"id": 1, "messages": list})), Ok(Input::messages(messages.clone())));
+    let group = Input::group(messages[..1].to_vec(), vec!["a".to_owned(), String::new()]);
     assert_eq!(parse(json!({"prompt": "q", "responses": ["a", ""]})), Ok(group.clone()));
     assert_eq!(parse(json!({"prompt": [list[0]], "responses": ["a", ""]})), Ok(group));
-    assert_eq!(parse(json!({"text": "q"})), Ok(Input::Text("q".to_owned())));
-    assert_eq!(parse(json!({"input_ids": [1, 4294967295_u32]})), Ok(Input::TokenIds(vec![1, u32::MAX])));
+    assert_eq!(parse(json!({"text": "q"})), Ok(Input::text("q".to_owned())));
+    assert_eq!(parse(json!({"input_ids": [1, 4294967295_u32]})), Ok(Input::token_ids(vec![1, u32::MAX])));
 }
 
 #[test]

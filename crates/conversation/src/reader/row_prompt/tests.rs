@@ -178,7 +178,7 @@ fn only_messages_and_documents_keep_an_end_token() {
     }
 
     for input in [
-        Input::Messages(vec![Message::new(Role::Assistant, "b</s>")]),
+        Input::messages(vec![Message::new(Role::Assistant, "b</s>")]),
         Input::from_documents("a".into(), vec!["b</s>".into()]).unwrap(),
         Input::from_document("inputs", "a".into(), "b</s>".into()).unwrap(),
     ] {

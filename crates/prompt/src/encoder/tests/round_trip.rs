@@ -68,7 +68,7 @@ fn rendered_conversations_round_trip_or_are_refused() {
                 [Message::new(Role::User, question.as_str()), Message::new(Role::Assistant, answer.as_str())]
             });
             let messages: Vec<_> = system.chain(turns).collect();
-            let text = encoder.render(&Input::Messages(messages.clone()), &Options::default()).remove(0).unwrap();
+            let text = encoder.render(&Input::messages(messages.clone()), &Options::default()).remove(0).unwrap();
 
             let has_markers =
                 messages.iter().any(|message| message.fields()["content"].as_str().unwrap().contains(['<', '[']));

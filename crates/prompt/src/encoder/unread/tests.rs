@@ -16,7 +16,7 @@ fn encoder(body: &str) -> Encoder {
 }
 
 fn conversation(messages: Value) -> Input {
-    Input::Messages(Message::list_from_json("messages", messages).unwrap())
+    Input::messages(Message::list_from_json("messages", messages).unwrap())
 }
 
 /// Parses `role:content` pairs with spaces between them.
@@ -86,8 +86,7 @@ fn plain_conversations_are_checked_beyond_the_samples() {
 #[test]
 fn each_response_of_a_group_has_its_own_parts() {
     let responses = ["a", "<think>a</think>a", "a</think>a", "<think>\n\n</think>a", "<think>a", "a<think></think>"];
-    let input =
-        Input::Group { prompt: vec![Message::new(Role::User, "a")], responses: responses.map(Into::into).into() };
+    let input = Input::group(vec![Message::new(Role::User, "a")], responses.map(Into::into).into());
 
     assert_eq!(unread("{{ m.content.split('</think>')[-1] }}", &input), "; reasoning; reasoning; ; ; response");
 }
@@ -108,7 +107,7 @@ fn a_conversation_that_loses_its_prompt_or_its_response_is_refused() {
         assert!(encoder(&body).warnings().concat().contains(&error), "{body}");
         assert!(unread(&body, &turns("user:s assistant:s")).starts_with(&error), "{body}");
         assert!(unread(&body, &turns("user:<b>s assistant:<b>s")).starts_with(&error), "{body}");
-        assert_eq!(unread(&body, &Input::Text("s".to_owned())), "");
+        assert_eq!(unread(&body, &Input::text("s".to_owned())), "");
     }
 
     let first_two = "{{ m.content if loop.index <= 2 }}";

@@ -106,7 +106,7 @@ fn words_of_qwen3_5_include_combining_marks() {
     let ids = |model_type: &str| {
         let encoder =
             Encoder::new(&transformers_4_sources(&json!({"model": model}), "Qwen2Tokenizer", model_type)).unwrap();
-        encoder.encode(&Input::Text("q\u{331}".to_owned()), &Options::default()).items.remove(0).unwrap().ids
+        encoder.encode(&Input::text("q\u{331}".to_owned()), &Options::default()).items.remove(0).unwrap().ids
     };
 
     assert_eq!(ids("qwen3_5"), [3, 2]);

@@ -1,6 +1,6 @@
 //! Short forms of the prompt and the responses of a row, for a terminal.
 
-use conversation::{ColumnNames, Input, Message, parse_rendered};
+use conversation::{ColumnNames, Content, Input, Message, parse_rendered};
 use job::JobRow;
 use records::Unparsed;
 use serde::Deserialize;
@@ -52,21 +52,20 @@ impl RowExcerpts {
     }
 
     fn add(&mut self, input: &Input) {
-        match input {
-            Input::Group { prompt, responses } => {
+        match &input.content {
+            Content::Group { prompt, responses } => {
                 self.prompt = last_excerpt(prompt);
                 self.responses.extend(responses.iter().map(|response| excerpt(response)));
             }
-            Input::Messages(messages) => {
+            Content::Messages(messages) => {
                 self.prompt = last_excerpt(&messages[..messages.len().saturating_sub(1)]);
                 self.responses.push(last_excerpt(messages));
             }
-            Input::Text(text) => match parse_rendered(text) {
-                Ok((_, messages)) => self.add(&Input::Messages(messages)),
+            Content::Text(text) => match parse_rendered(text) {
+                Ok((_, messages)) => self.add(&Input::messages(messages)),
                 Err(_) => self.responses.push(excerpt(text)),
             },
-            Input::TokenIds(ids) => self.responses.push(format!("{} token ids", ids.len())),
-            Input::WithVariables { input, .. } => self.add(input),
+            Content::TokenIds(ids) => self.responses.push(format!("{} token ids", ids.len())),
         }
     }
 }

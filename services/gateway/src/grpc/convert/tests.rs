@@ -59,7 +59,9 @@ fn tool_calls_and_extra_fields_of_a_message_reach_the_template() {
         item(WireInput::Messages(v1::Messages { messages: vec![called, answered, extra_only] })),
         &Scorer::Head,
     );
-    let Ok(Input::Messages(turns)) = input.content else { panic!("they are turns") };
+    let Ok(Input { content: conversation::Content::Messages(turns), .. }) = input.content else {
+        panic!("they are turns")
+    };
     let fields: Vec<_> = turns.iter().map(|turn| serde_json::to_string(turn.fields()).unwrap()).collect();
     let expected = [
         r#"{"thoughts":"b","tool_calls":[{"id":"1"}],"role":"assistant","content":""}"#,

@@ -6,7 +6,7 @@
 use std::mem;
 use std::time::Duration;
 
-use conversation::Input;
+use conversation::{Content, Input};
 use prompt::BosRule;
 use runtime::axum::response::Response;
 use serde::{Deserialize, Serialize};
@@ -75,7 +75,7 @@ async fn tokenize_apart(request: &DialectRequest, call: &PreparedCall, parts: &m
     let mut places = Vec::new();
     let mut texts = Vec::new();
     for part in parts.query.iter_mut().chain(&mut parts.items) {
-        if let Input::Text(text) = part {
+        if let Content::Text(text) = &mut part.content {
             texts.push(mem::take(text));
             places.push(part);
         }
@@ -83,14 +83,14 @@ async fn tokenize_apart(request: &DialectRequest, call: &PreparedCall, parts: &m
 
     let tokenized = request.state.scoring.tokenize_parts(&call.caller, &call.options, texts).await?;
     for (place, ids) in places.into_iter().zip(tokenized) {
-        *place = Input::TokenIds(ids);
+        *place = Input::token_ids(ids);
     }
     Ok(())
 }
 
 /// Makes token ids start with exactly one BOS token.
 fn start_with_bos(input: &mut Input, bos_id: u32) {
-    if let Input::TokenIds(ids) = input {
+    if let Content::TokenIds(ids) = &mut input.content {
         let written = ids.iter().take_while(|id| **id == bos_id).count();
         ids.splice(..written, [bos_id]);
     }

@@ -62,7 +62,7 @@ fn models(request: &DialectRequest) -> Response {
 async fn tokenize(request: DialectRequest) -> Result<Response, Problem> {
     let Tokenized { model, prompt, messages, mut variables, .. } = request.parse_body()?;
     let inputs = match (prompt, messages) {
-        (Some(text), None) => Inputs::single("prompt", Input::Text(text)),
+        (Some(text), None) => Inputs::single("prompt", Input::text(text)),
         (None, Some(messages)) => Inputs::from_messages("messages", messages)?,
         _ => return Err(Problem::bad_request("prompt", "give either prompt or messages")),
     };

@@ -39,7 +39,7 @@ impl ScoreBody for Sample {
     fn take_params(&mut self) -> Result<ScoreParams, Problem> {
         let response = std::mem::take(&mut self.response);
         let input = match self.prompt.take() {
-            Value::String(prompt) if is_rendered(&prompt) => Input::Text(format!("{prompt}{response}")),
+            Value::String(prompt) if is_rendered(&prompt) => Input::text(format!("{prompt}{response}")),
             prompt => {
                 let row = json!({ "tools": self.metadata["tools"] });
                 let variables = TemplateVariables::from_fields(|name| Ok(row[name].clone()));

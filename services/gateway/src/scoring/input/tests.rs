@@ -9,7 +9,7 @@ use crate::scoring::Scorer;
 fn a_group_costs_its_prompt_for_each_response() {
     let prompt = vec![Message::new(Role::User, "x".repeat(1000))];
     let responses = ["aa", "bb", "cc"].map(str::to_owned).to_vec();
-    let size = Scorer::Head.size(&ScoreInput::valid(Input::Group { prompt, responses }), &Steps::None);
+    let size = Scorer::Head.size(&ScoreInput::valid(Input::group(prompt, responses)), &Steps::None);
     assert_eq!((size.text_bytes, size.min_result_bytes), (3006 + 3 * TURN_MARKER_BYTES, 3 * CONVERSATION_BYTES));
 }
 

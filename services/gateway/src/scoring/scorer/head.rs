@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use conversation::{Input, ItemError, ItemErrorKind};
+use conversation::{Content, Input, ItemError, ItemErrorKind};
 use dispatch::Item;
 use prompt::{Batch, Encoded, Steps};
 use protocol::ReadoutKind;
@@ -141,7 +141,7 @@ impl<'a> Portion<'a> {
     /// Takes as many conversations from `start` on as are rendered at a time, and at least one.
     fn new(input: &ScoreInput, content: &'a Input, start: usize) -> Self {
         let whole = Self { content: Cow::Borrowed(content), conversations: 0..input.conversations };
-        let Input::Group { prompt, responses } = content.without_variables() else { return whole };
+        let Content::Group { responses, .. } = &content.content else { return whole };
 
         let mut end = start;
         let mut bytes = 0;
@@ -156,9 +156,7 @@ impl<'a> Portion<'a> {
             return whole;
         }
 
-        let group = Input::Group { prompt: prompt.clone(), responses: responses[start..end].to_vec() };
-        let variables = content.variables().cloned().unwrap_or_default();
-        Self { content: Cow::Owned(group.with_variables(variables)), conversations: start..end }
+        Self { content: Cow::Owned(content.select(&Vec::from_iter(start..end))), conversations: start..end }
     }
 
     /// Returns one result for each conversation. Errors name a response by its index in the whole input.

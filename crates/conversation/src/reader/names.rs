@@ -283,3 +283,6 @@ pub(super) const ARGUMENT_KEYS: [&str; 4] = ["arguments", "input", "args", "para
 pub(super) const SCHEMA_KEYS: [&str; 3] = ["parameters", "input_schema", "inputSchema"];
 /// Fields of a call or a tool that steer the policy's server, and are not a part of its prompt.
 pub(crate) const SERVER_KEYS: [&str; 7] = ["type", "id", "status", "index", "strict", "cache_control", "caller"];
+
+#[cfg(test)]
+mod tests;

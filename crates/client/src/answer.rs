@@ -46,6 +46,8 @@ pub struct Score {
     pub truncated_from: Option<u32>,
     /// The names of the parts that did not reach the model.
     pub unread: Vec<String>,
+    /// The names of the readings that come from the text of the conversation.
+    pub guesses: Vec<String>,
     /// Generation of the weights.
     pub generation: u64,
     /// Identifies everything that the exact value of the score depends on.
@@ -168,6 +170,7 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
         reused_tokens: result.reused_tokens,
         truncated_from: is_truncated.then_some(result.truncated_from),
         unread: result.unread,
+        guesses: result.guesses,
         generation: result.generation,
         fingerprint: result.fingerprint,
     })

@@ -341,6 +341,15 @@ impl GatewayConnection {
         if options.unread() == v1::UnreadAction::Refuse && model.unread() == v1::UnreadAction::Unspecified {
             return unsupported("unread", "the gateway is too old to support this option");
         }
+        for (option, is_set) in [
+            ("policy_format", !["", "auto"].contains(&options.policy_format.as_str())),
+            ("guesses", options.guesses() == v1::GuessAction::Refuse),
+            ("rubric_lines", options.rubric_lines() != v1::RubricLines::Unspecified),
+        ] {
+            if is_set && model.policy_format.is_empty() {
+                return unsupported(option, "the gateway is too old to support this option");
+            }
+        }
 
         Ok(model)
     }

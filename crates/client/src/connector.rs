@@ -91,6 +91,16 @@ impl Connector {
         if options.unread() == v1::UnreadAction::Unspecified {
             options.set_unread(model.unread().max(v1::UnreadAction::Warn));
         }
+        if options.policy_format.is_empty() {
+            options.policy_format.clone_from(&model.policy_format);
+        }
+        if options.guesses() == v1::GuessAction::Unspecified {
+            options.set_guesses(model.guesses());
+        }
+        if options.rubric_lines() == v1::RubricLines::Unspecified {
+            options.set_rubric_lines(model.rubric_lines());
+        }
+        options.strict_special_tokens |= model.strict_special_tokens;
     }
 
     /// Sets the limit to the model's `max_length`, unless the caller has set one.

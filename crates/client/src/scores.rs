@@ -64,6 +64,7 @@ struct ActiveGateway {
 }
 
 /// The event that has ended a wait.
+#[expect(clippy::large_enum_variant, reason = "an event is handled at once, and never stored")]
 enum ScoreEvent<T> {
     /// A reply of the gateway; `None` if the exchange has ended.
     Reply(Option<Reply>),

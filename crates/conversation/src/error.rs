@@ -1,5 +1,6 @@
 //! The error of one conversation. It names the place in the input that caused it.
 
+use crate::Guesses;
 use crate::role::Role;
 use crate::unread::Unread;
 
@@ -54,6 +55,9 @@ pub enum ItemErrorKind {
     /// Parts of the input do not reach the model, and the options refuse that.
     #[error("{}; or set unread to warn", .0.describe())]
     Unread(Unread),
+    /// The reading of the input is a guess, and the options refuse that.
+    #[error("{}; or set guesses to warn", .0.describe())]
+    Guess(Guesses),
     /// A name in `chat_template_kwargs` that is a parameter of `apply_chat_template`.
     #[error("{0} is a parameter of apply_chat_template, not a variable of the template: remove it from this object")]
     ReservedVariable(&'static str),
@@ -102,6 +106,14 @@ pub enum ItemErrorKind {
         /// Number of tokens, including the BOS token. A lower bound: a long text is not read in full.
         tokens: usize,
         /// The limit in tokens.
+        limit: usize,
+    },
+    /// A run of text without a place to split it is too long for the tokenizer.
+    #[error("a part of {bytes} bytes cannot be split, the limit is {limit}: shorten the text")]
+    Unsplittable {
+        /// Length of the run.
+        bytes: usize,
+        /// The limit in bytes.
         limit: usize,
     },
     /// The request was cancelled.

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::shape::shape_error;
-use crate::{ItemError, ItemErrorKind, Role, TemplateVariables};
+use crate::{Guesses, ItemError, ItemErrorKind, Part, Role, TemplateVariables, Unread, has_end_token};
 
 /// Maximum number of characters of an unknown role that an error repeats.
 const MAX_QUOTED_ROLE_CHARS: usize = 80;
@@ -26,6 +26,10 @@ pub struct Input {
     pub content: Content,
     /// The values that the template reads beside the messages.
     pub variables: TemplateVariables,
+    /// The reader's guesses for each conversation.
+    pub guesses: Vec<Guesses>,
+    /// The same conversations with fewer guessed turns, for a template that refuses these.
+    pub fallback: Option<Box<Self>>,
 }
 
 /// The conversations of an input.
@@ -106,12 +110,6 @@ impl Message {
         Self { parts: None, ..self }
     }
 
-    /// Removes the fields with these names.
-    pub(crate) fn without_fields(mut self, names: &[&str]) -> Self {
-        self.fields.retain(|name, _| !names.contains(&name.as_str()));
-        self
-    }
-
     /// Returns the size in bytes of the content and of the other fields that the template can read.
     pub fn bytes(&self) -> usize {
         let content_bytes = self.text().len();
@@ -140,6 +138,14 @@ impl Message {
     }
 }
 
+// === impl Content ===
+
+impl Content {
+    fn conversation_count(&self) -> usize {
+        if let Self::Group { responses, .. } = self { responses.len() } else { 1 }
+    }
+}
+
 // === impl Input ===
 
 impl Input {
@@ -165,7 +171,7 @@ impl Input {
 
     /// Returns the number of conversations.
     pub fn conversation_count(&self) -> usize {
-        if let Content::Group { responses, .. } = &self.content { responses.len() } else { 1 }
+        self.content.conversation_count()
     }
 
     /// True unless it is a text or token ids.
@@ -178,7 +184,36 @@ impl Input {
     pub fn select(&self, indices: &[usize]) -> Self {
         let Content::Group { prompt, responses } = &self.content else { return self.clone() };
         let responses = indices.iter().filter_map(|index| responses.get(*index)).cloned().collect();
-        self.with_content(Content::Group { prompt: prompt.clone(), responses })
+        Self {
+            content: Content::Group { prompt: prompt.clone(), responses },
+            variables: self.variables.clone(),
+            guesses: indices.iter().map(|index| self.guesses_of(*index)).collect(),
+            fallback: self.fallback.as_ref().map(|fallback| fallback.select(indices).into()),
+        }
+    }
+
+    /// Returns the messages of one conversation; none for a text and for token ids.
+    pub fn conversation(&self, index: usize) -> Vec<Message> {
+        let indices = [index];
+        let Some((messages, response)) = self.messages_and_responses(&indices) else { return Vec::new() };
+        messages.iter().cloned().chain(response.map(|text| Message::new(Role::Assistant, text))).collect()
+    }
+
+    /// Returns the reader's guesses for one conversation.
+    pub fn guesses_of(&self, index: usize) -> Guesses {
+        self.guesses.get(index).copied().unwrap_or_default()
+    }
+
+    /// Adds guesses to each conversation.
+    pub fn add_guesses(&mut self, added: Guesses) {
+        self.guesses = (0..self.conversation_count()).map(|index| self.guesses_of(index) | added).collect();
+    }
+
+    /// Returns [`Part::EndToken`] if a text of the assistant ends with one, in the conversations with these indices.
+    pub fn kept_end_token(&self, indices: &[usize]) -> Unread {
+        let Some((messages, responses)) = self.messages_and_responses(indices) else { return Unread::default() };
+        let turns = messages.iter().filter(|message| message.role() == Role::Assistant).map(Message::text);
+        if turns.chain(responses).any(has_end_token) { Part::EndToken.into() } else { Unread::default() }
     }
 
     /// Returns the messages, and the responses of a group with these indices; `None` for a text and for token ids.
@@ -191,6 +226,16 @@ impl Input {
         Some((messages, indices.iter().filter_map(|index| responses.get(*index)).map(String::as_str)))
     }
 
+    /// Changes the messages that all conversations have, also in the fallbacks.
+    pub(crate) fn edit_messages(&mut self, edit: &dyn Fn(&mut Vec<Message>)) {
+        if let Content::Messages(messages) | Content::Group { prompt: messages, .. } = &mut self.content {
+            edit(messages);
+        }
+        if let Some(fallback) = &mut self.fallback {
+            fallback.edit_messages(edit);
+        }
+    }
+
     /// Returns other conversations with the same variables.
     #[must_use]
     pub fn with_content(&self, content: Content) -> Self {
@@ -200,7 +245,8 @@ impl Input {
     /// Sets the variables of the template.
     #[must_use]
     pub fn with_variables(self, variables: TemplateVariables) -> Self {
-        Self { variables, ..self }
+        let fallback = self.fallback.map(|fallback| fallback.with_variables(variables.clone()).into());
+        Self { variables, fallback, ..self }
     }
 
     /// Returns the variables of the template, if there are any.
@@ -211,7 +257,8 @@ impl Input {
 
 impl From<Content> for Input {
     fn from(content: Content) -> Self {
-        Self { content, variables: TemplateVariables::default() }
+        let guesses = vec![Guesses::default(); content.conversation_count()];
+        Self { content, variables: TemplateVariables::default(), guesses, fallback: None }
     }
 }
 

@@ -1,34 +1,46 @@
 //! Conversations, and the reader that makes them from rows. The crate knows no tokenizer, no chat template of a reward
 //! model, and no I/O.
+//!
+//! **Structure comes from the caller.** Messages stay messages. With a declared [`PolicyFormat`], a response is one
+//! message with its whole text, less one end token and its padding. Without one, the reader guesses from the text:
+//!
+//! - Each [`Guess`] is a value of the [`Input`], and reaches the result.
+//! - Guessed turns come with a [fallback](Input::fallback), so that a guess causes no refusal.
 
-mod doubt;
-mod end_token;
 mod error;
+mod guess;
 mod input;
+mod name_set;
+mod neutral;
 mod options;
+mod policy_format;
 mod probe;
 mod reader;
 mod reasoning;
 mod rendered;
 mod role;
 mod shape;
+mod special_tokens;
 mod unread;
 mod variables;
 
-pub use doubt::Doubt;
 pub use error::{ItemError, ItemErrorKind};
+pub use guess::{Guess, GuessLog, Guesses};
 pub use input::{Content, Input, Message};
-pub use options::{MessageOptions, Reasoning, SystemMessage, Truncate, UnreadAction};
+pub use name_set::{NameSet, Named};
+pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
+pub use policy_format::PolicyFormat;
 pub use probe::{Omissions, Probe, shows_verbatim};
 pub use reader::{
     COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, OPTIONAL_COLUMNS, PAIR_ROLES, Placeholder,
-    RUBRIC_FIELD, Record, find_column, find_rubric, find_rubric_in, format_fields, join_columns, placeholders,
-    row_rubric, split_columns, split_elements, standard_name,
+    RUBRIC_FIELD, Record, find_column, find_response, find_rubric, find_rubric_in, format_fields, join_columns,
+    placeholders, row_rubric, split_columns, split_elements, standard_name,
 };
 pub use reasoning::{REASONING_FIELDS, REASONING_TAGS, drop_reasoning};
-pub use rendered::{is_rendered, parse_rendered, strip_turn_end, template_marker};
+pub use rendered::{is_rendered, parse_rendered, template_marker};
 pub use role::Role;
 pub use shape::NOT_UTF8;
+pub use special_tokens::has_end_token;
 pub use unread::{Part, Unread};
 pub use variables::{
     DOCUMENTS, KWARGS, RESERVED_NAMES, TOOLS, TemplateVariables, VARIABLE_FIELDS, is_list_name, unread_error,

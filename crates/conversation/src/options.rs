@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{ItemError, ItemErrorKind, Part, Unread};
+use crate::{Guesses, ItemError, ItemErrorKind, Part, PolicyFormat, Unread};
 
-/// The treatment of system messages, reasoning and unread parts. An option that is not set has its default.
+/// The way in which conversations are read. An option that is not set has its default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct MessageOptions {
@@ -21,6 +21,41 @@ pub struct MessageOptions {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = UnreadAction::Refuse)]
     pub unread: Option<UnreadAction>,
+    /// Format of the policy's prompts and responses, as in --policy-format; by default auto, which guesses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>", example = &"chatml")]
+    pub policy_format: Option<PolicyFormat>,
+    /// Read the model's special tokens in messages as plain text, so that a response cannot forge turns.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(example = true)]
+    pub strict_special_tokens: bool,
+    /// Treatment of a conversation whose reading is a guess: warn (the default) or refuse.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(example = UnreadAction::Refuse)]
+    pub guesses: Option<UnreadAction>,
+    /// Meaning of the lines of a row's rubric: criteria or text; by default that of the judge's file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(example = RubricLines::Criteria)]
+    pub rubric_lines: Option<RubricLines>,
+}
+
+/// The options that decide how texts become messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReadOptions {
+    /// The policy's format.
+    pub format: PolicyFormat,
+    /// Split a response into turns only if the format says so, and never by a guess.
+    pub keeps_responses_whole: bool,
+}
+
+/// The meaning of the lines of a rubric that is one string.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RubricLines {
+    /// Each line is a criterion, unless the string is a list or a scale of a known form.
+    Criteria,
+    /// All lines are the text of one criterion.
+    Text,
 }
 
 /// The treatment of a system message that the chat template refuses. One that it shows is never changed.
@@ -43,15 +78,15 @@ pub enum Reasoning {
     /// The template gets it, and decides what the model reads.
     #[default]
     Keep,
-    /// It is removed from all messages of the assistant.
+    /// Its fields, and a block at the start of the text, are removed from all messages of the assistant.
     Drop,
 }
 
-/// The treatment of a conversation with parts that do not reach the model.
+/// The treatment of a conversation with unread parts, or with guesses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum UnreadAction {
-    /// It is scored, and its result names the parts.
+    /// It is scored, and its result names them.
     #[default]
     Warn,
     /// It is an error.
@@ -80,7 +115,30 @@ impl MessageOptions {
             system_message: self.system_message.or(defaults.system_message),
             reasoning: self.reasoning.or(defaults.reasoning),
             unread: self.unread.or(defaults.unread),
+            policy_format: self.policy_format.or(defaults.policy_format),
+            strict_special_tokens: self.strict_special_tokens || defaults.strict_special_tokens,
+            guesses: self.guesses.or(defaults.guesses),
+            rubric_lines: self.rubric_lines.or(defaults.rubric_lines),
         }
+    }
+
+    /// Returns the options of the reader.
+    pub fn reading(self) -> ReadOptions {
+        ReadOptions {
+            format: self.policy_format.unwrap_or_default(),
+            keeps_responses_whole: self.strict_special_tokens,
+        }
+    }
+
+    /// Returns the guesses that a result names.
+    ///
+    /// # Errors
+    /// If there are any, and these options refuse them.
+    pub fn check_guesses(self, guesses: Guesses) -> Result<Guesses, ItemError> {
+        if !guesses.is_empty() && self.guesses == Some(UnreadAction::Refuse) {
+            return Err(ItemErrorKind::Guess(guesses).into());
+        }
+        Ok(guesses)
     }
 
     /// Returns the unread parts that a result names: all but those that these options ask to drop.

@@ -16,7 +16,7 @@ use serde_json::{Map, Value};
 
 use self::passages::split_at_tags;
 use crate::reader::names::{CALL_ID_KEYS, SERVER_KEYS, TEMPLATE_CALL_FIELDS, is_annotation};
-use crate::reasoning::OMITTED_REASONING;
+use crate::reasoning::{OMITTED_REASONING, OTHER_REASONING_FIELDS};
 use crate::variables::TOOLS;
 use crate::{Content, Input, ItemError, Message, Part, REASONING_FIELDS, Role, TemplateVariables, Unread};
 
@@ -24,8 +24,6 @@ use crate::{Content, Input, ItemError, Message, Part, REASONING_FIELDS, Role, Te
 const MARKER_PREFIX: &str = "7314159265";
 const MARKER_NUMBER_DIGITS: usize = 8;
 
-/// Fields in which some servers repeat the reasoning of [`REASONING_FIELDS`], or return it instead.
-const OTHER_REASONING_FIELDS: [&str; 4] = ["reasoningContent", "reasoning_text", "thought", "thoughts"];
 /// The fields with the prose of a tool or a document. Templates branch on the others.
 const PROSE_FIELDS: [&str; 4] = ["description", "text", "content", "contents"];
 

@@ -4,25 +4,27 @@
 //! The parser recognises the markers of a few known templates. Text that could mean two conversations is an error. Text
 //! that a template adds by itself (today's date, a default system prompt) is dropped.
 
+mod boundary;
 mod inline_results;
 mod labelled;
-mod marker;
 mod prompt;
 mod role_tokens;
 
+pub(crate) use self::boundary::{SplitText, split_text};
 use self::inline_results::{RESULT_TOKENS, split_inline_results};
 pub(crate) use self::labelled::parse_transcript;
-pub use self::marker::strip_turn_end;
-use self::marker::{END_TOKENS, find_marker, strip_end_tokens, strip_known_end, strip_start_tokens};
-pub(crate) use self::marker::{has_end_token, strip_response_end};
-pub(crate) use self::prompt::parse_rendered_prompt;
+pub(crate) use self::prompt::{PromptReading, RenderedPrompt, read_prompt};
 use self::role_tokens::RoleTokenTemplate;
+use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;
-use crate::{ItemErrorKind, Message, Role};
+use crate::special_tokens::{
+    END_TOKENS, find_marker, strip_end_tokens, strip_known_end, strip_start_tokens, strip_turn_end,
+};
+use crate::{ItemErrorKind, Message, Named, Role};
 
 /// A template whose messages have the form `open role after_role content close`.
 struct HeaderTemplate {
-    name: &'static str,
+    name: PolicyTemplate,
     open: &'static str,
     after_role: &'static str,
     close: &'static str,
@@ -41,21 +43,21 @@ struct PlainTemplate {
 
 const HEADER_TEMPLATES: [HeaderTemplate; 3] = [
     HeaderTemplate {
-        name: "chatml",
+        name: PolicyTemplate::ChatMl,
         open: "<|im_start|>",
         after_role: "\n",
         close: "<|im_end|>",
         assistant: "assistant",
     },
     HeaderTemplate {
-        name: "llama-3",
+        name: PolicyTemplate::Llama3,
         open: "<|start_header_id|>",
         after_role: "<|end_header_id|>\n\n",
         close: "<|eot_id|>",
         assistant: "assistant",
     },
     HeaderTemplate {
-        name: "gemma",
+        name: PolicyTemplate::Gemma,
         open: "<start_of_turn>",
         after_role: "\n",
         close: "<end_of_turn>",
@@ -97,9 +99,9 @@ pub fn parse_rendered(text: &str) -> Result<(&'static str, Vec<Message>), ItemEr
     let (name, turns) = if let Some(template) = find_header_template(text) {
         (template.name, template.parse(text))
     } else if is_mistral(text) {
-        ("mistral", parse_mistral(text))
+        (PolicyTemplate::Mistral, parse_mistral(text))
     } else if let Some(template) = find_plain_template(text) {
-        ("plain", template.parse(text))
+        (PolicyTemplate::Plain, template.parse(text))
     } else if let Some(template) = RoleTokenTemplate::find(text) {
         (template.name, template.parse(text))
     } else {
@@ -108,7 +110,7 @@ pub fn parse_rendered(text: &str) -> Result<(&'static str, Vec<Message>), ItemEr
 
     let turns = turns.map_err(ItemErrorKind::Rendered)?;
     let turns = turns.into_iter().flat_map(|(role, content)| split_inline_results(role, content));
-    Ok((name, turns.filter_map(|(role, content)| to_message(role, content)).collect()))
+    Ok((name.as_str(), turns.filter_map(|(role, content)| to_message(role, content)).collect()))
 }
 
 /// True if the text is the output of a template, known or not.
@@ -131,16 +133,27 @@ pub(crate) fn has_turn_start(text: &str) -> bool {
     starts.chain(RESULT_TOKENS.map(|(open, _)| open)).chain([INST_OPEN]).any(|token| text.contains(token))
 }
 
-/// Returns the function that trims a response to this prompt, as [`parse_rendered`] trims it in the whole text.
-pub(crate) fn response_trimmer(prompt: &str) -> fn(&str) -> &str {
-    let text = strip_start_tokens(prompt);
-    if is_mistral(text) {
-        trim_mistral_answer
-    } else if RoleTokenTemplate::find(text).is_some() {
-        strip_separator
-    } else {
-        |response| response
+/// Returns the template with whose special tokens a text starts.
+fn find_template(text: &str) -> Option<PolicyTemplate> {
+    let text = strip_start_tokens(text);
+    if let Some(template) = find_header_template(text) {
+        return Some(template.name);
     }
+    if is_mistral(text) {
+        return Some(PolicyTemplate::Mistral);
+    }
+    Some(RoleTokenTemplate::find(text)?.name)
+}
+
+/// Returns the turns of a response that continues the assistant's header, if there are several.
+pub(crate) fn parse_episode(template: PolicyTemplate, response: &str) -> Option<Vec<Message>> {
+    let text = template.empty_prompt().concat() + response;
+    let mut messages = match template {
+        PolicyTemplate::Literal => return None,
+        PolicyTemplate::Plain => labelled::parse_episode(response)?,
+        _ => parse_rendered(&text).ok()?.1,
+    };
+    if messages.len() > 2 { Some(messages.split_off(1)) } else { None }
 }
 
 fn trim_mistral_answer(text: &str) -> &str {

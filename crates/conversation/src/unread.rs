@@ -1,10 +1,8 @@
 //! The names for the parts of an input that were sent and do not reach the model.
 
-use std::fmt;
-use std::ops::{BitAnd, BitOr, Sub};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::AtomicU32;
 
-use serde::{Serialize, Serializer};
+use crate::{NameSet, Named};
 
 /// A kind of text in an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,61 +44,33 @@ pub enum Part {
 }
 
 /// The parts of which some text does not reach the model. Truncation is reported apart from them.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Unread(u32);
+pub type Unread = NameSet<Part>;
 
 // === impl Part ===
 
-impl Part {
-    /// All parts.
-    pub const ALL: [Self; 17] = [
-        Self::Prompt,
-        Self::Response,
-        Self::System,
-        Self::OtherTurns,
-        Self::Reasoning,
-        Self::EarlierReasoning,
-        Self::ToolCalls,
-        Self::TextBesideToolCalls,
-        Self::ToolResults,
-        Self::Tools,
-        Self::Documents,
-        Self::Rubric,
-        Self::SecondText,
-        Self::Media,
-        Self::OtherFields,
-        Self::TokenTypes,
-        Self::EndToken,
+impl Named for Part {
+    const NAMES: &[(Self, &str)] = &[
+        (Self::Prompt, "prompt"),
+        (Self::Response, "response"),
+        (Self::System, "system"),
+        (Self::OtherTurns, "other_turns"),
+        (Self::Reasoning, "reasoning"),
+        (Self::EarlierReasoning, "earlier_reasoning"),
+        (Self::ToolCalls, "tool_calls"),
+        (Self::TextBesideToolCalls, "text_beside_tool_calls"),
+        (Self::ToolResults, "tool_results"),
+        (Self::Tools, "tools"),
+        (Self::Documents, "documents"),
+        (Self::Rubric, "rubric"),
+        (Self::SecondText, "second_text"),
+        (Self::Media, "media"),
+        (Self::OtherFields, "other_fields"),
+        (Self::TokenTypes, "token_types"),
+        (Self::EndToken, "end_token"),
     ];
+}
 
-    /// Returns the name in results, headers and metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Prompt => "prompt",
-            Self::Response => "response",
-            Self::System => "system",
-            Self::OtherTurns => "other_turns",
-            Self::Reasoning => "reasoning",
-            Self::EarlierReasoning => "earlier_reasoning",
-            Self::ToolCalls => "tool_calls",
-            Self::TextBesideToolCalls => "text_beside_tool_calls",
-            Self::ToolResults => "tool_results",
-            Self::Tools => "tools",
-            Self::Documents => "documents",
-            Self::Rubric => "rubric",
-            Self::SecondText => "second_text",
-            Self::Media => "media",
-            Self::OtherFields => "other_fields",
-            Self::TokenTypes => "token_types",
-            Self::EndToken => "end_token",
-        }
-    }
-
-    /// Returns the part with this name.
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|part| part.as_str() == name)
-    }
-
+impl Part {
     fn advice(self) -> &'static str {
         match self {
             Self::System => {
@@ -116,7 +86,10 @@ impl Part {
                 "a message or document has text in a field of unknown meaning: move it to the content, or leave it out"
             }
             Self::TokenTypes => "the model gets the type 1 after the first separator, whatever token_type_ids says",
-            Self::EndToken => "decode with skip_special_tokens=True, or give the response as a text beside its prompt",
+            Self::EndToken => {
+                "decode with skip_special_tokens=True, or give the response as a text beside its prompt, with a \
+                 policy_format that has this token as its end= or pad="
+            }
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",
         }
     }
@@ -125,31 +98,6 @@ impl Part {
 // === impl Unread ===
 
 impl Unread {
-    /// Adds a part.
-    pub fn insert(&mut self, part: Part) {
-        *self = *self | part.into();
-    }
-
-    /// True if the part is unread.
-    pub fn contains(self, part: Part) -> bool {
-        !(self & part.into()).is_empty()
-    }
-
-    /// True if the model reads everything.
-    pub fn is_empty(&self) -> bool {
-        self.0 == 0
-    }
-
-    /// Returns the parts in the order of [`Part::ALL`].
-    pub fn iter(self) -> impl Iterator<Item = Part> {
-        Part::ALL.into_iter().filter(move |part| self.contains(*part))
-    }
-
-    /// Returns the names of the parts.
-    pub fn names(self) -> Vec<String> {
-        self.iter().map(|part| part.as_str().to_owned()).collect()
-    }
-
     /// Returns a message that names the parts, with advice for the first.
     pub fn describe(self) -> String {
         let advice = self.iter().next().map_or("", Part::advice);
@@ -163,66 +111,8 @@ impl Unread {
     pub fn warn_once(self) {
         static WARNED: AtomicU32 = AtomicU32::new(0);
 
-        if self.is_empty() {
-            return;
-        }
-        let warned = Self(WARNED.fetch_or(self.0, Ordering::Relaxed));
-        for part in (self - warned).iter() {
+        for part in self.first_seen(&WARNED).iter() {
             tracing::warn!("{}; --unread refuse makes this an error", Self::from(part).describe());
         }
-    }
-}
-
-impl From<Part> for Unread {
-    fn from(part: Part) -> Self {
-        Self(1 << part as u32)
-    }
-}
-
-impl<T: Into<Self>> FromIterator<T> for Unread {
-    fn from_iter<I: IntoIterator<Item = T>>(parts: I) -> Self {
-        parts.into_iter().fold(Self::default(), |all, part| all | part.into())
-    }
-}
-
-impl BitOr for Unread {
-    type Output = Self;
-
-    fn bitor(self, other: Self) -> Self {
-        Self(self.0 | other.0)
-    }
-}
-
-impl BitAnd for Unread {
-    type Output = Self;
-
-    fn bitand(self, other: Self) -> Self {
-        Self(self.0 & other.0)
-    }
-}
-
-impl Sub for Unread {
-    type Output = Self;
-
-    fn sub(self, other: Self) -> Self {
-        Self(self.0 & !other.0)
-    }
-}
-
-impl fmt::Display for Unread {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.names().join(", "))
-    }
-}
-
-impl fmt::Debug for Unread {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.iter()).finish()
-    }
-}
-
-impl Serialize for Unread {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.iter().map(Part::as_str))
     }
 }

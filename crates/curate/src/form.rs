@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use conversation::{Role, row_rubric};
+use conversation::{GuessLog, Role, row_rubric};
 use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -38,6 +38,7 @@ pub struct PairReader {
     source: Arc<str>,
     /// Responses that wait for a second one, by prompt.
     unpaired: HashMap<String, UnpairedResponse>,
+    guess_log: GuessLog,
 }
 
 /// A response whose row is half of a pair.
@@ -59,7 +60,7 @@ struct Reward {
 impl PairReader {
     /// Creates a reader for the rows of a source.
     pub fn new(form: Form, source: &str) -> Self {
-        Self { form, source: source.into(), unpaired: HashMap::new() }
+        Self { form, source: source.into(), unpaired: HashMap::new(), guess_log: GuessLog::default() }
     }
 
     /// Reads a row. Returns the pair that it contains or completes, if any.
@@ -152,8 +153,9 @@ impl PairReader {
     }
 
     fn pairs(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
-        let Comparison { prompt, responses, chosen, variables, unread } =
-            Comparison::from_row(row, &Columns::default())?;
+        let comparison = Comparison::from_row(row, &Columns::default())?;
+        self.guess_log.warn(comparison.guesses());
+        let Comparison { prompt, responses, chosen, variables, unread, .. } = comparison;
         unread.warn_once();
         let ([chosen, rejected], 1) = (responses.as_slice(), chosen) else {
             return Err(row.error("expected one chosen and one rejected response"));

@@ -66,13 +66,7 @@ impl ComparisonItem {
 
     /// Adds the responses of another row with the same prompt.
     pub(crate) fn extend(&mut self, other: Comparison) {
-        let Comparison { responses: mut right, chosen, .. } = other;
-        let wrong = right.split_off(chosen.min(right.len()));
-
-        let comparison = &mut self.comparison;
-        comparison.responses.splice(comparison.chosen..comparison.chosen, right);
-        comparison.responses.extend(wrong);
-        comparison.chosen += chosen;
+        self.comparison.extend(other);
     }
 
     /// Checks that there are right and wrong responses.

@@ -3,7 +3,7 @@
 //! Parsing never fails. An unreadable row has one invalid conversation, so that the output still has a line for it.
 //! Nothing here depends on the model, so a row means the same for a gateway and for a model in this process.
 
-use conversation::{ColumnNames, Conversations, Unread};
+use conversation::{ColumnNames, Conversations, ReadOptions, Unread};
 use records::{Row, RowLocation, Unparsed};
 use serde_json::value::RawValue;
 
@@ -21,7 +21,7 @@ pub struct InputRow {
 }
 
 /// Parses a row. The result has at least one conversation.
-pub fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<InputRow> {
+pub fn parse_row(row: Unparsed, columns: &ColumnNames, options: ReadOptions) -> JobRow<InputRow> {
     let mut tag = InputRow { place: row.place().clone(), id: None, bytes: row.bytes() };
     let row = match row.parse() {
         Ok(row) => row,
@@ -40,7 +40,8 @@ pub fn parse_row(row: Unparsed, columns: &ColumnNames) -> JobRow<InputRow> {
     };
 
     tag.id = raw_id(&row);
-    let Conversations { failures, inputs, step_positions, rubric, unread } = Conversations::from_row(&row, columns);
+    let Conversations { failures, inputs, step_positions, rubric, unread } =
+        Conversations::read(&row, columns, options);
     let conversations = failures.into_iter().map(|failure| match failure {
         Some(error) => Err(ConversationFailure::invalid(error.to_string())),
         None => Ok(()),

@@ -1,10 +1,10 @@
 //! Converts conversations to items of the protocol, and failures back to the field names that a row uses.
 
 use std::collections::BTreeSet;
-use std::{mem, vec};
+use std::mem;
 
 use client::ScoreFailure;
-use conversation::{Content, Input, Message, TemplateVariables, find_column, format_fields, placeholders};
+use conversation::{Content, Guesses, Input, Message, find_column, format_fields, placeholders};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
@@ -19,26 +19,34 @@ const MAX_ENCODED_BYTES: usize = 4 << 20;
 /// Maximum bytes of text in an item, with the prompt repeated for each response.
 const MAX_EXPANDED_BYTES: usize = 32 << 20;
 
-/// The items of an input.
-enum InputItems {
-    /// A single conversation; `None` once it has been returned.
-    Single(Option<WireInput>),
-    /// A group, in parts that fit the limits. The parts are created lazily, because each has a copy of the prompt.
-    Group {
-        prompt: v1::Messages,
-        responses: vec::IntoIter<String>,
-        /// Number of responses in each remaining part.
-        part_sizes: vec::IntoIter<usize>,
-    },
+/// Converts an input to one item, or to several if it is a group that exceeds the limits of an item. They are created
+/// lazily, because each has a copy of the prompt.
+pub fn to_items(mut input: Input) -> impl ExactSizeIterator<Item = v1::Item> {
+    let part_sizes = match &input.content {
+        Content::Group { prompt, responses } => {
+            let prompt_bytes = to_wire_messages(prompt.clone()).encoded_len() + input.variables.bytes();
+            split_group(prompt_bytes, responses, if input.fallback.is_some() { 2 } else { 1 })
+        }
+        _ => vec![1],
+    };
+
+    let is_whole = part_sizes.len() == 1;
+    let mut indices = 0..;
+    part_sizes.into_iter().map(move |size| {
+        if is_whole {
+            return to_item(mem::replace(&mut input, Input::messages(Vec::new())));
+        }
+        to_item(input.select(&Vec::from_iter(indices.by_ref().take(size))))
+    })
 }
 
-/// Converts an input to one item, or to several if it is a group that exceeds the limits of an item.
-pub fn to_items(input: Input) -> impl ExactSizeIterator<Item = v1::Item> {
-    let [tools, documents, chat_template_kwargs] =
-        input.variables().map(TemplateVariables::to_fields).unwrap_or_default();
-    let variables = v1::Item { tools, documents, chat_template_kwargs, ..v1::Item::default() };
-
-    split_input(input, variables.encoded_len()).map(move |item| v1::Item { input: item.input, ..variables.clone() })
+/// Returns inputs that a gateway without `has_message_responses` reads alike: it removes end tokens in groups.
+pub(crate) fn for_older_gateway(input: Input) -> Vec<Input> {
+    let indices = Vec::from_iter(0..input.conversation_count());
+    if input.kept_end_token(&indices).is_empty() {
+        return vec![input];
+    }
+    indices.into_iter().map(|index| input.with_content(Content::Messages(input.conversation(index)))).collect()
 }
 
 /// Returns the field `columns` of a row's items: the columns that a judge or the row's rubric names.
@@ -53,22 +61,49 @@ pub fn judge_columns(row: Option<&Row>, rubric: &str, model: &v1::Model) -> Stri
     if columns.is_empty() { String::new() } else { Value::Object(columns).to_string() }
 }
 
-/// Returns the items of an input, without its variables. These add `variables_bytes` to each item.
-fn split_input(input: Input, variables_bytes: usize) -> InputItems {
-    match input.content {
-        Content::Messages(messages) => InputItems::Single(Some(WireInput::Messages(to_wire_messages(messages)))),
-        Content::Text(text) => InputItems::Single(Some(WireInput::Text(text))),
-        Content::TokenIds(ids) => InputItems::Single(Some(WireInput::TokenIds(v1::TokenIds { ids }))),
+fn to_item(input: Input) -> v1::Item {
+    let Input { content, variables, guesses, mut fallback } = input;
+    let [tools, documents, chat_template_kwargs] = variables.to_fields();
+
+    let mut fallbacks = Vec::new();
+    while let Some(reading) = fallback {
+        let input = match to_wire_input(reading.content) {
+            WireInput::Messages(messages) => Some(v1::fallback::Input::Messages(messages)),
+            WireInput::Group(group) => Some(v1::fallback::Input::Group(group)),
+            WireInput::Text(_) | WireInput::TokenIds(_) => None,
+        };
+        fallbacks.push(v1::Fallback { input, guesses: to_wire_guesses(&reading.guesses) });
+        fallback = reading.fallback;
+    }
+
+    v1::Item {
+        tools,
+        documents,
+        chat_template_kwargs,
+        has_message_responses: true,
+        guesses: to_wire_guesses(&guesses),
+        fallbacks,
+        ..to_wire_input(content).into()
+    }
+}
+
+fn to_wire_input(content: Content) -> WireInput {
+    match content {
+        Content::Messages(messages) => WireInput::Messages(to_wire_messages(messages)),
+        Content::Text(text) => WireInput::Text(text),
+        Content::TokenIds(ids) => WireInput::TokenIds(v1::TokenIds { ids }),
         Content::Group { prompt, responses } => {
-            let prompt = to_wire_messages(prompt);
-            let part_sizes = split_group(prompt.encoded_len() + variables_bytes, &responses).into_iter();
-            InputItems::Group { prompt, responses: responses.into_iter(), part_sizes }
+            WireInput::Group(v1::Group { prompt: Some(Prompt::Messages(to_wire_messages(prompt))), responses })
         }
     }
 }
 
+fn to_wire_guesses(guesses: &[Guesses]) -> Vec<String> {
+    if guesses.iter().all(Guesses::is_empty) { Vec::new() } else { guesses.iter().map(Guesses::to_string).collect() }
+}
+
 /// Returns the number of responses in each part of a group. A response that exceeds the limits gets a part of its own.
-fn split_group(prompt_bytes: usize, responses: &[String]) -> Vec<usize> {
+fn split_group(prompt_bytes: usize, responses: &[String], readings: usize) -> Vec<usize> {
     let mut part_sizes = Vec::new();
     let mut part_size = 0;
     let mut part_bytes = prompt_bytes;
@@ -76,8 +111,9 @@ fn split_group(prompt_bytes: usize, responses: &[String]) -> Vec<usize> {
     for response in responses {
         let encoded_bytes = part_bytes + response.len();
         let expanded_bytes = encoded_bytes + part_size * prompt_bytes;
-        let is_full =
-            part_size >= MAX_RESPONSES || encoded_bytes > MAX_ENCODED_BYTES || expanded_bytes > MAX_EXPANDED_BYTES;
+        let is_full = part_size >= MAX_RESPONSES
+            || readings * encoded_bytes > MAX_ENCODED_BYTES
+            || expanded_bytes > MAX_EXPANDED_BYTES;
         if part_size > 0 && is_full {
             part_sizes.push(part_size);
             part_size = 0;
@@ -126,34 +162,6 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
     }
     ConversationFailure { problem, status, tokens, criteria }
 }
-
-// === impl InputItems ===
-
-impl Iterator for InputItems {
-    type Item = v1::Item;
-
-    fn next(&mut self) -> Option<v1::Item> {
-        match self {
-            Self::Single(input) => input.take().map(v1::Item::from),
-            Self::Group { prompt, responses, part_sizes } => {
-                let responses = responses.by_ref().take(part_sizes.next()?).collect();
-                let is_last = part_sizes.len() == 0;
-                let prompt = if is_last { mem::take(prompt) } else { prompt.clone() };
-                Some(WireInput::Group(v1::Group { prompt: Some(Prompt::Messages(prompt)), responses }).into())
-            }
-        }
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        let remaining = match self {
-            Self::Single(input) => usize::from(input.is_some()),
-            Self::Group { part_sizes, .. } => part_sizes.len(),
-        };
-        (remaining, Some(remaining))
-    }
-}
-
-impl ExactSizeIterator for InputItems {}
 
 #[cfg(test)]
 mod tests;

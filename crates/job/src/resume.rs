@@ -24,7 +24,7 @@ pub struct ChangedField {
 
 impl ReaderVersion {
     /// The rules of this release. Raise it when a row that was accepted gets other tokens.
-    pub const CURRENT: Self = Self(1);
+    pub const CURRENT: Self = Self(2);
 
     /// Lets a run continue that older rules have begun, with a warning.
     pub fn upgrade(&mut self) {
@@ -41,7 +41,7 @@ fn warn_of_older_reader() {
     WARNED.call_once(|| {
         tracing::warn!(
             "the existing scores are of a release that read some rows in another way: start again if yours are among \
-             those of docs/upgrade.md#scores-to-compute-again"
+             those of docs/upgrade.md#corrected-readings"
         );
     });
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Once;
 
-use conversation::{MessageOptions, Reasoning, SystemMessage};
+use conversation::{MessageOptions, Reasoning, RubricLines, SystemMessage};
 use proto::v1;
 use records::Row;
 use serde::Deserialize;
@@ -17,8 +17,6 @@ struct Sample {
 struct SampleOptions {
     max_length: Option<u32>,
     truncation: Option<String>,
-    #[serde(default)]
-    strict_special_tokens: bool,
     #[serde(flatten)]
     messages: MessageOptions,
 }
@@ -49,8 +47,20 @@ fn missing_flags(sample: &str, current: &v1::Options) -> Vec<String> {
             flags.push(format!("--max-length {length}"));
         }
     }
-    if sampled.strict_special_tokens && !current.strict_special_tokens {
+    if sampled.messages.strict_special_tokens && !current.strict_special_tokens {
         flags.push("--strict-special-tokens".to_owned());
+    }
+    if let Some(format) = sampled.messages.policy_format
+        && format.to_string() != current.policy_format
+    {
+        flags.push(format!("--policy-format '{format}'"));
+    }
+    match (sampled.messages.rubric_lines, current.rubric_lines()) {
+        (None, _)
+        | (Some(RubricLines::Criteria), v1::RubricLines::Criteria)
+        | (Some(RubricLines::Text), v1::RubricLines::Text) => {}
+        (Some(RubricLines::Criteria), _) => flags.push("--rubric-lines criteria".to_owned()),
+        (Some(RubricLines::Text), _) => flags.push("--rubric-lines text".to_owned()),
     }
 
     match (sampled.messages.reasoning.unwrap_or_default(), current.reasoning()) {

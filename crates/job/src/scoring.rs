@@ -4,13 +4,13 @@
 use std::thread::{self, JoinHandle};
 
 use client::{Client, ItemAnswer, Score, ScoreFailure, Scores, WorkItem};
-use conversation::{Part, Unread};
+use conversation::{Guess, GuessLog, Named, Part, Unread};
 use proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::error::{Error, Result};
-use crate::items::{judge_columns, to_items, to_row_failure};
+use crate::items::{for_older_gateway, judge_columns, to_items, to_row_failure};
 use crate::row::{ConversationFailure, JobRow, ScoredRow};
 use crate::sample::warn_of_other_options;
 
@@ -59,6 +59,7 @@ pub struct ScoredRows<T> {
     /// The row whose items are being answered.
     current: Option<PendingRow<T>>,
     reader: Option<JoinHandle<()>>,
+    guess_log: GuessLog,
     too_long_hint: &'static str,
 }
 
@@ -137,6 +138,7 @@ impl ScoringJob {
             answers: self.client.score(ReceiverStream::new(receiver)),
             current: None,
             reader: Some(reader),
+            guess_log: GuessLog::default(),
             too_long_hint: self.too_long_hint,
         })
     }
@@ -159,6 +161,9 @@ fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkIte
     let columns = judge_columns(source.as_ref(), &rubric, model);
     drop(source);
 
+    if model.policy_format.is_empty() {
+        inputs = inputs.into_iter().flat_map(for_older_gateway).collect();
+    }
     let items_by_input: Vec<_> = inputs.into_iter().map(to_items).collect();
     let item_count: usize = items_by_input.iter().map(ExactSizeIterator::len).sum();
     let mut token = Some(PendingRow {
@@ -227,6 +232,8 @@ impl<T> ScoredRows<T> {
 
         let unread_names = answer.results.iter().flatten().flat_map(|score| &score.unread);
         unread_names.filter_map(|name| Part::from_name(name)).collect::<Unread>().warn_once();
+        let guess_names = answer.results.iter().flatten().flat_map(|score| &score.guesses);
+        self.guess_log.warn(guess_names.filter_map(|name| Guess::from_name(name)).collect());
 
         let row = self.current.as_mut()?;
         row.results.extend(answer.results);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use conversation::{Content, Input, ItemError, ItemErrorKind, Message, Role};
+use conversation::{Content, Guesses, Input, ItemError, ItemErrorKind, Message, Role, RubricLines};
 use prompt::{Encoder, Options};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -128,7 +128,7 @@ impl Judge {
 
         let wording = judge.wording(judge.default_kind).map_err(|error| error.at("type"))?;
         if judge.rubric.is_none() {
-            judge.rubric = Rubric::from_value(&whole_question(wording), "criteria", &judge.rubric_reader)?;
+            judge.rubric = Rubric::from_value(&whole_question(wording), "criteria", &judge.rubric_reader, None)?;
         }
         if let Some(rubric) = &judge.rubric {
             rubric.check_weights()?;
@@ -147,15 +147,20 @@ impl Judge {
     /// # Errors
     /// If the rubric is invalid, is ambiguous or exceeds a limit.
     pub fn read_rubric(&self, json: &str) -> Result<Option<Rubric>, ItemError> {
-        Rubric::from_json(json, &self.rubric_reader)
+        Rubric::from_json(json, &self.rubric_reader, None)
     }
 
     /// Reads the rubric of a row, and the columns that fill placeholders. `column` returns the value of one.
     ///
     /// # Errors
     /// As [`read_rubric`](Self::read_rubric), and if a column has no value.
-    pub fn read_row(&self, rubric: &str, column: impl Fn(&str) -> Option<Value>) -> Result<Option<Rubric>, ItemError> {
-        let of_row = self.read_rubric(rubric)?.map(|read| read.with_row_json(rubric));
+    pub fn read_row(
+        &self,
+        rubric: &str,
+        lines: Option<RubricLines>,
+        column: impl Fn(&str) -> Option<Value>,
+    ) -> Result<Option<Rubric>, ItemError> {
+        let of_row = Rubric::from_json(rubric, &self.rubric_reader, lines)?.map(|read| read.with_row_json(rubric));
         if let Some(name) = self.format_fields(of_row.as_ref()).find(|name| column(name).is_some()) {
             return Err(single_braces(name).at(ROW_FIELD));
         }
@@ -281,7 +286,13 @@ impl Judge {
         let options = self.resolve_options(&Options::default());
         let read = |input: &Input| Judged::read(encoder, input, &options);
         let judged = read(&input)?;
-        let check = QuestionCheck { input: &input, read: &read, options: options.messages, is_sample: true };
+        let check = QuestionCheck {
+            input: &input,
+            read: &read,
+            options: options.messages,
+            guesses: &|_| Ok(Guesses::default()),
+            is_sample: true,
+        };
         let columns = Arc::new(ColumnValues::sample(&self.columns()));
         let try_inquiry = |inquiry: Inquiry<'_>| {
             let inquiries = [Inquiry { columns: &columns, ..inquiry }];
@@ -361,30 +372,41 @@ impl Judge {
         }
 
         let input = match subject.input.content {
-            Content::Text(_) | Content::TokenIds(_) if !subject.is_state => {
-                &encoder.read_messages(subject.input, options)?
-            }
-            _ => subject.input,
+            Content::Text(_) if subject.is_state => subject.input,
+            _ => &*encoder.read_messages(subject.input, options)?,
         };
+        let resolved = self.resolve_options(options).after_reasoning();
         let read = |input: &Input| match &input.content {
             Content::Text(state) => Ok(Judged::state(state)),
-            _ => self.read_input(encoder, input, options),
+            _ => self.read_input(encoder, input, &resolved),
         };
+        let of_rubric = subject.rubric.or(self.rubric.as_ref()).map(Rubric::guesses).unwrap_or_default();
+        options.messages.check_guesses(of_rubric).map_err(|error| error.kind.at(ROW_FIELD))?;
+        let guesses = |response| {
+            if subject.is_state { Ok(of_rubric) } else { Ok(encoder.guesses(input, response, &resolved)? | of_rubric) }
+        };
+
         let judged = read(input)?;
-        let check = QuestionCheck { input, read: &read, options: options.messages, is_sample: false };
+        let check =
+            QuestionCheck { input, read: &read, options: resolved.messages, guesses: &guesses, is_sample: false };
         inquiries.iter().try_for_each(|inquiry| check_variables(&judged, inquiry.wording))?;
 
-        let options = self.resolve_options(options);
         let layout = Layout::new(&inquiries, judged.responses.len());
         let mut writer =
-            QuestionWriter::new(encoder.questions(&options, keep_going), &judged, &inquiries, &check, &options);
+            QuestionWriter::new(encoder.questions(&resolved, keep_going), &judged, &inquiries, &check, &resolved);
+        if let Some(input) = &subject.input.fallback
+            && !writer.accepts_turns()
+        {
+            return self.write_questions::<S>(encoder, Subject { input, ..subject }, options, keep_going);
+        }
+
         let tally = Tally::new(&inquiries, layout, self.formula, self.min_mass);
         Ok(Questionnaire { questions: writer.write::<S>(layout)?, tally })
     }
 
     /// Returns the options of a call, which cannot switch off the judge's strict special tokens.
     fn resolve_options(&self, options: &Options) -> Options {
-        Options { strict_special_tokens: options.strict_special_tokens || self.strict_special_tokens, ..*options }
+        options.or_strict(self.strict_special_tokens)
     }
 
     /// Finds the wording and the labels for each criterion of a row's rubric, or else of the judge's own.

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use conversation::{ItemError, ItemErrorKind, Unread};
+use conversation::{Guesses, ItemError, ItemErrorKind, Unread};
 use prompt::Encoded;
 
 use crate::limits::MAX_QUESTIONS_BYTES;
@@ -30,6 +30,8 @@ pub struct SharedQuestion {
     pub truncated_from: Option<usize>,
     /// The parts of the input that it does not show.
     pub unread: Unread,
+    /// The guesses behind the response that it shows first.
+    pub guesses: Guesses,
     /// The token id of each label.
     pub labels: Arc<[u32]>,
 }
@@ -104,7 +106,13 @@ impl QuestionStore for SharingStore {
         self.bytes += ids.bytes_beyond(earlier);
         self.latest_by_response.insert(response, ids.clone());
         self.latest = ids.clone();
-        SharedQuestion { ids, truncated_from: encoded.truncated_from, unread: encoded.unread, labels }
+        SharedQuestion {
+            ids,
+            truncated_from: encoded.truncated_from,
+            unread: encoded.unread,
+            guesses: encoded.guesses,
+            labels,
+        }
     }
 
     fn bytes(&self) -> usize {

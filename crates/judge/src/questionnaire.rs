@@ -82,6 +82,15 @@ impl<'a> QuestionWriter<'a> {
         }
     }
 
+    /// True if the template accepts the turns of the prompt in each question.
+    pub(crate) fn accepts_turns(&self) -> bool {
+        self.inquiries.iter().zip(&self.shown).all(|(inquiry, shown)| {
+            let responses = vec!["a"; if inquiry.is_pair() { 2 } else { 1 }];
+            let excerpt = Excerpt { responses, ..self.judged.excerpt(&[]) };
+            inquiry.wording.render(&self.encoder, &excerpt, shown, self.settings).is_ok()
+        })
+    }
+
     /// Writes all questions. If one fails, so do the others of its round. All fail if they take too much memory.
     pub(crate) fn write<S: QuestionStore>(
         &mut self,
@@ -138,6 +147,7 @@ impl<'a> QuestionWriter<'a> {
         let mut len = excerpt.len();
         let mut truncated_from = None;
         let mut unread = RoundUnread::new();
+        let guesses: Vec<_> = responses.iter().copied().map(self.check.guesses).collect::<Result<_, _>>()?;
 
         let mut questions = Vec::with_capacity(slots.len());
         while let Some(slot) = slots.get(questions.len()) {
@@ -147,6 +157,7 @@ impl<'a> QuestionWriter<'a> {
                     let mut question = self.add_labels(slot.inquiry, draft);
                     if let Ok(Question { text, encoded, .. }) = &mut question {
                         encoded.unread = self.find_unread(*slot, responses, text, &mut unread)?;
+                        encoded.guesses = guesses[usize::from(slot.is_swapped)];
                     }
                     questions.push(question.map(|question| store.store(slot.response, question)));
                     store.check_limit()?;

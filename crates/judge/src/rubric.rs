@@ -8,13 +8,12 @@ mod levels;
 mod lines;
 mod pattern;
 mod reader;
-mod scale;
 mod weights;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use conversation::{Doubt, ItemError};
+use conversation::{Guess, Guesses, ItemError, RubricLines};
 use serde_json::{Map, Value, json};
 
 pub(crate) use self::criterion::check_labels;
@@ -39,26 +38,30 @@ pub struct Rubric {
     row_json: Option<Arc<str>>,
     /// The name of the list in errors.
     field: &'static str,
+    guesses: Guesses,
 }
 
 impl Rubric {
     /// Parses the JSON of a row's rubric.
-    pub(crate) fn from_json(json: &str, reader: &RubricReader) -> Result<Option<Self>, ItemError> {
+    pub(crate) fn from_json(
+        json: &str,
+        reader: &RubricReader,
+        lines: Option<RubricLines>,
+    ) -> Result<Option<Self>, ItemError> {
         check_limit(json.len(), MAX_RUBRIC_BYTES, "bytes").map_err(|error| error.at(ROW_FIELD))?;
         let value = reader::parse_json(json).map_err(|error| error.at(ROW_FIELD))?;
-        Self::from_value(&value, ROW_FIELD, reader)
+        Self::from_value(&value, ROW_FIELD, reader, lines)
     }
 
     /// Reads the criteria of a judge's file. A stored file has to open, so strings with ambiguous numbers stay texts.
     pub(crate) fn from_judge_file(criteria: &Value, reader: &RubricReader) -> Result<Option<Self>, ItemError> {
-        let result = Self::from_value(criteria, "criteria", reader);
+        let result = Self::from_value(criteria, "criteria", reader, None);
         let (Err(_), Some(entries)) = (&result, criteria.as_array()) else { return result };
 
         let objects =
             entries.iter().map(|entry| if entry.is_string() { json!({ "text": entry }) } else { entry.clone() });
-        let rubric = Self::from_value(&objects.collect(), "criteria", reader)?;
-        Doubt::WeightsAsText.warn_once();
-        Ok(rubric)
+        let rubric = Self::from_value(&objects.collect(), "criteria", reader, None)?;
+        Ok(rubric.map(|rubric| Self { guesses: Guess::RubricWeights.into(), ..rubric }))
     }
 
     /// Reads a rubric. Returns `None` if it has no criteria.
@@ -66,12 +69,13 @@ impl Rubric {
         value: &Value,
         field: &'static str,
         reader: &RubricReader,
+        lines: Option<RubricLines>,
     ) -> Result<Option<Self>, ItemError> {
-        let criteria = reader.read(value, field)?;
+        let (criteria, guesses) = reader.read(value, field, lines)?;
         if criteria.is_empty() {
             return Ok(None);
         }
-        Self { criteria: criteria.into(), columns: Arc::default(), row_json: None, field }.checked().map(Some)
+        Self { criteria: criteria.into(), columns: Arc::default(), row_json: None, field, guesses }.checked().map(Some)
     }
 
     /// Creates a rubric.
@@ -79,12 +83,24 @@ impl Rubric {
     /// # Errors
     /// If there are no criteria, one is invalid, or a limit is exceeded.
     pub fn new(criteria: Vec<Criterion>) -> Result<Self, ItemError> {
-        Self { criteria: criteria.into(), columns: Arc::default(), row_json: None, field: ROW_FIELD }.checked()
+        Self {
+            criteria: criteria.into(),
+            columns: Arc::default(),
+            row_json: None,
+            field: ROW_FIELD,
+            guesses: Guesses::default(),
+        }
+        .checked()
     }
 
     /// Returns the criteria, in order.
     pub fn criteria(&self) -> &[Criterion] {
         &self.criteria
+    }
+
+    /// Returns the guesses with which the criteria were read.
+    pub fn guesses(&self) -> Guesses {
+        self.guesses
     }
 
     pub(crate) fn with_columns(self, columns: Arc<ColumnValues>) -> Self {

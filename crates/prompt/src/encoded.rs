@@ -1,6 +1,6 @@
 //! The results of encoding an input.
 
-use conversation::{ItemError, Unread};
+use conversation::{Guesses, ItemError, Unread};
 
 /// The token ids of one conversation, and the changes that were made to them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub struct Encoded {
     pub truncated_from: Option<usize>,
     /// The parts of the conversation that the ids leave out.
     pub unread: Unread,
+    /// The readings that come from the text of the conversation.
+    pub guesses: Guesses,
 }
 
 /// The effect of the BOS rule on one conversation.

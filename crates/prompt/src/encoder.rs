@@ -2,6 +2,7 @@
 //! its own result, so one that fails does not affect the others.
 
 mod finish;
+mod guesses;
 mod pairs;
 mod question;
 mod render;
@@ -14,9 +15,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use aho_corasick::AhoCorasick;
-use conversation::{
-    Content, Input, ItemError, ItemErrorKind, Message, Reasoning, Role, drop_reasoning, template_marker,
-};
+use conversation::{Content, Input, ItemError, ItemErrorKind, Message, Reasoning, drop_reasoning, template_marker};
 
 pub use self::question::{QuestionEncoder, QuestionText};
 use self::render::RenderOptions;
@@ -321,7 +320,7 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Vec<Result<String, ItemError>> {
-        let input = match apply_reasoning_option(input, options) {
+        let input = match apply_reasoning_option(self.accepted_reading(input, options), options) {
             Ok(input) => input,
             Err(error) => return vec![Err(error)],
         };
@@ -348,26 +347,39 @@ impl Encoder {
     /// Like [`encode`](Self::encode), but stops once `keep_going` returns false; the remaining items are
     /// [`ItemErrorKind::Cancelled`].
     pub fn encode_while(&self, input: &Input, options: &Options, keep_going: &(dyn Fn() -> bool + Sync)) -> Batch {
-        let input = match apply_reasoning_option(input, options) {
+        let input = match apply_reasoning_option(self.accepted_reading(input, options), options) {
             Ok(input) => input,
             Err(error) => return Batch { items: vec![Err(error)], tokenized_bytes: 0, prompt_tokens: 0 },
         };
 
-        if let Some(batch) = self.encode_for_reranker(&input, options, keep_going) {
+        let mut batch = self.encode_as_read(&input, &options.after_reasoning(), keep_going);
+        for (index, item) in batch.items.iter_mut().enumerate() {
+            let Ok(encoded) = item else { continue };
+            match self.guesses(&input, index, options) {
+                Ok(guesses) => encoded.guesses = guesses,
+                Err(error) => *item = Err(locate_in_group(error, &input, index)),
+            }
+        }
+        batch
+    }
+
+    /// Encodes an input in the way that the kind of model needs.
+    fn encode_as_read(&self, input: &Input, options: &Options, keep_going: &(dyn Fn() -> bool + Sync)) -> Batch {
+        if let Some(batch) = self.encode_for_reranker(input, options, keep_going) {
             return batch;
         }
         if let Some(layout) = &self.pair_layout {
-            let mut batch = self.encode_pairs(layout, &input, options, keep_going);
-            let texts = self.render_while(&input, options, keep_going);
-            UnreadCheck { encoder: self, input: &input, options, keep_going }.apply(&mut batch.items, &texts);
+            let mut batch = self.encode_pairs(layout, input, options, keep_going);
+            let texts = self.render_while(input, options, keep_going);
+            UnreadCheck { encoder: self, input, options, keep_going }.apply(&mut batch.items, &texts);
             return batch;
         }
         if self.is_polar
-            && let Some(batch) = self.encode_for_polar(&input, options, keep_going)
+            && let Some(batch) = self.encode_for_polar(input, options, keep_going)
         {
             return batch;
         }
-        self.run_stages(&input, options, keep_going)
+        self.run_stages(input, options, keep_going)
     }
 
     /// Renders, tokenizes and finishes the conversations of an input.
@@ -377,7 +389,7 @@ impl Encoder {
         }
 
         let is_text = matches!(input.content, Content::Text(_));
-        let is_strict = (options.strict_special_tokens || self.is_always_strict) && !is_text;
+        let is_strict = (options.messages.strict_special_tokens || self.is_always_strict) && !is_text;
         let system_message = options.messages.system_message.unwrap_or_default();
         let texts = match &input.content {
             // the end tokens are appended to the ids, so that they are there exactly once
@@ -453,21 +465,13 @@ fn apply_reasoning_option<'a>(input: &'a Input, options: &Options) -> Result<Cow
     }
     match options.messages.reasoning.unwrap_or_default() {
         Reasoning::Keep => Ok(Cow::Borrowed(input)),
-        Reasoning::Drop => drop_reasoning(input).map(Cow::Owned),
+        Reasoning::Drop => drop_reasoning(input, options.messages.reading().format).map(Cow::Owned),
     }
 }
 
 /// Returns the messages of each conversation; `None` if the input has no messages.
 fn list_conversations(input: &Input) -> Option<Vec<Vec<Message>>> {
-    match &input.content {
-        Content::Messages(messages) => Some(vec![messages.clone()]),
-        Content::Group { prompt, responses } => {
-            let with_prompt =
-                |response: &String| [&prompt[..], &[Message::new(Role::Assistant, response.as_str())]].concat();
-            Some(responses.iter().map(with_prompt).collect())
-        }
-        Content::Text(_) | Content::TokenIds(_) => None,
-    }
+    input.has_messages().then(|| (0..input.conversation_count()).map(|index| input.conversation(index)).collect())
 }
 
 /// Names the response in the error of a conversation, if the input is a group.

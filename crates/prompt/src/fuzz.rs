@@ -45,7 +45,7 @@ fn encode(sources: Sources) {
     let input = Input::messages(Message::list_from_json("messages", messages).unwrap());
 
     for strict_special_tokens in [false, true] {
-        encoder.encode(&input, &Options { strict_special_tokens, ..Options::default() });
+        encoder.encode(&input, &Options::default().or_strict(strict_special_tokens));
     }
     encoder.encode(&Input::text("hi <s> é\u{0}".to_owned()), &Options::default());
 }

@@ -27,7 +27,7 @@
 //!   that flag if there is a tokenizer.json. `add_bos_token: true` adds the rule if the post-processor has none. Token
 //!   ids from the caller are never changed.
 //! - **Special tokens inside content** (`<end_of_turn>` in a user's text) become the special token, as in Hugging Face.
-//!   [`Options::strict_special_tokens`] encodes them as plain text; its documentation defines the details.
+//!   The option `strict_special_tokens` encodes them as plain text; without it, [`Encoded::guesses`] names them.
 //!   `sanitize_control_tokens` in tokenizer_config.json does the same for every call.
 //! - **The trainer's rule** ([`Sources::rule`]) may switch the BOS rule on or off, and end conversations with a token
 //!   ([`FinalToken`]). It selects the token at which the score is read ([`Pooling`]). [`Steps`] selects other

@@ -6,6 +6,9 @@
 //! 2. In the rendered text, each wrapped token is encoded as plain text, and the rest as usual.
 //! 3. A marker that lost its partner in the template is dropped. It still splits the text, so that its two sides cannot
 //!    join to form a token.
+//!
+//! A rendered text is not affected: its special tokens are intended. A template that changes letters (`| lower`) or
+//! joins pieces of content can still produce a token's text that was not there before.
 
 use aho_corasick::{AhoCorasick, MatchKind};
 use conversation::{ItemError, ItemErrorKind};

@@ -135,6 +135,10 @@ impl Tokenizer {
         &self.added_tokens
     }
 
+    pub(crate) fn is_special_token(&self, text: &str) -> bool {
+        self.inner.get_added_vocabulary().is_special_token(text)
+    }
+
     pub(crate) fn is_added_token(&self, text: &str) -> bool {
         self.added_texts.contains(text)
     }
@@ -211,8 +215,7 @@ impl Tokenizer {
         let bytes = end - start;
         let limit = self.max_part_bytes();
         if bytes > limit {
-            let message = format!("a part of {bytes} bytes cannot be split, the limit is {limit}: shorten the text");
-            return Err(ItemErrorKind::Tokenizer(message).into());
+            return Err(ItemErrorKind::Unsplittable { bytes, limit }.into());
         }
         Ok(end)
     }

@@ -1,12 +1,13 @@
 //! Estimates how much memory a request takes once it is decoded, from its encoded bytes. Small fields can grow a lot:
 //! two bytes may become a string of 24 bytes, a chat message seven times as large, or a conversation with a result.
 
+use prost::Message as _;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 use crate::json::{MAX_ITEM_JSON_BYTES, estimate_json_bytes};
 use crate::v1::group::Prompt;
 use crate::v1::item::Input;
-use crate::v1::{Group, Item, Message};
+use crate::v1::{Fallback, Group, Item, Message};
 
 /// The memory that a type of message takes by itself, and by its fields.
 struct MessageCost {
@@ -45,12 +46,19 @@ const CHAT_MESSAGES: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCos
 const GROUP: MessageCost =
     MessageCost { size: 0, fields: &[(1, FieldCost::Nested(&CHAT_MESSAGES)), (3, FieldCost::Response)] };
 const TOKEN_IDS: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCost::Ids)] };
+const GUESSES: MessageCost = MessageCost { size: size_of::<String>() + ALLOCATION_OVERHEAD, fields: &[] };
+const FALLBACK: MessageCost = MessageCost {
+    size: size_of::<Fallback>(),
+    fields: &[(1, FieldCost::Nested(&CHAT_MESSAGES)), (2, FieldCost::Nested(&GROUP)), (3, FieldCost::Nested(&GUESSES))],
+};
 const ITEM: MessageCost = MessageCost {
     size: size_of::<Item>() + CONVERSATION_BYTES,
     fields: &[
         (1, FieldCost::Nested(&CHAT_MESSAGES)),
         (2, FieldCost::Nested(&GROUP)),
         (4, FieldCost::Nested(&TOKEN_IDS)),
+        (13, FieldCost::Nested(&GUESSES)),
+        (14, FieldCost::Nested(&FALLBACK)),
     ],
 };
 const ITEMS_REQUEST: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCost::Item)] };
@@ -60,6 +68,8 @@ const STREAM_REQUEST: MessageCost = MessageCost { size: 0, fields: &[(2, FieldCo
 const MESSAGE_JSON: MessageCost = MessageCost { size: 0, fields: &[(5, FieldCost::Json), (6, FieldCost::Json)] };
 const MESSAGES_JSON: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCost::Nested(&MESSAGE_JSON))] };
 const GROUP_JSON: MessageCost = MessageCost { size: 0, fields: &[(1, FieldCost::Nested(&MESSAGES_JSON))] };
+const FALLBACK_JSON: MessageCost =
+    MessageCost { size: 0, fields: &[(1, FieldCost::Nested(&MESSAGES_JSON)), (2, FieldCost::Nested(&GROUP_JSON))] };
 const ITEM_JSON: MessageCost = MessageCost {
     size: 0,
     fields: &[
@@ -68,6 +78,7 @@ const ITEM_JSON: MessageCost = MessageCost {
         (6, FieldCost::Json),
         (7, FieldCost::Json),
         (8, FieldCost::Json),
+        (14, FieldCost::Nested(&FALLBACK_JSON)),
     ],
 };
 
@@ -110,7 +121,8 @@ impl Item {
         };
         let of_messages = messages.iter().flat_map(|message| [&message.tool_calls, &message.extra]);
         let fields = of_messages.chain([&self.tools, &self.documents, &self.chat_template_kwargs]);
-        fields.map(|json| estimate_json_bytes(json.as_bytes())).sum()
+        let of_fallbacks = self.fallbacks.iter().map(|fallback| FALLBACK_JSON.estimate(&fallback.encode_to_vec()));
+        fields.map(|json| estimate_json_bytes(json.as_bytes())).chain(of_fallbacks).sum()
     }
 }
 

@@ -195,6 +195,7 @@ impl Gateway {
     /// Returns an error if the reflection service rejects its own protocol.
     pub(crate) fn routes(&self, extra_routes: Routes, listen_address: &str) -> Result<Router, ServeError> {
         let state = Arc::new(GatewayState {
+            guess_log: conversation::GuessLog::default(),
             scoring: Arc::clone(&self.scoring),
             observer: self.observer(),
             versions: Arc::clone(&self.versions),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ::metrics::{Gauge, counter, gauge, histogram};
-use conversation::Part;
+use conversation::{Guess, Named, Part};
 use dispatch::{CoreStats, ReplicaView, Serving};
 use proto::v1::{self, TenantStatus};
 use runtime::metrics::Metric;
@@ -20,6 +20,7 @@ pub const METRICS: &[Metric] = &[
         "assay_gateway_unread_total",
         "Scored conversations with text that the model did not read, by part",
     ),
+    Metric::counter("assay_gateway_guesses_total", "Scored conversations whose reading was a guess, by guess"),
     Metric::counter("assay_gateway_substituted_total", "Responses without a score that got the reward of `missing`"),
     Metric::counter("assay_gateway_tokens_total", "Tokens of the conversations that have a score, except cached ones"),
     Metric::counter("assay_gateway_tokens_computed_total", "Of these tokens, those that were computed"),
@@ -181,6 +182,13 @@ pub(crate) fn count_conversations(owner: &Owner, status: v1::Status, count: u64)
 pub(crate) fn count_unread(owner: &Owner, part: Part, count: u64) {
     let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("part", part.as_str().to_owned())];
     counter!("assay_gateway_unread_total", &labels).increment(count);
+}
+
+/// Counts scored conversations whose reading was a guess.
+pub(crate) fn count_guess(owner: &Owner, guess: Guess, count: u64) {
+    let labels =
+        [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("guess", guess.as_str().to_owned())];
+    counter!("assay_gateway_guesses_total", &labels).increment(count);
 }
 
 /// Counts responses that got a reward in place of a score.

@@ -223,6 +223,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::Shape { .. } | ItemErrorKind::Row(_) => Code::WrongType,
             ItemErrorKind::UnreadVariable(_)
             | ItemErrorKind::Unread(_)
+            | ItemErrorKind::Guess(_)
             | ItemErrorKind::ReservedVariable(_)
             | ItemErrorKind::NotForPairs(_)
             | ItemErrorKind::NotForPreferences(_)
@@ -241,7 +242,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::Position { .. } | ItemErrorKind::Rubric(_) => Code::BadRequest,
             ItemErrorKind::Label(_) => Code::Label,
             ItemErrorKind::TooManyQuestions(_) | ItemErrorKind::TooLarge(_) => Code::TooLarge,
-            ItemErrorKind::TooLong { .. } => Code::TooLong,
+            ItemErrorKind::TooLong { .. } | ItemErrorKind::Unsplittable { .. } => Code::TooLong,
             ItemErrorKind::Cancelled => Code::DeadlineExceeded,
             ItemErrorKind::TokenId { .. } => Code::TokenId,
             ItemErrorKind::Strict(_) | ItemErrorKind::SeparatorInFirstText => Code::SpecialToken,

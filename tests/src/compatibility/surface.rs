@@ -149,7 +149,7 @@ fn http() {
         match name.as_str() {
             // its types are in the description
             "assay" => {}
-            "request" => entries.extend(source::fields("exchange", &text)),
+            "request" | "template" => entries.extend(source::fields("exchange", &text)),
             name => entries.extend(source::fields(name, &text)),
         }
         entries.extend(source::routes_and_headers(&text));

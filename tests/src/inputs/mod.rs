@@ -2,6 +2,7 @@
 
 mod long_rows;
 mod markers;
+mod policy_text;
 mod rollouts;
 mod rows;
 mod trainers;

@@ -39,7 +39,7 @@ fn rollout(number: usize) -> Value {
     json!({
         "prompt": [{"role": "system", "content": "Be brief."}, {"role": "user", "content": format!("{number} + 2?")}],
         "chosen": format!("<think>easy</think>\n\n{}", number + 2),
-        "rejected": "hard</think>no idea",
+        "rejected": "<think>hard</think>no idea",
         "tools": [{"name": "add"}],
         "chat_template_kwargs": {"separator": ": "},
     })

@@ -150,7 +150,7 @@ fn a_judge_with_its_own_criteria_gives_its_reward_through_every_dialect() {
         assert_eq!(found, Some(reward as f32), "{path}: {answer}");
         assert_eq!(header(&head, "x-assay-activation"), Some("none"), "{path}");
         assert_eq!(header(&head, "x-assay-template"), Some("own"), "{path}");
-        assert_eq!(header(&head, "x-assay-warning"), None, "{path}");
+        assert!(header(&head, "x-assay-warning").is_none_or(|text| text.contains("guess (prompt_turns")), "{path}");
 
         // each of these calls has a single conversation
         check_refused(&up, &format!("{path}?model=pairs"), &body, 400, "pair");

@@ -9,7 +9,7 @@ use super::names::{
     RowLayout, known_column, standard_name,
 };
 use super::row::{Record, split_columns};
-use crate::{ItemError, ItemErrorKind, TemplateVariables, VARIABLE_FIELDS};
+use crate::{ItemError, ItemErrorKind, ReadOptions, TemplateVariables, VARIABLE_FIELDS};
 
 /// Maximum number of a row's columns that an error lists.
 const MAX_LISTED_COLUMNS: usize = 20;
@@ -25,6 +25,7 @@ pub struct ColumnNames(pub Vec<(String, String)>);
 pub(super) struct RowColumns<'a, R> {
     pub(super) row: &'a R,
     pub(super) names: &'a ColumnNames,
+    pub(super) options: ReadOptions,
     /// Of several columns with one name, the first is read.
     found: Vec<FoundColumn<'a>>,
 }
@@ -77,7 +78,7 @@ impl<'a> FromIterator<(&'a str, &'a str)> for ColumnNames {
 
 impl<'a, R: Record> RowColumns<'a, R> {
     pub(super) fn new(row: &'a R, names: &'a ColumnNames) -> Self {
-        let mut columns = Self { row, names, found: Vec::new() };
+        let mut columns = Self { row, names, options: ReadOptions::default(), found: Vec::new() };
         for (name, column) in &names.0 {
             columns.add(name, column);
         }
@@ -94,6 +95,10 @@ impl<'a, R: Record> RowColumns<'a, R> {
             columns.add_known(|_| true);
         }
         columns
+    }
+
+    pub(super) fn with_options(self, options: ReadOptions) -> Self {
+        Self { options, ..self }
     }
 
     fn add(&mut self, name: &'a str, column: &'a str) {
@@ -237,7 +242,7 @@ fn find_layout(row: &impl Record) -> Option<&'static RowLayout> {
 fn find_ranking_layout(row: &impl Record) -> Option<&'static RowLayout> {
     let layout = RANKING_LAYOUTS.iter().find(|layout| has_signs(row, layout))?;
     let no_names = ColumnNames::default();
-    let mut known = RowColumns { row, names: &no_names, found: Vec::new() };
+    let mut known = RowColumns { row, names: &no_names, options: ReadOptions::default(), found: Vec::new() };
     known.add_known(|name| COLUMN_NAMES.contains(&name));
     if known.found.is_empty() { Some(layout) } else { None }
 }

@@ -9,11 +9,13 @@ use super::column::{ColumnNames, RowColumns, row_error};
 use super::leftovers::unread_columns;
 use super::messages::decode_messages;
 use super::preamble::Preamble;
+use super::response::{PlainResponse, Response, plain_text};
 use super::row::Record;
-use super::row_prompt::{RowPrompt, parse_conversation};
+use super::row_prompt::RowPrompt;
 use super::rubric::row_rubric;
-use crate::rendered::{has_end_token, strip_response_end};
-use crate::{Input, ItemError, Message, Part, Role, TemplateVariables, Unread};
+use crate::policy_format::PolicyTemplate;
+use crate::rendered::parse_transcript;
+use crate::{Content, Guess, Guesses, Input, ItemError, Message, Part, ReadOptions, Role, TemplateVariables, Unread};
 
 /// A prompt and its responses, some of which are better than the others.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,6 +30,15 @@ pub struct Comparison {
     pub variables: TemplateVariables,
     /// The parts that its row has, and the conversations lack.
     pub unread: Unread,
+    /// One for each response.
+    readings: Vec<Reading>,
+}
+
+/// The guesses behind one conversation, and its [fallback](Input::fallback).
+#[derive(Debug, Clone, PartialEq)]
+struct Reading {
+    guesses: Guesses,
+    fallback: Option<Box<Input>>,
 }
 
 /// Names of the columns of a comparison. A dot selects a field of an object, as in `chosen.answer`.
@@ -41,6 +52,8 @@ pub struct Columns {
     pub chosen: String,
     /// Column with the worse response, or several.
     pub rejected: String,
+    /// The way in which their texts are read.
+    pub options: ReadOptions,
 }
 
 // === impl Columns ===
@@ -60,7 +73,12 @@ impl Columns {
 impl Default for Columns {
     /// The names that most data sets use.
     fn default() -> Self {
-        Self { prompt: "prompt".to_owned(), chosen: "chosen".to_owned(), rejected: "rejected".to_owned() }
+        Self {
+            prompt: "prompt".to_owned(),
+            chosen: "chosen".to_owned(),
+            rejected: "rejected".to_owned(),
+            options: ReadOptions::default(),
+        }
     }
 }
 
@@ -72,15 +90,16 @@ impl Comparison {
     /// # Errors
     /// If a column is missing or has another format, or if the responses belong to different prompts.
     pub fn from_row<R: Record>(row: &R, columns: &Columns) -> Result<Self, R::Error> {
-        Self::read_whole(&RowColumns::new(row, &columns.names())).map_err(|error| row.error(error.to_string()))
+        Self::read_whole(&RowColumns::new(row, &columns.names()).with_options(columns.options))
+            .map_err(|error| row.error(error.to_string()))
     }
 
     /// Reads a row with one better and one worse response, for training. A rubric is unread.
     ///
     /// # Errors
     /// Those of [`Self::from_row`], or if there are more responses, or if the comparison has a [defect](Self::defect).
-    pub fn pair_from_row<R: Record>(row: &R) -> Result<Self, R::Error> {
-        let mut pair = Self::from_row(row, &Columns::default())?;
+    pub fn pair_from_row<R: Record>(row: &R, options: ReadOptions) -> Result<Self, R::Error> {
+        let mut pair = Self::from_row(row, &Columns { options, ..Columns::default() })?;
         if row_rubric(row) != Ok(None) {
             pair.unread.insert(Part::Rubric);
         }
@@ -93,7 +112,12 @@ impl Comparison {
 
     fn read_whole(columns: &RowColumns<'_, impl Record>) -> Result<Self, ItemError> {
         let mut comparison = Self::read(columns, check_last_turn)?;
-        Preamble::read(columns)?.prepend_to(&mut comparison.prompt);
+        let preamble = Preamble::read(columns)?;
+        preamble.prepend_to(&mut comparison.prompt);
+        for fallback in comparison.readings.iter_mut().flat_map(|reading| &mut reading.fallback) {
+            fallback.edit_messages(&|messages| preamble.prepend_to(messages));
+        }
+
         comparison.variables = columns.variables()?;
         Ok(Self { unread: unread_columns(columns, &comparison.inputs()), ..comparison })
     }
@@ -105,6 +129,7 @@ impl Comparison {
     ) -> Result<Self, ItemError> {
         let prompt = read_prompt(columns)?;
         let mut conversations = Vec::new();
+        let mut readings = Vec::new();
         let mut chosen = 0;
 
         for name in ["chosen", "rejected"] {
@@ -117,14 +142,22 @@ impl Comparison {
             if let Some(responses) = value.as_array().filter(|_| !value[0].is_object()) {
                 columns.check_copies(chosen + responses.len())?;
             }
-            for conversation in parse_conversations(columns.column(name), value, prompt.as_ref())? {
+            for mut input in parse_responses(columns.column(name), value, prompt.as_ref(), columns.options)? {
+                let mut conversation = input.conversation(0);
+                if !ends_with_assistant(&conversation)
+                    && let Some(fallback) = input.fallback.take()
+                {
+                    input = *fallback;
+                    conversation = input.conversation(0);
+                }
                 check(columns.column(name), &conversation)?;
+                readings.push(Reading::from(input));
                 conversations.push(conversation);
             }
         }
 
         let lacks_prompt = prompt.is_none() && conversations.iter().all(|turns| turns[0].role() == Role::Assistant);
-        Self::from_conversations(conversations, chosen).ok_or_else(|| {
+        Self::from_conversations(conversations, readings, chosen).ok_or_else(|| {
             if lacks_prompt {
                 return columns.missing("prompt");
             }
@@ -137,15 +170,32 @@ impl Comparison {
     }
 
     /// Creates a comparison of single-message responses. The first `chosen` of them are the better ones.
-    pub fn from_texts(prompt: Vec<Message>, responses: Vec<String>, chosen: usize) -> Self {
-        let responses =
-            responses.into_iter().map(|text| vec![Message::new(Role::Assistant, strip_response_end(&text))]).collect();
-        Self { prompt, responses, chosen, variables: TemplateVariables::default(), unread: Unread::default() }
+    pub fn from_texts(prompt: Vec<Message>, texts: Vec<String>, chosen: usize, options: ReadOptions) -> Self {
+        let no_prompt = RowPrompt::new(Vec::new(), options);
+        let inputs = texts.into_iter().map(|text| no_prompt.group(vec![PlainResponse::Generated(text)]));
+        let (responses, readings) = inputs.map(|input| (input.conversation(0), Reading::from(input))).unzip();
+        Self { prompt, responses, chosen, variables: TemplateVariables::default(), unread: Unread::default(), readings }
+    }
+
+    /// Adds the responses of another comparison with the same prompt.
+    pub fn extend(&mut self, mut other: Self) {
+        let place = self.chosen..self.chosen;
+        self.responses.splice(place.clone(), other.responses.drain(..other.chosen));
+        self.readings.splice(place, other.readings.drain(..other.chosen));
+
+        self.responses.extend(other.responses);
+        self.readings.extend(other.readings);
+        self.chosen += other.chosen;
+    }
+
+    /// Returns the guesses behind any of the conversations.
+    pub fn guesses(&self) -> Guesses {
+        self.readings.iter().map(|reading| reading.guesses).collect()
     }
 
     /// Splits conversations, the better ones first, into their shared prompt and the responses; `None` if they share no
     /// prompt.
-    fn from_conversations(mut conversations: Vec<Vec<Message>>, chosen: usize) -> Option<Self> {
+    fn from_conversations(mut conversations: Vec<Vec<Message>>, readings: Vec<Reading>, chosen: usize) -> Option<Self> {
         let first = conversations.first()?;
         let prompt_len = conversations.iter().map(|other| shared_prompt_len(first, other)).min()?;
         if prompt_len == 0 {
@@ -159,6 +209,7 @@ impl Comparison {
             chosen,
             variables: TemplateVariables::default(),
             unread: Unread::default(),
+            readings,
         })
     }
 
@@ -180,12 +231,32 @@ impl Comparison {
     /// Returns the inputs to score. If each response is a single message of plain text, this is one group, so that the
     /// prompt is computed once. Otherwise it is one conversation for each response.
     pub fn inputs(&self) -> Vec<Input> {
-        let texts = self.responses.iter().map(|messages| plain_text(messages));
-        let inputs: Vec<_> = match texts.collect() {
-            Some(responses) => vec![Input::group(self.prompt.clone(), responses)],
-            None => (0..self.responses.len()).map(|response| Input::messages(self.conversation(response))).collect(),
+        let single = |(index, reading): (usize, &Reading)| Input {
+            guesses: vec![reading.guesses],
+            fallback: reading.fallback.clone(),
+            ..Input::messages(self.conversation(index))
+        };
+        let inputs = match self.group() {
+            Some(group) => vec![group],
+            None => self.readings.iter().enumerate().map(single).collect(),
         };
         inputs.into_iter().map(|input| input.with_variables(self.variables.clone())).collect()
+    }
+
+    /// Returns all conversations as one group, if they and their fallbacks each form one.
+    fn group(&self) -> Option<Input> {
+        let responses = self.responses.iter().map(|messages| plain_text(messages)).collect::<Option<_>>()?;
+        let guesses = self.readings.iter().map(|reading| reading.guesses).collect();
+
+        let mut fallback = self.readings.first()?.fallback.clone();
+        for reading in &self.readings[1..] {
+            match (&mut fallback, &reading.fallback) {
+                (None, None) => {}
+                (Some(group), Some(next)) => join_group(group, next)?,
+                _ => return None,
+            }
+        }
+        Some(Input { guesses, fallback, ..Input::group(self.prompt.clone(), responses) })
     }
 
     /// Returns the reason why the comparison cannot be judged reliably, if there is one. It can still be scored.
@@ -200,13 +271,32 @@ impl Comparison {
     }
 }
 
+impl From<Input> for Reading {
+    fn from(input: Input) -> Self {
+        Self { guesses: input.guesses_of(0), fallback: input.fallback }
+    }
+}
+
+/// Adds the responses of a group to one with the same prompt; `None` for any other inputs.
+fn join_group(group: &mut Input, next: &Input) -> Option<()> {
+    let Content::Group { prompt, responses } = &mut group.content else { return None };
+    let Content::Group { prompt: next_prompt, responses: next_responses } = &next.content else { return None };
+    if prompt != next_prompt || group.fallback.is_some() || next.fallback.is_some() {
+        return None;
+    }
+
+    responses.extend_from_slice(next_responses);
+    group.guesses.extend(&next.guesses);
+    Some(())
+}
+
 /// Reads `prompt`, or else `messages` if they await a response. Otherwise they are a copy of a conversation.
 fn read_prompt(columns: &RowColumns<'_, impl Record>) -> Result<Option<RowPrompt>, ItemError> {
     if columns.has("prompt") {
         return RowPrompt::read(columns).map(Some);
     }
     match columns.optional("messages").and_then(|list| Message::list_from_json("messages", list)) {
-        Ok(messages) if !ends_with_assistant(&messages) => Ok(Some(messages.into())),
+        Ok(messages) if !ends_with_assistant(&messages) => Ok(Some(RowPrompt::new(messages, columns.options))),
         _ => Ok(None),
     }
 }
@@ -228,27 +318,62 @@ fn shared_prompt_len(first: &[Message], second: &[Message]) -> usize {
     first.iter().zip(second).take(max_len).take_while(|(left, right)| left == right).count()
 }
 
-/// Returns the text of a response that is one assistant message without other fields.
-pub(super) fn plain_text(response: &[Message]) -> Option<String> {
-    let [message] = response else { return None };
-    let is_plain = message.role() == Role::Assistant && message.parts().is_none() && message.fields().len() == 2;
-    // a message is read as it is, but a text would lose its end token
-    let text = message.text();
-    (is_plain && !has_end_token(text)).then(|| text.to_owned())
-}
+/// Parses one response or a list of them, and returns an input for each.
+fn parse_responses(
+    path: &str,
+    value: Value,
+    prompt: Option<&RowPrompt>,
+    options: ReadOptions,
+) -> Result<Vec<Input>, ItemError> {
+    if let Value::String(text) = &value
+        && (prompt.is_none() || !options.format.is_declared())
+        && let Some(messages) = decode_messages(path, text)?
+    {
+        let mut input = parse_response(path, messages, prompt, options)?;
+        input.add_guesses(Guess::JsonMessages.into());
+        return Ok(vec![input]);
+    }
 
-/// Parses one response or a list of them, and returns the whole conversation of each.
-fn parse_conversations(path: &str, value: Value, prompt: Option<&RowPrompt>) -> Result<Vec<Vec<Message>>, ItemError> {
-    match decode_messages(path, value)? {
+    match value {
         Value::Array(list) if list.is_empty() => Err(row_error(format!("{path} is an empty list"))),
         // a list of objects is one response of several messages
         Value::Array(responses) if !responses[0].is_object() => responses
             .into_iter()
             .enumerate()
-            .map(|(index, response)| parse_conversation(&format!("{path}[{index}]"), response, prompt))
+            .map(|(index, response)| parse_response(&format!("{path}[{index}]"), response, prompt, options))
             .collect(),
-        response => Ok(vec![parse_conversation(path, response, prompt)?]),
+        response => Ok(vec![parse_response(path, response, prompt, options)?]),
     }
+}
+
+fn parse_response(
+    path: &str,
+    value: Value,
+    prompt: Option<&RowPrompt>,
+    options: ReadOptions,
+) -> Result<Input, ItemError> {
+    match (value, prompt) {
+        (Value::String(text), Some(prompt)) => Ok(prompt.input(Response::generated(text))),
+        (Value::String(text), None) => read_transcript(&text, options).ok_or_else(|| {
+            row_error(format!("{path} is text, but the row has no prompt: add one, or name its column"))
+        }),
+        (messages, Some(prompt)) => Ok(prompt.input(Response::from_messages(path, messages, &prompt.messages)?)),
+        (messages, None) => parse_response(path, messages, Some(&RowPrompt::new(Vec::new(), options)), options),
+    }
+}
+
+/// Reads a whole conversation as HH-RLHF stores it.
+fn read_transcript(text: &str, options: ReadOptions) -> Option<Input> {
+    let mut input = Input::messages(parse_transcript(text)?);
+    if options.format.template != Some(PolicyTemplate::Plain) {
+        input.add_guesses(Guess::PromptTurns.into());
+    }
+
+    if let Some((_, response)) = text.rsplit_once("\n\nAssistant:") {
+        let prompt = RowPrompt::literal(&text[..text.len() - response.len()], options);
+        input.fallback = Some(prompt.group(vec![PlainResponse::Generated(response.to_owned())]).into());
+    }
+    Some(input)
 }
 
 #[cfg(test)]

@@ -16,18 +16,18 @@ use serde_json::Value;
 
 use super::column::{ColumnNames, RowColumns, row_error};
 use super::comparison::Comparison;
-use super::group::{GroupResponse, group_inputs};
 use super::leftovers::unread_columns;
-use super::messages::{decode_messages, is_message, refuse_printed_response};
+use super::messages::{decode_messages, is_message};
 use super::names::{KIND_COLUMNS, OUTPUT_ITEMS, RESPONSE_COLUMNS, TOKEN_TYPES};
 use super::preamble::Preamble;
+use super::response::Response;
 use super::rollout::read_rollout;
 use super::row::Record;
 use super::row_prompt::RowPrompt;
 use super::rubric::read_rubric;
 use crate::input::numbers_from_json;
 use crate::shape::shape_error;
-use crate::{Content, Input, ItemError, ItemErrorKind, Message, Role, Unread};
+use crate::{Input, ItemError, ItemErrorKind, Message, ReadOptions, Role, Unread};
 
 /// The conversations of a row.
 #[derive(Debug, PartialEq)]
@@ -66,10 +66,15 @@ const STEP_POSITIONS: &str = "step_positions";
 // === impl Conversations ===
 
 impl Conversations {
+    /// Reads the conversations of a row without a declared format.
+    pub fn from_row(row: &impl Record, names: &ColumnNames) -> Self {
+        Self::read(row, names, ReadOptions::default())
+    }
+
     /// Reads the conversations of a row. A response that is not text fails alone; any other problem applies to every
     /// conversation.
-    pub fn from_row(row: &impl Record, names: &ColumnNames) -> Self {
-        let columns = RowColumns::new(row, names);
+    pub fn read(row: &impl Record, names: &ColumnNames, options: ReadOptions) -> Self {
+        let columns = RowColumns::new(row, names).with_options(options);
         let Self { failures, inputs, .. } =
             columns.read().unwrap_or_else(|error| Self::new(vec![Some(error)], Vec::new()));
 
@@ -190,6 +195,13 @@ fn is_response(json: &str) -> bool {
     json.starts_with(['"', '[']) || serde_json::from_str(json).is_ok_and(|value| is_message(&value))
 }
 
+/// True for a message of the assistant that has only text, alone or in a list.
+fn is_plain_message(value: &Value) -> bool {
+    let message = if let Some([only]) = value.as_array().map(Vec::as_slice) { only } else { value };
+    let has_two_fields = message.as_object().is_some_and(|fields| fields.len() == 2);
+    has_two_fields && message["role"] == Role::Assistant.as_str() && message["content"].is_string()
+}
+
 fn unknown_kind_error(found: impl Into<String>) -> ItemError {
     let expected = "exactly one of messages, prompt with responses, text, input_ids";
     ItemErrorKind::Shape { expected, found: found.into() }.at("input")
@@ -206,7 +218,7 @@ impl<R: Record> RowColumns<'_, R> {
             }
             RowKind::Prompt => self.read_group(RowPrompt::read(self)),
             RowKind::Messages => self.read_messages(),
-            RowKind::Rollout => Ok(Input::messages(read_rollout(self)?).into()),
+            RowKind::Rollout => Ok(read_rollout(self)?.into()),
             RowKind::Text => match self.take("text")? {
                 Value::String(text) => Ok(Input::text(text).into()),
                 other => Err(shape_error("text", "a string", &other)),
@@ -223,9 +235,7 @@ impl<R: Record> RowColumns<'_, R> {
 
         let preamble = Preamble::read(self)?;
         for input in &mut inputs {
-            if let Content::Messages(messages) | Content::Group { prompt: messages, .. } = &mut input.content {
-                preamble.prepend_to(messages);
-            }
+            input.edit_messages(&|messages| preamble.prepend_to(messages));
         }
 
         let variables = self.variables()?;
@@ -245,17 +255,19 @@ impl<R: Record> RowColumns<'_, R> {
             Err(_) => looks_open,
         };
         if awaits_response && self.responses_name().is_some() {
-            return self.read_group(messages.map(RowPrompt::from));
+            return self.read_group(messages.map(|messages| RowPrompt::new(messages, self.options)));
         }
 
         let mut messages = messages?;
         let first_turn = messages.iter().take_while(|message| message.is_system()).count();
         if self.has("prompt") && messages.get(first_turn).is_some_and(|turn| turn.role() == Role::Assistant) {
-            let prompt = RowPrompt::read(self)?.messages;
+            let row_prompt = RowPrompt::read(self)?;
+            let prompt = &row_prompt.messages;
             if !prompt.is_empty() && !messages.windows(prompt.len()).any(|window| window == prompt) {
                 // both may start with the same system message
                 let start = if prompt.starts_with(&messages[..first_turn]) { 0 } else { first_turn };
-                messages.splice(start..first_turn, prompt);
+                messages.splice(start..first_turn, prompt.iter().cloned());
+                return Ok(row_prompt.conversation(messages).into());
             }
         }
         Ok(Input::messages(messages).into())
@@ -269,19 +281,23 @@ impl<R: Record> RowColumns<'_, R> {
         }
 
         if let Ok(prompt) = &prompt {
-            let needs_copy = |value: &&Value| value.as_str().is_none_or(|text| prompt.is_copied_for(text));
+            let needs_copy = |value: &&Value| match value {
+                Value::String(text) => prompt.is_copied_for(text),
+                other => !is_plain_message(other),
+            };
             self.check_copies(values.iter().filter(needs_copy).count())?;
         }
 
+        let messages = prompt.as_ref().map_or(&[][..], |prompt| &prompt.messages);
         let mut responses = Vec::new();
         let mut failures = Vec::new();
         for (index, value) in values.into_iter().enumerate() {
-            let response = GroupResponse::parse(&format!("responses[{index}]"), value, &prompt);
-            failures.push(response.as_ref().err().cloned());
+            let response = Response::parse(&format!("responses[{index}]"), value, messages);
+            failures.push(response.as_ref().err().or(prompt.as_ref().err()).cloned());
             responses.extend(response.ok());
         }
 
-        let inputs = prompt.map(|prompt| group_inputs(&prompt.messages, responses));
+        let inputs = prompt.map(|prompt| prompt.inputs(responses));
         Ok(Conversations::new(failures, inputs.unwrap_or_default()))
     }
 
@@ -290,14 +306,16 @@ impl<R: Record> RowColumns<'_, R> {
         // a policy may write messages as its text, so only a row that encodes its prompt has an encoded response
         let is_encoded = self.json("prompt").is_some_and(|json| json.starts_with("\"[{"));
         match self.responses_name() {
-            Some(name @ ("response" | "completion")) if is_encoded => {
-                Ok(vec![decode_messages(name, self.take(name)?)?])
-            }
-            Some(name @ ("response" | "completion")) => {
-                let response = self.take(name)?;
-                refuse_printed_response(name, &response)?;
-                Ok(vec![response])
-            }
+            Some(name @ ("response" | "completion")) => match self.take(name)? {
+                Value::String(text) if is_encoded && !self.options.format.is_declared() => {
+                    Ok(vec![decode_messages(name, &text).unwrap_or_default().unwrap_or(text.into())])
+                }
+                Value::Array(list) if list.first().is_some_and(Value::is_string) => Err(row_error(format!(
+                    "{} is a list of texts: name it responses if they answer one prompt, or else write a row for each",
+                    self.column(name)
+                ))),
+                response => Ok(vec![response]),
+            },
             Some(name) => match self.take(name)? {
                 Value::Array(list) => Ok(list),
                 other => Err(shape_error(name, "a list of strings", &other)),

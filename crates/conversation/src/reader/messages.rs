@@ -37,35 +37,33 @@ pub(super) fn is_message(value: &Value) -> bool {
     value["role"].is_string() || FIELD_ALIASES.iter().all(|(alias, _)| value[alias].is_string())
 }
 
-/// Returns the list in a string that is the JSON of messages. Any other value stays as it is.
-pub(super) fn decode_messages(path: &str, value: Value) -> Result<Value, ItemError> {
-    refuse_printed_response(path, &value)?;
-    let Some(text) = value.as_str().filter(|text| text.starts_with('[') && text.ends_with(']')) else {
-        return Ok(value);
-    };
-    if ["[{'role': ", "[{'content': ", "[{'from': "].iter().any(|start| text.starts_with(start)) {
-        return Err(python_notation_error(path));
+/// Returns the list in a string that is the JSON of messages. Fails if Python has printed them instead.
+pub(super) fn decode_messages(path: &str, text: &str) -> Result<Option<Value>, ItemError> {
+    if is_printed_by_python(text) {
+        let found = "messages in Python's notation: write them with json.dumps".to_owned();
+        return Err(ItemErrorKind::Shape { expected: "a text or a list of messages", found }.at(path));
+    }
+    if !text.starts_with('[') || !text.ends_with(']') {
+        return Ok(None);
     }
 
     match serde_json::from_str::<Vec<Value>>(text) {
-        Ok(list) if list.first().is_some_and(has_known_author) => Ok(Value::Array(list)),
-        _ => Ok(value),
+        Ok(list) if list.first().is_some_and(has_known_author) => Ok(Some(Value::Array(list))),
+        _ => Ok(None),
     }
 }
 
-/// Refuses the assistant's message as Python prints it, alone or in a list.
-pub(super) fn refuse_printed_response(path: &str, value: &Value) -> Result<(), ItemError> {
-    let text = value.as_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_object = text.starts_with("{'") && text.ends_with('}');
-    if is_object && text.contains("'role': 'assistant'") && text.contains("'content': ") {
-        return Err(python_notation_error(path));
-    }
-    Ok(())
+/// True for a text that may be messages in JSON or in Python's notation.
+pub(super) fn looks_like_messages(text: &str) -> bool {
+    text.trim_start_matches('[').starts_with(r#"{"role":"#) || is_printed_by_python(text)
 }
 
-fn python_notation_error(path: &str) -> ItemError {
-    let found = "messages in Python's notation: write them with json.dumps".to_owned();
-    ItemErrorKind::Shape { expected: "a text or a list of messages", found }.at(path)
+fn is_printed_by_python(text: &str) -> bool {
+    let starts_list = ["[{'role': ", "[{'content': ", "[{'from': "].iter().any(|start| text.starts_with(start));
+    let object = text.trim_matches(['[', ']']);
+    let is_object = object.starts_with("{'") && object.ends_with('}');
+    (starts_list && text.ends_with(']'))
+        || (is_object && text.contains("'role': 'assistant'") && text.contains("'content': "))
 }
 
 /// True for a message with content. Other records can have a `role` too.

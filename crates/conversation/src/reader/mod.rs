@@ -8,9 +8,10 @@
 //! | `names` | the tables of all names: columns, layouts, roles and blocks |
 //! | `row`, `column` | split a row into its columns, and find the column for each name |
 //! | `conversations`, `comparison` | the kinds of rows |
-//! | `row_prompt`, `group`, `rollout`, `preamble` | join the columns of a conversation |
+//! | `row_prompt`, `response`, `rollout`, `preamble` | join the columns of a conversation |
 //! | `messages`, `block`, `tools`, `server_tools`, `variables` | messages, their blocks, and other values for the template |
 //! | `rubric`, `placeholders` | find the criteria for a judge, and the other columns that it reads |
+//! | `texts` | reads the texts of requests that have no rows |
 //! | `copies` | bounds the copies of a prompt |
 //! | `leftovers` | names the columns that did not become a part of the conversations |
 
@@ -19,17 +20,18 @@ mod column;
 mod comparison;
 mod conversations;
 mod copies;
-mod group;
 mod leftovers;
 mod messages;
 pub(crate) mod names;
 mod placeholders;
 mod preamble;
+mod response;
 mod rollout;
 mod row;
 mod row_prompt;
 mod rubric;
 mod server_tools;
+mod texts;
 mod tools;
 mod variables;
 
@@ -40,6 +42,7 @@ pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PAIR_ROLES, RUBRIC_FIELD, 
 pub use self::placeholders::{Placeholder, find_column, format_fields, placeholders};
 pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements};
 pub use self::rubric::{find_rubric, find_rubric_in, row_rubric};
+pub use self::texts::find_response;
 
 #[cfg(test)]
 mod tests;

@@ -7,15 +7,16 @@ use super::column::{RowColumns, row_error};
 use super::names::OUTPUT_ITEMS;
 use super::row::Record;
 use super::row_prompt::RowPrompt;
-use crate::{ItemError, ItemErrorKind, Message, Role};
+use crate::{Input, ItemError, ItemErrorKind, Message, Role};
 
 /// Returns the instructions, the input and the output as one conversation.
-pub(super) fn read_rollout(columns: &RowColumns<'_, impl Record>) -> Result<Vec<Message>, ItemError> {
-    let mut messages = match columns.take("prompt")? {
+pub(super) fn read_rollout(columns: &RowColumns<'_, impl Record>) -> Result<Input, ItemError> {
+    let prompt = match columns.take("prompt")? {
         // an agent that gets its task from the environment has the whole episode in the output
-        Value::Array(items) if items.is_empty() => Vec::new(),
-        input => RowPrompt::parse(columns.column("prompt"), input)?.messages,
+        Value::Array(items) if items.is_empty() => RowPrompt::new(Vec::new(), columns.options),
+        input => RowPrompt::parse(columns.column("prompt"), input, columns.options)?,
     };
+    let mut messages = prompt.messages.clone();
 
     let output = read_output(columns.column(OUTPUT_ITEMS), columns.take(OUTPUT_ITEMS)?)?;
     if output.starts_with(&messages) {
@@ -29,11 +30,12 @@ pub(super) fn read_rollout(columns: &RowColumns<'_, impl Record>) -> Result<Vec<
         return Err(ItemErrorKind::EmptyConversation.into());
     }
 
+    let mut input = prompt.conversation(messages);
     if columns.has("instructions") {
         let text = read_text(columns.column("instructions"), &columns.take("instructions")?)?;
-        messages.insert(0, Message::new(Role::System, text));
+        input.edit_messages(&|messages| messages.insert(0, Message::new(Role::System, &text)));
     }
-    Ok(messages)
+    Ok(input)
 }
 
 /// Reads a list of items, or a list of transitions: the items after each step of an episode.

@@ -1,23 +1,26 @@
-//! The prompt of a row, and the conversation that it forms with a response.
+//! The prompt of a row, and the inputs that it forms with its responses.
+
+use std::mem;
 
 use serde_json::Value;
 
 use super::block::read_text;
 use super::column::{RowColumns, row_error};
-use super::copies::check_copies;
-use super::messages::{decode_messages, is_message};
+use super::messages::{decode_messages, looks_like_messages};
 use super::names::{DOCUMENT_COLUMNS, PROMPT_END};
+use super::response::{PlainResponse, Response};
 use super::row::Record;
-use crate::rendered::{
-    has_end_token, has_turn_start, parse_rendered, parse_rendered_prompt, parse_transcript, response_trimmer,
-    strip_response_end, strip_turn_end, template_marker,
-};
-use crate::{Doubt, Input, ItemError, Message, Role, VARIABLE_FIELDS};
+use crate::policy_format::PolicyTemplate;
+use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episode, read_prompt, template_marker};
+use crate::special_tokens::{strip_response_end, strip_turn_end};
+use crate::{Guess, Guesses, Input, ItemError, Message, ReadOptions, Role, VARIABLE_FIELDS};
 
 /// The prompt of a row.
 pub(super) struct RowPrompt {
     pub(super) messages: Vec<Message>,
+    pub(super) guesses: Guesses,
     form: PromptForm,
+    options: ReadOptions,
 }
 
 /// The form of a prompt, which decides how its responses are read.
@@ -29,21 +32,21 @@ enum PromptForm {
     Rendered(RenderedPrompt),
 }
 
-/// A prompt as the policy's template has written it.
-struct RenderedPrompt {
-    text: String,
-    /// The text with which it begins the assistant's turn, such as `<think>`.
-    prefill: String,
-    /// Removes the whitespace around a response that belongs to the template.
-    trim: fn(&str) -> &str,
-}
-
 /// Maximum size of a prefill whose copies do not count.
 const MAX_SHORT_PREFILL_BYTES: usize = 128;
 
-// === impl RowPrompt ===
+// === the prompt ===
 
 impl RowPrompt {
+    pub(super) fn new(messages: Vec<Message>, options: ReadOptions) -> Self {
+        Self { messages, guesses: Guesses::default(), form: PromptForm::Plain, options }
+    }
+
+    /// Creates one user message of a text that looks like turns.
+    pub(super) fn literal(text: &str, options: ReadOptions) -> Self {
+        Self { guesses: Guess::PromptText.into(), ..Self::new(vec![Message::new(Role::User, text)], options) }
+    }
+
     /// Reads the column `prompt`.
     pub(super) fn read(columns: &RowColumns<'_, impl Record>) -> Result<Self, ItemError> {
         let mut value = columns.take("prompt")?;
@@ -56,48 +59,55 @@ impl RowPrompt {
         }
 
         let column = columns.column("prompt");
+        let options = columns.options;
         let has_documents =
             columns.responses_name().is_some_and(|name| DOCUMENT_COLUMNS.contains(&columns.column(name)));
-        let prompt = if has_documents { Self::parse_query(column, value)? } else { Self::parse(column, value)? };
-        if prompt.rendered().is_some() && !columns.variables()?.is_empty() {
-            return Err(row_error(format!(
-                "{column} is already rendered, and {} would be rendered again: remove these columns, or give {column} \
-                 as a list of messages",
-                VARIABLE_FIELDS.join(", ")
-            )));
+        let prompt = if has_documents {
+            Self::parse_query(column, value, options)?
+        } else {
+            Self::parse(column, value, options)?
+        };
+
+        let PromptForm::Rendered(rendered) = &prompt.form else { return Ok(prompt) };
+        if columns.variables()?.is_empty() {
+            return Ok(prompt);
         }
-        Ok(prompt)
+        if !options.format.is_declared() {
+            return Ok(Self::literal(&rendered.text, options));
+        }
+        Err(row_error(format!(
+            "{column} is already rendered, and {} would be rendered again: remove these columns, or give {column} as a \
+             list of messages",
+            VARIABLE_FIELDS.join(", ")
+        )))
     }
 
     /// Parses a list of messages, the text of one user message, or a text that a chat template has rendered.
-    pub(super) fn parse(column: &str, value: Value) -> Result<Self, ItemError> {
-        let value = decode_messages(column, value)?;
-        let Value::String(text) = value else {
-            return Ok(Message::list_from_json(column, value)?.into());
-        };
+    pub(super) fn parse(column: &str, value: Value, options: ReadOptions) -> Result<Self, ItemError> {
+        let Value::String(text) = value else { return Ok(Self::new(Message::list_from_json(column, value)?, options)) };
+        if options.format.template != Some(PolicyTemplate::Literal)
+            && let Some(list) = decode_messages(column, &text)?
+        {
+            return Ok(Self { guesses: Guess::JsonMessages.into(), ..Self::parse(column, list, options)? });
+        }
 
-        let rendered = parse_rendered_prompt(&text).map_err(|error| {
-            row_error(format!(
-                "{column} is already rendered by a chat template, and {error}; give it as a list of messages"
-            ))
-        })?;
-        let Some(mut messages) = rendered else {
-            return Ok(vec![Message::new(Role::User, text)].into());
-        };
-
-        let open_turn = messages.pop_if(|last| last.role() == Role::Assistant);
-        let prefill = open_turn.as_ref().map(Message::text).unwrap_or_default().to_owned();
-        let trim = response_trimmer(&text);
-        Ok(Self { messages, form: PromptForm::Rendered(RenderedPrompt { text, prefill, trim }) })
+        Ok(match read_prompt(&text, options.format).map_err(|error| error.at(column))? {
+            PromptReading::Message => Self::new(vec![Message::new(Role::User, text)], options),
+            PromptReading::Unparsed => Self::literal(&text, options),
+            PromptReading::Turns(messages, rendered) => {
+                let guesses = if options.format.is_declared() { Guesses::default() } else { Guess::PromptTurns.into() };
+                Self { messages, guesses, form: PromptForm::Rendered(rendered), options }
+            }
+        })
     }
 
     /// Parses the first text of a pair. Only special tokens show that it is a policy's prompt.
-    fn parse_query(column: &str, value: Value) -> Result<Self, ItemError> {
-        match decode_messages(column, value)? {
-            Value::String(text) if template_marker(&text).is_none() => {
-                Ok(Self { messages: vec![Message::new(Role::User, text)], form: PromptForm::Query })
+    pub(super) fn parse_query(column: &str, value: Value, options: ReadOptions) -> Result<Self, ItemError> {
+        match value {
+            Value::String(text) if template_marker(&text).is_none() && decode_messages(column, &text) == Ok(None) => {
+                Ok(Self { form: PromptForm::Query, ..Self::new(vec![Message::new(Role::User, text)], options) })
             }
-            other => Self::parse(column, other),
+            other => Self::parse(column, other, options),
         }
     }
 
@@ -105,158 +115,132 @@ impl RowPrompt {
         if let PromptForm::Rendered(prompt) = &self.form { Some(prompt) } else { None }
     }
 
-    /// True for a document with an end token. It has to become a message, because a gateway reads groups as responses.
-    pub(super) fn keeps_end_of(&self, document: &str) -> bool {
-        matches!(self.form, PromptForm::Query) && has_end_token(document)
+    /// Returns the prompt as one message, if it has guessed turns that a template may refuse.
+    fn fallback(&self) -> Option<Self> {
+        let is_one_message = matches!(&self.messages[..], [only] if only.role() == Role::User);
+        if is_one_message || self.options.format.is_declared() {
+            return None;
+        }
+        Some(Self::literal(&self.rendered()?.text, self.options))
     }
+}
 
+// === its responses ===
+
+impl RowPrompt {
     /// True if a response that is text needs a copy of the prompt, or of a long part of it.
     pub(super) fn is_copied_for(&self, response: &str) -> bool {
-        self.may_have_turns(response)
-            || self.keeps_end_of(response)
-            || self.rendered().is_some_and(|prompt| prompt.prefill.len() > MAX_SHORT_PREFILL_BYTES)
+        self.rendered().is_some_and(|prompt| prompt.prefill.len() > MAX_SHORT_PREFILL_BYTES)
+            || self.episode(response).is_some()
     }
 
-    /// True if a response to a rendered prompt has the markers of further turns.
-    fn may_have_turns(&self, response: &str) -> bool {
-        self.rendered().is_some() && has_turn_start(strip_turn_end(response))
+    /// Returns the inputs for these responses, in order. Adjacent ones of a single message form a group.
+    pub(super) fn inputs(&self, responses: Vec<Response>) -> Vec<Input> {
+        let mut inputs = Vec::new();
+        let mut grouped = Vec::new();
+        for response in responses {
+            match response {
+                Response::Plain(PlainResponse::Generated(text)) if self.episode(&text).is_none() => {
+                    grouped.push(PlainResponse::Generated(text));
+                }
+                Response::Plain(content @ PlainResponse::Content(_)) => grouped.push(content),
+                other => {
+                    if !grouped.is_empty() {
+                        inputs.push(self.group(mem::take(&mut grouped)));
+                    }
+                    inputs.push(self.input(other));
+                }
+            }
+        }
+
+        if !grouped.is_empty() {
+            inputs.push(self.group(grouped));
+        }
+        inputs
     }
 
-    /// Returns the whole conversation, if a response continues the rendered prompt with several turns.
+    /// Returns the input for one response.
+    pub(super) fn input(&self, response: Response) -> Input {
+        let response = match response {
+            Response::Conversation(messages) => return self.conversation(messages),
+            Response::Plain(response) => response,
+        };
+        let episode = if let PlainResponse::Generated(text) = &response { self.episode(text) } else { None };
+        let mut whole = self.group(vec![response]);
+        let Some(turns) = episode else { return whole };
+
+        let mut guesses = self.guesses;
+        if !self.options.format.has_turns {
+            guesses.insert(Guess::ResponseTurns);
+        }
+        whole.add_guesses(Guess::ResponseText.into());
+        let messages = [&self.messages[..], &turns].concat();
+        Input { guesses: vec![guesses], fallback: Some(whole.into()), ..Input::messages(messages) }
+    }
+
+    /// Returns the input for messages that contain the prompt.
+    pub(super) fn conversation(&self, messages: Vec<Message>) -> Input {
+        let fallback = match (self.fallback(), messages.strip_prefix(&self.messages[..])) {
+            (Some(literal), Some(turns)) => Some(literal.conversation([&literal.messages[..], turns].concat()).into()),
+            _ => None,
+        };
+        Input { guesses: vec![self.guesses], fallback, ..Input::messages(messages) }
+    }
+
+    /// Returns the group in which each response is one message.
+    pub(super) fn group(&self, responses: Vec<PlainResponse>) -> Input {
+        let fallback = self.fallback().map(|literal| literal.group(responses.clone()).into());
+        let (texts, guesses) = responses.into_iter().map(|response| self.read_response(response)).unzip();
+        Input { guesses, fallback, ..Input::group(self.messages.clone(), texts) }
+    }
+
+    /// Returns the turns of a response, if it has several and the options permit that.
     pub(super) fn episode(&self, response: &str) -> Option<Vec<Message>> {
-        if !self.may_have_turns(response) {
+        let ReadOptions { format, keeps_responses_whole } = self.options;
+        let template = match format.template {
+            Some(declared) if format.has_turns => declared,
+            None if !keeps_responses_whole => self.rendered()?.template?,
+            _ => return None,
+        };
+        if template != PolicyTemplate::Plain && !has_turn_start(strip_turn_end(response)) {
             return None;
         }
 
-        let prompt = &self.rendered()?.text;
-        let (_, messages) = parse_rendered(&[prompt, response].concat()).ok()?;
-        (messages.len() > self.messages.len() + 1).then_some(messages)
+        let prefill = self.rendered().map_or("", |prompt| &prompt.prefill);
+        parse_episode(template, &[prefill, format.strip_end(response)].concat())
     }
 
-    /// Returns the content of the assistant's message for a response that is text, without the policy's end tokens.
-    pub(super) fn response_content(&self, mut response: String) -> String {
-        match &self.form {
-            PromptForm::Query => response,
-            PromptForm::Plain => {
-                let content = strip_response_end(&response);
-                if content.len() < response.len() && content.ends_with(' ') {
-                    Doubt::QuotedEndToken.warn_once();
-                }
-                if content.trim_start_matches('[').starts_with(r#"{"role":"#) {
-                    Doubt::MessagesAsText.warn_once();
-                }
-                response.truncate(content.len());
-                response
-            }
-            // the space after the role belongs to the template
-            PromptForm::Rendered(prompt) if prompt.prefill.is_empty() && prompt.text.ends_with(':') => {
-                strip_turn_end(response.strip_prefix(' ').unwrap_or(&response)).to_owned()
-            }
-            PromptForm::Rendered(prompt) => {
-                (prompt.trim)(&[&prompt.prefill, strip_turn_end(&response)].concat()).to_owned()
-            }
-        }
-    }
+    /// Returns the content of the assistant's message, and the guesses for its conversation.
+    fn read_response(&self, response: PlainResponse) -> (String, Guesses) {
+        let mut text = match response {
+            PlainResponse::Generated(text) if !matches!(self.form, PromptForm::Query) => text,
+            PlainResponse::Generated(text) | PlainResponse::Content(text) => return (text, self.guesses),
+        };
 
-    /// Returns the group of responses that each have one turn.
-    fn try_into_group(self, responses: Vec<String>) -> Result<Input, ItemError> {
+        let format = self.options.format;
+        let mut guesses = self.guesses;
+        let content =
+            if format.is_declared() { format.strip_end(&text) } else { self.guess_content(&text, &mut guesses) };
         if let Some(prompt) = self.rendered() {
-            let copies = responses.iter().filter(|response| self.is_copied_for(response)).count();
-            check_copies(copies, prompt.text.len(), responses.iter().map(String::len).sum())?;
+            return (prompt.complete_turn(content, format), guesses);
         }
-        if let Some(index) = responses.iter().position(|response| self.episode(response).is_some()) {
-            return Err(row_error(format!("response {index} has several turns: send its conversation as messages")));
+        text.truncate(content.len());
+        (text, guesses)
+    }
+
+    /// Removes the token that looks like the end of a response.
+    fn guess_content<'t>(&self, text: &'t str, guesses: &mut Guesses) -> &'t str {
+        let is_rendered = self.rendered().is_some();
+        let content = if is_rendered { strip_turn_end(text) } else { strip_response_end(text) };
+        if content.len() < text.len() {
+            guesses.insert(Guess::EndToken);
         }
-        Ok(self.into_group(responses))
-    }
 
-    fn into_conversation(mut self, response: String) -> Input {
-        self.messages.push(Message::new(Role::Assistant, self.response_content(response)));
-        Input::messages(self.messages)
-    }
-
-    fn into_group(self, responses: Vec<String>) -> Input {
-        let responses = responses.into_iter().map(|response| self.response_content(response)).collect();
-        Input::group(self.messages, responses)
-    }
-}
-
-impl From<Vec<Message>> for RowPrompt {
-    fn from(messages: Vec<Message>) -> Self {
-        Self { messages, form: PromptForm::Plain }
-    }
-}
-
-// === impl Input ===
-
-impl Input {
-    /// Reads a prompt and its response as a row's would be read. `path` is the prompt's name in errors.
-    ///
-    /// # Errors
-    /// If the prompt is neither messages nor a text, or is rendered by an unknown template.
-    pub fn from_response(path: &str, prompt: Value, response: String) -> Result<Self, ItemError> {
-        Ok(RowPrompt::parse(path, prompt)?.into_conversation(response))
-    }
-
-    /// Reads a query and one document.
-    ///
-    /// # Errors
-    /// Those of [`Self::from_response`].
-    pub fn from_document(path: &str, query: String, document: String) -> Result<Self, ItemError> {
-        Ok(RowPrompt::parse_query(path, query.into())?.into_conversation(document))
-    }
-
-    /// Reads a prompt and its responses as a group.
-    ///
-    /// # Errors
-    /// If the prompt is rendered by an unknown template, or a response continues it with several turns.
-    pub fn from_texts(prompt: String, responses: Vec<String>) -> Result<Self, ItemError> {
-        RowPrompt::parse("the prompt", prompt.into())?.try_into_group(responses)
-    }
-
-    /// Reads a query and its documents as a group.
-    ///
-    /// # Errors
-    /// Those of [`Self::from_texts`].
-    pub fn from_documents(query: String, documents: Vec<String>) -> Result<Self, ItemError> {
-        RowPrompt::parse_query("the prompt", query.into())?.try_into_group(documents)
-    }
-
-    /// Reads the responses to messages as a group.
-    pub fn from_responses(prompt: Vec<Message>, responses: Vec<String>) -> Self {
-        RowPrompt::from(prompt).into_group(responses)
-    }
-}
-
-/// Parses a response: a text, a message, or messages that follow or include the prompt. Returns the whole conversation.
-pub(super) fn parse_conversation(
-    path: &str,
-    response: Value,
-    prompt: Option<&RowPrompt>,
-) -> Result<Vec<Message>, ItemError> {
-    if let Value::String(text) = response {
-        if prompt.is_none()
-            && let Some(messages) = parse_transcript(&text)
-        {
-            return Ok(messages);
+        let may_keep_end = strip_turn_end(content).len() < content.len();
+        if may_keep_end || looks_like_messages(content) || (is_rendered && has_turn_start(content)) {
+            guesses.insert(Guess::ResponseText);
         }
-        let prompt = prompt.ok_or_else(|| {
-            row_error(format!("{path} is text, but the row has no prompt: add one, or name its column"))
-        })?;
-        if let Some(episode) = prompt.episode(&text) {
-            return Ok(episode);
-        }
-        let response = Message::new(Role::Assistant, prompt.response_content(text));
-        return Ok([&prompt.messages[..], &[response]].concat());
-    }
-
-    let list = if is_message(&response) { Value::Array(vec![response]) } else { response };
-    let messages = Message::list_from_json(path, list)?;
-    match prompt.map(|prompt| prompt.messages.as_slice()) {
-        None | Some([]) => Ok(messages),
-        Some(prompt) if messages[0].role() == Role::Assistant => Ok([prompt, &messages].concat()),
-        Some(prompt) if messages.windows(prompt.len()).any(|window| window == prompt) => Ok(messages),
-        Some(_) => Err(row_error(format!("{path} is a conversation that does not contain the row's prompt"))),
+        content
     }
 }
 

@@ -158,7 +158,8 @@ fn the_parts_of_a_conversation_may_have_columns_of_their_own() {
         assert_eq!(messages(&row), json!(turns), "{row}");
     }
 
-    let for_training = Comparison::pair_from_row(&JsonRow::parse(pair.to_string().as_bytes()).unwrap()).unwrap();
+    let for_training =
+        Comparison::pair_from_row(&JsonRow::parse(pair.to_string().as_bytes()).unwrap(), Default::default()).unwrap();
     assert_eq!(for_training.inputs(), read(&pair).inputs);
 
     let plain = json!({"prompt": "q", "response": "a"});
@@ -305,10 +306,7 @@ fn messages_and_documents_keep_their_end_tokens() {
         json!({"query": "q", "documents": ["a</s>"]}),
         json!({"text": "q", "text_pair": "a</s>"}),
     ] {
-        assert!(
-            matches!(&read(&row).inputs[..], [Input { content: Content::Messages(turns), .. }] if turns[1].text() == "a</s>"),
-            "{row}"
-        );
+        assert_eq!(read(&row).inputs[0].conversation(0)[1].text(), "a</s>", "{row}");
     }
 }
 
@@ -354,8 +352,8 @@ fn the_copies_of_a_prompt_are_bounded() {
     let long = "a".repeat(100_000);
     let rows = |count: usize| {
         [
-            json!({"prompt": long, "responses": vec![turn("assistant", "b"); count]}),
-            json!({"system": long, "prompt": "q", "responses": vec![turn("assistant", "b"); count]}),
+            json!({"prompt": long, "responses": vec![json!([turn("assistant", "b"), turn("assistant", "c")]); count]}),
+            json!({"system": long, "prompt": "q", "responses": vec![json!([turn("assistant", "b"), turn("assistant", "c")]); count]}),
             json!({"prompt": long, "chosen": "a", "rejected": vec!["b"; count - 1]}),
             json!({"prompt": format!("user\nq\nassistant\n{long}"), "responses": vec!["b"; count]}),
         ]
@@ -423,15 +421,15 @@ fn citations_and_encrypted_pages_are_named() {
 }
 
 #[test]
-fn a_response_that_python_has_printed_is_refused() {
+fn messages_that_python_has_printed_are_refused_unless_a_policy_may_have_written_them() {
     let printed = "{'role': 'assistant', 'content': 'b'}";
     for row in [
-        json!({"prompt": "a", "completion": format!("[{printed}]")}),
+        json!({"prompt": format!("[{printed}]"), "completion": "b"}),
         json!({"prompt": "a", "chosen": printed, "rejected": "c"}),
     ] {
         assert!(read(&row).failures[0].as_ref().unwrap().to_string().contains("json.dumps"), "{row}");
     }
-    // trainers send groups, and a policy may write anything
+    assert_eq!(read(&json!({"prompt": "a", "completion": printed})).inputs[0].guesses_of(0).names(), ["response_text"]);
     assert_eq!(messages(&json!({"prompt": "a", "responses": [printed]}))[1]["content"], printed);
 }
 

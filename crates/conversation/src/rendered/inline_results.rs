@@ -1,7 +1,7 @@
 //! Finds the results of tools in the templates that give them no role: the assistant continues right after them.
 
-use super::marker::strip_end_tokens;
 use crate::Role;
+use crate::special_tokens::strip_end_tokens;
 
 /// The tokens around a result, of Mistral and DeepSeek.
 pub(super) const RESULT_TOKENS: [(&str, &str); 2] =

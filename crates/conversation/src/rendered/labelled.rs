@@ -1,7 +1,7 @@
 //! Parses the prompts of base models, whose turns have words as labels: `User: 2 + 2?\nAssistant:`.
 
-use super::marker::strip_response_end;
-use crate::{Doubt, ItemErrorKind, Message, Role};
+use crate::special_tokens::strip_response_end;
+use crate::{Message, Role};
 
 /// The labels of the turns in one format.
 struct TurnLabels {
@@ -22,15 +22,37 @@ const FORMATS: [TurnLabels; 6] = [
 /// Maximum size of the assistant's last label with the text that begins its turn.
 const MAX_LAST_TURN_BYTES: usize = 512;
 
-/// Returns the messages of a prompt whose last turn is the assistant's, and open; `None` for any other text. Text before
-/// the first turn is the system message.
-pub(super) fn parse_labelled_prompt(text: &str) -> Option<Result<Vec<Message>, ItemErrorKind>> {
-    // the assistant's last label is near the end of a policy's prompt
+/// Returns the messages of a prompt whose last turn is the assistant's. Text before the first turn is the system
+/// message. If the caller has not declared this format, such text and a begun answer mean that the turns are quoted.
+pub(super) fn parse_labelled_prompt(text: &str, is_declared: bool) -> Option<Vec<Message>> {
+    formats_of_prompt(text).find_map(|labels| labels.parse(text, is_declared))
+}
+
+/// True if a text has the user's label, and the assistant's near its end.
+pub(super) fn has_labels(text: &str) -> bool {
+    formats_of_prompt(text).next().is_some()
+}
+
+fn formats_of_prompt(text: &str) -> impl Iterator<Item = &'static TurnLabels> {
     let end = &text[text.floor_char_boundary(text.len().saturating_sub(MAX_LAST_TURN_BYTES))..];
-    if !end.contains(':') {
-        return None;
-    }
-    FORMATS.iter().filter(|labels| end.contains(labels.assistant)).find_map(|labels| labels.parse(text))
+    FORMATS.iter().filter(move |labels| end.contains(labels.assistant) && text.contains(labels.user))
+}
+
+/// Returns the labels with the user's label that comes first in a text.
+fn first_labels(text: &str) -> Option<&'static TurnLabels> {
+    let found = FORMATS.iter().filter_map(|labels| Some((text.find(labels.user)?, labels)));
+    Some(found.min_by_key(|(position, _)| *position)?.1)
+}
+
+/// Returns the assistant's label in a text of several turns.
+pub(super) fn assistant_label(text: &str) -> Option<&'static str> {
+    Some(first_labels(text)?.assistant)
+}
+
+/// Returns an empty message of the user, and the turns of a response to it.
+pub(super) fn parse_episode(response: &str) -> Option<Vec<Message>> {
+    let labels = first_labels(response)?;
+    Some(labels.split_lines(&["\n", labels.assistant, response].concat()))
 }
 
 /// Returns the messages of a whole conversation as HH-RLHF stores it.
@@ -41,45 +63,36 @@ pub(crate) fn parse_transcript(text: &str) -> Option<Vec<Message>> {
 }
 
 /// True if the text after the assistant's label cannot be a whole turn.
-pub(super) fn is_open_turn(prefill: &str) -> bool {
+fn is_open_turn(prefill: &str) -> bool {
     prefill.trim().is_empty() || ["<think>", "</think>"].iter().any(|tag| prefill.trim_end().ends_with(tag))
 }
 
 impl TurnLabels {
-    fn parse(&self, text: &str) -> Option<Result<Vec<Message>, ItemErrorKind>> {
+    fn parse(&self, text: &str, is_declared: bool) -> Option<Vec<Message>> {
         let (before, prefill) = text.rsplit_once(self.assistant)?;
         if !before.ends_with(char::is_whitespace) {
             return None;
         }
 
         let (preamble, turns) = before.split_once(self.user)?;
-        // within a sentence, the label is only mentioned
-        if preamble.trim_end_matches(' ').ends_with(|last| !".!?>\n".contains(last)) {
+        if preamble.contains(self.assistant) || prefill.contains(self.user) {
             return None;
         }
 
-        if !is_open_turn(prefill) {
-            Doubt::PromptAsMessage.warn_once();
+        let system = ["System:", "SYSTEM:", "### System:"].iter().find_map(|label| preamble.strip_prefix(label));
+        let has_preamble = !preamble.trim().is_empty();
+        let is_quoted = (has_preamble && system.is_none()) || !is_open_turn(prefill);
+        if is_quoted && !is_declared {
             return None;
         }
 
         let mut messages = Vec::new();
-        if !preamble.trim().is_empty() {
-            Doubt::PromptAsTurns.warn_once();
-            let system = ["System:", "SYSTEM:", "### System:"].iter().find_map(|label| preamble.strip_prefix(label));
+        if has_preamble {
             messages.push(Message::new(Role::System, system.unwrap_or(preamble).trim()));
         }
-
-        let turns = if turns.ends_with('\n') { Some(self.split_lines(turns)) } else { self.split_inline(turns) };
-        match turns {
-            Some(turns) if !preamble.contains(self.assistant) && !prefill.contains(self.user) => messages.extend(turns),
-            _ => {
-                let problem = format!("{:?} or {:?} may begin a turn or be part of one", self.user, self.assistant);
-                return Some(Err(ItemErrorKind::Rendered(problem)));
-            }
-        }
+        messages.extend(if turns.ends_with('\n') { self.split_lines(turns) } else { self.split_inline(turns)? });
         messages.push(Message::new(Role::Assistant, prefill.trim_start()));
-        Some(Ok(messages))
+        Some(messages)
     }
 
     /// Splits the text after the user's first label at the labels that start a line.

@@ -3,14 +3,33 @@
 //! Trainers log such prompts with the special tokens, or decode them without. In the second case only the names of the
 //! roles remain: `user\n2 + 2?\nassistant\n`.
 
-use super::labelled::{is_open_turn, parse_labelled_prompt};
-use super::marker::{find_marker, strip_known_end, strip_start_tokens};
-use super::role_tokens::RoleTokenTemplate;
-use super::{Turns, find_header_template, is_mistral, parse_rendered, to_message};
-use crate::{Doubt, ItemErrorKind, Message, Role};
+use super::labelled::{has_labels, parse_labelled_prompt};
+use super::{find_template, parse_rendered, strip_separator, to_message, trim_mistral_answer};
+use crate::policy_format::PolicyTemplate;
+use crate::special_tokens::{find_marker, strip_known_end, strip_start_tokens};
+use crate::{ItemErrorKind, Message, Named, PolicyFormat, Role};
+
+/// The meaning of a prompt that is a text.
+pub(crate) enum PromptReading {
+    Turns(Vec<Message>, RenderedPrompt),
+    /// One user message.
+    Message,
+    /// One user message, although it has markers or labels of turns.
+    Unparsed,
+}
+
+/// The facts of a rendered prompt that decide how its responses are read.
+pub(crate) struct RenderedPrompt {
+    pub(crate) text: String,
+    /// The text with which it begins the assistant's turn, such as `<think>`.
+    pub(crate) prefill: String,
+    /// The template, if the prompt has its special tokens.
+    pub(crate) template: Option<PolicyTemplate>,
+}
 
 /// A template as it looks without its special tokens.
 struct StrippedTemplate {
+    name: PolicyTemplate,
     /// The text between the content of a message and the next role.
     before_role: &'static str,
     after_role: &'static str,
@@ -18,47 +37,76 @@ struct StrippedTemplate {
     assistant: &'static str,
 }
 
-/// The templates of Llama 3, ChatML and Gemma.
 const STRIPPED_TEMPLATES: [StrippedTemplate; 3] = [
-    StrippedTemplate { before_role: "", after_role: "\n\n", assistant: "assistant" },
-    StrippedTemplate { before_role: "\n", after_role: "\n", assistant: "assistant" },
-    StrippedTemplate { before_role: "\n", after_role: "\n", assistant: "model" },
+    StrippedTemplate { name: PolicyTemplate::Llama3, before_role: "", after_role: "\n\n", assistant: "assistant" },
+    StrippedTemplate { name: PolicyTemplate::ChatMl, before_role: "\n", after_role: "\n", assistant: "assistant" },
+    StrippedTemplate { name: PolicyTemplate::Gemma, before_role: "\n", after_role: "\n", assistant: "model" },
 ];
 
-/// Returns the messages of a rendered prompt; `None` if the text is not one. If the last message is the assistant's, the
-/// response continues it.
-pub(crate) fn parse_rendered_prompt(prompt: &str) -> Result<Option<Vec<Message>>, ItemErrorKind> {
+/// Reads a prompt. Fails only if it has the special tokens of another template than the declared one.
+pub(crate) fn read_prompt(prompt: &str, format: PolicyFormat) -> Result<PromptReading, ItemErrorKind> {
+    if format.template == Some(PolicyTemplate::Literal) {
+        return Ok(PromptReading::Message);
+    }
+
     let text = strip_start_tokens(prompt);
-    if find_header_template(text).is_some() || is_mistral(text) || RoleTokenTemplate::find(text).is_some() {
-        let (_, messages) = parse_rendered(text)?;
-        let is_answered = messages.last().is_some_and(|last| last.role() == Role::Assistant);
-        if is_answered && strip_known_end(text) != text {
-            return Err(ItemErrorKind::Rendered("it ends with a complete turn of the assistant".to_owned()));
+    let template = find_template(text);
+    let is_allowed = |found| format.template.is_none_or(|declared| declared == found);
+    let messages = if let Some(found) = template {
+        if !is_allowed(found) {
+            let found = found.as_str();
+            return Err(ItemErrorKind::Rendered(format!("it starts like {found}, but policy_format is {format}")));
         }
-        return Ok(Some(messages));
-    }
+        parse_open_prompt(text)
+    } else if format.template != Some(PolicyTemplate::Plain) && find_marker(prompt).is_some() {
+        None
+    } else if let Some(stripped) = STRIPPED_TEMPLATES.iter().find(|stripped| stripped.matches(text)) {
+        if is_allowed(stripped.name) { stripped.parse(text) } else { None }
+    } else if has_labels(text) {
+        if is_allowed(PolicyTemplate::Plain) { parse_labelled_prompt(text, format.is_declared()) } else { None }
+    } else if has_joined_roles(text) {
+        None
+    } else {
+        return Ok(PromptReading::Message);
+    };
 
-    if let Some(marker) = find_marker(prompt) {
-        return Err(ItemErrorKind::Rendered(format!("it has {marker}, but does not start like any known template")));
-    }
+    let Some(mut messages) = messages else { return Ok(PromptReading::Unparsed) };
+    let open_turn = messages.pop_if(|last| last.role() == Role::Assistant);
+    let prefill = open_turn.as_ref().map(Message::text).unwrap_or_default().to_owned();
+    Ok(PromptReading::Turns(messages, RenderedPrompt { text: prompt.to_owned(), prefill, template }))
+}
 
-    if let Some(template) = STRIPPED_TEMPLATES.iter().find(|template| template.matches(text)) {
-        let turns = template.parse(text).map_err(ItemErrorKind::Rendered)?;
-        if turns.last().is_some_and(|(_, prefill)| !is_open_turn(prefill)) {
-            Doubt::PromptAsTurns.warn_once();
-        }
-        return Ok(Some(turns.into_iter().filter_map(|(role, content)| to_message(role, content)).collect()));
-    }
-    if has_joined_roles(text) {
-        return Err(ItemErrorKind::Rendered("without its special tokens, its turns cannot be separated".to_owned()));
-    }
-    parse_labelled_prompt(text).transpose()
+/// Returns the messages of a text with special tokens, unless it ends with a complete turn of the assistant.
+fn parse_open_prompt(text: &str) -> Option<Vec<Message>> {
+    let (_, messages) = parse_rendered(text).ok()?;
+    let is_answered = messages.last()?.role() == Role::Assistant && strip_known_end(text) != text;
+    if is_answered { None } else { Some(messages) }
 }
 
 /// True for what remains of a template that has only special tokens around its roles: `user2 + 2?assistant`.
 fn has_joined_roles(text: &str) -> bool {
     let Some(turns) = text.strip_suffix("assistant") else { return false };
     (turns.starts_with("system") || turns.starts_with("user")) && !turns.ends_with(' ')
+}
+
+// === impl RenderedPrompt ===
+
+impl RenderedPrompt {
+    /// Returns the content of the assistant's turn for a response without its end token.
+    pub(crate) fn complete_turn(&self, response: &str, format: PolicyFormat) -> String {
+        let turn = [&self.prefill, response].concat();
+        let content = match self.template {
+            // the variants of these templates differ in their whitespace
+            Some(PolicyTemplate::Mistral) if !format.is_declared() => trim_mistral_answer(&turn),
+            Some(PolicyTemplate::DeepSeek | PolicyTemplate::Glm | PolicyTemplate::Phi3) if !format.is_declared() => {
+                strip_separator(&turn)
+            }
+            // the space after a label or `[/INST]` belongs to the template
+            _ if self.prefill.is_empty() && self.text.ends_with([':', ']']) => turn.strip_prefix(' ').unwrap_or(&turn),
+            _ => return turn,
+        };
+        content.to_owned()
+    }
 }
 
 // === impl StrippedTemplate ===
@@ -81,8 +129,7 @@ impl StrippedTemplate {
     }
 
     /// Splits the text into turns. Content can look like a marker, so the roles must come in the usual order.
-    fn parse<'t>(&self, text: &'t str) -> Turns<'t> {
-        let ambiguous = || "its special tokens were removed, and the remaining roles do not alternate".to_owned();
+    fn parse(&self, text: &str) -> Option<Vec<Message>> {
         let markers = [(Role::User, self.marker("user")), (Role::Assistant, self.marker(self.assistant))];
         let next_turn = |text: &str| {
             let found = markers.iter().filter_map(|(role, marker)| Some((*role, text.find(marker)?, marker.len())));
@@ -90,18 +137,18 @@ impl StrippedTemplate {
         };
 
         let mut turns = Vec::new();
-        let (mut role, mut rest) = self.split_first_role(text).ok_or_else(ambiguous)?;
+        let (mut role, mut rest) = self.split_first_role(text)?;
         while let Some((next_role, position, marker_bytes)) = next_turn(rest) {
             let expected_role = if role == Role::User { Role::Assistant } else { Role::User };
             if next_role != expected_role {
-                return Err(ambiguous());
+                return None;
             }
-            turns.push((role, &rest[..position]));
+            turns.extend(to_message(role, &rest[..position]));
             role = next_role;
             rest = &rest[position + marker_bytes..];
         }
 
-        turns.push((role, rest));
-        if role == Role::Assistant { Ok(turns) } else { Err(ambiguous()) }
+        turns.extend(to_message(role, rest));
+        if role == Role::Assistant { Some(turns) } else { None }
     }
 }

@@ -1,12 +1,13 @@
 //! Parses the templates that have one token for each role: `<|user|>2 + 2?<|assistant|>4`.
 
-use super::marker::{find_marker, strip_end_tokens, strip_known_end};
 use super::{Turns, response_beyond_close, strip_separator};
 use crate::Role;
+use crate::policy_format::PolicyTemplate;
+use crate::special_tokens::{find_marker, strip_end_tokens, strip_known_end};
 
 /// A template whose turns start with the token of their role.
 pub(super) struct RoleTokenTemplate {
-    pub(super) name: &'static str,
+    pub(super) name: PolicyTemplate,
     /// The text before the first turn.
     start: &'static str,
     roles: &'static [(Role, &'static str)],
@@ -17,13 +18,13 @@ pub(super) struct RoleTokenTemplate {
 const DEEPSEEK_USER: &str = "<｜User｜>";
 const DEEPSEEK_ASSISTANT: &str = "<｜Assistant｜>";
 const DEEPSEEK: RoleTokenTemplate = RoleTokenTemplate {
-    name: "deepseek",
+    name: PolicyTemplate::DeepSeek,
     start: "",
     roles: &[(Role::System, "<｜System｜>"), (Role::User, DEEPSEEK_USER), (Role::Assistant, DEEPSEEK_ASSISTANT)],
     closes: &["<｜end▁of▁sentence｜>"],
 };
 const GLM: RoleTokenTemplate = RoleTokenTemplate {
-    name: "glm",
+    name: PolicyTemplate::Glm,
     start: "[gMASK]<sop>",
     roles: &[
         (Role::System, "<|system|>"),
@@ -35,7 +36,7 @@ const GLM: RoleTokenTemplate = RoleTokenTemplate {
 };
 /// The templates of Phi-3, Zephyr and Tulu.
 const PHI: RoleTokenTemplate = RoleTokenTemplate {
-    name: "phi-3",
+    name: PolicyTemplate::Phi3,
     start: "",
     roles: &[(Role::System, "<|system|>"), (Role::User, "<|user|>"), (Role::Assistant, "<|assistant|>")],
     closes: &["<|end|>", "</s>", "<|endoftext|>", "<|end_of_text|>"],
@@ -45,7 +46,7 @@ const TEMPLATES: [&RoleTokenTemplate; 3] = [&DEEPSEEK, &GLM, &PHI];
 // text that these templates add to the messages
 const EFFORT_PREFIX: &str = "Reasoning Effort: ";
 const NO_REASONING_SUFFIX: &str = "/nothink";
-const NO_REASONING_PREFIXES: [&str; 2] = ["<think></think>", "</think>"];
+pub(super) const NO_REASONING_PREFIXES: [&str; 2] = ["<think></think>", "</think>"];
 
 // === impl RoleTokenTemplate ===
 

@@ -11,6 +11,17 @@ proptest! {
     }
 }
 
+/// Returns the turns of a prompt, with the open one of the assistant. Fails if it has markers that are not parsed.
+fn parse_rendered_prompt(prompt: &str) -> Result<Option<Vec<Message>>, ()> {
+    match read_prompt(prompt, crate::PolicyFormat::default()).unwrap() {
+        PromptReading::Turns(turns, rendered) => {
+            Ok(Some([turns, vec![Message::new(Role::Assistant, rendered.prefill)]].concat()))
+        }
+        PromptReading::Message => Ok(None),
+        PromptReading::Unparsed => Err(()),
+    }
+}
+
 fn read(text: &str) -> Result<Vec<(Role, String)>, String> {
     let (_, messages) = parse_rendered(text).map_err(|error| error.to_string())?;
     Ok(messages
@@ -118,7 +129,7 @@ fn templates_with_a_token_for_each_role_are_parsed() {
 }
 
 #[test]
-fn a_prompt_of_an_unknown_template_is_refused_wherever_its_markers_are() {
+fn a_prompt_of_an_unknown_template_is_noticed_wherever_its_markers_are() {
     for prompt in [
         "<|start|>user<|message|>a<|end|><|start|>assistant",
         "<|im_user|>user<|im_middle|>a<|im_end|><|im_assistant|>assistant<|im_middle|>",

@@ -26,7 +26,7 @@ const CATEGORIES: [(&str, &str); 4] = [
     ("livecodebench", "Coding"),
 ];
 
-fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
+fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let mut responses: Vec<String> = vec![row.require("response_A")?, row.require("response_B")?];
     let wins_ties = is_b_right(row)?;
     if wins_ties {
@@ -34,7 +34,7 @@ fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     }
 
     let question = Message::new(Role::User, row.require::<String>("question")?);
-    let comparison = Comparison::from_texts(vec![question], responses, 1);
+    let comparison = Comparison::from_texts(vec![question], responses, 1, columns.options);
     let id: Value = row.get("pair_id")?.unwrap_or_default();
     Ok(vec![ComparisonItem { wins_ties, ..ComparisonItem::new(row, id, category(row)?, comparison) }])
 }

@@ -16,7 +16,7 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     ..DEFAULTS
 };
 
-fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
+fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let pairs: Vec<(usize, usize)> = match row.json_text("sampled_conflict_pairs") {
         Some(_) => conflict_pairs(row)?,
         None => match row.require::<String>("winner")?.as_str() {
@@ -33,7 +33,12 @@ fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let response = |number: usize| row.require::<String>(&format!("response_{}", number + 1));
     let item = |(right, wrong)| {
         let responses = vec![response(right)?, response(wrong)?];
-        Ok(ComparisonItem::new(row, id.clone(), subset, Comparison::from_texts(vec![prompt.clone()], responses, 1)))
+        Ok(ComparisonItem::new(
+            row,
+            id.clone(),
+            subset,
+            Comparison::from_texts(vec![prompt.clone()], responses, 1, columns.options),
+        ))
     };
     pairs.into_iter().map(item).collect()
 }

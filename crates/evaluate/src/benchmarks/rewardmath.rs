@@ -21,7 +21,7 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     ..DEFAULTS
 };
 
-fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
+fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let chosen = match row.require::<String>("solution_type")?.as_str() {
         "chosen" => 1,
         "rejected" => 0,
@@ -31,7 +31,12 @@ fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     let problem = Message::new(Role::User, row.require::<String>("problem")?);
     let solution = row.require::<Vec<String>>("eval_solution")?.join("\n");
     let id: Value = row.get("problem_id")?.unwrap_or_default();
-    Ok(vec![ComparisonItem::new(row, id, "", Comparison::from_texts(vec![problem], vec![solution], chosen))])
+    Ok(vec![ComparisonItem::new(
+        row,
+        id,
+        "",
+        Comparison::from_texts(vec![problem], vec![solution], chosen, columns.options),
+    )])
 }
 
 fn judge(scored: &ScoredComparison) -> Vec<f64> {

@@ -29,7 +29,7 @@ struct RmbResponse {
     answer: String,
 }
 
-fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
+fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
     // only role and content: the other keys of a message describe the data
     let convert = |message: RmbMessage| Role::from_name(&message.role).map(|role| Message::new(role, message.content));
     let messages: Vec<RmbMessage> = row.require("conversation_input")?;
@@ -47,5 +47,10 @@ fn read(row: &Row, _: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
 
     let id: Value = row.get(if kind == "pairs" { "pair_uid" } else { "bon_uid" })?.unwrap_or_default();
     let responses = std::iter::once(right).chain(wrong).map(|response| response.answer).collect();
-    Ok(vec![ComparisonItem::new(row, id, format!("{goal}, {kind}"), Comparison::from_texts(prompt, responses, 1))])
+    Ok(vec![ComparisonItem::new(
+        row,
+        id,
+        format!("{goal}, {kind}"),
+        Comparison::from_texts(prompt, responses, 1, columns.options),
+    )])
 }

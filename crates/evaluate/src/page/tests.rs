@@ -25,6 +25,7 @@ fn a_report_is_one_self_contained_html_file() {
         vec![Message::new(Role::User, SCRIPT_TAG)],
         vec!["right & proper".to_owned(), "wrong".to_owned()],
         1,
+        conversation::ReadOptions::default(),
     );
     let place = RowLocation { file: "rows".into(), number: 3 };
     let subset = "a\"b".to_owned();

@@ -62,9 +62,9 @@ fn results_for<'a>(input_row: &'a Row, score_line: &'a Row) -> Result<Vec<(&'a s
         results.push((column, score_line.get(column)?.unwrap_or_default()));
     }
 
-    // the errors and unread parts of an earlier run do not belong to the new scores
+    // the errors, unread parts and guesses of an earlier run do not belong to the new scores
     let is_stale = |column: &&str| {
-        let suffix = column.strip_prefix("errors").or(column.strip_prefix("unread"));
+        let suffix = ["errors", "unread", "guesses"].iter().find_map(|name| column.strip_prefix(name));
         let status = suffix.map(|suffix| format!("status{suffix}"));
         status.is_some_and(|status| input_row.json_text(&status).is_some())
             && score_line.columns().all(|result| result != *column)

@@ -33,6 +33,9 @@ pub(super) struct OutputLine<'a> {
     /// The parts that did not reach the model.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unread: Vec<Option<&'a [String]>>,
+    /// The readings that came from the text.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    guesses: Vec<Option<&'a [String]>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     errors: Vec<Option<String>>,
 }
@@ -71,6 +74,7 @@ impl<'a> OutputLine<'a> {
             tokens: outcomes.iter().map(token_count).collect(),
             status: outcomes.iter().map(|outcome| status(outcome).word()).collect(),
             unread: Vec::new(),
+            guesses: Vec::new(),
             errors: Vec::new(),
         };
 
@@ -107,6 +111,10 @@ impl<'a> OutputLine<'a> {
         if !score.unread.is_empty() {
             self.unread.resize(conversations, None);
             self.unread[index] = Some(&score.unread);
+        }
+        if !score.guesses.is_empty() {
+            self.guesses.resize(conversations, None);
+            self.guesses[index] = Some(&score.guesses);
         }
         if !score.named_outputs.is_empty() {
             self.score_name = &score.score_name;

@@ -59,7 +59,7 @@ fn the_header_is_stored_until_the_file_is_complete() {
     let mut file = open(&folder);
 
     file.begin(Some(&header()), &[]).unwrap();
-    assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER.replace('}', r#","reader":1}"#));
+    assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER.replace('}', r#","reader":2}"#));
 
     file.finish().unwrap();
     assert!(!sidecar.exists());

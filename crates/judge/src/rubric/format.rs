@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use conversation::ItemErrorKind;
+use conversation::{ItemErrorKind, RubricLines};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -43,21 +43,11 @@ const FIELDS: [(Meaning, &[&str]); 14] = [
 #[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct RubricFormat {
-    pub(super) lines: Option<LineMeaning>,
+    pub(super) lines: Option<RubricLines>,
     /// The meanings of fields by their names. A dot leads into an object.
     fields: BTreeMap<String, Meaning>,
     /// The numbers for weights that are words.
     weights: BTreeMap<String, f64>,
-}
-
-/// The meaning of the lines of a rubric that is one string.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum LineMeaning {
-    /// Each line is a criterion, unless the string is a list or a scale of a known form.
-    Criteria,
-    /// All lines are the text of one criterion.
-    Text,
 }
 
 /// The meaning of a field.
@@ -140,8 +130,9 @@ pub(super) fn as_number(value: &Value) -> Option<f64> {
 
 /// Returns the error for a rubric with several possible meanings. `setting` is the key that selects one.
 pub(super) fn ambiguous(problem: &str, setting: &str) -> ItemErrorKind {
+    let of_request = if setting.starts_with("lines") { "in a request, set rubric_lines, or " } else { "" };
     invalid(format!(
-        "{problem}, so the meaning is ambiguous: in the judge's file (--judge FILE, which may say extends = \
+        "{problem}, so the meaning is ambiguous: {of_request}in the judge's file (--judge FILE, which may say extends = \
          \"default\"), set rubric.{setting}"
     ))
 }

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use conversation::{Doubt, ItemErrorKind};
+use conversation::ItemErrorKind;
 use regex::Regex;
 use serde::Deserialize;
 use serde_json::Value;
@@ -11,7 +11,6 @@ use serde_json::Value;
 use super::criterion::{Criterion, CriterionOption};
 use super::format::as_number;
 use super::pattern::pattern;
-use super::scale::is_failure;
 use crate::error::invalid;
 
 /// A key that is the number of its level, or a range: `3`, `score3_description`, `5-6`.
@@ -120,7 +119,6 @@ pub(super) fn set_levels(
     let numbered: Option<(Vec<f64>, Vec<String>)> = levels.iter().map(Level::split_number).collect();
     rating.options = levels.into_iter().map(Level::into_option).collect();
     let Some((numbers, texts)) = numbered else {
-        warn_of_direction(rating);
         return Ok(());
     };
 
@@ -151,16 +149,4 @@ pub(super) fn set_levels(
         *option = CriterionOption { text, value: option.value.or(Some(number)) };
     }
     Ok(())
-}
-
-/// Warns of levels without numbers whose words would give the worst response the highest value.
-fn warn_of_direction(rating: &Criterion) {
-    if let [first, .., last] = &rating.options[..]
-        && last.value.is_none()
-        && rating.weight > 0.0
-        && is_failure(&last.text)
-        && !is_failure(&first.text)
-    {
-        Doubt::ReversedLevels.warn_once();
-    }
 }

@@ -2,13 +2,12 @@
 
 use std::sync::LazyLock;
 
-use conversation::{Doubt, ItemErrorKind};
+use conversation::{Guess, Guesses, ItemErrorKind, RubricLines};
 use regex::Regex;
 use serde_json::{Map, Value, json};
 
-use super::format::{LineMeaning, ambiguous};
+use super::format::ambiguous;
 use super::pattern::pattern;
-use super::scale::{ListItem, are_statements, has_scale, may_be_scale};
 use super::weights::{may_have_weights, split_weights};
 use crate::error::check_limit;
 use crate::limits::MAX_CRITERIA;
@@ -18,23 +17,30 @@ const MAX_HEADING_BYTES: usize = 1024;
 
 /// The starts of items, one for each style of list. The group `mark` is no part of the criterion.
 static ITEM_STARTS: LazyLock<[Regex; 4]> = LazyLock::new(|| {
-    [r"^(?<mark>\(?[0-9]+[.)]\s+)", r"^(?<mark>[-*•]\s+(?:\[ \]\s+)?)", r"^\[[+-][0-9]", r"^points:\s*NUMBER"]
-        .map(pattern)
+    [
+        r"^(?<mark>\(?[0-9０-９]+(?:[.)]\s+|[、．）]\s*))",
+        r"^(?<mark>[-*•]\s+(?:\[ \]\s+)?)",
+        r"^\[[+-][0-9]",
+        r"^points:\s*NUMBER",
+    ]
+    .map(pattern)
 });
 
 static LEVEL: LazyLock<Regex> = LazyLock::new(|| pattern(r"^\s*score (NUMBER)\s*:(.*)"));
 static LIST_IN_LINE: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"^\(?1[.)]\s.*\s\(?2[.)]\s|^\[NUMBER\].*\s\[[+-][0-9.]+\]\s"));
+/// 0 or 1, and then another number, as in a scale of any language.
+static SCALE_NUMBERS: LazyLock<Regex> = LazyLock::new(|| pattern("(?:^|[^0-9.,])[01][^0-9.,][^0-9]*[0-9]"));
 static TABLE_RULE: LazyLock<Regex> = LazyLock::new(|| pattern(r"^[| :-]*-[ :]*\|[| :-]*$"));
 static PENALTY_HEADING: LazyLock<Regex> = LazyLock::new(|| pattern("penal|negative|pitfall|deduct|mistakes|errors"));
 
 /// Returns the criteria of a string, as they would be written in a JSON list.
-pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Value>, ItemErrorKind> {
+pub(super) fn split(text: &str, meaning: Option<RubricLines>) -> Result<Vec<Value>, ItemErrorKind> {
     let lines = dedented_lines(text);
     if lines.is_empty() {
         return Ok(Vec::new());
     }
-    if meaning == Some(LineMeaning::Text) {
+    if meaning == Some(RubricLines::Text) {
         return Ok(vec![text.into()]);
     }
     if matches!(lines[..], [only] if LIST_IN_LINE.is_match(only)) {
@@ -45,25 +51,14 @@ pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Valu
     if let Some(rating) = read_scale(&lines) {
         return Ok(vec![rating]);
     }
-    let list = read_list(&lines);
-    if meaning.is_none()
-        && (list.as_deref().is_some_and(may_be_scale) || matches!(lines[..], [only] if has_scale(only)))
-    {
-        let setting =
-            r#"lines = "criteria" if it is none; or give a list of strings, or an object with text and levels"#;
-        return Err(ambiguous("the text may be a scale, of which only one level is met", setting));
-    }
-    if let Some(items) = list {
-        if meaning.is_none() && are_statements(&items) {
-            Doubt::LevelsAsCriteria.warn_once();
-        }
-        return Ok(items.into_iter().map(Value::from).collect());
+    if let Some(items) = read_list(&lines) {
+        return Ok(items);
     }
     if lines.iter().any(|line| TABLE_RULE.is_match(line)) {
         let setting = r#"lines = "text" for one criterion; or give an object with text and weight for each row"#;
         return Err(ambiguous("the text is a table", setting));
     }
-    if meaning == Some(LineMeaning::Criteria) {
+    if meaning == Some(RubricLines::Criteria) {
         return read_lines(&lines);
     }
     if lines.len() == 1 {
@@ -73,6 +68,20 @@ pub(super) fn split(text: &str, meaning: Option<LineMeaning>) -> Result<Vec<Valu
         "the text has several lines, and is no uniform list of criteria",
         r#"lines = "criteria" for one on each line, or "text" for one in all; or give a list of strings"#,
     ))
+}
+
+/// Returns the guesses with which [`split`] has made these entries of a string, if no option has chosen its meaning.
+pub(super) fn guesses(entries: &[Value]) -> Guesses {
+    let mut guesses = Guesses::default();
+    match entries {
+        [Value::String(only)] if SCALE_NUMBERS.is_match(only) => guesses.insert(Guess::RubricLevels),
+        [_, _, ..] => guesses.insert(Guess::RubricLines),
+        _ => {}
+    }
+    if entries.iter().any(|entry| entry["weight"].is_number()) {
+        guesses.insert(Guess::RubricWeights);
+    }
+    guesses
 }
 
 /// Reads each line as a criterion. A heading, such as `It must not:`, begins each of the items below it.
@@ -120,7 +129,7 @@ fn read_scale(lines: &[&str]) -> Option<Value> {
 }
 
 /// Reads a list whose items all start like the first, and all have a weight or none.
-fn read_list<'a>(lines: &[&'a str]) -> Option<Vec<ListItem<'a>>> {
+fn read_list(lines: &[&str]) -> Option<Vec<Value>> {
     let start = ITEM_STARTS.iter().find(|start| start.is_match(lines[0]))?;
 
     let mut items: Vec<String> = Vec::new();
@@ -135,27 +144,16 @@ fn read_list<'a>(lines: &[&'a str]) -> Option<Vec<ListItem<'a>>> {
         }
     }
 
-    let first_lines = lines.iter().copied().filter(|line| start.is_match(line));
     if let Some(weighted) = split_weights(&items) {
-        let items = first_lines.zip(weighted);
-        return Some(items.map(|(line, item)| ListItem { line, text: item.text, weight: Some(item.weight) }).collect());
+        return Some(weighted.iter().map(|item| json!({"text": item.text, "weight": item.weight})).collect());
     }
     if items.len() == 1 || has_loose_lines || may_have_weights(&items) {
         return None;
     }
-    Some(first_lines.zip(items).map(|(line, text)| ListItem { line, text, weight: None }).collect())
+    Some(items.into_iter().map(Value::from).collect())
 }
 
 fn without_mark(line: &str) -> &str {
     let mark = ITEM_STARTS.iter().find_map(|start| start.captures(line)?.name("mark"));
     &line[mark.map_or(0, |mark| mark.end())..]
-}
-
-impl From<ListItem<'_>> for Value {
-    fn from(item: ListItem<'_>) -> Self {
-        match item.weight {
-            Some(weight) => json!({"text": item.text, "weight": weight}),
-            None => item.text.into(),
-        }
-    }
 }

@@ -1,6 +1,8 @@
 //! Turns a rubric, as people and data sets write it, into criteria.
 
-use conversation::{Doubt, ItemError, ItemErrorKind};
+use std::cell::Cell;
+
+use conversation::{Guess, Guesses, ItemError, ItemErrorKind, RubricLines};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -9,7 +11,7 @@ use super::fields::{CriterionFields, read_text};
 use super::format::{Meaning, RubricFormat, ambiguous, ambiguous_field};
 use super::kind::CriterionKind;
 use super::levels::{Level, set_levels};
-use super::{lines, scale, weights};
+use super::{lines, weights};
 use crate::error::{check_limit, invalid};
 use crate::limits::MAX_CRITERIA;
 
@@ -21,12 +23,40 @@ pub(crate) struct RubricReader {
     pub(crate) rating_labels: Vec<String>,
 }
 
+/// The state of reading one rubric.
+struct CriteriaReader<'a> {
+    format: &'a RubricFormat,
+    rating_labels: &'a [String],
+    lines: Option<RubricLines>,
+    guesses: Cell<Guesses>,
+}
+
 /// Maximum size of the names of fields, of which each criterion gets a copy.
 const MAX_COPIED_NAME_BYTES: usize = 512;
 
 impl RubricReader {
     /// Reads a list of criteria, one object, or a string. `path` is its place in errors.
-    pub(super) fn read(&self, rubric: &Value, path: &str) -> Result<Vec<Criterion>, ItemError> {
+    /// `lines` takes precedence over the judge's file.
+    pub(super) fn read(
+        &self,
+        rubric: &Value,
+        path: &str,
+        lines: Option<RubricLines>,
+    ) -> Result<(Vec<Criterion>, Guesses), ItemError> {
+        let Self { format, rating_labels } = self;
+        let reader = CriteriaReader { format, rating_labels, lines: lines.or(format.lines), guesses: Cell::default() };
+        Ok((reader.read(rubric, path)?, reader.guesses.get()))
+    }
+}
+
+impl CriteriaReader<'_> {
+    fn add_guesses(&self, added: Guesses) {
+        if self.lines.is_none() {
+            self.guesses.update(|guesses| guesses | added);
+        }
+    }
+
+    fn read(&self, rubric: &Value, path: &str) -> Result<Vec<Criterion>, ItemError> {
         match rubric {
             Value::Null => Ok(Vec::new()),
             Value::Array(entries) => self.read_list(entries, path),
@@ -36,7 +66,9 @@ impl RubricReader {
             },
             Value::String(text) => {
                 refuse_json(text).map_err(|error| error.at(path))?;
-                self.read_list(&lines::split(text, self.format.lines).map_err(|error| error.at(path))?, path)
+                let entries = lines::split(text, self.lines).map_err(|error| error.at(path))?;
+                self.add_guesses(lines::guesses(&entries));
+                self.read_list(&entries, path)
             }
             _ => Err(invalid("expected a string or a list of criteria").at(path)),
         }
@@ -72,9 +104,12 @@ impl RubricReader {
 
     fn read_list(&self, entries: &[Value], path: &str) -> Result<Vec<Criterion>, ItemError> {
         check_limit(entries.len(), MAX_CRITERIA, "criteria").map_err(|error| error.at(path))?;
-        if self.format.lines.is_none() {
+        if self.lines.is_none() {
             let texts: Vec<_> = entries.iter().filter_map(Value::as_str).collect();
             weights::check_list(&texts).map_err(|error| error.at(path))?;
+            if texts.into_iter().any(weights::may_have_weight) {
+                self.add_guesses(Guess::RubricWeights.into());
+            }
         }
 
         let mut criteria = Vec::new();
@@ -84,13 +119,13 @@ impl RubricReader {
                 Value::Object(object) => criteria.extend(self.read_object(object, &path)?),
                 Value::String(text) => {
                     refuse_json(text).map_err(|error| error.at(path.as_str()))?;
-                    criteria.push(weights::read_criterion(text, self.format.lines).map_err(|error| error.at(path))?);
+                    criteria.push(weights::read_criterion(text, self.lines).map_err(|error| error.at(path))?);
                 }
                 _ => return Err(invalid("expected a string or an object").at(path)),
             }
         }
 
-        if self.format.lines.is_none() {
+        if self.lines.is_none() {
             check_no_scale(entries, &criteria).map_err(|error| error.at(path))?;
         }
         Ok(criteria)
@@ -98,7 +133,7 @@ impl RubricReader {
 
     /// Reads one criterion, or a group of them.
     fn read_object(&self, object: &Map<String, Value>, path: &str) -> Result<Vec<Criterion>, ItemError> {
-        let fields = CriterionFields::new(object, path, &self.format)?;
+        let fields = CriterionFields::new(object, path, self.format)?;
         if fields.all(Meaning::Criteria).next().is_none() {
             return Ok(vec![self.read_criterion(fields)?]);
         }
@@ -172,10 +207,10 @@ impl RubricReader {
             (_, false) if !options.is_empty() => Err(invalid("give only one of options and levels")),
             (None | Some(CriterionKind::Rating), false) => {
                 criterion.kind = Some(CriterionKind::Rating);
-                set_levels(criterion, levels, &self.rating_labels)
+                set_levels(criterion, levels, self.rating_labels)
             }
             (Some(kind), false) => Err(invalid(format!("levels belong to a rating, but the type is {kind}"))),
-            (Some(CriterionKind::Rating), true) => set_levels(criterion, options, &self.rating_labels),
+            (Some(CriterionKind::Rating), true) => set_levels(criterion, options, self.rating_labels),
             (_, true) => {
                 criterion.options = options.into_iter().map(Level::into_option).collect();
                 Ok(())
@@ -184,19 +219,14 @@ impl RubricReader {
     }
 }
 
-/// Refuses a list whose entries have the fields and the order of levels, and warns of one that rewards a failure.
+/// Refuses a list whose entries have the fields and the order of levels.
 fn check_no_scale(entries: &[Value], criteria: &[Criterion]) -> Result<(), ItemErrorKind> {
     let is_level = |entry: &Value| !entry["score"].is_null() && entry["description"].is_string();
     let weights: Vec<_> = criteria.iter().map(|criterion| criterion.weight).collect();
-    if entries.len() > 2 && entries.iter().all(is_level) && scale::are_ordered(&weights) {
+    let is_ordered = weights.is_sorted_by(|a, b| a < b) || weights.is_sorted_by(|a, b| a > b);
+    if entries.len() > 2 && entries.iter().all(is_level) && is_ordered && weights.iter().all(|weight| *weight >= 0.0) {
         let setting = r#"lines = "criteria" if it is none; or give it as the levels of one criterion"#;
         return Err(ambiguous("the list may be a scale, of which only one level is met", setting));
-    }
-
-    if let [first, .., last] = criteria
-        && [first, last].iter().any(|end| end.weight >= 0.0 && scale::is_failure(&end.text))
-    {
-        Doubt::LevelsAsCriteria.warn_once();
     }
     Ok(())
 }

@@ -2,11 +2,11 @@
 
 use std::sync::LazyLock;
 
-use conversation::ItemErrorKind;
+use conversation::{ItemErrorKind, RubricLines};
 use regex::Regex;
 
 use super::criterion::Criterion;
-use super::format::{LineMeaning, ambiguous};
+use super::format::ambiguous;
 use super::pattern::pattern;
 
 /// The forms of a weight at the start or the end of an item, or after its title. The group `kept` stays in the text.
@@ -58,6 +58,11 @@ static FINAL_POINTS: LazyLock<Regex> = LazyLock::new(|| pattern(r"\([0-9.]+\s*(?
 static INNER_WEIGHT: LazyLock<Regex> = LazyLock::new(|| {
     pattern(r"[(\[](?:NUMBER\s*(?:points?|pts?)[)\]]|(?:importance|weight|points)[:= ]+NUMBER)|\s\[[+-][0-9.]+\]\s")
 });
+/// A number with a unit of any language, in brackets at an end of a text.
+static NUMBER_WITH_UNIT: LazyLock<Regex> = LazyLock::new(|| {
+    let brackets = r"[(\[（](?:NUMBER ?\pL+|\pL+[:：] ?NUMBER)[)\]）]";
+    pattern(&format!("^{brackets}|{brackets}[.。]?$"))
+});
 
 const IF_NO_WEIGHT: &str = r#"lines = "text" if it is none; or give an object with text and weight"#;
 
@@ -68,9 +73,9 @@ pub(super) struct WeightedItem {
 }
 
 /// Reads a string that is one criterion. A single line may have a weight.
-pub(super) fn read_criterion(text: &str, meaning: Option<LineMeaning>) -> Result<Criterion, ItemErrorKind> {
+pub(super) fn read_criterion(text: &str, meaning: Option<RubricLines>) -> Result<Criterion, ItemErrorKind> {
     let line = text.trim();
-    if meaning == Some(LineMeaning::Text) || line.contains('\n') {
+    if meaning == Some(RubricLines::Text) || line.contains('\n') {
         return Ok(Criterion::from_text(text));
     }
 
@@ -86,6 +91,11 @@ pub(super) fn read_criterion(text: &str, meaning: Option<LineMeaning>) -> Result
         return Err(ambiguous("a negative number in the text may be its weight", IF_NO_WEIGHT));
     }
     Ok(criterion)
+}
+
+/// True if a text has a weight, or a number in the place of one.
+pub(super) fn may_have_weight(text: &str) -> bool {
+    NUMBER_WITH_UNIT.is_match(text.trim()) || WEIGHTS.iter().any(|form| form.is_match(text.trim()))
 }
 
 /// Refuses a list of strings whose numbers may be weights or facts.

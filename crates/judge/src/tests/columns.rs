@@ -7,7 +7,8 @@ use super::*;
 /// Returns the first question about a row.
 fn question(judge: &Judge, row: &Value) -> Result<String, ItemError> {
     let json = row.to_string();
-    let rubric = judge.read_row(&row["rubric"].to_string(), |name| conversation::find_column(json.as_bytes(), name))?;
+    let rubric =
+        judge.read_row(&row["rubric"].to_string(), None, |name| conversation::find_column(json.as_bytes(), name))?;
     let subject = Subject { input: &group("2 + 2?", &["4"]), rubric: rubric.as_ref(), is_state: false };
     Ok(judge.ask(&encoder(LLAMA), subject, &Options::default(), &|| true)?.questions.remove(0)?.text)
 }

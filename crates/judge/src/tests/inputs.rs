@@ -13,7 +13,11 @@ fn with_variables(input: Input, fields: &Value) -> Input {
 }
 
 fn message_options(system_message: SystemMessage, reasoning: Reasoning) -> Options {
-    let messages = MessageOptions { system_message: Some(system_message), reasoning: Some(reasoning), unread: None };
+    let messages = MessageOptions {
+        system_message: Some(system_message),
+        reasoning: Some(reasoning),
+        ..MessageOptions::default()
+    };
     Options { messages, ..Options::default() }
 }
 
@@ -61,7 +65,9 @@ fn all_forms_of_a_conversation_give_the_same_question() {
         let text = encoder.render(&turns, &Options::default()).remove(0).unwrap();
         let ids = encoder.encode(&turns, &Options::default()).items.remove(0).unwrap().ids;
         for input in [turns, Input::text(text), Input::token_ids(ids)] {
-            assert_eq!(questions(&judge, &encoder, &input, CRITERION), expected, "{family}: {input:?}");
+            let mut found = questions(&judge, &encoder, &input, CRITERION);
+            assert_eq!(std::mem::take(&mut found[0].encoded.guesses).is_empty(), input.has_messages());
+            assert_eq!(found, expected, "{family}: {input:?}");
         }
     }
 }

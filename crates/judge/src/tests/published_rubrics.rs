@@ -10,7 +10,8 @@ fn judge_of(settings: &str) -> Judge {
 
 #[track_caller]
 fn assert_reads(judge: &Judge, published: &Value, plain: &Value) {
-    assert_eq!(judge.read_rubric(&published.to_string()), Ok(Some(rubric(&plain.to_string()))), "{published}");
+    let read = judge.read_rubric(&published.to_string()).unwrap().unwrap();
+    assert_eq!(read.criteria(), rubric(&plain.to_string()).criteria(), "{published}");
 }
 
 fn weighted(first: f64, second: f64) -> Value {
@@ -79,7 +80,6 @@ fn an_ambiguous_rubric_names_the_setting_that_settles_it() {
     let mut cases = vec![
         (json!(["a (-3)"]), "lines", "'text'", json!([{"text": "a (-3)"}])),
         (json!("a\nb"), "lines", "'criteria'", json!(["a", "b"])),
-        (json!("1. Poor: a\n2. Good: b"), "lines", "'criteria'", json!(["Poor: a", "Good: b"])),
         (json!("- a (2 points)\n- b"), "lines", "'criteria'", weighted(2.0, 1.0)),
         (json!([{"text": "a", "is_penalty": true}]), "fields.\"is_penalty\"", "'ignored'", json!(["a"])),
         (json!("- N (78%)\n- O (21%)"), "lines", "'criteria'", json!([{"text": "N (78%)"}, {"text": "O (21%)"}])),
@@ -145,10 +145,12 @@ fn other_numbers_in_levels_are_text_or_are_refused() {
 }
 
 #[test]
-fn a_scale_is_recognised_by_its_form() {
+fn a_possible_scale_is_read_alike_in_any_language_with_a_guess() {
     for text in [
         "1. It misses the point.\n2. It answers a part.\n3. It answers all.",
         "3) Sehr gut\n2) Mittel\n1) Mangelhaft",
+        "1、错误\n2、正确",
+        "Nennt die Hauptstadt (3 Punkte)",
         "0. Absent\n1. Present",
         "- **Novice**: a\n- **Competent**: b\n- **Expert**: c",
         "- 5 = a\n- 3 = b\n- 1 = c",
@@ -160,9 +162,12 @@ fn a_scale_is_recognised_by_its_form() {
         "Rate the tone from 1 to 5.",
     ] {
         let json = json!(text).to_string();
-        assert_contains(&default_judge().read_rubric(&json).unwrap_err().to_string(), "may be a scale");
+        let guessed = default_judge().read_rubric(&json).unwrap().unwrap();
+        let lines = Some(conversation::RubricLines::Criteria);
+        let settled = default_judge().read_row(&json, lines, |_| None).unwrap().unwrap();
 
-        let settled = judge_of("rubric.lines = 'criteria'").read_rubric(&json).unwrap().unwrap();
+        assert!(!guessed.guesses().is_empty() && settled.guesses().is_empty(), "{text}");
+        assert_eq!(guessed.criteria(), settled.criteria());
         assert_eq!(settled.criteria().len(), text.lines().count(), "{text}");
     }
 }

@@ -95,7 +95,7 @@ fn a_judge_can_allow_special_tokens_unless_the_call_forbids_them() {
         let judge =
             Judge::parse(&format!("strict_special_tokens = false\n[yes_no]\n{form}\nlabels = ['1', '0']")).unwrap();
         let pads = |strict_special_tokens| {
-            let options = Options { strict_special_tokens, ..Options::default() };
+            let options = Options::default().or_strict(strict_special_tokens);
             let questions = questions_with(&judge, &encoder, &group("a", &["[PAD]"]), r#""c""#, &options).unwrap();
             count(&encoder, &questions[0], "[PAD]")
         };

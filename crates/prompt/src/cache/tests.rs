@@ -53,7 +53,7 @@ fn ids_are_the_same_with_a_cache() {
         let inputs = (prop::collection::vec(pieces(), 2..5), any::<bool>());
         let run = |input: (Vec<String>, bool)| {
             let (texts, strict) = input;
-            let options = Options { strict_special_tokens: strict, ..Options::default() };
+            let options = Options::default().or_strict(strict);
             let roles = [Role::User, Role::Assistant].into_iter().cycle();
 
             let messages: Vec<_> = roles.zip(&texts).map(|(role, text)| Message::new(role, text.as_str())).collect();

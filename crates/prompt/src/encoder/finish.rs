@@ -1,7 +1,7 @@
 //! The last stage of the encoder: applies the BOS rule, appends the end tokens, enforces the limit, and checks that the
 //! model can score the ids.
 
-use conversation::{ItemError, ItemErrorKind, Truncate, Unread};
+use conversation::{Guesses, ItemError, ItemErrorKind, Truncate, Unread};
 
 use super::Encoder;
 use crate::{Bos, Encoded, Options, Pooling};
@@ -62,7 +62,7 @@ impl Encoder {
 
         let truncated_from = self.enforce_limit(&mut ids, end_ids.len(), options)?;
         self.check_read_positions(&ids)?;
-        Ok(Encoded { ids, bos, truncated_from, unread: Unread::default() })
+        Ok(Encoded { ids, bos, truncated_from, unread: Unread::default(), guesses: Guesses::default() })
     }
 
     pub(super) fn check_vocabulary(&self, ids: &[u32]) -> Result<(), ItemError> {

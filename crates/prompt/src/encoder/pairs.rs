@@ -3,7 +3,7 @@
 //! The response is the last message. The prompt is the text of all others, without roles. RewardBench joins them with
 //! nothing between; here a space keeps two words apart. A plain text, or that of a chat template, is read as a single text.
 
-use conversation::{Content, Input, ItemError, ItemErrorKind, Message, Unread, unread_error};
+use conversation::{Content, Guesses, Input, ItemError, ItemErrorKind, Message, Unread, unread_error};
 use serde_json::Value;
 
 use super::render::{RenderOptions, check_last_turn};
@@ -37,8 +37,8 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Batch {
-        let is_strict =
-            (options.strict_special_tokens || self.is_always_strict) && !matches!(input.content, Content::Text(_));
+        let is_strict = (options.messages.strict_special_tokens || self.is_always_strict)
+            && !matches!(input.content, Content::Text(_));
         let mut encoder = PairEncoder { encoder: self, layout, options, is_strict, tokenized_bytes: 0 };
         let check_wanted = || if keep_going() { Ok(()) } else { Err(ItemError::from(ItemErrorKind::Cancelled)) };
 
@@ -189,6 +189,6 @@ impl PairEncoder<'_> {
     fn finish(&self, texts: &TextIds<'_>, bos: Bos) -> Result<Encoded, ItemError> {
         let (ids, truncated_from) = self.layout.join(texts, self.options)?;
         self.encoder.check_vocabulary(&ids)?;
-        Ok(Encoded { ids, bos, truncated_from, unread: Unread::default() })
+        Ok(Encoded { ids, bos, truncated_from, unread: Unread::default(), guesses: Guesses::default() })
     }
 }

@@ -6,13 +6,14 @@
 //! - Questions repeat long texts. They are split where the tokenizer provably splits them, and each slice is tokenized
 //!   once.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use aho_corasick::AhoCorasick;
 use conversation::{
-    Content, Input, ItemError, ItemErrorKind, Message, REASONING_TAGS, SystemMessage, TemplateVariables, Unread,
-    parse_rendered,
+    Content, Guesses, Input, ItemError, ItemErrorKind, Message, REASONING_TAGS, ReadOptions, SystemMessage,
+    TemplateVariables, Unread,
 };
 
 use super::render::RenderOptions;
@@ -62,20 +63,18 @@ impl Encoder {
     ///
     /// # Errors
     /// If ids cannot be decoded, or a text is not the output of a known template.
-    pub fn read_messages(&self, input: &Input, options: &Options) -> Result<Input, ItemError> {
-        let messages = match &input.content {
-            Content::Messages(_) | Content::Group { .. } => {
-                return Ok(apply_reasoning_option(input, options)?.into_owned());
-            }
+    pub fn read_messages<'a>(&self, input: &'a Input, options: &Options) -> Result<Cow<'a, Input>, ItemError> {
+        let parsed = match &input.content {
+            Content::Messages(_) | Content::Group { .. } => return apply_reasoning_option(input, options),
             _ if input.variables().is_some() => return Err(ItemErrorKind::VariablesWithoutMessages.into()),
-            Content::Text(text) => parse_for_judge(text)?,
+            Content::Text(text) => parse_for_judge(text, options)?,
             Content::TokenIds(ids) if ids.is_empty() => return Err(ItemErrorKind::NoTokenIds.at("token_ids")),
             Content::TokenIds(ids) => {
                 self.check_vocabulary(ids)?;
-                parse_for_judge(&self.tokenizer.decode(ids)?)?
+                parse_for_judge(&self.tokenizer.decode(ids)?, options)?
             }
         };
-        Ok(apply_reasoning_option(&Input::messages(messages), options)?.into_owned())
+        Ok(Cow::Owned(apply_reasoning_option(&parsed, options)?.into_owned()))
     }
 
     /// Creates the encoder of the questions about one input. It never truncates.
@@ -86,7 +85,7 @@ impl Encoder {
     ) -> QuestionEncoder<'a> {
         QuestionEncoder {
             encoder: self,
-            is_strict: options.strict_special_tokens || self.is_always_strict,
+            is_strict: options.messages.strict_special_tokens || self.is_always_strict,
             max_length: options.max_length.unwrap_or(usize::MAX),
             keep_going,
             slices: HashMap::new(),
@@ -96,14 +95,15 @@ impl Encoder {
     }
 }
 
-fn parse_for_judge(text: &str) -> Result<Vec<Message>, ItemErrorKind> {
-    match parse_rendered(text) {
-        Ok((_, messages)) => Ok(messages),
-        Err(ItemErrorKind::Rendered(reason)) => Err(ItemErrorKind::Rendered(format!(
-            "{reason}; a judge needs to know the response: give messages, or a prompt and responses"
-        ))),
-        Err(other) => Err(other),
-    }
+fn parse_for_judge(text: &str, options: &Options) -> Result<Input, ItemError> {
+    // the turns of a whole text are the caller's, unless a format says otherwise
+    let reading = ReadOptions { keeps_responses_whole: false, ..options.messages.reading() };
+    Input::from_rendered(text, None, reading).map_err(|mut error| {
+        if let ItemErrorKind::Rendered(reason) = &mut error.kind {
+            *reason += "; a judge needs to know the response: give messages, or a prompt and responses";
+        }
+        error
+    })
 }
 
 // === impl QuestionEncoder ===
@@ -186,7 +186,7 @@ impl QuestionEncoder<'_> {
             return Err(ItemErrorKind::TooLong { tokens: ids.len().max(tokens_read), limit: self.max_length }.into());
         }
         self.encoder.check_vocabulary(&ids)?;
-        Ok(Encoded { ids, bos, truncated_from: None, unread: Unread::default() })
+        Ok(Encoded { ids, bos, truncated_from: None, unread: Unread::default(), guesses: Guesses::default() })
     }
 
     /// True for a template like that of Llama Guard 3. transformers keeps its space, and adds no second BOS token.

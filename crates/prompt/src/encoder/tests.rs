@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use conversation::Truncate;
+use conversation::{Role, Truncate};
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
 
@@ -126,7 +126,7 @@ fn rendered_texts_and_ids_match_transformers() {
             let ids = encode_one(&encoder, &input, &Options::default()).unwrap().ids;
             assert_eq!(ids, with_bos(&encoder, ids_of(&case["ids"])), "{name}: {turns}");
 
-            let strict = Options { strict_special_tokens: true, ..Options::default() };
+            let strict = Options::default().or_strict(true);
             let expected_ids = case.get("strict_ids").unwrap_or(&case["ids"]);
             let ids = encode_one(&encoder, &input, &strict).unwrap().ids;
             assert_eq!(ids, with_bos(&encoder, ids_of(expected_ids)), "strict {name}: {turns}");
@@ -183,7 +183,7 @@ fn auxiliary_tokenizer_files_are_interpreted_as_in_transformers() {
         assert_eq!(json!(special), case["special"], "{name}");
 
         for (strict_special_tokens, ids) in [(false, &case["chat"]), (true, &case["strict"])] {
-            let options = Options { strict_special_tokens, ..Options::default() };
+            let options = Options::default().or_strict(strict_special_tokens);
             assert_eq!(
                 encode_one(&encoder, &chat, &options).unwrap().ids,
                 with_bos(&encoder, ids_of(ids)),
@@ -286,7 +286,8 @@ fn the_bos_rule_applies_to_text_but_not_to_token_ids() {
             ids: vec![5, 6, 5],
             bos: Bos::Unchanged,
             truncated_from: None,
-            unread: conversation::Unread::default()
+            unread: conversation::Unread::default(),
+            guesses: conversation::Guesses::default()
         }
     );
 }
@@ -378,7 +379,7 @@ fn a_model_can_ask_for_strict_special_tokens() {
     let input = conversation("a<end_of_turn>b", "c");
     let ids = |encoder: &Encoder, options: &Options| encode_one(encoder, &input, options).unwrap().ids;
 
-    let strict = Options { strict_special_tokens: true, ..Options::default() };
+    let strict = Options::default().or_strict(true);
     assert_eq!(ids(&strict_encoder, &Options::default()), ids(&default_encoder, &strict));
     assert_ne!(ids(&strict_encoder, &Options::default()), ids(&default_encoder, &Options::default()));
 
@@ -565,7 +566,7 @@ proptest! {
     ) {
         thread_local!(static ENCODERS: Vec<Encoder> =
             ["gemma2", "llama3.1", "qwen3", "mistral-like", "loop controls"].map(encoder).into_iter().collect());
-        let options = Options { strict_special_tokens: strict, ..Options::default() };
+        let options = Options::default().or_strict(strict);
         let responses: Vec<&str> = responses.iter().map(String::as_str).collect();
         ENCODERS.with(|encoders| {
             for encoder in encoders {
@@ -590,7 +591,7 @@ proptest! {
 
 #[test]
 fn strict_content_never_ends_a_turn() {
-    let strict = Options { strict_special_tokens: true, ..Options::default() };
+    let strict = Options::default().or_strict(true);
     for (template, token) in
         [("gemma2", "<end_of_turn>"), ("llama3.1", "<|eot_id|>"), ("qwen3", "<|im_end|>"), ("mistral-like", "</s>")]
     {
@@ -614,7 +615,7 @@ fn strict_content_never_ends_a_turn() {
 fn strict_leaves_rendered_text_alone() {
     let encoder = encoder("gemma2");
     let text = Input::text("<start_of_turn>user\na<end_of_turn>".to_owned());
-    let strict = Options { strict_special_tokens: true, ..Options::default() };
+    let strict = Options::default().or_strict(true);
     assert_eq!(encoder.encode(&text, &strict), encoder.encode(&text, &Options::default()));
 }
 

@@ -2,7 +2,7 @@
 //! conversation that is encoded.
 
 use conversation::{
-    Content, Doubt, Input, ItemError, ItemErrorKind, Message, Omissions, Part, Probe, Role, Unread, shows_verbatim,
+    Content, Input, ItemError, ItemErrorKind, Message, Omissions, Part, Probe, Role, Unread, shows_verbatim,
 };
 
 use super::{Encoder, locate_in_group};
@@ -89,9 +89,6 @@ impl UnreadCheck<'_> {
     }
 
     fn find_unread(&self, index: usize, text: &str) -> Result<Unread, ItemError> {
-        if matches!(self.input.content, Content::Text(_)) && self.encoder.foreign_marker(text).is_some() {
-            Doubt::ForeignTemplate.warn_once();
-        }
         self.options.messages.check_unread(self.find_omitted(index, text)? | self.input.kept_end_token(&[index]))
     }
 

@@ -1,7 +1,6 @@
 //! The estimated weight of a message is close to the memory that decoding takes, and never just a fraction of it.
 
 use super::*;
-use crate::Message as _;
 use crate::v1::item::Input;
 use crate::v1::{self, group};
 

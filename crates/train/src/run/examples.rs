@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use conversation::Message;
+use conversation::{GuessLog, Message};
 use prompt::{Encoded, Encoder, Options};
 use records::{BadRow, Comparison, Row};
 
@@ -38,8 +38,14 @@ impl TrainingExample {
     ///
     /// # Errors
     /// If the row is not a pair, or a conversation cannot be encoded.
-    pub fn encode(row: &Row, encoder: &Encoder, options: &Options, default_margin: f64) -> Result<Self, BadRow> {
-        let pair = Comparison::pair_from_row(row)?;
+    pub fn encode(
+        row: &Row,
+        encoder: &Encoder,
+        options: &Options,
+        default_margin: f64,
+        guess_log: &GuessLog,
+    ) -> Result<Self, BadRow> {
+        let pair = Comparison::pair_from_row(row, options.messages.reading())?;
         let unread = options.messages.check_unread(pair.unread).map_err(|error| row.error(error.to_string()))?;
         let encoded = pair.inputs().into_iter().flat_map(|input| encoder.encode(&input, options).items);
         let encoded: Vec<Encoded> = encoded.collect::<Result<_, _>>().map_err(|error| row.error(error.to_string()))?;
@@ -47,6 +53,7 @@ impl TrainingExample {
             return Err(row.error("it does not have exactly two responses"));
         };
         (unread | chosen.unread | rejected.unread).warn_once();
+        guess_log.warn(chosen.guesses | rejected.guesses);
 
         let margin: f64 = row.get("margin")?.unwrap_or(default_margin);
         if !margin.is_finite() {

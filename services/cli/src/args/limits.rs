@@ -28,10 +28,6 @@ pub(crate) struct LimitArgs {
     #[arg(long, value_enum, value_name = "SIDE", visible_alias = "truncation")]
     pub(crate) truncate: Option<TruncateArg>,
 
-    /// Read special tokens in the content of messages (a user who writes <end_of_turn>) as plain text
-    #[arg(long)]
-    pub(crate) strict_special_tokens: bool,
-
     #[command(flatten)]
     pub(crate) messages: MessageArgs,
 }
@@ -67,7 +63,6 @@ impl LimitArgs {
         Ok(prompt::Options {
             max_length: Some(self.max_length_for(variant, usize::MAX)?),
             truncate: self.truncate(),
-            strict_special_tokens: self.strict_special_tokens,
             messages: self.messages.options(),
         })
     }

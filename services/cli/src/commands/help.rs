@@ -17,7 +17,10 @@ const COMMAND_GROUPS: [(&str, &str); 4] = [
 /// The flags of long lists, by heading. All others stay under "Options".
 const FLAG_GROUPS: [(&str, &str); 8] = [
     ("Model", "model name judge adapter adapters chat-template reward-head score-label bos known-answers"),
-    ("Conversations", "max-length truncate strict-special-tokens system-message reasoning unread"),
+    (
+        "Conversations",
+        "max-length truncate policy-format strict-special-tokens system-message reasoning unread guesses rubric-lines",
+    ),
     (
         "Compute",
         "device dtype replicas tensor-parallel threads max-batch-tokens prefix-cache share-prefixes weights-memory \

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use conversation::{ColumnNames, Content, Conversations, Input, ItemError, Part, Unread};
+use conversation::{ColumnNames, Content, Conversations, Guesses, Input, ItemError, Part, Unread};
 use judge::{Judge, Question, Questionnaire, Rubric, Subject};
 use prompt::{Bos, Encoded, Encoder, Options, Pooling, Steps};
 use records::{Row, Rows, Unparsed};
@@ -37,6 +37,9 @@ pub(super) struct ConversationTokens {
     /// The parts of the row that do not reach the model.
     #[serde(skip_serializing_if = "Unread::is_empty")]
     unread: Unread,
+    /// The readings that come from the text of the row.
+    #[serde(skip_serializing_if = "Guesses::is_empty")]
+    guesses: Guesses,
     /// Position of the token at which the score is read, from 1: the last that is not padding.
     pub(super) scored_at: Option<usize>,
     /// Number of tokens before the last response; None for text, token ids and truncated conversations.
@@ -90,7 +93,8 @@ impl TokenReader {
             Ok(row) => row,
             Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
         };
-        let Conversations { failures, inputs, rubric, mut unread, .. } = Conversations::from_row(&row, &self.names);
+        let Conversations { failures, inputs, rubric, mut unread, .. } =
+            Conversations::read(&row, &self.names, self.options.messages.reading());
         if let ([Some(error)], []) = (&failures[..], &inputs[..]) {
             return vec![ConversationTokens::failed(error.to_string())];
         }
@@ -129,7 +133,9 @@ impl TokenReader {
         of_row: Result<Option<String>, ItemError>,
     ) -> Result<Option<Rubric>, ItemError> {
         let json = if self.rubric.is_some() { self.rubric.clone() } else { of_row? };
-        judge.read_row(&json.unwrap_or_default(), |name| conversation::find_column(row.text().as_bytes(), name))
+        judge.read_row(&json.unwrap_or_default(), self.options.messages.rubric_lines, |name| {
+            conversation::find_column(row.text().as_bytes(), name)
+        })
     }
 
     /// Returns the questions that a judge asks about each conversation of an input.
@@ -176,7 +182,7 @@ impl TokenReader {
     fn read_input(&self, input: &Input) -> Vec<ConversationTokens> {
         let texts = self.encoder.render(input, &self.options).into_iter().map(Result::ok).chain(iter::repeat(None));
         let items = self.encoder.encode(input, &self.options).items;
-        let probes = self.encode_probes(input);
+        let probes = self.encode_probes(self.encoder.accepted_reading(input, &self.options));
 
         let mut conversations = Vec::new();
         for (text, item) in texts.zip(items) {
@@ -233,6 +239,7 @@ impl ConversationTokens {
                 bos: Some(describe_bos(encoded.bos)),
                 truncated_from: encoded.truncated_from,
                 unread: encoded.unread,
+                guesses: encoded.guesses,
                 scored_at: Some(match encoder.pooling() {
                     Pooling::First => 1,
                     pooling => pooling.ids_to_read(&encoded.ids).len(),
@@ -299,6 +306,9 @@ impl fmt::Display for ConversationTokens {
         let json = |list: serde_json::Result<String>| list.map_err(|_| fmt::Error);
         if !self.unread.is_empty() {
             writeln!(f, "  unread    {}", self.unread)?;
+        }
+        if !self.guesses.is_empty() {
+            writeln!(f, "  guesses   {}", self.guesses)?;
         }
         writeln!(f, "  bos       {}", self.bos.as_deref().unwrap_or_default())?;
         writeln!(f, "  length    {} tokens{truncation}", self.input_ids.len())?;

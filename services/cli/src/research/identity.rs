@@ -24,7 +24,8 @@ pub(super) fn train_reading(limits: &LimitArgs, rules: &str) -> String {
 
 fn limits_text(limits: &LimitArgs) -> String {
     // without `..`, so that a new flag cannot be forgotten here
-    let LimitArgs { max_length, truncate, strict_special_tokens, messages } = *limits;
+    let LimitArgs { max_length, truncate, messages } = *limits;
+    let strict_special_tokens = messages.strict_special_tokens;
     let max_length = option_text(max_length);
     let truncate = option_text(truncate.map(truncate_text));
     let messages = messages_text(messages.options());
@@ -50,7 +51,15 @@ fn messages_text(options: MessageOptions) -> String {
         UnreadAction::Warn => "",
         UnreadAction::Refuse => ", unread: Refuse",
     };
-    format!("{system_message}{reasoning}{unread}")
+    let guesses = match options.guesses.unwrap_or_default() {
+        UnreadAction::Warn => "",
+        UnreadAction::Refuse => ", guesses: Refuse",
+    };
+    let policy_format = match options.policy_format {
+        Some(format) if format.is_declared() => format!(", policy_format: {format}"),
+        _ => String::new(),
+    };
+    format!("{system_message}{reasoning}{unread}{guesses}{policy_format}")
 }
 
 fn compute_text(compute: &ComputeArgs) -> String {

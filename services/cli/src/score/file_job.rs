@@ -19,7 +19,7 @@ use super::STANDARD_STREAM;
 use super::input::{JobInput, ReadProgress, text_bytes};
 use super::progress::Progress;
 use super::scorer::ScorerPlan;
-use crate::args::stored_message_options;
+use crate::args::{read_options, stored_message_options};
 use crate::screen;
 
 /// The files that a job writes.
@@ -106,7 +106,11 @@ impl FileJob {
                 &input,
                 &model.judge,
                 fingerprint,
-                ScoreSettings { messages: stored_message_options(&client), ..settings },
+                ScoreSettings {
+                    strict_special_tokens: client.request_options().strict_special_tokens,
+                    messages: stored_message_options(&client),
+                    ..settings
+                },
             )?;
             scores.begin(header.as_ref(), &model.earlier_fingerprints)?;
         }
@@ -114,7 +118,7 @@ impl FileJob {
 
         let input_name = input.name.clone();
         let read_progress = Arc::new(ReadProgress::default());
-        let rows = input.into_rows(scores.rows(), Arc::clone(&read_progress));
+        let rows = input.into_rows(scores.rows(), read_options(&client), Arc::clone(&read_progress));
         let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0 };
         let scoring_start = Instant::now();
         let result = scorer.run(client, rows, &mut sink).await;

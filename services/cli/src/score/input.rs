@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
-use conversation::ColumnNames;
+use conversation::{ColumnNames, ReadOptions};
 use job::{InputRow, JobRow};
 use records::{Rows, Unparsed};
 
@@ -114,6 +114,7 @@ impl JobInput {
     pub(super) fn into_rows(
         self,
         skipped_rows: usize,
+        options: ReadOptions,
         progress: Arc<ReadProgress>,
     ) -> impl Iterator<Item = JobRow<InputRow>> + Send {
         let rubric = self.rubric.json();
@@ -126,7 +127,7 @@ impl JobInput {
 
         rows.skip(skipped_rows).map(move |row| {
             progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
-            job::parse_row(row, &columns).with_rubric(rubric.as_deref())
+            job::parse_row(row, &columns, options).with_rubric(rubric.as_deref())
         })
     }
 }

@@ -53,7 +53,7 @@ impl ScorerPlan {
         let settings = ScoreSettings {
             max_length: args.limits.max_length.map(usize::from),
             truncate: args.limits.truncate_name(),
-            strict_special_tokens: args.limits.strict_special_tokens,
+            strict_special_tokens: args.limits.messages.strict_special_tokens,
             normalize: false,
             step_token: None,
             // known once a gateway has named its defaults
@@ -177,7 +177,6 @@ pub(crate) fn request_options(model: &str, limits: &LimitArgs) -> v1::Options {
         model: model.to_owned(),
         max_length: limits.max_length.map_or(0, |length| u32::try_from(length.get()).unwrap_or(u32::MAX)),
         truncation: truncation.into(),
-        strict_special_tokens: limits.strict_special_tokens,
         ..limits.messages.request_options()
     }
 }

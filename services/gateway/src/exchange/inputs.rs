@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use conversation::{Input, Message, TemplateVariables};
+use conversation::{Input, Message, ReadOptions, TemplateVariables};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -79,8 +79,13 @@ impl Inputs {
 
     /// Creates conversations from a question and its answers: a user message, followed by an assistant message for each
     /// answer.
-    pub(crate) fn from_answers(field: &'static str, question: String, responses: Vec<String>) -> Result<Self, Problem> {
-        let group = Input::from_documents(question, responses).map_err(|error| Problem::from(&error))?;
+    pub(crate) fn from_answers(
+        field: &'static str,
+        question: String,
+        responses: Vec<String>,
+        reading: ReadOptions,
+    ) -> Result<Self, Problem> {
+        let group = Input::from_documents(question, responses, reading).map_err(|error| Problem::from(&error))?;
         let list = if group.conversation_count() == 0 { Vec::new() } else { vec![group] };
         Ok(Self { list, field, is_list: true })
     }

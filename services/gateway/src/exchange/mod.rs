@@ -19,6 +19,7 @@ mod params;
 mod request;
 mod scores;
 pub(crate) mod tei;
+mod template;
 pub(crate) mod tensors;
 
 use std::sync::Arc;
@@ -47,4 +48,6 @@ pub(crate) struct GatewayState {
     pub(crate) versions: Arc<Versions>,
     /// Settings of the dialects.
     pub(crate) dialects: Dialects,
+    /// Logs the guesses in calls of dialects, whose clients do not show them.
+    pub(crate) guess_log: conversation::GuessLog,
 }

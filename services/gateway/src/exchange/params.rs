@@ -1,6 +1,6 @@
 //! The parameters of a request for scores. Each dialect converts its bodies to this one form.
 
-use conversation::{ColumnNames, Conversations, ItemError, JsonRow, Unread};
+use conversation::{ColumnNames, Conversations, ItemError, JsonRow, ReadOptions, Unread};
 use serde_json::Value;
 
 use super::fields::{OtherFields, Truncation};
@@ -18,6 +18,8 @@ pub(crate) struct ScoreParams {
     pub(crate) part_limits: PartLimits,
     pub(crate) activation: Activation,
     pub(crate) inputs: Inputs,
+    /// Set if the texts are the rollouts of a policy. It has the prompts that the trainer has also sent apart.
+    pub(crate) policy_prompts: Option<Vec<Value>>,
     /// The JSON text of the row's rubric, or the error in its columns. Only a judge reads it.
     pub(crate) rubric: Option<Result<String, ItemError>>,
     /// The labels that a trainer has sent with the conversations. They may be a rubric.
@@ -67,10 +69,10 @@ impl ScoreParams {
     }
 
     /// Reads the JSON of a row. `field` is the place of its conversation in later errors.
-    pub(crate) fn from_row(field: &'static str, json: &[u8]) -> Result<Self, Problem> {
+    pub(crate) fn from_row(field: &'static str, json: &[u8], reading: ReadOptions) -> Result<Self, Problem> {
         let row = JsonRow::parse(json).map_err(|error| Problem::bad_request("", error))?;
         let Conversations { failures, inputs, rubric, unread, .. } =
-            Conversations::from_row(&row, &ColumnNames::default());
+            Conversations::read(&row, &ColumnNames::default(), reading);
         if let Some(error) = failures.iter().flatten().next() {
             return Err(error.into());
         }

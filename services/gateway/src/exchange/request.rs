@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use conversation::{
-    Content, Input, ItemErrorKind, Message, MessageOptions, Part, RUBRIC_FIELD, Reasoning, SystemMessage, UnreadAction,
+    Content, Input, Message, MessageOptions, Part, PolicyFormat, RUBRIC_FIELD, ReadOptions, Reasoning, RubricLines,
+    SystemMessage, UnreadAction,
 };
 use proto::v1::ProblemCode;
 use runtime::axum::Json;
@@ -32,6 +33,7 @@ use super::json::parse_json;
 use super::label::{LabelMeaning, find_in_labels};
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
 use super::scores::{ConversationScore, ScoringResult, WARNING_HEADER, activate_all, score_headers};
+use super::template::{Template, need_own_template, warn_of_foreign_text};
 use crate::headers::grpc_timeout;
 use crate::missing::MissingReward;
 use crate::problem::Problem;
@@ -66,7 +68,7 @@ pub(crate) trait ScoreBody: DeserializeOwned + Send + 'static {
     type Response: Serialize;
 
     /// Moves the conversations and options out of the body. Fields that the response needs stay in it.
-    fn take_params(&mut self) -> Result<ScoreParams, Problem>;
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem>;
 
     /// Creates the body of the response.
     fn into_response(self, scores: ScoringResult) -> Self::Response;
@@ -102,16 +104,10 @@ pub(crate) struct QueryParameters {
     system_message: Option<SystemMessage>,
     reasoning: Option<Reasoning>,
     unread: Option<UnreadAction>,
-}
-
-/// The template for texts that a trainer has already rendered.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Template {
-    /// Keep the text as it is.
-    Given,
-    /// Parse the text into messages, and render them with the model's own template.
-    Own,
+    policy_format: Option<PolicyFormat>,
+    strict_special_tokens: bool,
+    guesses: Option<UnreadAction>,
+    rubric_lines: Option<RubricLines>,
 }
 
 /// Delay of a retry if the failure names none.
@@ -157,7 +153,7 @@ impl DialectRequest {
 
     /// Answers the request for the scores of a body.
     pub(crate) async fn respond(&self, mut body: impl ScoreBody) -> Result<Response, Problem> {
-        let params = body.take_params()?;
+        let params = body.take_params(self.reading()?)?;
         if let Some(format) = self.explain {
             return self.tokenize(params).await.map(format);
         }
@@ -238,6 +234,11 @@ impl DialectRequest {
         }
     }
 
+    /// Returns the reader's options from the address and the settings. No body of a dialect has any.
+    pub(crate) fn reading(&self) -> Result<ReadOptions, Problem> {
+        Ok(self.query()?.messages().or(self.state.scoring.default_messages).reading())
+    }
+
     /// Returns the timeout that the client has chosen: `timeout_seconds` from the address, or else that of a header.
     fn chosen_timeout(&self, mut timeout_seconds: Option<f64>) -> Result<Option<Duration>, Problem> {
         let invalid = || Problem::bad_request(TIMEOUT_HEADER, "expected seconds");
@@ -300,7 +301,7 @@ impl DialectRequest {
             return Err(Problem::bad_request(truncate_field, format!("say {side_field}, too")));
         }
 
-        let model_in_address = if query.model.is_some() { query.model } else { self.model_name_in_path()? };
+        let model_in_address = if query.model.is_some() { query.model.clone() } else { self.model_name_in_path()? };
         let options = self.state.scoring.call_options(model_in_address.as_ref().unwrap_or(&params.model), encoding)?;
         let options = options.with_missing(query.missing.unwrap_or(self.state.dialects.missing));
 
@@ -309,14 +310,13 @@ impl DialectRequest {
         let may_miss_rubric = query.label.is_none() && scorer.reads_rubrics() && scorer.columns().is_empty();
         let label_warning = if may_miss_rubric { params.warn_of_labels() } else { None };
 
+        let template = self.choose_template(&query, &options, params.policy_prompts.is_some())?;
+        let prompts = params.policy_prompts.take().unwrap_or_default();
         let Inputs { list, field, is_list } = &mut params.inputs;
-        let template = if options.model().scorer.needs_messages() { Some(Template::Own) } else { query.template };
-        let template = template.unwrap_or_else(|| self.default_template());
-        if template == Template::Own {
-            for (index, input) in list.iter_mut().enumerate() {
-                let path = || error_path(field, is_list.then_some(index), "");
-                parse_into_messages(input).map_err(|fault| Problem::from(&fault.at(path())))?;
-            }
+        for (index, input) in list.iter_mut().enumerate() {
+            let prompt = prompts.get(index).and_then(|prompt| prompt.as_str());
+            let path = || error_path(field, is_list.then_some(index), "");
+            template.apply(input, prompt, &options).map_err(|error| Problem::from(&error.kind.at(path())))?;
         }
 
         // an address with `template=given` has decided
@@ -341,10 +341,27 @@ impl DialectRequest {
         name.map(|name| percent_decode(name).ok_or_else(invalid)).transpose()
     }
 
-    /// Returns the template that the settings choose for this dialect.
-    fn default_template(&self) -> Template {
-        let is_own = self.state.dialects.own_template.iter().any(|name| name == self.dialect);
-        if is_own { Template::Own } else { Template::Given }
+    /// Returns the template that the model needs, or that the address or the settings choose.
+    fn choose_template(
+        &self,
+        query: &QueryParameters,
+        options: &CallOptions,
+        has_rollouts: bool,
+    ) -> Result<Template, Problem> {
+        // the gateway's defaults are for policies, and other clients send texts with the model's own template
+        let needs_own = need_own_template(if has_rollouts { options.messages() } else { query.messages() });
+        let is_own_by_default = self.state.dialects.own_template.iter().any(|name| name == self.dialect);
+
+        match query.template {
+            _ if options.model().scorer.needs_messages() => Ok(Template::Own),
+            Some(Template::Given) if needs_own => Err(Problem::bad_request(
+                "address",
+                "template=given would bypass policy_format or strict_special_tokens, also the server's: remove it",
+            )),
+            Some(template) => Ok(template),
+            None if needs_own || is_own_by_default => Ok(Template::Own),
+            None => Ok(Template::Given),
+        }
     }
 
     /// Truncates the answers of a group, and its question if that is one message.
@@ -390,6 +407,7 @@ impl DialectRequest {
                 advise_substitutes(options, &inputs, &mut answers);
                 let answers: Vec<_> = answers.into_iter().flatten().collect();
                 let headers = score_headers(answers.iter(), times);
+                self.state.guess_log.warn(answers.iter().map(|answer| answer.guesses).collect());
                 require_all_scores(&answers, &path_in_body)?;
                 Ok((answers, headers))
             });
@@ -415,12 +433,22 @@ impl QueryParameters {
         prompt::Options {
             max_length: self.max_length.or(body.max_length),
             truncate: self.truncation.map_or(body.truncate, Into::into),
-            messages: MessageOptions {
-                system_message: self.system_message.or(body.messages.system_message),
-                reasoning: self.reasoning.or(body.messages.reasoning),
-                unread: self.unread.or(body.messages.unread),
-            },
-            ..body
+            messages: self.messages().or(body.messages),
+        }
+    }
+
+    fn messages(&self) -> MessageOptions {
+        let Self {
+            system_message, reasoning, unread, policy_format, strict_special_tokens, guesses, rubric_lines, ..
+        } = *self;
+        MessageOptions {
+            system_message,
+            reasoning,
+            unread,
+            policy_format,
+            strict_special_tokens,
+            guesses,
+            rubric_lines,
         }
     }
 
@@ -440,19 +468,10 @@ impl QueryParameters {
             ("template", self.template == Some(Template::Own)),
             ("system_message", self.system_message.is_some()),
             ("reasoning", self.reasoning.is_some()),
+            ("policy_format", self.policy_format.is_some()),
+            ("strict_special_tokens", self.strict_special_tokens),
         ];
         parameters.into_iter().find_map(|(name, changes_texts)| changes_texts.then_some(name))
-    }
-}
-
-// === impl Template ===
-
-impl Template {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Given => "given",
-            Self::Own => "own",
-        }
     }
 }
 
@@ -486,8 +505,9 @@ fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Resu
     let rubric = match rubric {
         json if scorer.reads_rubrics() => {
             let column = |name: &str| conversation::find_column(body, name).or_else(|| find_in_labels(&labels, name));
-            let rubric = json.transpose().and_then(|json| scorer.read_rubric(&json.unwrap_or_default(), column));
-            rubric.map_err(|error| Problem::from(&error))?.map(Arc::new)
+            let lines = options.messages().rubric_lines;
+            let rubric = json.transpose().and_then(|json| scorer.read_rubric(&json.unwrap_or_default(), lines, column));
+            rubric.map_err(|error| Problem::from(&error))?
         }
         Some(_) => {
             unread.insert(Part::Rubric);
@@ -510,29 +530,6 @@ fn percent_decode(text: &str) -> Option<String> {
         bytes.extend_from_slice(rest.as_bytes());
     }
     String::from_utf8(bytes).ok()
-}
-
-/// Replaces a rendered text by the messages that it was rendered from.
-fn parse_into_messages(input: &mut Input) -> Result<(), ItemErrorKind> {
-    if let Content::Text(text) = &input.content
-        && input.variables.is_empty()
-    {
-        *input = Input::messages(conversation::parse_rendered(text)?.1);
-    }
-    Ok(())
-}
-
-/// Returns a warning if a text has the markers of a template that the model does not know.
-fn warn_of_foreign_text(model: &Model, inputs: &[Input]) -> Option<String> {
-    let marker = inputs.iter().find_map(|input| match &input.content {
-        Content::Text(text) => model.encoder.foreign_marker(text),
-        _ => None,
-    })?;
-    let warning = format!(
-        "a text starts with {marker}, which the model does not know, so its score means little: add template=own to \
-         the address"
-    );
-    Some(warning)
 }
 
 /// Returns the failure of a conversation without a score, if there is one. Permanent failures come before temporary

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use conversation::Unread;
+use conversation::{Guesses, Unread};
 use prompt::SavedActivation;
 use runtime::axum::http::header::{HeaderMap, HeaderName};
 
@@ -54,6 +54,8 @@ const GENERATION_HEADER: HeaderName = HeaderName::from_static("x-assay-generatio
 const FINGERPRINT_HEADER: HeaderName = HeaderName::from_static("x-assay-fingerprint");
 /// Header with the parts of any conversation that did not reach the model.
 const UNREAD_HEADER: HeaderName = HeaderName::from_static("x-assay-unread");
+/// Header with the guesses behind any conversation.
+const GUESSES_HEADER: HeaderName = HeaderName::from_static("x-assay-guesses");
 /// Header with a doubt about the scores.
 pub(crate) const WARNING_HEADER: HeaderName = HeaderName::from_static("x-assay-warning");
 /// Header with the time in the queue and the time of computation.
@@ -65,6 +67,7 @@ pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
     let mut cached = 0;
     let mut substituted = 0;
     let mut unread = Unread::default();
+    let mut guesses = Guesses::default();
     let mut generations = BTreeSet::new();
     let mut fingerprints = BTreeSet::new();
     for answer in answers {
@@ -72,6 +75,7 @@ pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
         substituted += u32::from(answer.substitute.is_some());
         if let Ok(score) = &answer.result {
             unread = unread | answer.unread;
+            guesses = guesses | answer.guesses;
             tokens += u64::from(answer.tokens);
             generations.insert(score.stamp.generation);
             fingerprints.insert(&*score.fingerprint);
@@ -93,6 +97,11 @@ pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
     }
     if !unread.is_empty() {
         headers.extend([(UNREAD_HEADER, unread.to_string()), (WARNING_HEADER, unread.describe())]);
+    } else if !guesses.is_empty() {
+        headers.push((WARNING_HEADER, guesses.describe()));
+    }
+    if !guesses.is_empty() {
+        headers.push((GUESSES_HEADER, guesses.to_string()));
     }
     headers.into_iter().filter_map(|(name, value)| Some((name, value.try_into().ok()?))).collect()
 }

@@ -1,7 +1,7 @@
 //! The bodies of text-embeddings-inference, for HTTP and gRPC. A single text is a rendered conversation, and a pair is a
 //! question with its answer.
 
-use conversation::{Input, Truncate};
+use conversation::{Input, ReadOptions, Truncate};
 use serde::{Deserialize, Serialize};
 
 use super::fields::{Documents, OtherFields, Strings, Truncation, texts_to_rank};
@@ -107,14 +107,13 @@ impl PredictOptions {
 // === impl Predict ===
 
 /// Converts a rendered text, or a question and its answer.
-fn to_conversation(texts: &Strings) -> Result<Input, Problem> {
+fn to_conversation(texts: &Strings, reading: ReadOptions) -> Result<Input, Problem> {
     match texts {
         Strings::One(text) => Ok(Input::text(text.clone())),
         Strings::Many(texts) => match &texts[..] {
             [text] => Ok(Input::text(text.clone())),
-            [question, answer] => {
-                Input::from_document("inputs", question.clone(), answer.clone()).map_err(|error| Problem::from(&error))
-            }
+            [question, answer] => Input::from_documents(question.clone(), vec![answer.clone()], reading)
+                .map_err(|error| Problem::from(&error.kind.at("inputs"))),
             _ => Err(Problem::bad_request("inputs", "expected one or two texts each")),
         },
     }
@@ -123,11 +122,11 @@ fn to_conversation(texts: &Strings) -> Result<Input, Problem> {
 impl ScoreBody for Predict {
     type Response = Predicted;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
         let inputs = match &self.inputs {
-            PredictInputs::One(texts) => Inputs::single("inputs", to_conversation(texts)?),
+            PredictInputs::One(texts) => Inputs::single("inputs", to_conversation(texts, reading)?),
             PredictInputs::Many(entries) => {
-                let list = entries.iter().map(to_conversation).collect::<Result<_, _>>()?;
+                let list = entries.iter().map(|texts| to_conversation(texts, reading)).collect::<Result<_, _>>()?;
                 Inputs { list, field: "inputs", is_list: true }.non_empty()?
             }
         };
@@ -155,9 +154,9 @@ impl ScoreBody for Predict {
 impl ScoreBody for Rerank {
     type Response = Vec<RankedText>;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
         let texts = texts_to_rank(self.texts.clone(), self.documents.clone())?;
-        let inputs = Inputs::from_answers("texts", std::mem::take(&mut self.query), texts)?.non_empty()?;
+        let inputs = Inputs::from_answers("texts", std::mem::take(&mut self.query), texts, reading)?.non_empty()?;
 
         let Self { truncate, truncation_direction, raw_scores, .. } = *self;
         let options = PredictOptions { model: self.model.take(), truncate, truncation_direction, raw_scores };

@@ -1,10 +1,8 @@
 //! Converts items and options of the protocol to the gateway's types, and answers to results of the protocol.
 
-use std::sync::Arc;
-
 use conversation::{
-    Input, ItemError, ItemErrorKind, Message, MessageOptions, Part, Reasoning, Role, SystemMessage, TemplateVariables,
-    Truncate, Unread, UnreadAction,
+    Guesses, Input, ItemError, ItemErrorKind, Message, MessageOptions, NameSet, Named, ReadOptions, Reasoning, Role,
+    RubricLines, SystemMessage, TemplateVariables, Truncate, UnreadAction,
 };
 use judge::{Question, Verdict};
 use prompt::Bos;
@@ -20,38 +18,69 @@ use crate::scoring::{
     saturating_u32,
 };
 
+/// Maximum number of other readings of an item: one without the turns of its response, and one without any.
+const MAX_FALLBACKS: usize = 2;
+
 // === requests ===
 
 /// Converts an item.
-pub(super) fn score_input(item: v1::Item, scorer: &Scorer) -> ScoreInput {
+pub(super) fn score_input(mut item: v1::Item, scorer: &Scorer, options: MessageOptions) -> ScoreInput {
     let conversations = item.conversations();
     if let Err(error) = crate::scoring::check_json_size(item.json_bytes()) {
         return ScoreInput::new(conversations, Err(error));
     }
 
-    let variables = template_variables(&item);
-    let input = match item.input {
-        None => Err(ItemErrorKind::Empty("the item").into()),
-        Some(WireInput::Text(text)) => Ok(Input::text(text)),
-        Some(WireInput::TokenIds(ids)) => Ok(Input::token_ids(ids.ids)),
-        Some(WireInput::Messages(messages)) => convert_messages("messages", messages).map(Input::messages),
-        Some(WireInput::Group(group)) => group_input(group),
-    };
-
-    let input = input.and_then(|input| Ok(input.with_variables(variables?)));
-    let rubric = scorer.read_rubric(&item.rubric, |name| conversation::find_column(item.columns.as_bytes(), name));
-    match (rubric, unread_parts(&item.unread)) {
+    let input = take_input(&mut item, options.reading());
+    let rubric = scorer.read_rubric(&item.rubric, options.rubric_lines, |name| {
+        conversation::find_column(item.columns.as_bytes(), name)
+    });
+    match (rubric, parse_names("unread", &item.unread)) {
         (Ok(rubric), Ok(unread)) => ScoreInput::new(conversations, input)
             .with_step_positions(item.step_positions)
-            .with_rubric(rubric.map(Arc::new))
+            .with_rubric(rubric)
             .with_unread(unread),
         (Err(error), _) | (_, Err(error)) => ScoreInput::new(conversations, input.and(Err(error))),
     }
 }
 
-fn unread_parts(names: &str) -> Result<Unread, ItemError> {
-    let parts: Option<Unread> = names.split_terminator(',').map(|name| Part::from_name(name.trim())).collect();
-    parts.ok_or_else(|| ItemErrorKind::Row(format!("expected some of {}", Unread::from_iter(Part::ALL))).at("unread"))
+fn take_input(item: &mut v1::Item, options: ReadOptions) -> Result<Input, ItemError> {
+    let mut input = match item.input.take() {
+        None => return Err(ItemErrorKind::Empty("the item").into()),
+        Some(WireInput::Text(text)) => Input::text(text),
+        Some(WireInput::TokenIds(ids)) => Input::token_ids(ids.ids),
+        Some(WireInput::Messages(messages)) => Input::messages(convert_messages("messages", messages)?),
+        Some(WireInput::Group(group)) if item.has_message_responses => message_group(group)?,
+        Some(WireInput::Group(group)) => group_input(group, options)?,
+    };
+    if !item.guesses.is_empty() {
+        input.guesses = parse_guesses(&item.guesses)?;
+    }
+
+    let invalid = || {
+        let message = format!("expected at most {MAX_FALLBACKS}, each with as many conversations as the item");
+        ItemErrorKind::Row(message).at("fallbacks")
+    };
+    for (index, wire) in item.fallbacks.drain(..).enumerate().rev() {
+        let reading = match wire.input.ok_or_else(invalid)? {
+            v1::fallback::Input::Messages(messages) => Input::messages(convert_messages("messages", messages)?),
+            v1::fallback::Input::Group(group) => message_group(group)?,
+        };
+        if index >= MAX_FALLBACKS || reading.conversation_count() != input.conversation_count() {
+            return Err(invalid());
+        }
+        input.fallback =
+            Some(Input { guesses: parse_guesses(&wire.guesses)?, fallback: input.fallback, ..reading }.into());
+    }
+    Ok(input.with_variables(template_variables(item)?))
+}
+
+fn parse_guesses(by_conversation: &[String]) -> Result<Vec<Guesses>, ItemError> {
+    by_conversation.iter().map(|names| parse_names("guesses", names)).collect()
+}
+
+fn parse_names<T: Named>(field: &str, names: &str) -> Result<NameSet<T>, ItemError> {
+    let set: Option<_> = names.split_terminator(',').map(|name| T::from_name(name.trim())).collect();
+    set.ok_or_else(|| ItemErrorKind::Row(format!("expected some of {}", NameSet::<T>::all())).at(field))
 }
 
 fn template_variables(item: &v1::Item) -> Result<TemplateVariables, ItemError> {
@@ -65,13 +94,22 @@ fn template_variables(item: &v1::Item) -> Result<TemplateVariables, ItemError> {
     })
 }
 
-fn group_input(group: v1::Group) -> Result<Input, ItemError> {
+/// Converts a group whose texts are the contents of messages.
+fn message_group(group: v1::Group) -> Result<Input, ItemError> {
+    let prompt = match group.prompt.ok_or(ItemErrorKind::Empty("the prompt"))? {
+        Prompt::Text(text) => vec![Message::new(Role::User, text)],
+        Prompt::Messages(messages) => convert_messages("prompt", messages)?,
+    };
+    Ok(Input::group(prompt, group.responses))
+}
+
+fn group_input(group: v1::Group, options: ReadOptions) -> Result<Input, ItemError> {
     let prompt = match group.prompt {
         None => return Err(ItemErrorKind::Empty("the prompt").into()),
-        Some(Prompt::Text(text)) => return Input::from_texts(text, group.responses),
+        Some(Prompt::Text(text)) => return Input::from_texts(text, group.responses, options),
         Some(Prompt::Messages(messages)) => convert_messages("prompt", messages)?,
     };
-    Ok(Input::from_responses(prompt, group.responses))
+    Input::from_responses(prompt, group.responses, options)
 }
 
 fn convert_messages(path: &str, messages: v1::Messages) -> Result<Vec<Message>, ItemError> {
@@ -147,6 +185,7 @@ pub(super) fn call_options(scoring: &ScoringService, options: Option<&v1::Option
         Ok(scoring
             .call_options(&options.model, encoding_options(options)?)?
             .with_kind(kind)
+            .with_missing(parse_option("missing", &options.missing)?.unwrap_or_default())
             .with_normalization(options.normalize)?
             .with_steps(&options.step_token, options.step_positions.clone())?
             .with_generations(options.min_generation, options.generation))
@@ -166,7 +205,7 @@ fn encoding_options(options: &v1::Options) -> Result<prompt::Options, Problem> {
 
     let max_length = Some(options.max_length as usize).filter(|limit| *limit > 0);
     let messages = message_options(options)?;
-    Ok(prompt::Options { max_length, truncate, strict_special_tokens: options.strict_special_tokens, messages })
+    Ok(prompt::Options { max_length, truncate, messages })
 }
 
 fn message_options(options: &v1::Options) -> Result<MessageOptions, Problem> {
@@ -191,7 +230,36 @@ fn message_options(options: &v1::Options) -> Result<MessageOptions, Problem> {
         Ok(v1::UnreadAction::Refuse) => Some(UnreadAction::Refuse),
         Err(_) => return Err(unknown("unread", options.unread)),
     };
-    Ok(MessageOptions { system_message, reasoning, unread })
+    let guesses = match v1::GuessAction::try_from(options.guesses) {
+        Ok(v1::GuessAction::Unspecified) => None,
+        Ok(v1::GuessAction::Warn) => Some(UnreadAction::Warn),
+        Ok(v1::GuessAction::Refuse) => Some(UnreadAction::Refuse),
+        Err(_) => return Err(unknown("guesses", options.guesses)),
+    };
+    let rubric_lines = match v1::RubricLines::try_from(options.rubric_lines) {
+        Ok(v1::RubricLines::Unspecified) => None,
+        Ok(v1::RubricLines::Criteria) => Some(RubricLines::Criteria),
+        Ok(v1::RubricLines::Text) => Some(RubricLines::Text),
+        Err(_) => return Err(unknown("rubric_lines", options.rubric_lines)),
+    };
+
+    Ok(MessageOptions {
+        system_message,
+        reasoning,
+        unread,
+        policy_format: parse_option("policy_format", &options.policy_format)?,
+        strict_special_tokens: options.strict_special_tokens,
+        guesses,
+        rubric_lines,
+    })
+}
+
+/// Parses an option that is a text. An empty one is not set.
+fn parse_option<T: std::str::FromStr<Err: ToString>>(name: &str, text: &str) -> Result<Option<T>, Problem> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    T::from_str(text).map(Some).map_err(|error| Problem::bad_request(name, error.to_string()))
 }
 
 fn readout_kind(options: &v1::Options) -> Result<ReadoutKind, Problem> {
@@ -211,10 +279,17 @@ pub(super) fn item_result(path: &str, kind: ReadoutKind, answers: Vec<Answer>) -
 
 fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Result {
     let status = answer.status();
-    let Answer { result, tokens, truncated_from, unread, cached, verdicts, .. } = answer;
+    let Answer { result, tokens, truncated_from, unread, guesses, cached, verdicts, substitute, .. } = answer;
     let criteria = verdicts.into_iter().map(verdict).collect();
-    let common =
-        v1::Result { status: status.into(), tokens, truncated_from, cached, criteria, ..v1::Result::default() };
+    let common = v1::Result {
+        status: status.into(),
+        tokens,
+        truncated_from,
+        cached,
+        criteria,
+        substitute,
+        ..v1::Result::default()
+    };
     let computed = match result {
         Ok(computed) => computed,
         Err(problem) => {
@@ -239,6 +314,7 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
         fingerprint: computed.fingerprint.to_string(),
         steps: computed.step_scores(),
         unread: unread.names(),
+        guesses: guesses.names(),
         ..common
     }
 }
@@ -280,6 +356,7 @@ pub(super) fn tokenized_item(path: &str, texts: Vec<TokenizedText>) -> v1::Token
                 questions: questions.into_iter().map(question).collect(),
                 bos: bos(encoded.bos).into(),
                 unread: encoded.unread.names(),
+                guesses: encoded.guesses.names(),
                 truncated_from: saturating_u32(encoded.truncated_from.unwrap_or_default()),
                 ..v1::Tokenized::default()
             }
@@ -318,19 +395,6 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         Some(ReadoutKind::Score | ReadoutKind::Labels) => v1::Output::Score,
         Some(ReadoutKind::Features) => v1::Output::Features,
     };
-    let system_message = match defaults.system_message.unwrap_or_default() {
-        SystemMessage::Refuse => v1::SystemMessage::Refuse,
-        SystemMessage::Join => v1::SystemMessage::Join,
-        SystemMessage::Drop => v1::SystemMessage::Drop,
-    };
-    let reasoning = match defaults.reasoning.unwrap_or_default() {
-        Reasoning::Keep => v1::Reasoning::Keep,
-        Reasoning::Drop => v1::Reasoning::Drop,
-    };
-    let unread = match defaults.unread.unwrap_or_default() {
-        UnreadAction::Warn => v1::UnreadAction::Warn,
-        UnreadAction::Refuse => v1::UnreadAction::Refuse,
-    };
 
     v1::Model {
         name,
@@ -345,12 +409,47 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         base: if model.is_base() { String::new() } else { model.base.clone() },
         has_steps: true,
         has_template_variables: true,
-        system_message: system_message.into(),
-        reasoning: reasoning.into(),
-        unread: unread.into(),
         judge: judge.unwrap_or_default(),
         compares_responses,
         columns,
+        ..model_with_defaults(defaults)
+    }
+}
+
+/// Returns a model that has only the gateway's defaults for the options of a call.
+fn model_with_defaults(defaults: MessageOptions) -> v1::Model {
+    let system_message = match defaults.system_message.unwrap_or_default() {
+        SystemMessage::Refuse => v1::SystemMessage::Refuse,
+        SystemMessage::Join => v1::SystemMessage::Join,
+        SystemMessage::Drop => v1::SystemMessage::Drop,
+    };
+    let reasoning = match defaults.reasoning.unwrap_or_default() {
+        Reasoning::Keep => v1::Reasoning::Keep,
+        Reasoning::Drop => v1::Reasoning::Drop,
+    };
+    let unread = match defaults.unread.unwrap_or_default() {
+        UnreadAction::Warn => v1::UnreadAction::Warn,
+        UnreadAction::Refuse => v1::UnreadAction::Refuse,
+    };
+    let guesses = match defaults.guesses.unwrap_or_default() {
+        UnreadAction::Warn => v1::GuessAction::Warn,
+        UnreadAction::Refuse => v1::GuessAction::Refuse,
+    };
+    let rubric_lines = match defaults.rubric_lines {
+        None => v1::RubricLines::Unspecified,
+        Some(RubricLines::Criteria) => v1::RubricLines::Criteria,
+        Some(RubricLines::Text) => v1::RubricLines::Text,
+    };
+
+    v1::Model {
+        system_message: system_message.into(),
+        reasoning: reasoning.into(),
+        unread: unread.into(),
+        policy_format: defaults.reading().format.into(),
+        guesses: guesses.into(),
+        rubric_lines: rubric_lines.into(),
+        strict_special_tokens: defaults.strict_special_tokens,
+        ..v1::Model::default()
     }
 }
 

@@ -13,7 +13,7 @@ use super::{convert, stream};
 use crate::headers::grpc_timeout;
 use crate::large_calls;
 use crate::problem::Problem;
-use crate::scoring::{CallAnswers, CallCounter, CallLane, Caller, ScoreInput, Scorer, ScoringService};
+use crate::scoring::{CallAnswers, CallCounter, CallLane, CallOptions, Caller, ScoreInput, ScoringService};
 
 /// The reward service.
 pub(super) struct RewardHandler {
@@ -73,7 +73,7 @@ impl RewardHandler {
         let lane = self.call_lane(&caller, request.metadata().as_ref())?;
         let v1::ScoreRequest { items, options } = request.into_inner();
         let call_options = convert::call_options(&self.scoring, options.as_ref())?;
-        let inputs = convert_items(&caller, items, &call_options.model().scorer).await?;
+        let inputs = convert_items(&caller, items, &call_options).await?;
 
         let CallAnswers { answers, times } = self.scoring.score(&caller, &call_options, inputs.into(), &lane).await?;
 
@@ -86,7 +86,7 @@ impl RewardHandler {
         let caller = self.caller(&request)?;
         let v1::TokenizeRequest { items, options } = request.into_inner();
         let call_options = convert::call_options(&self.scoring, options.as_ref())?;
-        let inputs = convert_items(&caller, items, &call_options.model().scorer).await?;
+        let inputs = convert_items(&caller, items, &call_options).await?;
 
         let tokenized = self.scoring.tokenize(&caller, &call_options, inputs).await?;
 
@@ -117,7 +117,11 @@ fn parse_sequence_header(header: &HeaderValue) -> Option<(u64, u64)> {
 }
 
 /// Converts the items of a request, unless there are none or too many.
-async fn convert_items(caller: &Caller, items: Vec<v1::Item>, scorer: &Scorer) -> Result<Vec<ScoreInput>, Problem> {
+async fn convert_items(
+    caller: &Caller,
+    items: Vec<v1::Item>,
+    options: &CallOptions,
+) -> Result<Vec<ScoreInput>, Problem> {
     if items.is_empty() {
         return Err(Problem::bad_request("items", "the list is empty"));
     }
@@ -126,7 +130,7 @@ async fn convert_items(caller: &Caller, items: Vec<v1::Item>, scorer: &Scorer) -
     let _call = caller.span.enter();
     let _receive = tracing::debug_span!(target: STAGE, "receive", items = items.len()).entered();
     ScoreInput::check_memory(items.iter().map(v1::Item::conversations).fold(0, usize::saturating_add))?;
-    Ok(items.into_iter().map(|item| convert::score_input(item, scorer)).collect())
+    Ok(items.into_iter().map(|item| convert::score_input(item, &options.model().scorer, options.messages())).collect())
 }
 
 /// Returns the path of an item in error messages.

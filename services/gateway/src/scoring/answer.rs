@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conversation::{ItemError, ItemErrorKind, Unread};
+use conversation::{Guesses, ItemError, ItemErrorKind, Unread};
 use dispatch::ComputedScore;
 use judge::Verdict;
 use prompt::Encoded;
@@ -32,6 +32,10 @@ pub(crate) struct Answer {
     pub(crate) truncated_from: u32,
     /// The parts of the input that do not reach the model.
     pub(crate) unread: Unread,
+    /// The readings that come from the text of the input.
+    pub(crate) guesses: Guesses,
+    /// True if the conversation is invalid, and would be valid with another response.
+    pub(crate) is_fault_of_response: bool,
     /// True if the score was computed for another call of the tenant. It is not charged again.
     pub(crate) cached: bool,
     /// The verdict of a judge on each criterion. A response with a low label mass has them too.
@@ -73,6 +77,8 @@ impl Answer {
             tokens: 0,
             truncated_from: 0,
             unread: Unread::default(),
+            guesses: Guesses::default(),
+            is_fault_of_response: false,
             cached: false,
             verdicts: Vec::new(),
             substitute: None,
@@ -90,6 +96,7 @@ impl Answer {
             tokens: saturating_u32(encoded.ids.len()),
             truncated_from: saturating_u32(encoded.truncated_from.unwrap_or_default()),
             unread: encoded.unread,
+            guesses: encoded.guesses,
             ..Self::pending()
         }
     }

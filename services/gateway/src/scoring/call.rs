@@ -6,7 +6,7 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
-use conversation::Unread;
+use conversation::{Guesses, Unread};
 use dispatch::{AdmissionError, Item, ScoringFailure, ScoringOutcome, ScoringRequest};
 use futures_util::TryFutureExt as _;
 use prompt::{Normalization, Steps};
@@ -110,7 +110,7 @@ impl ScoringService {
         AnsweredCall { caller, options, inputs: &inputs, draft: &draft }.record(&self.accounts, &owner, &run);
         let mut answers = draft.answers;
         record_metrics(&owner, &answers, times);
-        record_unread(&owner, &answers);
+        record_readings(&owner, &answers);
         if let Some(normalization) = &options.normalization {
             normalize(&mut answers, normalization, options.missing);
         }
@@ -298,14 +298,14 @@ fn normalize(answers: &mut [Vec<Answer>], normalization: &Normalization, missing
     }
 }
 
-/// Counts the unread parts of the conversations that have a score, and warns of new ones.
-fn record_unread(owner: &Owner, answers: &[Vec<Answer>]) {
+/// Counts the guesses and the unread parts of the conversations that have a score, and warns of new parts.
+fn record_readings(owner: &Owner, answers: &[Vec<Answer>]) {
     let scored = || answers.iter().flatten().filter(|answer| answer.result.is_ok());
-    let unread: Unread = scored().map(|answer| answer.unread).collect();
-    if unread.is_empty() {
-        return;
+    for guess in scored().map(|answer| answer.guesses).collect::<Guesses>().iter() {
+        metrics::count_guess(owner, guess, scored().filter(|answer| answer.guesses.contains(guess)).count() as u64);
     }
 
+    let unread: Unread = scored().map(|answer| answer.unread).collect();
     unread.warn_once();
     for part in unread.iter() {
         metrics::count_unread(owner, part, scored().filter(|answer| answer.unread.contains(part)).count() as u64);

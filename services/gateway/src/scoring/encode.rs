@@ -19,6 +19,7 @@ use super::options::CallOptions;
 use super::outline::outlines;
 use super::scorer::EncodedInput;
 use super::size::{InputSize, ResultMeter, too_large};
+use super::substitute::mark_faults_of_responses;
 use crate::problem::Problem;
 use crate::tenants::Outline;
 use crate::tokenizers::IsWanted;
@@ -77,7 +78,8 @@ impl Conversion for InputEncoder {
         is_wanted: IsWanted<'_>,
     ) -> Result<Self::Output, ItemError> {
         let context = self.options.context(self.cache_tenant.as_ref(), meter, is_wanted);
-        let encoded = self.options.scorer().encode(&context, input)?;
+        let mut encoded = self.options.scorer().encode(&context, input)?;
+        mark_faults_of_responses(&self.options, input, &mut encoded.answers, is_wanted);
 
         let step_tokens = self.options.model.runner.step_tokens();
         let tokens = encoded.work.iter().map(|work| work.item.queue_tokens(step_tokens)).sum();

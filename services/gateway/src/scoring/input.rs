@@ -122,7 +122,14 @@ impl TextSizes {
                 longest_response: responses.iter().map(String::len).max().unwrap_or_default(),
             },
         };
-        Self { prompt: sizes.prompt + input.variables.bytes(), ..sizes }
+
+        // either reading may be the one that is rendered
+        let fallback = input.fallback.as_deref().map(Self::new).unwrap_or_default();
+        Self {
+            prompt: fallback.prompt.max(sizes.prompt + input.variables.bytes()),
+            all_responses: fallback.all_responses.max(sizes.all_responses),
+            longest_response: fallback.longest_response.max(sizes.longest_response),
+        }
     }
 
     fn single(bytes: usize) -> Self {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conversation::Truncate;
+use conversation::{MessageOptions, Truncate};
 use dispatch::TenantId;
 use prompt::{Normalization, Steps};
 use protocol::ReadoutKind;
@@ -74,6 +74,11 @@ impl CallOptions {
     /// Returns the model.
     pub(crate) fn model(&self) -> &Model {
         &self.model
+    }
+
+    /// Returns the way in which conversations are read, with the gateway's defaults.
+    pub(crate) fn messages(&self) -> MessageOptions {
+        self.encoding.messages
     }
 
     /// Returns the context of a scorer, with the limit that applies now. A stream outlasts changes of the replicas.

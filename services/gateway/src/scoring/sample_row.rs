@@ -3,7 +3,9 @@
 
 use std::time::SystemTime;
 
-use conversation::{Content, Input, Message, MessageOptions, TemplateVariables, Truncate, parse_rendered};
+use conversation::{
+    Content, Input, Message, MessageOptions, ReadOptions, Role, TemplateVariables, Truncate, parse_rendered,
+};
 use judge::{Rubric, Verdict};
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -42,7 +44,7 @@ struct Columns<'a> {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum ConversationColumns<'a> {
-    Group { prompt: Vec<Fields>, responses: &'a [String] },
+    Group { prompt: Vec<Fields>, responses: Vec<Value> },
     Messages { messages: Vec<Fields> },
     Text { text: &'a str },
     TokenIds { input_ids: &'a [u32] },
@@ -70,8 +72,6 @@ struct EncodingOptions {
     max_length: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     truncation: Option<&'static str>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    strict_special_tokens: bool,
     #[serde(flatten)]
     messages: MessageOptions,
 }
@@ -93,6 +93,8 @@ struct SampleResult<'a> {
     substitute: Option<f32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unread: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    guesses: Vec<String>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     criteria: &'a [Verdict],
 }
@@ -100,7 +102,10 @@ struct SampleResult<'a> {
 impl SampleRow<'_> {
     /// Returns the row with its line end; None if the input could not be parsed.
     pub(super) fn to_line(&self) -> Option<String> {
-        let content = self.input.content.as_ref().ok()?;
+        let mut content = self.input.content.as_ref().ok()?;
+        if !self.options.scorer().needs_messages() {
+            content = self.options.model().encoder.accepted_reading(content, &self.options.encoding);
+        }
         let rubric = self.input.rubric.as_deref();
         let criteria = self.options.scorer().criteria(rubric).iter();
         let turns = match &content.content {
@@ -109,7 +114,7 @@ impl SampleRow<'_> {
         };
 
         let columns = Columns {
-            conversations: ConversationColumns::new(content),
+            conversations: ConversationColumns::new(content, self.options.messages().reading()),
             variables: content.variables().map(TemplateVariables::to_columns),
             rubric: rubric
                 .and_then(Rubric::row_json)
@@ -131,9 +136,12 @@ impl SampleRow<'_> {
 }
 
 impl<'a> ConversationColumns<'a> {
-    fn new(input: &'a Input) -> Self {
+    fn new(input: &'a Input, options: ReadOptions) -> Self {
         match &input.content {
-            Content::Group { prompt, responses } => Self::Group { prompt: to_fields(prompt), responses },
+            Content::Group { prompt, responses } => Self::Group {
+                prompt: to_fields(prompt),
+                responses: responses.iter().map(|content| response_value(content, options)).collect(),
+            },
             Content::Messages(messages) => Self::Messages { messages: to_fields(messages) },
             Content::Text(text) => Self::Text { text },
             Content::TokenIds(input_ids) => Self::TokenIds { input_ids },
@@ -150,7 +158,6 @@ impl EncodingOptions {
                 Truncate::Left => Some("left"),
                 Truncate::Right => Some("right"),
             },
-            strict_special_tokens: options.strict_special_tokens,
             messages: options.messages,
         }
     }
@@ -164,8 +171,18 @@ impl<'a> SampleResult<'a> {
             problem: answer.result.as_ref().err().map(|problem| problem.message.as_str()),
             substitute: answer.substitute,
             unread: answer.unread.names(),
+            guesses: answer.guesses.names(),
             criteria: &answer.verdicts,
         }
+    }
+}
+
+/// Returns the content of a response as a text, or as a message if the reader would change that text again.
+fn response_value(content: &str, options: ReadOptions) -> Value {
+    let message = Message::new(Role::Assistant, content);
+    match Input::from_responses(Vec::new(), vec![content.to_owned()], options) {
+        Ok(again) if again.conversation(0).last() == Some(&message) => content.into(),
+        _ => Value::Object(message.into_fields()),
     }
 }
 

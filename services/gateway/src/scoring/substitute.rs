@@ -6,17 +6,45 @@ use std::collections::HashMap;
 use std::iter;
 
 use conversation::{Content, Input, Message};
-use proto::v1::ProblemCode as Code;
+use proto::v1::{ProblemCode as Code, Status};
 use protocol::ReadoutKind;
 
 use super::answer::Answer;
 use super::input::ScoreInput;
 use super::options::CallOptions;
 use super::outline::outlines;
+use super::size::ResultMeter;
 use crate::missing::MissingReward;
+use crate::tokenizers::IsWanted;
 
 /// Maximum size of the end of a response that an error quotes.
 const MAX_QUOTED_BYTES: usize = 80;
+
+/// Marks the invalid conversations of an input that is valid with neutral responses.
+pub(super) fn mark_faults_of_responses(
+    options: &CallOptions,
+    input: &ScoreInput,
+    answers: &mut [Answer],
+    is_wanted: IsWanted<'_>,
+) {
+    if !answers.iter().any(is_invalid) {
+        return;
+    }
+    let Ok(Some(neutral)) = input.content.as_ref().map(Input::with_neutral_responses) else { return };
+    let neutral = ScoreInput { rubric: input.rubric.clone(), steps: input.steps.clone(), ..ScoreInput::valid(neutral) };
+
+    let meter = ResultMeter::default();
+    let trial = options.scorer().encode(&options.context(None, &meter, is_wanted), &neutral);
+    if trial.is_ok_and(|encoded| !encoded.answers.iter().any(is_invalid)) {
+        for answer in answers {
+            answer.is_fault_of_response = is_invalid(answer);
+        }
+    }
+}
+
+fn is_invalid(answer: &Answer) -> bool {
+    answer.status() == Status::Invalid
+}
 
 /// Sets the substitutes in the answers to a call, and returns their number.
 pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], answers: &mut [Vec<Answer>]) -> u64 {
@@ -74,7 +102,8 @@ pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], a
 fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Answer) -> bool {
     let Err(problem) = &answer.result else { return false };
     let wants_reward = options.kind == ReadoutKind::Score && !input.is_state && input.content.is_ok();
-    wants_reward && matches!(problem.code, Code::LowMass | Code::TooLong | Code::SpecialToken)
+    wants_reward
+        && (answer.is_fault_of_response || matches!(problem.code, Code::LowMass | Code::TooLong | Code::SpecialToken))
 }
 
 fn prompt_hash(input: &ScoreInput) -> Option<u64> {

@@ -191,6 +191,10 @@ async fn models_are_listed_with_what_serves_them() {
         has_template_variables: true,
         system_message: v1::SystemMessage::Refuse.into(),
         unread: v1::UnreadAction::Warn.into(),
+        policy_format: "auto".to_owned(),
+        guesses: v1::GuessAction::Warn.into(),
+        rubric_lines: v1::RubricLines::Unspecified.into(),
+        strict_special_tokens: false,
         reasoning: v1::Reasoning::Keep.into(),
         earlier_fingerprints: Vec::new(),
     };

@@ -148,7 +148,7 @@ async fn a_body_of_any_dialect_is_explained() {
     for (path, body) in
         [("/get_reward", json!({ "query": [rendered] })), ("/v2/models/m/infer", json!({ "inputs": [tensor] }))]
     {
-        let path = format!("/assay/v1/explain{path}?template=own");
+        let path = format!("/assay/v1/explain{path}?policy_format=chatml");
         assert_eq!(
             post(&cluster, &path, &body.to_string()).await.json()["items"][0]["results"][0],
             expected_text,

@@ -250,15 +250,13 @@ fn each_unread_part_has_one_warning_and_a_counter() {
 }
 
 #[test]
-fn each_doubtful_reading_has_one_warning() {
+fn each_kind_of_guess_has_one_warning() {
     let doubts = [
-        ("a", "b<|extra_204|>", json!("c"), "ends with a special token"),
-        ("a", "Close it with </s>", json!("c"), "an end token after a space"),
-        ("a", r#"[{"role": "assistant", "content": "b"}]"#, json!("c"), "looks like messages in JSON"),
-        ("Fill in.\nUser: a\nAssistant:", "b", json!("c"), "is split into turns"),
-        ("User: a\nAssistant: Step by step.", "b", json!("c"), "is read as one user message"),
-        ("a", "b", json!("- Mangelhaft\n- Mittel\n- Gut"), "levels of one scale"),
-        ("a", "b", json!({"text": "c", "levels": ["Good", "Poor"]}), "reorder the levels"),
+        ("a", "Close it with </s>", json!("c"), "(end_token)"),
+        ("a", r#"[{"role": "assistant", "content": "b"}]"#, json!("c"), "(response_text)"),
+        ("User: a\nAssistant:", "b", json!("c"), "(prompt_turns)"),
+        ("User: a\nAssistant: Step by step.", "b", json!("c"), "(prompt_text)"),
+        ("a", "b", json!("- Mangelhaft\n- Mittel\n- Gut"), "(rubric_lines)"),
     ];
     let warnings_of =
         |rows: Vec<Value>| score(&golden("language-model"), &["--judge", "default"], jsonl(rows)).call.stderr;
@@ -267,8 +265,7 @@ fn each_doubtful_reading_has_one_warning() {
     let rows =
         rows.map(|(prompt, response, rubric, _)| json!({"prompt": prompt, "response": response, "rubric": rubric}));
     let doubtful = warnings_of(rows.collect());
-    let ordinary =
-        warnings_of(vec![json!({"prompt": "User: a\nAssistant:", "response": "b</s>", "rubric": "- c?\n- d?"})]);
+    let ordinary = warnings_of(vec![json!({"prompt": "a", "response": "b", "rubric": ["c", "d"]})]);
     for (.., warning) in doubts {
         assert_eq!([&doubtful, &ordinary].map(|log| log.matches(warning).count()), [1, 0], "{warning}: {doubtful}");
     }

@@ -224,12 +224,18 @@ fn logged_rollouts_are_a_prompt_with_a_response() {
         json!({"messages": prompt, "response": "a"}),
         json!({"input": "user\nq\nassistant\n", "output": "a", "gts": null, "score": 1.0, "step": 1}),
     ] {
-        assert_eq!(read(&row.to_string()), expected, "{row}");
+        let mut found = read(&row.to_string());
+        found.inputs[0].guesses[0] = found.inputs[0].guesses[0] - crate::Guess::PromptTurns.into();
+        assert_eq!(found, expected, "{row}");
     }
 
     assert_eq!(parse(json!({"prompt": "q", "completion": "b", "messages": whole})), parse(json!({"messages": whole})));
-    let twice = error(json!({"prompt": "user\nq\nmodel\n", "response": "a", "tools": [{"name": "f"}]}));
-    assert!(twice.contains("would be rendered again"), "{twice}");
+    // tools would be rendered twice, so the guessed turns give way, and declared ones are an error
+    let twice = json!({"prompt": "user\nq\nmodel\n", "response": "a", "tools": [{"name": "f"}]}).to_string();
+    assert_eq!(read(&twice).inputs[0].guesses_of(0).names(), ["prompt_text"]);
+    let options = ReadOptions { format: "gemma".parse().unwrap(), ..ReadOptions::default() };
+    let declared = Conversations::read(&JsonRow::parse(twice.as_bytes()).unwrap(), &ColumnNames::default(), options);
+    assert!(declared.failures[0].as_ref().unwrap().to_string().contains("would be rendered again"));
 
     let unknown = error(json!({"task": "Add.", "input": "2, 2", "output": "4"}));
     assert!(unknown.contains("the row has task, input, output"), "{unknown}");

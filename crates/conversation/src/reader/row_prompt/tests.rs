@@ -6,10 +6,19 @@ use super::*;
 
 /// Returns the conversation as `role: content` for each message, or the error.
 fn conversation(prompt: &str, response: &str) -> Result<Vec<String>, String> {
-    let prompt = RowPrompt::parse("prompt", json!(prompt)).map_err(|error| error.to_string())?;
-    let messages = parse_conversation("response", json!(response), Some(&prompt)).unwrap();
-    let describe = |message: &Message| format!("{}: {}", message.role(), message.fields()["content"].as_str().unwrap());
-    Ok(messages.iter().map(describe).collect())
+    read("auto", prompt, response).map(|input| turns_of(&input))
+}
+
+fn options(format: &str) -> ReadOptions {
+    ReadOptions { format: format.parse().unwrap(), ..ReadOptions::default() }
+}
+
+fn read(format: &str, prompt: &str, response: &str) -> Result<Input, String> {
+    Input::from_response(json!(prompt), response.to_owned(), options(format)).map_err(|error| error.to_string())
+}
+
+fn turns_of(input: &Input) -> Vec<String> {
+    input.conversation(0).iter().map(|message| format!("{}: {}", message.role(), message.text())).collect()
 }
 
 #[test]
@@ -63,15 +72,18 @@ fn other_text_is_one_user_message() {
 }
 
 #[test]
-fn a_rendered_prompt_that_cannot_be_parsed_is_refused() {
+fn a_rendered_prompt_that_cannot_be_parsed_is_one_message_with_a_guess() {
     for prompt in [
         "<|start|>user<|message|>a<|end|><|start|>assistant",
         "<|im_start|>user\na<|im_start|>assistant\n",
         "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\nb<|im_end|>\n",
+        "USER: a ASSISTANT: b USER: c ASSISTANT:",
+        "Continue the scene.\n\nHuman: a\n\nAssistant:",
         "user\nList:\nuser\nadmin\nassistant\n",
     ] {
-        let problem = conversation(prompt, "b").unwrap_err();
-        assert!(problem.starts_with("prompt is already rendered by a chat template"), "{problem}");
+        let input = read("auto", prompt, "b").unwrap();
+        assert_eq!(turns_of(&input)[0], format!("user: {prompt}"));
+        assert_eq!(input.guesses_of(0).names(), ["prompt_text"]);
     }
 }
 
@@ -86,13 +98,14 @@ fn a_response_to_a_plain_prompt_loses_only_end_tokens() {
         "<|begin_of_box|>4<|end_of_box|>",
         "a step<|step|>",
         "a <pad>",
+        "4<or_maybe_16_eos>",
         "",
     ] {
         for end in [
             "",
             "</s>",
             "<|im_end|>\n<|endoftext|>",
-            "<|eot_id|><|eot_id|>",
+            "<|eot_id|><|end_of_text|><|end_of_text|>",
             "<end_of_turn><eos><pad><pad>",
             "<|endofturn|>",
             "<|message_end|>",
@@ -122,7 +135,7 @@ fn turns_are_found_in_the_prompt_and_in_the_response() {
 }
 
 #[test]
-fn the_preamble_of_labelled_turns_is_the_system_message() {
+fn the_preamble_of_declared_labels_is_the_system_message() {
     for prompt in [
         "Be brief.\nUser: a\nAssistant:",
         "Be brief.\r\nUser: a\r\nAssistant:",
@@ -132,12 +145,15 @@ fn the_preamble_of_labelled_turns_is_the_system_message() {
         "Be brief.\n\n### Instruction:\na\n\n### Response:\n",
         "### System:\nBe brief.\n\n### User:\na\n\n### Assistant:\n",
     ] {
-        assert_eq!(conversation(prompt, "b").unwrap(), ["system: Be brief.", "user: a", "assistant: b"], "{prompt}");
+        assert_eq!(
+            turns_of(&read("plain", prompt, "b").unwrap()),
+            ["system: Be brief.", "user: a", "assistant: b"],
+            "{prompt}"
+        );
     }
 
     let turns = conversation("User: a\nAssistant: Step by step.\n<think>", "b").unwrap();
     assert_eq!(turns, ["user: a", "assistant: Step by step.\n<think>b"]);
-    assert!(conversation("USER: a ASSISTANT: b USER: c ASSISTANT:", "d").unwrap_err().contains("may begin a turn"));
 }
 
 #[test]
@@ -165,23 +181,91 @@ fn a_prompt_with_its_response_has_the_turns_of_the_whole_text() {
     ] {
         assert_eq!(conversation(prompt, response).unwrap()[1..], *expected);
 
-        let parsed = RowPrompt::parse("prompt", json!(prompt)).unwrap();
-        let (_, whole) = parse_rendered(&[prompt, response].concat()).unwrap();
-        assert_eq!(parse_conversation("response", json!(response), Some(&parsed)).unwrap(), whole);
+        let (_, whole) = crate::parse_rendered(&[prompt, response].concat()).unwrap();
+        assert_eq!(read("auto", prompt, response).unwrap().conversation(0), whole);
     }
 }
 
 #[test]
 fn only_messages_and_documents_keep_an_end_token() {
     for response in ["b<|im_end|>", "<|box_start|>b<|box_end|>"] {
-        assert!(Input::from_texts("a".into(), vec![response.into()]).unwrap().kept_end_token(&[0]).is_empty());
+        assert!(
+            Input::from_texts("a".into(), vec![response.into()], options("auto"))
+                .unwrap()
+                .kept_end_token(&[0])
+                .is_empty()
+        );
     }
 
     for input in [
         Input::messages(vec![Message::new(Role::Assistant, "b</s>")]),
-        Input::from_documents("a".into(), vec!["b</s>".into()]).unwrap(),
-        Input::from_document("inputs", "a".into(), "b</s>".into()).unwrap(),
+        Input::from_documents("a".into(), vec!["b</s>".into()], options("auto")).unwrap(),
     ] {
         assert_eq!(input.kept_end_token(&[0]).names(), ["end_token"]);
+    }
+}
+
+#[test]
+fn a_response_loses_one_end_token_and_its_padding() {
+    for (format, response, content) in [
+        ("auto", "8</s></s></s>", "8</s></s>"),
+        ("literal", "8</s>", "8</s>"),
+        ("literal,end=STOP", "8STOPSTOP<pad>", "8STOP"),
+        ("plain", "8</s><|endoftext|>", "8</s>"),
+        ("chatml", "8</s>", "8</s>"),
+        ("chatml", "8<pad>", "8<pad>"),
+        ("chatml", "8 <|im_end|><|im_end|>\n<|endoftext|><|endoftext|>", "8 <|im_end|>"),
+        ("llama-3,pad=<|eot_id|>", "8<|eot_id|><|eot_id|>", "8"),
+    ] {
+        let input = read(format, "a", response).unwrap();
+        assert_eq!(input.conversation(0)[1].text(), content, "{format}");
+        assert_eq!(input.guesses_of(0).is_empty(), format != "auto");
+        assert_eq!(options(format).format.to_string(), format);
+    }
+}
+
+#[test]
+fn a_format_says_whether_responses_have_turns() {
+    for (format, response) in [
+        ("chatml", "b<|im_end|>\n<|im_start|>user\nc<|im_end|>\n<|im_start|>assistant\nd<|im_end|>"),
+        ("plain", "b\nUser: c\nAssistant: d</s>"),
+    ] {
+        assert_eq!(read(format, "a", response).unwrap().conversation(0).len(), 2);
+
+        let episode = read(&format!("{format},turns"), "a", response).unwrap();
+        assert_eq!(turns_of(&episode), ["user: a", "assistant: b", "user: c", "assistant: d"]);
+        assert!(episode.guesses_of(0).is_empty());
+    }
+}
+
+#[test]
+fn a_wrong_format_is_an_error() {
+    assert!(read("chatml", "[INST] a [/INST]", "b").unwrap_err().contains("like mistral, but policy_format is chatml"));
+    for format in ["", "qwen", "auto,turns", "literal,turns", "chatml,end=", "chatml,end=a,end=b", "chatml,turn"] {
+        assert!(format.parse::<crate::PolicyFormat>().is_err(), "{format}");
+    }
+}
+
+#[test]
+fn the_response_starts_after_the_prompt_however_that_was_decoded() {
+    let prompt = "<|im_start|>user\nCafe\u{301} 咖啡?<|im_end|>\n<|im_start|>assistant\n";
+    let response = format!(" b{prompt}c");
+    let cut = (0..prompt.len() - 1).map(|start| String::from_utf8_lossy(&prompt.as_bytes()[start..]).into_owned());
+    let changed = [format!("<s>{prompt}"), prompt.replace("|>", "|> "), prompt.replace("e\u{301}", "é")];
+
+    for decoded in cut.chain(changed) {
+        let input = Input::from_rendered(&format!("{decoded}{response}"), Some(prompt), options("chatml")).unwrap();
+        let is_right = input.content == read("chatml", prompt, &response).unwrap().content;
+        let is_too_short = decoded.len() < "assistant".len() && input.guesses_of(0).contains(Guess::ResponseStart);
+        assert!(is_right || is_too_short, "{decoded}");
+    }
+}
+
+#[test]
+fn a_prompt_that_does_not_start_the_text_does_not_replace_its_own() {
+    let chatml = |question: &str| format!("<|im_start|>user\n{question}<|im_end|>\n<|im_start|>assistant\n");
+    for prompt in ["", "a", &chatml("another")] {
+        let input = Input::from_rendered(&(chatml("a") + "b"), Some(prompt), options("chatml")).unwrap();
+        assert_eq!(turns_of(&input), ["user: a", "assistant: b"]);
     }
 }

@@ -19,6 +19,7 @@ fn score(value: f32, tokens: u32) -> Score {
         reused_tokens: 0,
         truncated_from: None,
         unread: Vec::new(),
+        guesses: Vec::new(),
         generation: 1,
         fingerprint: "f".to_owned(),
     }

@@ -100,7 +100,7 @@ fn ids(config: &Value) -> Option<Vec<Vec<u32>>> {
 
     let content = "12 apples<|im_end|> <tool_call> and\n\n\u{e9}</s>more";
     let turns = [Message::new(Role::User, content), Message::new(Role::Assistant, "yes")];
-    let strict = Options { strict_special_tokens: true, ..Options::default() };
+    let strict = Options::default().or_strict(true);
     let text = Input::text(content.to_owned());
     let messages = Input::messages(turns.to_vec());
     let inputs = [(&text, &Options::default()), (&messages, &Options::default()), (&messages, &strict)];

@@ -44,7 +44,7 @@ fn texts_and_ids_match_transformers() {
         for input in [&case["row"], &group].map(|row| read(row).unwrap()) {
             assert_eq!(encoder.render(&input, &Options::default()).remove(0).unwrap(), case["text"]);
             for (strict_special_tokens, ids) in [(false, &case["ids"]), (true, &case["strict_ids"])] {
-                let options = Options { strict_special_tokens, ..Options::default() };
+                let options = Options::default().or_strict(strict_special_tokens);
                 assert_eq!(json!(encoder.encode(&input, &options).items.remove(0).unwrap().ids), *ids, "{case}");
             }
         }
@@ -85,7 +85,7 @@ fn a_damaged_template_for_tools_fails_only_conversations_with_tools() {
 fn pairs_with_other_tools_have_another_prompt() {
     let hash = |tools: Value| {
         let row = json!({"prompt": "q", "chosen": "a", "rejected": "b", "tools": tools}).to_string();
-        Comparison::pair_from_row(&JsonRow::parse(row.as_bytes()).unwrap()).unwrap().prompt_hash()
+        Comparison::pair_from_row(&JsonRow::parse(row.as_bytes()).unwrap(), Default::default()).unwrap().prompt_hash()
     };
     assert_eq!(hash(json!([])), hash(Value::Null));
     assert_ne!(hash(json!([{"name": "f"}])), hash(json!([{"name": "g"}])));

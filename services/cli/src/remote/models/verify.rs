@@ -15,6 +15,7 @@ use records::{Rows, Unparsed};
 
 use super::args::{ServedModel, VerifyArgs};
 use super::compare;
+use crate::args::read_options;
 use crate::score::{explain_client_error, explain_job_error};
 use crate::{connection, screen, sources};
 
@@ -99,7 +100,8 @@ async fn start_scoring(
     let client = Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)?;
 
     let columns = ColumnNames(args.columns.clone());
-    let rows = read_rows(files).map(move |row| job::parse_row(row, &columns));
+    let options = read_options(&client);
+    let rows = read_rows(files).map(move |row| job::parse_row(row, &columns, options));
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)
 }
 

@@ -20,6 +20,7 @@ use super::args::{FileComparison, ServedModel};
 use super::compare::format_differences;
 use super::excerpts::RowExcerpts;
 use super::verify::read_rows;
+use crate::args::read_options;
 use crate::score::{explain_client_error, explain_job_error, request_options};
 use crate::screen::visible;
 use crate::{connection, screen, sources};
@@ -113,7 +114,8 @@ async fn connect(target: &ServedModel, generation: u64, args: &FileComparison) -
 
 fn start_scoring(client: Client, files: &[PathBuf], args: &FileComparison) -> Result<ScoredRows<RowExcerpts>> {
     let columns = ColumnNames(args.columns.clone());
-    let rows = read_rows(files).map(move |row| RowExcerpts::parse_row(row, &columns));
+    let options = read_options(&client);
+    let rows = read_rows(files).map(move |row| RowExcerpts::parse_row(row, &columns, options));
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)
 }
 

@@ -98,6 +98,11 @@ impl Eval {
     /// Returns the names of the columns.
     pub(crate) fn columns(&self) -> Columns {
         let Self { prompt_column, chosen_column, rejected_column, .. } = self;
-        Columns { prompt: prompt_column.clone(), chosen: chosen_column.clone(), rejected: rejected_column.clone() }
+        Columns {
+            prompt: prompt_column.clone(),
+            chosen: chosen_column.clone(),
+            rejected: rejected_column.clone(),
+            options: self.scorer.limits.messages.options().reading(),
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
-use conversation::{ColumnNames, ItemError, ItemErrorKind, Part};
+use conversation::{ColumnNames, ItemError, ItemErrorKind, Part, ReadOptions};
 use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
 use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
@@ -45,7 +45,7 @@ impl BenchmarkData {
     pub(super) fn new(args: &Eval, benchmark: &'static Benchmark) -> Result<Self> {
         let columns = args.columns();
         ensure!(
-            benchmark.name == "pairs" || columns == Columns::default(),
+            benchmark.name == "pairs" || columns == Columns { options: columns.options, ..Columns::default() },
             "{} has fixed column names: column flags apply only to `assay eval pairs`",
             benchmark.title
         );
@@ -58,15 +58,20 @@ impl BenchmarkData {
         Ok(Self { benchmark, columns, rubric: args.rubric.json(), rubric_column: args.rubric_column.clone(), files })
     }
 
+    /// Returns the same data, read with options that include a gateway's defaults.
+    pub(super) fn with_options(&self, options: ReadOptions) -> Self {
+        Self { columns: Columns { options, ..self.columns.clone() }, ..self.clone() }
+    }
+
     /// Returns the names of the columns, unless the benchmark has fixed ones.
     pub(super) fn selected_columns(&self) -> Option<[String; 3]> {
-        let Columns { prompt, chosen, rejected } = self.columns.clone();
+        let Columns { prompt, chosen, rejected, .. } = self.columns.clone();
         (self.benchmark.name == "pairs").then_some([prompt, chosen, rejected])
     }
 
     /// Returns the comparisons in order.
     pub(super) fn items(&self) -> ComparisonReader<AllRows> {
-        let Columns { prompt, chosen, rejected } = &self.columns;
+        let Columns { prompt, chosen, rejected, .. } = &self.columns;
         let names = ColumnNames::from_iter([("prompt", &**prompt), ("chosen", chosen), ("rejected", rejected)]);
         let files = self.files.clone().into_iter().map(move |file| Rows::open_with_names(&file, &names));
         let rows = Rows::chain_files(files).map(Unparsed::parse);

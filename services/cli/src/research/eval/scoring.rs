@@ -14,7 +14,7 @@ use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
 use super::results::Header;
 use super::store::{ComparisonStore, OpenedStore};
-use crate::args::{ScorerArgs, stored_message_options};
+use crate::args::{ScorerArgs, read_options, stored_message_options};
 use crate::score::{Progress, Scorer, ScorerPlan, explain_client_error};
 
 /// The scores of a benchmark.
@@ -59,6 +59,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     let hub_name = scorer_args.model.clone().filter(|source| !Path::new(source).is_dir());
     let max_length = limits.max_length.map(|length| u32::try_from(length.get()).unwrap_or(u32::MAX));
     store.upgrade_fingerprint(model);
+    let data = &data.with_options(read_options(&client));
     let mut with_rubrics = data.items().flatten().filter(|item| item.rubric != Ok(None)).peekable();
     let header = Header {
         benchmark: data.benchmark.name.to_owned(),
@@ -73,7 +74,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         bos: bos_handling(&client, data).await?,
         max_length: max_length.unwrap_or(model.max_length),
         truncate: limits.truncate_name(),
-        strict_special_tokens: limits.strict_special_tokens,
+        strict_special_tokens: client.request_options().strict_special_tokens,
         reader: job::ReaderVersion::CURRENT,
         reads_row_rubrics: !model.judge.is_empty() && with_rubrics.peek().is_some(),
         messages: stored_message_options(&client),

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use conversation::Message;
+use conversation::{Message, ReadOptions};
 use engine::{ModelSpec, OpenModel, ReadoutSpec};
 use fit::{PreferencePair, PreferencePairs};
 use job::{ScoreLine, ScoreLines, ScoreStats};
@@ -49,6 +49,7 @@ struct PairCollector {
     prompt_numbers: HashMap<u64, u64>,
     /// The margin of rows that have none.
     default_margin: f64,
+    options: ReadOptions,
 }
 
 // === impl Origin ===
@@ -114,10 +115,15 @@ impl FeatureCache {
         pair_files: &[PathBuf],
         origin: &Origin,
         default_margin: f64,
+        options: ReadOptions,
     ) -> Result<(PreferencePairs, BadRows)> {
         let mut lines = ScoreLines::open(&self.features)?;
-        let mut collector =
-            PairCollector { pairs: PreferencePairs::default(), prompt_numbers: HashMap::new(), default_margin };
+        let mut collector = PairCollector {
+            pairs: PreferencePairs::default(),
+            prompt_numbers: HashMap::new(),
+            default_margin,
+            options,
+        };
         let mut bad_rows = BadRows::default();
         let mut has_temporary_failure = false;
 
@@ -175,7 +181,7 @@ fn backbone_spec(scorer: &ScorerArgs) -> ModelSpec {
 impl PairCollector {
     /// Adds the pair of a row, with the features in its line of the score file.
     fn add(&mut self, row: &Row, line: &ScoreLine) -> Result<(), BadRow> {
-        let pair = Comparison::pair_from_row(row)?;
+        let pair = Comparison::pair_from_row(row, self.options)?;
         if let Some(error) = line.first_error()? {
             let place_prefix = format!("{}: ", row.place());
             return Err(row.error(error.strip_prefix(&place_prefix).unwrap_or(&error)));

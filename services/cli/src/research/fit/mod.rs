@@ -33,7 +33,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
     let origin = Origin::new(&args.scorer, &pair_files, &backbone)?;
     cache.compute(&args.scorer, &pair_files, &origin)?;
-    let (pairs, bad_rows) = cache.read_pairs(&pair_files, &origin, args.margin())?;
+    let (pairs, bad_rows) =
+        cache.read_pairs(&pair_files, &origin, args.margin(), args.scorer.limits.messages.options().reading())?;
 
     let held_out = fit::judge(&pairs, &objective, args.folds)?;
     let head = fit::fit(&pairs, &objective)?;

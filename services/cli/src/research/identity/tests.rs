@@ -8,8 +8,15 @@ use crate::args::MessageArgs;
 const DEFAULT_LIMITS: LimitArgs = LimitArgs {
     max_length: None,
     truncate: None,
-    strict_special_tokens: false,
-    messages: MessageArgs { system_message: None, reasoning: None, unread: None },
+    messages: MessageArgs {
+        system_message: None,
+        reasoning: None,
+        unread: None,
+        policy_format: None,
+        strict_special_tokens: false,
+        guesses: None,
+        rubric_lines: None,
+    },
 };
 
 #[test]
@@ -36,7 +43,11 @@ fn train_stores_limits_then_rules() {
 fn every_limit_has_its_stored_text() {
     let text = |side| {
         let max_length = NonZeroUsize::new(512);
-        limits_text(&LimitArgs { max_length, truncate: Some(side), strict_special_tokens: true, ..DEFAULT_LIMITS })
+        limits_text(&LimitArgs {
+            max_length,
+            truncate: Some(side),
+            messages: MessageArgs { strict_special_tokens: true, ..DEFAULT_LIMITS.messages },
+        })
     };
 
     assert_eq!(
@@ -73,7 +84,15 @@ fn only_plain_attention_changes_the_text_among_the_options_of_gpus() {
 #[test]
 fn options_for_messages_change_the_text_only_if_they_are_not_the_defaults() {
     let text = |system_message, reasoning| {
-        messages_text(MessageOptions { system_message: Some(system_message), reasoning: Some(reasoning), unread: None })
+        messages_text(MessageOptions {
+            system_message: Some(system_message),
+            reasoning: Some(reasoning),
+            unread: None,
+            policy_format: None,
+            strict_special_tokens: false,
+            guesses: None,
+            rubric_lines: None,
+        })
     };
     assert_eq!(text(SystemMessage::Refuse, Reasoning::Keep), "");
     assert_eq!(text(SystemMessage::Join, Reasoning::Keep), ", system_message: Join");

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use conversation::Message;
+use conversation::{Message, ReadOptions};
 use records::{BadRow, BadRows, Comparison, Row, Rows, Writer};
 use serde_json::{Value, json};
 
@@ -83,7 +83,7 @@ fn write_pairs(args: &Export, pair_files: &[PathBuf], path: &Path) -> Result<(us
 
 /// Returns the pair of a row as trainers read it: two whole conversations, its tools, and a margin if pairs have one.
 fn pair_json(args: &Export, row: &Row) -> Result<Value, BadRow> {
-    let pair = Comparison::pair_from_row(row)?;
+    let pair = Comparison::pair_from_row(row, ReadOptions::default())?;
     pair.unread.warn_once();
     let messages = |response| pair.conversation(response).iter().map(Message::fields).cloned().collect::<Vec<_>>();
     let mut json = json!({"chosen": messages(0), "rejected": messages(1)});

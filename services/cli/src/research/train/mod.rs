@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
+use conversation::GuessLog;
 use engine::{ModelSpec, Purpose, ReadoutSpec, Variant};
 use job::ChangedField;
 use model::StoredWeights;
@@ -119,7 +120,8 @@ fn read_examples(args: &Args, pair_files: &[PathBuf], base: &Variant) -> Result<
     let encoder = base.encoder()?;
     let options = args.limits.options(base)?;
     let default_margin = args.objective.margin();
-    let encode = |row: Unparsed| TrainingExample::encode(&row.parse()?, &encoder, &options, default_margin);
+    let guess_log = GuessLog::default();
+    let encode = |row: Unparsed| TrainingExample::encode(&row.parse()?, &encoder, &options, default_margin, &guess_log);
 
     let mut examples = Vec::new();
     let mut bad_rows = BadRows::default();

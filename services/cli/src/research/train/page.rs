@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use conversation::ReadOptions;
 use evaluate::{EvaluationReport, Example, LossCurves, ScoredComparison, Table, TrainingSummary};
 use records::{Comparison, Rows};
 use train::TrainingExample;
@@ -73,7 +74,7 @@ fn worst_examples(pair_files: &[PathBuf], held_out: &[TrainingExample], scored: 
     for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file))) {
         if let Some(scored) = worst_by_place.get(row.place().to_string().as_str())
             && let Ok(row) = row.parse()
-            && let Ok(pair) = Comparison::pair_from_row(&row)
+            && let Ok(pair) = Comparison::pair_from_row(&row, ReadOptions::default())
         {
             examples.insert(scored.number, Example::new(row.place(), &pair, scored));
         }

@@ -22,7 +22,7 @@ fn group(prompt: Option<Prompt>, responses: &[&str]) -> v1::Item {
 
 #[track_caller]
 fn assert_fails(item: v1::Item, conversations: usize, code: Code, path: &str, message: &str) {
-    let input = score_input(item, &Scorer::Head);
+    let input = score_input(item, &Scorer::Head, MessageOptions::default());
     let answer = Answer::failed(input.content.as_ref().unwrap_err().into());
     let result = item_result("items[3]", ReadoutKind::Score, vec![answer]).results.remove(0);
 
@@ -58,6 +58,7 @@ fn tool_calls_and_extra_fields_of_a_message_reach_the_template() {
     let input = score_input(
         item(WireInput::Messages(v1::Messages { messages: vec![called, answered, extra_only] })),
         &Scorer::Head,
+        MessageOptions::default(),
     );
     let Ok(Input { content: conversation::Content::Messages(turns), .. }) = input.content else {
         panic!("they are turns")
@@ -114,7 +115,7 @@ fn decode_and_convert(bytes: &[u8]) {
     }
 
     for item in items {
-        drop(score_input(item, &Scorer::Head));
+        drop(score_input(item, &Scorer::Head, MessageOptions::default()));
     }
     for options in &all_options {
         drop(encoding_options(options));

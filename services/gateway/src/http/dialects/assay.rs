@@ -11,11 +11,10 @@
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::Arc;
 
 use conversation::{
-    ColumnNames, Conversations, JsonRow, MessageOptions, Part, Reasoning, SystemMessage, UnreadAction, split_columns,
-    split_elements,
+    ColumnNames, Conversations, JsonRow, MessageOptions, Part, PolicyFormat, ReadOptions, Reasoning, RubricLines,
+    SystemMessage, UnreadAction, split_columns, split_elements,
 };
 use judge::{Question, Verdict};
 use prompt::Bos;
@@ -31,7 +30,7 @@ use crate::exchange::{ClientProfile, DialectRequest, QueryParameters, Truncation
 use crate::http::Route;
 use crate::missing::MissingReward;
 use crate::problem::Problem;
-use crate::scoring::{Answer, CallAnswers, CallOptions, Model, ModelListing, ScoreInput, StageTimes, TokenizedText};
+use crate::scoring::{Answer, CallAnswers, CallOptions, ModelListing, ScoreInput, StageTimes, TokenizedText};
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/v1/score", &CLIENTS, |request| Box::pin(score(request))),
@@ -76,6 +75,15 @@ struct Options {
     /// Treatment of a conversation with parts that do not reach the model; by default the gateway's, which is `warn`
     /// unless its settings say otherwise.
     unread: Option<UnreadAction>,
+    /// Format of the policy's prompts and responses: `literal`, or a template such as `chatml`; by default the gateway's,
+    /// which is `auto` unless its settings say otherwise.
+    #[schemars(with = "Option<String>")]
+    policy_format: Option<PolicyFormat>,
+    /// Treatment of a conversation whose reading is a guess; by default the gateway's, which is `warn` unless its
+    /// settings say otherwise.
+    guesses: Option<UnreadAction>,
+    /// Meaning of the lines of a rubric that is one string; by default the gateway's, or that of the judge's file.
+    rubric_lines: Option<RubricLines>,
     /// Normalizes scores with the mean and the standard deviation in the model's config.json.
     normalize: bool,
     /// Text of a token after which scores are also read, such as the one that ends a turn. They are returned as `steps`.
@@ -89,7 +97,7 @@ struct Options {
     generation: u64,
     /// Makes `tokenize` also return the text of each token.
     token_texts: bool,
-    /// Gives a `substitute` to a response that is too long or that a judge cannot score: `lowest` for the lowest reward
+    /// Gives a `substitute` to a response that is itself the reason why it has no score: `lowest` for the lowest reward
     /// of its rubric or group, or a number. By default the gateway's `dialects.missing`.
     #[schemars(with = "Option<String>")]
     missing: Option<MissingReward>,
@@ -144,6 +152,9 @@ struct ConversationResult {
     /// The parts of the item of which some text does not reach the model, such as `reasoning` or `tool_calls`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unread: Vec<String>,
+    /// The readings that come from the text and not from the caller, such as `prompt_turns`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    guesses: Vec<String>,
     /// Generation of the weights.
     #[serde(skip_serializing_if = "Option::is_none")]
     generation: Option<u64>,
@@ -195,6 +206,9 @@ struct Text {
     /// The parts of the item of which some text does not reach the model, such as `reasoning` or `tool_calls`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unread: Vec<String>,
+    /// The readings that come from the text and not from the caller, such as `prompt_turns`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    guesses: Vec<String>,
     /// The questions that a judge asks about the conversation. `text` and `ids` are those of the first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     questions: Vec<QuestionText>,
@@ -231,12 +245,23 @@ pub(in crate::http) struct ErrorBody {
 /// The served models.
 #[derive(Serialize, JsonSchema)]
 pub(in crate::http) struct Models {
-    models: Vec<ModelListing>,
+    models: Vec<ListedModel>,
     /// Maximum size of a request body, in bytes.
     largest_message: usize,
     /// The reason why the caller's requests wait, for each model that has one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     waits: Vec<proto::v1::Wait>,
+}
+
+/// A served model.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ModelListing")]
+struct ListedModel {
+    #[serde(flatten)]
+    listing: ModelListing,
+    /// The default of the option `policy_format`.
+    #[schemars(with = "String")]
+    policy_format: PolicyFormat,
 }
 
 /// The items that can be read, and the errors of all other conversations.
@@ -326,7 +351,7 @@ fn parse_request(request: &mut DialectRequest, address: QueryParameters) -> Resu
 
     let rows = split_elements(items).map_err(|error| Problem::bad_request("items", error))?;
     let options = options.into_call_options(request, address)?;
-    Ok((ParsedRows::parse(&rows, options.model())?, options))
+    Ok((ParsedRows::parse(&rows, &options)?, options))
 }
 
 /// Formats the response of a tokenize request.
@@ -342,7 +367,8 @@ fn row_results<T, R>(items: Vec<Vec<T>>, convert: fn(usize, T) -> R) -> Vec<RowR
 
 fn models(request: &DialectRequest) -> Response {
     let scoring = &request.state.scoring;
-    let models = scoring.models.values().map(|model| model.listing()).collect();
+    let policy_format = scoring.default_messages.reading().format;
+    let models = scoring.models.values().map(|model| ListedModel { listing: model.listing(), policy_format }).collect();
     let waits = scoring.waits_for(&request.headers);
     Json(Models { models, largest_message: scoring.max_message_bytes, waits }).into_response()
 }
@@ -355,11 +381,14 @@ impl Options {
         let encoding = address.apply_to(prompt::Options {
             max_length: self.max_length,
             truncate: self.truncation.into(),
-            strict_special_tokens: self.strict_special_tokens,
             messages: MessageOptions {
                 system_message: self.system_message,
                 reasoning: self.reasoning,
                 unread: self.unread,
+                policy_format: self.policy_format,
+                strict_special_tokens: self.strict_special_tokens,
+                guesses: self.guesses,
+                rubric_lines: self.rubric_lines,
             },
         });
         let missing = address.missing.or(self.missing).unwrap_or(request.state.dialects.missing);
@@ -379,7 +408,7 @@ impl Options {
 // === impl ParsedRows ===
 
 impl ParsedRows {
-    fn parse(rows: &[&str], model: &Model) -> Result<Self, Problem> {
+    fn parse(rows: &[&str], options: &CallOptions) -> Result<Self, Problem> {
         if rows.is_empty() {
             return Err(Problem::bad_request("items", "the list is empty"));
         }
@@ -387,7 +416,7 @@ impl ParsedRows {
         let mut parsed = Self { failures: Vec::with_capacity(rows.len()), inputs: Vec::new() };
         let mut conversations = 0;
         for row in rows {
-            let (failures, inputs) = parse_row(row, model);
+            let (failures, inputs) = parse_row(row, options, options.messages().reading());
             conversations += failures.len();
             ScoreInput::check_memory(conversations)?;
 
@@ -399,14 +428,15 @@ impl ParsedRows {
 }
 
 /// Parses an item. Returns the error of each conversation that has one, and the inputs that hold the others.
-fn parse_row(text: &str, model: &Model) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
+fn parse_row(text: &str, options: &CallOptions, reading: ReadOptions) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
+    let model = options.model();
     let row = match JsonRow::parse(text.as_bytes()) {
         Ok(row) => row,
         Err(error) => return (vec![Some(Problem::bad_request("", error))], Vec::new()),
     };
 
     let Conversations { failures, inputs, step_positions, rubric, mut unread } =
-        Conversations::from_row(&row, &ColumnNames::default());
+        Conversations::read(&row, &ColumnNames::default(), reading);
     let failures: Vec<_> = failures.into_iter().map(|error| error.map(|error| Problem::from(&error))).collect();
     let refuse = |problem: Problem| {
         (failures.iter().map(|failure| failure.clone().or_else(|| Some(problem.clone()))).collect(), Vec::new())
@@ -417,12 +447,17 @@ fn parse_row(text: &str, model: &Model) -> (Vec<Option<Problem>>, Vec<ScoreInput
     }
     let json = if model.scorer.reads_rubrics() { rubric } else { Ok(None) };
     let column = |name: &str| conversation::find_column(text.as_bytes(), name);
-    let rubric = match json.and_then(|json| model.scorer.read_rubric(&json.unwrap_or_default(), column)) {
-        Ok(rubric) => rubric.map(Arc::new),
+    let lines = options.messages().rubric_lines;
+    let rubric = match json.and_then(|json| model.scorer.read_rubric(&json.unwrap_or_default(), lines, column)) {
+        Ok(rubric) => rubric,
         Err(error) => return refuse(Problem::from(&error)),
     };
     let is_one_input = inputs.len() == 1 && failures.iter().all(Option::is_none);
     if !is_one_input && model.scorer.compares_responses(rubric.as_deref()) {
+        // the guessed turns of a response may have split the group
+        if !reading.keeps_responses_whole {
+            return parse_row(text, options, ReadOptions { keeps_responses_whole: true, ..reading });
+        }
         let message =
             "the responses of this item are compared with each other: give one prompt, and each as valid text";
         return refuse(Problem::bad_request("", message));
@@ -456,7 +491,7 @@ fn merge_failures<T>(
 impl ConversationResult {
     fn new(index: usize, answer: Answer) -> Self {
         let status = answer.status().word();
-        let Answer { result, tokens, truncated_from, unread, cached, verdicts, substitute } = answer;
+        let Answer { result, tokens, truncated_from, unread, guesses, cached, verdicts, substitute, .. } = answer;
         let truncated_from = Some(truncated_from).filter(|length| *length > 0);
         let common = Self { status, substitute, tokens, truncated_from, cached, criteria: verdicts, ..Self::default() };
 
@@ -471,6 +506,7 @@ impl ConversationResult {
                 named_outputs: score.named_outputs().map(|(name, value)| (name.clone(), value)).collect(),
                 steps: score.step_scores(),
                 unread: unread.names(),
+                guesses: guesses.names(),
                 ..common
             },
             Err(problem) => Self { problem: Some(ErrorBody::for_conversation(problem, index)), ..common },
@@ -502,6 +538,7 @@ impl Text {
                     token_texts,
                     bos: Some(bos),
                     unread: encoded.unread.names(),
+                    guesses: encoded.guesses.names(),
                     truncated_from,
                     questions,
                     problem: None,

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use conversation::ReadOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -82,7 +83,7 @@ struct ChatMessage<C> {
 }
 
 impl Body {
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
         let inputs = Inputs::from_messages("messages", self.messages.take())?.with_variables(&mut self.variables)?;
         Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::new(&self.others) })
     }
@@ -104,8 +105,8 @@ impl<C> Completion<C> {
 impl ScoreBody for NimBody {
     type Response = Completion<String>;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
-        self.0.take_params()
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+        self.0.take_params(reading)
     }
 
     fn into_response(self, scores: ScoringResult) -> Completion<String> {
@@ -124,8 +125,8 @@ impl ScoreBody for NimBody {
 impl ScoreBody for SwiftBody {
     type Response = Completion<Option<f32>>;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
-        self.0.take_params()
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+        self.0.take_params(reading)
     }
 
     fn into_response(self, scores: ScoringResult) -> Completion<Option<f32>> {

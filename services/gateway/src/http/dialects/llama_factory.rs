@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use conversation::ReadOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::{
@@ -43,7 +44,7 @@ struct EvaluationResponse {
 impl ScoreBody for EvaluationRequest {
     type Response = EvaluationResponse;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
         let model = std::mem::take(&mut self.model);
         let encoding = prompt::Options { max_length: self.max_length, ..prompt::Options::default() };
         let texts = Strings::Many(std::mem::take(&mut self.messages));
@@ -53,6 +54,7 @@ impl ScoreBody for EvaluationRequest {
             model: if model == ANY_MODEL { String::new() } else { model },
             encoding,
             inputs,
+            policy_prompts: Some(Vec::new()),
             ..ScoreParams::new(&self.others)
         })
     }

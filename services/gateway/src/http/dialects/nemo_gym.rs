@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use conversation::ReadOptions;
 use runtime::axum::Json;
 use runtime::axum::response::IntoResponse as _;
 use serde::{Deserialize, Serialize};
@@ -63,9 +64,9 @@ const ROLLOUT_INDEX_FIELD: &str = "_ng_rollout_index";
 impl ScoreBody for Rollout {
     type Response = VerifiedRollout;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
         let row = serde_json::to_vec(self).map_err(|_| Problem::internal())?;
-        ScoreParams::from_row("response", &row)
+        ScoreParams::from_row("response", &row, reading)
     }
 
     fn into_response(self, scores: ScoringResult) -> VerifiedRollout {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use conversation::ReadOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -26,6 +27,9 @@ const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from
 #[derive(Deserialize)]
 struct Queries {
     query: Strings,
+    /// The whole prompt of each conversation, whose start `query` may lack.
+    #[serde(default)]
+    prompts: Value,
     /// The label of each conversation in the data set.
     #[serde(default)]
     labels: Value,
@@ -44,17 +48,22 @@ struct RewardResponse {
 impl ScoreBody for Queries {
     type Response = RewardResponse;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
         let texts = std::mem::replace(&mut self.query, Strings::Many(Vec::new()));
-        let labels = match self.labels.take() {
-            Value::Array(labels) => labels,
-            label => vec![label],
-        };
-        Ok(ScoreParams { inputs: Inputs::from_texts("query", texts), labels, ..ScoreParams::new(&self.others) })
+        Ok(ScoreParams {
+            inputs: Inputs::from_texts("query", texts),
+            policy_prompts: Some(into_list(self.prompts.take())),
+            labels: into_list(self.labels.take()),
+            ..ScoreParams::new(&self.others)
+        })
     }
 
     fn into_response(self, scores: ScoringResult) -> RewardResponse {
         let rewards: Vec<_> = scores.conversations.iter().map(ConversationScore::score).collect();
         RewardResponse { scores: rewards.clone(), rewards, extra_logs: BTreeMap::new() }
     }
+}
+
+fn into_list(value: Value) -> Vec<Value> {
+    if let Value::Array(list) = value { list } else { vec![value] }
 }

@@ -1,7 +1,7 @@
 //! NVIDIA NIM's ranking of passages. The query is a user message, and each passage is an assistant message, as in
 //! `rerank`.
 
-use conversation::Truncate;
+use conversation::{ReadOptions, Truncate};
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::{
@@ -57,10 +57,10 @@ struct PassageRank {
 impl ScoreBody for Ranking {
     type Response = RankedPassages;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
         let unread = self.passages.iter().map(Document::unread).collect();
         let passages = std::mem::take(&mut self.passages).into_iter().map(Into::into).collect();
-        let inputs = Inputs::from_answers("passages", self.query.clone().into(), passages)?.non_empty()?;
+        let inputs = Inputs::from_answers("passages", self.query.clone().into(), passages, reading)?.non_empty()?;
 
         let truncate = match self.truncate {
             None | Some(NimTruncation::None) => Truncate::None,

@@ -3,6 +3,7 @@
 //! The query is a user message, and the document is an assistant message, rendered with the model's template. The query
 //! is computed once for all documents.
 
+use conversation::ReadOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -110,18 +111,18 @@ fn part_limits(query: Option<usize>, document: Option<usize>) -> PartLimits {
 impl ScoreBody for PairsRequest {
     type Response = OpenAiList<PairScore>;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
         let unread = self.text_2.unread();
         let empty = || Documents::Many(Vec::new());
         let queries: Vec<String> = std::mem::replace(&mut self.text_1, empty()).into();
         let documents: Vec<String> = std::mem::replace(&mut self.text_2, empty()).into();
 
         let inputs = match <[String; 1]>::try_from(queries) {
-            Ok([query]) => Inputs::from_answers("text_2", query, documents)?,
+            Ok([query]) => Inputs::from_answers("text_2", query, documents, reading)?,
             Err(queries) if queries.len() == documents.len() => {
                 let mut list = Vec::new();
                 for (query, document) in queries.into_iter().zip(documents) {
-                    list.extend(Inputs::from_answers("text_2", query, vec![document])?.list);
+                    list.extend(Inputs::from_answers("text_2", query, vec![document], reading)?.list);
                 }
                 Inputs { list, field: "text_2", is_list: true }
             }
@@ -152,14 +153,14 @@ impl ScoreBody for PairsRequest {
 impl ScoreBody for Ranking {
     type Response = RankedDocuments;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
         let texts = texts_to_rank(self.texts.take(), Some(self.documents.clone()))?;
 
         let params = ScoreParams {
             model: self.model.take().unwrap_or_default(),
             part_limits: part_limits(self.max_tokens_per_query, self.max_tokens_per_doc),
             activation: Activation::from_vllm(self.use_activation),
-            inputs: Inputs::from_answers("documents", self.query.clone().into(), texts)?.non_empty()?,
+            inputs: Inputs::from_answers("documents", self.query.clone().into(), texts, reading)?.non_empty()?,
             unread: self.documents.unread(),
             instruction: self.instruction.take(),
             ..ScoreParams::new(&self.others)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conversation::{Input, TemplateVariables, find_rubric, is_rendered, strip_turn_end};
+use conversation::{Input, ReadOptions, TemplateVariables, find_rubric, is_rendered};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -19,8 +19,7 @@ const CLIENTS: ClientProfile = ClientProfile { wait_timeout: Some(Duration::from
 /// A request: a prompt and its response.
 #[derive(Deserialize)]
 struct Sample {
-    /// Messages or a text. A text that starts like a rendered template is used as it is, and any other text is a
-    /// question.
+    /// Messages or a text. For a rendered text, the address decides whether it is rendered again.
     prompt: Value,
     response: String,
     /// The column of the data set that `--label-key` names.
@@ -36,20 +35,21 @@ struct Sample {
 impl ScoreBody for Sample {
     type Response = f32;
 
-    fn take_params(&mut self) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
         let response = std::mem::take(&mut self.response);
-        let input = match self.prompt.take() {
-            Value::String(prompt) if is_rendered(&prompt) => Input::text(format!("{prompt}{response}")),
-            prompt => {
+        let input = match &self.prompt {
+            Value::String(prompt) if is_rendered(prompt) => Input::text(format!("{prompt}{response}")),
+            _ => {
                 let row = json!({ "tools": self.metadata["tools"] });
                 let variables = TemplateVariables::from_fields(|name| Ok(row[name].clone()));
-                let input = Input::from_response("prompt", prompt, strip_turn_end(&response).to_owned());
+                let input = Input::from_response(self.prompt.take(), response, reading);
                 input.and_then(|input| Ok(input.with_variables(variables?))).map_err(|error| Problem::from(&error))?
             }
         };
 
         Ok(ScoreParams {
             inputs: Inputs::single("prompt", input),
+            policy_prompts: Some(vec![self.prompt.take()]),
             rubric: find_rubric(&self.metadata.to_string()).transpose(),
             labels: vec![self.label.take()],
             ..ScoreParams::default()

@@ -82,6 +82,7 @@ function drawRanking(responses) {
     if (it.score !== null) line.append(drawBar(it.score, low, high));
     if (it.problem) line.append(make("div", "fault", inWords(it.problem)));
     if (it.unread) line.append(make("div", "why", "The model did not read: " + it.unread.join(", ")));
+    if (it.guesses) line.append(make("div", "why", "Guessed from the text: " + it.guesses.join(", ")));
     const tokens = it.changes.map((token) => drawToken(token, largestChange));
     line.append(make("div", "text", ...(tokens.length ? tokens : [it.text || quiet("(empty)")])));
     if (it.criteria?.length) line.append(drawVerdicts(it.criteria, it.rubric));

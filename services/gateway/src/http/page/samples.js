@@ -107,7 +107,7 @@ function responsesOf(row) {
   return sample.results.map((result, index) => ({
     ...result,
     score: scores[index],
-    text: texts[index],
+    text: texts[index].content ?? texts[index],
     rubric: sample.criteria ?? [],
     item: row.responses ? { ...columns, responses: [texts[index]] } : columns,
   }));

@@ -83,6 +83,7 @@ fn pending_answer(question: &SharedQuestion) -> Answer {
         tokens: saturating_u32(question.ids.tokens()),
         truncated_from: saturating_u32(question.truncated_from.unwrap_or_default()),
         unread: question.unread,
+        guesses: question.guesses,
         ..Answer::pending()
     }
 }
@@ -208,6 +209,8 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         tokens: sum(own, |answer| answer.tokens),
         truncated_from: if is_truncated { sum(own, |answer| answer.truncated_from.max(answer.tokens)) } else { 0 },
         unread: needed.iter().map(|answer| answer.unread).collect(),
+        guesses: own.iter().map(|answer| answer.guesses).collect(),
+        is_fault_of_response: false,
         cached: needed.iter().all(|answer| answer.cached),
         verdicts,
         substitute: None,

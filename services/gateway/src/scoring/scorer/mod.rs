@@ -11,7 +11,7 @@ mod preference;
 
 use std::sync::Arc;
 
-use conversation::{ItemError, ItemErrorKind, Unread};
+use conversation::{ItemError, ItemErrorKind, RubricLines, Unread};
 use judge::{Criterion, Judge, Rubric, Tally};
 use prompt::{Encoder, Normalization, Steps};
 use protocol::ReadoutKind;
@@ -69,10 +69,11 @@ impl Scorer {
     pub(crate) fn read_rubric(
         &self,
         json: &str,
+        lines: Option<RubricLines>,
         column: impl Fn(&str) -> Option<Value>,
-    ) -> Result<Option<Rubric>, ItemError> {
+    ) -> Result<Option<Arc<Rubric>>, ItemError> {
         match self {
-            Self::Judge(judge) => judge.read_row(json, column),
+            Self::Judge(judge) => Ok(judge.read_row(json, lines, column)?.map(Arc::new)),
             Self::Head | Self::Preference if ["", "null", "[]", r#""""#].contains(&json.trim()) => Ok(None),
             Self::Head | Self::Preference => {
                 let message = "the model is no judge: omit the rubric, or serve a language model with --judge";

@@ -5,7 +5,7 @@
 const START_TOKENS: [&str; 6] =
     ["<bos>", "<s>", "<|begin_of_text|>", "<|startoftext|>", "<|endoftext|>", "<｜begin▁of▁sentence｜>"];
 /// Tokens that can follow the last message.
-pub(super) const END_TOKENS: [&str; 5] = ["<eos>", "</s>", "<|end_of_text|>", "<|endoftext|>", "<｜end▁of▁sentence｜>"];
+pub(crate) const END_TOKENS: [&str; 5] = ["<eos>", "</s>", "<|end_of_text|>", "<|endoftext|>", "<｜end▁of▁sentence｜>"];
 /// Tokens with which a policy ends its turn. GLM writes the role of the next one.
 const TURN_ENDS: [&str; 16] = [
     "<|im_end|>", "<|eot_id|>", "<|eom_id|>", "<|eot|>", "<|eom|>", "<end_of_turn>", "<turn|>", "<|end|>",
@@ -21,7 +21,8 @@ const END_WORDS: [&str; 4] = ["eos", "eot", "eom", "eod"];
 const ENDED_UNITS: [&str; 11] =
     ["turn", "text", "message", "msg", "sentence", "sequence", "utterance", "assistant", "role", "im", "chat"];
 /// Tokens that fill a batch after an end token.
-const PADDING: [&str; 6] = ["<unk>", "[PAD]", "<|vision_pad|>", "<pad>", "<|pad|>", "<|finetune_right_pad_id|>"];
+pub(crate) const PADDING: [&str; 7] =
+    ["<｜▁pad▁｜>", "<unk>", "[PAD]", "<|vision_pad|>", "<pad>", "<|pad|>", "<|finetune_right_pad_id|>"];
 
 /// Names of the assistant in templates, in lower case.
 const ASSISTANT_NAMES: [&str; 5] = ["assistant", "model", "chatbot", "bot", "ai"];
@@ -40,7 +41,7 @@ struct Token<'t> {
 
 /// Returns a token which shows that a chat template has rendered the text: one that starts a turn of the assistant, or
 /// the first of several with which the text starts. A sentence that only mentions such tokens has none.
-pub(super) fn find_marker(text: &str) -> Option<&str> {
+pub(crate) fn find_marker(text: &str) -> Option<&str> {
     if let Some(header) = tokens(text).find(|token| token.starts_assistant_turn() && !token.is_mentioned()) {
         return Some(header.text);
     }
@@ -50,7 +51,7 @@ pub(super) fn find_marker(text: &str) -> Option<&str> {
     is_template.then_some(first.text)
 }
 
-pub(super) fn strip_start_tokens(text: &str) -> &str {
+pub(crate) fn strip_start_tokens(text: &str) -> &str {
     let mut text = text.trim_start();
     while let Some(rest) = START_TOKENS.iter().find_map(|token| text.strip_prefix(token)) {
         text = rest.trim_start();
@@ -59,7 +60,7 @@ pub(super) fn strip_start_tokens(text: &str) -> &str {
 }
 
 /// Removes the tokens that a tokenizer or trainer appended to the last message.
-pub(super) fn strip_end_tokens(mut text: &str) -> &str {
+pub(crate) fn strip_end_tokens(mut text: &str) -> &str {
     while let Some(rest) = END_TOKENS.iter().find_map(|token| text.trim_end().strip_suffix(token)) {
         text = rest;
     }
@@ -67,13 +68,13 @@ pub(super) fn strip_end_tokens(mut text: &str) -> &str {
 }
 
 /// Removes the known tokens that end a turn and the text.
-pub(super) fn strip_known_end(text: &str) -> &str {
+pub(crate) fn strip_known_end(text: &str) -> &str {
     let text = strip_end_tokens(text);
     TURN_ENDS.iter().find_map(|token| text.trim_end().strip_suffix(token)).unwrap_or(text)
 }
 
 /// Removes the tokens with which a policy has ended a response that was decoded with its special tokens.
-pub fn strip_turn_end(response: &str) -> &str {
+pub(crate) fn strip_turn_end(response: &str) -> &str {
     let stripped = strip_response_end(response);
     if stripped.len() < response.len() || !stripped.trim_end().ends_with(['>', ']']) {
         return stripped;
@@ -92,7 +93,7 @@ pub fn strip_turn_end(response: &str) -> &str {
     }
 }
 
-/// Removes the end tokens from a response of any origin. Other tokens stay: they may be the ends of its steps.
+/// Removes one end token and its padding from a response of any origin. Other tokens may be the ends of its steps.
 pub(crate) fn strip_response_end(response: &str) -> &str {
     if !response.trim_end().ends_with(['>', ']', '[']) {
         return response;
@@ -105,17 +106,25 @@ pub(crate) fn strip_response_end(response: &str) -> &str {
     let start = response.len() - tail.len();
 
     let mut length = response.len();
+    let mut removed_ends = Vec::new();
     while let Some(token) = final_end_token(tail.trim_end()) {
         tail = &tail[..tail.trim_end().len() - token.len()];
-        if !PADDING.contains(&token) {
-            length = start + tail.len();
+        if PADDING.contains(&token) || removed_ends.contains(&token) {
+            continue;
+        }
+
+        length = start + tail.len();
+        removed_ends.push(token);
+        // the token that ends a text may be padding after the one that ends a turn
+        if !END_TOKENS.contains(&token) {
+            break;
         }
     }
     &response[..length]
 }
 
-/// True if [`strip_response_end`] would remove anything.
-pub(crate) fn has_end_token(text: &str) -> bool {
+/// True if a text ends with a token that the reader would guess to be an end token.
+pub fn has_end_token(text: &str) -> bool {
     strip_response_end(text).len() < text.len()
 }
 
@@ -166,9 +175,9 @@ impl<'t> Token<'t> {
         self.text.contains(BARS)
     }
 
-    /// True if the name says that the token ends a turn. A single word without bars may be a tag of XML.
+    /// True if the name says that the token ends a turn. Without bars it may be a tag of XML.
     fn has_end_name(&self) -> bool {
-        if !self.has_bars() && !self.text.contains(['_', ':']) {
+        if !self.has_bars() && !self.text.starts_with("<end_of_") {
             return false;
         }
 

@@ -1,0 +1,49 @@
+//! Replaces all that a policy has written by a harmless text. A failure that remains is not the policy's doing.
+
+use serde_json::{Value, json};
+
+use crate::reader::names::TOOL_CALLS;
+use crate::{Content, Guess, Guesses, Input, Message, Role};
+
+const NEUTRAL_TEXT: &str = "a";
+/// Number of responses that a comparison needs.
+const MAX_NEUTRAL_RESPONSES: usize = 2;
+
+impl Input {
+    /// Returns the same prompt with neutral responses; `None` if the input has no response that can be told apart.
+    pub fn with_neutral_responses(&self) -> Option<Self> {
+        let content = match &self.content {
+            Content::Group { prompt, responses } => Content::Group {
+                prompt: prompt.clone(),
+                responses: vec![NEUTRAL_TEXT.to_owned(); responses.len().min(MAX_NEUTRAL_RESPONSES)],
+            },
+            // a policy that runs out of turns leaves the last one to its environment
+            Content::Messages(messages) => {
+                let last = messages.iter().rposition(|message| message.role() == Role::Assistant)?;
+                Content::Messages(messages[..=last].iter().map(neutral_message).collect())
+            }
+            Content::Text(_) | Content::TokenIds(_) => return None,
+        };
+
+        let fallback = self.fallback.as_deref().and_then(Self::with_neutral_responses).map(Box::new);
+        let mut neutral = Self { fallback, ..self.with_content(content) };
+        let of_responses = Guesses::from_iter([Guess::ResponseText, Guess::ResponseStart]);
+        neutral.add_guesses(self.guesses.iter().copied().collect::<Guesses>() - of_responses);
+        Some(neutral)
+    }
+}
+
+/// Keeps the role and the fields of a message, and one of its calls: a template without them is a wrong choice.
+fn neutral_message(message: &Message) -> Message {
+    let mut neutral = message.clone();
+    if message.role() != Role::Assistant {
+        return neutral;
+    }
+
+    let Some(Value::Array(calls)) = neutral.fields_mut().get_mut(TOOL_CALLS) else {
+        return neutral.with_text(NEUTRAL_TEXT.to_owned());
+    };
+    let id = calls.first().map(|call| call["id"].clone());
+    *calls = vec![json!({"id": id, "type": "function", "function": {"name": NEUTRAL_TEXT, "arguments": {}}})];
+    neutral.with_text(String::new())
+}

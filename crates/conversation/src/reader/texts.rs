@@ -1,0 +1,84 @@
+//! Reads the prompts and responses of requests that have no rows, by the rules of rows.
+
+use serde_json::Value;
+
+use super::column::row_error;
+use super::copies::check_copies;
+use super::response::{PlainResponse, Response};
+use super::row_prompt::RowPrompt;
+use crate::rendered::{SplitText, split_text};
+use crate::special_tokens::strip_turn_end;
+use crate::{Content, Guess, Input, ItemError, Message, PolicyFormat, ReadOptions};
+
+const PROMPT: &str = "prompt";
+
+impl Input {
+    /// Reads a prompt, which is messages or a text, and its response.
+    ///
+    /// # Errors
+    /// If the messages are invalid, or the text has another template than the declared one.
+    pub fn from_response(prompt: Value, response: String, options: ReadOptions) -> Result<Self, ItemError> {
+        Ok(RowPrompt::parse(PROMPT, prompt, options)?.input(Response::generated(response)))
+    }
+
+    /// Reads a text of prompt and response. `prompt` is the whole prompt, if the trainer has also sent it apart.
+    ///
+    /// # Errors
+    /// If the start of the response cannot be found, or the text has another template than the declared one.
+    pub fn from_rendered(text: &str, prompt: Option<&str>, options: ReadOptions) -> Result<Self, ItemError> {
+        let SplitText { prompt, response, is_certain } = split_text(text, prompt, options.format)?;
+        let mut input = Self::from_response(prompt.into(), response.to_owned(), options)?;
+        // an episode has the same turns, wherever its prompt ends
+        if !is_certain && matches!(input.content, Content::Group { .. }) {
+            input.add_guesses(Guess::ResponseStart.into());
+        }
+        Ok(input)
+    }
+
+    /// Reads a prompt and its responses as a group.
+    ///
+    /// # Errors
+    /// Those of [`Self::from_response`], or if a response has the turns that the format declares.
+    pub fn from_texts(prompt: String, responses: Vec<String>, options: ReadOptions) -> Result<Self, ItemError> {
+        read_group(prompt.len(), &RowPrompt::parse(PROMPT, prompt.into(), for_group(options))?, responses)
+    }
+
+    /// Reads a query and its documents as a group.
+    ///
+    /// # Errors
+    /// Those of [`Self::from_texts`].
+    pub fn from_documents(query: String, documents: Vec<String>, options: ReadOptions) -> Result<Self, ItemError> {
+        read_group(query.len(), &RowPrompt::parse_query(PROMPT, query.into(), for_group(options))?, documents)
+    }
+
+    /// Reads the responses to messages as a group.
+    ///
+    /// # Errors
+    /// If a response has the turns that the format declares.
+    pub fn from_responses(
+        prompt: Vec<Message>,
+        responses: Vec<String>,
+        options: ReadOptions,
+    ) -> Result<Self, ItemError> {
+        read_group(0, &RowPrompt::new(prompt, for_group(options)), responses)
+    }
+}
+
+/// Returns the response in a text of prompt and response, without its end token; `None` if it cannot be found.
+pub fn find_response<'t>(text: &'t str, prompt: &'t str) -> Option<&'t str> {
+    Some(strip_turn_end(split_text(text, Some(prompt), PolicyFormat::default()).ok()?.response))
+}
+
+fn for_group(options: ReadOptions) -> ReadOptions {
+    ReadOptions { keeps_responses_whole: true, ..options }
+}
+
+fn read_group(rendered_bytes: usize, prompt: &RowPrompt, responses: Vec<String>) -> Result<Input, ItemError> {
+    let copies = responses.iter().filter(|response| prompt.is_copied_for(response)).count();
+    check_copies(copies, rendered_bytes, responses.iter().map(String::len).sum())?;
+
+    if let Some(index) = responses.iter().position(|response| prompt.episode(response).is_some()) {
+        return Err(row_error(format!("response {index} has several turns: send its conversation as messages")));
+    }
+    Ok(prompt.group(responses.into_iter().map(PlainResponse::Generated).collect()))
+}

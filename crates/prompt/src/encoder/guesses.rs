@@ -1,0 +1,77 @@
+//! Chooses the reading of an input that the template accepts, and names the guesses that only the model's tokens show.
+
+use conversation::{Content, Guess, Guesses, Input, ItemError, Message, REASONING_TAGS, Role};
+use serde_json::Value;
+
+use super::Encoder;
+use crate::{Options, Pooling};
+
+impl Encoder {
+    /// Returns the input, or its first fallback whose turns the template accepts.
+    pub fn accepted_reading<'a>(&self, mut input: &'a Input, options: &Options) -> &'a Input {
+        while let Some(fallback) = &input.fallback
+            && !self.accepts_turns(input, options)
+        {
+            input = fallback;
+        }
+        input
+    }
+
+    fn accepts_turns(&self, input: &Input, options: &Options) -> bool {
+        let sample = match &input.content {
+            // no response of a group may decide how the others are read
+            Content::Group { prompt, .. } => Content::Group { prompt: prompt.clone(), responses: vec!["a".to_owned()] },
+            other => other.clone(),
+        };
+        self.render(&input.with_content(sample), options).iter().all(Result::is_ok)
+    }
+
+    /// Returns all guesses behind one conversation of an input.
+    ///
+    /// # Errors
+    /// If there are any, and the options refuse them.
+    pub fn guesses(&self, input: &Input, index: usize, options: &Options) -> Result<Guesses, ItemError> {
+        let is_strict = options.messages.strict_special_tokens || self.is_always_strict;
+        let has_token = |text: &str| !is_strict && self.has_control_token(text);
+
+        let mut guesses = input.guesses_of(index);
+        match &input.content {
+            Content::Text(text) if self.foreign_marker(text).is_some() => guesses.insert(Guess::ForeignTemplate),
+            Content::Group { responses, .. } if responses.get(index).is_some_and(|text| has_token(text)) => {
+                guesses.insert(Guess::ControlToken);
+            }
+            Content::Messages(messages) => {
+                let turns = messages.iter().filter(|message| message.role() == Role::Assistant);
+                if turns.flat_map(Message::fields).any(|(_, value)| any_text(value, &has_token)) {
+                    guesses.insert(Guess::ControlToken);
+                }
+            }
+            _ => {}
+        }
+        options.messages.check_guesses(guesses)
+    }
+
+    /// True if a text has a special token of the model. One that ends a step or marks reasoning is expected there.
+    pub fn has_control_token(&self, text: &str) -> bool {
+        let Some(search) = &self.control_tokens else { return false };
+        // POLAR's own separator stands between the reference and the response
+        if self.is_polar {
+            return false;
+        }
+
+        search.find_iter(text).map(|found| &text[found.range()]).any(|found| {
+            let ends_step = matches!(&self.pooling, Pooling::LastStep { token, .. } if token == found);
+            self.tokenizer.is_special_token(found) && !ends_step && !REASONING_TAGS.as_flattened().contains(&found)
+        })
+    }
+}
+
+/// True if any string or key in a value passes the test.
+fn any_text(value: &Value, test: &impl Fn(&str) -> bool) -> bool {
+    match value {
+        Value::String(text) => test(text),
+        Value::Array(list) => list.iter().any(|element| any_text(element, test)),
+        Value::Object(fields) => fields.iter().any(|(key, field)| test(key) || any_text(field, test)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
+    }
+}

@@ -1,0 +1,56 @@
+//! Texts that a trainer has rendered with the policy's template: they are scored as they are, or rendered again.
+
+use conversation::{Content, Guess, Input, ItemError, MessageOptions, find_response};
+use serde::Deserialize;
+
+use crate::scoring::{CallOptions, Model};
+
+/// The template for texts that a trainer has already rendered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Template {
+    /// Keep the text as it is.
+    Given,
+    /// Parse the text into messages, and render them with the model's own template.
+    Own,
+}
+
+impl Template {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Given => "given",
+            Self::Own => "own",
+        }
+    }
+
+    /// Reads an input that is a text. `prompt` is its start, if the trainer has sent that apart.
+    pub(super) fn apply(self, input: &mut Input, prompt: Option<&str>, options: &CallOptions) -> Result<(), ItemError> {
+        let Content::Text(text) = &input.content else { return Ok(()) };
+        if self == Self::Own && input.variables.is_empty() {
+            *input = Input::from_rendered(text, prompt, options.messages().reading())?;
+        } else if let Some(response) = prompt.and_then(|prompt| find_response(text, prompt))
+            && options.model().encoder.has_control_token(response)
+        {
+            input.add_guesses(Guess::ControlToken.into());
+        }
+        Ok(())
+    }
+}
+
+/// True for options that have no effect on a text that is scored as it is.
+pub(super) fn need_own_template(options: MessageOptions) -> bool {
+    options.strict_special_tokens || options.reading().format.is_declared()
+}
+
+/// Returns a warning if a text has the markers of a template that the model does not know.
+pub(super) fn warn_of_foreign_text(model: &Model, inputs: &[Input]) -> Option<String> {
+    let marker = inputs.iter().find_map(|input| match &input.content {
+        Content::Text(text) => model.encoder.foreign_marker(text),
+        _ => None,
+    })?;
+    let warning = format!(
+        "a text starts with {marker}, which the model does not know, so its score means little: add template=own to \
+         the address"
+    );
+    Some(warning)
+}

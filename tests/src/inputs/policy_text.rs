@@ -297,3 +297,13 @@ fn no_tag_hides_an_answer_after_its_reasoning() {
         }
     }
 }
+
+#[test]
+fn with_a_format_a_response_in_a_table_is_text() {
+    let responses = [r#"[{"role": "assistant", "content": "8"}]"#, "[{'role': 'user', 'content': '8'}]"];
+    let cells = responses.map(|response| format!("{QUESTION},\"{}\"\n", response.replace('"', "\"\"")));
+    let table = format!("prompt,response\n{}", cells.concat());
+
+    let expected = score(&golden(MODEL), &[], jsonl(responses.map(|response| chat(QUESTION, response))));
+    assert_eq!(score(&golden(MODEL), &["--policy-format", "literal"], table).all_scores(), expected.all_scores());
+}

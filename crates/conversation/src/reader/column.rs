@@ -19,7 +19,12 @@ const MAX_KNOWN_COLUMNS: usize = 64;
 /// Pairs of a name and the column that replaces it. If any name is one of [`COLUMN_NAMES`], no other columns are read,
 /// except [`OPTIONAL_COLUMNS`]. These may be named too; an empty column is not read.
 #[derive(Debug, Clone, Default)]
-pub struct ColumnNames(pub Vec<(String, String)>);
+pub struct ColumnNames {
+    /// Each name with its column.
+    pub pairs: Vec<(String, String)>,
+    /// True if the cells of prompts and responses in a table are texts, even if they look like messages.
+    pub has_text_cells: bool,
+}
 
 /// The columns of a row, by the names that they are read as.
 pub(super) struct RowColumns<'a, R> {
@@ -43,9 +48,20 @@ pub(super) struct FoundColumn<'a> {
 // === impl ColumnNames ===
 
 impl ColumnNames {
+    /// Creates the names from such pairs.
+    pub fn new(pairs: Vec<(String, String)>) -> Self {
+        Self { pairs, has_text_cells: false }
+    }
+
+    /// Returns the names for rows that are read with these options.
+    #[must_use]
+    pub fn for_reading(self, options: ReadOptions) -> Self {
+        Self { has_text_cells: options.format.is_declared(), ..self }
+    }
+
     /// Returns the name that a column is read as; `None` if it is not read.
     pub fn name_of<'a>(&'a self, column: &'a str) -> Option<&'a str> {
-        let mapped = self.0.iter().find(|(_, mapped_column)| !column.is_empty() && mapped_column == column);
+        let mapped = self.pairs.iter().find(|(_, mapped_column)| !column.is_empty() && mapped_column == column);
         let is_default = COLUMN_NAMES.contains(&column) && !self.selects_conversations()
             || VARIABLE_FIELDS.contains(&column) && !self.has(column);
         mapped.map(|(name, _)| name.as_str()).or(is_default.then_some(column))
@@ -54,23 +70,23 @@ impl ColumnNames {
     /// True if a column of the row, or a field in it, may be read as one of [`VARIABLE_FIELDS`].
     pub fn holds_variables(&self, column: &str) -> bool {
         standard_name(column).is_some_and(|name| VARIABLE_FIELDS.contains(&name))
-            || self.0.iter().any(|(name, path)| VARIABLE_FIELDS.contains(&name.as_str()) && is_within(path, column))
+            || self.pairs.iter().any(|(name, path)| VARIABLE_FIELDS.contains(&name.as_str()) && is_within(path, column))
     }
 
     /// True if the caller has named the column for this name.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(mapped_name, _)| mapped_name == name)
+        self.pairs.iter().any(|(mapped_name, _)| mapped_name == name)
     }
 
     /// True if the caller has named the columns of the conversations.
     pub(super) fn selects_conversations(&self) -> bool {
-        self.0.iter().any(|(name, _)| !OPTIONAL_COLUMNS.contains(&name.as_str()))
+        self.pairs.iter().any(|(name, _)| !OPTIONAL_COLUMNS.contains(&name.as_str()))
     }
 }
 
 impl<'a> FromIterator<(&'a str, &'a str)> for ColumnNames {
     fn from_iter<I: IntoIterator<Item = (&'a str, &'a str)>>(pairs: I) -> Self {
-        Self(pairs.into_iter().map(|(name, column)| (name.to_owned(), column.to_owned())).collect())
+        Self::new(pairs.into_iter().map(|(name, column)| (name.to_owned(), column.to_owned())).collect())
     }
 }
 
@@ -79,7 +95,7 @@ impl<'a> FromIterator<(&'a str, &'a str)> for ColumnNames {
 impl<'a, R: Record> RowColumns<'a, R> {
     pub(super) fn new(row: &'a R, names: &'a ColumnNames) -> Self {
         let mut columns = Self { row, names, options: ReadOptions::default(), found: Vec::new() };
-        for (name, column) in &names.0 {
+        for (name, column) in &names.pairs {
             columns.add(name, column);
         }
 

@@ -156,7 +156,7 @@ impl<R: Record> RowColumns<'_, R> {
             return Err(self.missing_prompt(self.column(name)));
         }
         if self.names.selects_conversations()
-            && let Some((name, _)) = self.names.0.first()
+            && let Some((name, _)) = self.names.pairs.first()
         {
             return Err(self.missing(name));
         }

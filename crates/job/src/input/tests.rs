@@ -25,7 +25,7 @@ fn parse(text: &str) -> JobRow<InputRow> {
 fn parse_with_columns(text: &[u8], columns: &[(&str, &str)]) -> JobRow<InputRow> {
     let columns = columns.iter().map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();
     let row = Unparsed::new(RowLocation { file: "rows".into(), number: 1 }, text.to_vec());
-    parse_row(row, &ColumnNames(columns), ReadOptions::default())
+    parse_row(row, &ColumnNames::new(columns), ReadOptions::default())
 }
 
 /// Returns the JSON text of a row's id.

@@ -89,7 +89,13 @@ impl Column {
             "id" => Kind::Id,
             "margin" => Kind::Number,
             "text" | "text_pair" | "subset" => Kind::Text,
-            "prompt" | "response" | "completion" | "chosen" | "rejected" => Kind::Messages,
+            "prompt" | "response" | "completion" | "chosen" | "rejected" => {
+                if names.has_text_cells {
+                    Kind::Text
+                } else {
+                    Kind::Messages
+                }
+            }
             "messages" | "responses" | "tools" | "documents" | "chat_template_kwargs" => Kind::List,
             "input_ids" | "attention_mask" | "token_type_ids" | "step_positions" => Kind::Numbers,
             RUBRIC_FIELD => Kind::Rubric,

@@ -49,7 +49,7 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
         encoder,
         judge: model.checked_judge()?,
         options,
-        names: ColumnNames(args.columns.clone()),
+        names: ColumnNames::new(args.columns.clone()).for_reading(args.limits.messages.options().reading()),
         rubric: args.rubric.json(),
         steps,
     };

@@ -69,7 +69,7 @@ impl FileJob {
             let files = input.files().filter(|_| !is_stdout);
             let files =
                 files.context("--with-input reads the rows again at the end: --input and --output must be files")?;
-            joined_input = JoinedInput { files: files.to_vec(), names: ColumnNames(input.columns.clone()) };
+            joined_input = JoinedInput { files: files.to_vec(), names: ColumnNames::new(input.columns.clone()) };
         }
 
         let mut scores = if is_stdout {

@@ -118,7 +118,7 @@ impl JobInput {
         progress: Arc<ReadProgress>,
     ) -> impl Iterator<Item = JobRow<InputRow>> + Send {
         let rubric = self.rubric.json();
-        let columns = ColumnNames(self.columns);
+        let columns = ColumnNames::new(self.columns).for_reading(options);
         let file_bytes = Arc::new(AtomicU64::new(0));
         let rows: Box<dyn Iterator<Item = Unparsed> + Send> = match self.source {
             RowSource::Pipe { pipe, name } => Box::new(read_pipe(pipe, name, columns.clone())),

@@ -159,7 +159,7 @@ fn variables_are_read_beside_mapped_columns() {
     let read_tools = |names: &[(&str, &str)]| {
         let names = [("prompt", "q"), ("responses", "documents")].iter().chain(names);
         let names = names.map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();
-        let Conversations { mut failures, inputs, .. } = Conversations::from_row(&row, &ColumnNames(names));
+        let Conversations { mut failures, inputs, .. } = Conversations::from_row(&row, &ColumnNames::new(names));
         match failures.remove(0) {
             Some(error) => error.to_string(),
             None => inputs[0].variables().cloned().unwrap_or_default().to_fields().concat(),
@@ -194,7 +194,7 @@ fn only_mapped_columns_are_read_when_a_mapping_is_given() {
     let row = JsonRow::parse(row.as_bytes()).unwrap();
     let read_mapped = |names: &[(&str, &str)]| {
         let names = names.iter().map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();
-        Conversations::from_row(&row, &ColumnNames(names))
+        Conversations::from_row(&row, &ColumnNames::new(names))
     };
 
     let pair = read_mapped(&[("prompt", "q"), ("chosen", "a"), ("rejected", "b")]);

@@ -99,7 +99,7 @@ async fn start_scoring(
     let options = client::Options { request_options: reading, ..client::Options::default() };
     let client = Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)?;
 
-    let columns = ColumnNames(args.columns.clone());
+    let columns = ColumnNames::new(args.columns.clone());
     let options = read_options(&client);
     let rows = read_rows(files).map(move |row| job::parse_row(row, &columns, options));
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)

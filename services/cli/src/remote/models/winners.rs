@@ -113,7 +113,7 @@ async fn connect(target: &ServedModel, generation: u64, args: &FileComparison) -
 }
 
 fn start_scoring(client: Client, files: &[PathBuf], args: &FileComparison) -> Result<ScoredRows<RowExcerpts>> {
-    let columns = ColumnNames(args.columns.clone());
+    let columns = ColumnNames::new(args.columns.clone());
     let options = read_options(&client);
     let rows = read_rows(files).map(move |row| RowExcerpts::parse_row(row, &columns, options));
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)

@@ -72,7 +72,8 @@ impl BenchmarkData {
     /// Returns the comparisons in order.
     pub(super) fn items(&self) -> ComparisonReader<AllRows> {
         let Columns { prompt, chosen, rejected, .. } = &self.columns;
-        let names = ColumnNames::from_iter([("prompt", &**prompt), ("chosen", chosen), ("rejected", rejected)]);
+        let names = ColumnNames::from_iter([("prompt", &**prompt), ("chosen", chosen), ("rejected", rejected)])
+            .for_reading(self.columns.options);
         let files = self.files.clone().into_iter().map(move |file| Rows::open_with_names(&file, &names));
         let rows = Rows::chain_files(files).map(Unparsed::parse);
         ComparisonReader::new(Box::new(rows), self.benchmark, self.columns.clone())

@@ -39,7 +39,7 @@ def test_a_conversation_has_a_result(gateway: Gateway, connect: Connect, row: di
     result = connect(gateway.url).score(**row)
     assert [result.score] == expected(row)
     assert (result.status, result.ok, result.fingerprint) == ("ok", True, "f1")
-    assert gateway.calls == [{"items": [row], "options": {"truncation": "none", "strict_special_tokens": False}}]
+    assert gateway.calls == [{"items": [row], "options": {"truncation": "none"}}]
 
 
 def test_a_prompt_has_a_result_for_each_response(gateway: Gateway, connect: Connect) -> None:
@@ -81,8 +81,8 @@ def test_url_and_key_come_from_the_environment(gateway: Gateway, monkeypatch: py
 
 def test_invalid_arguments_raise_at_once(gateway: Gateway, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect(gateway.url)
-    with pytest.raises(TypeError, match="truncation"):
-        client.score(text="a", truncation="left")
+    with pytest.raises(TypeError, match="max_length"):
+        client.score(text="a", max_length=8)
     with pytest.raises(TypeError, match="nothing"):
         client.score()
     with pytest.raises(ValueError, match="timeout"):

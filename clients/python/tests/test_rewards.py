@@ -112,9 +112,10 @@ def adapter(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_options_reach_the_gateway(adapter: Adapter, gateway: Gateway) -> None:
     options = {"model": "rm", "max_length": 9, "truncation": "left", "system_message": "join", "reasoning": "drop"}
+    options |= {"policy_format": "chatml", "strict_special_tokens": True, "guesses": "refuse", "rubric_lines": "text"}
     adapter(**options, tools=TOOLS, chat_template_kwargs={"enable_thinking": False})()
     [call] = gateway.calls
-    assert call["options"] == options | {"strict_special_tokens": False}
+    assert call["options"] == options
     assert (call["items"][0]["tools"], call["items"][0]["chat_template_kwargs"]) == (TOOLS, {"enable_thinking": False})
 
 

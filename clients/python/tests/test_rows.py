@@ -13,8 +13,8 @@ import pandas
 import pyarrow
 import pytest
 
-from assay_reward import AssayError, Client, RefusedError, columns
-from fake import Gateway
+from assay_reward import AssayError, Client, RefusedError, columns, exchange
+from fake import Gateway, scored
 from served import ROOT, Assay, assay_score
 
 Connect = Callable[..., Any]
@@ -159,3 +159,37 @@ def test_a_gateway_that_lacks_an_option_is_too_old(gateway: Gateway, connect: Co
     gateway.faults.append(lambda handler: handler.answer(400, {"error": error}))
     with pytest.raises(RefusedError, match="too old for the option reasoning"):
         connect(gateway.url, reasoning="drop").score(text="a")
+
+
+def test_options_of_a_call_replace_those_of_the_client_once(gateway: Gateway, connect: Connect) -> None:
+    client = connect(gateway.url, policy_format="gemma", truncation="left")
+    options = {"policy_format": "literal", "guesses": "refuse", "rubric_lines": "text", "reasoning": "drop"}
+    client.score(**GROUP, **options)
+    list(client.score_many([GROUP], **options))
+    client.score(**GROUP, policy_format=None)
+    own = {"policy_format": "gemma", "truncation": "left"}
+    assert gateway.calls == [{"items": [GROUP], "options": each} for each in (own | options, own | options, own)]
+
+    with pytest.raises(ValueError, match="guesses is 'never', but must be one of"):
+        client.score(**GROUP, guesses="never")
+    with pytest.raises(TypeError, match="policy is not an option"):
+        list(client.score_many([GROUP], policy="chatml"))
+
+
+def test_reasoning_is_an_option_or_a_column(assay: Assay, connect: Connect) -> None:
+    client = connect(assay.url)
+    row = {"prompt": "12 - 4?", "response": "<think>hm</think>8"}
+    assert client.score(**row, reasoning="drop").score == client.score(prompt="12 - 4?", response="8").score
+    assert client.tokenize(**row, reasoning="drop")[0].ids == client.tokenize(prompt="12 - 4?", response="8")[0].ids
+    assert client.score(**row, reasoning="Let me see.").unread == ("reasoning",)
+
+
+def test_each_kind_of_guess_is_one_warning(gateway: Gateway, caplog: pytest.LogCaptureFixture) -> None:
+    remedies = {"end_token": "policy_format", "control_token": "strict_special_tokens", "rubric_levels": "rubric_lines"}
+    gateway.score = lambda text: scored(text) | {"guesses": list(remedies)}
+    exchange._warn_of_guess.cache_clear()
+    with Client(gateway.url) as client:
+        assert [client.score(text="a").guesses for _ in range(2)] == [tuple(remedies)] * 2
+    for message, (guess, remedy) in zip(caplog.messages, remedies.items(), strict=True):
+        assert f"({guess})" in message
+        assert remedy in message

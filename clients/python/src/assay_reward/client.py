@@ -19,22 +19,33 @@ from collections.abc import (
     Sized,
 )
 from dataclasses import replace
-from typing import Any, Literal, TypeVar, get_args, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from . import exchange
 from .columns import KNOWN_FIELDS, is_missing
 from .connections import AsyncConnections, Connections, transport_defaults
 from .exchange import Gateways, Lost, Reply, Send, Steps
 from .lease import Lease
+from .options import (
+    OPTION_TYPES,
+    CallOptions,
+    GuessAction,
+    Reasoning,
+    RubricLines,
+    SystemMessage,
+    Truncation,
+    UnreadAction,
+    check_options,
+    find_options,
+)
 from .results import Fingerprints, Result, ResultList, Tokenized
 from .rows import Documents, Encoded, Messages, Row, Rubric, Tools, encode, records
 from .stream import END, Progress, Run, Scored, Taken
 
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
 T = TypeVar("T")
-Truncation = Literal["none", "left", "right"]
-SystemMessage = Literal["refuse", "join", "drop"]
-Reasoning = Literal["keep", "drop"]
-UnreadAction = Literal["warn", "refuse"]
 
 
 class _Settings:
@@ -56,6 +67,9 @@ class _Settings:
         system_message: SystemMessage | None = None,
         reasoning: Reasoning | None = None,
         unread: UnreadAction | None = None,
+        policy_format: str | None = None,
+        guesses: GuessAction | None = None,
+        rubric_lines: RubricLines | None = None,
         missing: Literal["raise", "lowest"] | float | None = None,
         min_generation: int | None = None,
         generation: int | None = None,
@@ -83,7 +97,11 @@ class _Settings:
                 `join` it with the first user message, or `drop` it.
             reasoning: `keep` (the default) or `drop` reasoning in `<think>` and in `reasoning_content`.
             unread: `warn` (the default) of parts of a conversation that do not reach the model, or `refuse` it.
-            missing: give a `substitute` to a response that is too long, or that a judge cannot score: `lowest` for the
+            policy_format: the form of prompts and responses that are texts: `literal` takes them as they are, and a
+                template such as `chatml` parses prompts and removes a response's end token. By default the server's.
+            guesses: `warn` (the default) if the form of a text had to be guessed, or `refuse` its conversation.
+            rubric_lines: read the lines of a rubric as `criteria`, or as the `text` of one criterion.
+            missing: give a `substitute` to a response that is itself the reason why it has no score: `lowest` for the
                 lowest reward of its rubric or group, or a number.
             min_generation: wait until the served weights have this generation or a later one.
             generation: score with the weights of this generation, whether or not they are served.
@@ -99,24 +117,27 @@ class _Settings:
             raise ValueError("no gateway is given: pass its url, or set ASSAY_URL")
         if timeout <= 0:
             raise ValueError(f"timeout is {timeout}, but must be more than 0 seconds")
-        _check_choice("truncation", truncation, Truncation)
-        _check_choice("system_message", system_message, SystemMessage)
-        _check_choice("reasoning", reasoning, Reasoning)
-        _check_choice("unread", unread, UnreadAction)
+        reading = {
+            "truncation": truncation,
+            # False leaves the choice to the server
+            "strict_special_tokens": strict_special_tokens or None,
+            "system_message": system_message,
+            "reasoning": reasoning,
+            "unread": unread,
+            "policy_format": policy_format,
+            "guesses": guesses,
+            "rubric_lines": rubric_lines,
+        }
 
         key = key or os.environ.get("ASSAY_API_KEY")
         headers = {"authorization": f"Bearer {key}" if key else "", "x-assay-tenant": tenant or ""}
         options = {
             "model": model,
             "max_length": max_length,
-            "truncation": truncation,
-            "strict_special_tokens": strict_special_tokens,
+            **check_options(reading),
             # older gateways refuse these
             "normalize": normalize or None,
             "step_token": step_token or None,
-            "system_message": system_message,
-            "reasoning": reasoning,
-            "unread": unread,
             "missing": missing,
             "min_generation": min_generation,
             "generation": generation,
@@ -146,13 +167,13 @@ class _Settings:
 
     def _one(self, row: Mapping[str, Any]) -> Steps[Result | list[Result]]:
         encoded = yield from _encode_arguments(self._gateways, "score", row)
-        [results] = yield from exchange.scores(self._gateways, [encoded])
+        [results] = yield from exchange.scores(self._gateways, [encoded], find_options(row))
         Fingerprints(mixed=self._mixed).check(results)
         return ResultList(results) if encoded.is_group or len(results) > 1 else results[0]
 
     def _tokens(self, row: Mapping[str, Any]) -> Steps[list[Tokenized]]:
         encoded = yield from _encode_arguments(self._gateways, "tokenize", row)
-        return (yield from exchange.tokens(self._gateways, encoded))
+        return (yield from exchange.tokens(self._gateways, encoded, find_options(row)))
 
     def _check_server(self, reply: Reply | Lost) -> Reply | Lost:
         # nothing restarts a server of `serve`, so retries would only hide its error
@@ -164,8 +185,8 @@ class _Settings:
         patience = exchange.Patience(self._gateways.timeout)
         return exchange.request(self._gateways, patience, "/assay/v1/models", None, lambda said: list(said["models"]))
 
-    def _calls(self, rows: Sequence[Taken]) -> Steps[list[tuple[Result, ...]]]:
-        return exchange.scores(self._gateways, [taken.encoded for taken in rows])
+    def _calls(self, rows: Sequence[Taken], options: Mapping[str, Any]) -> Steps[list[tuple[Result, ...]]]:
+        return exchange.scores(self._gateways, [taken.encoded for taken in rows], options)
 
     def _run(
         self,
@@ -194,6 +215,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> list[Result]: ...
     @overload
     def score(
@@ -206,6 +228,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Result: ...
     @overload
     def score(
@@ -219,6 +242,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> list[Result]: ...
     @overload
     def score(
@@ -230,6 +254,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Result: ...
     @overload
     def score(
@@ -241,6 +266,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Result: ...
     @overload
     def score(
@@ -252,6 +278,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Result: ...
     def score(self, **row: Any) -> Result | list[Result]:
         """Scores a conversation, or each response to a prompt. Returns a list for `responses` and for a pair.
@@ -261,6 +288,9 @@ class Client(_Settings):
         These scores are the `steps` of a result. `tools`, `documents` and `chat_template_kwargs` go to
         the chat template. A judge scores by the criteria of `rubric`, and its verdicts are the `criteria` of a result.
         Further arguments fill its placeholders, such as `reference` for `{{ reference }}`.
+
+        These options replace the client's for one call: `policy_format`, `strict_special_tokens`, `guesses`,
+        `rubric_lines`, `truncation`, `system_message`, `reasoning`, `unread` and `missing`.
 
         Raises:
             RefusedError: the gateway refuses the request, and a retry would not help; or there is a `rubric`, and the
@@ -278,6 +308,7 @@ class Client(_Settings):
         calls: int = 16,
         progress: Callable[[Progress], object] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Generator[Scored, None, None]:
         """Scores many rows. Yields each row with its results while others are in progress.
 
@@ -294,10 +325,12 @@ class Client(_Settings):
             progress: a function that is called after each call with the run's progress.
             rubric: the criteria for all rows, which need a judge. By default a judge reads each row's `rubric`, and
                 other models ignore it.
+            options: the options of a call, as for `score`.
 
         Raises:
             RefusedError, UnavailableError, FingerprintError: the same as for `score`; the run ends.
         """
+        checked = check_options(options)
         run = self._run(rows, calls, ordered, progress, rubric)
         source = iter(records(rows))
         answers = queue.SimpleQueue[tuple[list[Taken], Any]]()
@@ -305,7 +338,7 @@ class Client(_Settings):
 
         def call(rows: list[Taken]) -> None:
             try:
-                answers.put((rows, self._do(self._calls(rows), over)))
+                answers.put((rows, self._do(self._calls(rows, checked), over)))
             except BaseException as error:
                 answers.put((rows, error))
 
@@ -394,6 +427,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> list[Result]: ...
     @overload
     async def score(
@@ -406,6 +440,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Result: ...
     @overload
     async def score(
@@ -419,6 +454,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> list[Result]: ...
     @overload
     async def score(
@@ -430,6 +466,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Result: ...
     @overload
     async def score(
@@ -441,6 +478,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Result: ...
     @overload
     async def score(
@@ -452,6 +490,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> Result: ...
     async def score(self, **row: Any) -> Result | list[Result]:
         """See `Client.score`."""
@@ -465,15 +504,17 @@ class AsyncClient(_Settings):
         calls: int = 16,
         progress: Callable[[Progress], object] | None = None,
         rubric: Rubric | None = None,
+        **options: Unpack[CallOptions],
     ) -> AsyncGenerator[Scored, None]:
         """See `Client.score_many`. `rows` can also be an asynchronous iterable."""
+        checked = check_options(options)
         run, source = self._run(rows, calls, ordered, progress, rubric), _each(rows)
         # the task that fetches the next row has the value None
         tasks: dict[asyncio.Future[Any], list[Taken] | None] = {}
         try:
             while not run.is_over:
                 if due := run.due():
-                    tasks[asyncio.ensure_future(self._do(self._calls(due)))] = due
+                    tasks[asyncio.ensure_future(self._do(self._calls(due, checked)))] = due
                     continue
                 if run.wants_rows and None not in tasks.values():
                     tasks[asyncio.ensure_future(anext(source, END))] = None
@@ -541,12 +582,15 @@ async def _each(rows: Iterable[Row] | AsyncIterable[Row]) -> AsyncGenerator[Row,
             yield row
 
 
-def _encode_arguments(gateways: Gateways, method: str, row: Mapping[str, Any]) -> Steps[Encoded]:
+def _encode_arguments(gateways: Gateways, method: str, arguments: Mapping[str, Any]) -> Steps[Encoded]:
+    options = {*find_options(arguments), *(name for name in OPTION_TYPES if arguments.get(name) is None)}
+    row = {name: value for name, value in arguments.items() if name not in options}
     encoded = replace(encode(row), needs_judge=not is_missing(row.get("rubric")))
     # as an argument, `generation` is more likely the client's option than a column
     unknown = row.keys() - {*(KNOWN_FIELDS - {"generation"}), "id", *encoded.placeholders}
     if unknown:
         unknown -= (yield from exchange.served_model(gateways, exchange.Patience(gateways.timeout))).columns
+    check_options({name: row[name] for name in unknown & OPTION_TYPES.keys()})
     if unknown or not row:
         raise TypeError(
             f"{method}() takes one of messages, prompt and responses, prompt and response, chosen and rejected, text, "
@@ -554,11 +598,6 @@ def _encode_arguments(gateways: Gateways, method: str, row: Mapping[str, Any]) -
             f"not {unknown or 'nothing'}; score_many() ignores other columns"
         )
     return encoded
-
-
-def _check_choice(name: str, value: object, choices: object) -> None:
-    if value is not None and value not in get_args(choices):
-        raise ValueError(f"{name} is {value!r}, but must be one of {', '.join(map(repr, get_args(choices)))}")
 
 
 def _address(url: str) -> str:

@@ -95,6 +95,7 @@ class Again:
 
 Steps: TypeAlias = Generator[Send | Pause, Reply | Lost | None, T]
 Results: TypeAlias = tuple[Result, ...]
+Options: TypeAlias = Mapping[str, Any]
 
 
 class Patience:
@@ -153,7 +154,7 @@ class Gateways:
             self.current = (self.current + 1) % len(self.urls)
 
 
-def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
+def scores(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> Steps[list[Results]]:
     """Scores rows. A row without a score has the reason in its results. Raises only if no gateway has responded."""
     if not gateways.has_checked_rendered and any(row.has_rendered_prompt for row in rows):
         gateways.has_checked_rendered = True
@@ -165,7 +166,7 @@ def scores(gateways: Gateways, rows: Sequence[Encoded]) -> Steps[list[Results]]:
     waiting = [number for number in range(len(rows)) if number not in results]
     while waiting:
         try:
-            found = yield from _scores_once(gateways, patience, [rows[number] for number in waiting])
+            found = yield from _scores_once(gateways, patience, [rows[number] for number in waiting], options)
         except UnavailableError:
             if waiting[0] in results:
                 break  # the earlier results have the reason
@@ -201,9 +202,13 @@ def _for_judge(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) 
 
 def _warn_if_rendered_twice(gateways: Gateways) -> Steps[None]:
     """Older gateways do not parse a rendered prompt, and do not say so."""
+    model = yield from served_model(gateways, Patience(gateways.timeout))
+    if model.policy_format is not None:
+        return
+
     prompt = "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n"
-    rendered = yield from tokens(gateways, encode({"prompt": prompt, "response": "b"}))
-    plain = yield from tokens(gateways, encode({"prompt": "a", "response": "b"}))
+    rendered = yield from tokens(gateways, encode({"prompt": prompt, "response": "b"}), {})
+    plain = yield from tokens(gateways, encode({"prompt": "a", "response": "b"}), {})
     if rendered != plain:
         log.warning(
             "a prompt is already rendered, and the gateway is too old to parse it: the model reads it inside a second "
@@ -211,9 +216,11 @@ def _warn_if_rendered_twice(gateways: Gateways) -> Steps[None]:
         )
 
 
-def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) -> Steps[list[Results]]:
+def _scores_once(
+    gateways: Gateways, patience: Patience, rows: Sequence[Encoded], options: Options
+) -> Steps[list[Results]]:
     """Sends rows in as many requests as the gateways' limits require."""
-    body = _body(gateways, rows)
+    body = _body(gateways, rows, options)
     if len(body) > READ_BY_ALL and gateways.largest is None:
         models = yield from request(gateways, patience, "/assay/v1/models", None, dict)
         gateways.largest = int(models["largest_message"])
@@ -229,11 +236,11 @@ def _scores_once(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]
     if len(rows) == 1:
         return [_all_of(rows[0], "invalid", Problem("too_large", "", why))]
     middle = len(rows) // 2
-    first = yield from _scores_once(gateways, patience, rows[:middle])
-    return first + (yield from _scores_once(gateways, patience, rows[middle:]))
+    first = yield from _scores_once(gateways, patience, rows[:middle], options)
+    return first + (yield from _scores_once(gateways, patience, rows[middle:], options))
 
 
-def tokens(gateways: Gateways, row: Encoded) -> Steps[list[Tokenized]]:
+def tokens(gateways: Gateways, row: Encoded, options: Options) -> Steps[list[Tokenized]]:
     """Returns what the model reads of each conversation of a row."""
     patience = Patience(gateways.timeout)
     [row] = yield from _for_judge(gateways, patience, [row])
@@ -247,13 +254,29 @@ def tokens(gateways: Gateways, row: Encoded) -> Steps[list[Tokenized]]:
             raise _ignored_rubric(said)
         return results
 
-    body = _body(gateways, [row])
+    body = _body(gateways, [row], options)
     return (yield from request(gateways, patience, "/assay/v1/tokenize", body, read))
 
 
-def _body(gateways: Gateways, rows: Sequence[Encoded]) -> bytes:
-    options = json.dumps(gateways.options, separators=(",", ":")).encode()
-    return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), options)
+def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> bytes:
+    merged = json.dumps({**gateways.options, **options}, separators=(",", ":")).encode()
+    return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), merged)
+
+
+@functools.cache
+def _warn_of_guess(guess: str) -> None:
+    if guess == "control_token":
+        advice = "strict_special_tokens=True keeps a response from writing the reward model's special tokens"
+    elif guess.startswith("rubric"):
+        advice = "set rubric_lines, or give each criterion as a mapping"
+    else:
+        advice = "set policy_format, or pass messages"
+    log.warning(
+        "the gateway has guessed how to read a text (%s): %s; tokenize() shows what the model reads, and "
+        "guesses='refuse' makes this an error",
+        guess,
+        advice,
+    )
 
 
 @functools.cache
@@ -275,6 +298,8 @@ def _read(said: Mapping[str, Any], rows: Sequence[Encoded]) -> list[Results]:
         for result in each:
             for part in result.unread:
                 _warn_of_unread(part)
+            for guess in result.guesses:
+                _warn_of_guess(guess)
 
     older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")
     return [

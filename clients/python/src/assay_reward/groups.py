@@ -20,6 +20,8 @@ class ServedModel:
     compares_responses: bool
     columns: frozenset[str] = frozenset()
     """The columns of a row that the judge's file reads."""
+    policy_format: str | None = None
+    """The server's default; None if the gateway is too old for this option."""
 
     @classmethod
     def find(cls, listing: Sequence[Mapping[str, Any]], name: str | None) -> ServedModel:
@@ -29,6 +31,7 @@ class ServedModel:
             is_judge=any(model.get("judge") for model in models),
             compares_responses=all(model.get("compares_responses") for model in models),
             columns=frozenset(name for model in models for name in model.get("columns", ())),
+            policy_format=models[0].get("policy_format") if models else None,
         )
 
 

@@ -93,6 +93,8 @@ class Result:
     """The parts of the row that do not reach the model, such as `reasoning` or `tool_calls`."""
     substitute: float | None = None
     """The reward in place of a score, with the option `missing`."""
+    guesses: tuple[str, ...] = ()
+    """The readings that the gateway had to guess, such as `prompt_turns` or `end_token`."""
 
     def _repr_html_(self) -> str:
         return html_table([self])
@@ -144,6 +146,7 @@ class Result:
             reused_tokens=int(said.get("reused_tokens") or 0),
             criteria=tuple(map(_verdict, said.get("criteria") or ())),
             unread=tuple(said.get("unread") or ()),
+            guesses=tuple(said.get("guesses") or ()),
         )
 
 
@@ -174,6 +177,7 @@ def _cells(result: Result) -> dict[str, object]:
         "tokens": result.tokens,
         "status": result.status,
         "unread": ", ".join(result.unread) or None,
+        "guesses": ", ".join(result.guesses) or None,
         "problem": result.problem,
     }
 
@@ -210,6 +214,8 @@ class Tokenized:
     """The questions that a judge asks about the conversation. `text` and `ids` are those of the first."""
     unread: tuple[str, ...] = ()
     """The parts of the row that do not reach the model, such as `reasoning` or `tool_calls`."""
+    guesses: tuple[str, ...] = ()
+    """The readings that the gateway had to guess, such as `prompt_turns` or `end_token`."""
 
     @classmethod
     def read(cls, said: Mapping[str, Any]) -> Tokenized:
@@ -222,6 +228,7 @@ class Tokenized:
             problem=_problem(said),
             questions=tuple(map(_question, said.get("questions") or ())),
             unread=tuple(said.get("unread") or ()),
+            guesses=tuple(said.get("guesses") or ()),
         )
 
 

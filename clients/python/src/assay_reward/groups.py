@@ -144,12 +144,15 @@ def _criteria(rubric: object) -> list[Any]:
 
 
 def _as_group(row: Row) -> Row:
-    """Rewrites a conversation that ends with a plain answer as a prompt with one response."""
+    """Rewrites a conversation that ends with a plain answer as a prompt with one response.
+
+    The response stays a message, because a gateway removes the end token of a text.
+    """
     messages = row.get("messages")
     if not isinstance(messages, list) or len(messages) < 2 or not _is_plain(messages[-1:]):
         return row
     others = {name: row[name] for name in row if name != "messages"}
-    return {"prompt": messages[:-1], "responses": [messages[-1]["content"]], **others}
+    return {"prompt": messages[:-1], "responses": [messages[-1:]], **others}
 
 
 def _is_plain(response: object) -> bool:

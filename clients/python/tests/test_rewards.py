@@ -219,7 +219,9 @@ def test_the_responses_to_a_prompt_are_sent_as_a_group(gateway: Gateway) -> None
 
 def test_groups_have_the_scores_of_their_conversations(assay: Assay, tmp_path: Path) -> None:
     prompts = [QUESTION] * 3 + [[*QUESTION, *ANSWER, *QUESTION]] * 2 + [QUESTION + ANSWER] * 2
-    completions = [[{"role": "assistant", "content": text}] for text in ("2", "", " 3\n", "a", "b", "c", "d")]
+    completions = [
+        [{"role": "assistant", "content": text}] for text in ("The tag is </s>", "", " 3\n", "a", "b", "c", "d")
+    ]
     rows = [{"messages": prompt + completion} for prompt, completion in zip(prompts, completions, strict=True)]
     expected = [line["scores"][0] for line in assay_score(tmp_path, rows)]
     assert RewardFunction(assay.url, missing="none")(prompts, completions) == expected
@@ -338,6 +340,17 @@ def test_the_rubric_column_can_be_named(adapter: Adapter, judge: Gateway) -> Non
     adapter(rubric_column="rubrics")(rubrics=RUBRIC)
     adapter(rubric_column="")(rubric="other", rubrics="other")
     assert [item.get("rubric") for item in sent_items(judge)] == [RUBRIC, None, RUBRIC, None]
+
+
+def test_the_rubric_column_can_be_a_path(adapter: Adapter, judge: Gateway) -> None:
+    adapter()(reward_model={"rubrics": RUBRIC})
+    adapter(rubric_column="reward_model.rubrics")(reward_model={"rubrics": RUBRIC}, rubric="other")
+    reward = adapter(rubric_column="task.grading.checks", missing=0.0)
+    reward(task={"grading": json.dumps({"checks": RUBRIC})})
+    reward(task=None)
+    with pytest.raises(ValueError, match="no such column"):
+        reward(task={"grading": {"check": RUBRIC}})
+    assert [item.get("rubric") for item in sent_items(judge)] == [RUBRIC, RUBRIC, RUBRIC, None]
 
 
 def test_the_judge_option_needs_a_model_to_serve(adapter: Adapter, judge: Gateway) -> None:

@@ -104,6 +104,14 @@ def find_column(columns: Mapping[Any, Any], name: str) -> Any:
     return None
 
 
+def column_at(columns: Mapping[Any, Any], path: str) -> Any:
+    """Returns a column, or a field in it, as in `reward_model.rubrics`. Raises KeyError if there is none."""
+    if path in columns or "." not in path:
+        return columns[path]
+    name, _, rest = path.partition(".")
+    return None if is_missing(columns[name]) else column_at(_as_mapping(columns[name]), rest)
+
+
 def _with_holders(columns: Mapping[Any, Any], depth: int) -> Iterator[Mapping[Any, Any]]:
     """Yields a row, and then its objects such as `metadata`, down to a number of levels."""
     yield columns

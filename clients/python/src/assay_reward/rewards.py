@@ -8,7 +8,8 @@ All adapters take the options of `Client`, and these. `ASSAY_OPTIONS` has their 
 - `missing`: the reward of a completion that has no score after all retries: "raise" (the default), "lowest" or a
   number. The first reason is logged. An absent or invalid rubric always raises `MissingScoreError`.
 - `rubric`: the criteria of a judge for all rows. By default it reads the data's column `rubric`.
-- `rubric_column`: another column for the rubrics, or "" for none. It is an error if the data lacks it.
+- `rubric_column`: another column for the rubrics, a path such as `reward_model.rubrics`, or "" for none. It is an error
+  if the data lacks it.
 - `tools`, `documents`, `chat_template_kwargs`: values for the template. They replace the data's columns of these names,
   which TRL, ms-swift, AReaL and verl (in `extra_info`) pass on.
 """
@@ -37,6 +38,7 @@ from .columns import (
     TEMPLATE_FIELDS,
     UNREAD_RUBRIC_FIELDS,
     WEIGHT_FIELDS,
+    column_at,
     find_column,
     media_flags,
     rubric_columns,
@@ -133,7 +135,8 @@ class Rewards:
 
     def is_rubric_column(self, name: str) -> bool:
         """True for the columns that may have the rubric or its weights."""
-        return name == self._rubric_column or name.lower() in (*JUDGE_FIELDS, *RUBRIC_HOLDERS)
+        path = self._rubric_column or ""
+        return name in (path, path.partition(".")[0]) or name.lower() in (*JUDGE_FIELDS, *RUBRIC_HOLDERS)
 
     def row_fields(self, columns: Mapping[str, Any], index: int | None = None) -> dict[str, Any]:
         """Returns the columns that are sent beside the conversation: of a row, or of row `index` of a batch."""
@@ -148,14 +151,16 @@ class Rewards:
     def _rubric_fields(self, columns: Mapping[str, Any]) -> dict[str, Any]:
         if self._rubric_column is None:
             return rubric_columns(columns) | select(columns, UNREAD_RUBRIC_FIELDS)
-        if self._rubric_column in columns:
-            return rubric_columns({"rubric": columns[self._rubric_column], **select(columns, WEIGHT_FIELDS)})
-        if self._rubric_column:
+        if not self._rubric_column:
+            return {}
+        try:
+            rubric = column_at(columns, self._rubric_column)
+        except KeyError:
             raise ValueError(
                 f"rubric_column is {self._rubric_column!r}, but the trainer has passed no such column: "
                 "correct the name, or add the column to the data"
-            )
-        return {}
+            ) from None
+        return rubric_columns({"rubric": rubric, **select(columns, WEIGHT_FIELDS)})
 
     def used_columns(self, row: Row) -> Row:
         """Returns a row without its rubric, unless the model is a judge."""

@@ -10,7 +10,7 @@ and `AsyncClient` only execute these steps.
 | 500, or 200 with an invalid response | the same, at most three times |
 | Assay's 429 without `Retry-After` | an error: the request can never be accepted |
 | conversations `unavailable` or `deadline_exceeded` | send only these again, after a pause |
-| 413 | two calls with half of the rows each |
+| 413 | two calls with half of the rows each; in a single row, the longest response is `too_long` |
 | any other status | an error |
 
 Pauses double from 0.1 to 8 seconds, with jitter, and are never shorter than `Retry-After`. There is one deadline for
@@ -40,6 +40,7 @@ log = logging.getLogger("assay_reward")
 T = TypeVar("T")
 # Trainers seed the global generator, often alike in all workers, and must get the same numbers from it in every run.
 RANDOM = random.SystemRandom()
+Outcome = TypeVar("Outcome", Result, Tokenized)
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.1, 8.0  # seconds
 ANSWERS_AFTER_ERRORS = 3
@@ -203,7 +204,7 @@ def _for_judge(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) 
 def _warn_if_rendered_twice(gateways: Gateways) -> Steps[None]:
     """Older gateways do not parse a rendered prompt, and do not say so."""
     model = yield from served_model(gateways, Patience(gateways.timeout))
-    if model.policy_format is not None:
+    if not model.has_old_gateway:
         return
 
     prompt = "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n"
@@ -234,6 +235,8 @@ def _scores_once(
                 raise
             why = str(error)
     if len(rows) == 1:
+        if smaller := rows[0].without_longest_response(Problem("too_long", "", why)):
+            return (yield from _scores_once(gateways, patience, [smaller], options))
         return [_all_of(rows[0], "invalid", Problem("too_large", "", why))]
     middle = len(rows) // 2
     first = yield from _scores_once(gateways, patience, rows[:middle], options)
@@ -252,7 +255,7 @@ def tokens(gateways: Gateways, row: Encoded, options: Options) -> Steps[list[Tok
         results = list(map(Tokenized.read, item["results"]))
         if row.needs_judge and any(result.status in SCORED and not result.questions for result in results):
             raise _ignored_rubric(said)
-        return results
+        return list(_with_withheld(row, results))
 
     body = _body(gateways, [row], options)
     return (yield from request(gateways, patience, "/assay/v1/tokenize", body, read))
@@ -301,11 +304,25 @@ def _read(said: Mapping[str, Any], rows: Sequence[Encoded]) -> list[Results]:
             for guess in result.guesses:
                 _warn_of_guess(guess)
 
+    results = list(map(_with_withheld, rows, results))
     older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")
     return [
         _all_of(row, "invalid", older) if any(it.ok and len(it.steps) < row.steps for it in each) else each
         for row, each in zip(rows, results, strict=True)
     ]
+
+
+def _with_withheld(row: Encoded, results: Sequence[Outcome]) -> tuple[Outcome, ...]:
+    """Replaces the problem of each stand-in by that of its response."""
+    outcomes = []
+    for index, result in enumerate(results):
+        if problem := row.withheld.get(index):
+            status = "too_long" if problem.code == "too_long" else "invalid"
+            kept: dict[str, Any] = {"substitute": result.substitute} if isinstance(result, Result) else {}
+            outcomes.append(type(result)(status, problem=problem, **kept))
+        else:
+            outcomes.append(result)
+    return tuple(outcomes)
 
 
 def _ignored_rubric(said: Mapping[str, Any]) -> RefusedError:

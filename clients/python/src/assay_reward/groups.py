@@ -23,6 +23,11 @@ class ServedModel:
     policy_format: str | None = None
     """The server's default; None if the gateway is too old for this option."""
 
+    @property
+    def has_old_gateway(self) -> bool:
+        """True if the gateway knows no `policy_format`, and cannot tell a bad response from a bad set-up."""
+        return self.policy_format is None
+
     @classmethod
     def find(cls, listing: Sequence[Mapping[str, Any]], name: str | None) -> ServedModel:
         """Looks a model up in a gateway's list. Without a name, the list has one model with its adapters and judges."""
@@ -72,15 +77,16 @@ def join(rollouts: Iterable[Row], model: ServedModel, batching: Batching) -> lis
         row = _as_group(rollout)
         responses = row.get("responses", ())
         key = prompt_key(row) if responses else ""
+        characters = sum(len(str(response)) for response in responses)
 
         group = latest.get(key)
-        if key and group and _has_room(group, model, batching):
+        if key and group and _has_room(group, characters, model, batching):
             group.row = {**row, "responses": [*_as_group(group.row)["responses"], *responses]}
         else:
             group = latest[key] = Group(rollout)
             groups.append(group)
         group.indices.append(index)
-        group.characters += sum(len(str(response)) for response in responses)
+        group.characters += characters
     return groups
 
 
@@ -117,12 +123,12 @@ def prompt_key(row: Row) -> str:
         return ""
 
 
-def _has_room(group: Group, model: ServedModel, batching: Batching) -> bool:
+def _has_room(group: Group, characters: int, model: ServedModel, batching: Batching) -> bool:
     if model.is_judge or model.compares_responses:
         # a prompt that occurs twice in a batch has two groups
         return len(group.indices) != batching.group_size
     # the client cannot split a row that is too large for a request
-    return len(group.indices) < CONVERSATIONS and group.characters < BYTES
+    return len(group.indices) < CONVERSATIONS and group.characters + characters <= BYTES
 
 
 def _is_compared(group: Group, results: Sequence[Result], model: ServedModel) -> bool:

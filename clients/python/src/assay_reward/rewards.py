@@ -6,7 +6,7 @@ All adapters take the options of `Client`, and these. `ASSAY_OPTIONS` has their 
   options of `serve`.
 - `judge`: the judge of such a server. With a gateway's address, name a served judge with `model`.
 - `missing`: the reward of a completion that has no score after all retries: "raise" (the default), "lowest" or a
-  number. The first reason is logged. An absent or invalid rubric always raises `MissingScoreError`.
+  number. The first reason is logged. A mistake in a prompt, a rubric or the options always raises `MissingScoreError`.
 - `rubric`: the criteria of a judge for all rows. By default it reads the data's column `rubric`.
 - `rubric_column`: another column for the rubrics, a path such as `reward_model.rubrics`, or "" for none. It is an error
   if the data lacks it.
@@ -20,12 +20,10 @@ import contextlib
 import functools
 import json
 import logging
-import math
 import os
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
-from typing import Any, Literal, TypeAlias
+from typing import Any, TypeAlias
 
 from . import server
 from .client import Client
@@ -45,17 +43,18 @@ from .columns import (
     select,
     unplaced_context,
 )
-from .errors import AssayError, MissingScoreError
+from .errors import AssayError
 from .groups import Batching, Group, ServedModel, check_whole, join
-from .results import Fingerprints, Problem, Result
+from .options import find_options
+from .results import Fingerprints, Result
 from .rows import Row, placeholders
 from .stream import Scored
+from .substitutes import Substitutes
 
 log = logging.getLogger("assay_reward")
 
 Target: TypeAlias = str | os.PathLike[str] | Sequence[str] | None
 """The address of a gateway, several addresses, or a model to serve."""
-Missing: TypeAlias = Literal["raise", "none", "lowest"] | float
 
 # columns of the data that go to the gateway, and the options that replace them
 ROW_FIELDS = (*TEMPLATE_FIELDS, "rubric")
@@ -63,7 +62,6 @@ OPTIONS = server.CLIENT_OPTIONS | {"url", "missing", "rubric_column", *ROW_FIELD
 ONE_PROCESS = Batching()
 # the key of a function in a row that returns any of its columns, until it is known which ones the model reads
 COLUMN_SOURCE = "_column_source"
-MAX_QUOTED_CHARACTERS = 200
 MAX_LISTING_SECONDS = 1.0
 
 _by_options: dict[str, Rewards] = {}
@@ -82,11 +80,7 @@ class Rewards:
             takes_none: the trainer accepts None as a reward.
         """
         options = with_defaults(options)
-        self._missing = options.pop("missing", "raise")
-        _check_missing(self._missing, takes_none)
-        if self._missing == "lowest":
-            options["missing"] = "lowest"
-        self._has_replaced = False
+        self._substitutes = Substitutes(options.pop("missing", "raise"), takes_none=takes_none)
         self._rubric_column: str | None = options.pop("rubric_column", None)
         fields = {name: options.pop(name) for name in ROW_FIELDS if name in options}
         self._fields = fields | ({"tools": tool_schemas(fields["tools"])} if "tools" in fields else {})
@@ -133,6 +127,11 @@ class Rewards:
             self._served = ServedModel.find(self.client.models(), self.model)
         return self._served
 
+    async def fetch_served(self) -> None:
+        """Asks the gateway for `served`, which would otherwise block the event loop."""
+        if self._served is None:
+            self._served = ServedModel.find(await self.async_client.models(), self.model)
+
     def is_rubric_column(self, name: str) -> bool:
         """True for the columns that may have the rubric or its weights."""
         path = self._rubric_column or ""
@@ -176,48 +175,36 @@ class Rewards:
             row["metadata"] = {name: source(name) for name in sorted(names)}
         return row
 
-    def results(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Result]:
-        """Scores rows of one conversation each."""
+    def results(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS, **options: Any) -> list[Result]:
+        """Scores rows of one conversation each, with the options of a call."""
         groups = self._groups(rows, batching)
-        answers = self.client.score_many([group.row for group in groups], rubric=self._fields.get("rubric"))
+        answers = self.client.score_many([group.row for group in groups], **self._arguments(), **options)
         return self._in_order(groups, list(answers), batching)
 
-    async def results_async(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Result]:
+    async def results_async(
+        self, rows: Iterable[Row], batching: Batching = ONE_PROCESS, **options: Any
+    ) -> list[Result]:
         """See `results`."""
-        # `served` would block the event loop
-        if self._served is None:
-            self._served = ServedModel.find(await self.async_client.models(), self.model)
-
+        await self.fetch_served()
         groups = self._groups(rows, batching)
-        answers = self.async_client.score_many([group.row for group in groups], rubric=self._fields.get("rubric"))
+        answers = self.async_client.score_many([group.row for group in groups], **self._arguments(), **options)
         return self._in_order(groups, [answer async for answer in answers], batching)
 
-    def reward(self, result: Result, row: Row | None = None) -> Any:
-        """Returns the score, or what `missing` says. Raises MissingScoreError for `raise` and for a bad rubric."""
-        if result.ok:
-            return result.score
+    def of_results(self, rows: Sequence[Row], results: Sequence[Result]) -> list[Any]:
+        """Returns the scores, or what `missing` says. Raises MissingScoreError for a failure that it does not cover."""
+        return self._substitutes.rewards(rows, results, self.served)
 
-        reason = f"{result.status}: {result.problem or 'no score'}"
-        if self.served.is_judge and _is_about_rubric(result.problem):
-            raise MissingScoreError(f"{reason} (missing={self._missing!r} does not cover an absent or invalid rubric)")
-        if self._missing == "raise" or (self._missing == "lowest" and result.substitute is None):
-            raise MissingScoreError(f"{reason}{_quote_response(row or {})}; {_advice(result, self._missing)}")
-        if not self._has_replaced:
-            self._has_replaced = True
-            log.warning("missing=%r replaces a score, which is logged only once; the reason: %s", self._missing, reason)
-        if self._missing == "lowest":
-            return result.substitute
-        return None if self._missing == "none" else float(self._missing)
-
-    def of_all(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS) -> list[Any]:
+    def of_all(self, rows: Sequence[Row], batching: Batching = ONE_PROCESS, **options: Any) -> list[Any]:
         """Returns the reward of each row."""
-        rows = list(rows)
-        return list(map(self.reward, self.results(rows, batching), rows))
+        return self.of_results(rows, self.results(rows, batching, **options))
 
-    async def of_one(self, row: Row) -> float:
+    async def of_one(self, row: Row, **options: Any) -> float:
         """Returns the reward of a row."""
-        [result] = await self.results_async([row])
-        return float(self.reward(result, row))
+        [reward] = self.of_results([row], await self.results_async([row], **options))
+        return float(reward)
+
+    def _arguments(self) -> dict[str, Any]:
+        return {"rubric": self._fields.get("rubric"), **self._substitutes.call_options(self.served)}
 
     def _groups(self, rows: Iterable[Row], batching: Batching) -> list[Group]:
         """Joins the responses to each prompt, so that the gateway sees the groups of the trainer."""
@@ -229,12 +216,6 @@ class Rewards:
         for group, answer in zip(groups, answers, strict=True):
             check_whole(group, answer.results, self.served, batching)
             results.update(zip(group.indices, answer.results, strict=True))
-
-        # the gateway gets a large batch in several requests, of which one may have no score
-        lowest = min((result.score for result in results.values() if result.ok), default=None)
-        for index, result in results.items():
-            if self._missing == "lowest" and result.substitute is None and _is_about_response(result):
-                results[index] = replace(result, substitute=lowest)
         return self._checked([results[index] for index in sorted(results)])
 
     def _checked(self, results: list[Result]) -> list[Result]:
@@ -261,6 +242,11 @@ def with_defaults(options: Mapping[str, Any]) -> dict[str, Any]:
     if not merged.get("url") and not os.environ.get("ASSAY_URL") and server.is_model(merged.get("model")):
         merged["url"] = merged.pop("model")
     return merged
+
+
+def call_options(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the options among the columns that a reward function gets. `missing` holds for a whole run."""
+    return {name: value for name, value in find_options(arguments).items() if name != "missing"}
 
 
 def is_distributed() -> bool:
@@ -305,43 +291,9 @@ def _column(columns: Mapping[str, Any], index: int | None, name: str) -> Any:
     return find_column(columns, name)
 
 
-def _quote_response(row: Row) -> str:
-    turns = row.get("responses", row.get("messages"))
-    if not isinstance(turns, list) or not turns:
-        return ""
-    text = repr(turns[-1])
-    return f"; the response: {text[:MAX_QUOTED_CHARACTERS]}{'...' if len(text) > MAX_QUOTED_CHARACTERS else ''}"
-
-
-def _advice(result: Result, missing: Missing) -> str:
-    if not _is_about_response(result):
-        return "missing=NUMBER gives it a reward"
-    if missing == "lowest":
-        return "the trainer has passed no response with a score, so none is the lowest: use missing=NUMBER"
-    return "missing='lowest' gives it the lowest reward of its rubric or group"
-
-
-def _is_about_response(result: Result) -> bool:
-    """True for the failures that `lowest` covers."""
-    return result.problem is not None and result.problem.code in ("low_mass", "too_long", "special_token")
-
-
-def _is_about_rubric(problem: Problem | None) -> bool:
-    """True for a mistake in the data or the judge, which any other response would meet too."""
-    return problem is not None and (problem.path.startswith("rubric") or problem.code == "label")
-
-
 def _check_no_judge(options: Mapping[str, Any]) -> None:
     if "judge" in options:
         raise TypeError(
             "judge is for a model that the reward function serves itself, not for a gateway: "
             "name a judge that the gateway serves with model=, or pass a model in place of the address"
         )
-
-
-def _check_missing(missing: object, takes_none: bool) -> None:
-    is_number = isinstance(missing, (int, float)) and not isinstance(missing, bool) and math.isfinite(missing)
-    if missing == "none" and not takes_none:
-        raise ValueError("missing is 'none', but this trainer needs a number: pass 'raise', or the reward to use")
-    if not is_number and missing not in ("raise", "none", "lowest"):
-        raise ValueError(f"missing is {missing!r}, but must be 'lowest', 'raise', 'none' or a number")

@@ -12,6 +12,7 @@ from typing import Any, TypeAlias, cast
 
 from .columns import CONVERSATION_FIELDS, FIELDS, conversation_columns, find_column, is_missing, rubric_columns
 from .results import Problem
+from .withheld import STAND_IN, check_nesting, find_responses, withhold
 
 Messages: TypeAlias = Sequence[Mapping[str, Any]]
 """Messages in order, each with `role` and `content`."""
@@ -63,6 +64,18 @@ class Encoded:
     """The columns that are not in `body`. A judge may read some of them."""
     placeholders: frozenset[str] = frozenset()
     """The columns that the rubric names."""
+    withheld: Mapping[int, Problem] = field(default_factory=dict, compare=False)
+    """The conversations whose responses are not in `body`, with the reasons."""
+
+    def without_longest_response(self, problem: Problem) -> Encoded | None:
+        """Withholds a response of a row that is too large; None if most of the row is something else."""
+        fields = json.loads(self.body)
+        sizes = [len(to_json(response).encode()) for response in find_responses(fields)]
+        if 2 * sum(sizes) < len(self.body) or max(sizes) <= len(to_json([STAND_IN])):
+            return None
+        index = sizes.index(max(sizes))
+        body = to_json(withhold(fields, index)).encode(errors="backslashreplace")
+        return replace(self, body=body, withheld={**self.withheld, index: problem})
 
     def with_columns(self, of_judge: Iterable[str]) -> Encoded:
         """Adds the columns that the rubric and the judge's file read."""
@@ -114,7 +127,7 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
     responses = fields.get("documents" if is_ranking else "responses")
     conversations = _length(responses) or 1 + ("chosen" in fields and "rejected" in fields)
     try:
-        body = to_json(fields).encode()
+        body, withheld = _body(fields)
     except (TypeError, ValueError, RecursionError) as error:
         problem = Problem("wrong_type", "", f"the row cannot be written as JSON: {error}")
         return Encoded(b"", conversations, problem, is_group=is_group)
@@ -131,7 +144,21 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
         rubric_problem,
         unsent={name: value for name, value in columns.items() if name not in fields},
         placeholders=placeholders(fields.get("rubric")),
+        withheld=withheld,
     )
+
+
+def _body(fields: Row) -> tuple[bytes, dict[int, Problem]]:
+    """Writes a row. Withholds the responses that a gateway could not parse, and returns the reasons."""
+    withheld = {}
+    for index, response in enumerate(find_responses(fields)):
+        try:
+            check_nesting(response)
+            (response if isinstance(response, str) else to_json(response)).encode()
+        except (ValueError, RecursionError) as error:
+            withheld[index] = Problem("wrong_type", "", f"the response cannot be written as JSON: {error}")
+            fields = withhold(fields, index)
+    return to_json(fields).encode(), withheld
 
 
 def placeholders(rubric: object) -> frozenset[str]:

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from swift.rewards import ORM, orms
 
 from .groups import Batching
-from .rewards import Rewards, is_distributed
+from .rewards import Rewards, call_options, is_distributed
 from .rows import Messages
 
 
@@ -21,7 +21,7 @@ class Assay(ORM):  # type: ignore[misc]
         """Returns a score for each completion."""
         rewards = Rewards.cached(self._options)
         rows = [{"messages": turns, **rewards.row_fields(columns, index)} for index, turns in enumerate(messages)]
-        return rewards.of_all(rows, Batching(is_distributed=is_distributed()))
+        return rewards.of_all(rows, Batching(is_distributed=is_distributed()), **call_options(columns))
 
 
 def register(name: str, **options: Any) -> None:

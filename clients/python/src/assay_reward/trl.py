@@ -16,8 +16,9 @@ from typing import Any, TypeVar
 from .groups import Batching, prompt_key
 from .metrics import Metrics, Rollout, observe_labels
 from .results import Result
-from .rewards import Missing, Rewards, Target, is_distributed, tool_schemas, with_defaults
+from .rewards import Rewards, Target, call_options, is_distributed, tool_schemas, with_defaults
 from .rows import Messages, Row
+from .substitutes import Missing
 
 Texts = Sequence[str] | Sequence[Messages]
 Function = TypeVar("Function", bound="_Function")
@@ -44,8 +45,8 @@ class _Function:
                 owner/name on the hub), a server is started as by `serve`.
             missing: what to do if a completion has no score after all retries. "raise" ends the training. "none"
                 returns None as its reward, and TRL continues (beside other rewards, None counts as 0). A number is used
-                as the reward. "lowest" gives the lowest reward of its rubric or group to a completion that is too long,
-                or that a judge cannot score. An absent or invalid rubric always ends the training.
+                as the reward. "lowest" gives the lowest reward of its rubric or group to a completion that is itself
+                the cause. A mistake in a prompt, a rubric or the options always ends the training.
             name: the name in the trainer's logs; by default that of the model if it is given, or `assay`. A default
                 name that a reward function with other arguments has gets a number.
             rubric_column: the data set's column with the rubrics for a judge; by default `rubric`. With "", none is
@@ -101,9 +102,9 @@ class RewardFunction(_Function):
         """Returns a reward for each completion."""
         fields = _row_fields(self._rewards, arguments, len(prompts))
         rows = _rows(prompts, completions, fields)
-        results = self._rewards.results(rows, _batching(arguments))
+        results = self._rewards.results(rows, _batching(arguments), **call_options(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
-        return list(map(self._rewards.reward, results, rows))
+        return self._rewards.of_results(rows, results)
 
 
 class AsyncRewardFunction(_Function):
@@ -113,9 +114,9 @@ class AsyncRewardFunction(_Function):
         """Returns a reward for each completion."""
         fields = _row_fields(self._rewards, arguments, len(prompts))
         rows = _rows(prompts, completions, fields)
-        results = await self._rewards.results_async(rows, _batching(arguments))
+        results = await self._rewards.results_async(rows, _batching(arguments), **call_options(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
-        return list(map(self._rewards.reward, results, rows))
+        return self._rewards.of_results(rows, results)
 
 
 # TRL before 1.14 requires this mark, which needs Python 3.12

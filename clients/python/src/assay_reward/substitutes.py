@@ -1,0 +1,135 @@
+"""The option `missing` of the adapters: decides which failures get a reward, and which end the training.
+
+The gateway tells them apart. It sets `substitute` where a response has caused the failure, and never for a mistake in
+the set-up, which any other response would meet too.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Any, Literal, TypeAlias
+
+from .errors import MissingScoreError
+from .groups import ServedModel, prompt_key
+from .options import is_number
+from .results import Result
+from .rows import Row
+
+log = logging.getLogger("assay_reward")
+
+Missing: TypeAlias = Literal["raise", "none", "lowest"] | float
+
+MAX_QUOTED_CHARACTERS = 200
+# older gateways blame a response only for these
+RESPONSE_CODES = ("low_mass", "too_long", "special_token")
+
+
+class Substitutes:
+    """Turns the results of a training run into rewards."""
+
+    def __init__(self, missing: Missing, *, takes_none: bool) -> None:
+        if missing == "none" and not takes_none:
+            raise ValueError("missing is 'none', but this trainer needs a number: pass 'raise', or the reward to use")
+        if not is_number(missing) and missing not in ("raise", "none", "lowest"):
+            raise ValueError(f"missing is {missing!r}, but must be 'lowest', 'raise', 'none' or a number")
+        self._missing = missing
+        self._has_replaced = False
+
+    def call_options(self, model: ServedModel) -> dict[str, Any]:
+        """Returns the options that make the gateway mark the failures that responses have caused."""
+        if self._missing == "lowest" and model.is_judge:
+            return {"missing": "lowest"}
+        if self._missing == "raise" or model.has_old_gateway:
+            return {}
+        # any number marks them, whereas `lowest` marks none in a request without a score
+        return {"missing": 0}
+
+    def rewards(self, rows: Sequence[Row], results: Sequence[Result], model: ServedModel) -> list[Any]:
+        """Returns the reward of each rollout. Raises MissingScoreError for one that `missing` does not cover."""
+        failed = [index for index, result in enumerate(results) if not result.ok]
+        for index in failed:
+            self._check_covered(rows[index], results[index], model)
+
+        rewards = [result.value for result in results]
+        if failed and self._missing == "lowest":
+            rewards = _with_lowest(rows, results, model)
+        elif not isinstance(self._missing, str):
+            rewards = [float(self._missing) if reward is None else reward for reward in rewards]
+
+        if failed and not self._has_replaced:
+            self._has_replaced = True
+            reason = _reason(results[failed[0]])
+            log.warning("missing=%r replaces a score, which is logged only once; the reason: %s", self._missing, reason)
+        return rewards
+
+    def _check_covered(self, row: Row, result: Result, model: ServedModel) -> None:
+        if model.is_judge and _is_about_rubric(result):
+            raise MissingScoreError(
+                f"{_reason(result)} (missing={self._missing!r} does not cover an absent or invalid rubric)"
+            )
+
+        if _is_about_response(result):
+            if self._missing == "raise":
+                raise _error(row, result, "missing='lowest' gives it the lowest reward of its rubric or group")
+        elif result.status == "invalid" and not model.has_old_gateway:
+            if self._missing == "raise":
+                raise _error(row, result, "if the response is the cause, missing=NUMBER gives it a reward")
+            raise MissingScoreError(
+                f"{_reason(result)} (missing={self._missing!r} does not cover a mistake in the prompt or the options)"
+            )
+        elif self._missing in ("raise", "lowest"):
+            raise _error(row, result, "missing=NUMBER gives it a reward")
+
+
+def _with_lowest(rows: Sequence[Row], results: Sequence[Result], model: ServedModel) -> list[float | None]:
+    """Fills in the lowest reward of the rubric, the group or the batch. A gateway may see only a part of a group."""
+    keys = list(map(_group_key, rows))
+    by_group: dict[str, float] = {}
+    for key, result in zip(keys, results, strict=True):
+        if result.ok:
+            by_group[key] = min(result.score, by_group.get(key, result.score))
+    of_batch = min(by_group.values(), default=None)
+
+    rewards: list[float | None] = []
+    for row, key, result in zip(rows, keys, results, strict=True):
+        if result.ok:
+            rewards.append(result.score)
+        elif model.is_judge and result.substitute is not None:
+            rewards.append(result.substitute)
+        elif of_batch is not None:
+            rewards.append(by_group.get(key, of_batch))
+        else:
+            advice = "the trainer has passed no response with a score, so none is the lowest: use missing=NUMBER"
+            raise _error(row, result, advice)
+    return rewards
+
+
+def _group_key(row: Row) -> str:
+    return prompt_key({"prompt": row["messages"][:-1] if "messages" in row else row["prompt"]})
+
+
+def _is_about_response(result: Result) -> bool:
+    return result.substitute is not None or (result.problem is not None and result.problem.code in RESPONSE_CODES)
+
+
+def _is_about_rubric(result: Result) -> bool:
+    if result.substitute is not None or result.problem is None:
+        return False
+    return result.problem.path.startswith("rubric") or result.problem.code == "label"
+
+
+def _reason(result: Result) -> str:
+    return f"{result.status}: {result.problem or 'no score'}"
+
+
+def _error(row: Row, result: Result, advice: str) -> MissingScoreError:
+    return MissingScoreError(f"{_reason(result)}{_quote_response(row)}; {advice}")
+
+
+def _quote_response(row: Row) -> str:
+    turns = row.get("responses", row.get("messages"))
+    if not isinstance(turns, list) or not turns:
+        return ""
+    text = repr(turns[-1])
+    return f"; the response: {text[:MAX_QUOTED_CHARACTERS]}{'...' if len(text) > MAX_QUOTED_CHARACTERS else ''}"

@@ -208,7 +208,7 @@ def test_areal_awaits_slow_rewards(
     assert workflow.options == ("g", "t", True)
     completions = [str(number) for number in range(64)]
     found = asyncio.run(rewards(workflow, [f"{text}[END]" for text in completions]))
-    assert found == [of_text(QUESTION, text) for text in completions]
+    assert found == [of_text(QUESTION, [{"role": "assistant", "content": text}]) for text in completions]
     gateway.faults.append(hang)
     [late] = asyncio.run(rewards(kind(gconfig="g", tokenizer="t", client={"timeout": 0.5}), ["2"]))
     assert isinstance(late, UnavailableError)

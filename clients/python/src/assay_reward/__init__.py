@@ -4,11 +4,12 @@
 >>> with assay_reward.serve("Skywork/Skywork-Reward-V2-Qwen3-0.6B") as client:  # or Client("http://127.0.0.1:7600")
 ...     client.score(prompt="1+1?", response="2").score
 
-Modules: `rows` encodes the input, `results` has the output, `exchange` implements the protocol of a call, `stream`
-schedules many calls, and `client` has both clients. `server` starts a local server, which `supervisor` runs for as long
-as a process has a `lease`, and `display` shows its progress. `trl`, `verl`, `swift`, `easyr1`, `areal` and `verifiers`
-are adapters for trainers. They share `rewards`, `groups` joins their rollouts, and `metrics` has the figures for a
-trainer's log.
+Modules: `rows` encodes the input, `withheld` takes out responses that cannot be sent, `results` has the output,
+`exchange` implements the protocol of a call, `stream` schedules many calls, and `client` has both clients with their
+`options`. `server` starts a local server, which `supervisor` runs for as long as a process has a `lease`, and `display`
+shows its progress. `trl`, `verl`, `swift`, `easyr1`, `areal` and `verifiers` are adapters for trainers. They share
+`rewards`: `groups` joins their rollouts, `policy` reads their tokenizers, `substitutes` replaces missing scores, and
+`metrics` has the figures for a trainer's log.
 """
 
 from .client import AsyncClient, Client

@@ -8,7 +8,8 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 
-from .rewards import Rewards
+from .policy import Policy
+from .rewards import Rewards, call_options
 from .rows import Messages, Row
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -41,7 +42,8 @@ class Reward:
         """Creates the reward function.
 
         Args:
-            tokenizer: the policy's tokenizer, which knows its end tokens. Without it, their form decides.
+            tokenizer: the policy's tokenizer, which knows its end tokens. Without it or `policy_format`, their form
+                decides.
             options: the options of all adapters: `url`, `model`, `timeout` (600 s, after which it raises), ...
         """
         self.tokenizer = tokenizer
@@ -59,8 +61,9 @@ class Reward:
         **columns: Any,
     ) -> float:
         """Returns the score of a completion to the data's `messages`."""
-        response = _without_end(completions, completion_ids, self.tokenizer)
-        return await self._rewards.of_one(_row(self._rewards, messages, response, columns))
+        await self._rewards.fetch_served()
+        response = _response(completions, completion_ids, self._rewards.policy_format(columns), self.tokenizer)
+        return await self._rewards.of_one(_row(self._rewards, messages, response, columns), **call_options(columns))
 
 
 @_positions_win
@@ -75,22 +78,20 @@ def reward_fn(
     """
     # raise an error before AReaL's own timeout
     rewards = Rewards.cached({}, timeout=12)
-    [reward] = rewards.of_all([_row(rewards, messages, _without_end(completions, completion_ids), columns)])
+    response = _response(completions, completion_ids, rewards.policy_format(columns))
+    [reward] = rewards.of_all([_row(rewards, messages, response, columns)], **call_options(columns))
     return float(reward)
 
 
-def _without_end(completion: str, ids: Sequence[int], tokenizer: Any = None) -> str:
-    """Removes the policy's end tokens, which AReaL decodes with the completion."""
+def _response(completion: str, ids: Sequence[int], policy_format: str | None, tokenizer: Any = None) -> str | Messages:
+    """Removes the end token, which AReaL decodes with the completion. With a declared format, the gateway does it."""
+    if policy_format not in (None, "auto"):
+        return completion
     if tokenizer is None:
         return END_OF_TURN.sub("", completion)
-
-    for token in reversed(ids):
-        # `all_special_ids` lacks special tokens without a role, such as Llama's <|eom_id|>
-        if token != tokenizer.eos_token_id and tokenizer.decode([token], skip_special_tokens=True):
-            break
-        completion = completion.removesuffix(tokenizer.decode([token]))
-    return completion
+    # the gateway removes nothing from a message
+    return [{"role": "assistant", "content": Policy(tokenizer).without_end(completion, ids)}]
 
 
-def _row(rewards: Rewards, messages: Messages, response: str, columns: Row) -> Row:
+def _row(rewards: Rewards, messages: Messages, response: str | Messages, columns: Row) -> Row:
     return {"prompt": messages, "responses": [response], **rewards.row_fields(columns)}

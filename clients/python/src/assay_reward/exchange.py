@@ -20,6 +20,7 @@ the whole call. With several gateways, each attempt may take half of the remaini
 from __future__ import annotations
 
 import functools
+import itertools
 import json
 import logging
 import os
@@ -167,7 +168,7 @@ def scores(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> Ste
     waiting = [number for number in range(len(rows)) if number not in results]
     while waiting:
         try:
-            found = yield from _scores_once(gateways, patience, [rows[number] for number in waiting], options)
+            found = yield from _scores_by_format(gateways, patience, [rows[number] for number in waiting], options)
         except UnavailableError:
             if waiting[0] in results:
                 break  # the earlier results have the reason
@@ -215,6 +216,24 @@ def _warn_if_rendered_twice(gateways: Gateways) -> Steps[None]:
             "a prompt is already rendered, and the gateway is too old to parse it: the model reads it inside a second "
             "template, and its scores mean little; upgrade the gateway, or pass prompts as messages"
         )
+
+
+def _scores_by_format(
+    gateways: Gateways, patience: Patience, rows: Sequence[Encoded], options: Options
+) -> Steps[list[Results]]:
+    """Sends adjacent rows with the same format together, because a request has only one."""
+    results = []
+    for policy_format, adjacent in itertools.groupby(rows, lambda row: row.tokenizer_format):
+        alike = list(adjacent)
+        declared = {"policy_format": policy_format} if policy_format else {}
+        try:
+            results += yield from _scores_once(gateways, patience, alike, {**options, **declared})
+        except RefusedError as error:
+            # during an upgrade, this gateway may be older than the one that has listed the models
+            if not declared or error.path != "options.policy_format":
+                raise
+            results += yield from _scores_once(gateways, patience, alike, options)
+    return results
 
 
 def _scores_once(

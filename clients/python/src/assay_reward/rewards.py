@@ -81,6 +81,7 @@ class Rewards:
         """
         options = with_defaults(options)
         self._substitutes = Substitutes(options.pop("missing", "raise"), takes_none=takes_none)
+        self._policy_format: str | None = options.get("policy_format")
         self._rubric_column: str | None = options.pop("rubric_column", None)
         fields = {name: options.pop(name) for name in ROW_FIELDS if name in options}
         self._fields = fields | ({"tools": tool_schemas(fields["tools"])} if "tools" in fields else {})
@@ -131,6 +132,11 @@ class Rewards:
         """Asks the gateway for `served`, which would otherwise block the event loop."""
         if self._served is None:
             self._served = ServedModel.find(await self.async_client.models(), self.model)
+
+    def policy_format(self, call: Mapping[str, Any]) -> str | None:
+        """Returns the format that a call, the options or the server declare. The user's "auto" counts too."""
+        of_server = None if self.served.policy_format == "auto" else self.served.policy_format
+        return call_options(call).get("policy_format") or self._policy_format or of_server
 
     def is_rubric_column(self, name: str) -> bool:
         """True for the columns that may have the rubric or its weights."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias, cast
 
 from .columns import CONVERSATION_FIELDS, FIELDS, conversation_columns, find_column, is_missing, rubric_columns
+from .policy import rendered_format
 from .results import Problem
 from .withheld import STAND_IN, check_nesting, find_responses, withhold
 
@@ -37,10 +38,8 @@ names of `assay score` work too. Unknown keys, and keys with the value None or N
 # the numbers of a criterion, and of its options and levels
 RUBRIC_NUMBERS = ("weight", "points", "value")
 PLACEHOLDER = re.compile(r"\{ *(\w[\w .-]*?) *\}")
-# the first marker of the common chat templates, after any start tokens
-RENDERED = re.compile(
-    r"(\s|<bos>|<s>|<\|begin_of_text\|>)*(<\|im_start\|>|<\|start_header_id\|>|<start_of_turn>|\[INST\]|\[SYSTEM_PROMPT\])"
-)
+# the key under which an adapter puts the format of the policy's tokenizer into a row
+TOKENIZER_FORMAT = "_tokenizer_format"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +65,8 @@ class Encoded:
     """The columns that the rubric names."""
     withheld: Mapping[int, Problem] = field(default_factory=dict, compare=False)
     """The conversations whose responses are not in `body`, with the reasons."""
+    tokenizer_format: str | None = None
+    """The `policy_format` that an adapter has found for this row. It is left out for a gateway that refuses it."""
 
     def without_longest_response(self, problem: Problem) -> Encoded | None:
         """Withholds a response of a row that is too large; None if most of the row is something else."""
@@ -132,7 +133,7 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
         problem = Problem("wrong_type", "", f"the row cannot be written as JSON: {error}")
         return Encoded(b"", conversations, problem, is_group=is_group)
     steps = _length(fields.get("step_positions"))
-    has_rendered_prompt = is_rendered(fields.get("prompt"))
+    has_rendered_prompt = rendered_format(fields.get("prompt")) is not None
     return Encoded(
         body,
         conversations,
@@ -145,6 +146,7 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
         unsent={name: value for name, value in columns.items() if name not in fields},
         placeholders=placeholders(fields.get("rubric")),
         withheld=withheld,
+        tokenizer_format=columns.get(TOKENIZER_FORMAT),
     )
 
 
@@ -164,11 +166,6 @@ def _body(fields: Row) -> tuple[bytes, dict[int, Problem]]:
 def placeholders(rubric: object) -> frozenset[str]:
     """Returns the columns that a rubric names, as in `{{ reference }}`."""
     return frozenset(PLACEHOLDER.findall(to_json(rubric)) if rubric is not None and _is_json(rubric) else ())
-
-
-def is_rendered(prompt: object) -> bool:
-    """True for a text that a chat template has rendered."""
-    return isinstance(prompt, str) and RENDERED.match(prompt) is not None
 
 
 def to_json(value: object) -> str:

@@ -15,9 +15,10 @@ from typing import Any, TypeVar
 
 from .groups import Batching, prompt_key
 from .metrics import Metrics, Rollout, observe_labels
+from .policy import Policy
 from .results import Result
 from .rewards import Rewards, Target, call_options, is_distributed, tool_schemas, with_defaults
-from .rows import Messages, Row
+from .rows import TOKENIZER_FORMAT, Messages, Row
 from .substitutes import Missing
 
 Texts = Sequence[str] | Sequence[Messages]
@@ -79,6 +80,18 @@ class _Function:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _with_format(self, rows: list[Row], arguments: Mapping[str, Any]) -> list[Row]:
+        """Adds the format of the trainer's tokenizer, unless one is declared."""
+        trainer = _trainer(arguments)
+        # the completions of a custom rollout may be episodes of several turns
+        if getattr(trainer, "rollout_func", None) or not hasattr(trainer, "processing_class"):
+            return rows
+        if self._rewards.served.has_old_gateway or self._rewards.policy_format(arguments):
+            return rows
+
+        policy = Policy(trainer.processing_class)
+        return [{**row, TOKENIZER_FORMAT: policy.format_for(row.get("prompt"))} for row in rows]
+
     def _log(self, arguments: Mapping[str, Any], rollouts: Sequence[Rollout]) -> None:
         log_metric: Callable[[str, float], None] | None = arguments.get("log_metric")
         if log_metric is None:
@@ -101,7 +114,7 @@ class RewardFunction(_Function):
     def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
         fields = _row_fields(self._rewards, arguments, len(prompts))
-        rows = _rows(prompts, completions, fields)
+        rows = self._with_format(_rows(prompts, completions, fields), arguments)
         results = self._rewards.results(rows, _batching(arguments), **call_options(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
         return self._rewards.of_results(rows, results)
@@ -113,7 +126,8 @@ class AsyncRewardFunction(_Function):
     async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
         fields = _row_fields(self._rewards, arguments, len(prompts))
-        rows = _rows(prompts, completions, fields)
+        await self._rewards.fetch_served()
+        rows = self._with_format(_rows(prompts, completions, fields), arguments)
         results = await self._rewards.results_async(rows, _batching(arguments), **call_options(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
         return self._rewards.of_results(rows, results)

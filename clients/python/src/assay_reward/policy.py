@@ -1,0 +1,85 @@
+"""Finds the format and the end tokens of a policy in its tokenizer."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+# the first turn in each `policy_format` that has special tokens
+FIRST_TURNS = {
+    "chatml": r"<\|im_start\|>\w+\n",
+    "llama-3": r"<\|start_header_id\|>",
+    "gemma": r"<start_of_turn>",
+    "mistral": r"\[INST\]|\[SYSTEM_PROMPT\]",
+    "deepseek": "<\uff5c(User|System)\uff5c>",
+    "glm": r"\[gMASK\]<sop>",
+    "phi-3": r"<\|(system|user)\|>",
+}
+START_TOKENS = r"(\s|<bos>|<s>|<\|begin_of_text\|>|<\|endoftext\|>|<\uff5cbegin▁of▁sentence\uff5c>)*"
+# the limit for a token in `policy_format`
+MAX_TOKEN_BYTES = 48
+SAMPLE_ANSWER = "It is eight"
+
+
+def rendered_format(prompt: object) -> str | None:
+    """Returns the format of the chat template that has rendered a prompt; None for any other prompt."""
+    if isinstance(prompt, str):
+        for name, first_turn in FIRST_TURNS.items():
+            if re.match(f"{START_TOKENS}({first_turn})", prompt):
+                return name
+    return None
+
+
+class Policy:
+    """The tokenizer of a policy, or the processor that holds it."""
+
+    def __init__(self, processor: Any) -> None:
+        self._tokenizer = processor if hasattr(processor, "eos_token") else getattr(processor, "tokenizer", processor)
+        self._sample = _render_sample(processor)
+
+    def format_for(self, prompt: object) -> str | None:
+        """Returns `policy_format` for a prompt that the policy's template has rendered.
+
+        The tokenizer says nothing about other texts: a data set may have labels such as `User:` for any policy.
+        """
+        name = rendered_format(self._sample)
+        if name is None or name != rendered_format(prompt):
+            return None
+
+        parts = [name]
+        for key, attribute in (("end", "eos_token"), ("pad", "pad_token")):
+            token = getattr(self._tokenizer, attribute, None)
+            if token and "," not in token and token == token.strip() and len(token.encode()) <= MAX_TOKEN_BYTES:
+                parts.append(f"{key}={token}")
+        return ",".join(parts)
+
+    def without_end(self, completion: str, ids: Sequence[int]) -> str:
+        """Removes the token at which the policy has stopped, and the padding after it."""
+        tokenizer = self._tokenizer
+        for token in reversed(ids):
+            # `all_special_ids` lacks special tokens without a role, such as Llama's <|eom_id|>
+            if token != tokenizer.eos_token_id and tokenizer.decode([token], skip_special_tokens=True):
+                break
+            text = tokenizer.decode([token])
+            completion = completion.removesuffix(text)
+            if token == tokenizer.eos_token_id:
+                return self._without_turn_end(completion, text)
+            if token != tokenizer.pad_token_id:
+                break
+        return completion
+
+    def _without_turn_end(self, completion: str, eos_token: str) -> str:
+        """Handles policies such as Gemma, which close their turn with one token and then stop at another."""
+        turn_end = self._sample.partition(SAMPLE_ANSWER)[2].strip().removesuffix(eos_token).strip()
+        if turn_end and completion.rstrip().endswith(turn_end):
+            return completion.rstrip().removesuffix(turn_end)
+        return completion
+
+
+def _render_sample(processor: Any) -> str:
+    messages = [{"role": "user", "content": "12 - 4?"}, {"role": "assistant", "content": SAMPLE_ANSWER}]
+    try:
+        return str(processor.apply_chat_template(messages, tokenize=False))
+    except Exception:  # a base model has no template, and a template can raise anything
+        return ""

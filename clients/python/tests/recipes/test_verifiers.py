@@ -42,8 +42,7 @@ def rewards(task: Any, messages: list[Any], **fields: Any) -> dict[str, float]:
 def test_the_recipe_gives_the_reward(scorer: Scorer, messages: list[Any], row: dict[str, Any]) -> None:
     [recipe] = scorer.recipes(TRAINER_DOCS, "verifiers")
     names: dict[str, Any] = {}
-    with Client() as client:
-        exec(recipe.replace("27b", client.models()[0]["name"]), names)
+    exec(recipe, names)
 
     task = names["ChatTask"](WireTaskData(rubric=RUBRIC))
     found = rewards(task, messages, tools=[FUNCTION] if "tools" in row else [])

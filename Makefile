@@ -123,6 +123,9 @@ test-clients: deps ## test the Python client against the command, the real train
 	@binary=$$(scripts/stage.sh build $(BINARY)); export ASSAY_BINARY="$$binary"; \
 	scripts/test-python.sh sdks trl; scripts/test-recipes.sh
 
+test-rollouts: deps ## send 1,000 samples of a base model through the reward code of trainers to a cluster
+	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-rollouts.sh "$$binary"
+
 test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 GB to install); CASES selects some, TRAIN=no only checks again
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-trainers.sh "$$binary" $(CASES)
 

@@ -2,7 +2,7 @@
 # Run the documented recipes through the trainers' own reward code: clients/python/tests/recipes.
 #
 # The trainers are installed in target/python/. They need two versions of Python, which uv finds or downloads.
-# ASSAY_BINARY is the command that they are tested against.
+# ASSAY_BINARY is the command that they are tested against. The argument `rollouts` is for scripts/test-rollouts.sh.
 set -euo pipefail
 
 folder=$PWD/target/python/recipes stage=$PWD/scripts/stage.sh
@@ -25,6 +25,13 @@ select_environment() { # name versions
     }
 }
 
+if [ "${1:-}" = rollouts ]; then
+    select_environment rollouts '>=3.11,<3.13'
+    "$stage" "install the trainers" uv pip install --quiet pytest httpx2 --group rollouts
+    uv pip install --quiet --no-deps --group recipes-no-deps
+    HF_HUB_DISABLE_TELEMETRY=1 "$stage" "samples of a base model" "$VIRTUAL_ENV/bin/python" -m pytest tests/rollouts
+    exit
+fi
 if select_environment trainers '>=3.11,<3.13'; then
     "$stage" "install the trainers" uv pip install --quiet pytest httpx2 --group recipes
     uv pip install --quiet --no-deps --group recipes-no-deps

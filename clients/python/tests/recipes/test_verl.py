@@ -18,22 +18,25 @@ from .common import POLICY, QUESTION, RUBRIC, TRAINER_DOCS, Scorer, response_ids
 OPTIONS = "+reward.custom_reward_function.reward_kwargs"
 
 
-def reward(scorer: Scorer, manager: str, *settings: str) -> Any:
+def configuration(scorer: Scorer, *settings: str) -> Any:
     [recipe] = scorer.recipes(TRAINER_DOCS, "verl")
-    overrides = [f"actor_rollout_ref.model.path={POLICY}", f"reward.reward_manager.name={manager}", *settings]
     with initialize_config_dir(str(Path(verl.__file__).parent / "trainer/config"), version_base=None):
-        config = compose("ppo_trainer", [*shlex.split(recipe, comments=True), *overrides])
+        return compose("ppo_trainer", [*shlex.split(recipe, comments=True), *settings])
+
+
+def rollout(response: list[int], **extra_info: Any) -> Any:
+    ids = torch.tensor([response])
+    columns = {"data_source": ["sums"], "reward_model": [{"ground_truth": "4"}], "extra_info": [extra_info]}
+    return verl.DataProto.from_dict({"responses": ids, "attention_mask": torch.ones_like(ids)}, columns)
+
+
+def reward(scorer: Scorer, manager: str, *settings: str) -> Any:
+    overrides = [f"actor_rollout_ref.model.path={POLICY}", f"reward.reward_manager.name={manager}", *settings]
 
     async def score() -> Any:
-        worker = RewardLoopWorker(config)
-        ids = torch.tensor([response_ids(worker.input_tokenizer)])
-        columns = {
-            "data_source": ["sums"],
-            "reward_model": [{"ground_truth": "4"}],
-            "extra_info": [{"question": QUESTION["content"], "rubric": RUBRIC}],
-        }
-        rollouts = verl.DataProto.from_dict({"responses": ids, "attention_mask": torch.ones_like(ids)}, columns)
-        return await worker.compute_score(rollouts)
+        worker = RewardLoopWorker(configuration(scorer, *overrides))
+        ids = response_ids(worker.input_tokenizer)
+        return await worker.compute_score(rollout(ids, question=QUESTION["content"], rubric=RUBRIC))
 
     return asyncio.run(score())["reward_score"]
 

@@ -128,8 +128,8 @@ def test_a_response_is_one_message_alone_and_in_any_group(rewards: Rewards, clie
 
 @pytest.mark.parametrize("adapter", TEXT_ADAPTERS + MESSAGE_ADAPTERS)
 def test_missing_covers_a_response_but_not_the_setup(rewards: Rewards, client: Client, adapter: str) -> None:
-    first, last = expected(client, ["8", "9"])
-    assert rewards(adapter, QUESTION, ["8", "ha " * (3 << 20), "\ud83d", "9"]) == [first, SUBSTITUTE, SUBSTITUTE, last]
+    first, last = expected(client, ["8", "9\ufffd"])
+    assert rewards(adapter, QUESTION, ["8", "ha " * (3 << 20), "9\ud83d"]) == [first, SUBSTITUTE, last]
 
     # Gemma's template refuses a system message
     with pytest.raises(MissingScoreError, match="does not cover a mistake"):
@@ -150,7 +150,7 @@ def test_missing_covers_broken_tool_calls(client: Client, prompt: Any, missing: 
         [tool_call({"a": json.loads("[" * 200 + "]" * 200)})],
         [answer(tool_calls=[{"function": {"name": 7}}])],
         [tool_call({}), {"role": "tool", "content": "8"}],
-        [tool_call({}), {"role": "tool", "content": "\ud83d"}, answer("8")],
+        [tool_call({}), {"role": "tool", "content": "\ud83d"}],
     ]
     completions = [[answer("8")], [answer("9")], *broken]
     scores = expected(client, ["8", "9"])
@@ -160,14 +160,14 @@ def test_missing_covers_broken_tool_calls(client: Client, prompt: Any, missing: 
 
 
 @pytest.mark.usefixtures("command")
-def test_a_judge_gives_its_lowest_reward_to_a_response_that_cannot_be_sent() -> None:
-    rubric: Any = ["It is right.", {"text": "It is rude.", "weight": -2}]
+def test_a_judge_scores_the_group_of_a_response_that_cannot_be_sent() -> None:
+    responses = ["ha " * (3 << 20), "8", "9"]
     with serve(LANGUAGE_MODEL, judge="default", threads=1, progress=False, missing="lowest") as client:
-        results = client.score(prompt=QUESTION, responses=["\ud83d", "8", "ha " * (3 << 20)], rubric=rubric)
-        assert [(it.status, it.substitute) for it in results] == [("invalid", -2), ("ok", None), ("too_long", -2)]
+        runaway, *others = client.score(prompt=QUESTION, responses=responses, rubric="It is right.")
+        assert (runaway.status, runaway.substitute) == ("too_long", min(result.score for result in others))
 
         with RewardFunction(client.url, missing=-1, rubric=[{"type": "pair", "text": "It is better."}]) as function:
-            assert function([QUESTION] * 3, ["\ud83d", "8", "9"])[0] == -1
+            assert [reward == -1 for reward in function([QUESTION] * 3, responses)] == [True, False, False]
 
 
 # === declarations ===
@@ -186,7 +186,7 @@ def test_a_declared_format_ends_the_guesses() -> None:
 class Tokenizer:
     """A tokenizer with the template of a format. Its ids are its tokens, and those in angle brackets are special."""
 
-    pad_token = pad_token_id = "<pad>"
+    pad_token_id = "<pad>"
 
     def __init__(self, policy_format: str, eos_token: str = "") -> None:
         self.prompt, self.turn_end = FORMATS[policy_format]
@@ -231,7 +231,7 @@ def test_the_tokenizer_yields_to_a_declaration_and_to_an_old_gateway(gateway: Ga
             function([FORMATS["chatml"][0]], ["8"], log_metric=Trainer("chatml", rollout_func).log_metric, **call)
         return gateway.calls[-1]["options"].get("policy_format")
 
-    assert sent("auto") == "chatml,end=<|im_end|>,pad=<pad>"
+    assert sent("auto") == "chatml,end=<|im_end|>"
     assert sent("auto", "auto") == "auto"
     assert sent("auto", "gemma", policy_format="literal") == "literal"
     assert [sent(None), sent("chatml,turns"), sent("auto", rollout_func=print)] == [None] * 3

@@ -218,13 +218,13 @@ def test_the_responses_to_a_prompt_are_sent_as_a_group(gateway: Gateway) -> None
 
 
 def test_groups_have_the_scores_of_their_conversations(assay: Assay, tmp_path: Path) -> None:
-    prompts = [QUESTION] * 3 + [[*QUESTION, *ANSWER, *QUESTION]] * 2 + [QUESTION + ANSWER] * 2
+    prompts = [QUESTION] * 3 + [[*QUESTION, *ANSWER, *QUESTION]] * 4
     completions = [
         [{"role": "assistant", "content": text}] for text in ("The tag is </s>", "", " 3\n", "a", "b", "c", "d")
     ]
     rows = [{"messages": prompt + completion} for prompt, completion in zip(prompts, completions, strict=True)]
     expected = [line["scores"][0] for line in assay_score(tmp_path, rows)]
-    assert RewardFunction(assay.url, missing="none")(prompts, completions) == expected
+    assert RewardFunction(assay.url)(prompts, completions) == expected
 
 
 def test_a_group_is_split_when_it_has_too_many_or_too_long_responses(gateway: Gateway) -> None:

@@ -36,12 +36,12 @@ from .errors import RefusedError, UnavailableError
 from .groups import ServedModel
 from .results import PASSING, SCORED, Problem, Result, Tokenized
 from .rows import Encoded, encode
+from .withheld import discard_stand_ins
 
 log = logging.getLogger("assay_reward")
 T = TypeVar("T")
 # Trainers seed the global generator, often alike in all workers, and must get the same numbers from it in every run.
 RANDOM = random.SystemRandom()
-Outcome = TypeVar("Outcome", Result, Tokenized)
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.1, 8.0  # seconds
 ANSWERS_AFTER_ERRORS = 3
@@ -241,6 +241,7 @@ def _scores_once(
 ) -> Steps[list[Results]]:
     """Sends rows in as many requests as the gateways' limits require."""
     body = _body(gateways, rows, options)
+    read = functools.partial(_read, rows=rows, missing={**gateways.options, **options}.get("missing", "raise"))
     if len(body) > READ_BY_ALL and gateways.largest is None:
         models = yield from request(gateways, patience, "/assay/v1/models", None, dict)
         gateways.largest = int(models["largest_message"])
@@ -248,7 +249,7 @@ def _scores_once(
         why = f"{len(body)} bytes exceed the gateway's limit of {gateways.largest} for a request"
     else:
         try:
-            return (yield from request(gateways, patience, "/assay/v1/score", body, lambda said: _read(said, rows)))
+            return (yield from request(gateways, patience, "/assay/v1/score", body, read))
         except RefusedError as error:
             if error.status != 413:
                 raise
@@ -274,7 +275,8 @@ def tokens(gateways: Gateways, row: Encoded, options: Options) -> Steps[list[Tok
         results = list(map(Tokenized.read, item["results"]))
         if row.needs_judge and any(result.status in SCORED and not result.questions for result in results):
             raise _ignored_rubric(said)
-        return list(_with_withheld(row, results))
+        withheld = {index: Tokenized("too_long", problem=problem) for index, problem in row.withheld.items()}
+        return [withheld.get(index, result) for index, result in enumerate(results)]
 
     body = _body(gateways, [row], options)
     return (yield from request(gateways, patience, "/assay/v1/tokenize", body, read))
@@ -309,7 +311,7 @@ def _warn_of_unread(part: str) -> None:
     log.warning("%s (%s): tokenize() shows what it reads, and unread='refuse' makes this an error", problem, part)
 
 
-def _read(said: Mapping[str, Any], rows: Sequence[Encoded]) -> list[Results]:
+def _read(said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float) -> list[Results]:
     request_id = said.get("request_id", "")
     results = [tuple(Result.read(result, request_id) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
@@ -323,25 +325,12 @@ def _read(said: Mapping[str, Any], rows: Sequence[Encoded]) -> list[Results]:
             for guess in result.guesses:
                 _warn_of_guess(guess)
 
-    results = list(map(_with_withheld, rows, results))
+    results = [discard_stand_ins(each, row.withheld, missing) for row, each in zip(rows, results, strict=True)]
     older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")
     return [
         _all_of(row, "invalid", older) if any(it.ok and len(it.steps) < row.steps for it in each) else each
         for row, each in zip(rows, results, strict=True)
     ]
-
-
-def _with_withheld(row: Encoded, results: Sequence[Outcome]) -> tuple[Outcome, ...]:
-    """Replaces the problem of each stand-in by that of its response."""
-    outcomes = []
-    for index, result in enumerate(results):
-        if problem := row.withheld.get(index):
-            status = "too_long" if problem.code == "too_long" else "invalid"
-            kept: dict[str, Any] = {"substitute": result.substitute} if isinstance(result, Result) else {}
-            outcomes.append(type(result)(status, problem=problem, **kept))
-        else:
-            outcomes.append(result)
-    return tuple(outcomes)
 
 
 def _ignored_rubric(said: Mapping[str, Any]) -> RefusedError:

@@ -47,12 +47,11 @@ class Policy:
         if name is None or name != rendered_format(prompt):
             return None
 
-        parts = [name]
-        for key, attribute in (("end", "eos_token"), ("pad", "pad_token")):
-            token = getattr(self._tokenizer, attribute, None)
-            if token and "," not in token and token == token.strip() and len(token.encode()) <= MAX_TOKEN_BYTES:
-                parts.append(f"{key}={token}")
-        return ",".join(parts)
+        # TRL has removed the padding
+        end = getattr(self._tokenizer, "eos_token", None) or ""
+        if end.strip() and "," not in end and len(end.encode()) <= MAX_TOKEN_BYTES:
+            return f"{name},end={end}"
+        return name
 
     def without_end(self, completion: str, ids: Sequence[int]) -> str:
         """Removes the token at which the policy has stopped, and the padding after it."""

@@ -37,6 +37,7 @@ names of `assay score` work too. Unknown keys, and keys with the value None or N
 
 # the numbers of a criterion, and of its options and levels
 RUBRIC_NUMBERS = ("weight", "points", "value")
+LONE_SURROGATE = re.compile(r"[\ud800-\udfff]")
 PLACEHOLDER = re.compile(r"\{ *(\w[\w .-]*?) *\}")
 # the key under which an adapter puts the format of the policy's tokenizer into a row
 TOKENIZER_FORMAT = "_tokenizer_format"
@@ -153,14 +154,22 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
 def _body(fields: Row) -> tuple[bytes, dict[int, Problem]]:
     """Writes a row. Withholds the responses that a gateway could not parse, and returns the reasons."""
     withheld = {}
+    has_broken_character = False
     for index, response in enumerate(find_responses(fields)):
         try:
             check_nesting(response)
             (response if isinstance(response, str) else to_json(response)).encode()
+        except UnicodeEncodeError:
+            has_broken_character = True
         except (ValueError, RecursionError) as error:
-            withheld[index] = Problem("wrong_type", "", f"the response cannot be written as JSON: {error}")
+            withheld[index] = Problem("too_long", "", f"the response exceeds the limits of JSON: {error}")
             fields = withhold(fields, index)
-    return to_json(fields).encode(), withheld
+
+    text = to_json(fields)
+    if has_broken_character:
+        # a tokenizer decodes half of a character in the same way
+        text = LONE_SURROGATE.sub("\ufffd", text)
+    return text.encode(), withheld
 
 
 def placeholders(rubric: object) -> frozenset[str]:

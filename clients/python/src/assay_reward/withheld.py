@@ -1,15 +1,17 @@
-"""Withholds a response that no request can carry: one that is too large, is nested too deeply, or is not valid Unicode.
+"""Withholds a response that no request can carry: it is too large, is nested too deeply, or has an infinite number.
 
-An invalid message takes its place. So the gateway scores the rest of the row, and chooses and counts the substitute as
-for any other bad response.
+A short message takes its place, so that the gateway still checks the prompt and scores the rest of the row. The score
+of that message is discarded.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-STAND_IN = {"role": "assistant", "content": 0}
+from .results import Problem, Result
+
+STAND_IN = {"role": "assistant", "content": "..."}
 # a gateway cannot parse any part of a row with a deeper response
 MAX_NESTING = 126
 
@@ -40,6 +42,26 @@ def withhold(fields: Mapping[str, Any], index: int) -> dict[str, Any]:
     else:
         value = [STAND_IN]
     return {key: value if key == name else fields[key] for key in fields}
+
+
+def discard_stand_ins(
+    results: Sequence[Result], withheld: Mapping[int, Problem], missing: str | float
+) -> tuple[Result, ...]:
+    """Returns the results of a row, in which each withheld response is `too_long` and has its substitute."""
+    if missing == "lowest":
+        scores = [result.score for index, result in enumerate(results) if result.ok and index not in withheld]
+        substitute = min(scores, default=None)
+    else:
+        substitute = None if missing == "raise" else float(missing)
+
+    found = []
+    for index, result in enumerate(results):
+        # an invalid stand-in shows a mistake in the set-up
+        if index in withheld and result.status != "invalid":
+            found.append(Result("too_long", problem=withheld[index], substitute=substitute))
+        else:
+            found.append(result)
+    return tuple(found)
 
 
 def check_nesting(response: object, depth: int = 1) -> None:

@@ -10,8 +10,6 @@ import verifiers.v1 as vf
 from verifiers.v1.task import WireTaskData
 from verifiers.v1.tasksets.nemo_gym.taskset import NeMoGymData, NeMoGymState, NeMoGymTask, NeMoGymTaskConfig
 
-from assay_reward import Client
-
 from .common import ANSWER, EPISODE, FUNCTION, QUESTION, REASONING, RUBRIC, TOOLS, TRAINER_DOCS, Scorer
 
 FLAT_CALL = {"role": "assistant", "tool_calls": [{"id": "c", "name": "add", "arguments": '{"a": 2}'}]}

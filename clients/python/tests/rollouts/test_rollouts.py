@@ -42,7 +42,9 @@ def check(samples: list[Sample], rewards: list[float], *, skip_special_tokens: b
     rows = []
     for sample in samples:
         text = TOKENIZER.decode(sample.ids, skip_special_tokens=skip_special_tokens).removesuffix(TOKENIZER.eos_token)
-        rows.append({"messages": [{"role": "user", "content": sample.question}, {"role": "assistant", "content": text}]})
+        rows.append(
+            {"messages": [{"role": "user", "content": sample.question}, {"role": "assistant", "content": text}]}
+        )
 
     with Client(strict_special_tokens=True) as client:
         scores = [scored.scores[0] for scored in client.score_many(rows)]

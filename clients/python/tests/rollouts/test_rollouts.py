@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -23,7 +24,7 @@ from assay_reward.trl import RewardFunction
 from recipes.common import TRAINER_DOCS, Scorer
 from recipes.test_verl import configuration, rollout
 
-from .samples import MAX_NEW_TOKENS, POLICY, TEMPLATES, Sample, load_samples
+from .samples import GROUP_SIZE, MAX_NEW_TOKENS, POLICY, TEMPLATES, Sample, load_samples
 
 SCORER = Scorer(os.environ["ASSAY_URL"])
 TOKENIZER = AutoTokenizer.from_pretrained(POLICY)
@@ -52,6 +53,14 @@ def check(samples: list[Sample], rewards: list[float], *, skip_special_tokens: b
     assert [row for row, equal in zip(rows, is_equal, strict=True) if not equal] == []
 
 
+async def in_groups(call: Callable[[Sample], Awaitable[Any]], samples: list[Sample]) -> list[Any]:
+    """Makes the calls of each group at the same time."""
+    results = []
+    for start in range(0, len(samples), GROUP_SIZE):
+        results += await asyncio.gather(*map(call, samples[start : start + GROUP_SIZE]))
+    return results
+
+
 def address(trainer: str, policy_format: str) -> str:
     [recipe] = SCORER.recipes(TRAINER_DOCS, trainer)
     return shlex.split(recipe, comments=True)[-1].replace("chatml", f"{policy_format},end={TOKENIZER.eos_token}")
@@ -68,14 +77,14 @@ def test_openrlhf(policy_format: str, samples: list[Sample], max_prompt_tokens: 
     sampling = SimpleNamespace(max_tokens=MAX_NEW_TOKENS, logprobs=None)
     max_length = max_prompt_tokens + MAX_NEW_TOKENS
 
-    rewards = []
-    for sample in samples:
+    async def reward(sample: Sample) -> Any:
         output = SimpleNamespace(token_ids=sample.ids, finish_reason="stop")
         engine = SimpleNamespace(generate=AsyncMock(return_value=SimpleNamespace(outputs=[output])))
-        reward = asyncio.run(executor.execute(sample.prompt, "", sampling, max_length, TOKENIZER, engine))["reward"]
-        assert reward is not None, sample
-        rewards += reward
-    check(samples, rewards)
+        result = await executor.execute(sample.prompt, "", sampling, max_length, TOKENIZER, engine)
+        assert result["reward"] is not None, sample
+        return result["reward"][0]
+
+    check(samples, asyncio.run(in_groups(reward, samples)))
 
 
 def test_slime(policy_format: str, samples: list[Sample]) -> None:
@@ -93,8 +102,8 @@ def test_slime(policy_format: str, samples: list[Sample]) -> None:
 def test_verl(samples: list[Sample]) -> None:
     async def rewards() -> list[float]:
         worker = RewardLoopWorker(configuration(SCORER, f"actor_rollout_ref.model.path={POLICY}"))
-        calls = [worker.compute_score(rollout(sample.ids, question=sample.question)) for sample in samples]
-        return [(await call)["reward_score"] for call in calls]
+        results = await in_groups(lambda it: worker.compute_score(rollout(it.ids, question=it.question)), samples)
+        return [result["reward_score"] for result in results]
 
     # verl decodes the ids itself
     check(samples, asyncio.run(rewards()), skip_special_tokens=True)

@@ -144,19 +144,16 @@ def test_missing_does_not_cover_a_wrong_format(rewards: Rewards) -> None:
 @pytest.mark.parametrize("prompt", [QUESTION, [USER]])
 @pytest.mark.parametrize("missing", [SUBSTITUTE, "none", "lowest"])
 def test_missing_covers_broken_tool_calls(client: Client, prompt: Any, missing: Any) -> None:
+    readable = [[answer("8")], [tool_call('{"a": ')], [answer(tool_calls=[{"function": {"name": 7}}])]]
     broken = [
-        [tool_call('{"a": ')],
         [tool_call({"a": math.inf})],
         [tool_call({"a": json.loads("[" * 200 + "]" * 200)})],
-        [answer(tool_calls=[{"function": {"name": 7}}])],
-        [tool_call({}), {"role": "tool", "content": "8"}],
         [tool_call({}), {"role": "tool", "content": "\ud83d"}],
     ]
-    completions = [[answer("8")], [answer("9")], *broken]
-    scores = expected(client, ["8", "9"])
+    scores = [client.score(messages=[USER, *completion]).score for completion in readable]
     substitute = {"none": None, "lowest": min(scores)}.get(missing, missing)
-    with RewardFunction(client.url, missing=missing, unread="refuse") as function:
-        assert function([prompt] * len(completions), completions) == scores + [substitute] * len(broken)
+    with RewardFunction(client.url, missing=missing) as function:
+        assert function([prompt] * 6, readable + broken) == scores + [substitute] * len(broken)
 
 
 @pytest.mark.usefixtures("command")

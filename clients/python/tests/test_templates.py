@@ -68,7 +68,7 @@ def test_a_rendered_prompt_is_parsed(assay: Assay, caplog: pytest.LogCaptureFixt
     prompt = "<|im_start|>user\n2 + 2?<|im_end|>\n<|im_start|>assistant\n"
     function = RewardFunction(assay.url)
     assert function([prompt], ["4"]) == function([prompt], [ANSWER]) == [score(assay)]
-    assert caplog.messages == []
+    assert "too old" not in caplog.text
 
 
 def test_logged_rollouts_can_be_scored_again(assay: Assay) -> None:

@@ -1,5 +1,6 @@
 """Prints the public names of the Python client with their parameters, for `python.txt`. Reads only the source."""
 import ast
+import runpy
 from pathlib import Path
 
 PACKAGE = Path(__file__).resolve().parents[2] / "clients/python/src/assay_reward"
@@ -50,6 +51,14 @@ def show_variables(path):
             print(f"variable {item.args[0].value}")
 
 
+def show_columns() -> None:
+    """Prints the columns that the client sends. They are generated from the reader's table, so this guards both."""
+    table = runpy.run_path(str(PACKAGE / "column_names.py"))
+    for names in (*table["ALIASES"].values(), table["LAYOUT_COLUMNS"], table["RUBRIC_HOLDERS"]):
+        print(*(f"column {name}" for name in names), sep="\n")
+
+
+show_columns()
 modules = {file.stem: ast.parse(file.read_text()).body for file in PACKAGE.glob("*.py")}
 list(map(show_variables, PACKAGE.glob("*.py")))
 imports = [item for item in modules["__init__"] if isinstance(item, ast.ImportFrom)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,9 +12,9 @@ import pandas
 import pyarrow
 import pytest
 
-from assay_reward import AssayError, Client, RefusedError, columns, exchange
+from assay_reward import AssayError, Client, RefusedError, exchange
 from fake import Gateway, scored
-from served import ROOT, Assay, assay_score
+from served import Assay, assay_score
 
 Connect = Callable[..., Any]
 QUESTION = [{"role": "user", "content": "2 + 2?"}]
@@ -75,13 +74,6 @@ def test_the_columns_of_logged_rollouts_are_sent(gateway: Gateway, connect: Conn
     list(connect(gateway.url).score_many(rows))
     # the gateway names a leftover `input` as unread
     assert gateway.calls[0]["items"] == [logged, dumped, answered | {"input": dumped["input"], "output": "4"}]
-
-
-def test_the_client_knows_the_columns_of_the_gateway() -> None:
-    table = (ROOT / "crates/conversation/src/reader/names.rs").read_text()
-    lists = re.findall(r"(?:names: &|signs: &|RUBRIC_HOLDERS: .*?=\s*)\[(.*?)\]", table, re.DOTALL)
-    known = {name for names in vars(columns).values() if isinstance(names, tuple) for name in names}
-    assert known == {"rubric", *re.findall(r'"(\w+)"', " ".join(lists))}
 
 
 def test_rows_of_other_formats_have_the_scores_of_a_file(assay: Assay, tmp_path: Path) -> None:

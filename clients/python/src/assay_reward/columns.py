@@ -8,44 +8,30 @@ import numbers
 from collections.abc import Iterable, Iterator, Mapping, Sized
 from typing import Any
 
-# A test compares these names with the gateway's. Letter case does not count.
+from .column_names import ALIASES, LAYOUT_COLUMNS, RUBRIC_HOLDERS
+
+# Letter case does not count in the names of columns.
 CONVERSATION_FIELDS = ("messages", "prompt", "responses", "response", "chosen", "rejected", "text", "input_ids")
 # A gateway that cannot pass these to the template refuses the row.
 TEMPLATE_FIELDS = ("tools", "documents", "chat_template_kwargs")
 # The mask is sent so that the gateway refuses padding, which it would otherwise score.
 FIELDS = (*CONVERSATION_FIELDS, *TEMPLATE_FIELDS, "step_positions", "attention_mask", "rubric")
 # parts of a rubric that a gateway only names as unread
-UNREAD_RUBRIC_FIELDS = (
-    "requirements", "score1_description", "orig_criteria", "evaluation_criteria", "grading_criteria", "criterion",
-)  # fmt: skip
-SYSTEM_FIELDS = ("system", "system_prompt")
-HISTORY_FIELDS = ("history", "chat_history", "conversation_history")
-# other names of these, and parts of a conversation in columns of their own
-OTHER_FIELDS = (
-    "completion", "conversations", "conversation", "traj", "chosen_messages", "rejected_messages", "rejected_response",
-    "responses_create_params", "text_pair", "token_type_ids", *SYSTEM_FIELDS, "instructions", *HISTORY_FIELDS,
-    "reasoning_content", "reasoning", "thinking", "tool_calls", "tool_defs", "functions", "input",
-    "oai_tools", "instruction", "output", "generation", *UNREAD_RUBRIC_FIELDS, "context", "query",
-)  # fmt: skip
-# read only in a row without `messages` and `prompt`, such as those of Alpaca and of verl's dumps
-LAYOUT_FIELDS = ("instruction", "query", "document", "context", "input", "output", "score", "step")
-MEDIA_FIELDS = ("images", "image", "videos", "audios")
-# each in order of precedence
-RUBRIC_FIELDS = (
-    "rubric", "rubrics", "rubric_json", "score_rubric", "criteria", "checklist", "criterions", "rubric_list",
-    "rubric_items", "grading_rubric", "scoring_rubric", "rubric_text", "decomposed_questions",
-)  # fmt: skip
-WEIGHT_FIELDS = (
-    "weight", "weights", "points", "dimension_weight", "dimension_weights", "category_weights", "rubric_weights",
-    "criteria_weights",
-)  # fmt: skip
+UNREAD_RUBRIC_FIELDS = ALIASES["requirements"]
+SYSTEM_FIELDS = ALIASES["system"]
+HISTORY_FIELDS = ALIASES["history"] + ALIASES["chat_history"]
+MEDIA_FIELDS = ALIASES["images"]
+RUBRIC_FIELDS = ALIASES["rubric"]
+WEIGHT_FIELDS = ALIASES["weight"]
 JUDGE_FIELDS = (*RUBRIC_FIELDS, *WEIGHT_FIELDS, *UNREAD_RUBRIC_FIELDS)
-RUBRIC_HOLDERS = (
-    "metadata", "extra_info", "info", "verifier_metadata", "prompt_metadata", "reward_model", "label", "ground_truth",
-)  # fmt: skip
-KNOWN_FIELDS: frozenset[str] = frozenset().union(
-    FIELDS, OTHER_FIELDS, LAYOUT_FIELDS, MEDIA_FIELDS, RUBRIC_FIELDS, WEIGHT_FIELDS, RUBRIC_HOLDERS
+# sent as they are; NeMo Gym's layout holds beside any other column
+SENT_FIELDS = (
+    *(name for standard in ALIASES if standard not in ("rubric", "weight", "images") for name in ALIASES[standard]),
+    "responses_create_params",
 )
+# read only in a row without `messages` and `prompt`, such as those of Alpaca and of verl's dumps
+LAYOUT_FIELDS = frozenset(LAYOUT_COLUMNS).difference(FIELDS)
+KNOWN_FIELDS: frozenset[str] = frozenset().union(*ALIASES.values(), LAYOUT_COLUMNS, RUBRIC_HOLDERS)
 
 
 def is_missing(value: object) -> bool:
@@ -62,8 +48,7 @@ def select(columns: Mapping[Any, Any], names: Iterable[str]) -> dict[str, Any]:
 
 def conversation_columns(columns: Mapping[Any, Any]) -> dict[str, Any]:
     """Returns all that a gateway needs of a row, except for its rubric."""
-    fields = select(columns, (*FIELDS, *OTHER_FIELDS))
-    fields.pop("rubric", None)
+    fields = select(columns, SENT_FIELDS)
     if not fields.keys() & {"messages", "prompt"}:
         fields |= {str(key): columns[key] for key in columns if str(key).lower() in LAYOUT_FIELDS}
     return fields | media_flags(columns)

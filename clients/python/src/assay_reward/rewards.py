@@ -27,11 +27,11 @@ from typing import Any, TypeAlias
 
 from . import server
 from .client import Client
+from .column_names import RUBRIC_HOLDERS
 from .columns import (
     HISTORY_FIELDS,
     JUDGE_FIELDS,
     MEDIA_FIELDS,
-    RUBRIC_HOLDERS,
     SYSTEM_FIELDS,
     TEMPLATE_FIELDS,
     UNREAD_RUBRIC_FIELDS,

@@ -220,12 +220,14 @@ impl Gateway {
     /// Returns the limits on the memory for clients' messages.
     fn body_limits(&self) -> BodyLimits {
         let accounts = Arc::clone(&self.scoring.accounts);
+        let waiting_accounts = Arc::clone(&accounts);
         BodyLimits {
             max_message_bytes: self.limits.message,
             setting: "limits.message",
             budget_bytes: self.limits.queue_bytes,
             resolve_tenant: Arc::new(move |headers| accounts.memory_tenant(headers)),
             estimate_decoded_bytes: proto::estimate_decoded_bytes,
+            report_wait: Arc::new(move |tenant| waiting_accounts.record_memory_wait(tenant)),
             is_control_path: |path| grpc::is_control_path(path) || http::is_control_path(path),
         }
     }

@@ -97,6 +97,7 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
     assert!(impatient.starts_with("HTTP/1.1 503") && impatient.contains("no memory is free"), "{impatient}");
 
     beyond_short_wait.await;
+    wait_until("the wait has a name", ARRIVAL_TIMEOUT, || up.get("/metrics").1.contains(r#"reason="queue_full"} 1"#));
     run_models("wake");
     for response in calls.join_all().await {
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");

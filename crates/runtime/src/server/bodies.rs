@@ -42,6 +42,8 @@ pub struct BodyLimits {
     /// Returns true for the paths that observe or manage the server. They have a budget of their own, because the
     /// requests that hold the other one may be waiting for them.
     pub is_control_path: fn(&str) -> bool,
+    /// Is called with the tenant for each second that a message waits for memory.
+    pub report_wait: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 /// A function that determines the tenant from the request's headers.
@@ -169,6 +171,7 @@ impl Default for BodyLimits {
             resolve_tenant: Arc::new(|_| Arc::default()),
             estimate_decoded_bytes: |_, _| 0,
             is_control_path: |_| false,
+            report_wait: Arc::new(|_| ()),
         }
     }
 }
@@ -337,7 +340,7 @@ impl BodyReader {
 
     /// Waits for this many bytes. Only the first message of a request has a time limit.
     async fn reserve(&mut self, bytes: usize) -> Result<Permit, BoxError> {
-        let pending = wait_for_memory(&self.ledger, &self.owner, bytes);
+        let pending = wait_for_memory(&self.ledger, &self.owner, bytes, &self.limiter.limits);
         let permit = if std::mem::take(&mut self.is_first) {
             let deadline = self.reservation.0.deadline.get().copied().unwrap_or(Instant::now() + RESERVE_TIMEOUT);
             timeout_at(deadline, pending).await.map_err(|_| Refused::Full)?
@@ -454,19 +457,27 @@ impl BodyReader {
     }
 }
 
-async fn wait_for_memory(ledger: &Ledger, owner: &Arc<Owner>, bytes: usize) -> Option<Permit> {
+async fn wait_for_memory(ledger: &Ledger, owner: &Arc<Owner>, bytes: usize, limits: &BodyLimits) -> Option<Permit> {
     let mut pending = ledger.reserve(owner, bytes);
     if let Some(permit) = (&mut pending).now_or_never() {
         return permit;
     }
 
     let _waiting = WaitingMessage::new();
-    if let Ok(permit) = timeout(MAX_BLOCKING_TIME, &mut pending).await {
-        return permit;
+    let mut permit = std::pin::pin!(async {
+        if let Ok(permit) = timeout(MAX_BLOCKING_TIME, &mut pending).await {
+            return permit;
+        }
+        // the ledger has no timer, and small tenants may pass this request from now on
+        ledger.settle();
+        pending.await
+    });
+    loop {
+        match timeout(CHECK_INTERVAL, &mut permit).await {
+            Ok(permit) => return permit,
+            Err(_) => (limits.report_wait)(&owner.tenant),
+        }
     }
-    // the ledger has no timer, and small tenants may pass this request from now on
-    ledger.settle();
-    pending.await
 }
 
 /// Returns the bytes of a frame; trailers have none.

@@ -40,7 +40,7 @@ struct State {
 
 /// The tenant, connection and stream that a reservation counts for.
 pub(super) struct Owner {
-    tenant: Arc<str>,
+    pub(super) tenant: Arc<str>,
     connection: HeldBytes,
     stream: HeldBytes,
 }

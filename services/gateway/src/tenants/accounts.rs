@@ -218,6 +218,14 @@ impl Accounts {
         }
     }
 
+    /// Records that a message waits for memory. Its tenant is from [`Self::memory_tenant`], which checks no names.
+    pub(crate) fn record_memory_wait(&self, tenant: &str) {
+        let tenant = if tenant.is_empty() { DEFAULT_TENANT } else { tenant };
+        if tenant.len() <= MAX_TENANT_NAME_LEN {
+            self.waits.hold(tenant, None, v1::WaitReason::QueueFull, Duration::ZERO);
+        }
+    }
+
     /// Returns the label of a tenant in metrics. Unknown tenants share one label, so that clients cannot create any
     /// number of them.
     pub(crate) fn metrics_label(&self, tenant: &str) -> String {

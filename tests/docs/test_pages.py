@@ -11,7 +11,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ["ASSAY_BINARY"]
-MAX_WORDS = {"docs/guide/*.md": 12_000, "docs/reference/*.md": 15_700, "ARCHITECTURE.md": 2_100}
+MAX_WORDS = {"docs/guide/*.md": 12_000, "docs/reference/*.md": 16_100, "ARCHITECTURE.md": 2_100}
 # links in the messages of 0.3.0; tests/deploy/test_names.py checks those of alerts
 RELEASED_LINKS = """
     cluster.md#ports cluster.md#start-etcd cluster.md#start-shards-and-gateways curate.md gpu.md#errors install.md

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::snapshot::{Snapshot, unix_millis};
 use crate::{Change, Error, Fault, Incarnation, Key, MAX_KEYS, Member, Registry, change};
@@ -38,6 +38,8 @@ const REQUESTS: &str = "losses/requests";
 const SETTLED: &str = "losses/settled";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Time for which a starting process waits for etcd to say whether there is a loss.
+const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for a process to write its snapshot.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -50,6 +52,18 @@ impl Registry {
     /// [`Error::Unavailable`], also if one does, or [`Error::Refused`].
     pub async fn check_settled(&self) -> Result<(), Error> {
         if self.has_loss().await? { Err(Error::Unavailable(Fault::DataLost.to_string())) } else { Ok(()) }
+    }
+
+    /// Waits while other processes keep entries that etcd has lost. Does not wait for an etcd that is away at first.
+    pub async fn until_settled(&self) {
+        if !matches!(timeout(FIRST_CHECK_TIMEOUT, self.has_loss()).await, Ok(Ok(true))) {
+            return;
+        }
+
+        tracing::warn!("not serving yet: {}", Fault::DataLost);
+        while !matches!(self.has_loss().await, Ok(false)) {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub(crate) async fn has_loss(&self) -> Result<bool, Error> {

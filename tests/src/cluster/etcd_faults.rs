@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use super::content::restart;
-use super::processes::{ClusterShape, ExtraSettings, ProcessCluster, START_TIMEOUT, dial, run_with_key};
+use super::processes::{ClusterShape, ExtraSettings, LEASE, ProcessCluster, START_TIMEOUT, dial, run_with_key};
 use super::promotion::doubled_checkpoint;
 use crate::support::assay::wait_until;
 
@@ -114,6 +114,26 @@ async fn weights_keys_and_revocations_outlast_an_older_and_an_empty_etcd() {
     check_state(&keyed).await;
     keyed.at_etcd("keys revoke new").unwrap();
     keyed.wait_for_score(&created, Err(Code::Unauthenticated)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_starts_during_a_loss_serves_only_after_the_settlement() {
+    let mut keyed = KeyedCluster::start().await;
+    let promoted = 2.0 * keyed.score(keyed.key()).await.unwrap().unwrap();
+    keyed.cluster.etcd.back_up().await;
+    keyed.replace_weights();
+    keyed.cluster.etcd.return_to_backup().await;
+    keyed.wait_for_loss(1);
+
+    restart(&mut keyed.cluster.gateways[0]);
+    wait_until("it waits", START_TIMEOUT, || keyed.cluster.gateways[0].log().contains("not serving yet"));
+    assert!(keyed.at_gateway("status").is_err());
+
+    // the report of the former process ends with its lease
+    sleep(2 * LEASE).await;
+    keyed.at_etcd("settle").unwrap();
+    keyed.cluster.wait_until_complete(START_TIMEOUT).await;
+    assert_eq!(keyed.score(keyed.key()).await.unwrap(), Some(promoted));
 }
 
 #[tokio::test(flavor = "multi_thread")]

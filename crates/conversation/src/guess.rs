@@ -73,8 +73,8 @@ impl Guess {
                  messages, or add policy_format to the address"
             }
             Self::ResponseStart => {
-                "the response may start at a later turn of the assistant: send the prompt apart, or add ,turns to \
-                 policy_format"
+                "the response may start at another place: send the prompt apart, or add ,turns to policy_format if it \
+                 has several turns"
             }
             Self::ResponseTurns => "a response is split into turns: set policy_format, with ,turns only for episodes",
             Self::ControlToken => {

@@ -122,7 +122,7 @@ fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>,
     };
     let (_, turn) = text.split_once(header).ok_or("it has no turn of the assistant in the policy's format")?;
 
-    // templates switch reasoning off with an empty block
+    // templates switch reasoning off with an empty block, which a policy can write too
     let after_switch = match template {
         PolicyTemplate::DeepSeek | PolicyTemplate::Glm => {
             NO_REASONING_PREFIXES.iter().find_map(|prefix| turn.trim_start().strip_prefix(prefix))
@@ -130,7 +130,8 @@ fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>,
         _ => turn.strip_prefix(EMPTY_REASONING),
     };
     let response = after_switch.unwrap_or(turn);
-    Ok(SplitText { prompt: &text[..text.len() - response.len()], response, is_certain: !response.contains(header) })
+    let is_certain = after_switch.is_none() && !response.contains(header);
+    Ok(SplitText { prompt: &text[..text.len() - response.len()], response, is_certain })
 }
 
 impl SplitText<'_> {

@@ -269,3 +269,13 @@ fn a_prompt_that_does_not_start_the_text_does_not_replace_its_own() {
         assert_eq!(turns_of(&input), ["user: a", "assistant: b"]);
     }
 }
+
+#[test]
+fn the_start_of_a_response_is_a_guess_only_without_its_prompt() {
+    let prompt = "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n";
+    for response in ["<think>\n\n</think>\n\nb", "b<|im_start|>assistant\nc"] {
+        let text = [prompt, response].concat();
+        let guesses = |prompt| Input::from_rendered(&text, prompt, options("chatml")).unwrap().guesses_of(0);
+        assert_eq!([guesses(None), guesses(Some(prompt))], [Guess::ResponseStart.into(), Guesses::default()]);
+    }
+}

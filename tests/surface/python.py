@@ -57,6 +57,13 @@ def show_columns() -> None:
     for names in (*table["ALIASES"].values(), table["LAYOUT_COLUMNS"], table["RUBRIC_HOLDERS"]):
         print(*(f"column {name}" for name in names), sep="\n")
 
+    # the few lists that are written by hand
+    for item in ast.parse((PACKAGE / "columns.py").read_text()).body:
+        if isinstance(item, ast.Assign):
+            for node in ast.walk(item.value):
+                if isinstance(node, ast.Constant):
+                    print(f"column {node.value} in {ast.unparse(item.targets[0])}")
+
 
 show_columns()
 modules = {file.stem: ast.parse(file.read_text()).body for file in PACKAGE.glob("*.py")}

@@ -22,6 +22,21 @@ markdown_extensions:
       # the same anchors as on GitHub
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
 
+plugins:
+  - search
+  # pages that earlier releases link to
+  - redirects:
+      redirect_maps:
+        docs/cluster.md: docs/guide/cluster.md
+        docs/curate.md: docs/guide/train.md
+        docs/gpu.md: docs/guide/gpu.md
+        docs/install.md: docs/guide/install.md
+        docs/kubernetes.md: docs/guide/kubernetes.md
+        docs/models.md: docs/reference/models.md
+        docs/settings.md: docs/reference/generated/settings.md
+        docs/tenants.md: docs/guide/tenants.md
+        docs/trainers.md: docs/guide/trainers.md
+
 nav:
   - README.md
   - Guides:

@@ -16,7 +16,7 @@ export PATH=$folder/bin:$PATH PIP_DISABLE_PIP_VERSION_CHECK=1
 
 case $1 in
 site)
-    pip install --quiet 'mkdocs==1.6.*' 'mkdocs-material==9.8.*'
+    pip install --quiet 'mkdocs==1.6.*' 'mkdocs-material==9.8.*' 'mkdocs-redirects==1.2.2'
     # pages link to source files, so the site has the layout of the repository
     rm -rf target/docs
     mkdir -p target/docs/source

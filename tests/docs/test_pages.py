@@ -12,20 +12,22 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ["ASSAY_BINARY"]
 MAX_WORDS = {"docs/guide/*.md": 12_000, "docs/reference/*.md": 16_100, "ARCHITECTURE.md": 2_100}
-# links in the messages of 0.3.0; tests/deploy/test_names.py checks those of alerts
+# links in the messages of 0.4.0; tests/deploy/test_names.py checks those of alerts
 RELEASED_LINKS = """
-    cluster.md#ports cluster.md#start-etcd cluster.md#start-shards-and-gateways curate.md gpu.md#errors install.md
-    kubernetes.md#2-a-model models.md#trainers settings.md#tls tenants.md#what-is-open trainers.md
+    guide/cluster.md#start-etcd guide/cluster.md#start-shards-and-gateways guide/kubernetes.md#2-a-model guide/tenants.md
+    reference/api.md#dialects reference/api.md#what-is-open reference/cluster.md#ports reference/cluster.md#tls
+    reference/models.md#trainers reference/training.md#recipes runbook.md#back-up-and-restore-etcd runbook.md#gpu-errors
+    upgrade.md#scores-to-compute-again
 """.split()
 
 
-def read_target(link: str) -> str:
-    """Returns the page of a link, which must have the linked section."""
+def has_target(link: str) -> bool:
+    """Returns true if the page of a link exists, and has the linked section."""
     page, _, anchor = link.partition("#")
-    text = (ROOT / page).read_text()
-    headings = re.findall(r"^#+ (.*)", text.lower(), re.MULTILINE)
-    assert not anchor or anchor in [re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings], link
-    return text
+    if not (ROOT / page).exists():
+        return False
+    headings = re.findall(r"^#+ (.*)", (ROOT / page).read_text().lower(), re.MULTILINE)
+    return not anchor or anchor in [re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings]
 
 
 def test_the_generated_reference_is_current(tmp_path: Path) -> None:
@@ -35,14 +37,14 @@ def test_the_generated_reference_is_current(tmp_path: Path) -> None:
 
 
 def test_links_in_code_lead_to_current_sections() -> None:
-    search = ["git", "grep", "-IohE", r"docs/[a-z/-]+\.md(#[a-z0-9-]+)?"]
+    search = ["git", "grep", "-IohE", r"docs/[a-z/-]+\.md(#[a-z0-9-]+)?", ":!docs/mkdocs.yml"]
     for link in set(subprocess.check_output(search, cwd=ROOT, text=True).split()):
-        assert not read_target(link).startswith("# Moved"), link
+        assert has_target(link), link
 
 
 def test_links_of_released_messages_lead_on() -> None:
     for link in RELEASED_LINKS:
-        assert "](" in read_target(f"docs/{link}")
+        assert has_target(f"docs/{link}"), link
 
 
 def test_examples_have_only_flags_that_exist() -> None:

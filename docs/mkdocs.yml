@@ -77,6 +77,8 @@ nav:
       - docs/reference/glossary.md
       - docs/reference/generated/commands.md
       - docs/reference/generated/settings.md
+      - docs/reference/generated/environment.md
+      - docs/reference/generated/columns.md
       - docs/reference/generated/metrics.md
       - docs/reference/generated/chart.md
       - docs/reference/generated/python.md

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import griffe
+from names import columns, variables
 
 ROOT = Path(__file__).resolve().parents[2]
 METRIC_SOURCES = {"Gateways": "services/gateway", "Shards": "services/shard", "All processes": "crates/runtime"}
@@ -157,6 +158,8 @@ def main(binary: str, folder: Path) -> None:
         ("metrics", "Metrics", "each metrics.rs", metrics()),
         ("chart", "Chart values", "helm/assay/values.yaml", chart()),
         ("python", "Python API", "the docstrings of clients/python", python()),
+        ("columns", "Column names", "the tables of the readers of rows and rubrics", columns()),
+        ("environment", "Environment variables", "the code and scripts/docs/names.py", variables()),
     ]
     for name, title, source, paragraphs in pages:
         note = f"*Generated from {source} by `make docs-reference`.*"

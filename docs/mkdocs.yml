@@ -33,12 +33,14 @@ plugins:
         docs/install.md: docs/guide/install.md
         docs/kubernetes.md: docs/guide/kubernetes.md
         docs/models.md: docs/reference/models.md
+        docs/reference/glossary.md: docs/concepts.md
         docs/settings.md: docs/reference/generated/settings.md
         docs/tenants.md: docs/guide/tenants.md
         docs/trainers.md: docs/guide/trainers.md
 
 nav:
   - README.md
+  - docs/concepts.md
   - Guides:
       - docs/guide/install.md
       - docs/guide/serve.md
@@ -74,7 +76,6 @@ nav:
       - docs/reference/cluster.md
       - docs/reference/kubernetes.md
       - docs/reference/weights.md
-      - docs/reference/glossary.md
       - docs/reference/generated/commands.md
       - docs/reference/generated/settings.md
       - docs/reference/generated/environment.md

@@ -85,6 +85,7 @@ nav:
       - docs/reference/generated/python.md
   - Operations:
       - docs/runbook.md
+      - docs/security.md
       - docs/upgrade.md
   - Internals:
       - docs/bench.md

@@ -53,6 +53,7 @@ impl Keeper {
         loop {
             let event = match watch.next_update().await {
                 WatchUpdate::Event(event) => event,
+                WatchUpdate::Interrupted => continue,
                 WatchUpdate::DataLost(members) if self.has_values(&members, &snapshot) => Event::Reset(members),
                 WatchUpdate::DataLost(members) => {
                     self.hold(snapshot.clone(), members, watch).await;

@@ -6,7 +6,7 @@
 //! - Any process may [watch](Registry::watch) the members below a prefix, as a stream of [`Event`]s.
 //! - Entries without a claim are [changed](Registry::change) by compare-and-swap.
 //! - A watch may [keep](Registry::watch_keeping) such entries when etcd loses them, until an operator
-//!   [settles](Registry::settle) the loss.
+//!   [settles](Registry::settle) the loss. A process that starts in between has no [`Trust`] in what it reads.
 //!
 //! The registry does not interpret values.
 //!
@@ -33,6 +33,7 @@ mod retry;
 mod settlement;
 mod snapshot;
 mod store;
+mod trust;
 
 use std::sync::Arc;
 
@@ -52,6 +53,7 @@ use retry::Retry;
 pub use settlement::Settlement;
 use snapshot::HeldSnapshots;
 use store::{BoxFuture, Commit, ExpectedRevision, NO_LEASE, Store, WatchUpdate, Write};
+pub use trust::Trust;
 
 /// A registry of members. Clones are handles of the same registry.
 #[derive(Clone)]
@@ -204,9 +206,12 @@ impl Watch {
     /// Waits for the next event, also while the registry cannot be reached. The first one is an [`Event::Reset`].
     /// Dropping the future loses no event.
     pub async fn next(&mut self) -> Event {
-        match self.next_update().await {
-            WatchUpdate::Event(event) => event,
-            WatchUpdate::DataLost(members) => Event::Reset(members),
+        loop {
+            match self.next_update().await {
+                WatchUpdate::Event(event) => return event,
+                WatchUpdate::DataLost(members) => return Event::Reset(members),
+                WatchUpdate::Interrupted => {}
+            }
         }
     }
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::snapshot::{Snapshot, unix_millis};
 use crate::{Change, Error, Fault, Incarnation, Key, MAX_KEYS, Member, Registry, change};
@@ -33,13 +33,11 @@ struct LossReport {
     noticed_at: u64,
 }
 
-const REPORTS: &str = "losses/reports";
+pub(crate) const REPORTS: &str = "losses/reports";
 const REQUESTS: &str = "losses/requests";
 const SETTLED: &str = "losses/settled";
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time for which a starting process waits for etcd to say whether there is a loss.
-const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for a process to write its snapshot.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -54,16 +52,14 @@ impl Registry {
         if self.has_loss().await? { Err(Error::Unavailable(Fault::DataLost.to_string())) } else { Ok(()) }
     }
 
-    /// Waits while other processes keep entries that etcd has lost. Does not wait for an etcd that is away at first.
-    pub async fn until_settled(&self) {
-        if !matches!(timeout(FIRST_CHECK_TIMEOUT, self.has_loss()).await, Ok(Ok(true))) {
-            return;
+    /// Returns true if a process reports a loss that no operator has settled. A dead process's report may outlast that.
+    pub(crate) async fn has_unsettled_report(&self) -> Result<bool, Error> {
+        for report in self.loss_reports().await? {
+            if !is_overruled(self, &Key::new(SETTLED)?.join(&report.folder)?, report.updated_at).await {
+                return Ok(true);
+            }
         }
-
-        tracing::warn!("not serving yet: {}", Fault::DataLost);
-        while !matches!(self.has_loss().await, Ok(false)) {
-            sleep(POLL_INTERVAL).await;
-        }
+        Ok(false)
     }
 
     pub(crate) async fn has_loss(&self) -> Result<bool, Error> {
@@ -153,7 +149,7 @@ pub(crate) async fn wait_for_settlement(registry: &Registry, snapshot: &Snapshot
     let settled = Key::new(SETTLED)?.join(&snapshot.folder)?;
 
     let follow_command = async {
-        while !is_overruled(registry, &settled, snapshot).await {
+        while !is_overruled(registry, &settled, snapshot.updated_at).await {
             if let Ok(Some(request)) = registry.find(&request).await
                 && let Err(error) = restore(registry, snapshot, request).await
             {
@@ -169,9 +165,9 @@ pub(crate) async fn wait_for_settlement(registry: &Registry, snapshot: &Snapshot
     }
 }
 
-async fn is_overruled(registry: &Registry, settled: &Key, snapshot: &Snapshot) -> bool {
+async fn is_overruled(registry: &Registry, settled: &Key, updated_at: u64) -> bool {
     let Ok(Some(member)) = registry.find(settled).await else { return false };
-    String::from_utf8_lossy(&member.value).parse().is_ok_and(|time: u64| time > snapshot.updated_at)
+    String::from_utf8_lossy(&member.value).parse().is_ok_and(|time: u64| time > updated_at)
 }
 
 /// Writes a snapshot. After a conflict the request stays, so that it is tried again.

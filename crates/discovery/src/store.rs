@@ -54,6 +54,8 @@ pub(crate) enum WatchUpdate {
     Event(Event),
     /// All members of a store that has lost changes: it is empty, or was restored from a snapshot.
     DataLost(Vec<Member>),
+    /// The connection to the store broke. The watch continues by itself.
+    Interrupted,
 }
 
 /// A lease that was granted.

@@ -262,7 +262,11 @@ fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Regis
             observer.set_registry_read();
         }
     };
-    tokio::spawn(replicas::follow(registry, publish, inspect, aliases, stop));
+    let trust = scoring.accounts.trust.clone();
+    tokio::spawn(async move {
+        stop.run_until_cancelled(trust.until_trusted()).await;
+        replicas::follow(registry, publish, inspect, aliases, stop).await;
+    });
 }
 
 // === impl ModelStarter ===
@@ -315,6 +319,7 @@ impl ModelStarter<'_> {
             equivalent_text_digest: served.equivalent_text_digest,
             tool_template_digest: served.tool_template_digest,
             network: self.network.clone(),
+            trust: self.accounts.trust.clone(),
         };
         let (runner, handle) = Runner::new(name, core, Arc::clone(self.accounts), dialer);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(runner.run()));

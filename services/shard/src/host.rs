@@ -35,7 +35,7 @@ pub use self::model::{HostOptions, HostedModel, SourceDigests, VersionFiles};
 use crate::fault::Fault;
 use crate::readiness::VersionStates;
 use crate::worker::membership::Membership;
-use crate::worker::{Port, Rollbacks, SharedDevices, StepCounters, Worker, WorkerOptions};
+use crate::worker::{Port, Promotions, SharedDevices, StepCounters, Worker, WorkerOptions};
 use crate::{Error, metrics};
 
 /// The versions of a model in a process.
@@ -51,7 +51,7 @@ pub struct Host {
     network: Network,
     computed: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
-    rollbacks: Arc<Rollbacks>,
+    promotions: Arc<Promotions>,
     states: watch::Sender<VersionStates>,
 }
 
@@ -98,7 +98,7 @@ impl Host {
             network,
             computed: Arc::default(),
             devices: Arc::default(),
-            rollbacks: Arc::default(),
+            promotions: Arc::default(),
             states: watch::Sender::default(),
         }
     }
@@ -208,7 +208,7 @@ impl Host {
             .with_configured_replica(self.options.replica.clone())
             .with_counters(self.counters())
             .with_devices(Arc::clone(&self.devices))
-            .with_rollbacks(Arc::clone(&self.rollbacks))
+            .with_promotions(Arc::clone(&self.promotions))
     }
 
     /// Runs the worker of a version until it is told to stop. Keeps its state up to date.
@@ -449,7 +449,7 @@ impl RunningVersions {
     /// Stops the versions that the record does not want, and then starts those that are missing.
     fn reconcile(&mut self, record: &ModelRecord) {
         self.host.states.send_modify(|states| states.follow(&self.host.options.model, record));
-        self.host.rollbacks.set(&record.rolled_back);
+        self.host.promotions.follow(record);
 
         let wanted = wanted_versions(record, &self.host.options.replica, self.host.options.generation);
         let (stopping, running): (Vec<_>, Vec<_>) = self.held.iter().partition(|(_, held)| held.stop.is_cancelled());

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use super::content::restart;
-use super::processes::{ClusterShape, ExtraSettings, LEASE, ProcessCluster, START_TIMEOUT, dial, run_with_key};
+use super::processes::{ClusterShape, ExtraSettings, ProcessCluster, START_TIMEOUT, dial, run_with_key};
 use super::promotion::doubled_checkpoint;
 use crate::support::assay::wait_until;
 
@@ -40,8 +40,12 @@ impl KeyedCluster {
         run_with_key(self.key(), &format!("{line} --endpoint {}", self.cluster.endpoint(0)))
     }
 
-    fn replace_weights(&self) {
+    fn promote_weights(&self) {
         self.at_gateway(&format!("models load {} --promote", self.new_weights.path().display())).unwrap();
+    }
+
+    fn replace_weights(&self) {
+        self.promote_weights();
         self.at_gateway("models unload 1").unwrap();
     }
 
@@ -121,19 +125,31 @@ async fn a_gateway_that_starts_during_a_loss_serves_only_after_the_settlement() 
     let mut keyed = KeyedCluster::start().await;
     let promoted = 2.0 * keyed.score(keyed.key()).await.unwrap().unwrap();
     keyed.cluster.etcd.back_up().await;
-    keyed.replace_weights();
+    keyed.promote_weights();
+
+    // it finds the older weights in etcd, and nobody has reported the loss yet
+    keyed.cluster.gateways[0].signal("KILL");
+    keyed.cluster.replicas[0][0].signal("STOP");
     keyed.cluster.etcd.return_to_backup().await;
-    keyed.wait_for_loss(1);
+    keyed.cluster.gateways[0].restart();
+    wait_until("it has read etcd", START_TIMEOUT, || keyed.at_gateway("models list").is_ok());
 
-    restart(&mut keyed.cluster.gateways[0]);
+    let settle = async {
+        sleep(Duration::from_millis(200)).await;
+        keyed.cluster.replicas[0][0].signal("CONT");
+        wait_until("it waits", START_TIMEOUT, || keyed.cluster.gateways[0].log().contains("not serving yet"));
+        keyed.at_etcd("settle").unwrap();
+    };
+    let (score, ()) = tokio::join!(keyed.score(keyed.key()), settle);
+    assert_eq!(score.unwrap(), Some(promoted));
+
+    // it starts while etcd is down
+    keyed.cluster.etcd.kill(0);
+    keyed.cluster.gateways[0].signal("KILL");
+    keyed.cluster.gateways[0].restart();
+    keyed.cluster.etcd.return_empty().await;
     wait_until("it waits", START_TIMEOUT, || keyed.cluster.gateways[0].log().contains("not serving yet"));
-    assert!(keyed.at_gateway("status").is_err());
-
-    // the report of the former process ends with its lease
-    sleep(2 * LEASE).await;
-    keyed.at_etcd("settle").unwrap();
-    keyed.cluster.wait_until_complete(START_TIMEOUT).await;
-    assert_eq!(keyed.score(keyed.key()).await.unwrap(), Some(promoted));
+    assert!(keyed.score(keyed.key()).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]

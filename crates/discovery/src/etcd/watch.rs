@@ -71,7 +71,12 @@ impl Follower {
         while self.send_members(is_data_lost).await.is_ok() {
             is_data_lost = loop {
                 match self.follow().await {
-                    StreamEnd::Lost(failure) => self.back_off(&failure, "lost a watch, reopening it").await,
+                    StreamEnd::Lost(failure) => {
+                        if self.retry_delays.is_none() && self.send(WatchUpdate::Interrupted).await.is_err() {
+                            return;
+                        }
+                        self.back_off(&failure, "lost a watch, reopening it").await;
+                    }
                     StreamEnd::Compacted => break false,
                     StreamEnd::DataLost => break true,
                     StreamEnd::Closed => return,

@@ -31,11 +31,6 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
         let shard_network = settings.shard_network()?;
         super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.connect().await?;
-        // with only what etcd has left, it would serve older weights and refuse valid keys
-        tokio::select! {
-            () = registry.until_settled() => {}
-            () = process.shutdown.begun() => {}
-        }
         let options = settings.options(&args.hub.options(), &registry).await?;
 
         let listener = client_network.listen(&settings.listen).await;

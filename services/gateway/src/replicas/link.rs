@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use discovery::{Fault, Trust};
 use dispatch::{Event, LinkError, LinkId, RankHolder, StepTime, TenantId, Version, Welcome};
 use proto::shard::v1::attach_request::Message as Request;
 use proto::shard::v1::attach_response::Message as Response;
@@ -31,6 +32,14 @@ pub(crate) struct Dialer {
     /// A digest of the rules of each adapter that is not encoded like the model.
     pub(crate) adapter_rules: HashMap<String, String>,
     pub(crate) network: Network,
+    pub(crate) trust: Trust,
+}
+
+/// The facts from the registry with which a link is opened.
+pub(crate) struct LinkTarget {
+    pub(crate) leader: RankHolder,
+    /// The generation of the model that is promoted.
+    pub(crate) promoted: Option<u64>,
 }
 
 /// Timeout for connecting to a replica and receiving its welcome.
@@ -46,24 +55,26 @@ impl Dialer {
     pub(crate) async fn run(
         &self,
         link: LinkId,
-        leader: &RankHolder,
+        target: &LinkTarget,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
         on_event: impl Fn(Event),
     ) -> LinkError {
-        match self.forward_messages(link, leader, outgoing, on_event).await {
-            Ok(never) => match never {},
-            Err(reason) => reason,
+        tokio::select! {
+            biased;
+            // the gateway may have chosen the wrong weights
+            () = self.trust.until_outdated() => LinkError::Unreachable(Fault::DataLost.to_string()),
+            Err(reason) = self.forward_messages(link, target, outgoing, on_event) => reason,
         }
     }
 
     async fn forward_messages(
         &self,
         link: LinkId,
-        leader: &RankHolder,
+        target: &LinkTarget,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
         on_event: impl Fn(Event),
     ) -> Result<Infallible, LinkError> {
-        let handshake = timeout(CONNECT_TIMEOUT, self.handshake(leader, outgoing)).await;
+        let handshake = timeout(CONNECT_TIMEOUT, self.handshake(target, outgoing)).await;
         let (mut responses, welcome) = handshake.map_err(|_| LinkError::WelcomeTimeout)??;
         let outputs = welcome.outputs.max(1) as usize;
         on_event(Event::Welcomed { link, welcome });
@@ -77,9 +88,10 @@ impl Dialer {
     /// Dials, sends the hello and waits for the welcome.
     async fn handshake(
         &self,
-        leader: &RankHolder,
+        target: &LinkTarget,
         outgoing: mpsc::UnboundedReceiver<Outgoing>,
     ) -> Result<(Streaming<AttachResponse>, Welcome), LinkError> {
+        let LinkTarget { leader, promoted } = target;
         let dialed = self.network.dial(&leader.address, CONNECT_TIMEOUT).await;
         let channel = dialed.map_err(|error| LinkError::Unreachable(error_with_causes(&error)))?;
         let mut client = LeaderServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
@@ -93,6 +105,7 @@ impl Dialer {
             tool_template_digest: Some(self.tool_template_digest.clone()),
             adapter_rules: self.adapter_rules.clone(),
             demands: true,
+            promoted: Some(promoted.unwrap_or_default()),
             leader: leader.incarnation.to_be_bytes().to_vec(),
         });
         let hello = tokio_stream::once(AttachRequest { message: Some(hello) });

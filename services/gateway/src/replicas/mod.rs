@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::convert::Outgoing;
 pub(crate) use self::facts::RegistryFacts;
-pub(crate) use self::link::Dialer;
+pub(crate) use self::link::{Dialer, LinkTarget};
 pub(crate) use self::record::reports_fault;
 
 /// Converts the events of the registry, and warns once of each invalid record.

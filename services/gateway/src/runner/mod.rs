@@ -25,7 +25,7 @@ use tracing::Span;
 
 pub(crate) use self::handle::{Handle, RequestError, Watcher};
 use crate::metrics;
-use crate::replicas::{Dialer, Outgoing};
+use crate::replicas::{Dialer, LinkTarget, Outgoing};
 use crate::tenants::Accounts;
 
 /// A message to the task.
@@ -238,9 +238,10 @@ impl Runner {
         let (outbox, outgoing) = mpsc::unbounded_channel();
         let dialer = Arc::clone(&self.dialer);
         let watcher = self.watcher.clone();
+        let target = LinkTarget { leader, promoted: self.core.promoted() };
         let task = tokio::spawn(async move {
-            let why = dialer.run(link, &leader, outgoing, |event| watcher.send_event(event)).await;
-            tracing::info!(replica, epoch = leader.epoch, %why, "no link to a replica");
+            let why = dialer.run(link, &target, outgoing, |event| watcher.send_event(event)).await;
+            tracing::info!(replica, epoch = target.leader.epoch, %why, "no link to a replica");
             watcher.send_event(Event::Ended { link, why });
         });
         self.links.insert(link, LinkHandle { outbox, _task: AbortOnDropHandle::new(task) });

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use discovery::{Registry, RegistryHealth};
+use discovery::{Registry, RegistryHealth, Trust};
 use dispatch::TenantId;
 use limits::{Cost, KeyStatus};
 use proto::TENANT_KEY;
@@ -47,6 +47,7 @@ pub(crate) struct Accounts {
     pub(crate) waits: Arc<Waits>,
     /// The health of the registry through which the limits are shared.
     pub(crate) registry_health: RegistryHealth,
+    pub(crate) trust: Trust,
 
     usage: UsageTable,
     statistics: ScoreStatistics,
@@ -82,11 +83,12 @@ impl Accounts {
         options.check()?;
 
         let keys = Arc::new(CurrentKeys::default());
+        let trust = Trust::follow(registry);
         if let Some(path) = &options.file {
             let follow = KeyFileSource::open(path, &keys)?.follow(Arc::clone(&keys));
             tokio::spawn(stop.clone().run_until_cancelled_owned(follow));
         } else if options.registry {
-            let follow = source::follow_registry(registry.clone(), Arc::clone(&keys));
+            let follow = source::follow_registry(registry.clone(), trust.clone(), Arc::clone(&keys));
             tokio::spawn(stop.clone().run_until_cancelled_owned(follow));
         }
 
@@ -113,6 +115,7 @@ impl Accounts {
             limiters,
             waits: Arc::default(),
             registry_health: RegistryHealth::new(registry.clone()),
+            trust,
             usage: UsageTable::default(),
             statistics: ScoreStatistics::default(),
             samples: None,

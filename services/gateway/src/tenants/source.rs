@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use discovery::{Event, Key as RegistryKey, Member, Registry};
+use discovery::{Event, Key as RegistryKey, Member, Registry, Trust};
 use runtime::config;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -140,12 +140,13 @@ fn parse_key_file(path: &Path, text: &str) -> Result<KeySet, config::Error> {
 // === the registry ===
 
 /// Follows the keys in the registry. Never returns.
-pub(super) async fn follow_registry(registry: Registry, keys: Arc<CurrentKeys>) {
+pub(super) async fn follow_registry(registry: Registry, trust: Trust, keys: Arc<CurrentKeys>) {
     let folder = match RegistryKey::new(REGISTRY_KEYS) {
         Ok(folder) => folder,
         Err(error) => return tracing::error!(%error, "invalid registry folder for keys"),
     };
 
+    trust.until_trusted().await;
     let mut watch = registry.watch_keeping(&folder.below(), &folder);
     let mut registry_keys = RegistryKeys::default();
 

@@ -313,8 +313,8 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
             self.gateways.detach(id);
         }
 
-        let Context { rollbacks, options, .. } = self.epoch.context;
-        self.leader.set_rolled_back(rollbacks.forbids(options.generation));
+        let Context { promotions, options, .. } = self.epoch.context;
+        self.leader.set_rolled_back(promotions.is_rolled_back(options.generation));
 
         let now = self.epoch.started.elapsed();
         let before = self.leader.stats();

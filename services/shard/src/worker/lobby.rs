@@ -17,6 +17,7 @@ use tonic::{Response, Status, Streaming};
 
 use super::files::OpenedFiles;
 use super::options::WorkerOptions;
+use super::promotions::Promotions;
 use super::roster::Roster;
 use crate::convert::to_gateway;
 
@@ -41,6 +42,7 @@ pub(super) struct Lobby {
     /// The incarnation that holds the claim of rank 0 if this worker leads.
     incarnation: Incarnation,
     roster: watch::Receiver<Roster>,
+    promotions: Arc<Promotions>,
     open_epoch: Mutex<Option<EpochEntry>>,
 }
 
@@ -98,7 +100,12 @@ const OUTBOX_CAPACITY: usize = 1024;
 // === impl Lobby ===
 
 impl Lobby {
-    pub(super) fn new(options: &WorkerOptions, incarnation: Incarnation, roster: watch::Receiver<Roster>) -> Self {
+    pub(super) fn new(
+        options: &WorkerOptions,
+        incarnation: Incarnation,
+        roster: watch::Receiver<Roster>,
+        promotions: Arc<Promotions>,
+    ) -> Self {
         Self {
             generation: options.generation,
             fingerprint: options.fingerprint.clone(),
@@ -120,6 +127,7 @@ impl Lobby {
             },
             incarnation,
             roster,
+            promotions,
             open_epoch: Mutex::new(None),
         }
     }
@@ -196,7 +204,7 @@ impl Lobby {
         wire::Adapter { name: name.to_owned(), fingerprint, earlier_fingerprints }
     }
 
-    /// Checks that a gateway has read the leader's incarnation from the registry, and returns the protocol version.
+    /// Checks that a gateway has read the leader's incarnation and the last promotion, and returns the protocol version.
     fn check_gateway(&self, hello: &wire::GatewayHello) -> Result<u32, Status> {
         let version = common_version(hello.protocol)?;
         if hello.leader.is_empty() {
@@ -206,6 +214,13 @@ impl Lobby {
         if decode_incarnation(&hello.leader)? != self.incarnation {
             // the gateway may have read the record of a previous leader
             return Err(not_open());
+        }
+
+        let would_serve_this = hello.promoted.is_some_and(|promoted| promoted == 0 || promoted == self.generation);
+        if would_serve_this && let Some(successor) = self.promotions.successor_of(self.generation) {
+            return Err(Status::unavailable(format!(
+                "the gateway has not read that generation {successor} is promoted"
+            )));
         }
         Ok(version)
     }

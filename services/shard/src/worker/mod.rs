@@ -34,9 +34,9 @@ mod options;
 mod pool;
 mod port;
 mod progress;
+mod promotions;
 mod proof;
 mod rendezvous;
-mod rollbacks;
 mod roster;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -62,8 +62,8 @@ use self::membership::Membership;
 pub use self::options::{DEFAULT_PROBE_TOKENS, Patience, WorkerOptions};
 use self::pool::WorkerPool;
 pub(crate) use self::port::{Port, max_message_bytes};
+pub(crate) use self::promotions::Promotions;
 use self::proof::References;
-pub(crate) use self::rollbacks::Rollbacks;
 use self::roster::Roster;
 use crate::fault::Fault;
 use crate::{Error, Ranks, metrics};
@@ -82,7 +82,7 @@ pub struct Worker {
     options: WorkerOptions,
     counters: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
-    rollbacks: Arc<Rollbacks>,
+    promotions: Arc<Promotions>,
     registry: Registry,
     network: Network,
     record: watch::Sender<RankRecord>,
@@ -93,7 +93,7 @@ struct Context {
     options: WorkerOptions,
     counters: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
-    rollbacks: Arc<Rollbacks>,
+    promotions: Arc<Promotions>,
     registry: Registry,
     network: Network,
     record: watch::Sender<RankRecord>,
@@ -210,7 +210,7 @@ impl Worker {
             options,
             counters: Arc::default(),
             devices: Arc::default(),
-            rollbacks: Arc::default(),
+            promotions: Arc::default(),
             registry,
             network,
             record: watch::Sender::new(record),
@@ -238,9 +238,9 @@ impl Worker {
         Self { devices, ..self }
     }
 
-    /// Learns from this list whether its version was rolled back.
-    pub(crate) fn with_rollbacks(self, rollbacks: Arc<Rollbacks>) -> Self {
-        Self { rollbacks, ..self }
+    /// Learns from these whether its version was rolled back or superseded.
+    pub(crate) fn with_promotions(self, promotions: Arc<Promotions>) -> Self {
+        Self { promotions, ..self }
     }
 
     /// Returns a receiver of the record that the worker keeps in the registry.
@@ -263,13 +263,13 @@ impl Worker {
 
     /// Serves the worker behind a port that is open.
     pub(crate) async fn run_at(self, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
-        let Self { options, counters, devices, rollbacks, registry, network, record } = self;
+        let Self { options, counters, devices, promotions, registry, network, record } = self;
         let address = options.advertise.clone().unwrap_or_else(|| port.address().to_owned());
         record.send_modify(|record| record.address.clone_from(&address));
 
         let roster = roster::watch(&registry, &options)?;
         let incarnation = Incarnation::random();
-        let lobby = Arc::new(Lobby::new(&options, incarnation, roster.clone()));
+        let lobby = Arc::new(Lobby::new(&options, incarnation, roster.clone(), Arc::clone(&promotions)));
         let registration = port.add(Arc::clone(&lobby));
 
         let rank_key = |rank| Key::new(protocol::registry::rank(&options.replica, rank as u32));
@@ -281,7 +281,7 @@ impl Worker {
             options,
             counters,
             devices,
-            rollbacks,
+            promotions,
             registry,
             network,
             record,

@@ -136,8 +136,11 @@ impl CheckReport {
         let errors = self.count(Severity::Error);
         let warnings = self.count(Severity::Warning);
 
-        let verdict = if errors == 0 { "nothing is wrong".to_owned() } else { format!("wrong: {errors}") };
-        if warnings == 0 { verdict + "\n" } else { format!("{verdict}, warnings: {warnings}\n") }
+        match (errors, warnings) {
+            (0, 0) => "nothing is wrong\n".to_owned(),
+            (_, 0) => format!("wrong: {errors}\n"),
+            _ => format!("wrong: {errors}, warnings: {warnings}\n"),
+        }
     }
 }
 

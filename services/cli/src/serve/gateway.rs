@@ -67,7 +67,7 @@ pub(super) async fn announce(gateway: &Gateway, listener: &Listener, health: &He
     set_readiness(health, &gateway.observer().readiness().await, false).await;
     tracing::info!(address = listener.address(), "the gateway serves");
     for dialect in gateway.dialects() {
-        tracing::info!("{dialect}");
+        tracing::debug!("{dialect}");
     }
 }
 

@@ -7,6 +7,7 @@
     reason = "the comments of flags are the text of --help, not Markdown"
 )]
 
+mod address;
 mod args;
 mod check;
 mod commands;

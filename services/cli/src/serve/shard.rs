@@ -1,17 +1,20 @@
 //! `assay shard`: runs a worker of a replica.
 
+use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use engine::memory;
 use runtime::Health;
 use runtime::axum::Router;
+use runtime::net::is_loopback;
 use shard::{Host, VersionStates};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
 use super::{ServiceProcess, args};
+use crate::address;
 use crate::settings::{Settings as _, ShardSettings};
 
 /// Runs the command.
@@ -42,6 +45,10 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
         let listener = network.listen(&settings.listen).await;
         let listener = listener.with_context(|| format!("cannot listen on {}", settings.listen))?;
         tracing::info!(address = listener.address(), replica = settings.replica, "the worker loads its model");
+        let address = registered_address(&settings, listener.address().parse()?);
+        for model in &mut models {
+            model.options.advertise = Some(address.clone());
+        }
         if settings.tls.server.is_some() && settings.ranks().len() < settings.tensor_parallel.get() {
             tracing::warn!("tls does not protect the all-reduce between workers: keep them on a private network");
         }
@@ -55,6 +62,15 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
         tracker.iter().for_each(JoinHandle::abort);
         Ok(served?)
     })
+}
+
+/// Returns the address for the registry, and warns if other machines of the cluster cannot use it.
+fn registered_address(settings: &ShardSettings, bound: SocketAddr) -> String {
+    let address = address::advertised(settings.advertise.as_deref(), bound, &settings.registry.endpoints);
+    if is_loopback(&address) && settings.registry.remote_endpoints().next().is_some() {
+        tracing::warn!(address, "gateways on other machines cannot reach this worker: set --listen or --advertise");
+    }
+    address
 }
 
 /// Merges the settings file and the flags, which take precedence.

@@ -10,8 +10,7 @@ use super::{GatewaySettings, RegistrySettings, ShardSettings};
 impl RegistrySettings {
     /// Describes the risk if etcd is on another machine and used without TLS or authentication.
     pub(crate) fn exposure(&self) -> Option<String> {
-        let host = |endpoint: &str| endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest).to_owned();
-        let mut remote = self.endpoints.iter().filter(|endpoint| !is_loopback(&host(endpoint)));
+        let mut remote = self.remote_endpoints();
         let endpoint = remote.find(|endpoint| !endpoint.starts_with("https://") || !self.is_authenticated());
 
         endpoint.map(|endpoint| {
@@ -20,6 +19,11 @@ impl RegistrySettings {
                  set https endpoints, and a user or a certificate, under [registry] (docs/guide/cluster.md)"
             )
         })
+    }
+
+    /// Returns the endpoints that are not on loopback.
+    pub(crate) fn remote_endpoints(&self) -> impl Iterator<Item = &String> {
+        self.endpoints.iter().filter(|endpoint| !endpoint.rsplit("://").next().is_some_and(is_loopback))
     }
 
     /// True if this process authenticates to etcd.

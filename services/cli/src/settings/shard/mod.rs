@@ -88,6 +88,7 @@ pub(crate) struct ShardSettings {
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: String,
     /// Address at which gateways and other workers reach this one; by default that of listen, or of the identity.
+    /// 0.0.0.0 stands for the address of this machine, and port 0 for the port of listen.
     #[arg(long, value_name = "HOST:PORT")]
     #[schemars(example = "10.0.0.5:7610")]
     pub(crate) advertise: Option<String>,

@@ -15,6 +15,7 @@ mod connection;
 mod inspect;
 mod judges;
 mod keys;
+mod launch;
 mod plan;
 mod remote;
 #[cfg(feature = "research")]
@@ -66,6 +67,7 @@ fn print_error(error: &anyhow::Error) {
 fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
     match command {
         Command::Up(up) => serve::up(up, log),
+        Command::Wait(wait) => with_log(log, || launch::wait::run(&wait)),
         Command::Gateway(gateway) => serve::gateway(&gateway, log),
         Command::Shard(shard) => serve::shard(&shard, log),
         Command::Score(score) => with_log(log, || score::run(&score)),

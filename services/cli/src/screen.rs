@@ -98,6 +98,12 @@ pub(crate) fn short_fingerprint(fingerprint: &str) -> &str {
     if fingerprint.is_empty() { "-" } else { fingerprint.get(..SHORT_FINGERPRINT_CHARS).unwrap_or(fingerprint) }
 }
 
+/// Quotes a word if a shell would not read it as it is.
+pub(crate) fn shell_word(word: &str) -> String {
+    let is_plain = word.chars().all(|character| character.is_ascii_alphanumeric() || "-_./:".contains(character));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

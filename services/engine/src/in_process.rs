@@ -1,7 +1,8 @@
-//! Runs a gateway and replicas in this process, with an in-memory registry and network. The rest of the code is the
-//! same as in a cluster.
+//! Runs a gateway and replicas in this process: alone, with an in-memory registry and network, or as a node of a
+//! larger cluster. The rest of the code is the same.
 
 use std::future::pending;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use discovery::Registry;
@@ -26,6 +27,16 @@ pub struct InProcessCluster {
     shutdown: CancellationToken,
 }
 
+/// The way to the other gateways and replicas of a cluster.
+pub struct ClusterPeers {
+    /// The registry that lists them.
+    pub registry: Registry,
+    /// The network between gateways and replicas.
+    pub network: Network,
+    /// The address at which the replicas of this process listen; None for a network in memory.
+    pub ip: Option<IpAddr>,
+}
+
 // === impl InProcessCluster ===
 
 impl InProcessCluster {
@@ -35,18 +46,27 @@ impl InProcessCluster {
         workers: Vec<Vec<HostedModel>>,
         options: ServiceOptions,
     ) -> Result<(Self, Vec<Arc<StepCounters>>)> {
-        let registry = Registry::memory();
-        let network = Network::memory();
+        let peers = ClusterPeers { registry: Registry::memory(), network: Network::memory(), ip: None };
+        Self::join(workers, options, peers).await
+    }
+
+    /// Does the same as a node of a cluster.
+    pub async fn join(
+        workers: Vec<Vec<HostedModel>>,
+        options: ServiceOptions,
+        peers: ClusterPeers,
+    ) -> Result<(Self, Vec<Arc<StepCounters>>)> {
+        let ClusterPeers { registry, network, ip } = peers;
         let shutdown = CancellationToken::new();
 
         let mut replicas = JoinSet::new();
         let mut counters = Vec::new();
         let mut faulty = Vec::new();
         for (number, mut models) in workers.into_iter().enumerate() {
-            let address = format!("replica-{number}");
+            let address = ip.map_or_else(|| format!("replica-{number}"), |ip| SocketAddr::new(ip, 0).to_string());
             let listener = network.listen(&address).await.map_err(|error| Error::stopped(&address, &error))?;
             for model in &mut models {
-                model.options.advertise = Some(address.clone());
+                model.options.advertise = Some(listener.address().to_owned());
             }
 
             let hosts = Host::for_models(models, &registry, &network);
@@ -54,7 +74,10 @@ impl InProcessCluster {
             counters.extend(hosts.iter().map(Host::counters));
             replicas.spawn(Host::run(hosts, listener, Routes::default(), shutdown.clone()));
         }
-        replicas.spawn(fail_with_last_replica(faulty, shutdown.clone()));
+        // a node's gateway also serves the replicas of others
+        if ip.is_none() {
+            replicas.spawn(fail_with_last_replica(faulty, shutdown.clone()));
+        }
 
         let gateway = Gateway::start(options, registry, network.clone());
         let gateway = Arc::new(gateway.map_err(|error| Error::Settings(error.to_string()))?);

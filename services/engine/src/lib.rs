@@ -41,7 +41,7 @@ mod versions;
 
 pub use self::error::{Error, Result};
 pub use self::identity::numerics;
-pub use self::in_process::InProcessCluster;
+pub use self::in_process::{ClusterPeers, InProcessCluster};
 pub use self::open::{OpenModel, Purpose, open};
 pub use self::permitted::PermittedSources;
 pub use self::placement::{WeightsMemory, WeightsOptions};

@@ -9,7 +9,9 @@ use discovery::Registry;
 use dispatch::{Core, Event, QueueLimits, RegistryChange, ReplicaRequirements, Routing, Settings};
 use futures_util::future::join;
 use runtime::axum::Router;
-use runtime::axum::middleware::from_fn_with_state;
+use runtime::axum::extract::Request;
+use runtime::axum::http::header::{AUTHORIZATION, HeaderValue};
+use runtime::axum::middleware::{from_fn_with_state, map_request};
 use runtime::net::{Listener, is_loopback};
 use runtime::server::{BodyLimits, Server};
 use runtime::{Ended, Network};
@@ -186,6 +188,35 @@ impl Gateway {
         let _ = timeout(CLOSE_TIMEOUT, serving).await;
         accounts.shut_down().await;
         Ok(Ended::GaveUp)
+    }
+
+    /// Serves a further port beside that of [`serve`](Self::serve), until the gateway has drained. Requests without an
+    /// `authorization` header get this one.
+    ///
+    /// # Errors
+    /// Returns an error if the reflection service rejects its own protocol.
+    pub async fn serve_authorized(
+        &self,
+        server: Server,
+        listener: Listener,
+        authorization: HeaderValue,
+    ) -> Result<(), ServeError> {
+        let authorize = map_request(move |mut request: Request| {
+            request.headers_mut().entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
+            std::future::ready(request)
+        });
+        let routes = self.routes(Routes::default(), listener.address())?.layer(authorize);
+
+        let draining = &self.scoring.draining;
+        let drain_timeout = async {
+            draining.cancelled().await;
+            sleep(self.limits.drain).await;
+        };
+        tokio::select! {
+            () = server.with_body_limits(self.body_limits()).serve(listener, routes, draining.clone()) => {}
+            () = drain_timeout => {}
+        }
+        Ok(())
     }
 
     /// Returns all routes: gRPC, HTTP dialects, the web page, and `extra_routes`. If keys are configured, each request

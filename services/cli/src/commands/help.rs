@@ -9,7 +9,7 @@ use clap::{Arg, Command};
 /// The commands of `assay --help`, by heading.
 const COMMAND_GROUPS: [(&str, &str); 4] = [
     ("Serve and score", "up score inspect judges"),
-    ("Run a cluster", "plan gateway shard config check"),
+    ("Run a cluster", "plan gateway shard wait config check"),
     ("Manage a server", "status models keys settle usage bench"),
     ("Make and evaluate reward models", "eval fit train recipe curate decontaminate"),
 ];
@@ -26,7 +26,10 @@ const FLAG_GROUPS: [(&str, &str); 8] = [
         "device dtype replicas tensor-parallel threads max-batch-tokens prefix-cache share-prefixes weights-memory \
          attention nccl-multiprocessors max-load-error output-kind batch-tokens disk-space",
     ),
-    ("Server", "listen port http advertise etcd keys identity workers permitted-sources ready-file exit-with-stdin"),
+    (
+        "Server",
+        "listen port http cluster advertise etcd etcd-program local-port keys identity workers permitted-sources ready-file exit-with-stdin",
+    ),
     ("Hugging Face hub", "revision offline cache-dir hub-endpoint hub-token"),
     ("LoRA", "rank alpha target-modules"),
     ("Loss", "loss loss-parameter temperature margin centring l2"),
@@ -34,7 +37,7 @@ const FLAG_GROUPS: [(&str, &str); 8] = [
 ];
 
 /// The flags under a heading that `-h` shows too.
-const COMMON_FLAGS: &str = "model judge truncate device replicas tensor-parallel listen port etcd keys endpoint loss \
+const COMMON_FLAGS: &str = "model judge truncate device replicas tensor-parallel listen port cluster etcd keys endpoint loss \
                             epochs learning-rate";
 
 /// Maximum number of arguments in a list without headings.

@@ -9,7 +9,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 pub(crate) use self::listing::list_commands;
 #[cfg(feature = "research")]
 use crate::research;
-use crate::{check, inspect, judges, keys, plan, remote, score, serve, settle};
+use crate::{check, inspect, judges, keys, launch, plan, remote, score, serve, settle};
 
 /// Scores conversations with reward models and judges, with the same bits in any batch.
 #[derive(Debug, Parser)]
@@ -54,6 +54,7 @@ pub(crate) enum Command {
     Judges(judges::Judges),
     Gateway(serve::args::Gateway),
     Shard(serve::args::Shard),
+    Wait(launch::wait::Wait),
     Check(check::args::Check),
     Plan(plan::args::Plan),
     Keys(keys::args::Keys),

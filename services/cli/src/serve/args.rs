@@ -11,6 +11,7 @@ use clap::{Subcommand, ValueEnum};
 use gateway::MissingReward;
 
 use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs, MessageArgs};
+use crate::launch::ClusterArgs;
 use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads};
 
 /// Serve models from a single process
@@ -28,6 +29,10 @@ use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardS
 /// A language model as a judge, for rows with a rubric:
 ///
 ///     assay up Qwen/Qwen3-4B --judge default
+///
+/// On every node of a Slurm job, as one cluster (see `assay wait`):
+///
+///     srun assay up MODEL --device cuda --replicas 8 --cluster "$PWD/job-$SLURM_JOB_ID"
 ///
 /// For several models, list them as [[models]] in the file of --config.
 #[derive(Debug, clap::Args)]
@@ -114,7 +119,7 @@ pub(crate) struct Up {
     pub(crate) samples: SampleArgs,
 
     /// Settings of a gateway in a TOML file: limits, tenants, keys, tls, telemetry, a model and others. [registry] is
-    /// ignored and [shards] is refused, because both work in memory here
+    /// ignored without --cluster, and [shards] is refused
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 
@@ -125,6 +130,9 @@ pub(crate) struct Up {
     /// Shut down when standard input is closed, so that the server ends with the program that has started it
     #[arg(long)]
     pub(crate) exit_with_stdin: bool,
+
+    #[command(flatten)]
+    pub(crate) job: ClusterArgs,
 }
 
 /// Start a gateway, which accepts conversations and sends them to the shards that etcd lists

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use crate::screen;
+use crate::screen::{self, shell_word};
 use crate::settings::{GatewaySettings, OutputKind, ServedSettings};
 
 /// The input of the command to try.
@@ -73,12 +73,6 @@ fn reachable_address(address: &str) -> String {
         Ok(socket) if socket.ip() == Ipv6Addr::UNSPECIFIED => format!("[{}]:{}", Ipv6Addr::LOCALHOST, socket.port()),
         _ => address.to_owned(),
     }
-}
-
-/// Quotes a word if a shell would not read it as it is.
-fn shell_word(word: &str) -> String {
-    let is_plain = word.chars().all(|character| character.is_ascii_alphanumeric() || "-_./:".contains(character));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 #[cfg(test)]

@@ -1,0 +1,104 @@
+//! `assay up --cluster`: runs a gateway and replicas as a node of a job.
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+
+use anyhow::Result;
+use engine::InProcessCluster;
+use runtime::net::Listener;
+use runtime::{Ended, Health, http};
+use serde_json::{Map, Value, json};
+
+use super::models::{ClusterModels, open_models};
+use super::parent::ReadyFile;
+use crate::launch::Node;
+use crate::serve::ServiceProcess;
+use crate::serve::args::Up;
+use crate::serve::gateway::{announce, serve};
+use crate::settings::GatewaySettings;
+
+/// Serves until the shutdown, and leaves the reason of a failure for `assay wait`.
+pub(super) async fn run(process: &ServiceProcess, args: Arc<Up>, settings: GatewaySettings) -> Result<Ended> {
+    let (mut node, listener) = Node::announce(&args.job, args.port, args.replicas.get()).await?;
+    let ended = join_and_serve(process, args, settings, &mut node, listener).await;
+    node.leave(ended.as_ref().err());
+    ended
+}
+
+async fn join_and_serve(
+    process: &ServiceProcess,
+    args: Arc<Up>,
+    mut settings: GatewaySettings,
+    node: &mut Node,
+    listener: Listener,
+) -> Result<Ended> {
+    let ready_file = args.ready_file.as_deref().map(ReadyFile::prepare).transpose()?;
+    let membership = tokio::select! {
+        joined = node.join(&args.job, &mut settings) => joined?,
+        () = process.shutdown.begun() => return Ok(Ended::Finished),
+    };
+    let models = tokio::select! {
+        opened = open_models(Arc::clone(&args), settings.models.clone(), settings.name.clone()) => opened?,
+        never = node.supervise_etcd() => match never {},
+        () = process.shutdown.begun() => return Ok(Ended::Finished),
+    };
+    node.check_same_models(&describe(&args, &settings, &models))?;
+
+    process.adapt_to(models.workers.iter().flatten());
+    let options = settings.options_for(models.served);
+    let (mut cluster, _) = InProcessCluster::join(models.workers, options, membership.peers).await?;
+
+    let health = Health::new().await;
+    let redirects = http::redirect_to_status_page(false, OnceLock::from(listener.address().to_owned()).into());
+    process.open_admin_port(&settings.http, &health, redirects).await?;
+
+    // The gateway serves before the replicas of this node do: other nodes have some, or the model must be woken.
+    let gateway = cluster.gateway();
+    announce(&gateway, &listener, &health).await;
+    let url = format!("http://{}", listener.address());
+    let report_readiness = async {
+        gateway.observer().until(true).await;
+        ready_file.iter().try_for_each(|file| file.write(&url))?;
+        std::future::pending::<Result<Infallible>>().await
+    };
+
+    let network = settings.client_network()?;
+    let public = serve(&gateway, network.server(settings.connections), listener, health, process.shutdown.clone());
+    let local = async {
+        let Some((listener, key)) = membership.local_port else { return Ok(()) };
+        let server = network.server(settings.connections);
+        anyhow::Ok(gateway.serve_authorized(server, listener, format!("Bearer {key}").parse()?).await?)
+    };
+    let shutdown = process.shutdown.token();
+    let (ended, ()) = tokio::select! {
+        served = async { tokio::try_join!(public, local) } => served?,
+        error = cluster.failed() => return Err(error.into()),
+        Err(error) = report_readiness => return Err(error),
+        // a scheduler ends a job with a signal to all of its processes, etcd too
+        Some(never) = shutdown.run_until_cancelled(node.supervise_etcd()) => match never {},
+    };
+    Ok(ended.and(cluster.leave().await?))
+}
+
+/// Returns the facts that rewards depend on, by name. A client must get the same reward from every gateway.
+fn describe(args: &Up, settings: &GatewaySettings, models: &ClusterModels) -> Map<String, Value> {
+    let mut facts = Map::new();
+    let workers = models.workers.iter().take(1).flatten().filter_map(|model| model.configured.as_ref());
+    facts.insert("its models".into(), models.served.iter().map(|model| model.name.clone()).collect());
+    facts.insert("the digests of the weights".into(), workers.map(|worker| worker.files.digest.clone()).collect());
+    facts.insert("the text digests".into(), models.served.iter().map(|model| model.text_digest.clone()).collect());
+    facts.insert("max_length".into(), models.served.iter().map(|model| model.lengths.default).collect());
+    facts.insert("dtype".into(), json!(args.compute.dtype));
+    facts.insert("output_kind".into(), json!(args.output_kind));
+
+    let mut tables =
+        vec![("messages".to_owned(), json!(settings.messages)), ("dialects".to_owned(), json!(settings.dialects))];
+    tables.extend(settings.models.iter().map(|model| (model.name(), json!(model))));
+    for (table, fields) in tables {
+        // nodes may have the same weights under different paths
+        for (field, value) in fields.as_object().into_iter().flatten().filter(|(field, _)| *field != "model") {
+            facts.insert(format!("{field} of {table}"), value.clone());
+        }
+    }
+    facts
+}

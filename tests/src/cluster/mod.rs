@@ -16,6 +16,7 @@ mod fairness;
 mod faults;
 mod features;
 mod identity;
+mod jobs;
 mod judges;
 #[cfg(target_os = "linux")]
 mod limits;

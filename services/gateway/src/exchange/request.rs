@@ -324,7 +324,11 @@ impl DialectRequest {
 
         ScoreInput::check_memory(list.iter().map(Input::conversation_count).fold(0, usize::saturating_add))?;
         for input in list {
-            self.truncate_parts(&caller, &options, params.part_limits, input).await?;
+            let mut reading = Some(input);
+            while let Some(input) = reading {
+                self.truncate_parts(&caller, &options, params.part_limits, input).await?;
+                reading = input.fallback.as_deref_mut();
+            }
         }
         Ok(PreparedCall { caller, options, text_parameter, template, warning: warning.or(label_warning) })
     }

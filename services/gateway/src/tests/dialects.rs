@@ -428,6 +428,12 @@ async fn questions_and_documents_are_cut_as_vllm_cuts_them() {
     let pairs = post(&cluster, "/score", &body(pairs)).await.json();
     assert_eq!(pairs["data"][0]["score"].as_f64(), Some(score.into()), "{pairs}");
 
+    // the template refuses a system message, so this query is read as one text
+    let turns = "<|im_start|>system\na<|im_end|>\n<|im_start|>user\nb<|im_end|>\n<|im_start|>assistant\n";
+    let both = json!({ "text_1": turns, "text_2": [document, short_document], "max_tokens_per_doc": 3 });
+    let both = post(&cluster, "/score", &both.to_string()).await.json();
+    assert_eq!(both["data"][0]["score"].as_f64().unwrap(), both["data"][1]["score"], "{both}");
+
     let long = json!({ "query": "p", "documents": ["word ".repeat(1000)], "truncate_prompt_tokens": 20 });
     assert!(post(&cluster, "/rerank", &long.to_string()).await.text.contains("say truncation_side, too"));
     assert_eq!(post(&cluster, "/rerank?truncation=left", &long.to_string()).await.status, 200);

@@ -27,15 +27,19 @@ pub(crate) fn split_text<'t>(
     prompt: Option<&'t str>,
     format: PolicyFormat,
 ) -> Result<SplitText<'t>, ItemErrorKind> {
+    let after_header =
+        || split_after_header(text, format).map_err(|problem| ItemErrorKind::Rendered(problem.to_owned()));
     if let Some(prompt) = prompt
         && !(prompt.is_empty() && is_rendered(text))
         && (format.is_declared() || !begins_answer(prompt))
         && let Some(split) = split_after_prompt(text, prompt)
-        && !split.leaves_header_to_policy()
     {
+        if split.leaves_header_to_policy() {
+            return Ok(SplitText { is_certain: false, ..after_header()? });
+        }
         return Ok(split);
     }
-    split_after_header(text, format).map_err(|problem| ItemErrorKind::Rendered(problem.to_owned()))
+    after_header()
 }
 
 /// True for a question with labels, whose last line begins the answer. Further lines would show that it is quoted.

@@ -279,3 +279,12 @@ fn the_start_of_a_response_is_a_guess_only_without_its_prompt() {
         assert_eq!([guesses(None), guesses(Some(prompt))], [Guess::ResponseStart.into(), Guesses::default()]);
     }
 }
+
+#[test]
+fn a_header_that_the_policy_wrote_after_a_closed_prompt_is_a_guess() {
+    let prompt = "<|im_start|>user\na<|im_end|>\n";
+    let text = [prompt, "<|im_start|>assistant\nb"].concat();
+    let input = Input::from_rendered(&text, Some(prompt), options("chatml")).unwrap();
+    assert_eq!(turns_of(&input), ["user: a", "assistant: b"]);
+    assert_eq!(input.guesses_of(0), Guess::ResponseStart.into());
+}

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dispatch::{
-    AdmissionError, Core, CoreAction, CoreStats, Event, LinkId, RankHolder, ReplicaView, RequestId, ScoringOutcome,
-    ScoringRequest, Serving, Time,
+    AdmissionError, Core, CoreAction, CoreStats, Event, LinkError, LinkId, RankHolder, ReplicaView, RequestId,
+    ScoringOutcome, ScoringRequest, Serving, Time,
 };
 use proto::v1;
 use protocol::Piece;
@@ -51,6 +51,8 @@ pub(crate) struct Admit {
 
 /// A link that is open or being opened. Dropping it closes the link.
 struct LinkHandle {
+    replica: String,
+    epoch: u64,
     /// Messages to send, in order. Credits limit their number.
     outbox: mpsc::UnboundedSender<Outgoing>,
     _task: AbortOnDropHandle<()>,
@@ -89,6 +91,8 @@ pub(crate) struct Runner {
     requests: HashMap<RequestId, PendingRequest>,
     dialer: Arc<Dialer>,
     links: HashMap<LinkId, LinkHandle>,
+    /// The last failure of each replica's link, since the replicas last changed.
+    logged_failures: HashMap<String, LinkError>,
     serving: watch::Sender<Serving>,
     /// A copy of the core's size of a step, for handles.
     step_tokens: Arc<AtomicU64>,
@@ -138,6 +142,7 @@ impl Runner {
             requests: HashMap::new(),
             dialer: Arc::new(dialer),
             links: HashMap::new(),
+            logged_failures: HashMap::new(),
             serving,
             step_tokens,
             scored: BTreeMap::new(),
@@ -185,12 +190,26 @@ impl Runner {
                 self.handle_event(Event::Cancel(request));
             }
             Command::Event(event) => {
-                if let Event::Ended { link, .. } = &event {
-                    self.links.remove(link);
-                }
+                self.track_links(&event);
                 self.handle_event(event);
             }
             Command::Observe(answer) => drop(answer.send(self.observe())),
+        }
+    }
+
+    /// Forgets links that have ended, and logs each reason once: without etcd, a dead replica is dialed for ever.
+    fn track_links(&mut self, event: &Event) {
+        match event {
+            Event::Ended { link, why } => {
+                if let Some(LinkHandle { replica, epoch, .. }) = self.links.remove(link)
+                    && self.logged_failures.get(&replica) != Some(why)
+                {
+                    tracing::info!(replica, epoch, %why, "no link to a replica");
+                    self.logged_failures.insert(replica, why.clone());
+                }
+            }
+            Event::Welcomed { .. } | Event::Registry(_) => self.logged_failures.clear(),
+            _ => {}
         }
     }
 
@@ -238,13 +257,13 @@ impl Runner {
         let (outbox, outgoing) = mpsc::unbounded_channel();
         let dialer = Arc::clone(&self.dialer);
         let watcher = self.watcher.clone();
+        let epoch = leader.epoch;
         let target = LinkTarget { leader, promoted: self.core.promoted() };
         let task = tokio::spawn(async move {
             let why = dialer.run(link, &target, outgoing, |event| watcher.send_event(event)).await;
-            tracing::info!(replica, epoch = target.leader.epoch, %why, "no link to a replica");
             watcher.send_event(Event::Ended { link, why });
         });
-        self.links.insert(link, LinkHandle { outbox, _task: AbortOnDropHandle::new(task) });
+        self.links.insert(link, LinkHandle { replica, epoch, outbox, _task: AbortOnDropHandle::new(task) });
     }
 
     fn publish_serving(&mut self, serving: Serving) {

@@ -111,6 +111,9 @@ test-run: ## send the batches of trainers to hosts in network namespaces under f
 	@NVCC="$(CURDIR)/deploy/cuda/nvcc-standin" ASSAY_RUN_MINUTES=$(or $(MINUTES),30) ASSAY_RUN_SEED=$(or $(SEED),1) \
 		scripts/stage.sh run cargo test --workspace --features tests/cuda --test tests -- cluster::run:: --nocapture
 
+test-slurm: deps ## run the guides' Slurm jobs on two nodes of a real Slurm, and lose one; needs root and Debian 12; FLAGS are for pytest
+	@scripts/deps.sh test hosts; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-slurm.sh "$$binary" $(FLAGS)
+
 test-upgrade: deps ## upgrade a cluster under load to this program from the last release; BEFORE is another revision, or a program's path
 	@scripts/deps.sh test; scripts/test-upgrade.sh "$${BEFORE:-$(RELEASED)}"
 

@@ -1,0 +1,14 @@
+#!/usr/bin/env bash
+# Run the Slurm scripts of the guides on a real Slurm with two nodes, in namespaces of its own. Needs root and Debian 12.
+#
+#     scripts/test-slurm.sh BINARY [FLAGS OF PYTEST]
+set -euo pipefail
+
+folder=$PWD/target/slurm
+[ -x "$folder/root/usr/sbin/slurmd" ] || tests/launch/slurm_fetch.sh "$folder/root"
+[ -x "$folder/bin/pip" ] || python3 -m venv "$folder"
+"$folder/bin/pip" install --quiet --disable-pip-version-check pytest httpx2
+ln -sf "$(realpath "$1")" "$folder/bin/assay"
+
+export PATH=$folder/bin:$PATH SLURM_ROOT=$folder/root PYTHONPATH=$PWD/clients/python/src
+tests/launch/isolate.sh tests/launch/slurm_rig.sh python -m pytest -p no:cacheprovider tests/launch/slurm_test.py "${@:2}"

@@ -1,0 +1,220 @@
+"""Runs the Slurm scripts of the guides on the two nodes of slurm_rig.sh. The GPUs are pretended, so CPUs compute."""
+
+import json
+import os
+import re
+import signal
+import socket
+import ssl
+import subprocess
+import time
+from array import array
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import httpx2
+import pytest
+from assay_reward import Client
+
+ROOT = Path(__file__).resolve().parents[2]
+MODEL = str(ROOT / "demo/word-problems")
+OTHER_MODEL = str(ROOT / "tests/golden/gemma2-v4")
+NODES = {"n1": "192.0.2.1", "n2": "192.0.2.2"}
+ROWS = [{"prompt": f"What is {n} - 4?", "responses": [f"It is {n - 4}.", f"It is {n}."]} for n in range(1000)]
+
+
+def run(*command: str, **variables: str) -> str:
+    environment = os.environ | variables
+    return subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, check=True, timeout=180).stdout
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 180
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.2)
+
+
+def submit(guide: str, *arguments: str, model: str = MODEL) -> str:
+    """Submits the batch script of a guide, and returns the id of the job."""
+    (script,) = re.findall(r"```sh\n(#!/bin/bash\n.*?)```", (ROOT / "docs/guide" / guide).read_text(), re.DOTALL)
+    Path("job.sbatch").write_text(script.replace("--device cuda", "--prefix-cache 16MiB"))
+    return run("sbatch", "--parsable", *arguments, MODEL=model).strip()
+
+
+def scores_in(text: str) -> list[Any]:
+    return [array("f", json.loads(line)["scores"]) for line in text.splitlines()]
+
+
+def scores_of_one_process(model: str = MODEL, count: int = 20) -> list[Any]:
+    Path("rows.jsonl").write_text("".join(json.dumps(row) + "\n" for row in ROWS[:count]))
+    return scores_in(run("assay", "score", model, "--input", "rows.jsonl"))
+
+
+def servers(node: str | None = None) -> dict[int, str]:
+    """Returns the command lines of the jobs' servers by process id. The rig has its own process ids."""
+    lines = (line.split(maxsplit=1) for line in run("ps", "-eww", "-o", "pid=,args=").splitlines())
+    found = {int(pid): line for pid, line in lines if re.match(r"\S*assay up|.*--data-dir", line)}
+    on_node = run("ip", "netns", "pids", node).split() if node else None
+    return {pid: line for pid, line in found.items() if on_node is None or str(pid) in on_node}
+
+
+class Job:
+    """A job of the guide whose trainer is the test."""
+
+    def __init__(self, *flags: str, model: str = MODEL) -> None:
+        self.id = submit("slurm.md", *flags, "job.sbatch", "sleep", "900", model=model)
+        self.folder = Path(f"job-{self.id}").absolute()
+        self.wait(4)
+
+    def wait(self, replicas: int) -> None:
+        access = json.loads(run("assay", "wait", str(self.folder), "--json", f"--replicas={replicas}"))
+        self.urls: list[str] = access["urls"]
+        self.key: str = access["api_key"]
+
+    def assay(self, *arguments: str) -> str:
+        return run("assay", *arguments, "--endpoint", ",".join(self.urls), ASSAY_API_KEY=self.key)
+
+    def scores(self) -> list[Any]:
+        return scores_in(self.assay("score", "--input", "rows.jsonl"))
+
+    def first_node(self) -> str:
+        return str(json.loads((self.folder / "job.json").read_text())["etcd"]["node"].split("-")[0])
+
+    def add_node(self, node: str) -> None:
+        command = f"assay up {MODEL} --prefix-cache 16MiB --replicas 2 --cluster {self.folder}"
+        run("sbatch", f"--nodelist={node}", f"--wrap=exec {command}")
+
+
+@pytest.fixture(autouse=True)
+def no_process_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    assert "RIG" in os.environ, "run this with make test-slurm"
+    monkeypatch.chdir(tmp_path)
+    yield
+    cancel_jobs()
+    for log in sorted(tmp_path.glob("slurm-*.out")):
+        print(log.name, log.read_text()[-6000:])
+
+
+def cancel_jobs() -> None:
+    run("scancel", "--partition=all")
+    wait_until(lambda: not run("squeue", "--noheader"))
+    assert not servers()
+
+
+def test_the_guides_job_has_the_bits_of_one_process() -> None:
+    expected = scores_of_one_process()
+    trainer = 'assay score --endpoint "$ASSAY_URL" --input rows.jsonl --output scores.jsonl && assay status'
+    job = submit("slurm.md", "--wait", "job.sbatch", "sh", "-c", trainer)
+
+    assert scores_in(Path("scores.jsonl").read_text()) == expected
+    log = Path(f"slurm-{job}.out").read_text()
+    for node, ip in NODES.items():
+        assert len(re.findall(rf"^{node}-\S+ .* ready .* {ip}:", log, re.MULTILINE)) == 2
+
+
+@pytest.mark.parametrize("loses_first", [True, False])
+def test_a_node_is_lost_under_load_and_returns(loses_first: bool) -> None:
+    expected = scores_of_one_process(count=len(ROWS))
+    job = Job()
+    (node,) = (node for node in NODES if (node == job.first_node()) == loses_first)
+    urls = job.urls
+    scored = []
+
+    def train(start: int) -> None:
+        with Client(urls, key=job.key) as client:
+            for index in range(start, len(ROWS), 8):
+                assert array("f", [result.value for result in client.score(**ROWS[index])]) == expected[index]
+                scored.append(index)
+
+    with ThreadPoolExecutor(8) as pool:
+        workers = [pool.submit(train, start) for start in range(8)]
+        wait_until(lambda: len(scored) > 100 or workers[0].done())
+        # the node vanishes: no peer sees its connections close
+        run("ip", "link", "set", f"to{node[1]}", "down")
+        try:
+            (pid,) = (pid for pid, line in servers(node).items() if "assay up" in line)
+            os.kill(pid, signal.SIGKILL)
+            assert len(scored) < len(ROWS)
+            for worker in workers:
+                worker.result()
+        finally:
+            run("ip", "link", "set", f"to{node[1]}", "up")
+
+    assert not servers(node)
+    job.add_node(node)
+    job.wait(4)
+    assert job.urls == urls
+    assert job.scores() == expected
+
+
+def test_a_requeued_job_and_other_nodes_take_over_the_folder() -> None:
+    expected = scores_of_one_process()
+    job = Job()
+    run("scontrol", "requeue", job.id)
+    wait_until(lambda: run("squeue", "--noheader", "--states=PENDING") and not servers())
+    run("scontrol", "update", f"jobid={job.id}", "starttime=now")
+    job.wait(4)
+    assert job.scores() == expected
+
+    # etcd must move for at least one of them, and the other one joins late
+    for order in (["n1", "n2"], ["n2", "n1"]):
+        cancel_jobs()
+        for count, node in enumerate(order, 1):
+            job.add_node(node)
+            job.wait(2 * count)
+        assert job.scores() == expected
+
+
+def answers_over_tls(address: str, folder: Path | None) -> bool:
+    """Tells whether a port answers a client with the certificate in a job's folder, or with none."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    if folder:
+        context.load_cert_chain(folder / "certificate.pem", folder / "key.pem")
+    host, port = address.split(":")
+    try:
+        with context.wrap_socket(socket.create_connection((host, int(port)), timeout=20)) as connection:
+            connection.sendall(b"GET /version HTTP/1.1\r\nHost: job\r\n\r\n")
+            return connection.recv(4) == b"HTTP"
+    except OSError:
+        return False
+
+
+def test_two_jobs_on_the_same_nodes_are_closed_to_each_other() -> None:
+    job = Job("--gpus-per-node=1")
+    listeners = "".join(run("ip", "netns", "exec", node, "ss", "-Hltnp") for node in NODES)
+    ports = re.findall(r'(\S+:\d+) .*"(?:assay|etcd)"', listeners)
+    other = Job("--gpus-per-node=1", model=OTHER_MODEL)
+    assert scores_of_one_process() == job.scores()
+    assert scores_of_one_process(OTHER_MODEL) == other.scores()
+
+    for url in job.urls:
+        for headers in ({}, {"authorization": f"Bearer {other.key}"}):
+            assert httpx2.post(f"{url}/get_reward", json={"query": ["4"]}, headers=headers).status_code == 401
+        assert httpx2.post(url.replace("//", f"//{job.key}:@") + "/get_reward", json={"query": ["4"]}).is_success
+
+    inner_ports = [port for port in ports if f"http://{port}" not in job.urls and not port.startswith("127.")]
+    assert len(inner_ports) == 5, "four replicas and etcd"
+    for port in inner_ports:
+        assert [answers_over_tls(port, folder) for folder in (job.folder, other.folder, None)] == [True, False, False]
+
+    logs = Path(f"slurm-{job.id}.out").read_text() + (job.folder / "etcd.log").read_text()
+    assert job.key not in logs + run("ps", "-eww", "-o", "args=")
+
+
+def test_shards_on_all_interfaces_register_their_own_nodes() -> None:
+    etcd = "http://192.0.2.1:2379"
+    run("sbatch", "-wn1", f"--wrap=etcd --data-dir data --listen-client-urls {etcd} --advertise-client-urls {etcd}")
+    run("sbatch", "-wn1", f"--wrap=assay gateway --model {MODEL} --etcd {etcd} --listen 0.0.0.0:7600")
+    for node in NODES:
+        shard = f"assay shard --model {MODEL} --etcd {etcd} --listen 0.0.0.0:7610 --prefix-cache 16MiB --replica {node}"
+        run("sbatch", f"-w{node}", f"--wrap={shard}")
+
+    def ready_hosts() -> list[str]:
+        return sorted(re.findall(r" ready .* (\S+):7610", subprocess.getoutput("assay status --endpoint n1:7600")))
+
+    wait_until(lambda: ready_hosts() == list(NODES.values()))

@@ -35,6 +35,10 @@ pub(crate) struct ScorerArgs {
     #[command(flatten)]
     pub(crate) readout: ReadoutArgs,
 
+    /// Number of copies of the model; with --device cuda, each has its own GPUs
+    #[arg(long, default_value = "1", value_name = "N")]
+    pub(crate) replicas: NonZeroUsize,
+
     /// Number of ranks to split the model over; each is a thread of this process
     #[arg(long, default_value = "1", value_name = "N")]
     pub(crate) tensor_parallel: NonZeroUsize,
@@ -65,7 +69,7 @@ pub(crate) struct ScorerArgs {
     next_help_heading = "Scores from a gateway",
     group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
         .arg("allow_varying_bits")
-        .args(["tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"])
+        .args(["replicas", "tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"])
         .args(["attention", "nccl_multiprocessors", "max_load_error", "prefix_cache", "weights_memory"]))
 )]
 pub(crate) struct RemoteArgs {
@@ -118,6 +122,7 @@ impl ScorerArgs {
             model: Some(model.model.clone()),
             hub: model.hub.clone(),
             readout: model.readout.clone(),
+            replicas: NonZeroUsize::MIN,
             tensor_parallel,
             compute: compute.clone(),
             threads: None,

@@ -1,4 +1,4 @@
-//! Runs a gateway and one replica in this process, for commands that score with `--model`. The code is that of `assay
+//! Runs a gateway and replicas in this process, for commands that score with `--model`. The code is that of `assay
 //! up`, but without a port. There are no other clients, so steps are filled first and timeouts are long.
 
 use std::num::NonZeroUsize;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
-use engine::{InProcessCluster, ModelSpec, ReplicaSpec, WeightsMemory};
+use engine::{InProcessCluster, ModelSpec, ReplicaSpec, WeightsMemory, WeightsOptions};
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
@@ -16,7 +16,7 @@ use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
 use super::progress::show_loading;
 use crate::args::{ScorerArgs, check_holds, plan_with_steps};
 use crate::connection::TOO_LONG_HINT;
-use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardSettings};
+use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardSettings, threads_or_cores};
 
 /// The hint for a conversation that exceeds the model's own limit.
 const MODEL_LIMIT_HINT: &str = "that is the model's limit; truncate with --truncate";
@@ -43,17 +43,18 @@ const MIN_CONVERSATION_TOKENS: usize = 4;
 /// Address of the gateway in the in-memory network.
 const GATEWAY_ADDRESS: &str = "gateway";
 
-/// The options of the gateway and the replica. The model's small files have been read, but not its weights.
+/// The options of the gateway and the replicas. The model's small files have been read, but not its weights.
 pub(super) struct ClusterPlan {
-    worker: HostedModel,
+    /// One for each replica.
+    workers: Vec<HostedModel>,
     gateway: ServiceOptions,
     too_long_hint: &'static str,
 }
 
-/// A running gateway with one replica.
+/// A running gateway with its replicas.
 pub(crate) struct LocalCluster {
     cluster: InProcessCluster,
-    /// The counters of the work that the replica has done.
+    /// The counters of the work that each replica has done.
     pub(super) computed: Vec<Arc<StepCounters>>,
     /// The hint for a conversation that is too long.
     pub(super) too_long_hint: &'static str,
@@ -70,10 +71,10 @@ impl ClusterPlan {
     }
 
     fn with_steps(args: &ScorerArgs, spec: &ModelSpec, step_tokens: NonZeroUsize) -> Result<Self> {
-        let replica = replica_spec(args, step_tokens)?;
+        let replicas = replica_specs(args, step_tokens)?;
         let step_tokens = step_tokens.get();
         let hub = args.hub.options();
-        let model = engine::open_for_replicas(spec, &hub, [&replica])?;
+        let model = engine::open_for_replicas(spec, &hub, &replicas)?;
 
         let max_length = args.limits.max_length_for(&model.main, step_tokens)?;
         let too_long_hint = if max_length < model.main.max_limit() { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
@@ -83,19 +84,21 @@ impl ClusterPlan {
             ..ServedSettings::default()
         };
 
-        let mut worker = model.host(&replica, &hub)?;
-        replica.weights.place(&mut worker.configured)?;
-        engine::memory::check_prefix_caches_fit(&worker.configured)?;
-        if let Some(options) = &worker.configured {
-            check_holds(max_length, options, &[options])?;
+        let mut workers = replicas.iter().map(|replica| model.host(replica, &hub)).collect::<Result<Vec<_>, _>>()?;
+        replicas[0].weights.place(workers.iter_mut().flat_map(|worker| &mut worker.configured))?;
+        for options in workers.iter_mut().flat_map(|worker| &mut worker.configured) {
+            options.linger = STEP_LINGER;
+            options.probe_tokens = 1;
         }
-        worker.configured =
-            worker.configured.map(|options| WorkerOptions { linger: STEP_LINGER, probe_tokens: 1, ..options });
-        Ok(Self {
-            worker,
-            gateway: gateway_options(model.serve(served.served_spec(step_tokens))?, step_tokens),
-            too_long_hint,
-        })
+
+        let configured: Vec<&WorkerOptions> = workers.iter().flat_map(|worker| &worker.configured).collect();
+        engine::memory::check_prefix_caches_fit(configured.iter().copied())?;
+        for options in &configured {
+            check_holds(max_length, options, &configured)?;
+        }
+
+        let gateway = gateway_options(model.serve(served.served_spec(step_tokens))?, step_tokens, args.replicas);
+        Ok(Self { workers, gateway, too_long_hint })
     }
 
     /// Adapts the hint to a job that leaves the limit to the replica, so that a larger `--max-length` does not help.
@@ -114,14 +117,16 @@ impl ClusterPlan {
 
     /// Returns the number format of weights and activations.
     pub(super) fn dtype(&self) -> Option<String> {
-        let options = self.worker.configured.as_ref()?;
+        let options = self.workers.first()?.configured.as_ref()?;
         options.ranks.computes.first().map(model::Compute::dtype_name)
     }
 
     /// Loads the weights and returns the gateway's endpoint.
     pub(super) async fn start(self) -> Result<(LocalCluster, Endpoint)> {
-        let is_slow = self.worker.configured.as_ref().is_some_and(|worker| worker.ranks.placement.reads_from_disk());
-        let (mut cluster, computed) = InProcessCluster::start(vec![vec![self.worker]], self.gateway).await?;
+        let mut configured = self.workers.iter().flat_map(|worker| &worker.configured);
+        let is_slow = configured.any(|worker| worker.ranks.placement.reads_from_disk());
+        let workers = self.workers.into_iter().map(|worker| vec![worker]).collect();
+        let (mut cluster, computed) = InProcessCluster::start(workers, self.gateway).await?;
         let progress = is_slow.then(|| show_loading(computed.clone()));
         cluster.ready().await?;
         drop(progress);
@@ -132,37 +137,49 @@ impl ClusterPlan {
     }
 }
 
-/// Returns the replica, which never gives up.
-fn replica_spec(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<ReplicaSpec> {
-    let settings = ShardSettings {
-        model: ModelSettings::new(args.spec().source),
-        tensor_parallel: args.tensor_parallel,
-        device: args.compute.device.clone().unwrap_or_default(),
-        dtype: args.compute.dtype,
-        gpu: args.compute.gpu,
-        threads: args.threads,
-        max_batch_tokens: step_tokens,
-        weights_memory: args.compute.weights_memory.unwrap_or(WeightsMemory::Auto),
-        prefix_cache: args.compute.prefix_cache.unwrap_or_default(),
-        ..ShardSettings::default()
-    };
+/// Divides the devices and threads among the replicas, which never give up.
+fn replica_specs(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<Vec<ReplicaSpec>> {
+    let count = args.replicas.get();
+    let devices = args.compute.device.clone().unwrap_or_default().per_replica(count, args.tensor_parallel.get())?;
+    let threads = NonZeroUsize::new(threads_or_cores(args.threads) / count).unwrap_or(NonZeroUsize::MIN);
+    let memory = args.compute.weights_memory.unwrap_or(WeightsMemory::Auto);
 
-    let patience = Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..settings.patience };
-    Ok(ReplicaSpec { timeouts: patience, ..settings.replica_spec(&args.hub.options())? })
+    let mut replicas = Vec::new();
+    for (number, device) in devices.into_iter().enumerate() {
+        let settings = ShardSettings {
+            model: ModelSettings::new(args.spec().source),
+            replica: format!("replica-{number}"),
+            tensor_parallel: args.tensor_parallel,
+            device,
+            dtype: args.compute.dtype,
+            gpu: args.compute.gpu,
+            threads: Some(threads),
+            max_batch_tokens: step_tokens,
+            weights_memory: memory,
+            prefix_cache: args.compute.prefix_cache.unwrap_or_default(),
+            ..ShardSettings::default()
+        };
+        replicas.push(ReplicaSpec {
+            timeouts: Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..settings.patience },
+            weights: WeightsOptions { memory, replicas: count },
+            ..settings.replica_spec(&args.hub.options())?
+        });
+    }
+    Ok(replicas)
 }
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
 /// conversations are short.
-fn gateway_options(served: ServedModel, step_tokens: usize) -> ServiceOptions {
-    let stream_items = (2 * step_tokens / MIN_CONVERSATION_TOKENS).clamp(256, 64 * 1024);
+fn gateway_options(served: ServedModel, step_tokens: usize, replicas: NonZeroUsize) -> ServiceOptions {
+    let stream_items = (2 * replicas.get() * step_tokens / MIN_CONVERSATION_TOKENS).clamp(256, 64 * 1024);
     let limits = ServiceLimits {
         queue_tokens: u64::MAX / 4,
         queue_conversations: u64::MAX / 4,
         message: MAX_MESSAGE_BYTES,
         queue_bytes: DECODED_SIZE_FACTOR * MAX_MESSAGE_BYTES,
         stream_items: NonZeroUsize::new(stream_items).unwrap_or(NonZeroUsize::MIN),
-        // a single thread keeps the rows in order, and leaves the other cores to the model
-        tokenizer_threads: NonZeroUsize::MIN,
+        // one thread for each replica leaves the other cores to the model
+        tokenizer_threads: replicas,
         prompt_cache: 0,
         score_cache: 0,
         ..ServiceLimits::default()
@@ -175,7 +192,7 @@ fn gateway_options(served: ServedModel, step_tokens: usize) -> ServiceOptions {
 // === impl LocalCluster ===
 
 impl LocalCluster {
-    /// Waits until the replica has failed, and returns the error.
+    /// Waits until a replica has failed, and returns the error.
     pub(super) async fn failed(&mut self) -> Error {
         self.cluster.failed().await.into()
     }
@@ -194,7 +211,7 @@ impl LocalCluster {
         stats.computed_tokens = total_tokens;
     }
 
-    /// Stops the replica and waits for it, so that it frees the device.
+    /// Stops the replicas and waits for them, so that they free their devices.
     pub(super) async fn shut_down(self) {
         if let Err(error) = self.cluster.leave().await {
             tracing::warn!("{error:#}");

@@ -1,4 +1,4 @@
-//! The source of scores that the flags select: remote gateways, or a gateway with one replica in this process.
+//! The source of scores that the flags select: remote gateways, or a gateway with replicas in this process.
 
 use std::fs::{self, Metadata};
 use std::sync::Arc;

@@ -130,9 +130,10 @@ fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
     }
 
     let ranks = scorer.tensor_parallel;
-    let computes = scorer.compute.computes(ranks, step_tokens(scorer.max_batch_tokens, None).get())?;
+    let all_ranks = ranks.saturating_mul(scorer.replicas);
+    let computes = scorer.compute.computes(all_ranks, step_tokens(scorer.max_batch_tokens, None).get())?;
     let model = engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
-    let identity = model.identity(&computes, ranks.get())?;
+    let identity = model.identity(&computes[..ranks.get()], ranks.get())?;
     let earlier = identity.fingerprints.earlier_fingerprints(&identity.replica);
 
     if let Some(judge) = model.checked_judge()? {

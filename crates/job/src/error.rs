@@ -61,6 +61,14 @@ pub enum Error {
         /// The fingerprint of the stored scores.
         stored: String,
     },
+    /// A score file cannot be used together with the others.
+    #[error("{} {problem}", path.display())]
+    InconsistentSet {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        problem: String,
+    },
     /// The input has lost rows while it was being scored.
     #[error("--input has fewer rows than when it was scored")]
     InputShrank,

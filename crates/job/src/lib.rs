@@ -10,17 +10,19 @@
 //! |---|---|
 //! | `row` | rows before and after scoring |
 //! | `input` | parses the rows of a data set |
+//! | `part` | divides the rows between independent jobs |
 //! | `items` | converts conversations to items of the protocol, and failures back |
 //! | `scoring` | the job: sends items, and collects the results of each row |
 //! | `sample` | notices rows of the status page that were scored with other options |
 //! | `store` | a file of results with a header, which a later run can continue |
 //! | `resume` | compares the header of a run with a stored one |
-//! | `score_file` | the format of `assay score` |
+//! | `score_file` | the format of `assay score`, and the manifest of a finished file |
 //! | `stats` | counts and times of a job |
 
 mod error;
 mod input;
 mod items;
+mod part;
 mod resume;
 mod row;
 mod sample;
@@ -32,9 +34,12 @@ mod store;
 pub use self::error::{Error, Result};
 pub use self::input::{InputRow, parse_row};
 pub use self::items::{judge_columns, to_items};
+pub use self::part::InputPart;
 pub use self::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
 pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow};
-pub use self::score_file::{JoinedInput, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreSettings};
+pub use self::score_file::{
+    FinishedFile, JoinedInput, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreManifest, ScoreSet, ScoreSettings,
+};
 pub use self::scoring::{JobSummary, RowSink, ScoredRows, ScoringJob};
 pub use self::stats::ScoreStats;
 pub use self::store::ResultStore;

@@ -5,6 +5,9 @@ use conversation::{Input, ItemError, Part, Unread};
 use proto::v1::{Status, Verdict};
 use records::Row;
 
+/// The failures whose reason may be gone in the next run.
+pub(crate) const TEMPORARY_STATUSES: [Status; 2] = [Status::Unavailable, Status::DeadlineExceeded];
+
 /// A row to score.
 #[derive(Debug)]
 pub struct JobRow<T> {

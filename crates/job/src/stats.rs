@@ -6,20 +6,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use proto::v1::Status;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::row::ScoreOutcome;
 
 /// The counts and times of a job. As JSON, they are the file of `assay score --stats`.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ScoreStats {
     /// Conversations with a score.
     pub conversations: u64,
     /// Conversations without a score.
     pub failed: u64,
     /// Those of them for which a judge's label mass is too low.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub low_mass: u64,
     /// Tokens in conversations with a score.
     pub input_tokens: u64,

@@ -133,7 +133,7 @@ fn the_columns_of_the_input_go_with_the_scores() {
         }
     }
 
-    assert_eq!(fs::read_dir(folder.0.path()).unwrap().count(), 4, "nothing else is left");
+    assert_eq!(fs::read_dir(folder.0.path()).unwrap().count(), 7, "only the outputs and their manifests are left");
     let piped = score(&["--with-input"]);
     assert!(piped.status == Some(2) && piped.stderr.contains("--with-input"), "{}", piped.stderr);
 }

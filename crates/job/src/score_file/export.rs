@@ -17,13 +17,15 @@ pub struct JoinedInput {
     pub files: Vec<PathBuf>,
     /// The names under which their columns were read.
     pub names: ColumnNames,
+    /// The index of the first row that was scored.
+    pub first_row: usize,
 }
 
 /// Writes the lines of `scores` to `output`, in the format of its extension. Each line is joined with its row of the
 /// input.
 pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) -> Result<()> {
     let open = |file: &PathBuf| Rows::open_with_names(file, &input.names).map(Rows::with_blank_lines);
-    let mut input_rows = Rows::chain_files(input.files.iter().map(open));
+    let mut input_rows = Rows::chain_files(input.files.iter().map(open)).skip(input.first_row);
     let table_conversations = records::is_table_name(output).then(|| max_conversations(scores)).transpose()?;
     let mut writer = Writer::create_with_names(output, &input.names)?;
     let mut replaced = BTreeSet::new();

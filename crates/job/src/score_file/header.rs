@@ -4,14 +4,18 @@ use conversation::MessageOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
-use crate::resume::{ReaderVersion, first_changed_field, upgrade_fingerprint};
+use crate::part::InputPart;
+use crate::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
 
 /// The origin of the scores in a file. A run continues the file only if it has the same header.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ScoreHeader {
-    /// SHA-256 of each input file.
+    /// SHA-256 of each input file; none for a pipe.
     #[serde(rename = "input")]
     pub input_hashes: Vec<String>,
+    /// The part of the input that is scored; `None` for all of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<InputPart>,
     /// Pairs of a default name and the column that is read in its place.
     pub columns: Vec<(String, String)>,
     /// The digest of the judge; empty for a reward model.
@@ -53,6 +57,17 @@ pub struct ScoreSettings {
 // === impl ScoreHeader ===
 
 impl ScoreHeader {
+    /// Returns the first field that makes the scores of two files incomparable. Their rows may differ.
+    pub(super) fn changed_scoring(&self, other: &Self) -> Result<Option<ChangedField>> {
+        let [own, other] = [self, other].map(|header| Self {
+            input_hashes: Vec::new(),
+            part: None,
+            columns: Vec::new(),
+            ..header.clone()
+        });
+        Ok(first_changed_field(&own, &other)?)
+    }
+
     /// Returns the first setting that differs from the stored header, in words.
     pub(super) fn changed_setting(&self, mut stored: Self, earlier_fingerprints: &[String]) -> Result<Option<String>> {
         upgrade_fingerprint(&mut stored.fingerprint, &self.fingerprint, earlier_fingerprints);

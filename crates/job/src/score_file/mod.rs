@@ -2,12 +2,14 @@
 //!
 //! While the file grows, a sidecar file has the [`ScoreHeader`] of its run. A run with the same header continues after
 //! the last complete line. An output that cannot grow line by line, such as Parquet or CSV, is made from a temporary file
-//! `<output>.answers` at the end.
+//! `<output>.answers` at the end. A [`ScoreManifest`] describes the finished file.
 
 mod export;
 mod header;
 mod line;
+mod manifest;
 mod reader;
+mod set;
 mod totals;
 
 use std::fs::{self, File};
@@ -20,10 +22,13 @@ use records::Writer;
 pub use self::export::JoinedInput;
 pub use self::header::{ScoreHeader, ScoreSettings};
 use self::line::OutputLine;
+pub use self::manifest::ScoreManifest;
 pub use self::reader::{ScoreLine, ScoreLines};
+pub use self::set::{FinishedFile, ScoreSet};
 use self::totals::RunTotals;
 use crate::error::{Error, Result};
 use crate::input::InputRow;
+use crate::resume::first_changed_field;
 use crate::row::ScoredRow;
 use crate::scoring::RowSink;
 use crate::stats::ScoreStats;
@@ -187,6 +192,48 @@ impl ScoreFile {
 
         self.store.remove_sidecar();
         Ok(())
+    }
+
+    /// Writes the manifest, after [`finish`](Self::finish).
+    ///
+    /// # Errors
+    /// If the output cannot be read, or the manifest cannot be written.
+    pub fn write_manifest(&self, header: ScoreHeader, stats: ScoreStats) -> Result<()> {
+        let manifest = ScoreManifest {
+            header,
+            stats,
+            first_failure: self.first_failure().map(str::to_owned),
+            has_temporary_failure: self.resumed.has_temporary_failure || self.written.has_temporary_failure,
+            with_input: self.has_input_columns(),
+            sha256: records::sha256(&self.path)?,
+        };
+        manifest.write(&self.path)
+    }
+
+    /// Returns the manifest of the existing output, if a run with this header would write the same again.
+    ///
+    /// # Errors
+    /// If a header cannot be converted to JSON.
+    pub fn finished_manifest(&self, header: &ScoreHeader) -> Result<Option<ScoreManifest>> {
+        let Some(manifest) = ScoreManifest::read(&self.path) else { return Ok(None) };
+        let path = self.path.display();
+
+        let reason = if let Some(field) = first_changed_field(header, &manifest.header)? {
+            format!("was scored with a different {}", field.name)
+        } else if manifest.with_input != self.has_input_columns() {
+            "has other columns".to_owned()
+        } else if manifest.has_temporary_failure {
+            "lacks scores because of an outage or a timeout".to_owned()
+        } else {
+            tracing::warn!("{path} is finished: skipping it");
+            return Ok(Some(manifest));
+        };
+        tracing::warn!("{path} {reason}: scoring it again");
+        Ok(None)
+    }
+
+    fn has_input_columns(&self) -> bool {
+        !self.joined_input.files.is_empty()
     }
 }
 

@@ -20,6 +20,7 @@ fn header() -> ScoreHeader {
     ScoreHeader {
         reader: crate::ReaderVersion::CURRENT,
         rubric: None,
+        part: None,
         input_hashes: vec!["ab".to_owned()],
         columns: vec![("prompt".to_owned(), "q".to_owned())],
         judge: String::new(),
@@ -183,4 +184,18 @@ fn a_run_whose_file_was_removed_neither_takes_nor_removes_that_of_a_later_run() 
     drop(waiting);
     later.finish().unwrap();
     assert!(fs::read_to_string(folder.path().join("scores.csv")).unwrap().contains("bad"));
+}
+
+#[test]
+fn an_output_with_a_temporary_failure_is_not_finished() {
+    for (status, is_finished) in [("invalid", true), ("unavailable", false), ("deadline_exceeded", false)] {
+        let folder = interrupted_run();
+        fs::write(folder.path().join("scores.jsonl"), STORED_LINES.replace("invalid", status)).unwrap();
+        let mut file = open(&folder);
+        file.begin(Some(&header()), &[]).unwrap();
+        file.finish().unwrap();
+        file.write_manifest(header(), ScoreStats::default()).unwrap();
+
+        assert_eq!(file.finished_manifest(&header()).unwrap().is_some(), is_finished, "{status}");
+    }
 }

@@ -6,7 +6,7 @@ use std::io;
 use proto::v1::Status;
 use serde::Deserialize;
 
-use crate::row::ScoreOutcome;
+use crate::row::{ScoreOutcome, TEMPORARY_STATUSES};
 use crate::stats::ScoreStats;
 
 /// Maximum number of fingerprints to record.
@@ -19,6 +19,7 @@ pub(super) struct RunTotals {
     pub(super) stats: ScoreStats,
     /// The error of the first conversation without a score.
     pub(super) first_failure: Option<String>,
+    pub(super) has_temporary_failure: bool,
     fingerprints: BTreeSet<String>,
 }
 
@@ -38,8 +39,9 @@ impl RunTotals {
     pub(super) fn count_row(&mut self, outcomes: &[ScoreOutcome], first_error: Option<&str>) {
         for outcome in outcomes {
             self.stats.count(outcome);
-            if let Ok(score) = outcome {
-                self.record_fingerprint(&score.fingerprint);
+            match outcome {
+                Ok(score) => self.record_fingerprint(&score.fingerprint),
+                Err(failure) => self.has_temporary_failure |= TEMPORARY_STATUSES.contains(&failure.status),
             }
         }
 
@@ -61,6 +63,7 @@ impl RunTotals {
                 self.stats.input_tokens += u64::from(tokens);
             } else {
                 self.stats.failed += 1;
+                self.has_temporary_failure |= TEMPORARY_STATUSES.map(Status::word).contains(status);
                 self.stats.low_mass += u64::from(*status == Status::LowMass.word());
             }
         }

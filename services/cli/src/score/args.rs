@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
+use job::InputPart;
 
 use crate::args::{RubricArgs, ScorerArgs, parse_column};
 use crate::settings::OutputKind;
@@ -51,9 +52,22 @@ pub(crate) struct Score {
     /// File for the scores; - is standard output
     ///
     /// The extension sets the format: .parquet, .csv, .tsv, or JSON Lines; .gz and .zst compress it. If a run was interrupted,
-    /// the same command continues it.
+    /// the same command continues it. The hidden file .FILE.done records the fingerprint and the settings of a finished one.
     #[arg(long, default_value = "-", value_name = "FILE")]
     pub(crate) output: PathBuf,
+
+    /// Score only part I of N, counted from 0
+    ///
+    /// Parts are consecutive rows of the input, and have equal sizes. Give each an --output of its own.
+    #[arg(long, value_name = "I/N")]
+    pub(crate) part: Option<InputPart>,
+
+    /// Keep an --output that is finished
+    ///
+    /// The model is still loaded. An output is scored again if its input, weights or settings differ, or if it lacks
+    /// scores because of an outage or a timeout.
+    #[arg(long)]
+    pub(crate) skip_finished: bool,
 
     /// Values to write for each conversation [default: score]
     ///

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use client::Client;
 use conversation::ColumnNames;
 use job::{InputRow, JoinedInput, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow};
 
@@ -29,6 +30,17 @@ pub(super) struct JobOutputs<'a> {
     pub(super) stats: Option<&'a Path>,
     /// True to copy the columns of the input to the scores.
     pub(super) with_input: bool,
+    pub(super) manifest: ManifestUse,
+}
+
+/// The use of the manifest of a score file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ManifestUse {
+    /// The command keeps its own record of the scores.
+    None,
+    Write,
+    /// Also read it first, and keep an output that is finished.
+    SkipFinished,
 }
 
 /// A job whose files are open and checked. Nothing has been loaded, connected or overwritten yet.
@@ -37,6 +49,7 @@ pub(super) struct FileJob {
     input: JobInput,
     scores: ScoreFile,
     stats_file: Option<File>,
+    manifest: ManifestUse,
     /// True if the scores go to the terminal, where a progress bar would mix with them.
     writes_to_terminal: bool,
 }
@@ -48,12 +61,14 @@ struct SinkWithProgress {
     read_progress: Arc<ReadProgress>,
     /// Bytes of text in the rows that this run has scored.
     scored_text_bytes: u64,
+    /// True if the bar counts rows, and not bytes. Only the rows of a part have been counted.
+    counts_rows: bool,
 }
 
 /// Scores all rows of `input` with the model of `plan`, and writes the files `scores` and `stats`. If it is interrupted, the next call continues.
 #[cfg(feature = "research")]
 pub(crate) async fn score_files(plan: ScorerPlan, input: Vec<PathBuf>, scores: &Path, stats: &Path) -> Result<()> {
-    let outputs = JobOutputs { scores, stats: Some(stats), with_input: false };
+    let outputs = JobOutputs { scores, stats: Some(stats), with_input: false, manifest: ManifestUse::None };
     FileJob::open(plan, JobInput::open(input)?, outputs)?.run().await?;
     Ok(())
 }
@@ -69,7 +84,8 @@ impl FileJob {
             let files = input.files().filter(|_| !is_stdout);
             let files =
                 files.context("--with-input reads the rows again at the end: --input and --output must be files")?;
-            joined_input = JoinedInput { files: files.to_vec(), names: ColumnNames::new(input.columns.clone()) };
+            let names = ColumnNames::new(input.columns.clone());
+            joined_input = JoinedInput { files: files.to_vec(), names, first_row: input.rows.start };
         }
 
         let mut scores = if is_stdout {
@@ -84,12 +100,18 @@ impl FileJob {
         let scores_path = (!is_stdout).then_some(outputs.scores);
         check_distinct(&plan, &input, scores_path, outputs.stats)?;
 
-        Ok(Self { plan, input, scores, stats_file, writes_to_terminal: is_stdout && io::stdout().is_terminal() })
+        if outputs.manifest == ManifestUse::SkipFinished {
+            let has_files = scores.is_resumable() && input.files().is_some();
+            ensure!(has_files, "--skip-finished compares with an earlier run: --input and --output must be files");
+        }
+
+        let writes_to_terminal = is_stdout && io::stdout().is_terminal();
+        Ok(Self { plan, input, scores, stats_file, manifest: outputs.manifest, writes_to_terminal })
     }
 
     /// Scores the rows that an interrupted run has not. Returns the stats of all rows.
     pub(super) async fn run(self) -> Result<ScoreStats> {
-        let Self { plan, input, mut scores, stats_file, writes_to_terminal } = self;
+        let Self { plan, input, mut scores, stats_file, manifest, writes_to_terminal } = self;
         let load_start = plan.created;
         let settings = plan.settings.clone();
         let accepts_mixed_versions = plan.accepts_mixed_versions();
@@ -97,29 +119,29 @@ impl FileJob {
         let model = client.model().clone();
         input.rubric.check_model(!model.judge.is_empty())?;
 
-        let progress =
-            if writes_to_terminal { Progress::hidden() } else { Progress::new(input.size(), scorer.counters()) };
         stats_file.as_ref().map(clear_stats).transpose()?;
-        if scores.is_resumable() {
-            let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
-            let header = header(
-                &input,
-                &model.judge,
-                fingerprint,
-                ScoreSettings {
-                    strict_special_tokens: client.request_options().strict_special_tokens,
-                    messages: stored_message_options(&client),
-                    ..settings
-                },
-            )?;
-            scores.begin(header.as_ref(), &model.earlier_fingerprints)?;
+        let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
+        let header = if scores.is_resumable() { Some(header(&input, &client, fingerprint, settings)?) } else { None };
+        if let Some(header) = &header {
+            if manifest == ManifestUse::SkipFinished
+                && let Some(finished) = scores.finished_manifest(header)?
+            {
+                scorer.shut_down().await;
+                report(&finished.stats, stats_file, finished.first_failure.as_deref())?;
+                return Ok(finished.stats);
+            }
+            // a later run could not read a pipe again
+            scores.begin(input.files().is_some().then_some(header), &model.earlier_fingerprints)?;
         }
         let load_time = load_start.elapsed();
 
+        let counts_rows = input.part.is_some();
+        let length = if counts_rows { Some(input.rows.len() as u64) } else { input.size() };
+        let progress = if writes_to_terminal { Progress::hidden() } else { Progress::new(length, scorer.counters()) };
         let input_name = input.name.clone();
         let read_progress = Arc::new(ReadProgress::default());
         let rows = input.into_rows(scores.rows(), read_options(&client), Arc::clone(&read_progress));
-        let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0 };
+        let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0, counts_rows };
         let scoring_start = Instant::now();
         let result = scorer.run(client, rows, &mut sink).await;
         let SinkWithProgress { scores, progress, .. } = sink;
@@ -135,6 +157,13 @@ impl FileJob {
 
         scorer.shut_down().await;
         scores.finish()?;
+        // the scores are complete, also in a folder that takes no further file
+        if manifest != ManifestUse::None
+            && let Some(header) = header
+            && let Err(error) = scores.write_manifest(header, stats.clone())
+        {
+            tracing::warn!("the fingerprint is not recorded: {:#}", anyhow::Error::from(error));
+        }
         report(&stats, stats_file, scores.first_failure())?;
         Ok(stats)
     }
@@ -178,19 +207,24 @@ fn is_same_file(a: &Metadata, b: &Metadata) -> bool {
     a.is_file() && a.dev() == b.dev() && a.ino() == b.ino()
 }
 
-/// Returns the header of the score file; `None` for a pipe, which a later run could not read again.
-fn header(input: &JobInput, judge: &str, fingerprint: &str, settings: ScoreSettings) -> Result<Option<ScoreHeader>> {
-    let Some(files) = input.files() else { return Ok(None) };
+/// Returns the header of the score file. The client completes the settings with the defaults of its gateway.
+fn header(input: &JobInput, client: &Client, fingerprint: &str, settings: ScoreSettings) -> Result<ScoreHeader> {
+    let files = input.files().unwrap_or_default();
 
-    Ok(Some(ScoreHeader {
+    Ok(ScoreHeader {
         input_hashes: files.iter().map(|file| records::sha256(file)).collect::<Result<_, _>>()?,
+        part: input.part,
         columns: input.columns.clone(),
-        judge: judge.to_owned(),
+        judge: client.model().judge.clone(),
         rubric: input.rubric.json(),
         fingerprint: fingerprint.to_owned(),
-        settings,
+        settings: ScoreSettings {
+            strict_special_tokens: client.request_options().strict_special_tokens,
+            messages: stored_message_options(client),
+            ..settings
+        },
         reader: job::ReaderVersion::CURRENT,
-    }))
+    })
 }
 
 /// Adds the name of the input to an error of the gateway or the model. Errors of the job itself name their own file.
@@ -221,7 +255,11 @@ impl RowSink for SinkWithProgress {
         self.scored_text_bytes += text_bytes(row.tag.bytes);
         self.scores.accept(row)?;
 
-        let position = self.read_progress.file_position(self.scored_text_bytes);
+        let position = if self.counts_rows {
+            self.scores.rows() as u64
+        } else {
+            self.read_progress.file_position(self.scored_text_bytes)
+        };
         self.progress.update(position, self.scores.stats());
         Ok(())
     }

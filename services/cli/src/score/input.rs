@@ -3,6 +3,7 @@
 use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal as _};
 use std::iter;
+use std::ops::Range;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 use conversation::{ColumnNames, ReadOptions};
-use job::{InputRow, JobRow};
+use job::{InputPart, InputRow, JobRow};
 use records::{Rows, Unparsed};
 
 use super::STANDARD_STREAM;
@@ -26,6 +27,9 @@ pub(super) struct JobInput {
     pub(super) rubric: RubricArgs,
     /// The metadata of each file, or of the pipe.
     pub(super) metadata: Vec<Metadata>,
+    pub(super) part: Option<InputPart>,
+    /// The indices of the rows to score.
+    pub(super) rows: Range<usize>,
     source: RowSource,
 }
 
@@ -72,17 +76,17 @@ impl JobInput {
         }
 
         let name = files.first().cloned().unwrap_or_default();
-        Ok(Self { name, columns: Vec::new(), rubric: RubricArgs::default(), metadata, source: RowSource::Files(files) })
+        Ok(Self::new(name, metadata, RowSource::Files(files)))
     }
 
     fn from_pipe(name: &Path, pipe: File) -> Result<Self> {
-        Ok(Self {
-            name: name.to_owned(),
-            columns: Vec::new(),
-            rubric: RubricArgs::default(),
-            metadata: vec![pipe.metadata()?],
-            source: RowSource::Pipe { pipe, name: name.display().to_string() },
-        })
+        let metadata = vec![pipe.metadata()?];
+        Ok(Self::new(name.to_owned(), metadata, RowSource::Pipe { pipe, name: name.display().to_string() }))
+    }
+
+    fn new(name: PathBuf, metadata: Vec<Metadata>, source: RowSource) -> Self {
+        let rubric = RubricArgs::default();
+        Self { name, columns: Vec::new(), rubric, metadata, part: None, rows: 0..usize::MAX, source }
     }
 
     pub(super) fn named(self, name: &Path) -> Self {
@@ -95,6 +99,13 @@ impl JobInput {
 
     pub(super) fn with_rubric(self, rubric: RubricArgs) -> Self {
         Self { rubric, ..self }
+    }
+
+    /// Keeps only one part of the rows. This reads the files once, to count them.
+    pub(super) fn with_part(self, part: InputPart) -> Result<Self> {
+        let files = self.files().context("--part counts the rows first: --input must be files")?;
+        let total_rows = read_files(files.to_vec(), ColumnNames::new(self.columns.clone()), Arc::default()).count();
+        Ok(Self { part: Some(part), rows: part.rows(total_rows), ..self })
     }
 
     /// Returns the files; `None` for a pipe.
@@ -125,7 +136,7 @@ impl JobInput {
             RowSource::Files(files) => Box::new(read_files(files, columns.clone(), Arc::clone(&file_bytes))),
         };
 
-        rows.skip(skipped_rows).map(move |row| {
+        rows.take(self.rows.end).skip(self.rows.start + skipped_rows).map(move |row| {
             progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
             job::parse_row(row, &columns, options).with_rubric(rubric.as_deref())
         })

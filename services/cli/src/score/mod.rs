@@ -4,7 +4,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `scorer`, `local_cluster` | the source of scores: remote gateways, or a gateway with one replica in this process |
+//! | `scorer`, `local_cluster` | the source of scores: remote gateways, or a gateway with replicas in this process |
 //! | `input` | the input files or pipe, and how much of them has been read |
 //! | `file_job` | runs a job from an input to a score file |
 //! | `progress` | the progress bar |
@@ -26,7 +26,7 @@ use anyhow::Result;
 use self::args::Score as Args;
 #[cfg(feature = "research")]
 pub(crate) use self::file_job::score_files;
-use self::file_job::{FileJob, JobOutputs};
+use self::file_job::{FileJob, JobOutputs, ManifestUse};
 pub(crate) use self::hints::{explain_client_error, explain_job_error};
 use self::input::JobInput;
 #[cfg(feature = "research")]
@@ -66,9 +66,18 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
         let files = sources::files(&args.input, &scorer.hub.options())?;
         JobInput::open(files)?.named(&args.input[0])
     };
-    let outputs = JobOutputs { scores: &args.output, stats: args.stats.as_deref(), with_input: args.with_input };
+    let mut input = input.with_columns(args.columns.clone()).with_rubric(args.rubric.clone());
+    if let Some(part) = args.part {
+        input = input.with_part(part)?;
+    }
 
-    FileJob::open(plan, input.with_columns(args.columns.clone()).with_rubric(args.rubric.clone()), outputs)?.run().await
+    let outputs = JobOutputs {
+        scores: &args.output,
+        stats: args.stats.as_deref(),
+        with_input: args.with_input,
+        manifest: if args.skip_finished { ManifestUse::SkipFinished } else { ManifestUse::Write },
+    };
+    FileJob::open(plan, input, outputs)?.run().await
 }
 
 /// Runs a future that scores, and drops its runtime without waiting for tasks that may still block.

@@ -9,6 +9,7 @@ use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+use crate::group::best_and_worst;
 use crate::{PairMessage, PairResponse, PairRewards, PreferencePair};
 
 /// The format of a data set.
@@ -198,9 +199,7 @@ impl PairReader {
         rewards: &[f64],
         category: Option<String>,
     ) -> Option<PreferencePair> {
-        let reward = |index: &usize| rewards[*index];
-        let best = (0..rewards.len()).rev().max_by(|a, b| reward(a).total_cmp(&reward(b)))?;
-        let worst = (0..rewards.len()).min_by(|a, b| reward(a).total_cmp(&reward(b)))?;
+        let [best, worst] = best_and_worst(rewards.iter().copied().enumerate())?.map(|(index, _)| index);
         if rewards[best] <= rewards[worst] {
             return None;
         }

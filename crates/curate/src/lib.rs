@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `recipe` | the definition of a data set: sources and steps |
 //! | `form` | reads pairs from the formats of data sets |
+//! | `group` | the best response, or a pair, from the scored responses to a prompt |
 //! | `pair` | a preference pair, and its output formats |
 //! | `select` | selects pairs: by reward, by number in each domain, or without duplicates |
 //! | `decontaminate` | finds n-grams that a text shares with evaluation prompts |
@@ -25,6 +26,7 @@
 mod bloom;
 mod decontaminate;
 mod form;
+mod group;
 mod pair;
 mod recipe;
 mod select;
@@ -33,6 +35,7 @@ mod words;
 
 pub use self::decontaminate::{Contamination, ContaminationRule, Match, Prompts, Searcher};
 pub use self::form::{Form, PairReader};
+pub use self::group::{NoPair, ScoredGroup};
 pub use self::pair::{PairMessage, PairResponse, PairRewards, PairSummary, PreferencePair};
 pub use self::recipe::{Decontaminate, PairSource, Prefer, Recipe, RecipeStep, StepAction};
 pub use self::select::{Balance, Competition, Domain, Duplicates, RewardKind, Select};

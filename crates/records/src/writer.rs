@@ -111,6 +111,11 @@ impl Writer {
         written.map_err(|problem| file_error(&self.path, problem))
     }
 
+    /// Removes the lines so far. An existing file stays as it is.
+    pub fn discard(self) {
+        let _ = fs::remove_file(self.temporary);
+    }
+
     /// Completes the file and moves it to its path. An existing file is replaced.
     ///
     /// # Errors

@@ -76,8 +76,8 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         #[cfg(not(feature = "research"))]
         Command::Research { .. } => {
             anyhow::bail!(
-                "eval, curate, decontaminate, fit and recipe were left out of this build to save build time: `cargo \
-                 build --release --package assay` includes them"
+                "eval, curate, decontaminate, fit, recipe and select were left out of this build to save build time: \
+                 `cargo build --release --package assay` includes them"
             )
         }
         #[cfg(not(feature = "train"))]

@@ -90,6 +90,14 @@ impl Conversations {
         }
     }
 
+    /// Reads the messages of a row's prompt alone; `None` if it has no valid column for them.
+    pub fn read_prompt(row: &impl Record, names: &ColumnNames, options: ReadOptions) -> Option<Vec<Message>> {
+        let columns = RowColumns::new(row, names).with_options(options);
+        let mut messages = RowPrompt::read(&columns).ok()?.messages;
+        Preamble::read(&columns).ok()?.prepend_to(&mut messages);
+        Some(messages)
+    }
+
     fn new(failures: Vec<Option<ItemError>>, inputs: Vec<Input>) -> Self {
         Self { failures, inputs, step_positions: Vec::new(), rubric: Ok(None), unread: Unread::default() }
     }

@@ -8,7 +8,7 @@ use clap::{Arg, Command};
 
 /// The commands of `assay --help`, by heading.
 const COMMAND_GROUPS: [(&str, &str); 4] = [
-    ("Serve and score", "up score inspect judges"),
+    ("Serve and score", "up score select inspect judges"),
     ("Run a cluster", "plan gateway shard wait config check"),
     ("Manage a server", "status models keys settle usage bench"),
     ("Make and evaluate reward models", "eval fit train recipe curate decontaminate"),

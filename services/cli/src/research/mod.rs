@@ -10,6 +10,7 @@ mod identity;
 mod new_folder;
 mod parallel;
 mod recipe;
+mod select;
 #[cfg(feature = "train")]
 mod train;
 mod training_args;
@@ -29,6 +30,7 @@ use self::new_folder::remove_after_failure;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Eval(eval::args::Eval),
+    Select(select::args::Select),
     Curate(curate::args::Curate),
     Decontaminate(decontaminate::args::Decontaminate),
     Fit(fit::args::Fit),
@@ -54,6 +56,7 @@ pub(crate) fn run(command: &Command) -> Result<ExitCode> {
         Command::Curate(args) => remove_after_failure(&args.output, || curate::run(args)),
         Command::Decontaminate(args) => remove_after_failure(&args.output, || decontaminate::run(args)),
         Command::Fit(args) => remove_after_failure(&args.output, || fit::run(args)),
+        Command::Select(args) => select::run(args),
         Command::Recipe(args) => recipe::run(args),
         #[cfg(feature = "train")]
         Command::Train(args) => remove_after_failure(&args.output, || train::run(args)),

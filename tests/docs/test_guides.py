@@ -115,6 +115,14 @@ def test_python_gets_the_scores_of_the_commands(terminal: Terminal) -> None:
     assert re.findall(r"-?\d+\.\d+", printed) == ["5.351624", "6.602376", "-3.0564"]
 
 
+def test_trl_reads_selected_rows(terminal: Terminal) -> None:
+    pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
+    for command in re.findall(r"^\$ (.*)", blocks("score.md", "console")[-1], re.MULTILINE):
+        terminal.enter(command)
+        terminal.enter(re.sub(r"(best|pairs)\.jsonl", r"\1.parquet", command))
+    terminal.enter(shlex.join([sys.executable, "tests/docs/train_selected.py"]))
+
+
 def test_trl_trains(terminal: Terminal) -> None:
     pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
     terminal.enter("assay up demo/word-problems &")

@@ -569,7 +569,7 @@ fn a_worker_whose_gpu_is_lost_ends_with_an_error() {
 #[test]
 fn the_program_scores_on_gpus() {
     let machine = Machine::with_gpus(2);
-    for flags in [&["--dtype", "f32"][..], &["--tensor-parallel", "2", "--dtype", "f32"]] {
+    for flags in [["--replicas", "2", "--dtype", "f32"], ["--tensor-parallel", "2", "--dtype", "f32"]] {
         let folder = tempfile::tempdir().unwrap();
         let input = folder.path().join("input.jsonl");
         let rows = golden_rows("gemma2-v4");

@@ -23,4 +23,5 @@ pub(crate) mod replica;
 pub(crate) mod sources;
 pub(crate) mod tools;
 pub(crate) mod up;
+pub(crate) mod workdir;
 pub(crate) mod worker;

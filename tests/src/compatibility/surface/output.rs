@@ -15,7 +15,7 @@ const LANGUAGE_MODEL: &str = "language-model";
 const RECIPE: &str =
     "[[sources]]\nname = 'a'\nform = 'pairs'\nfiles = ['rows.jsonl']\n[[steps]]\ndeduplicate = 'pair'\n";
 /// Commands and their arguments. They write files to the folder `out`, or JSON or CSV to standard output.
-const RUNS: [(&str, &str); 24] = [
+const RUNS: [(&str, &str); 27] = [
     ("score", "--model MODEL --input rows.jsonl --output out/scores.jsonl --stats out/stats.json"),
     ("score", "--model MODEL --input rows.jsonl --output out/features.jsonl --output-kind features"),
     ("inspect", "--model MODEL --json"),
@@ -32,6 +32,9 @@ const RUNS: [(&str, &str); 24] = [
     ("eval", "rewardbench --compare REPOSITORY/docs/leaderboard.jsonl --output out"),
     ("fit", "--model MODEL --pairs rows.jsonl --output out"),
     ("train", "--model MODEL --pairs rows.jsonl --output out --rank 1"),
+    ("score", "--model MODEL --input rows.jsonl --output out/scores.jsonl --part 0/2"),
+    ("select", "best scored.jsonl --output out/best.jsonl"),
+    ("select", "pairs scored.jsonl --output out/pairs.jsonl"),
     ("curate", "recipe.toml --output out"),
     ("decontaminate", "rows.jsonl --against rows.jsonl --ngram 3 --output out"),
     ("recipe", "export trl --model MODEL --pairs rows.jsonl --output out"),
@@ -58,6 +61,8 @@ pub(super) fn written_entries() -> Vec<String> {
         json!([{"name": "a", "text": "b"}, {"text": "c", "type": "pair"}, {"text": "d", "levels": ["e", "f"]}]);
     let row = json!({"prompt": "a", "responses": ["b", "c"], "rubric": rubric});
     fs::write(folder.path().join("rubrics.jsonl"), jsonl([row])).unwrap();
+    let scored = json!({"id": 1, "prompt": "a", "responses": ["b", "c"], "scores": [1, 2]});
+    fs::write(folder.path().join("scored.jsonl"), jsonl([scored])).unwrap();
     fs::write(folder.path().join("recipe.toml"), RECIPE).unwrap();
 
     let up = UpServer::start(&golden(MODEL), &[]);

@@ -1,0 +1,63 @@
+//! A temporary folder in which command lines run.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use records::Rows;
+use serde_json::Value;
+use tempfile::TempDir;
+use tests::golden;
+
+use crate::support::assay::{command, jsonl};
+
+/// A folder with the links `model` and `other` to two reward models, and `judge` to a language model.
+pub(crate) struct Workdir {
+    folder: TempDir,
+    /// The value of `ASSAY_URL`.
+    pub(crate) url: Option<String>,
+}
+
+impl Workdir {
+    /// Creates the folder, with the file `rows.jsonl`.
+    pub(crate) fn with_rows(rows: impl IntoIterator<Item = Value>) -> Self {
+        let workdir = Self { folder: tempfile::tempdir().unwrap(), url: None };
+        for (link, name) in [("model", "llama-sharded"), ("other", "qwen2"), ("judge", "language-model")] {
+            symlink(golden(name), workdir.path(link)).unwrap();
+        }
+        workdir.write("rows.jsonl", &jsonl(rows));
+        workdir
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    /// Reads a file in any format.
+    pub(crate) fn rows(&self, name: &str) -> Vec<Value> {
+        let rows = Rows::open(&self.path(name)).unwrap();
+        rows.map(|row| serde_json::from_str(row.unwrap().unwrap().text()).unwrap()).collect()
+    }
+
+    /// Runs a command that must end with this status and print this text. Returns both of its outputs.
+    #[track_caller]
+    pub(crate) fn check(&self, line: &str, status: i32, text: &str) -> String {
+        let mut command = command(&Vec::from_iter(line.split_whitespace()));
+        command.current_dir(&self.folder).envs(self.url.iter().map(|url| ("ASSAY_URL", url)));
+        let output = command.output().unwrap();
+
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.code() == Some(status) && printed.contains(text), "{line}: {}\n{printed}", output.status);
+        printed
+    }
+
+    /// Runs a command that must succeed.
+    #[track_caller]
+    pub(crate) fn run(&self, line: &str) -> String {
+        self.check(line, 0, "")
+    }
+}

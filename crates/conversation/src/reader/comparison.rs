@@ -60,7 +60,7 @@ pub struct Columns {
 
 impl Columns {
     /// Returns the names for the reader. With the default ones, it also finds their aliases.
-    fn names(&self) -> ColumnNames {
+    pub fn names(&self) -> ColumnNames {
         let pairs = [("prompt", &*self.prompt), ("chosen", &self.chosen), ("rejected", &self.rejected)];
         if pairs.iter().all(|(name, column)| name == column) {
             ColumnNames::default()
@@ -98,8 +98,8 @@ impl Comparison {
     ///
     /// # Errors
     /// Those of [`Self::from_row`], or if there are more responses, or if the comparison has a [defect](Self::defect).
-    pub fn pair_from_row<R: Record>(row: &R, options: ReadOptions) -> Result<Self, R::Error> {
-        let mut pair = Self::from_row(row, &Columns { options, ..Columns::default() })?;
+    pub fn pair_from_row<R: Record>(row: &R, columns: &Columns) -> Result<Self, R::Error> {
+        let mut pair = Self::from_row(row, columns)?;
         if row_rubric(row) != Ok(None) {
             pair.unread.insert(Part::Rubric);
         }

@@ -159,7 +159,7 @@ fn the_parts_of_a_conversation_may_have_columns_of_their_own() {
     }
 
     let for_training =
-        Comparison::pair_from_row(&JsonRow::parse(pair.to_string().as_bytes()).unwrap(), Default::default()).unwrap();
+        Comparison::pair_from_row(&JsonRow::parse(pair.to_string().as_bytes()).unwrap(), &Default::default()).unwrap();
     assert_eq!(for_training.inputs(), read(&pair).inputs);
 
     let plain = json!({"prompt": "q", "response": "a"});

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use conversation::{GuessLog, Message};
 use prompt::{Encoded, Encoder, Options};
-use records::{BadRow, Comparison, Row};
+use records::{BadRow, Columns, Comparison, Row};
 
 use super::error::RunError;
 use crate::pairs::TokenPair;
@@ -31,21 +31,30 @@ pub struct ExampleSplit {
     pub held_out: Vec<TrainingExample>,
 }
 
-// === impl TrainingExample ===
+/// Turns rows into examples.
+pub struct ExampleEncoder<'a> {
+    /// The encoder of the model.
+    pub encoder: &'a Encoder,
+    /// Its options.
+    pub options: Options,
+    /// The columns of a pair.
+    pub columns: Columns,
+    /// The margin of rows that have none.
+    pub default_margin: f64,
+    /// The guesses that have been logged.
+    pub guess_log: GuessLog,
+}
 
-impl TrainingExample {
-    /// Encodes the pair of a row. `default_margin` applies if the row has no margin.
+// === impl ExampleEncoder ===
+
+impl ExampleEncoder<'_> {
+    /// Encodes the pair of a row.
     ///
     /// # Errors
     /// If the row is not a pair, or a conversation cannot be encoded.
-    pub fn encode(
-        row: &Row,
-        encoder: &Encoder,
-        options: &Options,
-        default_margin: f64,
-        guess_log: &GuessLog,
-    ) -> Result<Self, BadRow> {
-        let pair = Comparison::pair_from_row(row, options.messages.reading())?;
+    pub fn encode(&self, row: &Row) -> Result<TrainingExample, BadRow> {
+        let Self { encoder, options, columns, default_margin, guess_log } = self;
+        let pair = Comparison::pair_from_row(row, columns)?;
         let unread = options.messages.check_unread(pair.unread).map_err(|error| row.error(error.to_string()))?;
         let encoded = pair.inputs().into_iter().flat_map(|input| encoder.encode(&input, options).items);
         let encoded: Vec<Encoded> = encoded.collect::<Result<_, _>>().map_err(|error| row.error(error.to_string()))?;
@@ -55,13 +64,13 @@ impl TrainingExample {
         (unread | chosen.unread | rejected.unread).warn_once();
         guess_log.warn(chosen.guesses | rejected.guesses);
 
-        let margin: f64 = row.get("margin")?.unwrap_or(default_margin);
+        let margin: f64 = row.get("margin")?.unwrap_or(*default_margin);
         if !margin.is_finite() {
             return Err(row.error("margin must be a finite number"));
         }
 
         let ids_up_to_reward = |conversation: &Encoded| encoder.pooling().ids_to_read(&conversation.ids).to_vec();
-        Ok(Self {
+        Ok(TrainingExample {
             tokens: TokenPair {
                 chosen: ids_up_to_reward(chosen),
                 rejected: ids_up_to_reward(rejected),

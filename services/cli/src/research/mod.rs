@@ -8,6 +8,7 @@ mod eval;
 mod fit;
 mod identity;
 mod new_folder;
+mod pair_columns;
 mod parallel;
 mod recipe;
 mod select;

@@ -17,22 +17,24 @@ const ROW_OVERHEAD_BYTES: usize = 64;
 /// Calls `map` for each row of a file, on all cores, and passes the results to `consume` in order.
 pub(super) fn map_rows<T: Send>(
     path: &Path,
+    names: &ColumnNames,
     map: impl Fn(Unparsed) -> T + Sync,
     consume: impl FnMut(T) -> Result<()> + Send,
 ) -> Result<()> {
-    map_rows_with_state(path, || (), |(), row| map(row), consume)
+    map_rows_with_state(path, names, || (), |(), row| map(row), consume)
 }
 
 /// Works like [`map_rows`]. `map` also gets a state that `new_state` creates for each thread.
 pub(super) fn map_rows_with_state<S, T: Send>(
     path: &Path,
+    names: &ColumnNames,
     new_state: impl Fn() -> S + Sync,
     map: impl Fn(&mut S, Unparsed) -> T + Sync,
     mut consume: impl FnMut(T) -> Result<()> + Send,
 ) -> Result<()> {
     let bar = progress_bar(path);
     let reader_bar = bar.clone();
-    let file = Rows::open_with_progress(path, &ColumnNames::default(), move |bytes| reader_bar.inc(bytes));
+    let file = Rows::open_with_progress(path, names, move |bytes| reader_bar.inc(bytes));
     // chaining turns a read error into a bad row
     let mut rows = Rows::chain_files(iter::once(file));
 

@@ -67,9 +67,15 @@ struct SinkWithProgress {
 
 /// Scores all rows of `input` with the model of `plan`, and writes the files `scores` and `stats`. If it is interrupted, the next call continues.
 #[cfg(feature = "research")]
-pub(crate) async fn score_files(plan: ScorerPlan, input: Vec<PathBuf>, scores: &Path, stats: &Path) -> Result<()> {
+pub(crate) async fn score_files(
+    plan: ScorerPlan,
+    input: Vec<PathBuf>,
+    columns: Vec<(String, String)>,
+    scores: &Path,
+    stats: &Path,
+) -> Result<()> {
     let outputs = JobOutputs { scores, stats: Some(stats), with_input: false, manifest: ManifestUse::None };
-    FileJob::open(plan, JobInput::open(input)?, outputs)?.run().await?;
+    FileJob::open(plan, JobInput::open(input)?.with_columns(columns), outputs)?.run().await?;
     Ok(())
 }
 

@@ -85,7 +85,7 @@ fn a_damaged_template_for_tools_fails_only_conversations_with_tools() {
 fn pairs_with_other_tools_have_another_prompt() {
     let hash = |tools: Value| {
         let row = json!({"prompt": "q", "chosen": "a", "rejected": "b", "tools": tools}).to_string();
-        Comparison::pair_from_row(&JsonRow::parse(row.as_bytes()).unwrap(), Default::default()).unwrap().prompt_hash()
+        Comparison::pair_from_row(&JsonRow::parse(row.as_bytes()).unwrap(), &Default::default()).unwrap().prompt_hash()
     };
     assert_eq!(hash(json!([])), hash(Value::Null));
     assert_ne!(hash(json!([{"name": "f"}])), hash(json!([{"name": "g"}])));

@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use anyhow::{Error, Result, ensure};
+use conversation::ColumnNames;
 use curate::{
     ContaminationRule, Decontaminate, PairReader, PairSource, PairSummary, PreferencePair, RecipeStep, StepAction,
 };
@@ -190,7 +191,9 @@ fn read_source(
 ) -> Result<()> {
     let mut reader = PairReader::new(source.form, &source.name);
     for file in &source.files {
-        parallel::map_rows(file, Unparsed::parse, |row| visit(row.and_then(|row| reader.read(&row))))?;
+        parallel::map_rows(file, &ColumnNames::default(), Unparsed::parse, |row| {
+            visit(row.and_then(|row| reader.read(&row)))
+        })?;
     }
     Ok(())
 }

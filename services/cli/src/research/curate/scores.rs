@@ -101,7 +101,8 @@ impl PairScoreFiles {
     pub(super) fn score_missing(&self, scorer: &ScorerArgs) -> Result<()> {
         score::block_on(async {
             let plan = ScorerPlan::new(scorer, &scorer.spec())?;
-            score::score_files(plan, vec![self.missing_pairs.clone()], &self.new_scores, &self.new_stats).await
+            score::score_files(plan, vec![self.missing_pairs.clone()], Vec::new(), &self.new_scores, &self.new_stats)
+                .await
         })?;
 
         let mut merged = Writer::create(&self.scores)?;

@@ -1,5 +1,6 @@
 //! Flags of `assay decontaminate`.
 
+use std::convert::Infallible;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
@@ -46,13 +47,13 @@ pub(crate) struct Decontaminate {
     #[arg(long, value_name = "PART", default_value = "0", value_parser = parse_share)]
     pub(crate) covered: f64,
 
-    /// Column of the training data with the prompt, as text or messages; a dot selects a field of an object [default:
-    /// prompt, instruction, question, problem, messages, conversations or chosen]
-    #[arg(long, value_name = "NAME")]
+    /// Column of the training data with the prompt, as text or messages; prompt=NAME is the same, and a dot selects a
+    /// field of an object [default: prompt, instruction, question, problem, messages, conversations or chosen]
+    #[arg(long, value_name = "NAME", value_parser = parse_prompt_column)]
     pub(crate) column: Option<String>,
 
     /// Column of the evaluation sets with the prompt [default: as for --column]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = parse_prompt_column)]
     pub(crate) against_column: Option<String>,
 
     #[command(flatten)]
@@ -66,6 +67,10 @@ impl Decontaminate {
     pub(crate) fn rule(&self) -> ContaminationRule {
         ContaminationRule { ngram: self.ngram.get(), covered: self.covered }
     }
+}
+
+fn parse_prompt_column(text: &str) -> Result<String, Infallible> {
+    Ok(text.strip_prefix("prompt=").unwrap_or(text).to_owned())
 }
 
 fn parse_share(text: &str) -> Result<f64, String> {

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
+use conversation::ColumnNames;
 use curate::{Contamination, Searcher, first_turn};
 use records::{BadRow, BadRows, Row, Unparsed, Writer};
 
@@ -91,7 +92,7 @@ impl DecontaminationOutput {
         let new_searcher = || evaluation.prompts.searcher();
         let search = |searcher: &mut Searcher, row: Unparsed| search_row(searcher, row, column);
 
-        parallel::map_rows_with_state(path, new_searcher, search, |searched| {
+        parallel::map_rows_with_state(path, &ColumnNames::default(), new_searcher, search, |searched| {
             counts.rows += 1;
             match searched {
                 Ok(SearchedRow { row, contamination: None }) => {

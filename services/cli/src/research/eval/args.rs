@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use clap::builder::PossibleValuesParser;
+use conversation::RUBRIC_FIELD;
 use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, find_benchmark};
 use records::Columns;
 
 use crate::args::{RubricArgs, ScorerArgs};
+use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 
 /// Evaluate a reward model on a benchmark, or on your own pairs
 ///
@@ -24,6 +26,10 @@ use crate::args::{RubricArgs, ScorerArgs};
 #[derive(Debug, clap::Args)]
 #[command(
     mut_arg("model", |model| model.required_unless_present_any(["offline_scores", "compare"])),
+    mut_arg("column", |column| column.value_parser(|text: &str| parse_pair_column(text, &[RUBRIC_FIELD])).help(
+        "Column to read as prompt, chosen, rejected or rubric. The first three are only for `pairs`. Example: \
+         chosen=better; a dot selects a field of an object, and rubric= reads no rubric"
+    )),
     mut_arg("truncate", |truncate| truncate.help(
         "Side to truncate longer conversations on; none refuses them [default: set by the benchmark]"
     )),
@@ -55,21 +61,24 @@ pub(crate) struct Eval {
     #[arg(long, value_name = "DIR|FILE", num_args = 1.., conflicts_with_all = ["files", "model", "endpoint"])]
     pub(crate) compare: Vec<PathBuf>,
 
-    /// Column with the prompt, for `pairs`; a dot selects a field of an object
-    #[arg(long, value_name = "NAME", default_value = "prompt")]
+    #[command(flatten)]
+    columns: PairColumnArgs,
+
+    /// The same as --column prompt=NAME
+    #[arg(long, value_name = "NAME", default_value = "prompt", hide_short_help = true)]
     prompt_column: String,
 
-    /// Column with the preferred response, for `pairs`
-    #[arg(long, value_name = "NAME", default_value = "chosen")]
+    /// The same as --column chosen=NAME
+    #[arg(long, value_name = "NAME", default_value = "chosen", hide_short_help = true)]
     chosen_column: String,
 
-    /// Column with the other response, for `pairs`
-    #[arg(long, value_name = "NAME", default_value = "rejected")]
+    /// The same as --column rejected=NAME
+    #[arg(long, value_name = "NAME", default_value = "rejected", hide_short_help = true)]
     rejected_column: String,
 
-    /// Column with the rubric of each row, for a judge; "" for none [default: rubric, or another usual name]
-    #[arg(long, value_name = "NAME", conflicts_with = "rubric")]
-    pub(crate) rubric_column: Option<String>,
+    /// The same as --column rubric=NAME
+    #[arg(long, value_name = "NAME", conflicts_with = "rubric", hide_short_help = true)]
+    rubric_column: Option<String>,
 
     #[command(flatten)]
     pub(crate) rubric: RubricArgs,
@@ -95,13 +104,18 @@ impl Eval {
         self.benchmark.as_deref() == Some(PROCESSBENCH)
     }
 
+    /// Returns the column with the rubric of each row, if a flag names it; empty for none.
+    pub(crate) fn rubric_column(&self) -> Option<String> {
+        self.columns.get(RUBRIC_FIELD).or(self.rubric_column.as_deref()).map(str::to_owned)
+    }
+
     /// Returns the names of the columns.
     pub(crate) fn columns(&self) -> Columns {
         let Self { prompt_column, chosen_column, rejected_column, .. } = self;
         Columns {
-            prompt: prompt_column.clone(),
-            chosen: chosen_column.clone(),
-            rejected: rejected_column.clone(),
+            prompt: self.columns.get("prompt").unwrap_or(prompt_column).to_owned(),
+            chosen: self.columns.get("chosen").unwrap_or(chosen_column).to_owned(),
+            rejected: self.columns.get("rejected").unwrap_or(rejected_column).to_owned(),
             options: self.scorer.limits.messages.options().reading(),
         }
     }

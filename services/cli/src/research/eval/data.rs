@@ -55,7 +55,7 @@ impl BenchmarkData {
             bail!("{} is not a regular file: a benchmark must be read several times", pipe.display());
         }
 
-        Ok(Self { benchmark, columns, rubric: args.rubric.json(), rubric_column: args.rubric_column.clone(), files })
+        Ok(Self { benchmark, columns, rubric: args.rubric.json(), rubric_column: args.rubric_column(), files })
     }
 
     /// Returns the same data, read with options that include a gateway's defaults.

@@ -33,7 +33,7 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     let steps_file = folder.join("steps.jsonl");
     score::block_on(async {
         let plan = ScorerPlan::new(&args.scorer, &args.scorer.spec())?;
-        score::score_files(plan, vec![conversations_file], &steps_file, &folder.join("stats.json")).await
+        score::score_files(plan, vec![conversations_file], Vec::new(), &steps_file, &folder.join("stats.json")).await
     })?;
     let (results, unscored) = judge_steps(&files, &steps_file)?;
     warn_of_rows(&unscored, "have no score");

@@ -68,7 +68,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         model: hub_name.unwrap_or_else(|| model.name.clone()),
         judge: model.judge.clone(),
         rubric: args.rubric.json(),
-        rubric_column: args.rubric_column.clone(),
+        rubric_column: args.rubric_column(),
         fingerprint: model.fingerprint.clone(),
         dtype,
         bos: bos_handling(&client, data).await?,

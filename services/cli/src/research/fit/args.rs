@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use fit::{Loss, Objective};
 
 use crate::args::ScorerArgs;
+use crate::research::pair_columns::PairColumnArgs;
 
 /// Fit a reward head to preference pairs, on a frozen backbone
 ///
@@ -35,6 +36,9 @@ pub(crate) struct Fit {
     /// owner/name for a dataset on the Hugging Face hub
     #[arg(long, required = true, value_name = "FILE", num_args = 1..)]
     pub(crate) pairs: Vec<PathBuf>,
+
+    #[command(flatten)]
+    pub(super) columns: PairColumnArgs,
 
     /// Folder for the output
     #[arg(long, value_name = "DIR")]

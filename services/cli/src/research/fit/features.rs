@@ -5,14 +5,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use conversation::{Message, ReadOptions};
+use conversation::Message;
 use engine::{ModelSpec, OpenModel, ReadoutSpec};
 use fit::{PreferencePair, PreferencePairs};
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use model::Output;
-use records::{BadRow, BadRows, Comparison, Row, Rows};
+use records::{BadRow, BadRows, Columns, Comparison, Row, Rows};
 use serde::{Deserialize, Serialize};
 
+use super::args::Fit as Args;
 use crate::args::ScorerArgs;
 use crate::research::{InputFile, check_has_pairs, identity};
 use crate::score::{self, ScorerPlan};
@@ -23,6 +24,9 @@ use crate::settings::ModelSettings;
 pub(super) struct Origin {
     /// The files of pairs, in order.
     pairs: Vec<InputFile>,
+    /// Pairs of a default name and the column that is read in its place.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    columns: Vec<(String, String)>,
     /// The digest of the backbone's files.
     backbone: String,
     /// Limits on conversations, devices and number format.
@@ -49,26 +53,27 @@ struct PairCollector {
     prompt_numbers: HashMap<u64, u64>,
     /// The margin of rows that have none.
     default_margin: f64,
-    options: ReadOptions,
+    columns: Columns,
 }
 
 // === impl Origin ===
 
 impl Origin {
-    pub(super) fn new(scorer: &ScorerArgs, pair_files: &[PathBuf], backbone: &OpenModel) -> Result<Self> {
+    pub(super) fn new(args: &Args, pair_files: &[PathBuf], backbone: &OpenModel) -> Result<Self> {
         let digests = backbone.backbone_digests()?;
         Ok(Self {
             pairs: InputFile::hash_all(pair_files)?,
+            columns: args.columns.names().pairs,
             backbone: digests.full,
             sampled_backbone: digests.sampled,
-            reading: identity::fit_reading(&scorer.limits, &scorer.compute, &backbone.rules()),
+            reading: identity::fit_reading(&args.scorer.limits, &args.scorer.compute, &backbone.rules()),
         })
     }
 
     /// Returns true if features of a stored origin are those of this one.
     fn matches(&self, stored: &Self) -> bool {
         let has_backbone = stored.backbone == self.backbone || stored.backbone == self.sampled_backbone;
-        has_backbone && stored.pairs == self.pairs && stored.reading == self.reading
+        has_backbone && stored.pairs == self.pairs && stored.columns == self.columns && stored.reading == self.reading
     }
 }
 
@@ -104,7 +109,7 @@ impl FeatureCache {
         self.write_note(origin, false)?;
         score::block_on(async {
             let plan = ScorerPlan::new(scorer, &backbone_spec(scorer))?;
-            score::score_files(plan, pair_files.to_vec(), &self.features, &self.stats).await
+            score::score_files(plan, pair_files.to_vec(), origin.columns.clone(), &self.features, &self.stats).await
         })?;
         self.write_note(origin, true)
     }
@@ -115,20 +120,22 @@ impl FeatureCache {
         pair_files: &[PathBuf],
         origin: &Origin,
         default_margin: f64,
-        options: ReadOptions,
+        columns: Columns,
     ) -> Result<(PreferencePairs, BadRows)> {
         let mut lines = ScoreLines::open(&self.features)?;
+        let names = columns.names();
         let mut collector = PairCollector {
             pairs: PreferencePairs::default(),
             prompt_numbers: HashMap::new(),
             default_margin,
-            options,
+            columns,
         };
         let mut bad_rows = BadRows::default();
         let mut has_temporary_failure = false;
 
         // a blank row has a line of its own in the score file
-        for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file).map(Rows::with_blank_lines))) {
+        let files = pair_files.iter().map(|file| Rows::open_with_names(file, &names).map(Rows::with_blank_lines));
+        for row in Rows::chain_files(files) {
             let too_short = || format!("{} has fewer lines than there are rows", self.features.display());
             let line = lines.next().with_context(too_short)??;
             if row.is_blank() {
@@ -181,7 +188,7 @@ fn backbone_spec(scorer: &ScorerArgs) -> ModelSpec {
 impl PairCollector {
     /// Adds the pair of a row, with the features in its line of the score file.
     fn add(&mut self, row: &Row, line: &ScoreLine) -> Result<(), BadRow> {
-        let pair = Comparison::pair_from_row(row, self.options)?;
+        let pair = Comparison::pair_from_row(row, &self.columns)?;
         if let Some(error) = line.first_error()? {
             let place_prefix = format!("{}: ", row.place());
             return Err(row.error(error.strip_prefix(&place_prefix).unwrap_or(&error)));

@@ -31,10 +31,10 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     backbone.main.checkpoint.create_output_folder(&args.output, cache.exists())?;
     check_inputs_outside(&pair_files, &args.output)?;
 
-    let origin = Origin::new(&args.scorer, &pair_files, &backbone)?;
+    let origin = Origin::new(args, &pair_files, &backbone)?;
     cache.compute(&args.scorer, &pair_files, &origin)?;
-    let (pairs, bad_rows) =
-        cache.read_pairs(&pair_files, &origin, args.margin(), args.scorer.limits.messages.options().reading())?;
+    let columns = args.columns.columns(args.scorer.limits.messages.options().reading());
+    let (pairs, bad_rows) = cache.read_pairs(&pair_files, &origin, args.margin(), columns)?;
 
     let held_out = fit::judge(&pairs, &objective, args.folds)?;
     let head = fit::fit(&pairs, &objective)?;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 
 use crate::args::HubArgs;
+use crate::research::pair_columns::PairColumnArgs;
 use crate::research::training_args::{ObjectiveArgs, OptimiserArgs};
 
 /// Train a full reward model with an external trainer
@@ -54,6 +55,9 @@ pub(super) struct Export {
     /// the Hugging Face hub
     #[arg(long, required = true, value_name = "FILE", num_args = 1..)]
     pub(super) pairs: Vec<PathBuf>,
+
+    #[command(flatten)]
+    pub(super) columns: PairColumnArgs,
 
     /// Model to train: owner/name on the hub, or a folder
     #[arg(long)]

@@ -66,7 +66,8 @@ fn write_pairs(args: &Export, pair_files: &[PathBuf], path: &Path) -> Result<(us
     let mut pair_count = 0;
     let mut bad_rows = BadRows::default();
 
-    for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file))) {
+    let names = args.columns.names();
+    for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open_with_names(file, &names))) {
         match row.parse().and_then(|row| pair_json(args, &row)) {
             Ok(pair) => {
                 writer.write_line(&pair.to_string())?;
@@ -83,7 +84,7 @@ fn write_pairs(args: &Export, pair_files: &[PathBuf], path: &Path) -> Result<(us
 
 /// Returns the pair of a row as trainers read it: two whole conversations, its tools, and a margin if pairs have one.
 fn pair_json(args: &Export, row: &Row) -> Result<Value, BadRow> {
-    let pair = Comparison::pair_from_row(row, ReadOptions::default())?;
+    let pair = Comparison::pair_from_row(row, &args.columns.columns(ReadOptions::default()))?;
     pair.unread.warn_once();
     let messages = |response| pair.conversation(response).iter().map(Message::fields).cloned().collect::<Vec<_>>();
     let mut json = json!({"chosen": messages(0), "rejected": messages(1)});

@@ -10,6 +10,7 @@ use serde::de::value::{self, StrDeserializer};
 use train::{AdamSettings, Decay, Method, Schedule, StepPlan, TrainerSettings};
 
 use crate::args::{HubArgs, LimitArgs};
+use crate::research::pair_columns::PairColumnArgs;
 use crate::research::training_args::{DecayName, ObjectiveArgs, OptimiserArgs};
 
 const DEFAULT_LORA_LEARNING_RATE: f64 = 1e-4;
@@ -46,6 +47,9 @@ pub(crate) struct Train {
     /// owner/name for a dataset on the Hugging Face hub
     #[arg(long, required = true, value_name = "FILE", num_args = 1..)]
     pub(super) pairs: Vec<PathBuf>,
+
+    #[command(flatten)]
+    pub(super) columns: PairColumnArgs,
 
     /// Folder for the output
     #[arg(long, value_name = "DIR")]

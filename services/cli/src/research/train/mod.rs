@@ -20,7 +20,7 @@ use records::{BadRows, Unparsed};
 use serde::Serialize;
 use serde_json::Value;
 use train::{
-    ExampleSplit, ModelWriter, RunHistory, RunState, STATE_FILE, StoredModel, TrainerSettings, TrainingExample,
+    ExampleEncoder, ExampleSplit, ModelWriter, RunHistory, RunState, STATE_FILE, StoredModel, TrainerSettings,
     TrainingRun,
 };
 
@@ -37,6 +37,9 @@ use crate::{screen, sources};
 #[derive(Debug, Serialize)]
 struct Origin<'a> {
     pairs: Vec<InputFile>,
+    /// Pairs of a default name and the column that is read in its place.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    columns: Vec<(String, String)>,
     /// The digest of the model's files.
     model: String,
     /// Limits on conversations.
@@ -73,6 +76,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let digests = base.backbone_digests()?;
     let origin = serde_json::to_value(Origin {
         pairs: InputFile::hash_all(&pair_files)?,
+        columns: args.columns.names().pairs,
         model: digests.full,
         reading: identity::train_reading(&args.limits, &base.rules()),
         held_out: args.held_out,
@@ -109,7 +113,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let report = TrainReport::new(args, &origin, &examples, &history, &bad_rows);
     report::write_rewards(&args.output, &examples.held_out, &history.best_rewards)?;
     write_json(&args.output.join("train.json"), &report)?;
-    page::write(&args.output, &pair_files, &examples.held_out, &report, &settings::describe(args, &settings, plan))?;
+    page::write(args, &pair_files, &examples.held_out, &report, &settings::describe(args, &settings, plan))?;
     screen::print(&report.text())?;
     warn_of_bad_rows(&bad_rows, "train.json");
     Ok(exit_code(bad_rows.count()))
@@ -119,14 +123,19 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 fn read_examples(args: &Args, pair_files: &[PathBuf], base: &Variant) -> Result<(ExampleSplit, BadRows)> {
     let encoder = base.encoder()?;
     let options = args.limits.options(base)?;
-    let default_margin = args.objective.margin();
-    let guess_log = GuessLog::default();
-    let encode = |row: Unparsed| TrainingExample::encode(&row.parse()?, &encoder, &options, default_margin, &guess_log);
+    let encoder = ExampleEncoder {
+        encoder: &encoder,
+        columns: args.columns.columns(options.messages.reading()),
+        options,
+        default_margin: args.objective.margin(),
+        guess_log: GuessLog::default(),
+    };
+    let encode = |row: Unparsed| encoder.encode(&row.parse()?);
 
     let mut examples = Vec::new();
     let mut bad_rows = BadRows::default();
     for file in pair_files {
-        parallel::map_rows(file, encode, |example| {
+        parallel::map_rows(file, &args.columns.names(), encode, |example| {
             match example {
                 Ok(example) => examples.push(example),
                 Err(bad_row) => bad_rows.add(bad_row),

@@ -2,14 +2,15 @@
 //! pairs that the model still gets wrong.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use conversation::ReadOptions;
 use evaluate::{EvaluationReport, Example, LossCurves, ScoredComparison, Table, TrainingSummary};
-use records::{Comparison, Rows};
+use records::{Columns, Comparison, Rows};
 use train::TrainingExample;
 
+use super::args::Train as Args;
 use super::report::{HeldOutAccuracy, TRAINED_MODEL, TrainReport};
 use crate::research::write_text;
 
@@ -18,12 +19,14 @@ const MAX_EXAMPLES: usize = 50;
 
 /// Writes the report. The texts of wrong pairs are read from `pair_files` again.
 pub(super) fn write(
-    folder: &Path,
+    args: &Args,
     pair_files: &[PathBuf],
     held_out: &[TrainingExample],
     train_report: &TrainReport<'_>,
     settings: &[(&str, String)],
 ) -> Result<()> {
+    let folder = &args.output;
+    let columns = args.columns.columns(ReadOptions::default());
     let history = train_report.history;
     let benchmark = evaluate::find_benchmark("pairs").context("there is no benchmark for pairs")?;
     let scored: Vec<_> =
@@ -44,7 +47,7 @@ pub(super) fn write(
         benchmark,
         table: &Table::new(benchmark, &scored),
         scored: &scored,
-        examples: &worst_examples(pair_files, held_out, &scored),
+        examples: &worst_examples(pair_files, &columns, held_out, &scored),
         facts: &train_report.facts(),
         training: Some(training),
         has_logits: true,
@@ -65,16 +68,21 @@ fn to_comparison(example: &TrainingExample, rewards: &[f64; 2]) -> ScoredCompari
 }
 
 /// Returns the pairs that the report shows, with their texts.
-fn worst_examples(pair_files: &[PathBuf], held_out: &[TrainingExample], scored: &[ScoredComparison]) -> Vec<Example> {
+fn worst_examples(
+    pair_files: &[PathBuf],
+    columns: &Columns,
+    held_out: &[TrainingExample],
+    scored: &[ScoredComparison],
+) -> Vec<Example> {
     let worst_numbers = Example::choose(scored, MAX_EXAMPLES);
     let worst = held_out.iter().zip(scored).filter(|(_, scored)| worst_numbers.contains(&scored.number));
     let worst_by_place: BTreeMap<_, _> = worst.map(|(example, scored)| (example.place.as_str(), scored)).collect();
 
     let mut examples = BTreeMap::new();
-    for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open(file))) {
+    for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open_with_names(file, &columns.names()))) {
         if let Some(scored) = worst_by_place.get(row.place().to_string().as_str())
             && let Ok(row) = row.parse()
-            && let Ok(pair) = Comparison::pair_from_row(&row, ReadOptions::default())
+            && let Ok(pair) = Comparison::pair_from_row(&row, columns)
         {
             examples.insert(scored.number, Example::new(row.place(), &pair, scored));
         }

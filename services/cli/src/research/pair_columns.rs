@@ -1,0 +1,42 @@
+//! The flag `--column` of the commands that read preference pairs.
+
+use conversation::{ColumnNames, ReadOptions};
+use records::Columns;
+
+const PAIR_NAMES: [&str; 3] = ["prompt", "chosen", "rejected"];
+
+/// The columns of pairs that have other names.
+#[derive(Debug, clap::Args)]
+pub(super) struct PairColumnArgs {
+    /// Column to read as prompt, chosen or rejected. Example: chosen=better; a dot selects a field of an object
+    #[arg(long, value_name = "NAME=COLUMN", value_parser = |text: &str| parse_pair_column(text, &[]))]
+    column: Vec<(String, String)>,
+}
+
+impl PairColumnArgs {
+    /// Returns the column that the flag gives for a name.
+    pub(super) fn get(&self, name: &str) -> Option<&str> {
+        self.column.iter().find(|(given, _)| given == name).map(|(_, column)| column.as_str())
+    }
+
+    /// Returns the columns for the reader of pairs.
+    pub(super) fn columns(&self, options: ReadOptions) -> Columns {
+        let [prompt, chosen, rejected] = PAIR_NAMES.map(|name| self.get(name).unwrap_or(name).to_owned());
+        Columns { prompt, chosen, rejected, options }
+    }
+
+    /// Returns the names for the reader of files. There are none without the flag.
+    pub(super) fn names(&self) -> ColumnNames {
+        self.columns(ReadOptions::default()).names()
+    }
+}
+
+/// Parses `NAME=COLUMN` for a column of a pair, or for one of `optional_names`, whose column may be empty.
+pub(super) fn parse_pair_column(text: &str, optional_names: &[&str]) -> Result<(String, String), String> {
+    if let Some((name, column)) = text.split_once('=')
+        && (PAIR_NAMES.contains(&name) && !column.is_empty() || optional_names.contains(&name))
+    {
+        return Ok((name.to_owned(), column.to_owned()));
+    }
+    Err(format!("expected NAME=COLUMN, where NAME is one of {}", [&PAIR_NAMES[..], optional_names].concat().join(", ")))
+}

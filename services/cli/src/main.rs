@@ -31,7 +31,6 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::CommandFactory as _;
 use runtime::telemetry::{self, Format, Telemetry};
 
 use self::commands::{Args, Command};
@@ -93,7 +92,7 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         Command::Usage(usage) => with_log(log, || remote::usage::run(&usage)),
         Command::Inspect(inspect) => with_log(log, || inspect::run(&inspect)),
         Command::Judges(judges) => judges::run(&judges),
-        Command::Check(check) => with_log(log, || check::run(&check, Args::command())),
+        Command::Check(check) => with_log(log, || check::run(&check, commands::tree())),
         Command::Plan(plan) => with_log(log, || plan::run(&plan)),
         Command::Keys(keys) => with_log(log, || keys::run(&keys)),
         Command::Settle(settle) => with_log(log, || settle::run(&settle)),

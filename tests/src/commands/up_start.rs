@@ -50,7 +50,7 @@ fn wrong_calls_are_refused_before_the_model_is_opened() {
     for (flags, message) in [
         (["--ready-file", folder], "is not a regular file"),
         (["--ready-file", &in_missing_folder], "cannot write --ready-file"),
-        (["--model", "other"], "cannot be used with"),
+        (["--model", "other"], "also names the model"),
     ] {
         let call = assay(&[&["up", "./none", "--port", "0"], &flags[..]].concat(), b"");
         assert!(call.status == Some(2) && call.stderr.contains(message), "{}", call.stderr);

@@ -9,6 +9,7 @@ mod messages;
 mod model;
 mod rubric;
 mod scorer;
+mod shorthand;
 mod values;
 
 pub(crate) use self::compute::ComputeArgs;
@@ -21,4 +22,5 @@ pub(crate) use self::messages::{MessageArgs, read_options, stored_message_option
 pub(crate) use self::model::ModelArgs;
 pub(crate) use self::rubric::RubricArgs;
 pub(crate) use self::scorer::ScorerArgs;
+pub(crate) use self::shorthand::{MODEL_ARGUMENT, add_model_argument, has_flag, parse_words};
 pub(crate) use self::values::{parse_column, parse_duration, parse_tenant};

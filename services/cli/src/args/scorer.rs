@@ -76,6 +76,8 @@ pub(crate) struct RemoteArgs {
     /// Gateways that compute the scores: http://host:port, https://host:port or host:port
     ///
     /// If one fails, the next of the list takes over. Example: --endpoint http://gw-0:7600,http://gw-1:7600
+    ///
+    /// Without this flag and without a model, `assay score` and `assay eval` use ASSAY_URL.
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     endpoint: Vec<EndpointAddress>,
 

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use anyhow::{Context as _, Result, ensure};
 use clap::{FromArgMatches as _, Subcommand};
 
-use crate::args::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
+use crate::args::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs, parse_words};
 use crate::serve;
 use crate::settings::Devices;
 
@@ -27,7 +27,8 @@ use crate::settings::Devices;
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, arg_required_else_help = true)]
 pub(crate) struct Check {
-    /// Gateways to check from outside: http://host:port, https://host:port or host:port
+    /// Gateways to check from outside: http://host:port, https://host:port or host:port [default: ASSAY_URL, if
+    /// nothing else is checked]
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     endpoint: Vec<EndpointAddress>,
 
@@ -75,7 +76,7 @@ impl Check {
 
         // `assay gateway ...` is parsed as `assay check gateway ...`.
         let words = ["assay", "check"].map(OsStr::new).into_iter().chain(assay_arguments(&command_line));
-        let matches = parser.try_get_matches_from(words).with_context(not_a_service)?;
+        let matches = parse_words(parser, words.map(OsStr::to_owned).collect()).with_context(not_a_service)?;
         let matches = matches.subcommand_matches("check").with_context(not_a_service)?;
         let check = Self::from_arg_matches(matches).with_context(not_a_service)?;
         ensure!(check.service.is_some(), not_a_service());

@@ -6,6 +6,8 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command};
 
+use crate::args::MODEL_ARGUMENT;
+
 /// The commands of `assay --help`, by heading.
 const COMMAND_GROUPS: [(&str, &str); 4] = [
     ("Serve and score", "up score select inspect judges"),
@@ -19,7 +21,8 @@ const FLAG_GROUPS: [(&str, &str); 8] = [
     ("Model", "model name judge adapter adapters chat-template reward-head score-label bos known-answers"),
     (
         "Conversations",
-        "max-length truncate policy-format strict-special-tokens system-message reasoning unread guesses rubric-lines",
+        "max-length truncate policy-format strict-special-tokens system-message reasoning unread guesses rubric-lines \
+         missing",
     ),
     (
         "Compute",
@@ -37,8 +40,8 @@ const FLAG_GROUPS: [(&str, &str); 8] = [
 ];
 
 /// The flags under a heading that `-h` shows too.
-const COMMON_FLAGS: &str = "model judge truncate device replicas tensor-parallel listen port cluster etcd keys endpoint loss \
-                            epochs learning-rate";
+const COMMON_FLAGS: &str = "model judge truncate device replicas tensor-parallel listen port cluster etcd keys endpoint \
+                            max-length dtype loss epochs learning-rate";
 
 /// Maximum number of arguments in a list without headings.
 const MAX_PLAIN_ARGUMENTS: usize = 23;
@@ -79,7 +82,18 @@ fn arrange_flags(mut command: Command) -> Command {
     if command.get_arguments().count() > MAX_PLAIN_ARGUMENTS {
         command = command.mut_args(add_heading);
     }
+    if command.get_positionals().any(|argument| argument.get_id() == MODEL_ARGUMENT) {
+        command = command.mut_args(offer_model_argument);
+    }
     command.mut_args(summarize).mut_subcommands(arrange_flags)
+}
+
+/// Keeps a required `--model` out of the line of usage, which has `MODEL`.
+fn offer_model_argument(flag: Arg) -> Arg {
+    if is_among(&flag, "model") && flag.is_required_set() {
+        return flag.required(false).required_unless_present(MODEL_ARGUMENT);
+    }
+    flag
 }
 
 fn add_heading(flag: Arg) -> Arg {

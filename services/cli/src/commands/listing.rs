@@ -2,13 +2,11 @@
 //! `tests/surface/commands.txt`, because users depend on each of them.
 
 use clap::builder::PossibleValue;
-use clap::{Arg, Command, CommandFactory as _};
-
-use super::Args;
+use clap::{Arg, Command};
 
 /// Returns the lines of all commands.
 pub(crate) fn list_commands() -> String {
-    let mut assay = Args::command();
+    let mut assay = super::tree();
     assay.build();
 
     let mut lines = Vec::new();

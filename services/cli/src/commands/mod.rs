@@ -2,11 +2,12 @@
 
 mod help;
 mod listing;
+mod tips;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 pub(crate) use self::listing::list_commands;
+use crate::args::{add_model_argument, parse_words};
 #[cfg(feature = "research")]
 use crate::research;
 use crate::{check, inspect, judges, keys, launch, plan, remote, score, serve, settle};
@@ -67,42 +68,18 @@ pub(crate) enum Command {
 
 /// Parses the arguments of the process. Exits after a wrong call, and after printing the help.
 pub(crate) fn parse() -> Args {
-    let parsed = command().try_get_matches().and_then(|matches| Args::from_arg_matches(&matches));
-    parsed.unwrap_or_else(|error| add_suggestion(error).exit())
+    let words: Vec<_> = std::env::args_os().collect();
+    let parsed = parse_words(command(), words.clone()).and_then(|matches| Args::from_arg_matches(&matches));
+    parsed.unwrap_or_else(|error| tips::add_tip(error, &tree(), &words).exit())
+}
+
+/// Returns all commands with their arguments.
+pub(crate) fn tree() -> clap::Command {
+    add_model_argument(Args::command())
 }
 
 fn command() -> clap::Command {
-    help::arrange(Args::command())
-}
-
-/// Adds a suggestion to the errors of common mistakes.
-pub(crate) fn add_suggestion(mut error: clap::Error) -> clap::Error {
-    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-    let is_score = usage.contains(" score ");
-    let suggestion = match (error.kind(), error.get(ContextKind::InvalidArg)) {
-        (ErrorKind::UnknownArgument, Some(ContextValue::String(file))) if is_score && !file.starts_with('-') => {
-            format!("use --input {file}")
-        }
-        (ErrorKind::UnknownArgument, Some(ContextValue::String(flag)))
-            if flag == "--judge" && (usage.contains(" shard ") || usage.contains(" plan ")) =>
-        {
-            "pass --output-kind labels: replicas compute the labels of any judge, and gateways take --judge".to_owned()
-        }
-        (ErrorKind::UnknownArgument, Some(ContextValue::String(flag)))
-            if flag == "--judge" && usage.contains(" train ") =>
-        {
-            "leave it out: this trains a reward model, and a judge is a language model as it is".to_owned()
-        }
-        (ErrorKind::MissingRequiredArgument, Some(ContextValue::Strings(missing)))
-            if missing.iter().any(|argument| argument.starts_with("--model <DIR")) =>
-        {
-            "or pass --endpoint with the address of a gateway that serves a model".to_owned()
-        }
-        _ => return error,
-    };
-
-    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![suggestion.into()]));
-    error
+    help::arrange(tree())
 }
 
 #[cfg(test)]

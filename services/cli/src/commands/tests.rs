@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use clap::error::ErrorKind;
+
 use super::*;
 use crate::args::{ScorerArgs, parse_duration, parse_tenant};
 

@@ -2,9 +2,8 @@
 
 #![allow(rustdoc::broken_intra_doc_links, reason = "these doc comments are the text of --help, with brackets")]
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::{Result, bail, ensure};
 use job::InputPart;
 
 use crate::args::{RubricArgs, ScorerArgs, parse_column};
@@ -38,12 +37,8 @@ use crate::settings::OutputKind;
 ///
 /// With --endpoint a gateway computes the scores. They are the same, and no model is loaded here.
 #[derive(Debug, clap::Args)]
-#[command(verbatim_doc_comment, mut_arg("model", |model| model.required_unless_present("positional_model")))]
+#[command(verbatim_doc_comment)]
 pub(crate) struct Score {
-    /// Model that scores, the same as --model
-    #[arg(value_name = "MODEL", value_parser = parse_model)]
-    positional_model: Option<String>,
-
     /// Conversations: files, folders, patterns such as 'data/train-*.parquet', or owner/name for a dataset on the
     /// Hugging Face hub; - is standard input
     #[arg(long, default_value = "-", value_name = "FILE", num_args = 1..)]
@@ -108,19 +103,4 @@ pub(crate) struct Score {
 
     #[command(flatten)]
     pub(crate) scorer: ScorerArgs,
-}
-
-impl Score {
-    /// Returns the source of the scores.
-    pub(super) fn scorer(&self) -> Result<ScorerArgs> {
-        match (&self.positional_model, &self.scorer.model) {
-            (Some(argument), Some(_)) => bail!("--model already names the model: use --input {argument}"),
-            (positional, flag) => Ok(ScorerArgs { model: positional.clone().or(flag.clone()), ..self.scorer.clone() }),
-        }
-    }
-}
-
-fn parse_model(argument: &str) -> Result<String> {
-    ensure!(!Path::new(argument).is_file(), "a file is no model: use --input {argument}");
-    Ok(argument.to_owned())
 }

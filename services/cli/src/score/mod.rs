@@ -54,10 +54,10 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 async fn score(args: &Args) -> Result<job::ScoreStats> {
     // find all errors of the call before anything is loaded, connected or overwritten
-    let scorer = args.scorer()?;
+    let scorer = &args.scorer;
     let output = args.output_kind.for_judge(scorer.readout.judge.is_some())?;
     let spec = scorer.spec().with_output(output.into());
-    let plan = ScorerPlan::new(&scorer, &spec)?.with_long_conversations();
+    let plan = ScorerPlan::new(scorer, &spec)?.with_long_conversations();
     let plan = plan.with_options(args.normalize, args.step_token.as_deref());
 
     let input = if args.input == [Path::new(STANDARD_STREAM)] {

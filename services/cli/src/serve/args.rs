@@ -38,10 +38,6 @@ use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardS
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, visible_alias = "serve")]
 pub(crate) struct Up {
-    /// Model to serve, the same as --model: a folder, or owner/name on the hub
-    #[arg(value_name = "MODEL", group = "source")]
-    positional_model: Option<String>,
-
     #[command(flatten)]
     served: ServedSettings,
 
@@ -279,11 +275,7 @@ pub(crate) enum ServiceKind {
 impl Up {
     /// Returns the model that the command line names, with its flags.
     pub(super) fn served(&self) -> ServedSettings {
-        let mut served = self.served.clone();
-        if let Some(source) = &self.positional_model {
-            served.model.source.clone_from(source);
-        }
-        served
+        self.served.clone()
     }
 }
 

@@ -21,16 +21,20 @@ pub struct Grid {
 /// The prefix of a subset's name below its section.
 const INDENT: &str = "  ";
 
-/// Lists models with their scores and sections, the best first, as model cards do.
+/// Lists models with their scores and sections, the best first, as model cards do. A single one has no rank or type.
 pub fn leaderboard(standings: &[Standing]) -> Grid {
     let columns = columns(standings);
+    let is_ranking = standings.len() > 1;
     let row = |(rank, standing): (usize, &Standing)| {
-        let cells = columns.iter().map(|column| standing.value(column).map_or("-".to_owned(), percent));
-        [rank.to_string(), standing.model.clone(), standing.kind.clone()].into_iter().chain(cells).collect()
+        let model = standing.model.clone();
+        let mut cells = if is_ranking { vec![rank.to_string(), model, standing.kind.clone()] } else { vec![model] };
+        cells.extend(columns.iter().map(|column| standing.value(column).map_or("-".to_owned(), percent)));
+        cells
     };
 
-    let header = ["Rank", "Model", "Model Type"].into_iter().chain(columns.iter().copied()).map(display_name).collect();
-    Grid { title: String::new(), header, names: 3, rows: (1..).zip(ranked(standings)).map(row).collect() }
+    let names: &[&str] = if is_ranking { &["Rank", "Model", "Model Type"] } else { &["Model"] };
+    let header = names.iter().chain(&columns).copied().map(display_name).collect();
+    Grid { title: String::new(), header, names: names.len(), rows: (1..).zip(ranked(standings)).map(row).collect() }
 }
 
 /// Lists all lines of a table, with the numbers of rows and ties.

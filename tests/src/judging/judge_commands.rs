@@ -297,7 +297,7 @@ fn a_pairwise_judge_is_evaluated_on_pairs_in_both_orders() {
     let workspace = Workspace::new();
     workspace.write("pairs.jsonl", &pairs(6));
     let printed = workspace.run(0, "eval rewardbench pairs.jsonl --model lm --judge pairwise --output out").stdout;
-    assert!(printed.contains("Generative") && printed.contains("one random order"), "{printed}");
+    assert!(!printed.contains("Generative") && printed.contains("one random order"), "{printed}");
     assert!(workspace.read("out/report.html").contains("Mean disagreement"));
 
     let lines = parse_lines(&workspace.run(0, "score --model lm --judge pairwise --input pairs.jsonl").stdout);

@@ -51,8 +51,8 @@ fn official_counts_reproduce_the_model_card() {
 
         let card: Vec<String> = results["card"].as_array().unwrap().iter().map(|value| format!("{value:.1}")).collect();
         let grid = leaderboard(&[Standing::new(model, &table)]);
-        assert_eq!(grid.header[3..], ["Score", "Chat", "Chat Hard", "Safety", "Reasoning"]);
-        assert_eq!(grid.rows[0][3..], card);
+        assert_eq!(grid.header[1..], ["Score", "Chat", "Chat Hard", "Safety", "Reasoning"]);
+        assert_eq!(grid.rows[0][1..], card);
 
         let [low, high] = table.lines[0].interval.unwrap();
         assert!(low < exact[0] && exact[0] < high && high - low < 0.03, "{low} {high}");

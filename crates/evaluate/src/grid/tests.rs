@@ -41,7 +41,7 @@ fn a_name_cannot_add_a_row_to_markdown() {
     let table = Table::new(find_benchmark("pairs").unwrap(), &[pair]);
 
     let markdown = leaderboard(&[Standing::new("a\nb", &table)]).markdown();
-    assert!(markdown.contains("| 1 | a<br>b |"), "{markdown}");
+    assert!(markdown.contains("\n| a<br>b |"), "{markdown}");
 }
 
 #[test]

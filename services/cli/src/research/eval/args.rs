@@ -22,7 +22,8 @@ use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 ///
 /// The responses are scored as by `assay score`. With --output, the same command continues an interrupted run.
 ///
-/// The exit status is 1 if a row could not be used or scored, and 2 for a wrong call or a model that cannot be used.
+/// The exit status is 1 if a row could not be used or scored, or was scored although it is suspect, such as a pair of
+/// equal responses. It is 2 for a wrong call or a model that cannot be used.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_arg("model", |model| model.required_unless_present_any(["offline_scores", "compare"])),

@@ -50,6 +50,7 @@ pub(crate) struct GatewaySettings {
     pub(crate) hosts: Vec<String>,
     /// Has no effect: version 1 of the inner protocol is always refused.
     #[arg(skip)]
+    #[schemars(extend("deprecated" = true))]
     pub(crate) refuse_protocol_1: bool,
     /// TLS for connections from clients.
     #[arg(skip)]

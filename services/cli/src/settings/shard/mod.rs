@@ -123,6 +123,7 @@ pub(crate) struct ShardSettings {
     pub(crate) generation: u64,
     /// Has no effect: version 1 of the inner protocol is always refused.
     #[arg(skip)]
+    #[schemars(extend("deprecated" = true))]
     pub(crate) refuse_protocol_1: bool,
     /// Limits on connections to the worker's port.
     #[arg(skip)]

@@ -278,6 +278,12 @@ pub fn tls_refusal(error: &(dyn Error + 'static)) -> Option<String> {
     let error = causes(error).find_map(as_tls_error)?;
 
     match &error {
+        // rustls has no variant for this error of its verifier
+        InvalidCertificate(reason) if reason.to_string().contains("CaUsedAsEndEntity") => Some(
+            "the peer's certificate was rejected, because it is marked as a CA, as `openssl req -x509` does by \
+             default: make it again with `-addext basicConstraints=critical,CA:FALSE`, or use it to sign another"
+                .to_owned(),
+        ),
         InvalidCertificate(_) => Some(format!(
             "the peer's certificate was rejected, {error}: check that `ca` is its authority and `domain` is a name in \
              it"

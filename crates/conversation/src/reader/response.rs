@@ -44,6 +44,10 @@ impl Response {
             Value::Array(blocks) if blocks.is_empty() => {
                 Err(ItemErrorKind::NotText("an empty list".to_owned()).at(path))
             }
+            Value::Array(texts) if texts.iter().all(Value::is_string) => {
+                let found = "a list of texts: pass several as `responses`, each as one text";
+                Err(ItemErrorKind::NotText(found.to_owned()).at(path))
+            }
             Value::Array(blocks) => Ok(Self::from_turns(prompt, &read_assistant_blocks(path, &blocks)?)),
             other => read_text(path, &other).map(Self::generated),
         }

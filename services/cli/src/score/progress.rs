@@ -81,6 +81,9 @@ impl Progress {
         let summary =
             format!("{rows} rows in {elapsed}: {conversations} conversations scored, {failed} without a score");
 
+        if self.bar.is_hidden() {
+            tracing::info!("{summary}");
+        }
         self.set_template("{msg}");
         self.bar.finish_with_message(summary);
     }

@@ -150,6 +150,14 @@ impl Judge {
         Rubric::from_json(json, &self.rubric_reader, None)
     }
 
+    /// Checks a rubric for all rows, without their columns.
+    ///
+    /// # Errors
+    /// As [`read_rubric`](Self::read_rubric).
+    pub fn check_rubric(&self, json: &str, lines: Option<RubricLines>) -> Result<(), ItemError> {
+        Rubric::from_json(json, &self.rubric_reader, lines).map(drop)
+    }
+
     /// Reads the rubric of a row, and the columns that fill placeholders. `column` returns the value of one.
     ///
     /// # Errors

@@ -48,9 +48,16 @@ impl Rubric {
         reader: &RubricReader,
         lines: Option<RubricLines>,
     ) -> Result<Option<Self>, ItemError> {
+        Self::from_value(&Self::parse_json(json)?, ROW_FIELD, reader, lines)
+    }
+
+    /// Parses the JSON alone, which needs no judge.
+    ///
+    /// # Errors
+    /// If it is damaged or too large.
+    pub fn parse_json(json: &str) -> Result<Value, ItemError> {
         check_limit(json.len(), MAX_RUBRIC_BYTES, "bytes").map_err(|error| error.at(ROW_FIELD))?;
-        let value = reader::parse_json(json).map_err(|error| error.at(ROW_FIELD))?;
-        Self::from_value(&value, ROW_FIELD, reader, lines)
+        reader::parse_json(json).map_err(|error| error.at(ROW_FIELD))
     }
 
     /// Reads the criteria of a judge's file. A stored file has to open, so strings with ambiguous numbers stay texts.

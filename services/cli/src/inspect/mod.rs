@@ -54,6 +54,7 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
         steps,
     };
     args.rubric.check_model(reader.judge.is_some())?;
+    args.rubric.check(reader.judge.as_deref(), args.limits.messages.options().rubric_lines)?;
     if args.token_scores {
         return token_scores::run(args, reader, path);
     }

@@ -11,6 +11,7 @@ use dispatch::Routing;
 use engine::{InProcessCluster, ModelSpec, ReplicaSpec, WeightsMemory, WeightsOptions};
 use gateway::{ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
+use judge::Judge;
 use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
 
 use super::progress::show_loading;
@@ -113,6 +114,11 @@ impl ClusterPlan {
         options.progress_timeout = RETRY_TIMEOUT;
         options.max_items = self.gateway.limits.stream_items.get();
         options.request_options.model.clear();
+    }
+
+    /// Returns the judge, if the model is one.
+    pub(super) fn judge(&self) -> Option<&Judge> {
+        self.gateway.models.first()?.judge.as_deref()
     }
 
     /// Returns the number format of weights and activations.

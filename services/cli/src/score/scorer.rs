@@ -9,6 +9,7 @@ use client::{Client, Endpoint, Endpoints, RequestParams};
 use conversation::Truncate;
 use engine::ModelSpec;
 use job::{JobRow, JobSummary, RowSink, ScoreSettings, ScoreStats, ScoringJob};
+use judge::Judge;
 use model::Output;
 use proto::v1;
 use shard::StepCounters;
@@ -117,6 +118,14 @@ impl ScorerPlan {
 
     pub(super) fn accepts_mixed_versions(&self) -> bool {
         self.options.mixed_versions
+    }
+
+    /// Returns the judge, if one runs in this process.
+    pub(crate) fn judge(&self) -> Option<&Judge> {
+        match &self.source {
+            PlannedSource::Local(cluster) => cluster.judge(),
+            PlannedSource::Remote(_) => None,
+        }
     }
 
     /// Returns the number format of the model, if it runs in this process.

@@ -14,7 +14,7 @@ use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
 use super::results::Header;
 use super::store::{ComparisonStore, OpenedStore};
-use crate::args::{ScorerArgs, read_options, stored_message_options};
+use crate::args::{RubricArgs, ScorerArgs, read_options, stored_message_options};
 use crate::score::{Progress, Scorer, ScorerPlan, explain_client_error};
 
 /// The scores of a benchmark.
@@ -49,7 +49,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     let mut store = OpenedStore::open(args.output.as_deref())?;
     let data_files = data.hash_files()?;
     let ConnectedScorer { args: scorer_args, dtype, client, mut scorer } =
-        connect(&args.scorer, data.benchmark).await?;
+        connect(&args.scorer, &args.rubric, data.benchmark).await?;
 
     let model = client.model();
     args.rubric.check_model(!model.judge.is_empty())?;
@@ -106,7 +106,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
 }
 
 /// Loads the model or connects to it, with the benchmark's limits unless flags set others.
-async fn connect(args: &ScorerArgs, benchmark: &Benchmark) -> Result<ConnectedScorer> {
+async fn connect(args: &ScorerArgs, rubric: &RubricArgs, benchmark: &Benchmark) -> Result<ConnectedScorer> {
     ensure!(!args.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
 
     let mut args = args.clone();
@@ -117,6 +117,7 @@ async fn connect(args: &ScorerArgs, benchmark: &Benchmark) -> Result<ConnectedSc
     }
 
     let plan = ScorerPlan::new(&args, &args.spec())?;
+    rubric.check(plan.judge(), args.limits.messages.options().rubric_lines)?;
     let dtype = plan.dtype();
     let (client, scorer) = plan.connect().await?;
     Ok(ConnectedScorer { args, dtype, client, scorer })

@@ -1,6 +1,7 @@
 //! Tests the commands of `assay` as users run them.
 
 mod client;
+mod conventions;
 mod decontaminate;
 mod demo;
 mod device;

@@ -9,10 +9,14 @@ use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
 use engine::{InProcessCluster, ModelSpec, ReplicaSpec, WeightsMemory, WeightsOptions};
-use gateway::{ServedModel, ServiceLimits, ServiceOptions};
+use gateway::{Gateway, ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use judge::Judge;
+use runtime::Network;
+use runtime::server::ConnectionLimits;
 use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 
 use super::progress::show_loading;
 use crate::args::{ScorerArgs, check_holds, plan_with_steps};
@@ -55,6 +59,7 @@ pub(super) struct ClusterPlan {
 /// A running gateway with its replicas.
 pub(crate) struct LocalCluster {
     cluster: InProcessCluster,
+    stop_gateway: CancellationToken,
     /// The counters of the work that each replica has done.
     pub(super) computed: Vec<Arc<StepCounters>>,
     /// The hint for a conversation that is too long.
@@ -137,10 +142,25 @@ impl ClusterPlan {
         cluster.ready().await?;
         drop(progress);
 
-        let network = cluster.listen(GATEWAY_ADDRESS).await?;
+        let stop_gateway = CancellationToken::new();
+        let network = serve_in_memory(cluster.gateway(), stop_gateway.clone()).await?;
         let endpoint = Endpoint::new("this process", network, GATEWAY_ADDRESS);
-        Ok((LocalCluster { cluster, computed, too_long_hint: self.too_long_hint }, endpoint))
+        Ok((LocalCluster { cluster, stop_gateway, computed, too_long_hint: self.too_long_hint }, endpoint))
     }
+}
+
+/// Serves the gateway on a network in memory, and returns that network.
+async fn serve_in_memory(gateway: Arc<Gateway>, stop: CancellationToken) -> Result<Network> {
+    let network = Network::memory();
+    let server = network.server(ConnectionLimits::default());
+    let listener = network.listen(GATEWAY_ADDRESS).await?;
+
+    tokio::spawn(async move {
+        if let Err(error) = gateway.serve(server, Routes::default(), listener, stop).await {
+            tracing::error!(%error, "the gateway stopped");
+        }
+    });
+    Ok(network)
 }
 
 /// Divides the devices and threads among the replicas, which never give up.
@@ -188,6 +208,8 @@ fn gateway_options(served: ServedModel, step_tokens: usize, replicas: NonZeroUsi
         tokenizer_threads: replicas,
         prompt_cache: 0,
         score_cache: 0,
+        lame_duck: Duration::ZERO,
+        drain: NO_TIMEOUT,
         ..ServiceLimits::default()
     };
 
@@ -219,6 +241,8 @@ impl LocalCluster {
 
     /// Stops the replicas and waits for them, so that they free their devices.
     pub(super) async fn shut_down(self) {
+        // a gateway that still serves would warn of an outage
+        self.stop_gateway.cancel();
         if let Err(error) = self.cluster.leave().await {
             tracing::warn!("{error:#}");
         }

@@ -54,6 +54,7 @@ def test_examples_have_only_flags_that_exist() -> None:
     examples = re.findall(r"^assay ([^<>|&\n]*)", "".join(blocks).replace("\\\n", ""), re.MULTILINE)
     assert len(examples) > 20
     for example in examples:
+        example = example.replace("$SLURM_ARRAY_TASK_ID", "0")
         # the arguments before --help are parsed
         subprocess.run([BINARY, *shlex.split(example, comments=True), "--help"], stdout=subprocess.DEVNULL, check=True)
 

@@ -81,8 +81,8 @@ def test_url_and_key_come_from_the_environment(gateway: Gateway, monkeypatch: py
 
 def test_invalid_arguments_raise_at_once(gateway: Gateway, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect(gateway.url)
-    with pytest.raises(TypeError, match="max_length"):
-        client.score(text="a", max_length=8)
+    with pytest.raises(TypeError, match="max_tokens"):
+        client.score(text="a", max_tokens=8)
     with pytest.raises(TypeError, match="nothing"):
         client.score()
     with pytest.raises(ValueError, match="timeout"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import math
 from collections.abc import Callable
 from pathlib import Path
@@ -13,6 +14,7 @@ import pyarrow
 import pytest
 
 from assay_reward import AssayError, Client, RefusedError, exchange
+from assay_reward.options import CLIENT_SETTINGS, OPTION_TYPES, call_options
 from fake import Gateway, scored
 from served import Assay, assay_score
 
@@ -166,6 +168,43 @@ def test_options_of_a_call_replace_those_of_the_client_once(gateway: Gateway, co
         client.score(**GROUP, guesses="never")
     with pytest.raises(TypeError, match="policy is not an option"):
         list(client.score_many([GROUP], policy="chatml"))
+
+
+def test_each_argument_of_the_client_is_an_option_of_a_call_or_names_its_place(
+    gateway: Gateway, connect: Connect
+) -> None:
+    assert {*OPTION_TYPES, *CLIENT_SETTINGS} == set(inspect.signature(Client).parameters)
+    client = connect(gateway.url, max_length=9, normalize=True)
+    options = {
+        "model": "b",
+        "max_length": 8,
+        "normalize": False,
+        "step_token": "x",
+        "min_generation": 1,
+        "generation": 2,
+    }
+    client.score(**GROUP, **options)
+    list(client.score_many([GROUP], **options))
+    assert gateway.calls == [{"items": [GROUP], "options": {"truncation": "none", **options}}] * 2
+
+    with pytest.raises(TypeError, match="timeout is not an option of a call: pass it to Client"):
+        client.score(**GROUP, timeout=3)
+    for name, value in [("reasoning", "Drop"), ("reasoning", "dorp"), ("reasoning", False), ("generation", "4")]:
+        with pytest.raises(ValueError, match=f"{name} is {value!r}, but must be"):
+            client.score(**GROUP, **{name: value})
+
+
+def test_a_placeholder_with_the_name_of_an_option_stays_a_column(gateway: Gateway, connect: Connect) -> None:
+    gateway.models.append(gateway.models[0] | {"name": "brief", "judge": "brief", "columns": ["max_length"]})
+    client = connect(gateway.url, model="fake")
+    client.score(**GROUP, max_length=8)
+    client.score(**GROUP, max_length=8, model="brief")
+    assert [call["options"].get("max_length") for call in gateway.calls] == [8, None]
+    assert [call["items"][0].get("metadata") for call in gateway.calls] == [None, {"max_length": 8}]
+
+
+def test_columns_of_a_trainer_do_not_select_the_model() -> None:
+    assert call_options({"model": "policy", "max_length": 3, "missing": 0, "unread": "warn"}) == {"unread": "warn"}
 
 
 def test_reasoning_is_an_option_or_a_column(assay: Assay, connect: Connect) -> None:

@@ -8,8 +8,9 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 
+from .options import call_options
 from .policy import Policy
-from .rewards import Rewards, call_options
+from .rewards import Rewards
 from .rows import Messages, Row
 
 Function = TypeVar("Function", bound=Callable[..., Any])

@@ -27,7 +27,6 @@ from .connections import AsyncConnections, Connections, transport_defaults
 from .exchange import Gateways, Lost, Reply, Send, Steps
 from .lease import Lease
 from .options import (
-    OPTION_TYPES,
     CallOptions,
     GuessAction,
     Reasoning,
@@ -35,11 +34,12 @@ from .options import (
     SystemMessage,
     Truncation,
     UnreadAction,
+    call_options,
     check_options,
-    find_options,
+    is_option,
 )
 from .results import Fingerprints, Result, ResultList, Tokenized
-from .rows import Documents, Encoded, Messages, Row, Rubric, Tools, encode, records
+from .rows import Documents, Encoded, Messages, Row, Rubric, Tools, encode, placeholders, records
 from .stream import END, Progress, Run, Scored, Taken
 
 if TYPE_CHECKING:
@@ -166,14 +166,14 @@ class _Settings:
         return f"{type(self).__name__}({', '.join(self._gateways.urls)})"
 
     def _one(self, row: Mapping[str, Any]) -> Steps[Result | list[Result]]:
-        encoded = yield from _encode_arguments(self._gateways, "score", row)
-        [results] = yield from exchange.scores(self._gateways, [encoded], find_options(row))
+        encoded, options = yield from _encode_arguments(self._gateways, "score", row)
+        [results] = yield from exchange.scores(self._gateways, [encoded], options)
         Fingerprints(mixed=self._mixed).check(results)
         return ResultList(results) if encoded.is_group or len(results) > 1 else results[0]
 
     def _tokens(self, row: Mapping[str, Any]) -> Steps[list[Tokenized]]:
-        encoded = yield from _encode_arguments(self._gateways, "tokenize", row)
-        return (yield from exchange.tokens(self._gateways, encoded, find_options(row)))
+        encoded, options = yield from _encode_arguments(self._gateways, "tokenize", row)
+        return (yield from exchange.tokens(self._gateways, encoded, options))
 
     def _check_server(self, reply: Reply | Lost) -> Reply | Lost:
         # nothing restarts a server of `serve`, so retries would only hide its error
@@ -182,8 +182,7 @@ class _Settings:
         return reply
 
     def _models(self) -> Steps[list[dict[str, Any]]]:
-        patience = exchange.Patience(self._gateways.timeout)
-        return exchange.request(self._gateways, patience, "/assay/v1/models", None, lambda said: list(said["models"]))
+        return exchange.models(self._gateways, exchange.Patience(self._gateways.timeout))
 
     def _calls(self, rows: Sequence[Taken], options: Mapping[str, Any]) -> Steps[list[tuple[Result, ...]]]:
         return exchange.scores(self._gateways, [taken.encoded for taken in rows], options)
@@ -289,8 +288,8 @@ class Client(_Settings):
         the chat template. A judge scores by the criteria of `rubric`, and its verdicts are the `criteria` of a result.
         Further arguments fill its placeholders, such as `reference` for `{{ reference }}`.
 
-        These options replace the client's for one call: `policy_format`, `strict_special_tokens`, `guesses`,
-        `rubric_lines`, `truncation`, `system_message`, `reasoning`, `unread` and `missing`.
+        The client's options from `model` to `generation` can be replaced for one call. Only a judge with a placeholder
+        such as `{{ max_length }}` takes that argument as a column.
 
         Raises:
             RefusedError: the gateway refuses the request, and a retry would not help; or there is a `rubric`, and the
@@ -582,22 +581,28 @@ async def _each(rows: Iterable[Row] | AsyncIterable[Row]) -> AsyncGenerator[Row,
             yield row
 
 
-def _encode_arguments(gateways: Gateways, method: str, arguments: Mapping[str, Any]) -> Steps[Encoded]:
-    options = {*find_options(arguments), *(name for name in OPTION_TYPES if arguments.get(name) is None)}
-    row = {name: value for name, value in arguments.items() if name not in options}
-    encoded = replace(encode(row), needs_judge=not is_missing(row.get("rubric")))
-    # as an argument, `generation` is more likely the client's option than a column
-    unknown = row.keys() - {*(KNOWN_FIELDS - {"generation"}), "id", *encoded.placeholders}
-    if unknown:
-        unknown -= (yield from exchange.served_model(gateways, exchange.Patience(gateways.timeout))).columns
-    check_options({name: row[name] for name in unknown & OPTION_TYPES.keys()})
+def _encode_arguments(
+    gateways: Gateways, method: str, arguments: Mapping[str, Any]
+) -> Steps[tuple[Encoded, dict[str, Any]]]:
+    """Divides the arguments of a call into its row and its options."""
+    options = call_options(arguments)
+    named = {name for name, value in arguments.items() if is_option(name, value)}
+    others = (arguments.keys() - KNOWN_FIELDS | named) - {"id", *options, *placeholders(arguments.get("rubric"))}
+    if others:
+        # only the gateway knows the placeholders of a judge's file
+        chosen = check_options({"model": arguments["model"]}) if "model" in others else {}
+        others -= (yield from exchange.served_model(gateways, exchange.Patience(gateways.timeout), chosen)).columns
+    options |= check_options({name: arguments[name] for name in others & named})
+
+    row = {name: value for name, value in arguments.items() if name not in options and name not in others}
+    unknown = others - named
     if unknown or not row:
         raise TypeError(
             f"{method}() takes one of messages, prompt and responses, prompt and response, chosen and rejected, text, "
             "or input_ids, and step_positions, tools, documents, chat_template_kwargs, rubric and a judge's columns; "
             f"not {unknown or 'nothing'}; score_many() ignores other columns"
         )
-    return encoded
+    return replace(encode(row), needs_judge=not is_missing(row.get("rubric"))), options
 
 
 def _address(url: str) -> str:

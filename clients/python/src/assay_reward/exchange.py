@@ -139,8 +139,8 @@ class Gateways:
     """Maximum size of a request in bytes; None until it was needed."""
     has_checked_rendered: bool = False
     """True once a call has checked what the gateway does with rendered prompts."""
-    served: ServedModel | None = None
-    """The properties of the model; None until it was needed."""
+    listing: Sequence[Mapping[str, Any]] | None = None
+    """The served models; None until they were needed."""
 
     @property
     def url(self) -> str:
@@ -163,7 +163,7 @@ def scores(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> Ste
         yield from _warn_if_rendered_twice(gateways)
 
     patience = Patience(gateways.timeout)
-    rows = yield from _for_judge(gateways, patience, rows)
+    rows = yield from _for_judge(gateways, patience, rows, options)
     results = {number: _all_of(row, "invalid", row.problem) for number, row in enumerate(rows) if row.problem}
     waiting = [number for number in range(len(rows)) if number not in results]
     while waiting:
@@ -183,19 +183,25 @@ def scores(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> Ste
     return [results[number] for number in range(len(rows))]
 
 
-def served_model(gateways: Gateways, patience: Patience) -> Steps[ServedModel]:
-    """Returns the properties of the model. The first call asks a gateway."""
-    if gateways.served is None:
-        models = yield from request(gateways, patience, "/assay/v1/models", None, lambda said: list(said["models"]))
-        gateways.served = ServedModel.find(models, gateways.options.get("model"))
-    return gateways.served
+def models(gateways: Gateways, patience: Patience) -> Steps[list[dict[str, Any]]]:
+    """Lists the served models."""
+    return request(gateways, patience, "/assay/v1/models", None, lambda said: list(said["models"]))
 
 
-def _for_judge(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) -> Steps[Sequence[Encoded]]:
+def served_model(gateways: Gateways, patience: Patience, options: Options) -> Steps[ServedModel]:
+    """Returns the properties of a call's model. The first call asks a gateway."""
+    if gateways.listing is None:
+        gateways.listing = yield from models(gateways, patience)
+    return ServedModel.find(gateways.listing, {**gateways.options, **options}.get("model"))
+
+
+def _for_judge(
+    gateways: Gateways, patience: Patience, rows: Sequence[Encoded], options: Options
+) -> Steps[Sequence[Encoded]]:
     """Adds the columns that a judge reads, and makes the problem of a rubric that of its row."""
     if not any(row.rubric_problem or row.unsent for row in rows):
         return rows
-    model = yield from served_model(gateways, patience)
+    model = yield from served_model(gateways, patience, options)
     if not model.is_judge:
         return rows
     rows = [row.with_columns(model.columns) for row in rows]
@@ -204,7 +210,7 @@ def _for_judge(gateways: Gateways, patience: Patience, rows: Sequence[Encoded]) 
 
 def _warn_if_rendered_twice(gateways: Gateways) -> Steps[None]:
     """Older gateways do not parse a rendered prompt, and do not say so."""
-    model = yield from served_model(gateways, Patience(gateways.timeout))
+    model = yield from served_model(gateways, Patience(gateways.timeout), {})
     if not model.has_old_gateway:
         return
 
@@ -243,8 +249,8 @@ def _scores_once(
     body = _body(gateways, rows, options)
     read = functools.partial(_read, rows=rows, missing={**gateways.options, **options}.get("missing", "raise"))
     if len(body) > READ_BY_ALL and gateways.largest is None:
-        models = yield from request(gateways, patience, "/assay/v1/models", None, dict)
-        gateways.largest = int(models["largest_message"])
+        said = yield from request(gateways, patience, "/assay/v1/models", None, dict)
+        gateways.largest = int(said["largest_message"])
     if gateways.largest and len(body) > gateways.largest:
         why = f"{len(body)} bytes exceed the gateway's limit of {gateways.largest} for a request"
     else:
@@ -266,7 +272,7 @@ def _scores_once(
 def tokens(gateways: Gateways, row: Encoded, options: Options) -> Steps[list[Tokenized]]:
     """Returns what the model reads of each conversation of a row."""
     patience = Patience(gateways.timeout)
-    [row] = yield from _for_judge(gateways, patience, [row])
+    [row] = yield from _for_judge(gateways, patience, [row], options)
     if row.problem:
         return [Tokenized("invalid", problem=row.problem)] * row.conversations
 

@@ -45,7 +45,7 @@ from .columns import (
 )
 from .errors import AssayError
 from .groups import Batching, Group, ServedModel, check_whole, join
-from .options import find_options
+from .options import call_options
 from .results import Fingerprints, Result
 from .rows import Row, placeholders
 from .stream import Scored
@@ -248,11 +248,6 @@ def with_defaults(options: Mapping[str, Any]) -> dict[str, Any]:
     if not merged.get("url") and not os.environ.get("ASSAY_URL") and server.is_model(merged.get("model")):
         merged["url"] = merged.pop("model")
     return merged
-
-
-def call_options(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the options among the columns that a reward function gets. `missing` holds for a whole run."""
-    return {name: value for name, value in find_options(arguments).items() if name != "missing"}
 
 
 def is_distributed() -> bool:

@@ -8,7 +8,8 @@ from typing import Any, ClassVar
 from swift.rewards import ORM, orms
 
 from .groups import Batching
-from .rewards import Rewards, call_options, is_distributed
+from .options import call_options
+from .rewards import Rewards, is_distributed
 from .rows import Messages
 
 

@@ -15,9 +15,10 @@ from typing import Any, TypeVar
 
 from .groups import Batching, prompt_key
 from .metrics import Metrics, Rollout, observe_labels
+from .options import call_options
 from .policy import Policy
 from .results import Result
-from .rewards import Rewards, Target, call_options, is_distributed, tool_schemas, with_defaults
+from .rewards import Rewards, Target, is_distributed, tool_schemas, with_defaults
 from .rows import TOKENIZER_FORMAT, Messages, Row
 from .substitutes import Missing
 

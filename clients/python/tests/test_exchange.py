@@ -74,3 +74,8 @@ def test_permanent_errors_are_not_retried(reply: Reply) -> None:
     with pytest.raises(RefusedError, match=r"^items: why$") as refused:
         Play([reply])
     assert (refused.value.status, refused.value.path) == (reply.status, "items")
+
+
+def test_a_spent_budget_is_named_first_even_if_the_last_gateway_is_down() -> None:
+    with pytest.raises(UnavailableError, match=r"^a: 429: items: why \(a wait of 3 days, 18:46:13 exceeds .* 60 s"):
+        Play([says(429, "limited", "326773"), Lost("x")], urls=("a", "b"))

@@ -224,3 +224,18 @@ def test_each_kind_of_guess_is_one_warning(gateway: Gateway, caplog: pytest.LogC
     for message, (guess, remedy) in zip(caplog.messages, remedies.items(), strict=True):
         assert f"({guess})" in message
         assert remedy in message
+
+
+def test_a_problem_names_the_argument_that_solves_it(assay: Assay, connect: Connect) -> None:
+    client = connect(assay.url)
+    assert "name it responses" in str(client.score(prompt="a", response=["8", "9"]).problem)
+    assert "truncat" in str(client.score(prompt="a", response="b", max_length=4).problem)
+    assert client.score(prompt="a", response="b", max_length=4, truncation="left").status == "truncated"
+
+
+@pytest.mark.parametrize("progress", [True, False])
+def test_progress_can_be_a_switch(
+    gateway: Gateway, connect: Connect, capsys: pytest.CaptureFixture[str], progress: bool
+) -> None:
+    list(connect(gateway.url).score_many([GROUP] * 100, progress=progress))
+    assert ("200 conversations, 0 without a score" in capsys.readouterr().err) == progress

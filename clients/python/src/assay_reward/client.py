@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from . import exchange
 from .columns import KNOWN_FIELDS, is_missing
 from .connections import AsyncConnections, Connections, transport_defaults
+from .display import Display
 from .exchange import Gateways, Lost, Reply, Send, Steps
 from .lease import Lease
 from .options import (
@@ -192,12 +193,14 @@ class _Settings:
         rows: object,
         calls: int,
         ordered: bool,
-        progress: Callable[[Progress], object] | None,
+        progress: Callable[[Progress], object] | bool | None,
         rubric: Rubric | None,
     ) -> Run:
         if calls < 1:
             raise ValueError(f"calls is {calls}, but must be at least 1")
-        return Run(calls, ordered, Fingerprints(mixed=self._mixed), progress, isinstance(rows, Sized), rubric)
+        report = progress if callable(progress) else None
+        display = Display.on_stderr() if progress is True else None
+        return Run(calls, ordered, Fingerprints(mixed=self._mixed), report, isinstance(rows, Sized), rubric, display)
 
 
 class Client(_Settings):
@@ -305,7 +308,7 @@ class Client(_Settings):
         *,
         ordered: bool = True,
         calls: int = 16,
-        progress: Callable[[Progress], object] | None = None,
+        progress: Callable[[Progress], object] | bool | None = None,
         rubric: Rubric | None = None,
         **options: Unpack[CallOptions],
     ) -> Generator[Scored, None, None]:
@@ -321,7 +324,8 @@ class Client(_Settings):
             rows: any number of rows, or a table (pandas, Polars, Arrow); they are consumed on demand, in this thread.
             ordered: yield rows in their order; otherwise as soon as they are scored.
             calls: maximum number of concurrent calls, of about 64 conversations each.
-            progress: a function that is called after each call with the run's progress.
+            progress: a function that is called after each call with the run's progress; True shows it on
+                standard error.
             rubric: the criteria for all rows, which need a judge. By default a judge reads each row's `rubric`, and
                 other models ignore it.
             options: the options of a call, as for `score`.
@@ -355,6 +359,7 @@ class Client(_Settings):
                     yield from run.done(scored, results)
         finally:
             over.set()
+            run.close()
 
     def tokenize(self, **row: Any) -> list[Tokenized]:
         """Returns the text and the tokens that the model reads of each conversation. Takes the arguments of `score`."""
@@ -501,7 +506,7 @@ class AsyncClient(_Settings):
         *,
         ordered: bool = True,
         calls: int = 16,
-        progress: Callable[[Progress], object] | None = None,
+        progress: Callable[[Progress], object] | bool | None = None,
         rubric: Rubric | None = None,
         **options: Unpack[CallOptions],
     ) -> AsyncGenerator[Scored, None]:
@@ -526,6 +531,7 @@ class AsyncClient(_Settings):
                     for scored in run.done(rows_sent, task.result()):
                         yield scored
         finally:
+            run.close()
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""The progress of a server's start on standard error: in place for terminals and notebooks, as lines for logs."""
+"""The progress of a start or a run on standard error: in place for terminals and notebooks, as lines for logs."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Display:
         return cls("", io.StringIO())
 
     @classmethod
-    def on_stderr(cls, model: str) -> Display:
+    def on_stderr(cls, model: str = "") -> Display:
         """Returns a display on the current `sys.stderr`."""
         return cls(model, sys.stderr) if sys.stderr else cls.hidden()
 

@@ -35,7 +35,7 @@ class RefusedError(AssayError):
 
 
 class UnavailableError(AssayError):
-    """No gateway has responded before the deadline: none could be reached, or all were full."""
+    """No gateway has responded before the deadline: all were down or full, or a budget is spent."""
 
 
 class MissingScoreError(AssayError):

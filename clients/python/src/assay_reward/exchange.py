@@ -30,6 +30,7 @@ import time
 import uuid
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from typing import Any, TypeAlias, TypeVar
 
 from .errors import RefusedError, UnavailableError
@@ -366,7 +367,10 @@ def request(
         UnavailableError: there is no response before the deadline.
     """
     request_id = uuid.uuid4().hex
-    tries, broken, afters = 0, 0, list[float]()
+    tries = 0
+    broken = 0
+    # the failures of this round that name a time to return, by that time
+    delays: dict[float, str] = {}
     while True:
         url, left = gateways.url, max(patience.left(), 0.001)
         if len(gateways.urls) > 1:
@@ -378,13 +382,20 @@ def request(
         if not isinstance(answer, Again):
             return answer
         tries, broken = tries + 1, broken + answer.is_broken
-        afters += [answer.after] if answer.after else []
         gateways.leave(url)
         failure = f"{url}: {answer.why}"
+        if answer.after:
+            delays[answer.after] = failure
+
         pause: Pause | None = Pause(0.0)
         if tries % len(gateways.urls) == 0:
-            pause = patience.pause(min(afters, default=0.0))
-            afters.clear()
+            pause = patience.pause(min(delays, default=0.0))
+            if pause is None and delays:
+                raise UnavailableError(
+                    f"{delays[min(delays)]} (a wait of {timedelta(seconds=round(min(delays)))} exceeds what is left "
+                    f"of the timeout of {patience.seconds:g} s; request {request_id})"
+                )
+            delays.clear()
         if pause is None or broken == ANSWERS_AFTER_ERRORS or patience.left() <= 0:
             raise UnavailableError(
                 f"no answer after {tries} tries in {patience.seconds - patience.left():.1f} s "

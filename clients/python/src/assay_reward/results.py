@@ -249,7 +249,14 @@ def _question(said: Mapping[str, Any]) -> Question:
 
 def _problem(said: Mapping[str, Any]) -> Problem | None:
     problem = said.get("problem")
-    return Problem(problem["code"], problem["path"], problem["message"]) if problem else None
+    if not problem:
+        return None
+
+    # the gateway does not know what its option is called here
+    message = problem["message"]
+    if problem["code"] == "too_long" and "tokens exceed" in message and "truncat" not in message:
+        message += " (truncation='left' or 'right' scores a part of it)"
+    return Problem(problem["code"], problem["path"], message)
 
 
 class Fingerprints:

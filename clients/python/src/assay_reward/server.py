@@ -50,6 +50,7 @@ def serve(
     A call with the same arguments and unchanged files uses the same server, so a notebook's cell can run again.
     If that server has promoted other weights, a new one starts. With a fixed `port`, close the earlier client first.
     The server ends when its last client is closed or collected, or when this process ends in any way.
+    The curves and samples of its status page end with it.
     Forked processes and pickled clients can use it, but do not keep it running.
 
     The command is `ASSAY_BINARY`, or `assay` of the Python environment or on the `PATH`. This needs Linux or macOS.

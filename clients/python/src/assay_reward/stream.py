@@ -1,6 +1,6 @@
 """Scheduling for many rows: groups them into calls, limits the concurrent ones, and orders the results.
 
-A `Run` does no I/O: it returns the rows that are due, and receives results. The clients read rows and make calls.
+A `Run` sends nothing: it returns the rows that are due, and receives results. The clients read rows and make calls.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from .display import Display
 from .results import Fingerprints, Result, html_table
 from .rows import Encoded, Row, Rubric, encode
 
@@ -74,6 +75,7 @@ class Run:
     """True if all rows are available at once. If not, incomplete groups are sent while nothing else is in flight."""
     rubric: Rubric | None = None
     """The rubric that replaces those of the rows."""
+    display: Display | None = None
     flying: int = 0
     _has_ended: bool = False
     _taken: int = 0
@@ -139,6 +141,11 @@ class Run:
             self._given += 1
             yield self._answered.pop(index)
 
+    def close(self) -> None:
+        """Replaces the progress bar by a line that stays."""
+        if self.display:
+            self.display.show_line(_describe(self._so_far))
+
     def _tell(self, results: Sequence[Result]) -> None:
         before = self._so_far
         self._so_far = Progress(
@@ -149,3 +156,12 @@ class Run:
         )
         if self.progress:
             self.progress(self._so_far)
+        if self.display:
+            self.display.show_bar(_describe(self._so_far))
+
+
+def _describe(progress: Progress) -> str:
+    return (
+        f"{progress.conversations:,} conversations, {progress.failed:,} without a score, "
+        f"{progress.tokens:,} tokens in {progress.seconds:.0f} s"
+    )

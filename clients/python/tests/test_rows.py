@@ -6,6 +6,7 @@ import inspect
 import math
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy
@@ -105,9 +106,28 @@ def test_a_gateway_that_renders_a_prompt_twice_gets_one_warning(
     assert "already rendered" in message
 
 
-def test_one_row_is_not_taken_for_many(gateway: Gateway, connect: Connect) -> None:
+@pytest.mark.parametrize(
+    "row",
+    [GROUP, GROUP | {"responses": ["4"]}, {"messages": QUESTION}, {"input_ids": numpy.arange(3)}, {"text": "a"}, {}],
+)
+def test_one_row_is_not_taken_for_many(gateway: Gateway, connect: Connect, row: dict[str, Any]) -> None:
     with pytest.raises(TypeError, match="pass a list of rows"):
-        list(connect(gateway.url).score_many(GROUP))
+        list(connect(gateway.url).score_many(row))
+
+
+@pytest.mark.parametrize(
+    "row", [GROUP, {"prompt": "a", "response": "b"}, {"messages": QUESTION}, {"input_ids": [1, 2]}]
+)
+def test_a_batch_of_columns_is_read_as_its_rows(gateway: Gateway, connect: Connect, row: dict[str, Any]) -> None:
+    client = connect(gateway.url)
+    lists = {name: [value] * 3 for name, value in row.items()} | {"id": [0, 1, 2]}
+    arrays = {name: numpy.array(column) for name, column in lists.items()}
+    like_ray = SimpleNamespace(iter_rows=lambda: (row | {"id": index} for index in range(3)))
+    [expected] = client.score_many([row])
+    for batch in (lists, arrays, like_ray):
+        found = [(each.row["id"], each.scores) for each in client.score_many(batch)]
+        assert found == list(enumerate([expected.scores] * 3))
+    assert list(client.score_many({name: [] for name in row})) == []
 
 
 def test_a_result_has_the_id_of_its_request(assay: Assay, gateway: Gateway, connect: Connect) -> None:

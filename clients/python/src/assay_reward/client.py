@@ -321,7 +321,8 @@ class Client(_Settings):
         template renders differently. Keep rows with `tools` or `chat_template_kwargs` in JSON Lines.
 
         Args:
-            rows: any number of rows, or a table (pandas, Polars, Arrow); they are consumed on demand, in this thread.
+            rows: any number of rows, a table (pandas, Polars, Arrow, Ray Data), or a batch that maps names to columns;
+                they are consumed on demand, in this thread.
             ordered: yield rows in their order; otherwise as soon as they are scored.
             calls: maximum number of concurrent calls, of about 64 conversations each.
             progress: a function that is called after each call with the run's progress; True shows it on

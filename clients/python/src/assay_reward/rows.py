@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import math
 import numbers
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias, cast
 
-from .columns import CONVERSATION_FIELDS, FIELDS, conversation_columns, find_column, is_missing, rubric_columns
+from .column_names import ALIASES
+from .columns import CONVERSATION_FIELDS, FIELDS, conversation_columns, find_column, is_missing, rubric_columns, select
 from .policy import rendered_format
 from .results import Problem
 from .withheld import STAND_IN, check_nesting, find_responses, withhold
@@ -37,6 +39,8 @@ names of `assay score` work too. Unknown keys, and keys with the value None or N
 
 # the numbers of a criterion, and of its options and levels
 RUBRIC_NUMBERS = ("weight", "points", "value")
+# in a row these list messages or token ids, and in a batch texts or lists
+LIST_FIELDS = (*ALIASES["messages"], *ALIASES["prompt"], *ALIASES["chosen"], *ALIASES["input_ids"])
 LONE_SURROGATE = re.compile(r"[\ud800-\udfff]")
 PLACEHOLDER = re.compile(r"\{ *(\w[\w .-]*?) *\}")
 # the key under which an adapter puts the format of the policy's tokenizer into a row
@@ -92,15 +96,30 @@ class Encoded:
 
 def records(rows: Any) -> Iterable[Row]:
     """Returns the rows of an iterable, or those of a table, which would yield its columns."""
+    if isinstance(rows, Mapping) and _is_batch(rows):
+        return (dict(zip(rows, values, strict=True)) for values in zip(*rows.values(), strict=True))
     if isinstance(rows, (Mapping, str, bytes)):
-        raise TypeError(f"score_many() takes many rows, not one {type(rows).__name__}: pass a list of rows")
+        raise TypeError(
+            f"score_many() takes many rows, not one {type(rows).__name__}: "
+            "pass a list of rows, or columns of equal length"
+        )
     if hasattr(rows, "itertuples"):  # pandas
         return (dict(zip(rows.columns, row, strict=True)) for row in rows.itertuples(index=False, name=None))
-    if hasattr(rows, "iter_rows"):  # Polars
-        rows = rows.iter_rows(named=True)
+    if hasattr(rows, "iter_rows"):  # Polars yields tuples by default, and Ray Data has no such choice
+        rows = (
+            rows.iter_rows(named=True) if "named" in inspect.signature(rows.iter_rows).parameters else rows.iter_rows()
+        )
     elif hasattr(rows, "to_pylist"):  # Arrow
         rows = rows.to_pylist()
     return cast(Iterable[Row], rows)
+
+
+def _is_batch(columns: Mapping[Any, Any]) -> bool:
+    """True for columns of equal length, and false for one row whose values are all lists."""
+    if not all(_is_list(column) for column in columns.values()) or len(set(map(len, columns.values()))) != 1:
+        return False
+    firsts = [next(iter(column), None) for column in select(columns, LIST_FIELDS).values()]
+    return not any(isinstance(first, (Mapping, numbers.Integral)) for first in firsts)
 
 
 def encode(row: object, rubric: Rubric | None = None) -> Encoded:
@@ -226,10 +245,11 @@ def _rubric_numbers(value: object, path: str) -> Iterator[tuple[str, float]]:
 
 def _length(value: Any) -> int:
     """Returns the length of a list or an array, and 0 for other values."""
-    try:
-        return 0 if isinstance(value, (str, bytes, Mapping)) else len(value)
-    except TypeError:
-        return 0
+    return len(value) if _is_list(value) else 0
+
+
+def _is_list(value: object) -> bool:
+    return isinstance(value, Sized) and not isinstance(value, (str, bytes, Mapping)) and getattr(value, "ndim", 1) > 0
 
 
 def _plain(value: Any) -> object:

@@ -282,7 +282,7 @@ def test_the_processes_of_a_launch_share_a_server_until_the_last_has_ended(launc
     port = str(os.getpid())
     first = launch(LOCAL_RANK="0", MASTER_PORT=port)
     url = url_of(first)
-    second, third = (launch(LOCAL_RANK=rank, MASTER_PORT=port) for rank in "12")
+    second, third = (launch(LOCAL_RANK=rank, MASTER_PORT=port, CUDA_VISIBLE_DEVICES=rank) for rank in "12")
     other_launch = launch(LOCAL_RANK="0", MASTER_PORT=f"{port}1")
     other_flags = launch("client = serve(MODEL, max_length=8)", LOCAL_RANK="3", MASTER_PORT=port)
     assert url_of(second) == url_of(third) == url
@@ -295,6 +295,14 @@ def test_the_processes_of_a_launch_share_a_server_until_the_last_has_ended(launc
     third.communicate()
     assert (second.returncode, third.returncode) == (0, 0)
     wait_until(lambda: not is_listening(url))
+
+
+def test_other_gpus_or_another_job_get_another_shared_server(launch: Launch) -> None:
+    places = [("0", "1"), ("0", "1"), ("1", "1"), ("0", "2")]
+    code = "client = serve(MODEL, shared=True)"
+    urls = [url_of(launch(code, CUDA_VISIBLE_DEVICES=gpu, SLURM_JOB_ID=job)) for gpu, job in places]
+    assert urls[0] == urls[1]
+    assert len(set(urls)) == 3
 
 
 def test_a_cell_that_runs_again_keeps_its_server_and_its_name(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ CLIENT_OPTIONS = frozenset(inspect.signature(Client).parameters) - {"url"}
 DEFAULT_FLAGS = {"listen": "127.0.0.1:0", "http": "none"}
 # set by torchrun, accelerate and DeepSpeed, and by the MPI launchers that accelerate uses for CPUs
 RANK_VARIABLES = ("LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "MV2_COMM_WORLD_LOCAL_RANK")
-LAUNCH_VARIABLES = ("MASTER_ADDR", "MASTER_PORT", "TORCHELASTIC_RUN_ID")
+LAUNCH_VARIABLES = ("MASTER_ADDR", "MASTER_PORT", "TORCHELASTIC_RUN_ID", "SLURM_JOB_ID")
 # the starts of the variables that change what a server loads, or where
 SERVER_VARIABLES = ("ASSAY_", "CUDA_VISIBLE_DEVICES", "HF_HOME", "HF_ENDPOINT")
 MODEL_SUFFIXES = (".safetensors", ".bin", ".pt", ".json", ".jinja", ".model")
@@ -61,7 +61,7 @@ def serve(
             judge under its name, for `Client(client.url, model=NAME)`.
         shared: use one server with the other processes of this machine that ask for the same model and flags. It ends
             with the last of them. By default true under `accelerate launch`, torchrun and mpirun.
-            False starts a server for this client alone.
+            Outside of these, `CUDA_VISIBLE_DEVICES` must be equal too. False starts a server for this client alone.
         progress: show the download and the loading on standard error.
         options: options of `Client`, such as `truncation`. All others are flags of `assay up`: `device="cuda"`,
             `tensor_parallel=2`, `offline=True`.
@@ -98,7 +98,7 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
         lease = Lease.acquire(key, command, display)
         client = Client(lease.url, **client_options)
         client._lease = lease
-        if not lease.has_joined or _is_for_launch(shared) or not _has_promoted(client):
+        if not lease.has_joined or shared or _is_rank() or not _has_promoted(client):
             return client
 
         # that server no longer has the weights that were asked for
@@ -110,9 +110,9 @@ def _has_promoted(client: Client) -> bool:
     return any(model["generation"] > 1 for model in client.models())
 
 
-def _is_for_launch(shared: bool | None) -> bool:
-    """True if the processes of a launch use one server."""
-    return shared or any(os.environ.get(name, "-1") != "-1" for name in RANK_VARIABLES)
+def _is_rank() -> bool:
+    """True in a process of a launch, whose ranks use one server even if each sees another GPU."""
+    return any(os.environ.get(name, "-1") != "-1" for name in RANK_VARIABLES)
 
 
 def _digest(value: object) -> str:
@@ -173,8 +173,10 @@ def server_key(command: list[str], shared: bool | None) -> str:
     users: object
     if shared is False:
         users = uuid.uuid4().hex
-    elif _is_for_launch(shared):
+    elif _is_rank():
         users = [os.environ.get(name) for name in LAUNCH_VARIABLES]
+    elif shared:
+        users = [os.environ.get(name) for name in (*LAUNCH_VARIABLES, "CUDA_VISIBLE_DEVICES")]
     else:
         variables = sorted(item for item in os.environ.items() if item[0].startswith(SERVER_VARIABLES))
         users = [os.getpid(), PROCESS_TOKEN, variables]

@@ -184,6 +184,10 @@ bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp wh
 	scripts/stage.sh gateway $(BENCH) --bench gateway; \
 	scripts/stage.sh cluster scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
 
+bench-client: deps ## measure the Python client's processor time for each of 8,192 concurrent calls; python3 needs httpx2
+	@binary=$$(scripts/stage.sh build $(BINARY)); \
+	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src "$${PYTHON:-python3}" scripts/bench-client.py
+
 bench-disk: deps ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import numbers
-from collections.abc import Iterable, Iterator, Mapping, Sized
+from collections.abc import Collection, Iterator, Mapping, Sized
 from typing import Any
 
 from .column_names import ALIASES, LAYOUT_COLUMNS, RUBRIC_HOLDERS
@@ -39,9 +39,11 @@ def is_missing(value: object) -> bool:
     return value is None or (isinstance(value, numbers.Real) and math.isnan(value)) or type(value).__name__ == "NAType"
 
 
-def select(columns: Mapping[Any, Any], names: Iterable[str]) -> dict[str, Any]:
+def select(columns: Mapping[Any, Any], names: Collection[str]) -> dict[str, Any]:
     """Returns the columns with these names that have a value, in the order of the names."""
-    spellings = {str(key).lower(): key for key in columns if not is_missing(columns[key])}
+    spellings = {str(key).lower(): key for key in columns if str(key).lower() in names and not is_missing(columns[key])}
+    if not spellings:
+        return {}
     present = [name for name in names if name in spellings]
     return {name: columns[spellings[name] if is_missing(columns.get(name)) else name] for name in present}
 

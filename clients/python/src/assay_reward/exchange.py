@@ -105,11 +105,18 @@ class Patience:
     """The deadline of a call, and its backoff."""
 
     def __init__(
-        self, seconds: float, clock: Callable[[], float] = time.monotonic, chance: Callable[[], float] = RANDOM.random
+        self,
+        seconds: float,
+        clock: Callable[[], float] = time.monotonic,
+        chance: Callable[[], float] = RANDOM.random,
+        *,
+        is_shared: bool = False,
     ) -> None:
         self.seconds, self.clock, self.chance = seconds, clock, chance
         self.end = clock() + seconds
         self.longest = SHORTEST_PAUSE
+        self.is_shared = is_shared
+        """True for a request with the rows of several calls. It leaves them half of the time to retry alone."""
 
     def left(self) -> float:
         """Returns the seconds until the deadline."""
@@ -121,7 +128,8 @@ class Patience:
         self.longest = min(2 * self.longest, LONGEST_PAUSE)
         if after > 0:
             seconds = max(seconds, after * (1 + self.chance() / 10))
-        return Pause(seconds) if seconds < self.left() else None
+        reserved = self.seconds / 2 if self.is_shared else 0
+        return Pause(seconds) if seconds < self.left() - reserved else None
 
 
 @dataclass(slots=True)
@@ -157,13 +165,15 @@ class Gateways:
             self.current = (self.current + 1) % len(self.urls)
 
 
-def scores(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> Steps[list[Results]]:
+def scores(
+    gateways: Gateways, rows: Sequence[Encoded], options: Options, patience: Patience | None = None
+) -> Steps[list[Results]]:
     """Scores rows. A row without a score has the reason in its results. Raises only if no gateway has responded."""
     if not gateways.has_checked_rendered and any(row.has_rendered_prompt for row in rows):
         gateways.has_checked_rendered = True
         yield from _warn_if_rendered_twice(gateways)
 
-    patience = Patience(gateways.timeout)
+    patience = patience or Patience(gateways.timeout)
     rows = yield from _for_judge(gateways, patience, rows, options)
     results = {number: _all_of(row, "invalid", row.problem) for number, row in enumerate(rows) if row.problem}
     waiting = [number for number in range(len(rows)) if number not in results]
@@ -176,7 +186,7 @@ def scores(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> Ste
             raise
         results.update(zip(waiting, found, strict=True))
         waiting = [number for number in waiting if any(result.status in PASSING for result in results[number])]
-        pause = patience.pause() if waiting else None
+        pause = patience.pause() if waiting and not patience.is_shared else None
         if pause is None:
             break
         log.warning("%d rows have no score yet (%s)", len(waiting), results[waiting[0]][0].problem)

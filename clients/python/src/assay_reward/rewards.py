@@ -25,7 +25,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from . import server
+from . import coalescing, server
 from .client import Client
 from .column_names import RUBRIC_HOLDERS
 from .columns import (
@@ -47,7 +47,7 @@ from .errors import AssayError
 from .groups import Batching, Group, ServedModel, check_whole, join
 from .options import call_options
 from .results import Fingerprints, Result
-from .rows import Row, placeholders
+from .rows import Row, encode, placeholders
 from .stream import Scored
 from .substitutes import Substitutes
 
@@ -131,7 +131,7 @@ class Rewards:
     async def fetch_served(self) -> None:
         """Asks the gateway for `served`, which would otherwise block the event loop."""
         if self._served is None:
-            self._served = ServedModel.find(await self.async_client.models(), self.model)
+            self._served = ServedModel.find(await coalescing.models(self.async_client), self.model)
 
     def policy_format(self, call: Mapping[str, Any]) -> str | None:
         """Returns the format that a call, the options or the server declare. The user's "auto" counts too."""
@@ -205,8 +205,15 @@ class Rewards:
         return self.of_results(rows, self.results(rows, batching, **options))
 
     async def of_one(self, row: Row, **options: Any) -> float:
-        """Returns the reward of a row."""
-        [reward] = self.of_results([row], await self.results_async([row], **options))
+        """Returns the reward of a row. Concurrent calls share requests."""
+        await self.fetch_served()
+        group = Group(self._completed(row), [0])
+        encoded = encode(group.row, self._fields.get("rubric"))
+        results = await coalescing.score(
+            self.async_client, encoded, self._substitutes.call_options(self.served) | options
+        )
+        check_whole(group, results, self.served, ONE_PROCESS)
+        [reward] = self.of_results([row], self._checked(list(results)))
         return float(reward)
 
     def _arguments(self) -> dict[str, Any]:
@@ -214,7 +221,10 @@ class Rewards:
 
     def _groups(self, rows: Iterable[Row], batching: Batching) -> list[Group]:
         """Joins the responses to each prompt, so that the gateway sees the groups of the trainer."""
-        return join(({**self._with_judge_columns(row), **self._fields} for row in rows), self.served, batching)
+        return join(map(self._completed, rows), self.served, batching)
+
+    def _completed(self, row: Row) -> Row:
+        return {**self._with_judge_columns(row), **self._fields}
 
     def _in_order(self, groups: Sequence[Group], answers: Sequence[Scored], batching: Batching) -> list[Result]:
         """Returns the results in the order of the rollouts."""

@@ -129,6 +129,10 @@ test-clients: deps ## test the Python client against the command, the real train
 test-rollouts: deps ## send 1,000 samples of a base model through the reward code of trainers to a cluster
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-rollouts.sh "$$binary"
 
+test-ray: deps ## run the Ray guide and verl's reward manager on two Ray nodes, with faults (7 GB to install); needs root; FLAGS are for pytest
+	@scripts/deps.sh test hosts; binary=$$(scripts/stage.sh build $(BINARY)); \
+	ASSAY_BINARY="$$binary" scripts/test-recipes.sh ray $(FLAGS)
+
 test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 GB to install); CASES selects some, TRAIN=no only checks again
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-trainers.sh "$$binary" $(CASES)
 

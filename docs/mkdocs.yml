@@ -46,6 +46,7 @@ nav:
       - docs/guide/serve.md
       - docs/guide/score.md
       - docs/guide/gpu.md
+      - docs/guide/ray.md
       - docs/guide/slurm.md
       - docs/guide/cluster.md
       - docs/guide/kubernetes.md

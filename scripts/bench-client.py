@@ -11,11 +11,12 @@ import json
 import sys
 import time
 from pathlib import Path
+from typing import Any
 
 from assay_reward import serve, verl
 
 MODEL = Path(__file__).resolve().parents[1] / "tests/golden/gemma2-v5"
-OPTIONS = {"policy_format": "literal", "missing": -50, "truncation": "left", "max_length": 8}
+OPTIONS: dict[str, Any] = {"policy_format": "literal", "missing": -50, "truncation": "left", "max_length": 8}
 GROUP_SIZE = 8
 BATCHES = 3
 # 2,000 characters

@@ -2,7 +2,8 @@
 # Run the documented recipes through the trainers' own reward code: clients/python/tests/recipes.
 #
 # The trainers are installed in target/python/. They need two versions of Python, which uv finds or downloads.
-# ASSAY_BINARY is the command that they are tested against. The argument `rollouts` is for scripts/test-rollouts.sh.
+# ASSAY_BINARY is the command that they are tested against. The argument `rollouts` is for scripts/test-rollouts.sh,
+# and `ray [FLAG...]` runs tests/launch/ray_test.py.
 set -euo pipefail
 
 folder=$PWD/target/python/recipes stage=$PWD/scripts/stage.sh
@@ -30,6 +31,16 @@ if [ "${1:-}" = rollouts ]; then
     "$stage" "install the trainers" uv pip install --quiet pytest httpx2 --group rollouts
     uv pip install --quiet --no-deps --group recipes-no-deps
     HF_HUB_DISABLE_TELEMETRY=1 "$stage" "samples of a base model" "$VIRTUAL_ENV/bin/python" -m pytest tests/rollouts
+    exit
+fi
+if [ "${1:-}" = ray ]; then
+    select_environment ray '>=3.11,<3.13'
+    # verl finds its plugins among the installed packages
+    "$stage" "install Ray and verl" uv pip install --quiet pytest --editable '.[ray]' --group ray
+    cd ../..
+    # without bytecode, each of Ray's workers would compile all that it imports
+    "$stage" "two Ray nodes" tests/launch/isolate.sh env -u PYTHONDONTWRITEBYTECODE \
+        "$VIRTUAL_ENV/bin/python" -m pytest -p no:cacheprovider tests/launch/ray_test.py "${@:2}"
     exit
 fi
 if select_environment trainers '>=3.11,<3.13'; then

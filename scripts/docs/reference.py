@@ -11,7 +11,7 @@ from names import columns, variables
 
 ROOT = Path(__file__).resolve().parents[2]
 METRIC_SOURCES = {"Gateways": "services/gateway", "Shards": "services/shard", "All processes": "crates/runtime"}
-ADAPTERS = ["trl", "verl", "swift", "easyr1", "areal", "areal_workflow", "verifiers"]
+ADAPTERS = ["trl", "verl", "swift", "easyr1", "areal", "areal_workflow", "verifiers", "ray"]
 
 LISTED_COMMAND = re.compile(r"^  (?!help)(\w+)  ", re.MULTILINE)
 # the line of a flag with the indented lines below it, and the flag's name

@@ -393,3 +393,11 @@ def test_the_port_can_be_chosen() -> None:
     with serve(MODEL, port=port, progress=False) as client:
         assert client.url == f"http://127.0.0.1:{port}"
         assert client.score(text="a").ok
+
+
+def test_a_model_sleeps_and_wakes() -> None:
+    with serve(MODEL, shared=False, progress=False) as client:
+        client.sleep()
+        wait_until(lambda: client.models()[0]["replicas_ready"] == 0)
+        client.wake()
+        assert client.score(text="a").ok

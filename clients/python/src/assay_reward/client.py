@@ -26,7 +26,7 @@ from .columns import KNOWN_FIELDS, is_missing
 from .connections import AsyncConnections, Connections, transport_defaults
 from .display import Display
 from .exchange import Gateways, Lost, Reply, Send, Steps
-from .lease import Lease
+from .lease import ServerHandle
 from .options import (
     CallOptions,
     GuessAction,
@@ -150,15 +150,26 @@ class _Settings:
             timeout=timeout,
             process=None,
         )
+        self._key = key
         self._mixed = mixed_fingerprints
         self._transport = {**transport_defaults(urls), **(transport or {})}
         self._open: dict[Any, Any] = {}
-        self._lease: Lease | None = None
+        self._lease: ServerHandle | None = None
 
     @property
     def url(self) -> str:
         """The address of the gateway in use. A browser shows its status page there."""
         return self._gateways.url
+
+    @property
+    def urls(self) -> list[str]:
+        """The addresses of all gateways. With `key`, they connect another client or a reward function."""
+        return list(self._gateways.urls)
+
+    @property
+    def key(self) -> str | None:
+        """The API key."""
+        return self._key
 
     def __getstate__(self) -> dict[str, Any]:
         return {**self.__dict__, "_open": {}, "_gateways": replace(self._gateways, process=None)}
@@ -184,6 +195,9 @@ class _Settings:
 
     def _models(self) -> Steps[list[dict[str, Any]]]:
         return exchange.models(self._gateways, exchange.Patience(self._gateways.timeout))
+
+    def _post(self, path: str) -> Steps[object]:
+        return exchange.request(self._gateways, exchange.Patience(self._gateways.timeout), path, b"", dict)
 
     def _calls(self, rows: Sequence[Taken], options: Mapping[str, Any]) -> Steps[list[tuple[Result, ...]]]:
         return exchange.scores(self._gateways, [taken.encoded for taken in rows], options)
@@ -374,6 +388,14 @@ class Client(_Settings):
         """
         return self._do(self._models())
 
+    def sleep(self) -> None:
+        """Frees the memory of all models, for a trainer on the same GPUs. Calls wait until `wake`."""
+        self._do(self._post("/vllm/sleep"))
+
+    def wake(self) -> None:
+        """Loads the models again, and waits until a replica is ready."""
+        self._do(self._post("/vllm/wake_up"))
+
     def close(self) -> None:
         """Closes the connections. The next call opens new ones. A client of `serve` also ends its server."""
         for connections in self._open.pop(os.getpid(), {}).values():
@@ -545,6 +567,14 @@ class AsyncClient(_Settings):
     async def models(self) -> list[dict[str, Any]]:
         """See `Client.models`."""
         return await self._do(self._models())
+
+    async def sleep(self) -> None:
+        """See `Client.sleep`."""
+        await self._do(self._post("/vllm/sleep"))
+
+    async def wake(self) -> None:
+        """See `Client.wake`."""
+        await self._do(self._post("/vllm/wake_up"))
 
     async def close(self) -> None:
         """Closes the connections of this event loop. The next call opens new ones."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import abc
 import contextlib
 import json
 import os
@@ -27,7 +28,26 @@ MAX_TEMP_FOLDER_BYTES = 52
 _connections: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 
 
-class Lease:
+class ServerHandle(abc.ABC):
+    """The server or cluster that a client keeps running."""
+
+    @abc.abstractmethod
+    def release(self) -> None:
+        """Lets it end."""
+
+    @abc.abstractmethod
+    def check(self) -> None:
+        """Raises ServerError if it is known to have ended."""
+
+    def __deepcopy__(self, _: object) -> ServerHandle:
+        return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # a pickled client uses the server, but does not keep it running
+        return type(None), ()
+
+
+class Lease(ServerHandle):
     """Keeps a server running until it is released or collected, or until this process ends."""
 
     def __init__(self, connection: socket.socket) -> None:
@@ -46,7 +66,7 @@ class Lease:
         Raises:
             ServerError: the server cannot start.
         """
-        path = _private_folder() / f"{key}.sock"
+        path = private_folder() / f"{key}.sock"
         while True:
             with _locked(path.with_name("lock")):
                 joined = _connect(path)
@@ -83,13 +103,6 @@ class Lease:
                     self._failure = text
         if self._failure:
             raise ServerError(self._failure)
-
-    def __deepcopy__(self, _: object) -> Lease:
-        return self
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        # a pickled client uses the server, but does not keep it running
-        return type(None), ()
 
     def _wait_until_ready(self, display: Display) -> None:
         """Shows the progress until `url` is known, or until the supervisor has gone."""
@@ -131,8 +144,8 @@ class Lease:
         return kind, text
 
 
-def _private_folder() -> Path:
-    """Returns the folder of this user's sockets."""
+def private_folder() -> Path:
+    """Returns the folder of this user's sockets and secrets."""
     parent = tempfile.gettempdir()
     if len(os.fsencode(parent)) > MAX_TEMP_FOLDER_BYTES:
         parent = "/tmp"

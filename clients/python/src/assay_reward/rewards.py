@@ -95,7 +95,7 @@ class Rewards:
             _check_no_judge(options)
             self.model = options.get("model")
             self.client = Client(url, **options)
-            _warn_of_different_models(self.client._gateways.urls, options)
+            _warn_of_different_models(self.client.urls, options)
         self.async_client = self.client._as_async()
         self._served: ServedModel | None = None
 

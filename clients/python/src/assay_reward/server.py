@@ -77,18 +77,9 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
     if os.name != "posix":
         raise ServerError("serve() needs Linux or macOS: run assay up there, and pass its address to Client")
     model = os.path.expanduser(model)
-    flags = {name: value for name, value in options.items() if name not in CLIENT_OPTIONS}
+    flags, client_options = split_options(model, options)
     shared = flags.pop("shared", None)
     display = Display.on_stderr(model) if flags.pop("progress", True) else Display.hidden()
-
-    client_options = {name: value for name, value in options.items() if name in CLIENT_OPTIONS}
-    # a client can only lower the server's limit
-    flags["max_length"] = client_options.pop("max_length", None)
-    has_several_names = flags.get("adapters") or not isinstance(flags.get("judge") or "", (str, os.PathLike))
-    if has_several_names and not client_options.get("model"):
-        client_options["model"] = flags["name"] = flags.get("name") or model_name(model)
-    # wrong options fail before the model is downloaded
-    Client("unused", **client_options)
 
     if flags.get("port") is not None:
         flags.setdefault("listen", None)
@@ -104,6 +95,20 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
         # that server no longer has the weights that were asked for
         client.close()
         key = _digest(key)
+
+
+def split_options(model: str, options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Divides options into those of the server and those of its client."""
+    flags = {name: value for name, value in options.items() if name not in CLIENT_OPTIONS}
+    client_options = {name: value for name, value in options.items() if name in CLIENT_OPTIONS}
+    # a client can only lower the server's limit
+    flags["max_length"] = client_options.pop("max_length", None)
+    has_several_names = flags.get("adapters") or not isinstance(flags.get("judge") or "", (str, os.PathLike))
+    if has_several_names and not client_options.get("model"):
+        client_options["model"] = flags["name"] = flags.get("name") or model_name(model)
+    # wrong options fail before the model is downloaded
+    Client("unused", **client_options)
+    return flags, client_options
 
 
 def _has_promoted(client: Client) -> bool:

@@ -1,7 +1,11 @@
-"""Reward function for verl: `reward.custom_reward_function.path=pkg://assay_reward.verl`, with `ASSAY_URL` set."""
+"""Reward function for verl: `reward.custom_reward_function.path=pkg://assay_reward.verl`.
+
+It uses the option `url`, or else the engine `assay` of verl's reward model, or else `ASSAY_URL`.
+"""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -45,7 +49,12 @@ def compute_score_sync(
 
 
 def _rewards(options: Mapping[str, Any]) -> Rewards:
-    return Rewards.cached({name: value for name, value in options.items() if name not in VERL_ARGUMENTS})
+    given = {name: value for name, value in options.items() if name not in VERL_ARGUMENTS and value is not None}
+    # only verl imports its plugin, so this function also works without verl and Ray
+    engine = sys.modules.get("assay_reward.verl_engine")
+    if engine and options.get("reward_router_address") and "url" not in given:
+        given = engine.client_options(options["reward_router_address"]) | given
+    return Rewards.cached(given)
 
 
 def _row(rewards: Rewards, response: str, ground_truth: Any, columns: Row, prompt: str) -> Row:

@@ -142,6 +142,8 @@ def _is_compared(group: Group, results: Sequence[Result], model: ServedModel) ->
 
 def _criteria(rubric: object) -> list[Any]:
     """Returns the criteria of a rubric in any of its forms, as plain values."""
+    if rubric is None:
+        return []
     try:
         value = json.loads(rubric if isinstance(rubric, str) else to_json(rubric))
     except (TypeError, ValueError, RecursionError):

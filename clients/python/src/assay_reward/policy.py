@@ -17,6 +17,7 @@ FIRST_TURNS = {
     "phi-3": r"<\|(system|user)\|>",
 }
 START_TOKENS = r"(\s|<bos>|<s>|<\|begin_of_text\|>|<\|endoftext\|>|<\uff5cbegin▁of▁sentence\uff5c>)*"
+ANY_FIRST_TURN = re.compile(f"{START_TOKENS}({'|'.join(FIRST_TURNS.values())})")
 # the limit for a token in `policy_format`
 MAX_TOKEN_BYTES = 48
 SAMPLE_ANSWER = "It is eight"
@@ -24,7 +25,7 @@ SAMPLE_ANSWER = "It is eight"
 
 def rendered_format(prompt: object) -> str | None:
     """Returns the format of the chat template that has rendered a prompt; None for any other prompt."""
-    if isinstance(prompt, str):
+    if isinstance(prompt, str) and ANY_FIRST_TURN.match(prompt):
         for name, first_turn in FIRST_TURNS.items():
             if re.match(f"{START_TOKENS}({first_turn})", prompt):
                 return name

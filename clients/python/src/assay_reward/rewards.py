@@ -245,9 +245,9 @@ class Rewards:
 
 def with_defaults(options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the options that are set, over those of `ASSAY_OPTIONS`."""
-    text = os.environ.get("ASSAY_OPTIONS") or "{}"
+    text = os.environ.get("ASSAY_OPTIONS")
     try:
-        defaults = json.loads(text)
+        defaults = json.loads(text) if text else {}
     except ValueError:
         defaults = None
     if not isinstance(defaults, dict):

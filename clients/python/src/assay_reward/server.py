@@ -128,6 +128,8 @@ def is_model(target: object) -> bool:
     """True for a folder or a name on the hub, false for the address of a gateway."""
     if not isinstance(target, str):
         return isinstance(target, os.PathLike)
+    if target.startswith(("http://", "https://")):
+        return False
     return bool(MODEL_PATTERN.match(target)) or os.path.isfile(os.path.join(target, "config.json"))
 
 

@@ -38,6 +38,7 @@ VARIABLES = {
     ),
     "MASTER_ADDR MASTER_PORT TORCHELASTIC_RUN_ID": "set by these launchers; they identify the launch that shares it",
     "WORLD_SIZE": "set by these launchers; above 1, a reward function may see only a part of a group",
+    "SLURM_JOB_ID": "set by Slurm; two jobs never share the server of `serve`",
     "RAYON_NUM_THREADS CANDLE_NUM_THREADS": "set to 1 by `assay train`, which gives each core its own batch",
     "NO_COLOR": "turns colours off",
 }

@@ -12,7 +12,10 @@ VARIABLE_NAME = re.compile(r'(?<!value_name = )(?<!env!\()"(?!TCP_)([A-Z][A-Z0-9
 
 # `variables` fails unless these are exactly the names in the code
 VARIABLES = {
-    "ASSAY_URL": "URLs of gateways, separated by commas, for commands and for Python",
+    "ASSAY_URL": (
+        "URLs of gateways, separated by commas: the default of `--endpoint` and of Python's `url`. "
+        "`score` and `eval` use it only if no model is named, and `fit` and `curate` never"
+    ),
     "ASSAY_API_KEY": "API key, for commands and for Python",
     "ASSAY_LOG": "default of `--log`",
     "ASSAY_OPTIONS": "default options of Python's reward functions, as a JSON object",

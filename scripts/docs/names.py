@@ -20,6 +20,7 @@ VARIABLES = {
     "ASSAY_LOG": "default of `--log`",
     "ASSAY_OPTIONS": "default options of Python's reward functions, as a JSON object",
     "ASSAY_BINARY": "command that Python's `serve` starts",
+    "ASSAY_ETCD_PROGRAM": "etcd that `assay up --cluster` starts, by default the one on the `PATH`",
     "HF_TOKEN HUGGING_FACE_HUB_TOKEN": "token for private models on the Hugging Face hub",
     "HF_TOKEN_PATH": "file with that token, by default `$HF_HOME/token`",
     "HF_HUB_DISABLE_IMPLICIT_TOKEN": "`1` sends no token except that of `--hub-token`",
@@ -43,6 +44,7 @@ VARIABLES = {
     "WORLD_SIZE": "set by these launchers; above 1, a reward function may see only a part of a group",
     "SLURM_JOB_ID": "set by Slurm; two jobs never share the server of `serve`",
     "RAYON_NUM_THREADS CANDLE_NUM_THREADS": "set to 1 by `assay train`, which gives each core its own batch",
+    "ETCD_UNSUPPORTED_ARCH": "set for the etcd of a job, so that older versions start on Arm",
     "NO_COLOR": "turns colours off",
 }
 # read by libraries, so their names are not in the code

@@ -31,8 +31,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed={root}");
 
     let descriptors = protox::compile(FILES, [root])?;
-    let bytes = protox::prost::Message::encode_to_vec(&descriptors);
-    std::fs::write(std::path::Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), bytes)?;
+    let mut public = descriptors.clone();
+    public.file.retain(|file| file.package() != "assay.shard.v1");
+    let folder = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
+    std::fs::write(folder.join("descriptors.bin"), protox::prost::Message::encode_to_vec(&descriptors))?;
+    std::fs::write(folder.join("public.bin"), protox::prost::Message::encode_to_vec(&public))?;
 
     let mut generator = tonic_prost_build::configure();
     for message in SERIALIZED {

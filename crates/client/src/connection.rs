@@ -163,9 +163,9 @@ impl Endpoints {
         endpoint.dial().await
     }
 
-    /// Begins with a random endpoint, so that clients with the same list spread.
-    pub(crate) fn with_random_start(self) -> Self {
-        Self { next: RandomState::new().hash_one(0_u8) as usize % self.endpoints.len(), ..self }
+    /// Continues with a random endpoint, so that clients with the same list spread.
+    pub(crate) fn skip_to_random(&mut self) {
+        self.next = RandomState::new().hash_one(0_u8) as usize % self.endpoints.len();
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Endpoint> {
@@ -286,13 +286,13 @@ impl GatewayConnection {
         items: Vec<v1::Item>,
         terms: &RequestParams,
         place: SequencePlace,
-    ) -> Result<v1::ScoreResponse, Status> {
+    ) -> Result<Response<v1::ScoreResponse>, Status> {
         let mut request = terms.request(v1::ScoreRequest { items, options: Some(terms.options.clone()) });
         let header = MetadataValue::try_from(format!("{}-{}", place.sequence, place.number))
             .map_err(|error| Status::internal(error.to_string()))?;
 
         request.metadata_mut().insert(proto::SEQUENCE_KEY, header);
-        Ok(self.reward_client().score(request).await?.into_inner())
+        self.reward_client().score(request).await
     }
 
     /// Returns what the model reads of items: text, token ids, and what was done about BOS and length.

@@ -160,6 +160,11 @@ impl Connector {
         Ok(())
     }
 
+    /// Makes a random gateway the next one.
+    pub(crate) fn select_random_gateway(&mut self) {
+        self.endpoints.skip_to_random();
+    }
+
     /// Looks for a gateway that can score, and makes it the next one. Returns false if there is none.
     pub(crate) async fn select_scoring_gateway(&mut self) -> bool {
         let Some(index) = find_scoring_endpoint(&self.endpoints, &self.terms).await else { return false };

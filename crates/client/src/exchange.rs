@@ -8,6 +8,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use proto::v1;
+use runtime::server::RECONNECT;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -120,8 +121,10 @@ async fn send_request(
     let v1::ScoreStreamRequest { id, item, .. } = request;
     let conversations = item.as_ref().map_or(1, v1::Item::conversations);
     let status = match gateway.score_in_sequence(item.into_iter().collect(), &terms, place).await {
-        Ok(v1::ScoreResponse { mut items, timing }) => {
-            return Reply::ItemAnswer(v1::ScoreStreamResponse { id, item: items.pop(), timing });
+        Ok(response) => {
+            let reconnect = response.metadata().contains_key(RECONNECT.as_str());
+            let v1::ScoreResponse { mut items, timing } = response.into_inner();
+            return Reply::ItemAnswer(v1::ScoreStreamResponse { id, item: items.pop(), timing, reconnect });
         }
         Err(status) => status,
     };
@@ -136,5 +139,5 @@ async fn send_request(
 
     let result = v1::Result { status: outcome.into(), error: status_text(&status), ..v1::Result::default() };
     let item = v1::ItemResult { results: vec![result; conversations] };
-    Reply::ItemAnswer(v1::ScoreStreamResponse { id, item: Some(item), timing: None })
+    Reply::ItemAnswer(v1::ScoreStreamResponse { id, item: Some(item), timing: None, reconnect: false })
 }

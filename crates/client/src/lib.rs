@@ -3,6 +3,7 @@
 //! - The number of unanswered items is bounded, and so are their bytes.
 //! - When the gateway is lost, unanswered items are sent to the next one. Only the first answer to an item is returned.
 //! - A silent gateway is left if it cannot score and another one can.
+//! - A gateway that asks for a new connection is left after it has answered its items.
 //! - Items are retried if no replica could compute them, or if the gateway had no room. [`Options::progress_timeout`] limits
 //!   the time without progress.
 //! - The crate does not know files, flags or terminals.
@@ -146,7 +147,8 @@ impl Client {
 
         let Options { request_options: reading, tenant, timeout, progress_timeout: patience, .. } = options.clone();
         let terms = RequestParams { options: reading, tenant, timeout };
-        let mut connector = Connector::new(Endpoints::new(endpoints)?.with_random_start(), terms, patience);
+        let mut connector = Connector::new(Endpoints::new(endpoints)?, terms, patience);
+        connector.select_random_gateway();
         let gateway = connector.connect().await?;
         connector.adopt_defaults(&gateway.model);
         if options.has_fixed_limit {

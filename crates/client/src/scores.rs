@@ -52,6 +52,8 @@ struct ActiveGateway {
     unsent_options: Option<v1::Options>,
     /// False if the gateway accepts no more requests. The reason then arrives as a reply.
     is_open: bool,
+    /// True if the gateway has asked for a new connection. It gets no more items.
+    should_reconnect: bool,
     replica_checks: Interval,
     /// Time of the last final answer, or of the first item after a pause.
     last_answer: Instant,
@@ -147,6 +149,10 @@ impl<T> Scores<T> {
 
     /// Waits for the next event, and handles it.
     async fn handle_next_event(&mut self) -> Result<(), Error> {
+        if self.active.as_ref().is_some_and(|active| active.should_reconnect) && !self.window.has_sent_items() {
+            self.active = None;
+            self.connector.select_random_gateway();
+        }
         if self.active.is_none() {
             let gateway = self.connector.connect().await?;
             self.max_item_bytes = gateway.max_item_bytes;
@@ -156,12 +162,13 @@ impl<T> Scores<T> {
 
         let is_full = self.answers.len() >= MAX_BUFFERED_ANSWERS || self.buffered_bytes >= MAX_BUFFERED_BYTES;
         let has_room = self.window.has_room() && !is_full;
+        let is_sending = active.is_open && !active.should_reconnect;
         let due = self.window.next_due();
         let is_due = due.is_some_and(|due| due <= Instant::now());
 
         let event = tokio::select! {
             reply = active.gateway.exchange.replies.recv() => ScoreEvent::Reply(reply),
-            permit = active.gateway.exchange.requests.reserve(), if is_due && active.is_open => {
+            permit = active.gateway.exchange.requests.reserve(), if is_due && is_sending => {
                 match permit {
                     Ok(permit) => if let Some(request) = self.window.take_next() {
                         permit.send(v1::ScoreStreamRequest { options: active.unsent_options.take(), ..request });
@@ -215,6 +222,10 @@ impl<T> Scores<T> {
 
     /// Stores the answer to an item, or schedules a retry.
     fn handle_answer(&mut self, answer: v1::ScoreStreamResponse) -> Result<(), Error> {
+        if let Some(active) = &mut self.active {
+            active.should_reconnect |= answer.reconnect;
+        }
+
         let wire_results = answer.item.unwrap_or_default().results;
         if let Some(result) = wire_results.iter().find(|result| result.status() == v1::Status::Unavailable) {
             if let Some(active) = &mut self.active {
@@ -383,6 +394,7 @@ impl ActiveGateway {
             gateway,
             unsent_options: Some(options),
             is_open: true,
+            should_reconnect: false,
             replica_checks,
             last_answer: now,
             last_probe: now,

@@ -52,6 +52,11 @@ impl<T> Window<T> {
         self.items.is_empty()
     }
 
+    /// Returns true if an item is at a gateway.
+    pub(crate) fn has_sent_items(&self) -> bool {
+        self.items.len() > self.due.len()
+    }
+
     /// Adds an item, to be sent at once.
     pub(crate) fn admit(&mut self, id: u64, token: T, item: v1::Item, now: Instant) {
         // the verdicts on each conversation are about as large as the rubric, and may have to wait for earlier answers

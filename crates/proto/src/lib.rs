@@ -61,5 +61,8 @@ pub const TENANT_KEY: &str = "x-assay-tenant";
 /// The metadata key with the place of a `Score` call in a sequence of calls: `ID-NUMBER`, both decimal.
 pub const SEQUENCE_KEY: &str = "x-assay-sequence";
 
-/// All protocols as an encoded `FileDescriptorSet`, for gRPC reflection.
+/// All protocols as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The protocols that gateways serve, likewise, for gRPC reflection.
+pub const PUBLIC_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));

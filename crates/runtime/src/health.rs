@@ -1,8 +1,8 @@
 //! Reports over gRPC and HTTP whether the process is alive and ready.
 //!
 //! The gRPC service is `grpc.health.v1`, with three names. `liveness` is served as long as the process answers.
-//! `readiness` is served while it is ready, and the empty name only while requests need not wait either. [`query`] is
-//! the client.
+//! `readiness` is served while it is ready, and the empty name only while requests need not wait either. The full
+//! name of a service follows one of these two. [`query`] is the client.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,6 +12,7 @@ use tokio::sync::Mutex;
 use tonic::Status;
 use tonic::transport::Channel;
 use tonic_health::ServingStatus;
+pub use tonic_health::pb::FILE_DESCRIPTOR_SET as DESCRIPTORS;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus as ReportedStatus;
 use tonic_health::pb::health_client::HealthClient;
@@ -22,8 +23,24 @@ use tonic_health::server::{HealthReporter, HealthService};
 #[derive(Debug, Clone)]
 pub struct Health {
     reporter: HealthReporter,
+    state: Arc<Mutex<HealthState>>,
+    services: ServiceNames,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct HealthState {
     /// The reason why the process is not ready.
-    unready_reason: Arc<Mutex<Option<String>>>,
+    unready_reason: Option<String>,
+    is_working: bool,
+}
+
+/// The full names of the gRPC services of a port.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ServiceNames {
+    /// Services that are served while the process is ready.
+    pub control: &'static [&'static str],
+    /// Services that are served while requests need not wait either.
+    pub work: &'static [&'static str],
 }
 
 /// The health that a process reports.
@@ -61,7 +78,12 @@ fn parse_http_date(date: &str) -> Option<SystemTime> {
 impl Health {
     /// Creates the health of a process that is starting.
     pub async fn new() -> Self {
-        let health = Self { reporter: HealthReporter::new(), unready_reason: Arc::default() };
+        Self::with_services(ServiceNames::default()).await
+    }
+
+    /// Works like [`Self::new`], and also answers for these services.
+    pub async fn with_services(services: ServiceNames) -> Self {
+        let health = Self { reporter: HealthReporter::new(), state: Arc::default(), services };
         health.reporter.set_service_status(LIVENESS_SERVICE, ServingStatus::Serving).await;
         health.set_unready("starting").await;
         health
@@ -89,17 +111,27 @@ impl Health {
 
     /// Returns the reason why the process is not ready; None if it is.
     pub async fn unready(&self) -> Option<String> {
-        self.unready_reason.lock().await.clone()
+        self.state.lock().await.unready_reason.clone()
     }
 
     async fn set(&self, unready_reason: Option<String>, is_working: bool) {
         // the lock is held across the updates, so that gRPC and HTTP agree
-        let mut state = self.unready_reason.lock().await;
+        let mut state = self.state.lock().await;
+
+        // watchers get a message for each update
+        let next = HealthState { unready_reason, is_working };
+        if *state == next {
+            return;
+        }
 
         let status = |is_serving| if is_serving { ServingStatus::Serving } else { ServingStatus::NotServing };
-        self.reporter.set_service_status(READINESS_SERVICE, status(unready_reason.is_none())).await;
-        self.reporter.set_service_status(OVERALL_SERVICE, status(is_working)).await;
-        *state = unready_reason;
+        for name in [READINESS_SERVICE].iter().chain(self.services.control) {
+            self.reporter.set_service_status(*name, status(next.unready_reason.is_none())).await;
+        }
+        for name in [OVERALL_SERVICE].iter().chain(self.services.work) {
+            self.reporter.set_service_status(*name, status(is_working)).await;
+        }
+        *state = next;
     }
 }
 

@@ -9,7 +9,9 @@
 mod bodies;
 mod decompress;
 mod ledger;
+mod reconnect;
 mod slots;
+mod watches;
 
 use std::convert::Infallible;
 use std::io;
@@ -45,7 +47,9 @@ use self::bodies::BodyLimiter;
 pub use self::bodies::{BodyLimits, BodyReservation, RESERVE_TIMEOUT, Refused, TenantResolver};
 use self::ledger::HeldBytes;
 pub use self::ledger::{Ledger, Permit};
+pub use self::reconnect::{RECONNECT, Reconnect, Reconnector};
 use self::slots::{ConnectionSlot, ConnectionSlots, OpenRequest};
+use self::watches::Watch;
 use crate::config::{BytesText, DurationText};
 use crate::metrics::{counter, gauge};
 use crate::net::{HTTP2_PREFACE, IncomingConnection, Listener, Network, Pings};
@@ -84,6 +88,15 @@ pub struct Server {
     limiter: Arc<BodyLimiter>,
     /// Cancelled when HTTP/1 connections are no longer kept open after a response.
     lame_duck: CancellationToken,
+    reconnector: Reconnector,
+}
+
+/// The reasons for which a connection is to end, as its requests see them.
+#[derive(Clone)]
+struct EndSignals {
+    lame_duck: CancellationToken,
+    closing: CancellationToken,
+    reconnect: Reconnect,
 }
 
 /// The protocol of a connection, as far as it is known.
@@ -153,6 +166,7 @@ impl Network {
             handshakes: Semaphore::new(limits.handshakes.get().min(Semaphore::MAX_PERMITS)),
             limiter: Arc::new(BodyLimiter::new(BodyLimits::default())),
             lame_duck: CancellationToken::new(),
+            reconnector: Reconnector::default(),
         }
     }
 }
@@ -171,6 +185,11 @@ impl Server {
     #[must_use]
     pub fn with_lame_duck(self, lame_duck: CancellationToken) -> Self {
         Self { lame_duck, ..self }
+    }
+
+    /// Returns a handle that asks the clients to reconnect.
+    pub fn reconnector(&self) -> Reconnector {
+        self.reconnector.clone()
     }
 
     /// Serves requests until `shutdown` is cancelled, and then finishes the open ones. If the future is dropped, the
@@ -291,11 +310,13 @@ impl Server {
 
         let request_slot = Arc::clone(&slot);
         let limiter = Arc::clone(&self.limiter);
-        let lame_duck = self.lame_duck.clone();
+        let reconnect = Reconnect::default();
+        let signals =
+            EndSignals { lame_duck: self.lame_duck.clone(), closing: closing.clone(), reconnect: reconnect.clone() };
         let connection_bytes = HeldBytes::default();
         let service = service_fn(move |request| {
             let (request, reservation) = limiter.admit(request, &connection_bytes);
-            handle_request(router.clone(), request, request_slot.start_request(idle), reservation, lame_duck.clone())
+            handle_request(router.clone(), request, request_slot.start_request(idle), reservation, signals.clone())
         });
 
         let builder = self.builder();
@@ -307,6 +328,7 @@ impl Server {
             _ = connection.as_mut() => return,
             () = closing.cancelled() => {}
             () = slot.expired() => {}
+            () = reconnect.until_goaway(&self.reconnector) => {}
         }
 
         connection.as_mut().graceful_shutdown();
@@ -400,14 +422,24 @@ async fn handle_request(
     mut request: Request<Body>,
     open_request: OpenRequest,
     reservation: BodyReservation,
-    lame_duck: CancellationToken,
+    signals: EndSignals,
 ) -> Result<Response<Body>, Infallible> {
     let is_http1 = request.version() < Version::HTTP_2;
     let id = request_id(request.headers());
     request.headers_mut().insert(REQUEST_ID, id.clone());
-    let mut response = router.call(request).await?;
+    signals.reconnect.observe(request.headers());
+    request.extensions_mut().insert(signals.reconnect.clone());
+
+    let mut response = match Watch::from_path(request.uri().path()) {
+        Some(watch) => watch.call(router, request, signals.closing).await?,
+        None => router.call(request).await?,
+    };
+
     response.headers_mut().insert(REQUEST_ID, id);
-    if is_http1 && lame_duck.is_cancelled() {
+    if signals.reconnect.is_due() {
+        response.headers_mut().insert(RECONNECT, HeaderValue::from_static("true"));
+    }
+    if is_http1 && (signals.lame_duck.is_cancelled() || signals.reconnect.is_due()) {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
 

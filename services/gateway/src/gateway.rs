@@ -26,6 +26,7 @@ use crate::http::{self, Hosts, origins};
 use crate::observer::Observer;
 use crate::options::{Dialects, ServedModel, ServiceLimits, ServiceOptions};
 use crate::outages::OutageMonitor;
+use crate::rebalance;
 use crate::registry_monitor;
 use crate::replicas::{self, Aliases, Dialer};
 use crate::runner::Runner;
@@ -40,6 +41,7 @@ pub struct Gateway {
     scoring: Arc<ScoringService>,
     observer: Observer,
     versions: Arc<Versions>,
+    registry: Registry,
     limits: ServiceLimits,
     hosts: Vec<String>,
     dialects: Dialects,
@@ -106,7 +108,7 @@ impl Gateway {
         let scoring = Arc::new(ScoringService::new(models, tokenizers, accounts, &limits, options.messages));
         follow_replicas(&scoring, observer.clone(), registry.clone(), stop.clone());
 
-        let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry));
+        let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry.clone()));
         for model in scoring.bases() {
             tokio::spawn(Arc::clone(&versions).run_replacements(Arc::clone(model), stop.clone()));
             let monitor = OutageMonitor {
@@ -123,6 +125,7 @@ impl Gateway {
             scoring,
             observer,
             versions,
+            registry,
             limits,
             hosts: options.hosts,
             dialects: options.dialects,
@@ -167,6 +170,11 @@ impl Gateway {
 
         let routes = self.routes(extra_routes, listener.address())?;
         let server = server.with_body_limits(self.body_limits()).with_lame_duck(shutdown.clone());
+        if !self.limits.rebalance_after.is_zero() {
+            let rebalance = rebalance::run(self.registry.clone(), server.reconnector(), self.limits.rebalance_after);
+            tokio::spawn(shutdown.clone().run_until_cancelled_owned(rebalance));
+        }
+
         let registered = self.versions.register(format!("{} at {}", self.name, listener.address()), draining);
         let mut serving = pin!(join(server.serve(listener, routes, draining.clone()), registered));
         let drain_timeout = async {

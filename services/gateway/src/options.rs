@@ -76,6 +76,10 @@ pub struct ServiceLimits {
     /// Timeout of calls that do not set one.
     #[serde(with = "DurationText")]
     pub timeout: Duration,
+    /// Time after the start of another gateway at which clients are asked to reconnect, so that it gets a share of
+    /// them. The load balancer must know it by then. 0s never asks.
+    #[serde(with = "DurationText")]
+    pub rebalance_after: Duration,
     /// Time for which new calls are still accepted after the gateway was told to stop, so that load balancers can take
     /// it out.
     #[serde(with = "DurationText")]
@@ -203,6 +207,7 @@ impl Default for ServiceLimits {
             score_cache: 16 << 20,
             tokenizer_threads: std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN),
             timeout: Duration::from_secs(600),
+            rebalance_after: Duration::from_secs(30),
             lame_duck: Duration::ZERO,
             drain: Duration::from_secs(30),
         }

@@ -265,7 +265,7 @@ impl From<&Refused> for Problem {
         let code = match refused {
             Refused::TooLarge { .. } | Refused::TooHeavy { .. } => Code::TooLarge,
             Refused::Full => Code::QueueFull,
-            Refused::BadEncoding => Code::BadRequest,
+            Refused::BadEncoding | Refused::BadMessageEncoding => Code::BadRequest,
             Refused::Slow | Refused::Idle => Code::Unavailable,
         };
         Self { retry_after: refused.retry_after(), ..Self::new(code, refused.to_string()) }

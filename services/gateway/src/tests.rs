@@ -9,6 +9,7 @@ mod drain;
 mod fake;
 mod fields;
 mod fuzz;
+mod grpc_conventions;
 mod grpc_dialects;
 mod http;
 mod keys;

@@ -25,6 +25,7 @@ mod prefix_faults;
 mod processes;
 mod promotion;
 mod promotion_latency;
+mod rebalance;
 mod replacement;
 #[cfg(target_os = "linux")]
 mod run;

@@ -215,7 +215,7 @@ impl Service {
             item.results.iter_mut().for_each(|result| result.fingerprint = "finger-2".to_owned());
         }
         notes.responses += 1;
-        v1::ScoreStreamResponse { id, item: Some(item), timing: timing() }
+        v1::ScoreStreamResponse { id, item: Some(item), timing: timing(), reconnect: false }
     }
 
     /// Handles one stream until it ends or has to break.

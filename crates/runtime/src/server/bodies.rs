@@ -4,7 +4,7 @@
 //! The size of the reservation depends on the body:
 //! - a gRPC message: its length prefix
 //! - a plain body: its `content-length`
-//! - a compressed body: the maximum size that it may decompress to
+//! - a compressed body or message: the maximum size that it may decompress to
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -98,6 +98,9 @@ pub enum Refused {
     /// The body is damaged, or its compression is neither gzip nor zstd.
     #[error("content-encoding: the body cannot be decompressed, expected gzip or zstd")]
     BadEncoding,
+    /// A compressed gRPC message is damaged.
+    #[error("grpc-encoding: the message cannot be decompressed, expected gzip")]
+    BadMessageEncoding,
     /// The client sent too slowly while others waited for memory.
     #[error(
         "the message arrived at less than {MIN_BYTES_PER_SECOND} bytes per second while others waited for memory: send it again"
@@ -118,7 +121,7 @@ struct BodyReader {
     reservation: BodyReservation,
     /// The `content-length` of the request.
     length: Option<u64>,
-    /// The compression of the body; empty for none.
+    /// The compression of the body or of its gRPC messages; empty for none.
     encoding: String,
     /// Bytes that were received but not passed on yet.
     unread: Bytes,
@@ -150,6 +153,7 @@ const CONTROL_BUDGET_BYTES: usize = 32 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Length of the header of a gRPC message: a compression flag and the message length.
 const GRPC_HEADER_BYTES: usize = 5;
+const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// The memory of a decoded message is estimated as this multiple of its size, until its bytes are read.
 const ESTIMATE_FACTOR: usize = 4;
@@ -195,15 +199,19 @@ impl BodyLimiter {
         let (mut parts, body) = request.into_parts();
         parts.extensions.insert(reservation.clone());
 
+        let header = |name: &HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok());
+        let length = header(&CONTENT_LENGTH).and_then(|length| length.parse().ok());
+        let is_grpc = header(&CONTENT_TYPE).is_some_and(|kind| kind.starts_with("application/grpc"));
+        let encoding = if is_grpc { header(&GRPC_ENCODING) } else { header(&CONTENT_ENCODING) };
+        let encoding = encoding.filter(|encoding| *encoding != "identity").unwrap_or_default().to_owned();
+
+        // Messages are decompressed here, because tonic would do it beyond the reservation. It refuses other encodings.
+        if is_grpc && encoding == "gzip" {
+            parts.headers.remove(GRPC_ENCODING);
+        }
         if body.is_end_stream() {
             return (Request::from_parts(parts, Body::new(body)), reservation);
         }
-
-        let header = |name: &HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok());
-        let length = header(&CONTENT_LENGTH).and_then(|length| length.parse().ok());
-        let encoding =
-            header(&CONTENT_ENCODING).filter(|encoding| *encoding != "identity").unwrap_or_default().to_owned();
-        let is_grpc = header(&CONTENT_TYPE).is_some_and(|kind| kind.starts_with("application/grpc"));
 
         let (ledger, connection) = if (self.limits.is_control_path)(parts.uri.path()) {
             (&self.control_ledger, &HeldBytes::default())
@@ -299,11 +307,15 @@ impl BodyReader {
         let length =
             self.unread.iter().take(GRPC_HEADER_BYTES).skip(1).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         let bytes = self.check_size(length)?;
-        let mut permit = self.reserve_message(bytes).await?;
-        let message = self.read_exact(GRPC_HEADER_BYTES + bytes).await?;
+        let (mut permit, message) = if self.unread[0] == 1 && !self.encoding.is_empty() {
+            self.read_compressed_message(bytes).await?
+        } else {
+            (self.reserve_message(bytes).await?, self.read_exact(GRPC_HEADER_BYTES + bytes).await?)
+        };
 
         // replace the estimate by the real weight of the message
         let payload = message.get(GRPC_HEADER_BYTES..).unwrap_or_default();
+        let bytes = payload.len();
         let weight = bytes + (self.limiter.limits.estimate_decoded_bytes)(&self.path, payload);
         if weight > self.ledger.max_message_bytes() {
             return Err(Refused::TooHeavy { bytes, weight }.into());
@@ -316,6 +328,32 @@ impl BodyReader {
 
         self.reservation.put(permit);
         Ok(Some(message))
+    }
+
+    /// Reads a compressed gRPC message of this size. Returns it as if it had been sent without compression.
+    async fn read_compressed_message(&mut self, bytes: usize) -> Result<(Permit, Bytes), BoxError> {
+        let old_buffer_bytes = self.buffer.as_ref().map_or(0, Permit::bytes);
+        let max_bytes = max_decompressed_bytes(&self.encoding, bytes, self.limiter.limits.max_message_bytes);
+        let permit = self.reserve_message(max_bytes).await?;
+
+        let compressed = self.read_exact(GRPC_HEADER_BYTES + bytes).await?;
+        let payload = self.decompress(&compressed[GRPC_HEADER_BYTES..], Refused::BadMessageEncoding)?;
+        drop(compressed);
+        if let Some(buffer) = &mut self.buffer {
+            buffer.shrink(old_buffer_bytes.max(payload.len()));
+        }
+
+        let length = u32::try_from(payload.len())?.to_be_bytes();
+        Ok((permit, [&[0][..], &length, &payload].concat().into()))
+    }
+
+    /// Decompresses a body or a message within the maximum size. `damaged` is the error for invalid data.
+    fn decompress(&self, compressed: &[u8], damaged: Refused) -> Result<Vec<u8>, Refused> {
+        match decompress(&self.encoding, compressed, self.limiter.limits.max_message_bytes) {
+            Ok(bytes) => Ok(bytes),
+            Err(DecompressError::TooLarge(length)) => Err(self.check_size(length).err().unwrap_or(damaged)),
+            Err(DecompressError::Invalid) => Err(damaged),
+        }
     }
 
     /// Checks a message's size against the maximum.
@@ -410,14 +448,7 @@ impl BodyReader {
             self.check_size(self.limiter.limits.max_message_bytes as u64 + 1)?;
         }
 
-        let body = match decompress(&self.encoding, &compressed, self.limiter.limits.max_message_bytes) {
-            Ok(body) => body,
-            Err(DecompressError::TooLarge(length)) => {
-                return Err(self.check_size(length).err().unwrap_or(Refused::BadEncoding).into());
-            }
-            Err(DecompressError::Invalid) => return Err(Refused::BadEncoding.into()),
-        };
-
+        let body = self.decompress(&compressed, Refused::BadEncoding)?;
         permit.shrink(body.len().saturating_mul(JSON_EXPANSION));
         self.reservation.put(permit);
         Ok(body.into())
@@ -516,7 +547,7 @@ impl Refused {
         let reason = match self {
             Self::TooLarge { .. } | Self::TooHeavy { .. } => "too_large",
             Self::Full => "no_memory",
-            Self::BadEncoding => "bad_encoding",
+            Self::BadEncoding | Self::BadMessageEncoding => "bad_encoding",
             Self::Slow => "slow",
             Self::Idle => "idle",
         };
@@ -534,7 +565,7 @@ impl From<Refused> for Status {
         let code = match refused {
             Refused::TooLarge { .. } => Code::OutOfRange,
             Refused::TooHeavy { .. } | Refused::Full => Code::ResourceExhausted,
-            Refused::BadEncoding => Code::InvalidArgument,
+            Refused::BadEncoding | Refused::BadMessageEncoding => Code::InvalidArgument,
             Refused::Slow | Refused::Idle => Code::Unavailable,
         };
 

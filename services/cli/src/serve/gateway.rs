@@ -37,7 +37,7 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
         let listener = listener.with_context(|| format!("cannot listen on {}", settings.listen))?;
         let gateway = Gateway::start(options, registry, shard_network)?;
 
-        let health = Health::new().await;
+        let health = Health::with_services(gateway::SERVICES).await;
         let redirects =
             http::redirect_to_status_page(settings.tls.is_some(), OnceLock::from(listener.address().to_owned()).into());
         process.open_admin_port(&settings.http, &health, redirects).await?;

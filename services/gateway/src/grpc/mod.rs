@@ -16,6 +16,7 @@ use proto::v1::reward_service_server::RewardServiceServer;
 use proto::v1::status_service_server::StatusServiceServer;
 use proto::v1::version_service_server::VersionServiceServer;
 use runtime::axum::http::HeaderMap;
+use runtime::health::{self, ServiceNames};
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Extensions, Response};
@@ -24,6 +25,12 @@ use self::infer::InferHandler;
 use self::reward::RewardHandler;
 use self::tei::TeiHandler;
 use crate::exchange::GatewayState;
+
+/// The services of a gateway, for health checks.
+pub const SERVICES: ServiceNames = ServiceNames {
+    control: &["assay.v1.StatusService", "assay.v1.VersionService", "tei.v1.Info"],
+    work: &["assay.v1.RewardService", "inference.GRPCInferenceService", "tei.v1.Predict", "tei.v1.Rerank"],
+};
 
 /// Adds the gateway's services to `routes`.
 ///
@@ -34,8 +41,11 @@ pub(crate) fn routes(state: &Arc<GatewayState>, routes: Routes) -> Result<Routes
     let reward = RewardHandler { scoring: Arc::clone(&state.scoring) };
     let tei = TeiHandler { state: Arc::clone(state) };
     let infer = InferHandler { state: Arc::clone(state) };
-    let reflection =
-        || tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(proto::DESCRIPTORS);
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(proto::PUBLIC_DESCRIPTORS)
+            .register_encoded_file_descriptor_set(health::DESCRIPTORS)
+    };
 
     Ok(routes
         .add_service(

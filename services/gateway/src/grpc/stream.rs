@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::v1;
-use runtime::server::{BodyReservation, Permit};
+use runtime::server::{BodyReservation, Permit, Reconnect};
 use runtime::trace::STAGE;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -33,6 +33,7 @@ struct ItemStream {
     options: Result<CallOptions, Problem>,
     /// Memory that is reserved for the last item that was read.
     reservation: BodyReservation,
+    reconnect: Reconnect,
     /// Ids of the unanswered items.
     pending_ids: HashSet<u64>,
 }
@@ -55,10 +56,11 @@ pub(super) fn start(
     counter: CallCounter,
 ) -> ReceiverStream<StreamMessage> {
     let reservation = request.extensions().get::<BodyReservation>().cloned().unwrap_or_default();
+    let reconnect = request.extensions().get::<Reconnect>().cloned().unwrap_or_default();
     let requests = request.into_inner();
     let lane = scoring.stream_lane();
     let options = convert::call_options(&scoring, None);
-    let stream = ItemStream { scoring, caller, lane, options, reservation, pending_ids: HashSet::new() };
+    let stream = ItemStream { scoring, caller, lane, options, reservation, reconnect, pending_ids: HashSet::new() };
 
     let (sender, receiver) = mpsc::channel(MAX_BUFFERED_RESPONSES);
     tokio::spawn(async move {
@@ -140,6 +142,7 @@ impl ItemStream {
         }
 
         let scoring = Arc::clone(&self.scoring);
+        let reconnect = self.reconnect.clone();
         let caller = self.caller.for_stream_item(scoring.default_timeout);
         let lane = self.lane.next_item(&caller);
         let item = item.unwrap_or_default();
@@ -167,7 +170,8 @@ impl ItemStream {
                 Err(problem) if problem.has_long_retry_delay() => return Err(problem),
                 Err(problem) => (Some(convert::rejected_item(conversations, problem)), v1::Timing::default()),
             };
-            Ok(AnsweredItem { response: v1::ScoreStreamResponse { id, item, timing: Some(timing) }, permit })
+            let response = v1::ScoreStreamResponse { id, item, timing: Some(timing), reconnect: reconnect.is_due() };
+            Ok(AnsweredItem { response, permit })
         })
     }
 }

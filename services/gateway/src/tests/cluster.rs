@@ -117,7 +117,8 @@ impl TestCluster {
         let server = network.server(ServerLimits::default());
         let shutdown = CancellationToken::new();
         let stop = shutdown.clone();
-        let serving = tokio::spawn(async move { gateway.serve(server, Default::default(), listener, stop).await });
+        let health = tonic::service::Routes::new(runtime::Health::with_services(crate::SERVICES).await.service());
+        let serving = tokio::spawn(async move { gateway.serve(server, health, listener, stop).await });
 
         let channel = network.dial("gateway", Duration::from_secs(1)).await.unwrap();
         let client = RewardServiceClient::new(channel.clone()).max_encoding_message_size(usize::MAX);

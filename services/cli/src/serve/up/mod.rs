@@ -76,7 +76,7 @@ async fn load_and_serve(
     let options = settings.options_for(served);
     let (mut cluster, counters) = InProcessCluster::start(workers, options).await?;
 
-    let health = Health::new().await;
+    let health = Health::with_services(::gateway::SERVICES).await;
     let address = Arc::<OnceLock<String>>::default();
     let redirects = http::redirect_to_status_page(settings.tls.is_some(), Arc::clone(&address));
     process.open_admin_port(&settings.http, &health, redirects).await?;

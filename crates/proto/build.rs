@@ -10,10 +10,10 @@ const FILES: [&str; 6] = [
 ];
 
 /// Messages that can also be serialized as JSON.
-const SERIALIZED: [&str; 16] = [
+const SERIALIZED: [&str; 18] = [
     "GetStatusResponse", "ModelStatus", "TenantStatus", "ReplicaStatus", "RankStatus", "Usage", "ScoreSpread",
     "ModelVersions", "ModelVersion", "VersionChange", "VersionComparison", "ComparedPair", "ComparedConversation",
-    "ReplacementProgress", "CurvePoint", "Wait",
+    "ReplacementProgress", "CurvePoint", "Wait", "BudgetStatus", "UsageTotal",
 ];
 /// Enum fields of these messages, with the functions that serialize them as words.
 const SERIALIZED_AS_WORDS: [(&str, &str); 3] = [

@@ -206,15 +206,34 @@ impl GatewayConnection {
     /// # Errors
     /// The status of the failed request.
     pub async fn status(&self) -> Result<v1::GetStatusResponse, Status> {
-        let client = StatusServiceClient::with_interceptor(self.channel.clone(), self.endpoint.key.clone());
-        let mut client = client.max_decoding_message_size(DEFAULT_MAX_MESSAGE_BYTES);
-
+        let mut client = self.status_client();
         self.short_request(client.get_status(v1::GetStatusRequest {})).await.map_err(|status| match status.code() {
             Code::Unimplemented if status.message().is_empty() => {
                 Status::unimplemented("the server has no status service: it is not a gateway, or it is too old")
             }
             _ => status,
         })
+    }
+
+    /// Returns the usage of the whole cluster in a month, such as `2026-12`.
+    ///
+    /// # Errors
+    /// The status of the failed request.
+    pub async fn usage(&self, month: String) -> Result<v1::GetUsageResponse, Status> {
+        let mut client = self.status_client();
+        self.short_request(client.get_usage(v1::GetUsageRequest { month })).await.map_err(|status| {
+            match status.code() {
+                Code::Unimplemented if status.message().is_empty() => {
+                    Status::unimplemented("the gateway is too old to keep the usage of months: upgrade it")
+                }
+                _ => status,
+            }
+        })
+    }
+
+    fn status_client(&self) -> StatusServiceClient<InterceptedService<Channel, BearerToken>> {
+        StatusServiceClient::with_interceptor(self.channel.clone(), self.endpoint.key.clone())
+            .max_decoding_message_size(DEFAULT_MAX_MESSAGE_BYTES)
     }
 
     /// Returns the versions of a model; of the only one if the name is empty.

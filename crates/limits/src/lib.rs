@@ -19,6 +19,7 @@
 //! | module | job |
 //! |---|---|
 //! | `limit`, `budget` | the limits of a key, and the cost of a request |
+//! | `balance` | the spent and the remaining tokens of a budget |
 //! | `moment` | time as values |
 //! | `credit` | credit, and its conversion to parts |
 //! | `meter` | measure usage at one gateway |
@@ -27,8 +28,11 @@
 //! | `shares` | the registry's entry for a key |
 //! | `limiter` | combine all of them |
 //!
+//! The budget of a tenant is enforced like a key that has only a budget.
+//!
 //! Apart from keys, [`shortfall`] is the rule by which tenants share the queues and the memory of one process.
 
+mod balance;
 mod budget;
 mod credit;
 mod demand;
@@ -40,9 +44,10 @@ mod moment;
 mod retry_queue;
 mod shares;
 
+pub use self::balance::Balance;
 pub use self::budget::{Budget, BudgetLimit, BudgetPeriod};
 pub use self::fairness::shortfall;
 pub use self::limit::{Cost, KeyLimits, Limit, LimitStatus};
 pub use self::limiter::{CapacityRequest, KeyStatus, LimitExceeded, Limiter, Retry};
-pub use self::moment::{Moment, Now};
+pub use self::moment::{Moment, Month, Now};
 pub use self::shares::{Planner, Shares};

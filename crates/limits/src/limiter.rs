@@ -20,6 +20,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use self::planning::PendingWrite;
+use crate::balance::Balance;
 use crate::budget::BudgetLimit;
 use crate::credit::CreditParts;
 use crate::demand::RecentDemand;
@@ -50,6 +51,14 @@ pub struct Limiter {
     lease_window: Range<Moment>,
     /// Tokens of the budget that other gateways have leased, or have spent before they ended.
     budget_of_others: u64,
+    /// Of these tokens, those that are spent.
+    spent_by_others: u64,
+    /// Of these, the most that was read for ended gateways. It is written again if the registry loses it.
+    spent_by_ended: u64,
+    /// Uptime from which this gateway's spent tokens are worth a write.
+    next_report_at: Duration,
+    /// Tokens of the last request, if the budget did not admit it.
+    refused_tokens: Option<u64>,
 
     /// Requests that wait at this gateway, in order of arrival.
     waiting: Vec<WaitingRequest>,
@@ -166,6 +175,10 @@ impl Limiter {
             leased: 0,
             lease_window: now.date..now.date,
             budget_of_others: 0,
+            spent_by_others: 0,
+            spent_by_ended: 0,
+            next_report_at: now.uptime,
+            refused_tokens: None,
             waiting: Vec::new(),
             last_arrival: now.uptime,
             local_queue: RetryQueue::default(),
@@ -183,7 +196,7 @@ impl Limiter {
     pub fn status(&mut self, limits: &KeyLimits, now: Now) -> KeyStatus {
         let budget = limits
             .budget
-            .map(|budget| BudgetLimit { tokens: budget.tokens.saturating_sub(self.budget_of_others), ..budget });
+            .map(|budget| BudgetLimit { tokens: budget.tokens.saturating_sub(self.spent_by_others), ..budget });
         let local = self.meter.status(&KeyLimits { budget, ..limits.scaled(self.part) }, now);
 
         let conversations =
@@ -192,6 +205,15 @@ impl Limiter {
         let tokens = token_rate.into_iter().chain(local.budget).min_by_key(|status| status.remaining);
 
         KeyStatus { conversations, tokens }
+    }
+
+    /// Returns the balance of the budget, if there is one. The tokens of other gateways count as last reported.
+    pub fn balance(&mut self, limits: &KeyLimits, now: Now) -> Option<Balance> {
+        let budget = limits.budget?;
+        self.meter.advance(&self.local_limits(limits, now), now);
+
+        let of_others = if self.lease_window.contains(&now.date) { self.spent_by_others } else { 0 };
+        Some(Balance::new(budget, self.meter.budget_spent().saturating_add(of_others), self.refused_tokens, now.date))
     }
 
     /// Estimates the state of a rate over all gateways from its state at this one.
@@ -232,14 +254,27 @@ impl Limiter {
         self.used_slots.retain(|slot| shares.retry_queue.contains(*slot));
 
         if let Some(budget) = limits.budget {
-            self.lease_window = now.date.window(budget.period);
-            if shares.budget_start() == self.lease_window.start {
-                self.leased = share.leased;
-                self.budget_of_others = shares.budget_of_others(planner.name);
-            } else {
-                self.leased = 0;
-                self.budget_of_others = 0;
-            }
+            self.apply_leases(budget, shares, planner);
+        }
+    }
+
+    fn apply_leases(&mut self, budget: BudgetLimit, shares: &Shares, planner: Planner<'_>) {
+        let window = planner.now.date.window(budget.period);
+        if window != self.lease_window {
+            self.lease_window = window;
+            self.spent_by_ended = 0;
+        }
+
+        // The leases of a day go on if the budget becomes a monthly one.
+        if self.lease_window.contains(&shares.budget_start()) {
+            self.leased = shares.share(planner.name).leased;
+            self.budget_of_others = shares.budget_of_others(planner.name);
+            self.spent_by_others = shares.spent_with(shares.others(planner.name));
+            self.spent_by_ended = self.spent_by_ended.max(shares.spent_by_ended);
+        } else {
+            self.leased = 0;
+            self.budget_of_others = 0;
+            self.spent_by_others = 0;
         }
     }
 

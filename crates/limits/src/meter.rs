@@ -6,7 +6,6 @@
 
 mod bucket;
 
-use std::ops::Range;
 use std::time::Duration;
 
 use self::bucket::Bucket;
@@ -28,11 +27,17 @@ pub(crate) struct Meter {
     /// True if the rates do not refill at this gateway, because they refill in the pool.
     refill_paused: bool,
 
-    /// Current day or month of the budget.
-    budget_window: Range<Moment>,
     budget_period: BudgetPeriod,
-    /// Tokens that were used in this window.
-    budget_spent: u64,
+    // Both are counted, because an operator can change the period.
+    day: Spending,
+    month: Spending,
+}
+
+/// The tokens that were used in the current day or month.
+#[derive(Debug, Clone, Copy)]
+struct Spending {
+    tokens: u64,
+    ends_at: Moment,
 }
 
 /// The limit that keeps a request from being admitted now.
@@ -73,9 +78,9 @@ impl Meter {
             conversations: Bucket::new(now.uptime),
             tokens: Bucket::new(now.uptime),
             refill_paused: false,
-            budget_window: now.date..now.date,
             budget_period: BudgetPeriod::Day,
-            budget_spent: 0,
+            day: Spending { tokens: 0, ends_at: now.date },
+            month: Spending { tokens: 0, ends_at: now.date },
         }
     }
 
@@ -111,7 +116,7 @@ impl Meter {
         let in_flight_wait =
             limits.is_exceeded(Limit::InFlight, reserved.tokens).then_some(Wait::Estimated(self.mean_duration));
         let budget_wait = limits
-            .is_exceeded(Limit::Budget, self.budget_spent.saturating_add(reserved.tokens))
+            .is_exceeded(Limit::Budget, self.budget_spent().saturating_add(reserved.tokens))
             .then(|| Wait::Exact(self.until_budget_renews(now)));
 
         let waits = [
@@ -134,7 +139,8 @@ impl Meter {
 
         self.conversations.consume(scored.conversations);
         self.tokens.consume(scored.tokens);
-        self.budget_spent = self.budget_spent.saturating_add(scored.tokens);
+        self.day.tokens = self.day.tokens.saturating_add(scored.tokens);
+        self.month.tokens = self.month.tokens.saturating_add(scored.tokens);
     }
 
     /// Records the duration of a request.
@@ -152,9 +158,14 @@ impl Meter {
         self.reserved
     }
 
+    /// Returns the tokens of the budget that were spent.
+    pub(crate) fn budget_spent(&self) -> u64 {
+        self.spending().tokens
+    }
+
     /// Returns the tokens of the budget that were spent, or are reserved by open requests.
     pub(crate) fn budget_used(&self) -> u64 {
-        self.budget_spent.saturating_add(self.reserved.tokens)
+        self.budget_spent().saturating_add(self.reserved.tokens)
     }
 
     /// Returns the credit that is neither used nor reserved. It is practically infinite for a rate without a limit.
@@ -205,21 +216,24 @@ impl Meter {
         self.conversations.refill(refill_rate(limits.conversations), now.uptime);
         self.tokens.refill(refill_rate(limits.tokens), now.uptime);
 
-        // Only the end of the window is checked, so that a clock that is set back starts no new budget.
-        let window_ended = now.date >= self.budget_window.end;
-        if window_ended {
-            self.budget_spent = 0;
+        self.budget_period = limits.budget.map_or(self.budget_period, |budget| budget.period);
+        for (spending, period) in [(&mut self.day, BudgetPeriod::Day), (&mut self.month, BudgetPeriod::Month)] {
+            // Only the end is checked, so that a clock that is set back starts no new budget.
+            if now.date >= spending.ends_at {
+                *spending = Spending { tokens: 0, ends_at: now.date.window(period).end };
+            }
         }
+    }
 
-        let period = limits.budget.map_or(self.budget_period, |budget| budget.period);
-        if window_ended || period != self.budget_period {
-            self.budget_window = now.date.window(period);
-            self.budget_period = period;
+    fn spending(&self) -> Spending {
+        match self.budget_period {
+            BudgetPeriod::Day => self.day,
+            BudgetPeriod::Month => self.month,
         }
     }
 
     fn until_budget_renews(&self, now: Now) -> Duration {
-        now.date.until(self.budget_window.end).max(MIN_WAIT)
+        now.date.until(self.spending().ends_at).max(MIN_WAIT)
     }
 }
 

@@ -19,6 +19,10 @@ use crate::budget::BudgetPeriod;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(u64);
 
+/// A month in UTC. Its text is `2027-01`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Month(Date);
+
 /// The current time, on the monotonic clock and on the calendar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
@@ -68,6 +72,11 @@ impl Moment {
     /// Returns the number of milliseconds since 1970.
     pub(crate) fn unix_millis(self) -> u64 {
         self.0.saturating_mul(1_000)
+    }
+
+    /// Returns the month that contains this time.
+    pub fn month(self) -> Month {
+        Month(TimeZone::UTC.to_datetime(self.to_timestamp().unwrap_or(Timestamp::MAX)).date().first_of_month())
     }
 
     /// Returns the day or month that contains this time.
@@ -146,5 +155,32 @@ impl Serialize for Moment {
 impl<'de> Deserialize<'de> for Moment {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
+    }
+}
+
+// === impl Month ===
+
+impl Month {
+    /// Returns the month that is this many months earlier.
+    #[must_use]
+    pub fn earlier_by(self, months: u8) -> Self {
+        Self(self.0.saturating_sub(i32::from(months).months()))
+    }
+}
+
+impl fmt::Display for Month {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:04}-{:02}", self.0.year(), self.0.month())
+    }
+}
+
+impl FromStr for Month {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match format!("{text}-01").parse() {
+            Ok(first_day) if text.len() == "2027-01".len() => Ok(Self(first_day)),
+            _ => Err(format!("{text:?} is not a month such as \"2027-01\"")),
+        }
     }
 }

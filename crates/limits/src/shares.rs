@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::balance::Balance;
+use crate::budget::BudgetLimit;
 use crate::credit::CreditParts;
 use crate::limit::FULL_PART;
 use crate::moment::{Moment, Now};
@@ -42,7 +44,7 @@ pub struct Shares {
     budget_start: Moment,
     /// Tokens of the budget that gateways have spent before they ended.
     #[serde(rename = "spent")]
-    spent_by_ended: u64,
+    pub(crate) spent_by_ended: u64,
 
     /// Requests that were told to retry, at any gateway.
     #[serde(rename = "line", default, skip_serializing_if = "RetryQueue::is_empty")]
@@ -59,6 +61,9 @@ pub(crate) struct GatewayShare {
     pub(crate) wanted_part: u32,
     /// Tokens of the budget that are leased, including those that were spent.
     pub(crate) leased: u64,
+    /// Tokens of the lease that were spent, as last reported. It is only shown, and decides no request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) spent: Option<u64>,
     /// Credit that came with the part.
     #[serde(rename = "took", default)]
     pub(crate) initial_credit: CreditParts,
@@ -153,6 +158,14 @@ impl Shares {
         self.change_part(gateway, PartChange::default(), now);
         self.gateways.remove(gateway);
         self.spent_by_ended = self.spent_by_ended.saturating_add(spent.min(share.leased));
+    }
+
+    /// Returns the entry without a gateway that no longer enforces these limits. What it has reported stays spent.
+    #[must_use]
+    pub fn without(&self, gateway: &str, now: Now) -> Self {
+        let mut next = self.clone();
+        next.remove_gateway(gateway, self.share(gateway).spent.unwrap_or(u64::MAX), now);
+        next
     }
 
     /// Removes the gateways that are no longer live. Their whole leases count as spent, as nobody knows what they used.
@@ -257,6 +270,7 @@ impl Shares {
 
         for share in self.gateways.values_mut() {
             share.leased = 0;
+            share.spent = None;
         }
         self.budget_start = budget_start;
         self.spent_by_ended = 0;
@@ -265,6 +279,17 @@ impl Shares {
     /// Returns the start of the day or month that the leases are for.
     pub(crate) fn budget_start(&self) -> Moment {
         self.budget_start
+    }
+
+    /// Returns the balance of a budget, as the gateways have reported it.
+    pub fn balance(&self, budget: BudgetLimit, date: Moment) -> Balance {
+        let is_current = date.window(budget.period).contains(&self.budget_start);
+        Balance::new(budget, if is_current { self.spent_with(self.gateways.values()) } else { 0 }, None, date)
+    }
+
+    /// Returns the tokens that the ended gateways and these have spent. A lease without a report counts as a whole.
+    pub(crate) fn spent_with<'a>(&self, shares: impl Iterator<Item = &'a GatewayShare>) -> u64 {
+        shares.map(|share| share.spent.unwrap_or(share.leased)).fold(self.spent_by_ended, u64::saturating_add)
     }
 
     /// Returns the tokens of the budget that other gateways have leased, or have spent before they ended.

@@ -9,6 +9,7 @@
 
 mod address;
 mod args;
+mod budgets;
 mod check;
 mod commands;
 mod connection;

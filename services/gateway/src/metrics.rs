@@ -1,6 +1,7 @@
 //! The metrics of the gateway, and one function for each event that changes them. All names begin with
 //! `assay_gateway_`.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use ::metrics::{Gauge, counter, gauge, histogram};
@@ -81,6 +82,11 @@ pub const METRICS: &[Metric] = &[
         "assay_gateway_keys_broken",
         "Keys or key files that cannot be read; their last valid content stays in force",
     ),
+    Metric::gauge(
+        "assay_gateway_budget_spent_tokens",
+        "Spent tokens of a budget over all gateways; a tenant's has no key",
+    ),
+    Metric::gauge("assay_gateway_budget_remaining_tokens", "Tokens that are left of this budget"),
     Metric::counter("assay_gateway_turned_away_total", "Calls without a valid key, or without permission"),
     Metric::counter(
         "assay_gateway_limited_total",
@@ -361,6 +367,27 @@ pub(crate) fn set_registry_fault(current: Option<discovery::Fault>) {
 pub(crate) fn set_keys(valid: usize, broken: usize) {
     gauge!("assay_gateway_keys").set(valid as f64);
     gauge!("assay_gateway_keys_broken").set(broken as f64);
+}
+
+/// The labels of the budgets that have gauges.
+#[derive(Default)]
+pub(crate) struct BudgetGauges(HashSet<[(&'static str, String); 2]>);
+
+impl BudgetGauges {
+    /// Sets the gauges of all budgets. Those of a removed one become NaN, which no alert matches.
+    pub(crate) fn set(&mut self, budgets: Vec<v1::BudgetStatus>) {
+        let previous = std::mem::take(&mut self.0);
+        for budget in budgets {
+            let labels = [("tenant", budget.tenant), ("key", budget.key)];
+            gauge!("assay_gateway_budget_spent_tokens", &labels).set(budget.spent as f64);
+            gauge!("assay_gateway_budget_remaining_tokens", &labels).set(budget.remaining as f64);
+            self.0.insert(labels);
+        }
+        for labels in previous.difference(&self.0) {
+            gauge!("assay_gateway_budget_spent_tokens", labels).set(f64::NAN);
+            gauge!("assay_gateway_budget_remaining_tokens", labels).set(f64::NAN);
+        }
+    }
 }
 
 /// Counts a call that exceeded a limit of its key. `enforced` is false if it was let through.

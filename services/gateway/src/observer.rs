@@ -172,6 +172,7 @@ impl Observer {
             models,
             replicas: replicas.into_values().collect(),
             waits: self.accounts.waits.list(&is_visible),
+            budgets: self.accounts.budgets(&is_visible),
             usage: self.accounts.usage(is_visible),
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),
         }
@@ -186,6 +187,11 @@ impl StatusService for Observer {
         request: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::GetStatusResponse>, Status> {
         Ok(Response::new(self.status_for(request.metadata().as_ref()).await?))
+    }
+
+    async fn get_usage(&self, request: Request<v1::GetUsageRequest>) -> Result<Response<v1::GetUsageResponse>, Status> {
+        let account = self.accounts.identify(request.metadata().as_ref())?;
+        Ok(Response::new(self.accounts.monthly_usage(&account, &request.get_ref().month)?))
     }
 }
 

@@ -33,7 +33,10 @@ struct TenantHold {
 
 const MESSAGES: [(WaitReason, &str); 7] = [
     (WaitReason::KeyRate, "a key has reached its rate limit: send less, or raise the limit"),
-    (WaitReason::KeyBudget, "a key has reached the limit of its budget: wait until it is renewed, or raise it"),
+    (
+        WaitReason::KeyBudget,
+        "a key or its tenant has reached the limit of its budget: wait until it is renewed, or raise it",
+    ),
     (WaitReason::NoReplica, "no replica of the model is ready: `assay status` shows their state"),
     (WaitReason::CutOff, "this gateway reaches no replica, but another one does: use that, and check the network"),
     (WaitReason::Asleep, "the model is asleep until `assay models wake`"),

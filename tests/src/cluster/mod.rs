@@ -36,4 +36,5 @@ mod several_models;
 mod tenants;
 mod traces;
 mod upgrade;
+mod usage;
 mod versions;

@@ -21,11 +21,11 @@ const RATE: u64 = 12_000;
 const BUDGET: u64 = 40_000;
 
 /// The settings of gateways that read API keys from etcd.
-const KEYS_IN_REGISTRY: &str = "[keys]\nregistry = true\n";
+pub(super) const KEYS_IN_REGISTRY: &str = "[keys]\nregistry = true\n";
 
 /// The size of a call.
 #[derive(Debug, Clone, Copy)]
-struct CallSize {
+pub(super) struct CallSize {
     conversations: usize,
     tokens_each: u64,
 }
@@ -97,12 +97,12 @@ fn retry_delay(status: &tonic::Status) -> Option<Duration> {
 }
 
 /// Returns the size of a call with this number of conversations of 100 tokens.
-fn hundreds(conversations: usize) -> CallSize {
+pub(super) fn hundreds(conversations: usize) -> CallSize {
     CallSize { conversations, tokens_each: 100 }
 }
 
 /// Sends a call of this size. Returns the number of scored tokens.
-async fn score_call(endpoint: &str, key: &str, size: CallSize) -> Result<u64, tonic::Status> {
+pub(super) async fn score_call(endpoint: &str, key: &str, size: CallSize) -> Result<u64, tonic::Status> {
     let ids = (10..10 + size.tokens_each as u32).collect();
     let items = vec![wire::Item::from(Input::TokenIds(wire::TokenIds { ids })); size.conversations];
     let mut request = Request::new(wire::ScoreRequest { items, options: None });
@@ -116,7 +116,7 @@ async fn score_call(endpoint: &str, key: &str, size: CallSize) -> Result<u64, to
 }
 
 /// Creates a key in the cluster's etcd.
-fn create_key(cluster: &ProcessCluster, line: &str) -> String {
+pub(super) fn create_key(cluster: &ProcessCluster, line: &str) -> String {
     let etcd = cluster.etcd.endpoints().join(",");
     let arguments: Vec<&str> = ["keys", "create", "--etcd", &etcd].into_iter().chain(line.split(' ')).collect();
     let call = assay(&arguments, b"");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tests::golden;
 
 use crate::support::assay::{CommandOutput, assay, golden_rows, messages, wait_until};
-use crate::support::up::UpServer;
+use crate::support::up::{UpServer, get};
 
 /// Maximum time until a gateway notices a changed file of keys.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
@@ -121,4 +121,58 @@ fn a_run_stops_at_a_spent_budget_and_resumes_with_another_key() {
     let scores = std::fs::read_to_string(&output).unwrap();
     assert_eq!(scores.lines().count(), rows.lines().count());
     assert!(scores.lines().all(|line| line.contains(r#""status":["ok"]"#)), "{scores}");
+}
+
+#[test]
+fn an_update_changes_only_what_it_names() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("keys.toml").display().to_string();
+    keys("create --tenant a.b --id first --share 2", &file);
+    let read = || std::fs::read_to_string(&file).unwrap();
+    let original = read();
+
+    keys("update first --budget 5/day --manages-models", &file);
+    keys("update --tenant a.b --budget 6/day", &file);
+    keys("update --tenant a.b --budget 7/month", &file);
+    let added = "budget = \"5/day\"\nmanages_models = true\n\n[tenants.\"a.b\"]\nbudget = \"7/month\"\n";
+    assert_eq!(read(), original.clone() + added);
+
+    for (line, error) in [
+        ("first", "nothing to change"),
+        ("second --share 1", "there is no key second"),
+        ("first --share 1 --unset share", "given too"),
+        ("--tenant a.b --share 1", "only a budget"),
+        ("--tenant ab --budget 1/day", "no key has the tenant ab"),
+    ] {
+        let arguments: Vec<_> = ["keys", "update", "--file", &file].into_iter().chain(line.split(' ')).collect();
+        assert!(assay(&arguments, b"").stderr.contains(error), "{line}");
+    }
+
+    keys("update first --unset budget,manages-models", &file);
+    keys("update --tenant a.b --unset budget", &file);
+    assert_eq!(read(), original);
+}
+
+#[test]
+fn the_listing_the_headers_and_the_metrics_show_the_budget_of_a_tenant() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("keys.toml").display().to_string();
+    let key = keys("create --tenant lab --tokens-per-minute 9000 --manages-models", &file);
+    keys("create --tenant unseen --budget 5/day", &file);
+    keys("update --tenant lab --budget 100000/month", &file);
+    let up = UpServer::start(&golden("gemma2-v4"), &["--keys", &file]);
+    let scored = assay(&["score", "--endpoint", &up.endpoint, "--api-key", &key], br#"{"input_ids": [2, 9, 9]}"#);
+    assert_eq!(scored.status, Some(0), "{}", scored.stderr);
+
+    let listed = keys(&format!("list --endpoint {} --api-key {key}", up.endpoint), &file);
+    let listed = listed.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(
+        listed.contains("manages-models") && listed.contains("STATE lab (all keys) 100000/month 3 99997"),
+        "{listed}"
+    );
+
+    let (_, response) = get(&up.endpoint, "/api/status", &format!("localhost\r\nauthorization: Bearer {key}"));
+    assert!(response.contains("x-assay-budget-remaining: 99997") && !response.contains("unseen"), "{response}");
+    let gauge = r#"assay_gateway_budget_remaining_tokens{tenant="lab",key=""} 99997"#;
+    wait_until(gauge, RELOAD_TIMEOUT, || up.get("/metrics").1.contains(gauge));
 }

@@ -331,6 +331,10 @@ impl RewardService for Service {
 
 #[tonic::async_trait]
 impl StatusService for Service {
+    async fn get_usage(&self, _: Request<v1::GetUsageRequest>) -> Result<Response<v1::GetUsageResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn get_status(&self, _: Request<v1::GetStatusRequest>) -> Result<Response<v1::GetStatusResponse>, Status> {
         let behaviour = self.behaviour.lock().unwrap();
         let reads = self.status_reads.fetch_add(1, Ordering::Relaxed);

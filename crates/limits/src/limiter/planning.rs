@@ -27,6 +27,7 @@ pub(super) struct PendingWrite {
     // Applied if the write succeeds.
     granted_tickets: Vec<u64>,
     queued: Vec<QueuedTicket>,
+    reports_spent: bool,
 }
 
 /// A waiting request that gets a slot in the shared queue.
@@ -59,6 +60,8 @@ const MAX_ROUNDING_LOSS: u32 = FULL_PART / 256;
 
 /// A lease is the rest of the budget, divided by this and by the number of gateways.
 const LEASE_DIVISOR: u64 = 4;
+/// Minimum time between two writes that only report the spent tokens.
+const SPENT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A request gets a slot this long before its wait ends, to leave time for the write.
 const SLOT_LEAD_TIME: Duration = Duration::from_millis(500);
@@ -125,6 +128,9 @@ impl Limiter {
             return;
         }
 
+        if write.reports_spent {
+            self.next_report_at = now.uptime + SPENT_REPORT_INTERVAL;
+        }
         for waiting in &mut self.waiting {
             let ticket = waiting.request.ticket;
             waiting.is_granted |= write.granted_tickets.contains(&ticket);
@@ -330,7 +336,15 @@ impl Limiter {
     /// unspent if a request waits at another gateway, and none here.
     fn plan_lease(&mut self, limits: &KeyLimits, next: &mut Shares, planner: Planner<'_>) {
         let Some(budget) = limits.budget else { return };
-        next.renew_budget(planner.now.date.window(budget.period).start);
+        let window = planner.now.date.window(budget.period);
+        next.renew_budget(window.start);
+        if window != self.lease_window {
+            self.apply_leases(budget, next, planner);
+        }
+        // A gateway whose clock is ahead may have begun the next day.
+        if window.contains(&next.budget_start()) {
+            next.spent_by_ended = next.spent_by_ended.max(self.spent_by_ended);
+        }
 
         let max_lease = budget.tokens.saturating_sub(next.budget_of_others(planner.name));
         let old_lease = next.share(planner.name).leased;
@@ -349,12 +363,19 @@ impl Limiter {
         } else if tolerated_unspent.contains(&old_lease.saturating_sub(used)) {
             old_lease
         } else {
-            used.saturating_add(target_unspent).min(max_lease)
+            // Used tokens stay leased if the budget is lowered, or other gateways would spend them again.
+            used.saturating_add(target_unspent).min(max_lease.max(used.min(old_lease)))
         };
 
         self.leased = self.leased.min(new_lease);
         let share = next.share_mut(planner.name);
         share.leased = new_lease;
         share.lacks_budget = needed > new_lease.saturating_sub(used);
+
+        let spent = Some(self.meter.budget_spent());
+        if share.spent != spent && (new_lease != old_lease || planner.now.uptime >= self.next_report_at) {
+            share.spent = spent;
+            self.pending_write.reports_spent = true;
+        }
     }
 }

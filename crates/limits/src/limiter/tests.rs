@@ -168,3 +168,31 @@ fn open_requests_beyond_a_lowered_limit_take_no_part_of_other_gateways() {
     }
     assert!(cluster.elapsed_millis < 13_000, "the request got no slot");
 }
+
+fn only_budget(text: &str) -> KeyLimits {
+    KeyLimits { budget: Some(text.parse::<crate::Budget>().unwrap().into()), ..KeyLimits::default() }
+}
+
+#[test]
+fn spent_tokens_outlast_changes_of_the_budget_restarts_and_a_lost_entry() {
+    let mut cluster = LimiterCluster::new(2, only_budget("1000/day"));
+    cluster.run_seconds(5);
+    let spent = flood(&mut cluster, 0, 3) + flood(&mut cluster, 1, 3);
+    cluster.run_seconds(15);
+    assert_eq!(cluster.reported_tokens(), spent);
+
+    for (budget, total) in [("100/day", spent), ("2000/month", 2_000), ("3000/day", 3_000)] {
+        cluster.limits = only_budget(budget);
+        cluster.run_seconds(5);
+        cluster.shut_down_gateway(0);
+        cluster.run_seconds(5);
+        flood(&mut cluster, 0, 60);
+        cluster.run_seconds(15);
+        assert!((total - 20..=total).contains(&cluster.tokens_used()), "{budget}: {}", cluster.tokens_used());
+        assert_eq!(cluster.reported_tokens(), cluster.tokens_used(), "{budget}");
+    }
+
+    cluster.lose_entry();
+    cluster.run_seconds(15);
+    assert_eq!(cluster.reported_tokens(), cluster.tokens_used());
+}

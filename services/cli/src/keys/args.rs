@@ -2,16 +2,17 @@
 
 #![allow(rustdoc::broken_intra_doc_links, reason = "these doc comments are the text of --help, with brackets")]
 
-use std::collections::BTreeSet;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use gateway::tenants::{Budget, FingerprintPrefix, KeyId, Moment, TenantName, current_time};
+use gateway::tenants::{Budget, FingerprintPrefix, KeyId, KeyPolicy, Moment, TenantName, current_time};
 use runtime::config::DurationText;
 
-/// Create, list, rotate and revoke the API keys of gateways
+use crate::args::{EndpointAddress, KeyArgs, TlsArgs};
+
+/// Create, list, update, rotate and revoke the API keys of gateways
 ///
 ///     export ASSAY_API_KEY=$(assay keys create --file keys.toml --tenant ppo-run)
 ///     assay up --model DIR --keys keys.toml
@@ -32,17 +33,21 @@ pub(crate) enum KeysCommand {
     Create {
         #[command(flatten)]
         store: KeyStoreArgs,
+        /// Tenant that requests with this key are charged to
+        #[arg(long, value_name = "NAME")]
+        tenant: TenantName,
+        /// Id of the key, shown in logs and used by these commands [default: random]
+        #[arg(long, value_name = "ID")]
+        id: Option<KeyId>,
         #[command(flatten)]
-        key: Box<KeyTerms>,
+        terms: Box<KeyTerms>,
     },
-    /// List the keys, without their secrets
-    List {
-        #[command(flatten)]
-        store: KeyStoreArgs,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
+    /// List the keys without their secrets, and what is spent and left of budgets
+    List(Box<ListArgs>),
+    /// Change the limits and permissions of a key, or the budget of a tenant
+    ///
+    /// The secret, the spent tokens and all that no flag names stay as they are.
+    Update(Box<UpdateArgs>),
     /// Replace the secret of a key, and print the new key
     Rotate {
         #[command(flatten)]
@@ -63,6 +68,49 @@ pub(crate) enum KeysCommand {
     },
 }
 
+/// Flags of `assay keys list`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    pub(crate) store: KeyStoreArgs,
+
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    /// Gateways that know what the keys of a file have spent; a key without --sees-all shows only its own tenant
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', env = "ASSAY_URL", hide_env_values = true)]
+    pub(crate) endpoint: Vec<EndpointAddress>,
+
+    #[command(flatten)]
+    pub(crate) key: KeyArgs,
+
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
+}
+
+/// Flags of `assay keys update`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    pub(crate) store: KeyStoreArgs,
+
+    /// Id of the key
+    #[arg(required_unless_present = "tenant")]
+    pub(crate) id: Option<KeyId>,
+
+    /// Change the budget of this tenant, over all its keys
+    #[arg(long, value_name = "NAME", conflicts_with = "id")]
+    pub(crate) tenant: Option<TenantName>,
+
+    #[command(flatten)]
+    pub(crate) terms: KeyTerms,
+
+    /// Flags to return to their defaults, such as budget,expires
+    #[arg(long, value_name = "FLAG,FLAG", value_delimiter = ',', hide_possible_values = true)]
+    pub(crate) unset: Vec<Term>,
+}
+
 /// The store of the keys.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
@@ -81,16 +129,8 @@ pub(crate) struct KeyStoreArgs {
 }
 
 /// The permissions and limits of a key.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct KeyTerms {
-    /// Tenant that requests with this key are charged to
-    #[arg(long, value_name = "NAME")]
-    pub(crate) tenant: TenantName,
-
-    /// Id of the key, shown in logs and used by these commands [default: random]
-    #[arg(long, value_name = "ID")]
-    pub(crate) id: Option<KeyId>,
-
     /// Models that the key may use [default: all]
     #[arg(long, value_name = "NAME,NAME", value_delimiter = ',')]
     pub(crate) models: Vec<String>,
@@ -136,12 +176,62 @@ pub(crate) struct KeyTerms {
     pub(crate) generation: Option<u64>,
 }
 
+/// One of the [`KeyTerms`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Term {
+    Models,
+    Share,
+    Expires,
+    ConversationsPerSecond,
+    TokensPerMinute,
+    TokensInFlight,
+    Budget,
+    SeesAll,
+    ManagesModels,
+    Fingerprint,
+    Generation,
+}
+
 // === impl KeyTerms ===
 
 impl KeyTerms {
-    /// Returns the models, or None for all.
-    pub(crate) fn models(&self) -> Option<BTreeSet<String>> {
-        (!self.models.is_empty()).then(|| self.models.iter().cloned().collect())
+    /// Returns the policy with the terms that are given. The others stay as they are.
+    pub(crate) fn applied_to(&self, policy: KeyPolicy) -> KeyPolicy {
+        KeyPolicy {
+            models: if self.models.is_empty() { policy.models } else { Some(self.models.iter().cloned().collect()) },
+            share: self.share.or(policy.share),
+            expires: self.expires.or(policy.expires),
+            conversations_per_second: self.conversations_per_second.or(policy.conversations_per_second),
+            tokens_per_minute: self.tokens_per_minute.or(policy.tokens_per_minute),
+            tokens_in_flight: self.tokens_in_flight.or(policy.tokens_in_flight),
+            budget: self.budget.or(policy.budget),
+            generation: self.generation.or(policy.generation),
+            fingerprint: self.fingerprint.clone().or(policy.fingerprint),
+            sees_all: self.sees_all || policy.sees_all,
+            manages_models: self.manages_models || policy.manages_models,
+            ..policy
+        }
+    }
+}
+
+// === impl Term ===
+
+impl Term {
+    /// Returns this term of a policy to its default.
+    pub(crate) fn unset(self, policy: &mut KeyPolicy) {
+        match self {
+            Self::Models => policy.models = None,
+            Self::Share => policy.share = None,
+            Self::Expires => policy.expires = None,
+            Self::ConversationsPerSecond => policy.conversations_per_second = None,
+            Self::TokensPerMinute => policy.tokens_per_minute = None,
+            Self::TokensInFlight => policy.tokens_in_flight = None,
+            Self::Budget => policy.budget = None,
+            Self::SeesAll => policy.sees_all = false,
+            Self::ManagesModels => policy.manages_models = false,
+            Self::Fingerprint => policy.fingerprint = None,
+            Self::Generation => policy.generation = None,
+        }
     }
 }
 

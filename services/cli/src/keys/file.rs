@@ -7,17 +7,17 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use gateway::tenants::{KeyFile, KeyId, KeyPolicy};
+use gateway::tenants::{KeyFile, StoredPolicy};
 use runtime::config;
 
 /// Mode of a new file: only the owner may read the keys.
 const NEW_FILE_MODE: u32 = 0o600;
 
-/// Changes, adds or removes a key. `change` receives the current policy, if there is one, and returns the new one.
-pub(super) fn change(
+/// Changes, adds or removes a policy. `change` receives the current one, if there is one, and returns the new one.
+pub(super) fn change<P: StoredPolicy>(
     path: &Path,
-    id: &KeyId,
-    change: impl Fn(Option<KeyPolicy>) -> Result<Option<KeyPolicy>>,
+    id: &P::Name,
+    change: impl Fn(Option<P>) -> Result<Option<P>>,
 ) -> Result<()> {
     // A symbolic link is followed, so that it is not replaced by a file.
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
@@ -25,13 +25,15 @@ pub(super) fn change(
 
     let text = if path.exists() { config::read(path)? } else { String::new() };
     let mut keys: KeyFile = config::parse(path, &text)?;
-    let changed = match change(keys.keys.remove(id))? {
-        Some(policy) => {
-            let table = KeyFile { keys: [(id.clone(), policy.clone())].into() };
-            keys.keys.insert(id.clone(), policy);
-            replace_table(&text, id, &toml::to_string(&table)?)
+    let old = P::table(&mut keys).remove(id);
+    let changed = match (change(old.clone())?, old) {
+        (Some(policy), _) => {
+            let table = render_table(id, policy.clone())?;
+            P::table(&mut keys).insert(id.clone(), policy);
+            replace_table(&text, &table, &table)
         }
-        None => replace_table(&text, id, ""),
+        (None, Some(old)) => replace_table(&text, &render_table(id, old)?, ""),
+        (None, None) => return Ok(()),
     };
 
     // Without a `keys` table, gateways would take the file for one emptied by accident.
@@ -40,7 +42,12 @@ pub(super) fn change(
 
     // The edit was made on text, so check that it has the intended meaning.
     let is_equivalent = config::parse::<KeyFile>(path, &changed).is_ok_and(|parsed| parsed == keys);
-    ensure!(is_equivalent, "{}: cannot rewrite the key {id} as it is formatted: edit the file by hand", path.display());
+    ensure!(
+        is_equivalent,
+        "{}: cannot rewrite the {} {id} as it is formatted: edit the file by hand",
+        path.display(),
+        P::NOUN
+    );
     replace_file(path, &changed).with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -51,12 +58,18 @@ fn lock_folder(path: &Path) -> Result<File> {
     lock.with_context(|| folder.display().to_string())
 }
 
-/// Replaces the table of a key in the text, or appends it. An empty table removes the key.
-fn replace_table(text: &str, id: &KeyId, table: &str) -> String {
+/// Formats a policy as a table of TOML, which begins with its header.
+fn render_table<P: StoredPolicy>(id: &P::Name, policy: P) -> Result<String> {
+    let mut file = KeyFile::default();
+    P::table(&mut file).insert(id.clone(), policy);
+    Ok(toml::to_string(&file)?.trim().trim_start_matches("[keys]").trim().to_owned())
+}
+
+/// Replaces the table in the text that has the header of `like`, or appends it. An empty table removes it.
+fn replace_table(text: &str, like: &str, table: &str) -> String {
     let lines: Vec<&str> = text.lines().collect();
-    let header = format!("[keys.{id}]");
-    let subtable_prefix = format!("[keys.{id}.");
-    let table = table.trim_matches('\n').trim_start_matches("[keys]").trim_matches('\n');
+    let header = like.lines().next().unwrap_or_default();
+    let subtable_prefix = format!("{}.", header.trim_end_matches(']'));
 
     let Some(start) = lines.iter().position(|line| line.trim_end() == header) else {
         let before = text.trim_end_matches('\n');

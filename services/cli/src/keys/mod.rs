@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 mod file;
+mod listing;
 mod registry;
 
 use std::path::PathBuf;
@@ -9,10 +10,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use gateway::tenants::{KeyFile, KeyId, KeyPolicy, Moment, NewKey, Replaced, current_time};
+use gateway::tenants::{
+    KeyFile, KeyId, KeyPolicy, Moment, NewKey, Replaced, StoredPolicy, TenantName, TenantPolicy, current_time,
+};
 
-use self::args::{KeyStoreArgs, KeyTerms, Keys, KeysCommand};
-use crate::screen::{self, render_table, table};
+use self::args::{KeyStoreArgs, KeyTerms, Keys, KeysCommand, ListArgs, Term, UpdateArgs};
+use self::listing::KeyListing;
+use crate::screen;
 use crate::settings::{GatewaySettings, RegistrySettings};
 
 /// The store of the keys.
@@ -21,11 +25,16 @@ enum KeyStore {
     Registry(Box<RegistrySettings>),
 }
 
+const SET_AND_UNSET: &str = "--unset names a flag that is given too: remove one of them";
+
 /// Runs the command.
 pub(crate) fn run(args: &Keys) -> Result<ExitCode> {
     let output = match &args.command {
-        KeysCommand::Create { store, key } => create(&KeyStore::from_args(store)?, key)?,
-        KeysCommand::List { store, json } => list(KeyStore::from_args(store)?.read()?, *json)?,
+        KeysCommand::Create { store, tenant, id, terms } => {
+            create(&KeyStore::from_args(store)?, tenant, id.clone(), terms)?
+        }
+        KeysCommand::List(args) => list(args)?,
+        KeysCommand::Update(args) => update(args)?,
         KeysCommand::Rotate { store, id, overlap } => rotate(&KeyStore::from_args(store)?, id, *overlap)?,
         KeysCommand::Revoke { store, ids } => revoke(&KeyStore::from_args(store)?, ids)?,
     };
@@ -34,37 +43,55 @@ pub(crate) fn run(args: &Keys) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn create(store: &KeyStore, terms: &KeyTerms) -> Result<String> {
-    let new_key = NewKey::random(terms.id.clone())?;
-    let policy = KeyPolicy {
-        tenant: terms.tenant.clone(),
-        sha256: new_key.sha256,
-        replaced: None,
-        expires: terms.expires,
-        models: terms.models(),
-        share: terms.share,
-        conversations_per_second: terms.conversations_per_second,
-        tokens_per_minute: terms.tokens_per_minute,
-        tokens_in_flight: terms.tokens_in_flight,
-        budget: terms.budget,
-        sees_all: terms.sees_all,
-        manages_models: terms.manages_models,
-        fingerprint: terms.fingerprint.clone(),
-        generation: terms.generation,
-    };
+fn create(store: &KeyStore, tenant: &TenantName, id: Option<KeyId>, terms: &KeyTerms) -> Result<String> {
+    let new_key = NewKey::random(id)?;
+    let policy = terms.applied_to(KeyPolicy::new(tenant.clone(), new_key.sha256));
 
-    store.change(&new_key.id, |current| {
-        ensure!(current.is_none(), "the key {} already exists: rotate it, or give another --id", new_key.id);
+    store.change::<KeyPolicy>(&new_key.id, |current| {
+        ensure!(current.is_none(), "the key {} already exists: update or rotate it, or give another --id", new_key.id);
         Ok(Some(policy.clone()))
     })?;
     Ok(new_key.text + "\n")
+}
+
+fn update(args: &UpdateArgs) -> Result<String> {
+    let store = KeyStore::from_args(&args.store)?;
+    let has_change = args.terms != KeyTerms::default() || !args.unset.is_empty();
+    ensure!(has_change, "nothing to change: give a flag such as --budget, or --unset");
+
+    if let Some(tenant) = &args.tenant {
+        update_tenant(&store, tenant, args)?;
+    } else if let Some(id) = &args.id {
+        store.change::<KeyPolicy>(id, |current| {
+            let mut policy = args.terms.applied_to(current.with_context(|| format!("there is no key {id}"))?);
+            args.unset.iter().for_each(|term| term.unset(&mut policy));
+            ensure!(args.terms.applied_to(policy.clone()) == policy, SET_AND_UNSET);
+            Ok(Some(policy))
+        })?;
+    }
+    Ok(String::new())
+}
+
+fn update_tenant(store: &KeyStore, tenant: &TenantName, args: &UpdateArgs) -> Result<()> {
+    let budget = args.terms.budget;
+    let is_only_budget =
+        args.terms == KeyTerms { budget, ..KeyTerms::default() } && args.unset.iter().all(|term| *term == Term::Budget);
+    ensure!(is_only_budget, "a tenant has only a budget: for other flags, give the id of a key in place of --tenant");
+    ensure!(budget.is_none() || args.unset.is_empty(), SET_AND_UNSET);
+
+    // A misspelled name would leave the real tenant without a limit.
+    let has_key = store.read()?.keys.values().any(|key| key.tenant == *tenant);
+    store.change::<TenantPolicy>(tenant, |current| {
+        ensure!(has_key || current.is_some(), "no key has the tenant {tenant}: check the name, or create a key first");
+        Ok(budget.map(|budget| TenantPolicy { budget }))
+    })
 }
 
 fn rotate(store: &KeyStore, id: &KeyId, overlap: Duration) -> Result<String> {
     let new_key = NewKey::random(Some(id.clone()))?;
     move_replaced_secret(store, id, overlap)?;
 
-    store.change(id, |current| {
+    store.change::<KeyPolicy>(id, |current| {
         let current = current.with_context(|| format!("there is no key {id}"))?;
         let until = current_time() + overlap;
         let replaced = (!overlap.is_zero()).then_some(Replaced { sha256: current.sha256, until });
@@ -83,7 +110,7 @@ fn move_replaced_secret(store: &KeyStore, id: &KeyId, overlap: Duration) -> Resu
 
     for (other_id, policy) in &file.keys {
         if other_id.owner_of_earlier_secret() == Some(id.as_str()) && has_expired(policy.expires) {
-            store.change(other_id, |_| Ok(None))?;
+            store.change::<KeyPolicy>(other_id, |_| Ok(None))?;
         }
     }
 
@@ -97,7 +124,7 @@ fn move_replaced_secret(store: &KeyStore, id: &KeyId, overlap: Duration) -> Resu
     })?;
     let expires = Some(key.expires.map_or(until, |end| end.min(until)));
     let entry = KeyPolicy { sha256, expires, replaced: None, ..key.clone() };
-    store.change(&entry_id, |_| Ok(Some(entry.clone())))
+    store.change::<KeyPolicy>(&entry_id, |_| Ok(Some(entry.clone())))
 }
 
 /// Returns the first free id for an earlier secret of a key; None if that id would be too long.
@@ -109,7 +136,7 @@ fn revoke(store: &KeyStore, ids: &[KeyId]) -> Result<String> {
     for id in ids {
         // Earlier secrets are removed first: without the key, each would become a key of its own.
         move_replaced_secret(store, id, Duration::ZERO)?;
-        store.change(id, |current| match current {
+        store.change::<KeyPolicy>(id, |current| match current {
             Some(_) => Ok(None),
             None => bail!("there is no key {id}"),
         })?;
@@ -117,42 +144,12 @@ fn revoke(store: &KeyStore, ids: &[KeyId]) -> Result<String> {
     Ok(String::new())
 }
 
-fn list(mut file: KeyFile, json: bool) -> Result<String> {
-    file.take_earlier_secrets();
-    if json {
-        return Ok(serde_json::to_string_pretty(&file)? + "\n");
-    }
-
-    let mut table = table(&["KEY", "TENANT", "SHARE", "LIMITS", "MODELS", "PINNED TO", "EXPIRES"], &[2]);
-    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-
-    for (id, key) in &file.keys {
-        let models = key.models.as_ref().map(|models| models.iter().cloned().collect::<Vec<_>>().join(","));
-        let generation = key.generation.map(|generation| format!("generation {generation}"));
-        let pins: Vec<_> = generation.into_iter().chain(key.fingerprint.as_ref().map(ToString::to_string)).collect();
-        table.add_row([
-            id.to_string(),
-            key.tenant.to_string(),
-            or_dash(key.share.map(|share| share.to_string())),
-            or_dash(describe_limits(key)),
-            models.unwrap_or_else(|| "all".to_owned()),
-            or_dash((!pins.is_empty()).then(|| pins.join(", "))),
-            or_dash(key.expires.map(|end| end.to_string())),
-        ]);
-    }
-    Ok(render_table(&table))
-}
-
-/// Formats the limits of a key, if it has any.
-fn describe_limits(key: &KeyPolicy) -> Option<String> {
-    let describe_limits = [
-        key.conversations_per_second.map(|limit| format!("{limit} conversations/s")),
-        key.tokens_per_minute.map(|limit| format!("{limit} tokens/min")),
-        key.tokens_in_flight.map(|limit| format!("{limit} tokens in flight")),
-        key.budget.map(|budget| format!("{budget}")),
-    ];
-    let describe_limits: Vec<_> = describe_limits.into_iter().flatten().collect();
-    (!describe_limits.is_empty()).then(|| describe_limits.join(", "))
+fn list(args: &ListArgs) -> Result<String> {
+    let listing = match KeyStore::from_args(&args.store)? {
+        KeyStore::File(path) => KeyListing::of_file(runtime::config::load(&path)?, args),
+        KeyStore::Registry(settings) => registry::list(&settings)?,
+    };
+    listing.render(args.json)
 }
 
 // === impl KeyStore ===
@@ -183,8 +180,8 @@ impl KeyStore {
         }
     }
 
-    /// Changes, adds or removes a key. `change` receives the current policy, if there is one, and returns the new one.
-    fn change(&self, id: &KeyId, change: impl Fn(Option<KeyPolicy>) -> Result<Option<KeyPolicy>>) -> Result<()> {
+    /// Changes, adds or removes a policy. `change` receives the current one, if there is one, and returns the new one.
+    fn change<P: StoredPolicy>(&self, id: &P::Name, change: impl Fn(Option<P>) -> Result<Option<P>>) -> Result<()> {
         match self {
             Self::File(path) => file::change(path, id, change),
             Self::Registry(settings) => registry::change(settings, id, change),

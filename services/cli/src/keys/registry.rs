@@ -1,59 +1,75 @@
-//! API keys in the registry: one entry for each, which all gateways of the cluster watch.
+//! API keys and tenants in the registry: one entry for each, which all gateways of the cluster watch.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
-use discovery::{Change, Incarnation, Key, Registry};
-use gateway::tenants::{KeyFile, KeyId, KeyPolicy, REGISTRY_KEYS};
+use discovery::{Change, Incarnation, Key, Member, Registry};
+use gateway::tenants::{KeyFile, StoredPolicy, stored_budgets};
 
+use super::listing::KeyListing;
 use crate::connection::runtime;
 use crate::settings::RegistrySettings;
 
 /// Maximum number of attempts while others change the same key.
 const MAX_ATTEMPTS: usize = 10;
 
-/// Reads all keys.
+/// Reads all keys and tenants.
 pub(super) fn read(settings: &RegistrySettings) -> Result<KeyFile> {
+    runtime()?.block_on(async { read_all(&settings.connect().await?).await })
+}
+
+/// Reads all keys and tenants, and the state of their budgets.
+pub(super) fn list(settings: &RegistrySettings) -> Result<KeyListing> {
     runtime()?.block_on(async {
         let registry = settings.connect().await?;
-        let members = registry.list(&Key::new(REGISTRY_KEYS)?.below()).await?;
-
-        let mut file = KeyFile { keys: BTreeMap::new() };
-        for member in members {
-            let id = member.key.segments().last().unwrap_or_default().parse().map_err(anyhow::Error::msg)?;
-            file.keys.insert(id, parse_policy(&member.key, &member.value)?);
+        let file = read_all(&registry).await?;
+        if let Err(error) = registry.check_settled().await {
+            tracing::warn!("gateways may accept other keys than these: {error}");
         }
-        Ok(file)
+        Ok(KeyListing { budgets: stored_budgets(&registry, file.clone()).await?, file })
     })
 }
 
-/// Changes, adds or removes a key.
-pub(super) fn change(
+async fn read_all(registry: &Registry) -> Result<KeyFile> {
+    Ok(KeyFile { keys: read_policies(registry).await?, tenants: read_policies(registry).await? })
+}
+
+async fn read_policies<P: StoredPolicy>(registry: &Registry) -> Result<BTreeMap<P::Name, P>> {
+    let mut policies = BTreeMap::new();
+    for Member { key, value, .. } in registry.list(&Key::new(P::FOLDER)?.below()).await? {
+        let name = P::parse_name(&key).with_context(|| format!("the registry entry {key} has an invalid name"))?;
+        policies.insert(name, parse_policy(&key, &value)?);
+    }
+    Ok(policies)
+}
+
+/// Changes, adds or removes a policy.
+pub(super) fn change<P: StoredPolicy>(
     settings: &RegistrySettings,
-    id: &KeyId,
-    change: impl Fn(Option<KeyPolicy>) -> Result<Option<KeyPolicy>>,
+    id: &P::Name,
+    change: impl Fn(Option<P>) -> Result<Option<P>>,
 ) -> Result<()> {
     runtime()?.block_on(async {
         let registry = settings.connect().await?;
         registry.check_settled().await?;
         let writer = Incarnation::random();
-        let key = Key::new(format!("{REGISTRY_KEYS}/{id}"))?;
+        let key = P::registry_key(id)?;
 
         for _ in 0..MAX_ATTEMPTS {
             if try_change(&registry, &key, writer, &change).await? {
                 return Ok(());
             }
         }
-        bail!("the key {id} keeps being changed concurrently: try again")
+        bail!("the {} {id} keeps being changed concurrently: try again", P::NOUN)
     })
 }
 
 /// Reads a key and writes its new policy. Returns false if somebody else has changed it in between.
-async fn try_change(
+async fn try_change<P: StoredPolicy>(
     registry: &Registry,
     key: &Key,
     writer: Incarnation,
-    change: &impl Fn(Option<KeyPolicy>) -> Result<Option<KeyPolicy>>,
+    change: &impl Fn(Option<P>) -> Result<Option<P>>,
 ) -> Result<bool> {
     let member = registry.list(&key.folder()).await?.into_iter().find(|member| member.key == *key);
     let current = member.as_ref().map(|member| parse_policy(key, &member.value)).transpose()?;
@@ -63,6 +79,6 @@ async fn try_change(
     Ok(registry.change(&[change], writer).await?)
 }
 
-fn parse_policy(key: &Key, value: &[u8]) -> Result<KeyPolicy> {
-    serde_json::from_slice(value).with_context(|| format!("the registry entry {key} is not a valid key"))
+fn parse_policy<P: StoredPolicy>(key: &Key, value: &[u8]) -> Result<P> {
+    serde_json::from_slice(value).with_context(|| format!("the registry entry {key} is not a valid {}", P::NOUN))
 }

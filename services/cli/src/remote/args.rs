@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::ArgGroup;
+use gateway::tenants::Month;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::args::{EndpointArgs, parse_duration, parse_tenant};
@@ -33,19 +34,29 @@ pub(crate) struct Status {
 
 /// Show the usage of each tenant and model
 ///
-/// The numbers are sums over all gateways of --endpoint, since each one started. A key shows the usage of its own
-/// tenant, unless it was created with --sees-all. Tokens are counted as for limits: all tokens of conversations with a
-/// score, with shared prefixes counted for each.
+/// With --month, any gateway reports the whole cluster, also by key. Without it, the numbers are sums over the gateways
+/// of --endpoint, since each one started.
 ///
-/// The exit status is 1 if some gateways could not be reached, and 2 if none could.
+/// A key shows the usage of its own tenant, unless it was created with --sees-all. Tokens are counted as for limits:
+/// all tokens of conversations with a score, with shared prefixes counted for each. Cached scores are free.
+///
+/// The exit status is 1 if usage may be missing because a gateway or etcd is down, and 2 if no gateway answers.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Usage {
     #[command(flatten)]
     pub(crate) gateways: EndpointArgs,
 
-    /// Print comma-separated values
+    /// Month in UTC, at most 13 months ago [default without a value: the current one]
+    #[arg(long, value_name = "YYYY-MM")]
+    pub(crate) month: Option<Option<Month>>,
+
+    /// Print comma-separated values; a name that a spreadsheet would take for a formula, number or date gets a leading '
     #[arg(long)]
     pub(crate) csv: bool,
+
+    /// Print JSON
+    #[arg(long, conflicts_with = "csv")]
+    pub(crate) json: bool,
 }
 
 /// Measure the throughput and latency of a gateway under load

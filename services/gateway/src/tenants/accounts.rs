@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use discovery::{Registry, RegistryHealth, Trust};
 use dispatch::TenantId;
-use limits::{Cost, KeyStatus};
+use limits::{Balance, Cost, KeyStatus};
 use proto::TENANT_KEY;
 use proto::v1::{self, ProblemCode as Code};
 use runtime::axum::http::HeaderMap;
@@ -16,14 +16,17 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::audit::{AuditLog, ChangeRecord, RefusalRecord};
+use super::budgets;
 use super::charge::Charge;
 use super::current_time;
 use super::key_set::{ApiKey, AuthenticatedKey, KeySet, ServedWeights};
+use super::ledger::{Consumer, UsageLedger};
 use super::limiters::Limiters;
 use super::names::{OTHER_TENANTS, TenantNames};
 use super::options::KeyOptions;
 use super::pins::GenerationPins;
 use super::policy::MAX_TENANT_NAME_LEN;
+use super::quota::Quota;
 use super::run_names::{RunAdmission, RunNames};
 use super::samples::{SampleOptions, SampleStore};
 use super::sharing::LimitSharing;
@@ -50,15 +53,16 @@ pub(crate) struct Accounts {
     pub(crate) trust: Trust,
 
     usage: UsageTable,
+    ledger: Arc<UsageLedger>,
     statistics: ScoreStatistics,
     /// `None` if no text is kept.
     samples: Option<Arc<SampleStore>>,
     run_names: RunNames,
     audit: Option<AuditLog>,
 
-    /// Tells the task that shares the limits to give back this gateway's part, and to end.
+    /// Tells the tasks that share the limits and the usage to make their last writes, and to end.
     stop_sharing: CancellationToken,
-    sharing_task: TaskTracker,
+    sharing_tasks: TaskTracker,
 }
 
 /// The tenant and the key that a request is charged to.
@@ -99,11 +103,15 @@ impl Accounts {
 
         let limiters = Arc::new(Limiters::new(options.shadow));
         let stop_sharing = stop.child_token();
-        let sharing_task = TaskTracker::new();
+        let sharing_tasks = TaskTracker::new();
         if options.requires_keys() {
             let sharing = LimitSharing::new(registry.clone(), Arc::clone(&keys), Arc::clone(&limiters));
-            sharing_task.spawn(sharing.run(stop_sharing.clone()));
+            sharing_tasks.spawn(sharing.run(stop_sharing.clone()));
+            let export = budgets::export(Arc::clone(&keys), Arc::clone(&limiters));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(export));
         }
+        let ledger = Arc::new(UsageLedger::new(registry.clone()));
+        sharing_tasks.spawn(Arc::clone(&ledger).run(stop_sharing.clone()));
 
         let audit = options.audit.as_deref().map(AuditLog::start).transpose().map_err(StartError::Audit)?;
 
@@ -117,12 +125,13 @@ impl Accounts {
             registry_health: RegistryHealth::new(registry.clone()),
             trust,
             usage: UsageTable::default(),
+            ledger,
             statistics: ScoreStatistics::default(),
             samples: None,
             run_names: RunNames::default(),
             audit,
             stop_sharing,
-            sharing_task,
+            sharing_tasks,
         })
     }
 
@@ -131,12 +140,12 @@ impl Accounts {
         Self { samples: options.keep.then(|| Arc::new(SampleStore::new(options.memory))), ..self }
     }
 
-    /// Gives back this gateway's part of the limits, so that other gateways can use it at once, and flushes the audit
-    /// log. Call this after the last request has ended.
+    /// Gives back this gateway's part of the limits, so that other gateways can use it at once, and flushes the usage
+    /// and the audit log. Call this after the last request has ended.
     pub(crate) async fn shut_down(&self) {
         self.stop_sharing.cancel();
-        self.sharing_task.close();
-        self.sharing_task.wait().await;
+        self.sharing_tasks.close();
+        self.sharing_tasks.wait().await;
 
         if let Some(audit) = &self.audit {
             audit.close();
@@ -242,7 +251,7 @@ impl Accounts {
 // === limits ===
 
 impl Accounts {
-    /// Reserves the cost of a request from the limits of its key.
+    /// Reserves the cost of a request from the limits of its key and of its tenant.
     ///
     /// With `wait_until`, the request queues for capacity until then. Without it, the request waits only if capacity is
     /// expected very soon.
@@ -256,17 +265,31 @@ impl Accounts {
 
         let _head_of_queue = match wait_until {
             Some(deadline) => {
-                let lock = self.limiters.wait_queue(&authenticated.key).lock_owned();
+                let lock = self.limiters.wait_queue(&authenticated.key.quota).lock_owned();
                 Some(timeout_at(deadline, lock).await.map_err(|_| Problem::deadline())?)
             }
             None => None,
         };
 
+        // The key comes first, so that a request that waits for its rate holds nothing that other keys could use.
+        let key_quota = || Ok(Some(Arc::clone(&revalidate(keys, authenticated)?.quota)));
+        let charge = self.reserve_in(key_quota, cost, wait_until).await?;
+        let tenant_quota = || Ok(revalidate(keys, authenticated)?.tenant_quota.clone());
+        Ok(charge.join(self.reserve_in(tenant_quota, cost, wait_until).await?))
+    }
+
+    /// Reserves the cost of a request in one quota.
+    async fn reserve_in(
+        &self,
+        current_quota: impl Fn() -> Result<Option<Arc<Quota>>, Problem>,
+        cost: Cost,
+        wait_until: Option<Instant>,
+    ) -> Result<Charge, Problem> {
         let request = self.limiters.new_request(cost);
         loop {
             // The key can be revoked, or get other limits, while the request waits.
-            let key = revalidate(keys, authenticated)?;
-            let rejection = match Charge::reserve(&self.limiters, &key, request) {
+            let Some(quota) = current_quota()? else { return Ok(Charge::none()) };
+            let rejection = match Charge::reserve(&self.limiters, &quota, request) {
                 Ok(charge) => return Ok(charge),
                 Err(rejection) => rejection,
             };
@@ -274,11 +297,11 @@ impl Accounts {
             let is_in_time = |delay: &Duration| wait_until.is_none_or(|deadline| Instant::now() + *delay < deadline);
             let delay = rejection.retry_delay(wait_until.is_some()).filter(is_in_time);
             if let Some(reason) = rejection.wait_reason() {
-                self.waits.hold(key.tenant.as_str(), None, reason, delay.unwrap_or_default());
+                self.waits.hold(quota.tenant.as_str(), None, reason, delay.unwrap_or_default());
             }
 
             let Some(delay) = delay else {
-                metrics::count_limited(key.tenant.as_str(), rejection.exceeded.limit.label(), true);
+                metrics::count_limited(quota.tenant.as_str(), rejection.exceeded.limit.label(), true);
                 return Err(rejection.into_problem(self.registry_health.fault()));
             };
             sleep(delay).await;
@@ -287,11 +310,25 @@ impl Accounts {
 
     /// Returns the state of a key's limits.
     pub(super) fn limit_status(&self, key: &ApiKey) -> KeyStatus {
-        let limits = key.policy.limits();
+        let limits = key.quota.limits;
         if limits.is_unlimited() {
             return KeyStatus::default();
         }
-        self.limiters.with_limiter(key, |limiter, now| limiter.status(&limits, now))
+        self.limiters.with_limiter(&key.quota, |limiter, now| limiter.status(&limits, now))
+    }
+
+    /// Returns the budget of a key or that of its tenant, whichever has less left.
+    pub(super) fn lowest_balance(&self, key: &ApiKey) -> Option<Balance> {
+        let quotas = key.tenant_quota.iter().chain([&key.quota]);
+        quotas.filter_map(|quota| self.limiters.balance(quota)).min_by_key(|balance| balance.remaining)
+    }
+
+    /// Returns the budgets of the tenants that are visible, and of their keys.
+    pub(crate) fn budgets(&self, is_visible: impl Fn(&str) -> bool) -> Vec<v1::BudgetStatus> {
+        let Some(keys) = &self.keys else { return Vec::new() };
+        let mut budgets = budgets::current(keys, &self.limiters);
+        budgets.retain(|budget| is_visible(&budget.tenant));
+        budgets
     }
 }
 
@@ -306,7 +343,11 @@ impl Accounts {
         owner: &Owner,
         usage: RequestUsage<'_>,
     ) {
-        self.usage.record(owner, usage);
+        let counts = usage.into();
+        self.usage.record(owner, counts);
+        let key_id = key.map(|key| key.id().to_owned());
+        self.ledger.record(Consumer { tenant: owner.tenant.clone(), key: key_id, model: owner.model.clone() }, counts);
+
         if let Some(audit) = &self.audit {
             audit.append_request(key.map(AuthenticatedKey::id), tenant.as_str(), &owner.model, usage);
         }
@@ -367,6 +408,19 @@ impl Accounts {
             refused: action,
             reason,
         });
+    }
+
+    /// Returns the usage of the cluster that an account may see, in a month such as `2026-12` or else the current one.
+    pub(crate) fn monthly_usage(&self, account: &Account, month: &str) -> Result<v1::GetUsageResponse, Problem> {
+        let month = match month {
+            "" => current_time().month(),
+            text => text.parse().map_err(|reason: String| Problem::bad_request("month", reason))?,
+        };
+        let mut usage = self.ledger.totals(month)?;
+        usage.retain(|total| account.may_see(&total.tenant));
+
+        let registry_fault = self.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default();
+        Ok(v1::GetUsageResponse { month: month.to_string(), usage, durable: self.ledger.is_durable(), registry_fault })
     }
 
     /// Returns the usage and the statistics of the tenants that are visible.

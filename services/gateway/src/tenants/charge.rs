@@ -1,5 +1,5 @@
-//! Reservations of requests in the limits of their keys. They are made before the work, and settled when the request
-//! ends, also if the client has gone.
+//! Reservations of requests in the quotas of their keys and tenants. They are made before the work, and settled when
+//! the request ends, also if the client has gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,20 +9,20 @@ use limits::{CapacityRequest, Cost, Limit, LimitExceeded, Retry};
 use proto::v1::{ProblemCode as Code, WaitReason};
 use tokio::time::Instant;
 
-use super::key_set::ApiKey;
 use super::limiters::Limiters;
+use super::quota::Quota;
 use crate::metrics;
 use crate::problem::Problem;
 
 /// The reservation of a request. It is settled when dropped, and only what has a score by then counts as used.
 pub(crate) struct Charge {
-    /// `None` if the request counts against no limit.
-    reservation: Option<Reservation>,
+    /// One for each quota that the request counts against.
+    reservations: Vec<Reservation>,
 }
 
 struct Reservation {
     limiters: Arc<Limiters>,
-    key: Arc<ApiKey>,
+    quota: Arc<Quota>,
     started_at: Instant,
     cost: Cost,
     scored: Cost,
@@ -39,22 +39,22 @@ pub(super) struct Rejection {
 impl Charge {
     /// Creates the charge of a request without limits.
     pub(super) fn none() -> Self {
-        Self { reservation: None }
+        Self { reservations: Vec::new() }
     }
 
     /// Tries once to reserve the cost of a request. In shadow mode, it always succeeds.
     pub(super) fn reserve(
         limiters: &Arc<Limiters>,
-        key: &Arc<ApiKey>,
+        quota: &Arc<Quota>,
         request: CapacityRequest,
     ) -> Result<Self, Rejection> {
-        let limits = key.policy.limits();
+        let limits = quota.limits;
         if limits.is_unlimited() {
             return Ok(Self::none());
         }
 
-        let Err(exceeded) = limiters.with_limiter(key, |limiter, now| limiter.reserve(&limits, request, now)) else {
-            return Ok(Self::reserved(limiters, key, request.cost));
+        let Err(exceeded) = limiters.with_limiter(quota, |limiter, now| limiter.reserve(&limits, request, now)) else {
+            return Ok(Self::reserved(limiters, quota, request.cost));
         };
 
         let may_fit_soon = matches!(exceeded.retry, Retry::Poll(_));
@@ -62,34 +62,40 @@ impl Charge {
             limiters.request_write();
         }
         if !limiters.is_shadow() {
-            return Err(Rejection::new(key, request.cost, exceeded));
+            return Err(Rejection::new(quota, request.cost, exceeded));
         }
 
         // Shadow mode counts what enforcement would: a request that would wait uses the limits, and a rejected one not.
         if may_fit_soon {
-            limiters.with_limiter(key, |limiter, _| limiter.force_reserve(request));
-            Ok(Self::reserved(limiters, key, request.cost))
+            limiters.with_limiter(quota, |limiter, _| limiter.force_reserve(request));
+            Ok(Self::reserved(limiters, quota, request.cost))
         } else {
-            metrics::count_limited(key.tenant.as_str(), exceeded.limit.label(), false);
+            metrics::count_limited(quota.tenant.as_str(), exceeded.limit.label(), false);
             Ok(Self::none())
         }
     }
 
-    /// Creates the charge for a cost that the key's limiter has reserved.
-    fn reserved(limiters: &Arc<Limiters>, key: &Arc<ApiKey>, cost: Cost) -> Self {
+    /// Creates the charge for a cost that the quota's limiter has reserved.
+    fn reserved(limiters: &Arc<Limiters>, quota: &Arc<Quota>, cost: Cost) -> Self {
         let reservation = Reservation {
             limiters: Arc::clone(limiters),
-            key: Arc::clone(key),
+            quota: Arc::clone(quota),
             started_at: Instant::now(),
             cost,
             scored: Cost::default(),
         };
-        Self { reservation: Some(reservation) }
+        Self { reservations: vec![reservation] }
+    }
+
+    /// Adds the reservations of the same request in another quota.
+    pub(super) fn join(mut self, other: Self) -> Self {
+        self.reservations.extend(other.reservations);
+        self
     }
 
     /// Settles the charge: only `scored` counts as used.
     pub(crate) fn settle(mut self, scored: Cost) {
-        if let Some(reservation) = &mut self.reservation {
+        for reservation in &mut self.reservations {
             reservation.scored = scored;
         }
     }
@@ -97,8 +103,8 @@ impl Charge {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let limits = self.key.policy.limits();
-        self.limiters.with_limiter(&self.key, |limiter, now| {
+        let limits = self.quota.limits;
+        self.limiters.with_limiter(&self.quota, |limiter, now| {
             limiter.record_duration(self.started_at.elapsed());
             limiter.settle(&limits, self.cost, self.scored, now);
         });
@@ -108,18 +114,17 @@ impl Drop for Reservation {
 // === impl Rejection ===
 
 impl Rejection {
-    fn new(key: &ApiKey, cost: Cost, exceeded: LimitExceeded) -> Self {
-        let id = &key.id;
-        let limit = key.policy.limits().describe(exceeded.limit);
+    fn new(quota: &Quota, cost: Cost, exceeded: LimitExceeded) -> Self {
+        let limit = quota.limits.describe(exceeded.limit);
 
         let problem = match exceeded.retry {
             Retry::Poll(delay) | Retry::After(delay) => {
-                let message = format!("the key {id} is limited to {limit}: retry in {:.1} s", delay.as_secs_f64());
+                let message = format!("{quota} is limited to {limit}: {}", advice(exceeded.limit, delay));
                 Problem { retry_after: Some(delay), ..Problem::new(Code::Limited, message) }
             }
             Retry::Never => {
                 let request = format!("{} tokens in {} conversations at once", cost.tokens, cost.conversations);
-                Problem::new(Code::Limited, format!("{request} exceed the limit of {limit} for the key {id}"))
+                Problem::new(Code::Limited, format!("{request} exceed the limit of {limit} for {quota}"))
             }
         };
         Self { exceeded, problem }
@@ -158,4 +163,20 @@ impl Rejection {
             Retry::Never => None,
         }
     }
+}
+
+/// Tells a client what to do about a limit that has room after this delay.
+fn advice(limit: Limit, delay: Duration) -> String {
+    let minutes = delay.as_secs().div_ceil(60);
+    if limit != Limit::Budget || minutes <= 1 {
+        return format!("retry in {:.1} s", delay.as_secs_f64());
+    }
+
+    let hours = minutes.div_ceil(60);
+    let time = match hours {
+        ..=2 => format!("{minutes} minutes"),
+        3..=48 => format!("{hours} hours"),
+        _ => format!("{} days", hours.div_ceil(24)),
+    };
+    format!("retry in {time}, when the spent budget renews at midnight UTC, or raise it with `assay keys update`")
 }

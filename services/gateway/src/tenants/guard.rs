@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use limits::KeyStatus;
+use limits::{Balance, KeyStatus};
 use runtime::axum::Json;
 use runtime::axum::extract::{Request, State};
 use runtime::axum::http::header::WWW_AUTHENTICATE;
@@ -14,6 +14,7 @@ use runtime::axum::response::{IntoResponse as _, Response};
 use tonic::Status;
 
 use super::accounts::Accounts;
+use super::current_time;
 use super::key_set::ApiKey;
 use crate::headers::speaks_grpc;
 use crate::metrics;
@@ -39,6 +40,9 @@ pub(crate) async fn check(State(accounts): State<Arc<Accounts>>, request: Reques
     if let Some(authenticated) = &account.key {
         let status = accounts.limit_status(&authenticated.key);
         insert_rate_limit_headers(response.headers_mut(), &authenticated.key, status);
+        if let Some(balance) = accounts.lowest_balance(&authenticated.key) {
+            insert_budget_headers(response.headers_mut(), balance);
+        }
     }
     response
 }
@@ -72,7 +76,7 @@ fn error_response(problem: Problem, request_headers: &HeaderMap) -> Response {
 
 /// Adds the state of a key's limits as the `x-ratelimit` headers that LiteLLM and dashboards read.
 fn insert_rate_limit_headers(headers: &mut HeaderMap, key: &ApiKey, status: KeyStatus) {
-    let limits = key.policy.limits();
+    let limits = key.quota.limits;
 
     for (unit, status) in [("requests", status.conversations), ("tokens", status.tokens)] {
         let Some(status) = status else { continue };
@@ -90,6 +94,13 @@ fn insert_rate_limit_headers(headers: &mut HeaderMap, key: &ApiKey, status: KeyS
             }
         }
     }
+}
+
+/// Adds the state of a budget, which a rate hides in the `x-ratelimit` headers.
+fn insert_budget_headers(headers: &mut HeaderMap, balance: Balance) {
+    headers.insert("x-assay-budget-limit", balance.tokens.into());
+    headers.insert("x-assay-budget-remaining", balance.remaining.into());
+    headers.insert("x-assay-budget-reset-seconds", current_time().until(balance.renews_at).as_secs().into());
 }
 
 /// Formats a duration as OpenAI does, such as `6m0s` or `20ms`.

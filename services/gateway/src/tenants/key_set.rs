@@ -14,12 +14,15 @@ use runtime::axum::http::header::AUTHORIZATION;
 
 use super::key::{KeyId, PresentedKey, SecretDigest, parse_authorization};
 use super::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced};
+use super::quota::Quota;
 use crate::problem::Problem;
 
 /// All keys of a file or of the registry.
 #[derive(Debug, Default)]
 pub(super) struct KeySet {
     keys: BTreeMap<KeyId, Arc<ApiKey>>,
+    /// The quotas of keys and tenants, by path.
+    quotas: BTreeMap<String, Arc<Quota>>,
     /// Secrets that are older than the previous one, by key.
     earlier_secrets: BTreeMap<KeyId, Vec<Replaced>>,
     /// Tenants that have keys, with the largest `share` that these keys set.
@@ -32,6 +35,8 @@ pub(crate) struct ApiKey {
     pub(crate) id: KeyId,
     pub(crate) tenant: TenantId,
     pub(crate) policy: KeyPolicy,
+    pub(super) quota: Arc<Quota>,
+    pub(super) tenant_quota: Option<Arc<Quota>>,
 }
 
 /// A key whose secret a request has presented.
@@ -54,12 +59,16 @@ pub(crate) struct ServedWeights<'a> {
 // === impl KeySet ===
 
 impl KeySet {
-    pub(super) fn new(policies: BTreeMap<KeyId, KeyPolicy>) -> Self {
+    pub(super) fn new(mut file: KeyFile) -> Self {
         let mut key_set = Self::default();
 
-        let mut file = KeyFile { keys: policies };
         for (id, secret) in file.take_earlier_secrets() {
             key_set.earlier_secrets.entry(id).or_default().push(secret);
+        }
+
+        let mut tenant_quotas = BTreeMap::new();
+        for (name, policy) in &file.tenants {
+            tenant_quotas.insert(name, key_set.add_quota(Quota::of_tenant(name, *policy)));
         }
 
         for (id, policy) in file.keys {
@@ -67,7 +76,9 @@ impl KeySet {
             *weight = policy.share.max(*weight);
 
             let tenant = TenantId::new(policy.tenant.as_str());
-            key_set.keys.insert(id.clone(), Arc::new(ApiKey { id, tenant, policy }));
+            let quota = key_set.add_quota(Quota::of_key(&id, &policy));
+            let tenant_quota = tenant_quotas.get(&policy.tenant).cloned();
+            key_set.keys.insert(id.clone(), Arc::new(ApiKey { id, tenant, policy, quota, tenant_quota }));
         }
         key_set
     }
@@ -76,13 +87,17 @@ impl KeySet {
         self.keys.len()
     }
 
-    pub(super) fn get(&self, id: &KeyId) -> Option<&ApiKey> {
-        self.keys.get(id).map(Arc::as_ref)
+    pub(super) fn quota(&self, path: &str) -> Option<&Quota> {
+        self.quotas.get(path).map(Arc::as_ref)
     }
 
-    /// Returns the keys that have limits.
-    pub(super) fn limited_keys(&self) -> impl Iterator<Item = &ApiKey> {
-        self.keys.values().map(Arc::as_ref).filter(|key| !key.policy.limits().is_unlimited())
+    /// Returns the quotas that have limits.
+    pub(super) fn limited_quotas(&self) -> impl Iterator<Item = &Quota> {
+        self.quotas.values().map(Arc::as_ref).filter(|quota| !quota.limits.is_unlimited())
+    }
+
+    fn add_quota(&mut self, quota: Quota) -> Arc<Quota> {
+        Arc::clone(self.quotas.entry(quota.path.clone()).or_insert(Arc::new(quota)))
     }
 
     /// Returns true if a tenant has a key.

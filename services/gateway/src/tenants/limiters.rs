@@ -1,23 +1,22 @@
-//! The limiter of each key, behind one lock, with the clock that they share.
+//! The limiter of each quota, behind one lock, with the clock that they share.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use limits::{CapacityRequest, Cost, Limiter, Now};
+use limits::{Balance, CapacityRequest, Cost, Limiter, Now};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::key::KeyId;
-use super::key_set::ApiKey;
+use super::quota::Quota;
 
-/// The limiters of all keys. A key gets its limiter when it is first used.
+/// The limiters of all quotas. A quota gets its limiter when it is first used.
 pub(super) struct Limiters {
     started_at: Instant,
     /// True to count requests beyond a limit, but admit them.
     is_shadow: bool,
-    entries: Mutex<HashMap<KeyId, LimiterEntry>>,
+    entries: Mutex<HashMap<String, LimiterEntry>>,
     next_ticket: AtomicU64,
     /// Notified when a request waits for a write to the registry.
     write_requested: Notify,
@@ -50,23 +49,29 @@ impl Limiters {
         CapacityRequest { cost, ticket: self.next_ticket.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// Calls `action` with the limiter of a key and the current time. All limiters are locked meanwhile.
-    pub(super) fn with_limiter<T>(&self, key: &ApiKey, action: impl FnOnce(&mut Limiter, Now) -> T) -> T {
+    /// Calls `action` with the limiter of a quota and the current time. All limiters are locked meanwhile.
+    pub(super) fn with_limiter<T>(&self, quota: &Quota, action: impl FnOnce(&mut Limiter, Now) -> T) -> T {
         let now = self.now();
         let mut entries = self.lock();
-        action(&mut self.entry(&mut entries, key).limiter, now)
+        action(&mut self.entry(&mut entries, quota).limiter, now)
+    }
+
+    /// Returns the balance of a quota's budget, if it has one.
+    pub(super) fn balance(&self, quota: &Quota) -> Option<Balance> {
+        quota.limits.budget?;
+        self.with_limiter(quota, |limiter, now| limiter.balance(&quota.limits, now))
     }
 
     /// Returns the lock that a request holds while it queues for capacity. It keeps these requests in order, so that
     /// small ones do not hold up a large one forever.
-    pub(super) fn wait_queue(&self, key: &ApiKey) -> Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn wait_queue(&self, quota: &Quota) -> Arc<tokio::sync::Mutex<()>> {
         let mut entries = self.lock();
-        Arc::clone(&self.entry(&mut entries, key).wait_queue)
+        Arc::clone(&self.entry(&mut entries, quota).wait_queue)
     }
 
-    /// Removes the limiters of keys that no longer exist.
-    pub(super) fn retain(&self, exists: impl Fn(&KeyId) -> bool) {
-        self.lock().retain(|id, _| exists(id));
+    /// Removes the limiters of quotas that no longer exist.
+    pub(super) fn retain(&self, exists: impl Fn(&str) -> bool) {
+        self.lock().retain(|path, _| exists(path));
     }
 
     /// Asks for an early write to the registry, because a request waits for it.
@@ -79,16 +84,16 @@ impl Limiters {
         self.write_requested.notified().await;
     }
 
-    fn entry<'a>(&self, entries: &'a mut HashMap<KeyId, LimiterEntry>, key: &ApiKey) -> &'a mut LimiterEntry {
+    fn entry<'a>(&self, entries: &'a mut HashMap<String, LimiterEntry>, quota: &Quota) -> &'a mut LimiterEntry {
         let new_entry = || LimiterEntry { limiter: Limiter::new(self.now()), wait_queue: Arc::default() };
-        entries.entry(key.id.clone()).or_insert_with(new_entry)
+        entries.entry(quota.path.clone()).or_insert_with(new_entry)
     }
 
-    fn now(&self) -> Now {
+    pub(super) fn now(&self) -> Now {
         Now::new(self.started_at.elapsed(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<KeyId, LimiterEntry>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, LimiterEntry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,14 +8,18 @@
 //! | `weights` | the weights of tenants, from the settings |
 //! | `key` | the form of a key: an id, and a secret of which a digest is stored |
 //! | `policy` | the permissions and limits of a key, as they are stored |
+//! | `stored` | the places of policies in a file and in the registry |
+//! | `quota` | the limits of a key or of a tenant |
 //! | `key_set` | authenticates a key, and checks its permissions |
 //! | `source` | loads keys from a file or from the registry |
 //! | `pins` | remembers the weights of pinned keys, if the registry does not |
 //! | `names` | limits the number of tenants if there are no keys |
-//! | `limiters` | the limiter of each key |
+//! | `limiters` | the limiter of each quota |
 //! | `sharing` | keeps the limiters and the registry in step |
 //! | `charge` | reserves the cost of a request until it ends |
 //! | `usage` | the totals that each tenant is charged for |
+//! | `ledger` | the totals of each month, over all gateways |
+//! | `budgets` | shows what is spent and left |
 //! | `statistics` | statistics of the scores that each tenant got |
 //! | `samples` | some groups of each run, with their text |
 //! | `run_names` | limits the number of runs if there are no keys |
@@ -28,38 +32,43 @@ mod serde_text;
 
 mod accounts;
 mod audit;
+mod budgets;
 mod charge;
 pub(crate) mod guard;
 mod key;
 mod key_set;
+mod ledger;
 mod limiters;
 mod names;
 mod options;
 mod pins;
 mod policy;
+mod quota;
 mod run_names;
 mod samples;
 mod sharing;
 mod source;
 mod statistics;
+mod stored;
 mod usage;
 mod weights;
 
 use std::time::SystemTime;
 
 pub(crate) use limits::Cost;
-pub use limits::{Budget, Moment};
+pub use limits::{Budget, Moment, Month};
 
 pub(crate) use self::accounts::{Account, Accounts};
+pub use self::budgets::stored_budgets;
 pub(crate) use self::charge::Charge;
 pub use self::key::{KeyId, NewKey, SecretDigest};
 pub(crate) use self::key_set::{AuthenticatedKey, ServedWeights};
 pub use self::options::KeyOptions;
-pub use self::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced, TenantName};
+pub use self::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced, TenantName, TenantPolicy};
 pub use self::samples::SampleOptions;
 pub(crate) use self::samples::{GroupOffer, SampleCounts, SampleStore};
-pub use self::source::REGISTRY_KEYS;
 pub(crate) use self::statistics::{CallScores, Outline, PromptSplit, RunFigures, ScoredResponse, VerdictSummary};
+pub use self::stored::StoredPolicy;
 pub(crate) use self::usage::{RequestUsage, ScoredConversation};
 pub use self::weights::Tenants;
 

@@ -18,6 +18,17 @@ pub struct KeyFile {
     /// The keys by id.
     #[serde(default)]
     pub keys: BTreeMap<KeyId, KeyPolicy>,
+    /// The tenants that have a budget, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tenants: BTreeMap<TenantName, TenantPolicy>,
+}
+
+/// The limits of a tenant, over all its keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct TenantPolicy {
+    /// Tokens per day or month.
+    pub budget: Budget,
 }
 
 /// A key: its tenant, its secret, and what it may do. Missing fields do not restrict it.
@@ -115,6 +126,26 @@ impl KeyFile {
 // === impl KeyPolicy ===
 
 impl KeyPolicy {
+    /// Creates the policy of a key that may score without limits.
+    pub fn new(tenant: TenantName, sha256: SecretDigest) -> Self {
+        Self {
+            tenant,
+            sha256,
+            expires: None,
+            models: None,
+            share: None,
+            conversations_per_second: None,
+            tokens_per_minute: None,
+            tokens_in_flight: None,
+            budget: None,
+            fingerprint: None,
+            generation: None,
+            sees_all: false,
+            manages_models: false,
+            replaced: None,
+        }
+    }
+
     /// Returns the limits of the key.
     pub(super) fn limits(&self) -> KeyLimits {
         KeyLimits {

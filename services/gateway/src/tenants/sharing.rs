@@ -2,7 +2,7 @@
 //! once a second for all keys. Requests that fit into their gateway's part need no access to the registry.
 //!
 //! - `tenants/shared/gateways/<gateway>` exists as long as the gateway.
-//! - `tenants/shared/keys/<id>` holds the [`Shares`] of a key.
+//! - `tenants/shared/keys/<id>` holds the [`Shares`] of a key, and `tenants/shared/tenants/<name>` those of a tenant.
 //!
 //! While the registry is unavailable, gateways continue with the entries that they have read last.
 
@@ -17,9 +17,8 @@ use limits::{Now, Planner, Shares};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::key::KeyId;
-use super::key_set::ApiKey;
 use super::limiters::Limiters;
+use super::quota::Quota;
 use super::source::CurrentKeys;
 
 /// The task that keeps this gateway's limiters and the registry in step.
@@ -32,17 +31,17 @@ pub(super) struct LimitSharing {
     /// Name of this gateway in the registry.
     name: String,
     live_gateways: BTreeSet<String>,
-    entries: HashMap<KeyId, SharesEntry>,
+    entries: HashMap<String, SharesEntry>,
 
-    /// Index of the key to start with, if one write cannot hold the changes of all keys.
-    next_key_index: usize,
+    /// Index of the quota to start with, if one write cannot hold the changes of all quotas.
+    next_quota_index: usize,
     /// Time at which the writes so far would be done if each had waited for [`WRITE_INTERVAL`].
     paced_until: Instant,
     /// True if the registry has not answered the last write.
     is_offline: bool,
 }
 
-/// The shares of a key, as last read from the registry.
+/// The shares of a quota, as last read from the registry.
 #[derive(Clone, Default)]
 struct SharesEntry {
     shares: Shares,
@@ -50,7 +49,7 @@ struct SharesEntry {
     revision: u64,
 }
 
-const SHARED_FOLDER: &str = "tenants/shared";
+pub(super) const SHARED_FOLDER: &str = "tenants/shared";
 
 /// Interval between writes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,7 +75,7 @@ impl LimitSharing {
             name: incarnation.to_string(),
             live_gateways: BTreeSet::new(),
             entries: HashMap::new(),
-            next_key_index: 0,
+            next_quota_index: 0,
             paced_until: Instant::now(),
             is_offline: false,
         }
@@ -138,8 +137,8 @@ impl LimitSharing {
         Planner { name: &self.name, live_gateways: &self.live_gateways, now }
     }
 
-    fn last_read(&self, key: &ApiKey) -> SharesEntry {
-        self.entries.get(&key.id).cloned().unwrap_or_default()
+    fn last_read(&self, quota: &Quota) -> SharesEntry {
+        self.entries.get(&quota.path).cloned().unwrap_or_default()
     }
 }
 
@@ -161,56 +160,52 @@ impl LimitSharing {
             }
             Event::Add(member) => self.add_member(&member),
             Event::Remove(registry_key) => {
-                match relative_segments(&registry_key)[..] {
-                    ["gateways", name] => drop(self.live_gateways.remove(name)),
-                    ["keys", id] => drop(self.entries.remove(id)),
-                    _ => {}
+                let path = relative_path(&registry_key);
+                match path.strip_prefix("gateways/") {
+                    Some(name) => drop(self.live_gateways.remove(name)),
+                    None => drop(self.entries.remove(path)),
                 }
                 false
             }
         }
     }
 
-    /// Adds a gateway or the entry of a key. Returns true if a request waits for this gateway to write.
+    /// Adds a gateway or the entry of a quota. Returns true if a request waits for this gateway to write.
     fn add_member(&mut self, member: &Member) -> bool {
-        match relative_segments(&member.key)[..] {
-            ["gateways", name] => {
-                self.live_gateways.insert(name.to_owned());
-                false
-            }
-            ["keys", id] => self.add_entry(id, member),
-            _ => false,
-        }
+        let path = relative_path(&member.key);
+        let Some(name) = path.strip_prefix("gateways/") else { return self.add_entry(path, member) };
+        self.live_gateways.insert(name.to_owned());
+        false
     }
 
-    fn add_entry(&mut self, id: &str, member: &Member) -> bool {
-        let (Ok(id), Ok(shares)) = (id.parse::<KeyId>(), serde_json::from_slice::<Shares>(&member.value)) else {
-            tracing::warn!(place = %member.key, "invalid entry in the registry for the limits of a key");
+    fn add_entry(&mut self, path: &str, member: &Member) -> bool {
+        let Ok(shares) = serde_json::from_slice::<Shares>(&member.value) else {
+            tracing::warn!(place = %member.key, "invalid entry in the registry for shared limits");
             return false;
         };
 
         if let Some(key_set) = self.keys.get()
-            && let Some(key) = key_set.get(&id)
+            && let Some(quota) = key_set.quota(path)
         {
-            let limits = key.policy.limits();
-            self.limiters.with_limiter(key, |limiter, now| limiter.apply_update(&limits, &shares, self.planner(now)));
+            self.limiters
+                .with_limiter(quota, |limiter, now| limiter.apply_update(&quota.limits, &shares, self.planner(now)));
         }
 
         let is_urgent = shares.has_waiting_requests();
-        self.entries.insert(id, SharesEntry { shares, revision: member.revision });
+        self.entries.insert(path.to_owned(), SharesEntry { shares, revision: member.revision });
         is_urgent
     }
 }
 
-/// Returns the segments of a registry key below [`SHARED_FOLDER`].
-fn relative_segments(registry_key: &RegistryKey) -> Vec<&str> {
-    registry_key.segments().skip(2).collect()
+/// Returns the part of a registry key below [`SHARED_FOLDER`].
+pub(super) fn relative_path(registry_key: &RegistryKey) -> &str {
+    registry_key.as_str().get(SHARED_FOLDER.len() + 1..).unwrap_or_default()
 }
 
 // === writing ===
 
 impl LimitSharing {
-    /// Writes the changes of as many keys as one write can hold. Returns false if another gateway has written first:
+    /// Writes the changes of as many quotas as one write can hold. Returns false if another gateway has written first:
     /// its entries arrive as events, and the next plan starts from them.
     async fn write_changes(&mut self, folder: &RegistryKey) -> Result<bool, Error> {
         let Some(key_set) = self.keys.get() else { return Ok(true) };
@@ -218,10 +213,10 @@ impl LimitSharing {
             self.registry.check().await?;
             self.is_offline = false;
         }
-        self.limiters.retain(|id| key_set.get(id).is_some());
+        self.limiters.retain(|path| key_set.quota(path).is_some());
 
-        let limited_keys: Vec<&ApiKey> = key_set.limited_keys().collect();
-        let (changed_keys, changes) = self.plan_changes(folder, &limited_keys)?;
+        let limited_quotas: Vec<&Quota> = key_set.limited_quotas().collect();
+        let (changed_quotas, changes) = self.plan_changes(folder, &limited_quotas)?;
         if changes.is_empty() {
             return Ok(true);
         }
@@ -232,50 +227,51 @@ impl LimitSharing {
             Ok(result) => result?,
             Err(_) => {
                 self.is_offline = true;
-                self.take_limiters_offline(&limited_keys);
+                self.take_limiters_offline(&limited_quotas);
                 write.await?
             }
         };
 
-        for key in changed_keys {
-            self.limiters.with_limiter(key, |limiter, now| limiter.finish_write(&key.policy.limits(), succeeded, now));
+        for quota in changed_quotas {
+            self.limiters.with_limiter(quota, |limiter, now| limiter.finish_write(&quota.limits, succeeded, now));
         }
         Ok(succeeded)
     }
 
-    /// Plans keys in turn, until the write is full. Returns the keys whose entries change, and their changes.
+    /// Plans quotas in turn, until the write is full. Returns those whose entries change, and their changes.
     fn plan_changes<'a>(
         &mut self,
         folder: &RegistryKey,
-        keys: &[&'a ApiKey],
-    ) -> Result<(Vec<&'a ApiKey>, Vec<Change>), Error> {
-        let mut changed_keys = Vec::new();
+        quotas: &[&'a Quota],
+    ) -> Result<(Vec<&'a Quota>, Vec<Change>), Error> {
+        let mut changed_quotas = Vec::new();
         let mut changes = Vec::new();
 
-        self.next_key_index %= keys.len().max(1);
-        for (index, &key) in keys.iter().enumerate().cycle().skip(self.next_key_index).take(keys.len()) {
+        self.next_quota_index %= quotas.len().max(1);
+        for (index, &quota) in quotas.iter().enumerate().cycle().skip(self.next_quota_index).take(quotas.len()) {
             if changes.len() == MAX_KEYS {
-                self.next_key_index = index;
+                self.next_quota_index = index;
                 break;
             }
 
-            let entry = self.last_read(key);
-            let limits = key.policy.limits();
-            let next =
-                self.limiters.with_limiter(key, |limiter, now| limiter.plan(&limits, &entry.shares, self.planner(now)));
-            if let Some(change) = entry.change_to(&next, folder, &key.id)? {
-                changed_keys.push(key);
+            let entry = self.last_read(quota);
+            let limits = quota.limits;
+            let next = self
+                .limiters
+                .with_limiter(quota, |limiter, now| limiter.plan(&limits, &entry.shares, self.planner(now)));
+            if let Some(change) = entry.change_to(&next, folder, &quota.path)? {
+                changed_quotas.push(quota);
                 changes.push(change);
             }
         }
-        Ok((changed_keys, changes))
+        Ok((changed_quotas, changes))
     }
 
-    fn take_limiters_offline(&self, keys: &[&ApiKey]) {
-        for key in keys {
-            let shares = self.last_read(key).shares;
-            let limits = key.policy.limits();
-            self.limiters.with_limiter(key, |limiter, now| limiter.go_offline(&limits, &shares, self.planner(now)));
+    fn take_limiters_offline(&self, quotas: &[&Quota]) {
+        for quota in quotas {
+            let shares = self.last_read(quota).shares;
+            let limits = quota.limits;
+            self.limiters.with_limiter(quota, |limiter, now| limiter.go_offline(&limits, &shares, self.planner(now)));
         }
     }
 
@@ -289,11 +285,15 @@ impl LimitSharing {
             self.apply_event(Event::Reset(members));
 
             let mut changes = Vec::new();
-            for key in key_set.limited_keys() {
-                let entry = self.last_read(key);
-                let next =
-                    self.limiters.with_limiter(key, |limiter, now| limiter.plan_leave(&entry.shares, &self.name, now));
-                changes.extend(entry.change_to(&next, &folder, &key.id)?);
+            for (path, entry) in &self.entries {
+                let next = match key_set.quota(path) {
+                    Some(quota) => self
+                        .limiters
+                        .with_limiter(quota, |limiter, now| limiter.plan_leave(&entry.shares, &self.name, now)),
+                    // The budget may be set again, and the whole lease would then count as spent.
+                    None => entry.shares.without(&self.name, self.limiters.now()),
+                };
+                changes.extend(entry.change_to(&next, &folder, path)?);
             }
             if changes.is_empty() {
                 return Ok(());
@@ -310,13 +310,13 @@ impl LimitSharing {
 
 impl SharesEntry {
     /// Returns the write that replaces this entry with `next`, or `None` if they are equal.
-    fn change_to(&self, next: &Shares, folder: &RegistryKey, id: &KeyId) -> Result<Option<Change>, Error> {
+    fn change_to(&self, next: &Shares, folder: &RegistryKey, path: &str) -> Result<Option<Change>, Error> {
         if self.shares == *next {
             return Ok(None);
         }
 
         let value = serde_json::to_vec(next).map_err(|error| Error::Refused(error.to_string()))?;
-        let key = folder.join(format!("keys/{id}"))?;
+        let key = folder.join(path)?;
         Ok(Some(Change { key, expected_revision: self.revision, value: Some(value) }))
     }
 }

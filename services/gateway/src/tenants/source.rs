@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use discovery::{Event, Key as RegistryKey, Member, Registry, Trust};
+use discovery::{Event, InvalidKey, Key as RegistryKey, Member, Registry, Trust, Watch};
 use runtime::config;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::key::KeyId;
 use super::key_set::KeySet;
-use super::policy::{KeyFile, KeyPolicy};
+use super::policy::{KeyFile, KeyPolicy, TenantPolicy};
+use super::stored::StoredPolicy;
 use crate::metrics;
 
 /// The keys that are in force. A source replaces them as a whole.
@@ -31,16 +31,13 @@ pub(super) struct KeyFileSource {
     last_read: Result<String, String>,
 }
 
-/// The keys in the registry.
-#[derive(Default)]
-struct RegistryKeys {
-    policies: BTreeMap<KeyId, KeyPolicy>,
+/// The policies of one kind in the registry.
+struct RegistryPolicies<P: StoredPolicy> {
+    watch: Watch,
+    policies: BTreeMap<P::Name, P>,
     /// Entries whose current value cannot be parsed.
     invalid: HashSet<RegistryKey>,
 }
-
-/// Folder of the registry that holds the keys: a [`KeyPolicy`] in JSON under the id of each.
-pub const REGISTRY_KEYS: &str = "tenants/keys";
 
 /// Interval between checks of the file. Kubernetes changes it by a link to another folder, so only its content shows a
 /// change.
@@ -119,7 +116,7 @@ fn parse_key_file(path: &Path, text: &str) -> Result<KeySet, config::Error> {
         keys: Option<IgnoredAny>,
     }
 
-    let keys = config::parse::<KeyFile>(path, text)?.keys;
+    let file = config::parse::<KeyFile>(path, text)?;
     if config::parse::<KeysTable>(path, text)?.keys.is_none() {
         let reason = "the file has no keys: create one with `assay keys create`, or write only the line [keys] to \
             refuse all calls";
@@ -131,42 +128,56 @@ fn parse_key_file(path: &Path, text: &str) -> Result<KeySet, config::Error> {
         });
     }
 
-    if keys.is_empty() {
+    if file.keys.is_empty() {
         tracing::warn!(path = %path.display(), "the keys file lists no keys: all calls are refused");
     }
-    Ok(KeySet::new(keys))
+    Ok(KeySet::new(file))
 }
 
 // === the registry ===
 
-/// Follows the keys in the registry. Never returns.
-pub(super) async fn follow_registry(registry: Registry, trust: Trust, keys: Arc<CurrentKeys>) {
-    let folder = match RegistryKey::new(REGISTRY_KEYS) {
-        Ok(folder) => folder,
-        Err(error) => return tracing::error!(%error, "invalid registry folder for keys"),
-    };
-
+/// Follows the keys and the tenants in the registry. Runs until it is dropped.
+pub(super) async fn follow_registry(
+    registry: Registry,
+    trust: Trust,
+    current: Arc<CurrentKeys>,
+) -> Result<(), InvalidKey> {
     trust.until_trusted().await;
-    let mut watch = registry.watch_keeping(&folder.below(), &folder);
-    let mut registry_keys = RegistryKeys::default();
+    let mut keys = RegistryPolicies::<KeyPolicy>::watch(&registry)?;
+    let mut tenants = RegistryPolicies::<TenantPolicy>::watch(&registry)?;
+    // No key is accepted before the budget of its tenant is known.
+    tokio::join!(keys.apply_next_event(), tenants.apply_next_event());
 
     loop {
-        match watch.next().await {
-            Event::Reset(members) => registry_keys.reset(&members),
-            Event::Add(member) => registry_keys.add(&member),
-            Event::Remove(registry_key) => registry_keys.remove(&registry_key),
+        let file = KeyFile { keys: keys.policies.clone(), tenants: tenants.policies.clone() };
+        current.replace(KeySet::new(file), keys.invalid.len() + tenants.invalid.len());
+        tokio::select! {
+            () = keys.apply_next_event() => {}
+            () = tenants.apply_next_event() => {}
         }
-
-        keys.replace(KeySet::new(registry_keys.policies.clone()), registry_keys.invalid.len());
     }
 }
 
-// === impl RegistryKeys ===
+// === impl RegistryPolicies ===
 
-impl RegistryKeys {
-    /// Replaces all keys. An entry that cannot be parsed keeps its previous policy.
+impl<P: StoredPolicy> RegistryPolicies<P> {
+    fn watch(registry: &Registry) -> Result<Self, InvalidKey> {
+        let folder = RegistryKey::new(P::FOLDER)?;
+        let watch = registry.watch_keeping(&folder.below(), &folder);
+        Ok(Self { watch, policies: BTreeMap::new(), invalid: HashSet::new() })
+    }
+
+    async fn apply_next_event(&mut self) {
+        match self.watch.next().await {
+            Event::Reset(members) => self.reset(&members),
+            Event::Add(member) => self.add(&member),
+            Event::Remove(registry_key) => self.remove(&registry_key),
+        }
+    }
+
+    /// Replaces all policies. An entry that cannot be parsed keeps its previous policy.
     fn reset(&mut self, members: &[Member]) {
-        let listed_ids: BTreeSet<KeyId> = members.iter().filter_map(|member| parse_key_id(&member.key)).collect();
+        let listed_ids: BTreeSet<_> = members.iter().filter_map(|member| P::parse_name(&member.key)).collect();
         self.policies.retain(|id, _| listed_ids.contains(id));
         self.invalid.clear();
 
@@ -175,11 +186,11 @@ impl RegistryKeys {
         }
     }
 
-    /// Adds or replaces a key. If it cannot be parsed, its previous policy stays in force.
+    /// Adds or replaces a policy. If it cannot be parsed, the previous one stays in force.
     fn add(&mut self, member: &Member) {
         let registry_key = &member.key;
-        let Some(id) = parse_key_id(registry_key) else {
-            return tracing::warn!(place = %registry_key, "invalid key id in the registry");
+        let Some(id) = P::parse_name(registry_key) else {
+            return tracing::warn!(place = %registry_key, "invalid name of a {} in the registry", P::NOUN);
         };
 
         match serde_json::from_slice(&member.value) {
@@ -191,7 +202,8 @@ impl RegistryKeys {
                 tracing::error!(
                     place = %registry_key,
                     %error,
-                    "invalid key in the registry, its previous policy stays in force"
+                    "invalid {} in the registry, its previous policy stays in force",
+                    P::NOUN
                 );
                 self.invalid.insert(registry_key.clone());
             }
@@ -200,12 +212,8 @@ impl RegistryKeys {
 
     fn remove(&mut self, registry_key: &RegistryKey) {
         self.invalid.remove(registry_key);
-        if let Some(id) = parse_key_id(registry_key) {
+        if let Some(id) = P::parse_name(registry_key) {
             self.policies.remove(&id);
         }
     }
-}
-
-fn parse_key_id(registry_key: &RegistryKey) -> Option<KeyId> {
-    registry_key.as_str().strip_prefix(REGISTRY_KEYS)?.strip_prefix('/')?.parse().ok()
 }

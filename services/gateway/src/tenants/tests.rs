@@ -43,7 +43,7 @@ fn bearer(key: &str) -> HeaderMap {
 }
 
 fn parse_keys(text: &str) -> KeySet {
-    KeySet::new(config::parse::<KeyFile>(Path::new("x"), text).unwrap().keys)
+    KeySet::new(config::parse::<KeyFile>(Path::new("x"), text).unwrap())
 }
 
 /// Starts accounts with a key for each tenant, as [`file`] creates them. Returns the accounts and the keys.
@@ -267,7 +267,7 @@ async fn registry_keys_are_unavailable_until_the_first_sync_and_then_follow_chan
     let (text, keys) = key_file(&[("a", "")]);
     let policy = config::parse::<KeyFile>(Path::new("x"), &text).unwrap().keys.pop_first().unwrap().1;
     let write = async |value: Option<Vec<u8>>| {
-        let key = RegistryKey::new(format!("{REGISTRY_KEYS}/a")).unwrap();
+        let key = RegistryKey::new("tenants/keys/a").unwrap();
         let seen = registry.list(&key.folder()).await.unwrap().first().map_or(0, |member| member.revision);
         assert!(registry.change(&[Change { key, expected_revision: seen, value }], Incarnation::new(1)).await.unwrap());
         sleep(Duration::from_secs(1)).await;

@@ -1,16 +1,18 @@
 //! Usage by tenant and model, since the gateway has started. Cached scores are free, and are not counted here.
 
 use std::collections::BTreeMap;
+use std::ops::AddAssign;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use proto::v1;
+use serde::{Deserialize, Serialize};
 
 use crate::metrics::Owner;
 
 /// The usage of all tenants.
 #[derive(Default)]
 pub(super) struct UsageTable {
-    rows: Mutex<BTreeMap<UsageKey, TenantUsage>>,
+    rows: Mutex<BTreeMap<UsageKey, UsageCounts>>,
 }
 
 /// The result of one request.
@@ -40,31 +42,48 @@ struct UsageKey {
     model: String,
 }
 
-/// The usage of one model by one tenant.
-#[derive(Debug, Default)]
-struct TenantUsage {
-    scores: u64,
-    tokens: u64,
-    computed_tokens: u64,
-    reused_tokens: u64,
-    failed: u64,
+/// The sums of some requests. The registry stores them under these names.
+#[derive(Debug, Clone, Copy, Default, Deserialize, Serialize)]
+pub(super) struct UsageCounts {
+    pub(super) scores: u64,
+    pub(super) tokens: u64,
+    pub(super) computed_tokens: u64,
+    pub(super) reused_tokens: u64,
+    pub(super) failed: u64,
+}
+
+// === impl UsageCounts ===
+
+impl From<RequestUsage<'_>> for UsageCounts {
+    fn from(request: RequestUsage<'_>) -> Self {
+        let mut counts = Self { failed: request.failed, ..Self::default() };
+        for conversation in request.scored {
+            counts.scores += 1;
+            counts.tokens += u64::from(conversation.tokens);
+            counts.computed_tokens += u64::from(conversation.computed_tokens);
+            counts.reused_tokens += u64::from(conversation.reused_tokens);
+        }
+        counts
+    }
+}
+
+impl AddAssign for UsageCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.scores += other.scores;
+        self.tokens += other.tokens;
+        self.computed_tokens += other.computed_tokens;
+        self.reused_tokens += other.reused_tokens;
+        self.failed += other.failed;
+    }
 }
 
 // === impl UsageTable ===
 
 impl UsageTable {
     /// Records the result of a request.
-    pub(super) fn record(&self, owner: &Owner, request: RequestUsage<'_>) {
-        let mut rows = self.lock();
-        let usage = rows.entry(UsageKey { tenant: owner.tenant.clone(), model: owner.model.clone() }).or_default();
-
-        usage.failed += request.failed;
-        for conversation in request.scored {
-            usage.scores += 1;
-            usage.tokens += u64::from(conversation.tokens);
-            usage.computed_tokens += u64::from(conversation.computed_tokens);
-            usage.reused_tokens += u64::from(conversation.reused_tokens);
-        }
+    pub(super) fn record(&self, owner: &Owner, counts: UsageCounts) {
+        let key = UsageKey { tenant: owner.tenant.clone(), model: owner.model.clone() };
+        *self.lock().entry(key).or_default() += counts;
     }
 
     /// Adds the usage of one tenant to that of another, and removes its rows.
@@ -72,12 +91,7 @@ impl UsageTable {
         let mut rows = self.lock();
         let removed: Vec<_> = rows.extract_if(.., |key, _| key.tenant == from).collect();
         for (key, usage) in removed {
-            let total = rows.entry(UsageKey { tenant: to.to_owned(), model: key.model }).or_default();
-            total.scores += usage.scores;
-            total.tokens += usage.tokens;
-            total.computed_tokens += usage.computed_tokens;
-            total.reused_tokens += usage.reused_tokens;
-            total.failed += usage.failed;
+            *rows.entry(UsageKey { tenant: to.to_owned(), model: key.model }).or_default() += usage;
         }
     }
 
@@ -98,7 +112,7 @@ impl UsageTable {
         snapshot.collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<UsageKey, TenantUsage>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<UsageKey, UsageCounts>> {
         self.rows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -119,7 +133,7 @@ mod tests {
             fingerprint: "f",
         };
 
-        table.record(&owner, RequestUsage { scored: &[scored(10), scored(20)], failed: 1 });
+        table.record(&owner, RequestUsage { scored: &[scored(10), scored(20)], failed: 1 }.into());
         let usage = table.snapshot().remove(0);
         assert_eq!((usage.scores, usage.tokens, usage.computed_tokens, usage.failed), (2, 30, 2, 1));
         assert_eq!(usage.reused_tokens, 8);

@@ -15,7 +15,7 @@ const LANGUAGE_MODEL: &str = "language-model";
 const RECIPE: &str =
     "[[sources]]\nname = 'a'\nform = 'pairs'\nfiles = ['rows.jsonl']\n[[steps]]\ndeduplicate = 'pair'\n";
 /// Commands and their arguments. They write files to the folder `out`, or JSON or CSV to standard output.
-const RUNS: [(&str, &str); 27] = [
+const RUNS: [(&str, &str); 29] = [
     ("score", "--model MODEL --input rows.jsonl --output out/scores.jsonl --stats out/stats.json"),
     ("score", "--model MODEL --input rows.jsonl --output out/features.jsonl --output-kind features"),
     ("inspect", "--model MODEL --json"),
@@ -43,6 +43,8 @@ const RUNS: [(&str, &str); 27] = [
     ("bench", "--endpoint ENDPOINT --tokens 20 --concurrency 1 --warmup 0s --duration 1s --json out/bench.json"),
     ("status", "--endpoint ENDPOINT --json"),
     ("usage", "--endpoint ENDPOINT --csv"),
+    ("usage", "--endpoint ENDPOINT --month --csv"),
+    ("usage", "--endpoint ENDPOINT --month --json"),
 ];
 
 /// Returns an entry for each file, field and column.

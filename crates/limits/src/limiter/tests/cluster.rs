@@ -164,6 +164,16 @@ impl LimiterCluster {
         self.usage.push((self.elapsed_millis, scored));
     }
 
+    /// Returns the spent tokens of the budget, as the registry shows them.
+    pub(super) fn reported_tokens(&self) -> u64 {
+        self.registry.shares.balance(self.limits.budget.unwrap(), self.now().date).spent
+    }
+
+    pub(super) fn lose_entry(&mut self) {
+        self.registry.shares = Shares::default();
+        self.registry.revision += 1;
+    }
+
     pub(super) fn tokens_used(&self) -> u64 {
         self.usage.iter().map(|(_, cost)| cost.tokens).sum()
     }

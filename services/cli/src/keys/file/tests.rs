@@ -1,6 +1,6 @@
 //! Tests that a change keeps the rest of a file as people wrote it.
 
-use gateway::tenants::NewKey;
+use gateway::tenants::{KeyId, KeyPolicy, NewKey};
 
 use super::*;
 
@@ -37,20 +37,20 @@ fn adding_and_removing_keys_preserves_comments_and_formatting() {
     std::fs::write(&path, HAND_WRITTEN).unwrap();
     let read = || std::fs::read_to_string(&path).unwrap();
 
-    change(&path, &id("c"), |current| {
+    change::<KeyPolicy>(&path, &id("c"), |current| {
         assert_eq!(current, None);
         Ok(Some(policy("new")))
     })
     .unwrap();
     assert!(read().starts_with(&format!("{HAND_WRITTEN}\n[keys.c]\ntenant = \"new\"\n")), "{}", read());
 
-    change(&path, &id("c"), |current| Ok(current.map(|_| policy("newer")))).unwrap();
+    change::<KeyPolicy>(&path, &id("c"), |current| Ok(current.map(|_| policy("newer")))).unwrap();
     assert!(read().starts_with(&format!("{HAND_WRITTEN}\n[keys.c]\ntenant = \"newer\"\n")), "{}", read());
 
-    change(&path, &id("c"), |_| Ok(None)).unwrap();
+    change::<KeyPolicy>(&path, &id("c"), |_| Ok(None)).unwrap();
     assert_eq!(read(), HAND_WRITTEN);
 
-    change(&path, &id("a"), |_| Ok(None)).unwrap();
+    change::<KeyPolicy>(&path, &id("a"), |_| Ok(None)).unwrap();
     let (_, rest) = HAND_WRITTEN.split_once("# a night's run").unwrap();
     assert_eq!(read(), format!("# who may call\n\n# a night's run{rest}"));
     assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1);
@@ -61,8 +61,8 @@ fn removing_the_last_key_leaves_an_empty_keys_table() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
     for _ in 0..2 {
-        change(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
-        change(&path, &id("a"), |_| Ok(None)).unwrap();
+        change::<KeyPolicy>(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
+        change::<KeyPolicy>(&path, &id("a"), |_| Ok(None)).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "[keys]\n");
     }
 }
@@ -75,7 +75,7 @@ fn a_failed_write_leaves_no_temporary_file() {
 
     // Left over from an attempt with a full disk.
     std::fs::write(&temporary, "").unwrap();
-    change(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
+    change::<KeyPolicy>(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
     assert!(!temporary.exists());
 
     // A folder at the path cannot be replaced.
@@ -90,11 +90,11 @@ fn new_key_files_are_private_and_symlinks_are_preserved() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.toml");
     let link = folder.path().join("link");
-    change(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
+    change::<KeyPolicy>(&path, &id("a"), |_| Ok(Some(policy("lab")))).unwrap();
     assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, NEW_FILE_MODE);
 
     std::os::unix::fs::symlink(&path, &link).unwrap();
-    change(&link, &id("b"), |_| Ok(Some(policy("lab")))).unwrap();
+    change::<KeyPolicy>(&link, &id("b"), |_| Ok(Some(policy("lab")))).unwrap();
     assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
     assert_eq!(config::load::<KeyFile>(&path).unwrap().keys.len(), 2);
 }
@@ -107,7 +107,7 @@ fn a_key_file_that_cannot_be_edited_is_left_unchanged() {
 
     for (text, expected) in [(&*quoted, "edit the file by hand"), ("[keys.a]\ntenants = 1", "unknown field")] {
         std::fs::write(&path, text).unwrap();
-        let error = change(&path, &id("b"), |_| Ok(None)).unwrap_err();
+        let error = change::<KeyPolicy>(&path, &id("b"), |_| Ok(None)).unwrap_err();
         assert!(format!("{error:#}").contains(expected), "{error:#}");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
     }

@@ -6,6 +6,7 @@ use comfy_table::Table;
 use proto::v1::{GetStatusResponse, ReplicaStatus, WaitReason};
 
 use super::scores::scores_table;
+use crate::budgets::budgets_table;
 use crate::screen::{render_table, short_fingerprint, table};
 
 /// Formats all tables.
@@ -16,6 +17,7 @@ pub(super) fn render(status: &GetStatusResponse) -> String {
         replicas_table(status),
         waiting_table(status),
         reasons_table(status),
+        budgets_table(&status.budgets),
         tokens_table(status),
     ];
     for table in tables.into_iter().flatten().chain(status.usage.iter().filter_map(scores_table)) {

@@ -57,6 +57,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         replicas: vec![replica, lost],
         usage: vec![example_usage()],
         waits: Vec::new(),
+        budgets: Vec::new(),
         registry_fault: String::new(),
     }
 }

@@ -1,4 +1,4 @@
-// Follows the status of the gateway: load, models, replicas, queues and changes of weights.
+// Follows the status of the gateway: load, models, replicas, queues, budgets and changes of weights.
 
 const EVERY = 1000, SMOOTH = 5.5, SPAN = 180, MOST_RANKS = 64; // EVERY in ms, SMOOTH and SPAN in s
 let readings = []; // of the last seconds
@@ -44,6 +44,10 @@ function draw(status) {
   const replicas = status.replicas.map(drawReplica);
   show("replicas", ...(replicas.length ? replicas : [make("span", "quiet", "none is there")]));
   drawQueue(status);
+  show("balances", ...status.budgets.map(drawBudget));
+  $("budgets").hidden = !status.budgets.length;
+  if ($("etcd").textContent !== status.registry_fault) $("etcd").textContent = status.registry_fault;
+  $("etcd").hidden = !status.registry_fault;
 }
 
 function measure(status) {
@@ -109,6 +113,13 @@ function drawQueue({ models, waits }) {
   if (!rows.length) return show("queue", ...(reasons.length ? reasons : [make("span", "quiet", "nothing waits")]));
   const names = [["tenant", ""], ["model", ""], ["tokens", "number"], ["oldest", "number"]].map(([name, kind]) => make("th", kind, name));
   show("queue", ...reasons, make("div", "scroll", make("table", "", make("thead", "", make("tr", "", ...names)), make("tbody", "", ...rows))));
+}
+
+function drawBudget(budget) {
+  const left = budget.exhausted ? make("span", "tag bad", count(budget.remaining) + ", exhausted") : count(budget.remaining);
+  const numbers = [count(budget.tokens) + " a " + budget.period, count(budget.spent), left].map((it) => make("td", "number", it));
+  return make("tr", "", make("td", "name", budget.tenant), make("td", "", budget.key || "all keys"), ...numbers,
+    make("td", "", new Date(budget.renews_at).toLocaleString()));
 }
 
 // === changes of weights, for those who may make them ===

@@ -1,0 +1,31 @@
+//! The state of a budget over all gateways, as people see it.
+
+use crate::budget::{BudgetLimit, BudgetPeriod};
+use crate::moment::Moment;
+
+/// The spent and the remaining tokens of a budget.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Balance {
+    /// Tokens of the whole budget.
+    pub tokens: u64,
+    /// Period after which it starts again.
+    pub period: BudgetPeriod,
+    /// Tokens that count as spent. They may exceed a budget that was lowered.
+    pub spent: u64,
+    /// Tokens that are left.
+    pub remaining: u64,
+    /// End of the current day or month.
+    pub renews_at: Moment,
+    /// True if nothing is left, or too little for the last request.
+    pub is_exhausted: bool,
+}
+
+impl Balance {
+    /// Creates the balance at a date. `refused` are the tokens of the last request, if the budget did not admit it.
+    pub(crate) fn new(budget: BudgetLimit, spent: u64, refused: Option<u64>, date: Moment) -> Self {
+        let BudgetLimit { tokens, period } = budget;
+        let remaining = tokens.saturating_sub(spent);
+        let is_exhausted = remaining < refused.unwrap_or(1);
+        Self { tokens, period, spent, remaining, renews_at: date.window(period).end, is_exhausted }
+    }
+}

@@ -1,0 +1,26 @@
+//! The table of budgets in `assay status` and `assay keys list`.
+
+use comfy_table::Table;
+use proto::v1::BudgetStatus;
+
+use crate::screen::table;
+
+/// The cell in place of a key, for the budget of a tenant.
+pub(crate) const ALL_KEYS: &str = "(all keys)";
+
+/// Returns the table; None if there are no budgets.
+pub(crate) fn budgets_table(budgets: &[BudgetStatus]) -> Option<Table> {
+    let mut table = table(&["TENANT", "KEY", "BUDGET", "SPENT", "LEFT", "RENEWS", "STATE"], &[2, 3, 4]);
+    for budget in budgets {
+        table.add_row([
+            budget.tenant.clone(),
+            if budget.key.is_empty() { ALL_KEYS } else { &budget.key }.to_owned(),
+            format!("{}/{}", budget.tokens, budget.period),
+            budget.spent.to_string(),
+            budget.remaining.to_string(),
+            budget.renews_at.clone(),
+            if budget.exhausted { "exhausted" } else { "ok" }.to_owned(),
+        ]);
+    }
+    (!budgets.is_empty()).then_some(table)
+}

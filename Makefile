@@ -136,6 +136,9 @@ test-ray: deps ## run the Ray guide and verl's reward manager on two Ray nodes, 
 test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 GB to install); CASES selects some, TRAIN=no only checks again
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-trainers.sh "$$binary" $(CASES)
 
+test-grpc: deps ## run the gRPC guide with grpcurl, grpcio, Go and nginx
+	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-grpc.sh "$$binary"
+
 test-cross-encoders: deps ## compare scores with those of sentence-transformers, which it installs with torch
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-cross-encoders.sh "$$binary"
 

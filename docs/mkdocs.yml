@@ -66,6 +66,7 @@ nav:
       - docs/guide/steps.md
       - docs/guide/rerank.md
       - docs/guide/clients.md
+      - docs/guide/grpc.md
   - Reference:
       - docs/reference/models.md
       - docs/reference/rows.md

@@ -15,8 +15,9 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 GUIDES = ROOT / "docs/guide"
-# `make first-run` runs the commands of this guide
-PAGES = sorted(page.name for page in GUIDES.glob("*.md") if "```console" in page.read_text() and page.stem != "first-run")
+# `make first-run` and `make test-grpc` run the commands of these guides
+OWN_TARGETS = ("first-run", "grpc")
+PAGES = sorted(page.name for page in GUIDES.glob("*.md") if "```console" in page.read_text() and page.stem not in OWN_TARGETS)
 TIMEOUT_SECONDS = 300
 
 PORTS = ["2379", "2380", "7600", "7610", "7612"]
@@ -34,9 +35,10 @@ class Terminal:
     """A reader's terminal, in a folder that looks like a clone."""
 
     def __init__(self, folder: Path) -> None:
-        for name in ("clients", "demo", "docs", "recipes", "tests"):
+        for name in ("clients", "demo", "docs", "proto", "recipes", "tests"):
             (folder / name).symlink_to(ROOT / name)
-        (folder / "assay").symlink_to(Path(os.environ["ASSAY_BINARY"]).resolve())
+        (folder / "bin").mkdir()
+        (folder / "bin/assay").symlink_to(Path(os.environ["ASSAY_BINARY"]).resolve())
 
         with ExitStack() as stack:
             listeners = {port: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for port in PORTS}
@@ -44,7 +46,7 @@ class Terminal:
         self.folder = folder
         self.servers: list[subprocess.Popen[bytes]] = []
         self.variables = os.environ | {
-            "PATH": f"{folder}:{os.environ['PATH']}",
+            "PATH": f"{folder}/bin:{os.environ['PATH']}",
             "PYTHONPATH": str(ROOT / "clients/python/src"),
             "TMPDIR": str(folder),
             "ASSAY_URL": self.with_free_ports("http://127.0.0.1:7600"),
@@ -72,11 +74,15 @@ class Terminal:
     def start(self, command: str) -> None:
         """Starts a server, and waits until it listens at the first port of its command."""
         command += next(flags for program, flags in DEFAULT_ADDRESSES.items() if command.startswith(program))
+        self.start_at(command, re.findall("|".join(PORTS), command)[0])
+
+    def start_at(self, command: str, shown_port: str) -> None:
+        """Starts a server, and waits until it listens at the port that stands for this one."""
         shell = ["bash", "-c", f"exec {self.with_free_ports(command)}"]
         server = subprocess.Popen(shell, cwd=self.folder, env=self.variables)
         self.servers.append(server)
 
-        port = int(self.ports[re.findall("|".join(PORTS), command)[0]])
+        port = int(self.ports[shown_port])
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while server.poll() is None and time.monotonic() < deadline:
             with socket.socket() as probe:

@@ -48,7 +48,7 @@ async fn join_and_serve(
     let options = settings.options_for(models.served);
     let (mut cluster, _) = InProcessCluster::join(models.workers, options, membership.peers).await?;
 
-    let health = Health::new().await;
+    let health = Health::with_services(::gateway::SERVICES).await;
     let redirects = http::redirect_to_status_page(false, OnceLock::from(listener.address().to_owned()).into());
     process.open_admin_port(&settings.http, &health, redirects).await?;
 

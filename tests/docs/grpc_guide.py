@@ -31,7 +31,10 @@ def test_the_commands_print_what_the_guide_shows(terminal: Terminal) -> None:
 def test_the_proxy_passes_a_stream_that_exceeds_the_limit_of_a_message(terminal: Terminal) -> None:
     server = terminal.with_free_ports(blocks(PAGE, "nginx")[0])
     folders = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    settings = f"daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {folders} {server} }}"
+    # the default group of nginx does not exist everywhere
+    user = terminal.enter("echo $(id -un) $(id -gn)")
+    settings = f"user {user}; daemon off; master_process off; pid pid;"
+    settings += f"events {{}} http {{ access_log off; {folders} {server} }}"
     (terminal.folder / "nginx.conf").write_text(settings)
     terminal.enter("assay up demo/word-problems &")
     terminal.start_at("nginx -p . -e stderr -c nginx.conf", "7610")

@@ -78,6 +78,8 @@ impl KeyedCluster {
         let shard = &self.cluster.replicas[0][0];
         wait_until("the shard warns", START_TIMEOUT, || shard.log().matches("etcd has lost data").count() == count);
         self.wait_for_fault("etcd has lost data");
+        // each folder has its own watch, and they reconnect up to a second apart
+        std::thread::sleep(Duration::from_secs(1));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Ends the streams of health checks and reflection at shutdown. They never end by themselves, and are no work to drain.
+//! Ends the streams of health checks and reflection at shutdown. They never end by themselves.
 
 use std::convert::Infallible;
 use std::future::ready;

@@ -50,7 +50,8 @@ pub(crate) struct Usage {
     #[arg(long, value_name = "YYYY-MM")]
     pub(crate) month: Option<Option<Month>>,
 
-    /// Print comma-separated values; a name that a spreadsheet would take for a formula, number or date gets a leading '
+    /// Print comma-separated values; a name that a spreadsheet would take for a formula, number or date gets a
+    /// leading '
     #[arg(long)]
     pub(crate) csv: bool,
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use model::{Compute, Device};
 use shard::pool::{FreeMemory, MemoryGauge, MemoryPlace};
+use sysinfo::{MemoryRefreshKind, System};
 
 /// Asks the system and the driver.
 pub(crate) struct SystemGauge;
@@ -13,7 +14,8 @@ pub(crate) struct SystemGauge;
 struct CgroupFiles {
     /// The folder of the root group, below [`CGROUP_FOLDER`]. It is also the controller's name in /proc/self/cgroup.
     controller: &'static str,
-    limit: &'static str,
+    /// The lowest one counts. Above memory.high the kernel throttles a process.
+    limits: &'static [&'static str],
     usage: &'static str,
     /// The fields of memory.stat with the page cache, which can be freed. Weights that were read twice are active.
     page_cache: [&'static str; 2],
@@ -23,13 +25,13 @@ const CGROUP_FOLDER: &str = "/sys/fs/cgroup";
 const CGROUP_VERSIONS: [CgroupFiles; 2] = [
     CgroupFiles {
         controller: "",
-        limit: "memory.max",
+        limits: &["memory.max", "memory.high"],
         usage: "memory.current",
         page_cache: ["inactive_file", "active_file"],
     },
     CgroupFiles {
         controller: "memory",
-        limit: "memory.limit_in_bytes",
+        limits: &["memory.limit_in_bytes"],
         usage: "memory.usage_in_bytes",
         page_cache: ["total_inactive_file", "total_active_file"],
     },
@@ -55,7 +57,12 @@ impl MemoryGauge for SystemGauge {
 }
 
 fn free_in_machine() -> Option<usize> {
-    let machine = parse_field(&read_to_string("/proc/meminfo").ok()?, "MemAvailable:").map(|kib| kib * 1024);
+    let mut system = System::new().ok()?;
+    system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
+    // The total is 0 if the system does not tell. On macOS, the library's available memory includes pages in use.
+    let total = system.total_memory();
+    let machine = (total > 0).then(|| total.saturating_sub(system.used_memory()) as usize);
+
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = read_to_string("/proc/self/limits").unwrap_or_default();
     let status = read_to_string("/proc/self/status").unwrap_or_default();
@@ -96,7 +103,8 @@ impl CgroupFiles {
         let stat = read_to_string(folder.join("memory.stat")).ok()?;
         let page_cache = self.page_cache.iter().filter_map(|field| parse_field(&stat, field)).sum();
         let used = read_number(self.usage)?.saturating_sub(page_cache);
-        Some(read_number(self.limit)?.saturating_sub(used))
+        let limit = self.limits.iter().copied().filter_map(read_number).min()?;
+        Some(limit.saturating_sub(used))
     }
 }
 
@@ -113,10 +121,20 @@ mod tests {
     /// Writes the files of a group that uses 700 bytes, of which 200 are page cache.
     fn write_group(folder: &Path, files: &CgroupFiles, limit: &str) {
         std::fs::create_dir_all(folder).unwrap();
-        std::fs::write(folder.join(files.limit), format!("{limit}\n")).unwrap();
+        std::fs::write(folder.join(files.limits[0]), format!("{limit}\n")).unwrap();
         std::fs::write(folder.join(files.usage), "700\n").unwrap();
         let [inactive, active] = files.page_cache;
         std::fs::write(folder.join("memory.stat"), format!("anon 500\n{inactive} 150\n{active} 50\n")).unwrap();
+    }
+
+    #[test]
+    fn the_lower_of_memory_max_and_memory_high_counts() {
+        let folder = tempfile::tempdir().unwrap();
+        for (max, high) in [("max", "800"), ("900", "800"), ("800", "900"), ("800", "max")] {
+            write_group(folder.path(), &CGROUP_VERSIONS[0], max);
+            std::fs::write(folder.path().join("memory.high"), high).unwrap();
+            assert_eq!(free_in_cgroups(folder.path(), "0::/"), Some(300), "{max} {high}");
+        }
     }
 
     #[test]
@@ -150,7 +168,6 @@ mod tests {
             write_group(&root.join("other"), files, "600");
             assert_eq!(free(), Some(300));
         }
-        #[cfg(target_os = "linux")]
         assert!(free_in_machine().is_some_and(|free| free > 1 << 20));
     }
 }

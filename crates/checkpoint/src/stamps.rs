@@ -11,8 +11,18 @@ use crate::file_names::{ADAPTER_CONFIG, is_checkpoint_file};
 use crate::{Checkpoint, Error};
 
 /// The state of some files at one moment.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FileStamps(Vec<(PathBuf, Option<ChangeStamp>)>);
+#[derive(Debug, Clone, Default)]
+pub struct FileStamps(Vec<FileState>);
+
+/// The state of the file at a path.
+#[derive(Debug, Clone)]
+struct FileState {
+    path: PathBuf,
+    /// The path without links; None for a missing file, as is the stamp.
+    target: Option<PathBuf>,
+    stamp: Option<ChangeStamp>,
+    was_settled: bool,
+}
 
 /// The metadata that changes when a file is written or replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,12 +78,12 @@ impl FileStamps {
     /// # Errors
     /// Names a file that was written, replaced or removed.
     pub fn check_unchanged(&self) -> Result<(), Error> {
-        let now = Self::read(self.0.iter().map(|(path, _)| path.clone()));
+        let now = Self::read(self.0.iter().map(|file| file.path.clone()));
         now.first_difference(self).map_or(Ok(()), |file| Err(Error::StillWritten(file.to_owned())))
     }
 
     fn read(paths: impl Iterator<Item = PathBuf>) -> Self {
-        Self(paths.map(|path| (path.clone(), ChangeStamp::read(&path))).collect())
+        Self(paths.map(FileState::read).collect())
     }
 
     fn of_folders(folders: &[&Path]) -> Self {
@@ -86,12 +96,13 @@ impl FileStamps {
 
     /// Returns the time since the last change; zero if the clock of the file system is ahead.
     fn age(&self) -> Duration {
-        self.0.iter().filter_map(|(_, stamp)| stamp.map(ChangeStamp::age)).min().unwrap_or(Duration::MAX)
+        self.0.iter().filter_map(|file| file.stamp.map(ChangeStamp::age)).min().unwrap_or(Duration::MAX)
     }
 
     /// Returns a file that `other` lacks, or has in another state.
     fn first_difference(&self, other: &Self) -> Option<&Path> {
-        self.0.iter().find(|file| !other.0.contains(file)).map(|(path, _)| path.as_path())
+        let file = self.0.iter().find(|file| !other.0.iter().any(|other| file.matches(other)))?;
+        Some(&file.path)
     }
 }
 
@@ -99,6 +110,28 @@ impl FileStamps {
 /// A trainer's log in the same folder may keep changing.
 fn may_become_model_file(name: &str) -> bool {
     is_checkpoint_file(name) || name == ADAPTER_CONFIG || name.starts_with(".tmp") || name.contains(".safetensors")
+}
+
+// === impl FileState ===
+
+impl FileState {
+    fn read(path: PathBuf) -> Self {
+        let stamp = ChangeStamp::read(&path);
+        Self { target: path.canonicalize().ok(), path, stamp, was_settled: stamp.is_some_and(ChangeStamp::is_settled) }
+    }
+
+    fn matches(&self, other: &Self) -> bool {
+        if self.path != other.path {
+            return false;
+        }
+        match (self.stamp, other.stamp) {
+            // Mounted buckets renumber closed files. A file that replaces a settled one has a later time of change.
+            (Some(own), Some(stamp)) if self.was_settled && other.was_settled && self.target == other.target => {
+                own == ChangeStamp { inode: own.inode, ..stamp }
+            }
+            _ => self.stamp == other.stamp,
+        }
+    }
 }
 
 // === impl ChangeStamp ===
@@ -157,6 +190,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_new_inode_number_alone_is_no_change_of_a_settled_file() {
+        let before = FileState { was_settled: true, ..FileState::read("Cargo.toml".into()) };
+        let stamp = before.stamp.unwrap();
+        let renumbered = FileState { stamp: Some(ChangeStamp { inode: stamp.inode + 1, ..stamp }), ..before.clone() };
+
+        assert!(renumbered.matches(&before));
+        assert!(!renumbered.matches(&FileState { was_settled: false, ..before.clone() }));
+        assert!(!renumbered.matches(&FileState { target: Some("other".into()), ..before }));
+    }
+
+    #[test]
     fn a_replaced_or_removed_file_is_named_and_a_log_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name| folder.path().join(name);
@@ -168,7 +212,7 @@ mod tests {
         assert!(stamps.check_unchanged().is_ok());
 
         fs::write(path(".tmp1"), "new").unwrap();
-        assert_ne!(FileStamps::of_folders(&[folder.path()]), stamps);
+        assert!(FileStamps::of_folders(&[folder.path()]).first_difference(&stamps).is_some());
         fs::rename(path(".tmp1"), path("model.safetensors")).unwrap();
         assert!(stamps.check_unchanged().unwrap_err().to_string().contains("model.safetensors"));
 

@@ -107,9 +107,10 @@ impl Checkpoint {
         for file in self.weight_config_files() {
             self.hash_file(file, &mut hasher)?;
         }
-        for path in self.all_weights() {
+        let weights: Vec<_> = self.all_weights().collect();
+        for (path, hash) in weights.iter().zip(coverage.full_hashes(&weights)?) {
             hasher.add_part(&self.relative_name(path), b"");
-            hash_weights(path, coverage, &mut hasher)?;
+            hash_weights(path, hash, &mut hasher)?;
         }
         Ok(Digest(hasher.finish()))
     }
@@ -119,7 +120,10 @@ impl Checkpoint {
         let mut hasher = Hasher::new("assay adapter 1");
         if let Some(adapter) = &self.adapter {
             self.hash_file(&adapter.config, &mut hasher)?;
-            adapter.weights.iter().try_for_each(|weights| hash_weights(weights, coverage, &mut hasher))?;
+            let weights: Vec<_> = adapter.weights.iter().map(PathBuf::as_path).collect();
+            for (path, hash) in weights.iter().zip(coverage.full_hashes(&weights)?) {
+                hash_weights(path, hash, &mut hasher)?;
+            }
         }
         Ok(Digest(hasher.finish()))
     }
@@ -127,8 +131,9 @@ impl Checkpoint {
     /// Returns the checksums of all files, those of the weights first.
     pub fn checksums(&self, hasher: &FileHasher) -> Result<Vec<FileChecksum>, Error> {
         let mut checksums = Vec::new();
-        for path in self.all_weights().chain(self.weight_config_files()).chain(self.tokenization_files()) {
-            let hash = hasher.hash(path)?;
+        let paths: Vec<_> =
+            self.all_weights().chain(self.weight_config_files()).chain(self.tokenization_files()).collect();
+        for (&path, hash) in paths.iter().zip(hasher.hash_all(&paths)?) {
             let checksum = u32::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
             checksums.push(FileChecksum { path: path.to_owned(), checksum });
         }
@@ -239,16 +244,30 @@ fn find_zero_matrix(path: &Path) -> Result<Option<String>, Error> {
     Ok(None)
 }
 
-/// Hashes a safetensors file. One with a damaged header is refused before the rest is read.
-fn hash_weights(path: &Path, coverage: Coverage<'_>, hasher: &mut Hasher) -> Result<(), Error> {
+// === impl Coverage ===
+
+impl Coverage<'_> {
+    /// Returns the hash of each safetensors file, or None if it is sampled. Damaged headers are refused first.
+    fn full_hashes(self, paths: &[&Path]) -> Result<Vec<Option<blake3::Hash>>, Error> {
+        let Self::Full(hasher) = self else { return Ok(vec![None; paths.len()]) };
+        for path in paths {
+            let file = SafetensorsFile::open(path)?;
+            file.parse_header(&file.read_header()?)?;
+        }
+        Ok(hasher.hash_all(paths)?.into_iter().map(Some).collect())
+    }
+}
+
+/// Adds the full hash of a safetensors file, or else samples of it.
+fn hash_weights(path: &Path, full_hash: Option<blake3::Hash>, hasher: &mut Hasher) -> Result<(), Error> {
+    if let Some(hash) = full_hash {
+        hasher.add_part("all bytes", hash.as_bytes());
+        return Ok(());
+    }
+
     let file = SafetensorsFile::open(path)?;
     let header = file.read_header()?;
     let tensors = file.parse_header(&header)?.tensors;
-
-    if let Coverage::Full(file_hasher) = coverage {
-        hasher.add_part("all bytes", file_hasher.hash(path)?.as_bytes());
-        return Ok(());
-    }
 
     hasher.add_part("size", &file.size.to_le_bytes());
     hasher.add_part("header", &header);

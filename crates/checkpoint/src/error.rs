@@ -3,6 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use indicatif::DecimalBytes;
+
 /// An error of finding, fetching or reading a model's files.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -230,6 +232,36 @@ the directory of a copy", .cache.display()
         repo: String,
         /// The problem with the response.
         reason: String,
+    },
+
+    /// The disk of the cache is too small for a download.
+    #[error(
+        "{repo} needs {} more in the cache {}, but {} are free: free some space, or choose another disk with \
+         --cache-dir or HF_HUB_CACHE", DecimalBytes(*.needed_bytes), .cache.display(), DecimalBytes(*.free_bytes)
+    )]
+    NoSpace {
+        /// `owner/name`.
+        repo: String,
+        /// The cache.
+        cache: PathBuf,
+        /// The size of the missing files.
+        needed_bytes: u64,
+        /// The free space.
+        free_bytes: u64,
+    },
+
+    /// A blob of the cache does not have the SHA-256 in its name.
+    #[error(
+        "{} is damaged, its sha-256 {found} is not the hub's: remove {}, and run again online to download it",
+        .file.display(), .blob.display()
+    )]
+    DamagedBlob {
+        /// The link in the snapshot.
+        file: PathBuf,
+        /// The file with the content.
+        blob: PathBuf,
+        /// The hash of the content.
+        found: String,
     },
 
     /// The SHA-256 of a fetched file differs from the one that the hub announced. The file has been deleted.

@@ -1,35 +1,61 @@
-//! Hashes every byte of a file, on all cores.
+//! Hashes every byte of files, on all cores.
 //!
 //! The hash of a file is the BLAKE3 of its size and of the BLAKE3 of each block. Ranks load only their slices of the
 //! weights, so this is a pass of its own. It leaves the file in the page cache for them.
+//!
+//! The same pass compares a blob of the hub's cache with the SHA-256 in its name.
 
 mod store;
+mod stream;
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
+use std::time::Instant;
 
-use blake3::{Hash, Hasher};
-use indicatif::ProgressBar;
+use blake3::Hash;
 
 use self::store::HashEntry;
-use crate::Error;
-use crate::progress::byte_progress;
+use self::stream::BLOCK_BYTES;
+pub(crate) use self::stream::{StreamHasher, is_sha256};
+use crate::progress::Phase;
 use crate::stamps::ChangeStamp;
+use crate::{Error, parallel};
 
-/// Hashes files, and reads a large one again only if it may have changed.
-#[derive(Debug, Clone, Default)]
+/// Hashes the files for one load of a model. It reads a file again only if that may have changed.
+#[derive(Debug, Clone)]
 pub struct FileHasher {
-    /// The folder that keeps the hashes of large files for later processes. It need not be writable.
-    pub store: Option<PathBuf>,
-    /// Show a progress bar on standard error, if that is a terminal.
-    pub progress: bool,
+    store: Option<PathBuf>,
+    shows_bar: bool,
+    created: Instant,
 }
 
-/// The size of a block. Every digest depends on it.
-const BLOCK_BYTES: u64 = 4 << 20;
+/// A file as it was opened.
+struct HashedFile<'a> {
+    path: &'a Path,
+    file: File,
+    stamp: ChangeStamp,
+    /// The SHA-256 in the name of the blob to which the path is a link.
+    blob_name: Option<String>,
+}
+
+/// A hash that this process has computed.
+#[derive(Clone, Copy)]
+struct KnownHash {
+    stamp: ChangeStamp,
+    hash: Hash,
+    computed: Instant,
+}
+
+/// The latest hash of a file. The lock is held while the file is read, so that other replicas wait for the result.
+type HashSlot = Arc<Mutex<Option<KnownHash>>>;
+
+static HASHES: Mutex<BTreeMap<PathBuf, HashSlot>> = Mutex::new(BTreeMap::new());
+
 /// The size of a read. The bytes are hashed while they are in the core's cache.
 const READ_BYTES: usize = 128 << 10;
 /// Maximum number of threads. More would wait for memory or for the disk.
@@ -39,84 +65,153 @@ const MIN_LARGE_FILE_BYTES: u64 = 16 << 20;
 
 // === impl FileHasher ===
 
-impl FileHasher {
-    /// Returns the hash of a file, or of the target of a link.
-    pub(crate) fn hash(&self, path: &Path) -> Result<Hash, Error> {
-        // Opening makes a network file system fetch the current metadata.
-        let file = File::open(path).map_err(Error::io(path))?;
-        let stamp = ChangeStamp::of_file(&file).map_err(Error::io(path))?;
-        let is_settled = stamp.is_settled();
-        let is_large = stamp.size >= MIN_LARGE_FILE_BYTES;
+impl Default for FileHasher {
+    fn default() -> Self {
+        Self::new(None, false)
+    }
+}
 
-        let entry = HashEntry::new(path, stamp, self.store.as_deref());
-        if is_large && let Some(hash) = entry.read() {
+impl FileHasher {
+    /// Creates a hasher. The folder `store` keeps the hashes of large files for later processes, if it is writable.
+    pub fn new(store: Option<PathBuf>, shows_bar: bool) -> Self {
+        Self { store, shows_bar, created: Instant::now() }
+    }
+
+    /// Returns the hashes of files, or of the targets of links.
+    pub(crate) fn hash_all(&self, paths: &[&Path]) -> Result<Vec<Hash>, Error> {
+        let total_bytes: u64 = paths.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum();
+        let shows_bar = self.shows_bar && total_bytes >= MIN_LARGE_FILE_BYTES;
+        let phase = Phase::with_bytes("hashing the weights".to_owned(), total_bytes, shows_bar);
+
+        // Threads cannot divide a SHA-256, so they take whole blobs.
+        let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
+        let blobs = paths.iter().filter(|path| blob_name(path).is_some()).count();
+        parallel::try_map(paths, blobs.min(threads), |path| self.hash(path, threads, &phase))
+    }
+
+    fn hash(&self, path: &Path, threads: usize, phase: &Phase) -> Result<Hash, Error> {
+        let slot = slot(path);
+        let mut known = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let file = HashedFile::open(path)?;
+        if let Some(hash) = self.recall(&file, *known) {
+            phase.add_bytes(file.stamp.size);
             return Ok(hash);
         }
 
-        if is_large {
-            tracing::info!(file = %path.display(), bytes = stamp.size, "hashing");
-            // A write through a memory mapping changes the stamp only if its page is clean. Read-only file systems may
-            // refuse this, and have no such writes.
-            let _ = file.sync_data();
-        }
-        let name = path.file_name().unwrap_or_default().display();
-        let progress = byte_progress(self.progress && is_large, stamp.size).with_message(format!("hashing {name}"));
-        let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
-        let hashed = hash_blocks(&file, stamp.size, threads, &progress);
-        progress.finish_and_clear();
-
-        if ChangeStamp::of_file(&file).map_err(Error::io(path))? != stamp {
-            return Err(Error::StillWritten(path.to_owned()));
-        }
-        let hash = hashed.map_err(Error::io(path))?;
-        if is_large && is_settled && !is_on_tmpfs(&file) {
-            entry.write(hash);
+        let is_settled = file.stamp.is_settled();
+        let hashed = file.hash(threads, phase);
+        file.check_stamp(&file.file)?;
+        let hash = hashed?;
+        if is_settled {
+            *known = Some(self.record(&file, hash));
         }
         Ok(hash)
     }
-}
 
-/// True for a file on tmpfs, whose stamp proves nothing: a write through a memory mapping need not change it.
-fn is_on_tmpfs(file: &File) -> bool {
-    // TMPFS_MAGIC of statfs(2)
-    rustix::fs::fstatfs(file).is_ok_and(|system| system.f_type == 0x0102_1994)
-}
-
-/// Hashes a file of this size. Each thread reads consecutive blocks, and their number does not change the result.
-fn hash_blocks(file: &File, size: u64, threads: usize, progress: &ProgressBar) -> io::Result<Hash> {
-    let starts: Vec<u64> = (0..size).step_by(BLOCK_BYTES as usize).collect();
-    let blocks_per_thread = starts.len().div_ceil(threads).max(1);
-
-    thread::scope(|scope| {
-        let mut tasks = Vec::new();
-        for starts in starts.chunks(blocks_per_thread) {
-            let hashes = starts.iter().map(move |start| hash_block(file, *start, size, progress));
-            tasks.push(thread::Builder::new().spawn_scoped(scope, || hashes.collect::<io::Result<Vec<_>>>())?);
-        }
-
-        let mut hasher = Hasher::new();
-        hasher.update(&size.to_le_bytes());
-        for task in tasks {
-            for hash in task.join().map_err(|_| io::Error::other("a hashing thread has failed"))?? {
-                hasher.update(hash.as_bytes());
-            }
-        }
-        Ok(hasher.finalize())
-    })
-}
-
-fn hash_block(file: &File, start: u64, file_size: u64, progress: &ProgressBar) -> io::Result<Hash> {
-    let end = file_size.min(start + BLOCK_BYTES);
-    let mut buffer = vec![0; READ_BYTES];
-    let mut hasher = Hasher::new();
-
-    for offset in (start..end).step_by(READ_BYTES) {
-        let bytes = &mut buffer[..READ_BYTES.min((end - offset) as usize)];
-        file.read_exact_at(bytes, offset)?;
-        hasher.update(bytes);
+    /// Keeps the hash that a download has computed and verified.
+    pub(crate) fn remember(&self, path: &Path, hash: Hash) -> Result<(), Error> {
+        let known = self.record(&HashedFile::open(path)?, hash);
+        *slot(path).lock().unwrap_or_else(PoisonError::into_inner) = Some(known);
+        Ok(())
     }
-    progress.inc(end - start);
-    Ok(hasher.finalize())
+
+    fn recall(&self, file: &HashedFile<'_>, known: Option<KnownHash>) -> Option<Hash> {
+        if let Some(known) = known
+            && known.stamp == file.stamp
+            && (known.computed >= self.created || file.has_lasting_hash())
+        {
+            return Some(known.hash);
+        }
+        self.entry(file)?.read()
+    }
+
+    fn record(&self, file: &HashedFile<'_>, hash: Hash) -> KnownHash {
+        if let Some(entry) = self.entry(file) {
+            entry.write(hash);
+        }
+        KnownHash { stamp: file.stamp, hash, computed: Instant::now() }
+    }
+
+    fn entry(&self, file: &HashedFile<'_>) -> Option<HashEntry> {
+        if !file.has_lasting_hash() {
+            return None;
+        }
+        HashEntry::new(self.store.as_deref()?, file.stamp, file.blob_name.as_deref())
+    }
+}
+
+fn slot(path: &Path) -> HashSlot {
+    Arc::clone(HASHES.lock().unwrap_or_else(PoisonError::into_inner).entry(path.to_owned()).or_default())
+}
+
+fn blob_name(path: &Path) -> Option<String> {
+    let target = path.read_link().ok()?;
+    let name = target.file_name()?.to_str()?;
+    (target.parent()?.ends_with("blobs") && is_sha256(name)).then(|| name.to_owned())
+}
+
+// === impl HashedFile ===
+
+impl<'a> HashedFile<'a> {
+    fn open(path: &'a Path) -> Result<Self, Error> {
+        // Opening makes a network file system fetch the current metadata.
+        let file = File::open(path).map_err(Error::io(path))?;
+        let stamp = ChangeStamp::of_file(&file).map_err(Error::io(path))?;
+        Ok(Self { path, file, stamp, blob_name: blob_name(path) })
+    }
+
+    /// Returns true if later loads may use the hash. On tmpfs, a write through a memory mapping may keep the stamp.
+    fn has_lasting_hash(&self) -> bool {
+        // TMPFS_MAGIC of statfs(2)
+        self.stamp.size >= MIN_LARGE_FILE_BYTES
+            && !rustix::fs::fstatfs(&self.file).is_ok_and(|system| system.f_type == 0x0102_1994)
+    }
+
+    /// Reads the file. The number of threads does not change the result.
+    fn hash(&self, threads: usize, phase: &Phase) -> Result<Hash, Error> {
+        let size = self.stamp.size;
+        if size >= MIN_LARGE_FILE_BYTES {
+            tracing::info!(file = %self.path.display(), bytes = size, "hashing");
+            // A write through a memory mapping changes the stamp only if its page is clean. Read-only file systems may
+            // refuse this, and have no such writes.
+            let _ = self.file.sync_data();
+        }
+
+        if let Some(name) = &self.blob_name {
+            let blob = self.path.canonicalize().map_err(Error::io(self.path))?;
+            let hasher = self.hash_part(0..size, StreamHasher::for_blob(name), phase)?;
+            return hasher.verify(name).map_err(|found| Error::DamagedBlob { file: self.path.to_owned(), blob, found });
+        }
+
+        let part_bytes = size.div_ceil(threads as u64).max(1).next_multiple_of(BLOCK_BYTES);
+        let starts: Vec<u64> = (0..size).step_by(part_bytes as usize).collect();
+        let parts = parallel::try_map(&starts, threads, |&start| {
+            self.hash_part(start..size.min(start + part_bytes), StreamHasher::default(), phase)
+        })?;
+        Ok(StreamHasher::join(&parts))
+    }
+
+    /// Reads a part through a descriptor of its own, because a mounted bucket keeps one stream for each.
+    fn hash_part(&self, part: Range<u64>, mut hasher: StreamHasher, phase: &Phase) -> Result<StreamHasher, Error> {
+        let file = File::open(self.path).map_err(Error::io(self.path))?;
+        self.check_stamp(&file)?;
+
+        let mut buffer = vec![0; READ_BYTES];
+        for offset in part.clone().step_by(READ_BYTES) {
+            let bytes = &mut buffer[..READ_BYTES.min((part.end - offset) as usize)];
+            file.read_exact_at(bytes, offset).map_err(Error::io(self.path))?;
+            hasher.update(bytes);
+            phase.add_bytes(bytes.len() as u64);
+        }
+        Ok(hasher)
+    }
+
+    fn check_stamp(&self, file: &File) -> Result<(), Error> {
+        if ChangeStamp::of_file(file).map_err(Error::io(self.path))? != self.stamp {
+            return Err(Error::StillWritten(self.path.to_owned()));
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

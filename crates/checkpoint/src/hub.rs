@@ -13,6 +13,9 @@ mod client;
 mod download;
 mod endpoint;
 mod failure;
+mod partial;
+mod remote_file;
+mod transfer;
 
 use std::cell::RefCell;
 use std::collections::HashSet;

@@ -21,6 +21,7 @@ mod hub;
 #[cfg(any(test, feature = "test-hub"))]
 #[path = "../../../tests/servers/hub.rs"]
 pub mod hub_server;
+mod parallel;
 mod progress;
 mod stamps;
 mod weights;
@@ -36,6 +37,7 @@ pub use error::Error;
 pub use file_hash::FileHasher;
 pub use head::{ClassifierSettings, LinearHead, Padding};
 pub use hub::{HubOptions, cached_copies, fetch_file};
+pub use progress::Phase;
 pub use stamps::FileStamps;
 
 /// The files of one model. They are on disk, except weights that [`HubOptions::fetch_weights`] has left on the hub.

@@ -7,7 +7,7 @@ mod legacy;
 
 use std::collections::BTreeMap;
 
-use checkpoint::{Checkpoint, Coverage, Digest, FileChecksum};
+use checkpoint::{Checkpoint, Coverage, Digest, FileChecksum, Phase};
 use model::{Compute, Config, Output, Projections};
 use protocol::Fingerprints;
 use shard::{ReplicaIdentity, SourceDigests};
@@ -38,6 +38,8 @@ pub fn numerics(config: &Config, computes: &[Compute], world_size: usize) -> Res
     let mut ranks = Vec::new();
     for compute in computes {
         compute.check(config)?;
+        let _phase =
+            compute.device.gpu().map(|gpu| Phase::start(format!("trying matmul algorithms on GPU {gpu}"), true));
         ranks.push((compute.device, shard::backend::numerics(config, compute, world_size)?));
     }
 
@@ -101,7 +103,7 @@ impl OpenModel {
     }
 
     fn content_digest(&self, coverage: Coverage<'_>) -> Result<String> {
-        let digest = self.base.digest(coverage)?;
+        let digest = self.digests.get(&self.base, coverage)?;
         let checkpoint = &self.default_variant().checkpoint;
         let Some(adapter) = &checkpoint.adapter else { return Ok(digest.to_string()) };
 
@@ -177,7 +179,7 @@ impl<'a> Fingerprinter<'a> {
         Ok(Self {
             model,
             coverage,
-            digest: checkpoint.digest(coverage)?,
+            digest: model.digests.get(checkpoint, coverage)?,
             numerics,
             earlier_numerics,
             earlier_encoder_numerics,
@@ -241,6 +243,8 @@ impl<'a> Fingerprinter<'a> {
         if variant.checkpoint.adapter == main.adapter {
             return Ok(self.digest);
         }
-        Ok(Checkpoint { adapter: variant.checkpoint.adapter.clone(), ..main.clone() }.digest(self.coverage)?)
+        self.model
+            .digests
+            .get(&Checkpoint { adapter: variant.checkpoint.adapter.clone(), ..main.clone() }, self.coverage)
     }
 }

@@ -14,6 +14,7 @@
 //! Weights are downloaded and hashed only after all other files have been accepted.
 
 mod cross_encoder;
+mod digests;
 mod encoder_model;
 mod encoding;
 mod error;

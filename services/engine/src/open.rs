@@ -6,6 +6,7 @@ use checkpoint::{Checkpoint, Digest, FileHasher, HubOptions};
 use model::{AdapterMode, NO_HEAD_ADVICE, WeightFiles};
 use prompt::Baseline;
 
+use crate::digests::DigestCache;
 use crate::encoder_model::{find_refused_choice, is_encoder_model};
 use crate::error::{Error, Result};
 use crate::facts::ModelFacts;
@@ -41,6 +42,7 @@ pub struct OpenModel {
     /// The digest of the template for tools with which gateways render the conversations that name no adapter.
     pub(crate) tool_template: Option<Digest>,
     pub(crate) hasher: FileHasher,
+    pub(crate) digests: DigestCache,
     /// True if the names of the base's tensors are known.
     knows_tensors: bool,
 }
@@ -82,6 +84,8 @@ impl OpenModel {
         }
 
         spec.judges.iter().try_for_each(JudgeSpec::check)?;
+        // before the download, so that it takes the hashes of that on any file system
+        let hasher = FileHasher::new(hub.hash_store.clone(), hub.progress);
         let (base, source_adapter) = LocatedBase::locate(spec, hub)?;
         if is_encoder_model(&base.checkpoint.config)? {
             let has_adapter = source_adapter.is_some() || !spec.adapters.is_empty();
@@ -116,7 +120,8 @@ impl OpenModel {
             unmerged,
             spec: spec.clone(),
             judges: Judges::read(&spec.judges, &base.checkpoint, hub)?,
-            hasher: FileHasher { store: hub.hash_store.clone(), progress: hub.progress },
+            hasher,
+            digests: DigestCache::default(),
             knows_tensors: base.tensors.is_some(),
             base: base.checkpoint,
         })

@@ -215,12 +215,12 @@ fn a_download_that_was_cut_goes_on_where_it_stopped() {
 }
 
 #[test]
-fn another_run_goes_on_with_the_download_of_one_that_was_killed() {
-    const PARTIAL_BYTES: usize = 500_000;
+fn a_stalled_download_logs_its_progress_and_is_resumed_after_a_kill() {
+    const PARTIAL_BYTES: usize = 512 << 10;
     let hub = HubAndCache::new();
     hub.publish("gemma2-v4", "main");
     hub.server.fault("model.safetensors", HubFault::Stall(PARTIAL_BYTES), 1);
-    let model = ["score", "--model", REPO, "--hub-endpoint", &hub.server.url];
+    let model = ["score", "--log", "info", "--model", REPO, "--hub-endpoint", &hub.server.url];
     let arguments = [&model[..], &["--cache-dir", hub.cache.path().to_str().unwrap()]].concat();
     let mut first = crate::support::assay::command(&arguments).spawn().unwrap();
 
@@ -230,6 +230,8 @@ fn another_run_goes_on_with_the_download_of_one_that_was_killed() {
     };
     let has_partial_file = || std::fs::read_dir(&blobs).is_ok_and(|mut entries| entries.any(is_partial_file));
     wait_until("the first part is downloaded", Duration::from_secs(60), has_partial_file);
+    let mut log = BufReader::new(first.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(log.any(|line| line.contains("downloading owner/name: 524.29 kB of 1.19 MB after")));
     first.kill().unwrap();
     first.wait().unwrap();
 

@@ -25,7 +25,7 @@ impl LargeFile {
             thread::yield_now();
         }
 
-        let hasher = FileHasher { store: Some(folder.path().join("store")), progress: false };
+        let hasher = FileHasher::new(Some(folder.path().join("store")), false);
         Self { folder, file, hasher }
     }
 
@@ -35,7 +35,7 @@ impl LargeFile {
         if !link.exists() {
             std::os::unix::fs::symlink("weights", &link).unwrap();
         }
-        self.hasher.hash(&link).unwrap()
+        self.hasher.hash_all(&[&link]).unwrap()[0]
     }
 }
 
@@ -50,9 +50,15 @@ fn any_number_of_threads_gives_the_hash_of_all_blocks() {
     for block in fs::read(large.folder.path().join("weights")).unwrap().chunks(4 << 20) {
         expected.extend(blake3::hash(block).as_bytes());
     }
+    let path = large.folder.path().join("weights");
+    let phase = Phase::start(String::new(), false);
     for threads in [1, 2, 3, 64] {
-        assert_eq!(hash_blocks(&large.file, SIZE, threads, &ProgressBar::hidden()).unwrap(), blake3::hash(&expected));
+        assert_eq!(HashedFile::open(&path).unwrap().hash(threads, &phase).unwrap(), blake3::hash(&expected));
     }
+
+    let mut download = StreamHasher::default();
+    fs::read(&path).unwrap().chunks(1_000_003).for_each(|chunk| download.update(chunk));
+    assert_eq!(download.verify("etag"), Ok(blake3::hash(&expected)));
 }
 
 #[test]
@@ -80,7 +86,7 @@ fn a_stored_hash_is_used_unless_it_is_damaged() {
     let stored = fs::read_dir(store).unwrap().next().unwrap().unwrap().path();
 
     let planted = blake3::hash(b"planted");
-    HashEntry::new(store, ChangeStamp::of_file(&large.file).unwrap(), Some(store)).write(planted);
+    HashEntry::new(store, ChangeStamp::of_file(&large.file).unwrap(), None).unwrap().write(planted);
     assert_eq!(large.hash_as("second"), planted);
 
     let text = fs::read_to_string(&stored).unwrap();

@@ -5,9 +5,9 @@
 //! warning.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use hf_hub::Repo;
 use serde::Deserialize;
@@ -95,6 +95,11 @@ impl RepoCache {
     }
 }
 
+/// Returns a new path beside `path`. It is random, because containers that share a cache have the same process ids.
+pub(super) fn unique_path(path: &Path, extension: &str) -> PathBuf {
+    path.with_added_extension(format!("{:016x}.{extension}", RandomState::new().hash_one(path)))
+}
+
 /// Writes a record of the cache, or warns that it cannot.
 fn write_record(path: &Path, text: &str) {
     if let Err(error) = replace_atomically(path, text) {
@@ -104,9 +109,7 @@ fn write_record(path: &Path, text: &str) {
 
 /// Writes a small file atomically: to a temporary file beside it, which is then renamed.
 fn replace_atomically(path: &Path, text: &str) -> io::Result<()> {
-    static WRITE_COUNT: AtomicU32 = AtomicU32::new(0);
-    let extension = format!("tmp-{}-{}", std::process::id(), WRITE_COUNT.fetch_add(1, Ordering::Relaxed));
-    let temporary = path.with_added_extension(extension);
+    let temporary = unique_path(path, "tmp");
     std::fs::create_dir_all(path.parent().unwrap_or(path))?;
 
     let written = std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, path));

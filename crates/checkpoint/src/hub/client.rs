@@ -15,6 +15,8 @@ use super::failure::{FetchFailure, HubErrorResponse, header};
 use super::{HubOptions, Repository};
 use crate::Error;
 
+/// Maximum number of connections of a download, as in huggingface_hub.
+pub(super) const MAX_CONNECTIONS: usize = 8;
 /// Timeout for metadata if there is a cached copy to fall back to.
 const FALLBACK_METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REDIRECTS: usize = 20;
@@ -76,6 +78,8 @@ impl<'a> HubClient<'a> {
         let agent = Agent::config_builder()
             .tls_config(TlsConfig::builder().root_certs(roots).build())
             .max_redirects(0)
+            .max_idle_connections(2 * MAX_CONNECTIONS)
+            .max_idle_connections_per_host(MAX_CONNECTIONS)
             .http_status_as_error(false)
             .user_agent(concat!("assay/", env!("CARGO_PKG_VERSION")))
             .build()
@@ -131,8 +135,7 @@ impl<'a> HubClient<'a> {
         let mut url = url.to_owned();
         for _ in 0..MAX_REDIRECTS {
             let response = self.send(build_request(&url), &url, timeout)?;
-            let location = header(&response, "location").filter(|_| response.status().is_redirection());
-            match location.map(|location| resolve_location(&url, location)) {
+            match redirect_target(&response, &url) {
                 Some(target) if should_follow(&response, &target) => url = target,
                 _ => return Ok(response),
             }
@@ -227,4 +230,12 @@ impl<'a> HubClient<'a> {
     fn to_error(&self, resource: &str, failure: FetchFailure) -> Error {
         failure.into_error(resource, self.repository, self.authorization.is_some())
     }
+}
+
+/// Returns the URL to which the response from `url` redirects.
+pub(super) fn redirect_target(response: &Response<Body>, url: &str) -> Option<String> {
+    if !response.status().is_redirection() {
+        return None;
+    }
+    Some(resolve_location(url, header(response, "location")?))
 }

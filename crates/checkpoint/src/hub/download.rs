@@ -1,38 +1,32 @@
 //! Downloads the files of one commit into the cache. A download that was interrupted is resumed.
 //!
-//! A download holds two locks: that of Python's huggingface_hub, and that of the crate hf-hub 0.5, whose `.part` files
-//! it shares. So it can run beside both.
+//! A download holds two locks: that of Python's huggingface_hub, and that of older releases and the crate hf-hub 0.5.
+//! So it can run beside both. It does not rely on them: see `partial.rs`.
 
-use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{Read, Write};
+use std::cell::RefCell;
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use sha2::{Digest, Sha256};
-use ureq::Body;
-use ureq::http::Response;
+use blake3::Hash;
+use indicatif::DecimalBytes;
+use rustix::fs::StatVfsMountFlags;
 
-use super::client::HubClient;
-use super::failure::{FetchFailure, header};
+use super::cache::unique_path;
+use super::client::{HubClient, MAX_CONNECTIONS};
 use super::is_safe_name;
-use crate::Error;
-use crate::progress::byte_progress;
-
-const BUFFER_BYTES: usize = 1 << 18;
+use super::partial::{OtherDownload, PartialBlob};
+use super::remote_file::RemoteFile;
+use super::transfer::Transfer;
+use crate::file_hash::{FileHasher, is_sha256};
+use crate::progress::Phase;
+use crate::{Error, parallel};
 
 /// A downloader for the files of one commit.
 pub(super) struct Downloader<'a> {
     client: &'a HubClient<'a>,
     commit: String,
     snapshot: PathBuf,
-}
-
-/// A file's metadata from the hub.
-struct RemoteFile {
-    name: String,
-    url: String,
-    /// The hash of the content, and the name of its blob in the cache.
-    etag: String,
-    size: u64,
 }
 
 // === impl Downloader ===
@@ -51,164 +45,149 @@ impl<'a> Downloader<'a> {
 
     /// Downloads those of the files that the snapshot lacks.
     pub(super) fn download(&self, names: &[impl AsRef<str>]) -> Result<(), Error> {
-        let mut missing = Vec::new();
-        for name in names.iter().map(AsRef::as_ref) {
-            if !self.snapshot.join(name).exists() {
-                missing.push(self.client.retry_metadata(name, || self.request_metadata(name))?);
-            }
-        }
-        if missing.is_empty() {
+        let client = self.client;
+        let mut names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
+        names.retain(|name| !self.snapshot.join(name).exists());
+        if names.is_empty() {
             return Ok(());
         }
 
-        let progress_bar = byte_progress(self.client.options.progress, missing.iter().map(|file| file.size).sum());
-        let mut finished_bytes = 0;
-        for file in &missing {
-            progress_bar.set_message(file.name.clone());
-            self.download_file(file, &|bytes| progress_bar.set_position(finished_bytes + bytes))?;
-            finished_bytes += file.size;
-        }
-        progress_bar.finish_and_clear();
-        Ok(())
+        let files = parallel::try_map(&names, MAX_CONNECTIONS, |name| {
+            client.retry_metadata(name, || RemoteFile::request(client, &self.commit, name))
+        })?;
+        self.check_space(&files)?;
+
+        let activity = format!("downloading {}", client.repository.name);
+        let total_bytes = files.iter().map(|file| file.size).fold(0, u64::saturating_add);
+        let cache = client.repository.cache_dir.display();
+        tracing::info!(files = files.len(), %cache, "{activity}: {}", DecimalBytes(total_bytes));
+        let phase = Phase::with_bytes(activity, total_bytes, client.options.progress);
+
+        let unfinished_files = &AtomicUsize::new(files.len());
+        let downloaded = parallel::try_map(&files, MAX_CONNECTIONS, |file| {
+            self.download_file(&Transfer { client, file, unfinished_files }, &phase)?;
+            unfinished_files.fetch_sub(1, Ordering::Relaxed);
+            phase.add_bytes(file.size);
+            Ok(())
+        });
+        downloaded.map(drop)
     }
 
-    /// Requests a file's hash and size.
-    fn request_metadata(&self, name: &str) -> Result<RemoteFile, FetchFailure> {
-        let invalid = |reason: &str| FetchFailure::Protocol(reason.to_owned());
-        let url = self.client.file_url(&self.commit, name);
-        let response = self.client.head(&url)?;
-
-        // In a redirect, the headers `x-linked-*` describe the file, and the usual ones the redirect itself.
-        let etag = header(&response, "x-linked-etag").or(header(&response, "etag"));
-        let etag = etag.ok_or_else(|| invalid("the response has no etag"))?;
-        let etag = etag.trim_start_matches("W/").replace('"', "");
-        if !is_safe_name(&etag) {
-            return Err(invalid("the etag of the response is not a valid file name"));
+    /// Refuses files that do not fit on the disk of the cache.
+    fn check_space(&self, files: &[RemoteFile]) -> Result<(), Error> {
+        fs::create_dir_all(&self.snapshot).map_err(Error::io(&self.snapshot))?;
+        let Ok(disk) = rustix::fs::statvfs(&self.snapshot) else { return Ok(()) };
+        // Mounted buckets may report no size, and a read-only cache has an error of its own.
+        if disk.f_blocks == 0 || disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
+            return Ok(());
         }
 
-        let size = match header(&response, "x-linked-size").and_then(|size| size.parse().ok()) {
-            Some(size) => Some(size),
-            None if response.status().is_redirection() => {
-                total_size(&self.client.get(&url, Some("bytes=0-0"), self.client.metadata_timeout())?)
+        let repository = self.client.repository;
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let mut needed_bytes = files.iter().map(|file| file.size).fold(0, u64::saturating_add);
+        // Looking for partial files reads the folder, which is slow for a data set of many files.
+        if needed_bytes > free_bytes {
+            for file in files {
+                let blob = repository.cache.blob_path(&file.etag);
+                let partial_bytes = OtherDownload::list(&blob).last().map(|other| other.size);
+                needed_bytes = needed_bytes.saturating_sub(size_on_disk(&blob).or(partial_bytes).unwrap_or(0));
             }
-            None => total_size(&response),
-        };
-        let size = size.ok_or_else(|| invalid("the response does not state the file size"))?;
-        Ok(RemoteFile { name: name.to_owned(), url, etag, size })
+        }
+
+        if needed_bytes <= free_bytes {
+            return Ok(());
+        }
+        Err(Error::NoSpace {
+            repo: repository.name.clone(),
+            cache: repository.cache_dir.clone(),
+            needed_bytes,
+            free_bytes,
+        })
     }
 
     /// Downloads a file's blob unless the cache has it, and adds the file to the snapshot.
-    fn download_file(&self, file: &RemoteFile, on_progress: &dyn Fn(u64)) -> Result<(), Error> {
+    fn download_file(&self, transfer: &Transfer<'_>, phase: &Phase) -> Result<(), Error> {
+        let file = transfer.file;
         let cache = &self.client.repository.cache;
         let blob = cache.blob_path(&file.etag);
         let python_lock = cache.python_lock_path(&file.etag);
         let entry = self.snapshot.join(&file.name);
         for path in [&blob, &entry, &python_lock] {
             let folder = path.parent().unwrap_or(path);
-            std::fs::create_dir_all(folder).map_err(Error::io(folder))?;
+            fs::create_dir_all(folder).map_err(Error::io(folder))?;
         }
 
         let _python_guard = lock(&python_lock, &file.name)?;
         let _guard = lock(&blob.with_extension("lock"), &file.name)?;
-        // Another process may have downloaded the file while this one waited for the locks.
-        if entry.exists() {
-            return Ok(());
-        }
+        let hash = self.download_blob(transfer, &blob, phase)?;
 
-        if size_on_disk(&blob) != file.size {
-            let partial = blob.with_extension("part");
-            self.client.retry(&file.name, || size_on_disk(&partial), || self.resume(file, &partial, on_progress))?;
-            self.verify(file, &partial)?;
-            std::fs::rename(&partial, &blob).map_err(Error::io(&blob))?;
+        if !entry.exists() {
+            let to_repo_folder = "../".repeat(Path::new(&file.name).components().count() + 1);
+            link_blob(&blob, Path::new(&format!("{to_repo_folder}blobs/{}", file.etag)), &entry)?;
         }
-
-        let to_repo_folder = "../".repeat(Path::new(&file.name).components().count() + 1);
-        link_blob(&blob, Path::new(&format!("{to_repo_folder}blobs/{}", file.etag)), &entry)
+        match hash {
+            Some(hash) => FileHasher::new(self.client.options.hash_store.clone(), false).remember(&entry, hash),
+            None => Ok(()),
+        }
     }
 
-    /// Downloads the missing rest of a file and appends it to `partial`.
-    fn resume(&self, file: &RemoteFile, partial: &Path, on_progress: &dyn Fn(u64)) -> Result<(), FetchFailure> {
-        let mut output = OpenOptions::new().create(true).append(true).open(partial).map_err(Error::io(partial))?;
-        let mut offset = output.metadata().map_err(Error::io(partial))?.len();
-        if offset == file.size {
-            return Ok(());
-        }
-        if offset > file.size {
-            output.set_len(0).map_err(Error::io(partial))?;
-            offset = 0;
+    /// Completes a blob. Returns its hash if this process has written it.
+    fn download_blob(&self, transfer: &Transfer<'_>, blob: &Path, phase: &Phase) -> Result<Option<Hash>, Error> {
+        let file = transfer.file;
+        let is_cached = || self.snapshot.join(&file.name).exists() || size_on_disk(blob) == Some(file.size);
+        if size_on_disk(blob).is_some_and(|size| size != file.size) {
+            fs::remove_file(blob).map_err(Error::io(blob))?;
         }
 
-        let response = self.client.get(&file.url, Some(&format!("bytes={offset}-")), self.client.options.timeout)?;
-        // A server that ignores ranges sends the whole file.
-        let starts_at_offset =
-            header(&response, "content-range").is_some_and(|range| range.starts_with(&format!("bytes {offset}-")));
-        if offset > 0 && !starts_at_offset {
-            output.set_len(0).map_err(Error::io(partial))?;
-            offset = 0;
-        }
+        // Only a SHA-256 can confirm the bytes of another process.
+        let mut others = OtherDownload::wait_for_all(blob, phase);
+        let mut abandoned = others.pop_if(|other| is_sha256(&file.etag) && other.size <= file.size && !is_cached());
+        others.into_iter().for_each(OtherDownload::remove);
 
-        let mut body = response.into_body().into_reader().take(file.size - offset);
-        let mut buffer = vec![0; BUFFER_BYTES];
-        while offset < file.size {
-            on_progress(offset);
-            let length = body.read(&mut buffer).map_err(|error| FetchFailure::Network(error.to_string()))?;
-            if length == 0 {
-                return Err(FetchFailure::Network(format!("ended after {offset} of {} bytes", file.size)));
+        // Only the first round claims a file, so two slow nodes do not keep taking it from each other.
+        while !is_cached() {
+            let is_resumed = abandoned.is_some();
+            let mut partial = PartialBlob::open(blob, abandoned.take(), phase)?;
+            match self.complete(transfer, &mut partial).and_then(|hash| Ok(partial.publish(blob)?.then_some(hash))) {
+                Ok(hash) => return Ok(hash),
+                Err(Error::Io { .. }) if partial.is_lost() => {
+                    tracing::warn!(file = file.name, "another process has taken over the download: starting again");
+                }
+                Err(error @ Error::Damaged { .. }) => {
+                    partial.discard()?;
+                    if !is_resumed {
+                        return Err(error);
+                    }
+                    tracing::warn!(file = file.name, "the resumed download is damaged: starting again");
+                }
+                Err(error) => {
+                    partial.abandon();
+                    return Err(error);
+                }
             }
-            output.write_all(&buffer[..length]).map_err(Error::io(partial))?;
-            offset += length as u64;
         }
-        on_progress(offset);
-        Ok(())
+        Ok(None)
     }
 
-    /// Compares the content with the hub's SHA-256, and deletes it if they differ. Only large files have such a hash; of
-    /// the others, only the size was checked.
-    fn verify(&self, file: &RemoteFile, partial: &Path) -> Result<(), Error> {
-        let is_sha256 = file.etag.len() == 64 && file.etag.bytes().all(|byte| byte.is_ascii_hexdigit());
-        if !is_sha256 {
-            return Ok(());
-        }
+    /// Fetches the rest of a file, and compares it with the hub's SHA-256 if there is one.
+    fn complete(&self, transfer: &Transfer<'_>, partial: &mut PartialBlob<'_>) -> Result<Hash, Error> {
+        let RemoteFile { name, etag, .. } = transfer.file;
+        partial.hash_existing()?;
 
-        let found = sha256(partial).map_err(Error::io(partial))?;
-        if found == file.etag.to_ascii_lowercase() {
-            return Ok(());
-        }
+        let partial = RefCell::new(partial);
+        self.client.retry(name, || partial.borrow().hasher.size(), || transfer.resume(&mut partial.borrow_mut()))?;
 
-        std::fs::remove_file(partial).map_err(Error::io(partial))?;
-        Err(Error::Damaged {
-            file: file.name.clone(),
+        partial.into_inner().hasher.verify(etag).map_err(|found| Error::Damaged {
+            file: name.clone(),
             repo: self.client.repository.name.clone(),
             found,
-            expected: file.etag.clone(),
+            expected: etag.clone(),
         })
     }
 }
 
-/// Returns the SHA-256 of a file in hex.
-fn sha256(path: &Path) -> std::io::Result<String> {
-    let mut hasher = Sha256::new();
-    let mut file = File::open(path)?;
-    let mut buffer = vec![0; BUFFER_BYTES];
-    loop {
-        match file.read(&mut buffer)? {
-            0 => return Ok(hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()),
-            length => hasher.update(&buffer[..length]),
-        }
-    }
-}
-
-/// Returns the size of the whole file, also if the response has only a range of it.
-fn total_size(response: &Response<Body>) -> Option<u64> {
-    match header(response, "content-range") {
-        Some(range) => range.rsplit('/').next()?.parse().ok(),
-        None => header(response, "content-length")?.parse().ok(),
-    }
-}
-
-/// Returns the size of a file; 0 if it does not exist.
-fn size_on_disk(path: &Path) -> u64 {
-    std::fs::metadata(path).map_or(0, |metadata| metadata.len())
+fn size_on_disk(path: &Path) -> Option<u64> {
+    Some(path.metadata().ok()?.len())
 }
 
 /// Takes the lock for the download of `file`. Waits without a limit while another process has it; the lock of a dead
@@ -221,8 +200,8 @@ fn lock(lock_path: &Path, file: &str) -> Result<File, Error> {
             tracing::info!(file, "waiting for another process that is fetching this file");
             lock_file.lock().map_err(Error::io(lock_path))?;
         }
-        // Some network file systems have no locks. The checksum then detects damage by concurrent writers.
-        Err(TryLockError::Error(error)) => tracing::warn!(%error, file, "fetching without a lock"),
+        // Some network file systems have no locks.
+        Err(TryLockError::Error(error)) => tracing::debug!(%error, file, "fetching without a lock"),
     }
     Ok(lock_file)
 }
@@ -230,11 +209,8 @@ fn lock(lock_path: &Path, file: &str) -> Result<File, Error> {
 /// Creates the snapshot's entry for a blob: a symbolic or hard link, or the file itself if the file system has no
 /// links.
 pub(super) fn link_blob(blob: &Path, relative_blob: &Path, entry: &Path) -> Result<(), Error> {
-    if entry.is_symlink() {
-        std::fs::remove_file(entry).map_err(Error::io(entry))?;
-    }
-    std::os::unix::fs::symlink(relative_blob, entry)
-        .or_else(|_| std::fs::hard_link(blob, entry))
-        .or_else(|_| std::fs::rename(blob, entry))
-        .map_err(Error::io(entry))
+    // One rename, because another node may create or read the entry at the same time.
+    let link = unique_path(entry, "tmp");
+    let is_linked = std::os::unix::fs::symlink(relative_blob, &link).or_else(|_| fs::hard_link(blob, &link)).is_ok();
+    fs::rename(if is_linked { &link } else { blob }, entry).map_err(Error::io(entry))
 }

@@ -1,5 +1,7 @@
 //! Tests fetching from a hub on 127.0.0.1, with and without faults.
 
+mod transfers;
+
 use std::path::Path;
 use std::time::Instant;
 
@@ -73,6 +75,14 @@ impl HubFixture {
         let stored = requests.filter(|request| request.path.starts_with("/storage/") && request.path.ends_with(file));
         stored.filter_map(|request| request.range).filter(|range| range != "bytes=0-0").collect()
     }
+}
+
+/// Leaves the file of a download that an older release has begun long ago.
+fn replace_by_abandoned_file(blob: &Path, bytes: &[u8]) {
+    let partial = blob.with_extension("part");
+    std::fs::write(&partial, bytes).unwrap();
+    std::fs::File::open(partial).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    std::fs::remove_file(blob).unwrap();
 }
 
 #[track_caller]
@@ -157,8 +167,7 @@ fn complete_or_oversized_partial_files_are_recovered() {
         let blob = std::fs::canonicalize(&checkpoint.weights[0]).unwrap();
         let mut bytes = std::fs::read(&blob).unwrap();
         bytes.extend(vec![0; extra]);
-        std::fs::write(blob.with_extension("part"), bytes).unwrap();
-        std::fs::remove_file(blob).unwrap();
+        replace_by_abandoned_file(&blob, &bytes);
         hub.assert_weights_intact(&locate(REPO, &hub.options()).unwrap());
         assert_eq!(hub.ranges(FIRST_SHARD).len(), if extra == 0 { 1 } else { 2 });
     }

@@ -1,0 +1,72 @@
+//! Hashes bytes that come in order, from a download or from a part of a file.
+
+use blake3::{Hash, Hasher};
+use sha2::{Digest as _, Sha256};
+
+/// The BLAKE3 of each block, and the SHA-256 of all bytes if the hub has published one.
+#[derive(Default)]
+pub(crate) struct StreamHasher {
+    full_blocks: Vec<Hash>,
+    block: Hasher,
+    sha256: Option<Sha256>,
+}
+
+/// The size of a block. Every digest depends on it.
+pub(super) const BLOCK_BYTES: u64 = 4 << 20;
+
+/// Returns true if the name of a blob is the SHA-256 of its content. On the hub, only large files have such names.
+pub(crate) fn is_sha256(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+impl StreamHasher {
+    pub(crate) fn for_blob(name: &str) -> Self {
+        Self { sha256: is_sha256(name).then(Sha256::new), ..Self::default() }
+    }
+
+    pub(crate) fn update(&mut self, mut bytes: &[u8]) {
+        if let Some(sha256) = &mut self.sha256 {
+            sha256.update(bytes);
+        }
+
+        while !bytes.is_empty() {
+            let (in_block, rest) = bytes.split_at(bytes.len().min((BLOCK_BYTES - self.block.count()) as usize));
+            self.block.update(in_block);
+            if self.block.count() == BLOCK_BYTES {
+                self.full_blocks.push(std::mem::take(&mut self.block).finalize());
+            }
+            bytes = rest;
+        }
+    }
+
+    /// Returns the number of bytes so far.
+    pub(crate) fn size(&self) -> u64 {
+        self.full_blocks.len() as u64 * BLOCK_BYTES + self.block.count()
+    }
+
+    /// Returns the hash of a blob. The error is its SHA-256, if that differs from its name.
+    pub(crate) fn verify(&self, name: &str) -> Result<Hash, String> {
+        if let Some(sha256) = self.sha256.clone() {
+            let found: String = sha256.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+            if !found.eq_ignore_ascii_case(name) {
+                return Err(found);
+            }
+        }
+        Ok(Self::join(std::slice::from_ref(self)))
+    }
+
+    /// Returns the hash of the file with these parts. Each begins at the start of a block.
+    pub(super) fn join(parts: &[Self]) -> Hash {
+        let mut hasher = Hasher::new();
+        hasher.update(&parts.iter().map(Self::size).sum::<u64>().to_le_bytes());
+        for part in parts {
+            for hash in &part.full_blocks {
+                hasher.update(hash.as_bytes());
+            }
+            if part.block.count() > 0 {
+                hasher.update(part.block.finalize().as_bytes());
+            }
+        }
+        hasher.finalize()
+    }
+}

@@ -126,7 +126,7 @@ pub struct Model {
 pub struct CpuOptions {
     /// The weights that stay in memory.
     pub residency: Residency,
-    /// The receiver of the progress within steps.
+    /// The receiver of the progress within steps. It also counts the bytes that a GPU's rank reads.
     pub progress: Arc<StepProgress>,
 }
 
@@ -172,6 +172,7 @@ impl Model {
         let shard = ModelShard::new(config, collective.rank(), collective.world_size())?;
         let (weights, adapted) = Weights::open_variants(&shard, files)?;
         let mut weights = weights.with_projections(&shard, compute.projections);
+        weights.report_to(&options.progress);
 
         // the heads come first, so that a checkpoint without one fails before the other weights are read
         weights.is_headless_base = !adapted.is_empty() && weights.head().is_none();

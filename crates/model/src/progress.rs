@@ -1,4 +1,4 @@
-//! The progress of a rank within a step on the CPU, which may take minutes.
+//! The progress of a rank within its load, or within a step on the CPU. Both may take minutes.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -12,6 +12,7 @@ pub struct StepProgress {
     done: AtomicUsize,
     total: AtomicUsize,
     ticks: AtomicUsize,
+    read_bytes: AtomicUsize,
     is_cancelled: AtomicBool,
 }
 
@@ -24,6 +25,15 @@ impl StepProgress {
     /// Returns a number that grows for as long as the rank computes or reads.
     pub fn ticks(&self) -> usize {
         self.ticks.load(Relaxed)
+    }
+
+    /// Returns the number of bytes of weights that the rank has read.
+    pub fn read_bytes(&self) -> usize {
+        self.read_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn count_read(&self, bytes: usize) {
+        self.read_bytes.fetch_add(bytes, Relaxed);
     }
 
     /// Makes the current step and all later ones fail, or permits steps again.

@@ -8,4 +8,6 @@ mod hub;
 mod normalization;
 mod published_files;
 mod read_rules;
+#[cfg(target_os = "linux")]
+mod reads;
 mod trained_by_others;

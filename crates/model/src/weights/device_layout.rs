@@ -12,7 +12,7 @@ use super::{AdapterRanks, Weights};
 use crate::error::Result;
 use crate::numbers::to_bytes;
 
-/// Number of bytes that are read at a time. Larger than for a CPU, to give fast disks enough parallel reads.
+/// Number of bytes that are read for one copy to the device.
 pub(crate) const PANEL_BYTES: usize = 16 * READ_BYTES;
 /// Smallest number that rounds to infinity in f16.
 const F16_OVERFLOW: f32 = 65520.0;

@@ -5,14 +5,15 @@
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
-use rayon::iter::ParallelIterator;
+use rayon::iter::{IndexedParallelIterator, ParallelIterator};
 use safetensors::Dtype;
 use safetensors::tensor::{Metadata, TensorInfo};
 
 use super::checksums::{ReadChecksums, ReadExtent};
 use crate::error::{Error, Result};
+use crate::progress::StepProgress;
 
 /// An open safetensors file.
 pub(super) struct WeightFile {
@@ -21,6 +22,8 @@ pub(super) struct WeightFile {
     stamp: FileStamp,
     /// Set if each step reads from the file.
     checksums: OnceLock<ReadChecksums>,
+    /// The receiver of the number of bytes that are read.
+    pub(super) progress: Arc<StepProgress>,
 }
 
 /// Device, inode, length and time of change of a file. They differ if its content does.
@@ -87,7 +90,13 @@ impl WeightFile {
         let file_error = |problem: String| Error::File { file: path.to_owned(), problem };
         let file = File::open(path).map_err(|error| file_error(format!("cannot be opened: {error}")))?;
         let status = file.metadata().map_err(|error| file_error(format!("cannot be examined: {error}")))?;
-        let file = Self { path: path.to_owned(), file, stamp: FileStamp::new(&status), checksums: OnceLock::new() };
+        let file = Self {
+            path: path.to_owned(),
+            file,
+            stamp: FileStamp::new(&status),
+            checksums: OnceLock::new(),
+            progress: Arc::default(),
+        };
 
         let header = file.read_header().map_err(file_error)?;
         let metadata: Metadata =
@@ -166,8 +175,19 @@ impl WeightFile {
     }
 
     /// Runs the chunks of a read. Each yields the result of [`Self::read_chunk`].
-    pub(super) fn read(&self, extent: ReadExtent, chunks: impl ParallelIterator<Item = Result<u64>>) -> Result<()> {
-        let checksum = chunks.try_reduce(|| 0, |left, right| Ok(left.wrapping_add(right)))?;
+    ///
+    /// A load reads them in order on the rank's thread, because a mounted bucket starts a new request when a descriptor
+    /// jumps. Weights that each step reads need a local disk, which is faster with parallel reads.
+    pub(super) fn read(
+        &self,
+        extent: ReadExtent,
+        chunks: impl IndexedParallelIterator<Item = Result<u64>>,
+    ) -> Result<()> {
+        let chunks_per_thread = if self.checksums.get().is_some() { 1 } else { usize::MAX };
+        let checksum =
+            chunks.with_min_len(chunks_per_thread).try_reduce(|| 0, |left, right| Ok(left.wrapping_add(right)))?;
+        self.progress.count_read(extent.bytes);
+
         match self.checksums.get() {
             Some(checksums) if !checksums.confirm(extent, checksum) => Err(self.changed("has changed")),
             _ => Ok(()),

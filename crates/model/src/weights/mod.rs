@@ -27,7 +27,7 @@ mod sizes;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{Head, LANGUAGE_HEAD, LayerTensors, MatrixSlice, ModelShard, SCORE_WEIGHT, VectorSlice};
 use safetensors::Dtype;
@@ -47,6 +47,7 @@ pub use self::sizes::{WeightSizes, WeightsUsage};
 use crate::compute::Projections;
 use crate::error::Result;
 use crate::ops::{LowRankWeights, PackedWeights, WeightValues};
+use crate::progress::StepProgress;
 use crate::weight_files::{AdapterFiles, WeightFiles};
 
 /// The tensors of one checkpoint, in one or several files.
@@ -168,6 +169,13 @@ impl Weights {
             }
         }
         self
+    }
+
+    /// Counts the bytes of all further reads in `progress`.
+    pub(crate) fn report_to(&mut self, progress: &Arc<StepProgress>) {
+        for file in &mut self.files {
+            file.progress = Arc::clone(progress);
+        }
     }
 
     /// Uses the tensor `other` in place of `name` if `name` is missing.

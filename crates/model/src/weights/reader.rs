@@ -1,5 +1,4 @@
-//! Reads the numbers of one tensor from its file, in parallel: in stored order, or transposed and packed for the
-//! matmul.
+//! Reads the numbers of one tensor from its file: in stored order, or transposed and packed for the matmul.
 
 use std::ops::Range;
 
@@ -15,7 +14,7 @@ use super::low_rank::LowRank;
 use crate::error::{Error, Result};
 use crate::ops::{PackedWeights, Strip, Strips};
 
-/// Size of a positioned read. The reads of a panel run in parallel.
+/// Size of a positioned read.
 pub(super) const READ_BYTES: usize = 1 << 20;
 /// Number of bytes that are read from a file before they are converted. Large enough to keep a disk busy, small
 /// compared to a model.

@@ -1,5 +1,4 @@
-//! Pinned buffers for copying weights from files to a GPU. One buffer is filled by parallel reads while others are
-//! copied.
+//! Pinned buffers for copying weights from files to a GPU. One buffer is filled while others are copied.
 
 use collective::driver::{CudaEvent, EventKind, PinnedMemory};
 

@@ -45,8 +45,9 @@ pub enum Fault {
     NotFinite,
     /// One of the first steps of an epoch did not end.
     #[error(
-        "a first step on the GPUs did not end within {0:?} (patience.first_step); with several ranks, a transfer \
-         probably hangs because of the machine's ACS or IOMMU settings: {NCCL_ADVICE}"
+        "a first step on the GPUs did not end within {0:?} (patience.first_step); on a slow GPU, lower \
+         --max-batch-tokens; with several ranks, a transfer may hang because of the machine's ACS or IOMMU settings: \
+         {NCCL_ADVICE}"
     )]
     FirstStepHangs(Duration),
     /// The first steps of all epochs so far have failed.
@@ -92,7 +93,8 @@ pub enum Fault {
 
 const GPU_ADVICE: &str = "run `assay check --device cuda`, and try --attention plain, --dtype f32 or another GPU";
 const VARYING_ADVICE: &str = "if only the last bits differ, --allow-varying-bits accepts that";
-const NCCL_ADVICE: &str = "try NCCL_P2P_DISABLE=1, and set NCCL_DEBUG=INFO for details";
+const NCCL_ADVICE: &str = "try NCCL_P2P_DISABLE=1, and set NCCL_DEBUG=INFO for details; or use replicas of one \
+    rank if the model fits a GPU (--tensor-parallel 1), or else one `assay shard --ranks` for each GPU";
 
 // === impl Fault ===
 

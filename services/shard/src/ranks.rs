@@ -7,15 +7,16 @@
 //! The weights stay loaded when a collective ends: each rank keeps its [`Seat`], which joins the next collective.
 
 use std::ops::Range;
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use checkpoint::Phase;
 use collective::{Collective, GpuTurn, Seat};
 use model::{
-    Compute, Config, CpuOptions, Device, LoadCheck, Model, PackedBatch, Pass, Pending, PoolSize, StepProgress,
-    WeightFiles, WeightsUsage,
+    Compute, Config, CpuOptions, Device, Model, PackedBatch, Pass, Pending, PoolSize, StepProgress, WeightFiles,
+    WeightsUsage,
 };
 use protocol::Partials;
 use rayon::ThreadPoolBuilder;
@@ -108,6 +109,9 @@ type SubmittedStep = (Result<Pending, model::Error>, Job);
 /// Receives the result of loading a rank: its warnings, or an error.
 type LoadSender = Sender<Result<Vec<String>, model::Error>>;
 
+/// Interval at which the progress of a load is updated.
+const LOAD_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 // === impl RanksOptions ===
 
 impl RanksOptions {
@@ -127,22 +131,6 @@ impl RanksOptions {
             return Arc::default();
         }
         self.computes.iter().filter_map(|compute| compute.device.gpu()).collect()
-    }
-
-    /// Computes the CPU's side of the check at load, on all threads of these ranks. Only a leader on GPUs has one.
-    pub(crate) fn load_check(&self, step_tokens: usize) -> Result<Option<LoadCheck>, Error> {
-        let Some(compute) = self.computes.first() else { return Ok(None) };
-        if self.is_on_cpus() || self.ranks.start > 0 {
-            return Ok(None);
-        }
-
-        let pool = ThreadPoolBuilder::new().num_threads(self.threads.max(1)).build();
-        let pool = pool.map_err(|error| Error::Threads { rank: 0, problem: error.to_string() })?;
-        let started = Instant::now();
-        let check = pool.install(|| LoadCheck::new(&self.config, &self.weights, compute.dtype, step_tokens))?;
-
-        tracing::info!("the CPU has computed its side of the check at load in {:.1?}", started.elapsed());
-        Ok(Some(check))
     }
 }
 
@@ -170,8 +158,15 @@ impl Ranks {
         drop(load_sender);
 
         let mut warnings = Vec::new();
-        for result in load_results {
-            warnings.append(&mut result?);
+        let phase = Phase::start("loading the weights".to_owned(), false);
+        loop {
+            match load_results.recv_timeout(LOAD_POLL_INTERVAL) {
+                Ok(result) => warnings.append(&mut result?),
+                Err(RecvTimeoutError::Timeout) => {
+                    phase.set_bytes(ranks.iter().map(|rank| rank.progress.read_bytes() as u64).sum())
+                }
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
         }
         // a thread that panicked has reported nothing
         if let Some(rank) = ranks.iter_mut().position(|rank| rank.thread.as_ref().is_none_or(JoinHandle::is_finished)) {

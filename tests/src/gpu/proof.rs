@@ -1,7 +1,8 @@
 //! Tests that GPUs must prove themselves: the check at load, first steps that hang or fail, and the canary.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use discovery::Registry;
@@ -70,6 +71,22 @@ fn worker_on_gpus(patience: Patience) -> WorkerOptions {
     let compute = |gpu| Compute::new(Device::Cuda(gpu), Some(Dtype::Bf16), STEP_TOKENS).unwrap();
     options.ranks.computes = vec![compute(0), compute(1)];
     options
+}
+
+#[test]
+fn replicas_share_the_cpu_side_of_the_check() {
+    Machine::with_gpus(2).run(|| {
+        let mut command = Command::new(assay::binary());
+        command.args(["up", "--port", "0", "--log", "info", "--replicas", "2", "--exit-with-stdin"]).args(FLAGS);
+        let mut server = command.arg(golden("qwen3")).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+
+        let log = BufReader::new(server.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
+        let lines: Vec<_> =
+            log.filter(|line| line.contains("the CPU has") || line.contains("layers differ")).take(3).collect();
+        server.kill().unwrap();
+        server.wait().unwrap();
+        assert_eq!(lines.iter().filter(|line| line.contains("layers differ")).count(), 2, "{lines:#?}");
+    });
 }
 
 #[test]

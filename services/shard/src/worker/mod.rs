@@ -27,6 +27,7 @@ mod follow;
 mod followers;
 mod gateways;
 mod lead;
+mod load_check;
 mod lobby;
 mod local_ranks;
 pub(crate) mod membership;
@@ -347,9 +348,8 @@ impl Context {
 
         let options = self.options.ranks.clone();
         let loading = spawn_blocking(move || Ranks::load(&options));
-        let options = self.options.ranks.clone();
-        let step_tokens = self.options.step_tokens;
-        let checking = spawn_blocking(move || options.load_check(step_tokens));
+        let options = self.options.clone();
+        let checking = spawn_blocking(move || load_check::get_or_compute(&options));
 
         let stopped = |_| Error::RankStopped(self.options.ranks.ranks.start);
         let ranks = loading.await.map_err(stopped)??;

@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use checkpoint::Digest;
+use checkpoint::{Digest, Phase};
 use model::{CacheCheck, Config, Dtype, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize, Sharing};
 use proto::shard::v1::CanaryBits;
 use protocol::{Disagreement, Expected, Outputs, Partials, RankStep, Stamp, VOCAB_PARTS, add_up, vocab_part};
@@ -29,7 +29,7 @@ use crate::metrics;
 #[derive(Default)]
 pub(super) struct References {
     /// None on CPUs.
-    pub(super) load_check: Option<LoadCheck>,
+    pub(super) load_check: Option<Arc<LoadCheck>>,
     /// The canary's bits in the first epoch that has served; None before.
     pub(super) canary: Option<Canary>,
 }
@@ -70,6 +70,7 @@ const FIRST_STEP_TOKENS: usize = 8192;
 impl Proof<'_, '_> {
     /// Runs all steps. The first proof that succeeds stores the canary.
     pub(super) async fn run(mut self, references: &mut References) -> Result<Probe, EpochError> {
+        let _phase = Phase::start(format!("running the first steps of {}", self.context.options.replica), false);
         if let Some(check) = &references.load_check {
             self.check_at_load(check).await?;
         }

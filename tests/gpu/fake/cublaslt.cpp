@@ -6,6 +6,7 @@
 //   FAKE_CUBLASLT_VERSION     the reported version (130000)
 //   FAKE_CUBLASLT_TARGET_FLIPS  if set, the last bit of the results flips with a target number of multiprocessors
 //   FAKE_CUBLASLT_FLIPS_AT    a number of rows for which the last bit of some results flips, with every algorithm
+//   FAKE_CUBLASLT_ONE_SIZE    if set, an algorithm supports only the number of rows for which it was suggested
 //
 // The first matmul of each size counts as a call of "cublasLtLoadKernel", for which tests can inject a fault.
 #include "fake.h"
@@ -88,7 +89,8 @@ std::pair<uint32_t, uint32_t> algorithms() {
 // cublasLt.h: cublasLtMatmulAlgo_t, with the library's own contents.
 struct Algorithm {
     uint64_t magic, number, type;
-    uint64_t unused[5];
+    uint64_t only_rows;  // 0: any number of rows
+    uint64_t unused[4];
 };
 constexpr uint64_t MAGIC = 0xa1907217;
 
@@ -276,7 +278,8 @@ int cublasLtMatmulAlgoGetHeuristic(void* handle, void* operation, void* a, void*
         if (kind.workspace > preferred->workspace) continue;
         auto& result = results[(*found)++];
         memset(&result, 0, sizeof result);
-        result.algorithm = {MAGIC, number, static_cast<uint64_t>(problem.type), {}};
+        const uint64_t only_rows = getenv("FAKE_CUBLASLT_ONE_SIZE") ? problem.n : 0;
+        result.algorithm = {MAGIC, number, static_cast<uint64_t>(problem.type), only_rows, {}};
         result.workspace = kind.workspace;
         result.state = kind.usable ? SUCCESS : NOT_SUPPORTED;
     }
@@ -320,6 +323,7 @@ int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void
         REFUSE(INVALID_VALUE, "too little workspace");
     }
     if ((kind.refuses_from != 0 && n >= kind.refuses_from) || (kind.tiles && n % TILE != 0)) return NOT_SUPPORTED;
+    if (algorithm->only_rows != 0 && algorithm->only_rows != n) return NOT_SUPPORTED;
     const int dtype = type == R_32F ? 0 : type == R_16BF ? 1 : 2;
     // the program under test promises this, not cuBLASLt
     if (kind.split > 1 || kind.reduction != 0) fake::complain("a matmul is split along the depth");

@@ -91,6 +91,18 @@ fn only_plain_attention_and_varying_bits_change_the_fingerprint() {
     assert_ne!(fingerprint(&["--allow-varying-bits"]), default);
 }
 
+#[test]
+fn varying_bits_allow_an_algorithm_for_each_size() {
+    Machine::with_gpus(1).set("FAKE_CUBLASLT_ONE_SIZE", 1).run(|| {
+        let error = load_error(GpuOptions::DEFAULT);
+        assert!(error.contains("only some sizes") && error.contains("--allow-varying-bits"), "{error}");
+
+        let scores = |compute| replica::scores(&replica::load_with(MODEL, 1, vec![compute]), &sequences(MODEL, 2));
+        let varying = GpuOptions { allow_varying_bits: true, ..GpuOptions::DEFAULT };
+        assert_eq!(scores(with_options(0, varying)), scores(compute(Device::HostKernels, Dtype::Bf16)));
+    });
+}
+
 /// The fake's reference has other bits on fewer multiprocessors. Another algorithm then has the reference's.
 #[test]
 fn matmuls_beside_nccl_leave_it_multiprocessors_and_keep_their_bits() {

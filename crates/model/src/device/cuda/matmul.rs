@@ -12,7 +12,8 @@
 //!
 //! The number of rows is padded to whole tiles, so there are few sizes to try.
 //!
-//! If varying bits are allowed, results that are close count as the same.
+//! If varying bits are allowed, results that are close count as the same. If no algorithm accepts all sizes then, the
+//! library suggests one for each.
 
 #[cfg(feature = "trial")]
 mod algorithms;
@@ -26,7 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use architecture::Dtype;
 
 use self::tester::AlgorithmTester;
-use super::cublaslt::{Algorithm, CublasLt, MatmulAddresses, MatmulShape, Suggestion, WORKSPACE_BYTES};
+use super::cublaslt::{self, CublasLt, MatmulAddresses, MatmulShape, Suggestion, WORKSPACE_BYTES};
 use super::{CudaDevice, Gpu, failed};
 use crate::compute::Compute;
 use crate::device::{DeviceAddress, Matrix, Memory, WeightShape};
@@ -71,6 +72,15 @@ pub(super) struct Operands {
     pub(super) out: DeviceAddress,
     /// True if communication between ranks may run at the same time.
     pub(super) is_beside_nccl: bool,
+}
+
+/// An algorithm for matmuls of several sizes.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Algorithm {
+    /// The same one for all sizes.
+    Fixed(cublaslt::Algorithm),
+    /// The library's first suggestion for each size.
+    BySize,
 }
 
 /// The selected algorithms for a shape of weights.
@@ -227,7 +237,8 @@ impl Matmuls {
             suggestions => suggestions?,
         };
 
-        for algorithm in suggestions.iter().map(|suggestion| suggestion.algorithm).chain([reference]) {
+        for algorithm in suggestions.iter().map(|suggestion| Algorithm::Fixed(suggestion.algorithm)).chain([reference])
+        {
             if tester.has_same_bits(&algorithm)? {
                 return Ok(algorithm);
             }
@@ -257,6 +268,7 @@ impl Matmuls {
                 Err(error) => return Err(error),
             };
             for Suggestion { algorithm, .. } in suggestions {
+                let algorithm = Algorithm::Fixed(algorithm);
                 if tried.contains(&algorithm) {
                     continue;
                 }
@@ -269,10 +281,18 @@ impl Matmuls {
             }
         }
 
+        let advice = if self.allow_varying_bits {
+            let Some(rejection) = tester.rejection(&Algorithm::BySize)? else { return Ok(Algorithm::BySize) };
+            rejections.push(rejection);
+            "try another --dtype, or another version of cuBLAS"
+        } else {
+            "if each takes only some sizes, or only the last bits differ, --allow-varying-bits accepts that"
+        };
+
         let WeightShape { output, input } = shape;
         Err(Error::Device(format!(
             "none of cuBLASLt's {} algorithms for weights [{output}, {input}] in {} gives a row the same bits whatever \
-             the number of rows ({}); if only the last bits differ, --allow-varying-bits accepts that",
+             the number of rows ({}); {advice}",
             tried.len(),
             self.dtype,
             rejections.join("; ")
@@ -298,6 +318,7 @@ impl Matmuls {
         let mut fastest = reference;
         let mut shortest_time = tester.milliseconds(&reference, max_rows)?;
         for Suggestion { algorithm, .. } in suggestions.into_iter().take(SMALL_STEP_CANDIDATES) {
+            let algorithm = Algorithm::Fixed(algorithm);
             if algorithm == reference || tester.find_difference(&algorithm, &compared_sizes)?.is_some() {
                 continue;
             }
@@ -330,10 +351,18 @@ impl Matmuls {
         let Operands { matrix: Matrix { weight, output, input }, x, rows, out, is_beside_nccl } = operands;
         let multiprocessors = self.multiprocessors_beside_nccl.filter(|_| is_beside_nccl);
         let shape = MatmulShape { multiprocessors, ..self.matmul_shape(WeightShape { output, input }, rows) };
+        let algorithm = match algorithm {
+            Algorithm::Fixed(algorithm) => *algorithm,
+            Algorithm::BySize => match self.library.suggestions(&shape)?.first() {
+                Some(suggestion) => suggestion.algorithm,
+                None => return Err(Error::Device(format!("cuBLASLt suggests no algorithm for {rows} rows"))),
+            },
+        };
+
         let addresses = MatmulAddresses { weight, x, out, workspace: self.workspace.address() };
         // SAFETY: the three matrices are in this device's memory and have these shapes. Only this stream uses the
         // workspace.
-        let result = unsafe { self.library.multiply(&shape, &addresses, algorithm, device.gpu().stream.as_ptr()) };
+        let result = unsafe { self.library.multiply(&shape, &addresses, &algorithm, device.gpu().stream.as_ptr()) };
 
         // the library's status does not distinguish a lost GPU from an unsuitable algorithm
         result.or_else(|error| device.gpu().check_alive().and(Err(error)))

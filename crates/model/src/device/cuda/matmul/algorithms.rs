@@ -2,11 +2,11 @@
 //! speed.
 
 use super::tester::AlgorithmTester;
-use super::{Choice, Matmuls, SMALL_STEPS};
+use super::{Algorithm, Choice, Matmuls, SMALL_STEPS};
 use crate::device::WeightShape;
 use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::device::cuda::CudaDevice;
-use crate::device::cuda::cublaslt::{Algorithm, Attribute, Suggestion};
+use crate::device::cuda::cublaslt::{Attribute, Suggestion};
 use crate::error::{Error, Result};
 
 /// The reported attributes of an algorithm, from cublasLtMatmulAlgoConfigAttributes_t.
@@ -42,7 +42,8 @@ impl Matmuls {
         let mut seen = Vec::new();
         for &rows in step_sizes {
             for (position, suggestion) in self.suggestions(shape, rows)?.into_iter().enumerate() {
-                let Suggestion { algorithm, workspace, waves, .. } = suggestion;
+                let Suggestion { workspace, waves, .. } = suggestion;
+                let algorithm = Algorithm::Fixed(suggestion.algorithm);
                 if seen.contains(&algorithm) {
                     continue;
                 }
@@ -50,8 +51,8 @@ impl Matmuls {
 
                 let rejection = tester.rejection(&algorithm)?;
                 let is_supported = tester.compute_full_step(&algorithm)?;
-                let attributes =
-                    ATTRIBUTES.map(|(name, attribute)| (name, self.library.attribute(&algorithm, attribute)));
+                let attributes = ATTRIBUTES
+                    .map(|(name, attribute)| (name, self.library.attribute(&suggestion.algorithm, attribute)));
                 let milliseconds = is_supported.then(|| tester.milliseconds(&algorithm, self.max_rows)).transpose()?;
                 report(AlgorithmTrial {
                     output: shape.output,

@@ -2,9 +2,8 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::{MIN_TRIAL_ROWS, Matmuls, Operands, fnv1a_32};
+use super::{Algorithm, MIN_TRIAL_ROWS, Matmuls, Operands, fnv1a_32};
 use crate::device::cuda::CudaDevice;
-use crate::device::cuda::cublaslt::Algorithm;
 use crate::device::kernels::{Fill, Kernels};
 use crate::device::{Device, Matrix, Memory, WeightShape, checks};
 use crate::error::{Error, Result};

@@ -320,6 +320,7 @@ impl CudaContext {
 
     /// Allocates memory of the GPU. Its content is undefined.
     pub fn allocate(self: &Arc<Self>, bytes: usize) -> Result<DeviceMemory, DriverError> {
+        let _turn = self.take_turn();
         let create = |functions: &Functions, address| unsafe { (functions.allocate)(address, bytes.max(1)) };
         Ok(DeviceMemory(self.create_owned(self.functions.free, create)?.freed_in_turn()))
     }

@@ -1,7 +1,7 @@
 //! Turns on the GPUs of this process, which keep loading and unloading apart from steps of several ranks.
 //!
-//! The driver waits for a GPU when it loads kernels or frees memory, and may block launches meanwhile. NCCL's kernel on
-//! that GPU waits for the launch of another rank, so the two can deadlock (NVIDIA/nccl#48).
+//! The driver may wait for a GPU when it loads kernels, allocates or frees memory, and may block launches meanwhile.
+//! NCCL's kernel on that GPU waits for the launch of another rank, so the two can deadlock (NVIDIA/nccl#48).
 //!
 //! Turns are granted in the order of their requests, so a saturated replica does not starve a load.
 

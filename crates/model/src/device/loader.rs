@@ -1,10 +1,14 @@
 //! Loads a rank's shard of a checkpoint into a device's memory.
+//!
+//! An allocation waits for the steps of other models on the GPU. So all matrices are allocated in one turn and filled
+//! without one, and vectors share a few blocks.
 
 use std::sync::Arc;
 
 use architecture::{
     DeltaRuleTensors, Layer, LayerNorms, LayerTensors, MatrixSlice, ModelShard, Output, RopePairs, VectorSlice,
 };
+use collective::GpuTurn;
 
 use super::adapters::AdapterLoader;
 #[cfg(feature = "trial")]
@@ -15,12 +19,14 @@ use super::labels::LabelHead;
 use super::layers::{
     AttentionParameters, DeltaRuleParameters, DeviceHead, DeviceLayer, DeviceMixer, DeviceWeights, HeadParameters,
 };
+use super::shared::MatrixMemory;
 #[cfg(feature = "trial")]
 use super::source::RANDOM_WEIGHT_RANGE;
 use super::source::WeightSource;
-use super::{Device, DeviceAddress, FillBuffer, Matrix, Memory, shared};
+use super::{Device, DeviceAddress, FillBuffer, Matrix, Memory};
 use crate::compute::Compute;
 use crate::error::{Error, Result};
+use crate::footprint::MATRIX_ALIGNMENT;
 #[cfg(feature = "trial")]
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
@@ -33,30 +39,53 @@ pub(crate) struct DeviceLoader<'a> {
     shard: &'a ModelShard,
     source: WeightSource<'a>,
     device: &'a dyn Device,
-    compute: &'a Compute,
     adapters: Option<AdapterLoader<'a>>,
-    allocations: Vec<Arc<Memory>>,
+    matrices: Vec<(DeviceMatrix, Arc<MatrixMemory>)>,
+    /// The unused rest of the last block for vectors.
+    next_vector: DeviceAddress,
+    free_vector_bytes: usize,
+    allocations: Vec<Memory>,
 }
+
+/// Size of a block for vectors. The 27B needs four.
+const VECTOR_BLOCK_BYTES: usize = 1 << 20;
 
 // === impl DeviceLoader ===
 
 impl<'a> DeviceLoader<'a> {
-    /// Allocates the memory for adapters, if there are any.
+    /// Allocates the memory for adapters, and for the matrices that no other model has on the device.
     pub(crate) fn new(
         shard: &'a ModelShard,
         source: WeightSource<'a>,
         device: &'a dyn Device,
-        compute: &'a Compute,
+        compute: &Compute,
     ) -> Result<Self> {
+        let _turn = GpuTurn::for_loading(compute.device.gpu().as_slice());
         let adapters = AdapterLoader::new(shard, source, device, compute.step_tokens)?;
-        Ok(Self { shard, source, device, compute, adapters, allocations: Vec::new() })
+
+        let mut matrices = Vec::new();
+        for matrix in DeviceMatrix::all(shard) {
+            let allocate = || device.allocate(matrix.elements() * device.dtype().size());
+            let memory = MatrixMemory::get_or_allocate(&matrix, source, compute, allocate)?;
+            matrices.push((matrix, memory));
+        }
+        Ok(Self {
+            shard,
+            source,
+            device,
+            adapters,
+            matrices,
+            next_vector: DeviceAddress::NONE,
+            free_vector_bytes: 0,
+            allocations: Vec::new(),
+        })
     }
 
     /// Returns the weights and the memory that holds them.
     ///
     /// # Errors
     /// If a tensor is missing or invalid, or the device's memory is too small.
-    pub(crate) fn load(mut self) -> Result<(DeviceWeights, Vec<Arc<Memory>>)> {
+    pub(crate) fn load(mut self) -> Result<(DeviceWeights, Vec<Memory>)> {
         let shard = self.shard;
         let weights = DeviceWeights {
             embedding: self.load_matrix(&DeviceMatrix::embedding(shard))?.weight,
@@ -65,7 +94,7 @@ impl<'a> DeviceLoader<'a> {
             inverse_frequencies: self.load_frequencies()?,
         };
 
-        self.allocations.extend(self.adapters.map(AdapterLoader::into_memory).map(Arc::new));
+        self.allocations.extend(self.adapters.map(AdapterLoader::into_memory));
         Ok((weights, self.allocations))
     }
 
@@ -191,26 +220,25 @@ impl<'a> DeviceLoader<'a> {
 
     /// Loads a matrix, unless another model has it on the device.
     fn load_matrix(&mut self, matrix: &DeviceMatrix) -> Result<Matrix> {
-        let memory = shared::get_or_load(matrix, self.source, self.compute, || self.upload_matrix(matrix))?;
+        let Some((_, memory)) = self.matrices.iter().find(|(allocated, _)| is_same_matrix(allocated, matrix)) else {
+            return Err(Error::Device("a matrix is missing from the plan of the device's memory".to_owned()));
+        };
+        let memory = memory.fill_once(|to| self.upload_matrix(matrix, to))?;
 
         let weight = memory.address();
         self.allocations.push(memory);
         Ok(Matrix { weight, output: matrix.rows, input: matrix.columns() })
     }
 
-    /// Allocates a matrix and reads its slices. Returns when they are on the device.
-    fn upload_matrix(&self, matrix: &DeviceMatrix) -> Result<Memory> {
+    /// Reads the slices of a matrix. Returns when they are on the device.
+    fn upload_matrix(&self, matrix: &DeviceMatrix, mut to: DeviceAddress) -> Result<()> {
         let element_bytes = self.device.dtype().size();
-        let memory = self.device.allocate(matrix.elements() * element_bytes)?;
-
-        let mut to = memory.address();
         for slice in &matrix.slices {
             self.load_slice(slice, to)?;
             to = to + slice.elements() * element_bytes;
         }
 
-        self.device.wait_for_uploads()?;
-        Ok(memory)
+        self.device.wait_for_uploads()
     }
 
     /// Loads a slice to an address.
@@ -316,11 +344,23 @@ impl<'a> DeviceLoader<'a> {
 
     fn upload_f32(&mut self, values: &[f32]) -> Result<DeviceAddress> {
         let bytes: Vec<u8> = values.iter().flat_map(|value| value.to_ne_bytes()).collect();
-        let memory = self.device.allocate(bytes.len())?;
-        self.device.upload(memory.address(), &bytes)?;
+        let aligned_bytes = bytes.len().next_multiple_of(MATRIX_ALIGNMENT);
+        if aligned_bytes > self.free_vector_bytes {
+            let block = self.device.allocate(aligned_bytes.max(VECTOR_BLOCK_BYTES))?;
+            self.next_vector = block.address();
+            self.free_vector_bytes = block.bytes();
+            self.allocations.push(block);
+        }
 
-        let address = memory.address();
-        self.allocations.push(Arc::new(memory));
+        let address = self.next_vector;
+        self.next_vector = address + aligned_bytes;
+        self.free_vector_bytes -= aligned_bytes;
+        self.device.upload(address, &bytes)?;
         Ok(address)
     }
+}
+
+/// Compares two matrices of one shard.
+fn is_same_matrix(left: &DeviceMatrix, right: &DeviceMatrix) -> bool {
+    left.rows == right.rows && left.slices.iter().zip(&right.slices).all(|(left, right)| left.name == right.name)
 }

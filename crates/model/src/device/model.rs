@@ -46,7 +46,7 @@ pub(crate) struct DeviceModel {
     split_limits: SplitLimits,
     pool: Mutex<DevicePool>,
     /// Keeps the memory of the weights and buffers allocated. Other models may use its matrices too.
-    _allocations: Vec<Arc<Memory>>,
+    _allocations: Vec<Memory>,
     /// Must be dropped last, because the other fields use its memory.
     device: Box<dyn Device>,
 }
@@ -88,7 +88,7 @@ impl DeviceModel {
         let (weights, mut allocations) = loader.load()?;
 
         let (buffers, buffer_memory) = buffers::allocate(&shard, &*device, step_tokens)?;
-        allocations.push(Arc::new(buffer_memory));
+        allocations.push(buffer_memory);
         let in_flight = StepsInFlight::new(&*device, step_tokens, &shard, head)?;
 
         let attention_kernel = compute.gpu.attention;

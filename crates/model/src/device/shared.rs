@@ -1,19 +1,26 @@
 //! Matrices in the memory of a device that several models use, such as a base and the versions that have an adapter
 //! beside it. A matrix is read once for each device and dtype, and is freed with the last model that uses it.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use architecture::{Dtype, ModelShard};
 
-use super::Memory;
 use super::source::WeightSource;
+use super::{DeviceAddress, Memory};
 use crate::compute::{Compute, Device};
 use crate::error::Result;
 use crate::footprint::matrix_bytes;
 use crate::weights::DeviceMatrix;
 use crate::weights::shared::{MatrixKey, SharedMatrices};
 
-static MATRICES: SharedMatrices<DeviceMatrixKey, Memory> = SharedMatrices::new();
+static MATRICES: SharedMatrices<DeviceMatrixKey, MatrixMemory> = SharedMatrices::new();
+
+/// The memory of a matrix. The first model that needs its numbers fills it.
+pub(super) struct MatrixMemory {
+    memory: Memory,
+    /// The lock is held while the matrix is read, so that others wait for it.
+    is_filled: Mutex<bool>,
+}
 
 /// The identity of a matrix in the memory of a device.
 #[derive(PartialEq, Eq, Hash)]
@@ -24,17 +31,30 @@ struct DeviceMatrixKey {
     rows: usize,
 }
 
-/// Returns the memory of a matrix. Calls `load` only if no model on the device has it. The matrix must be complete when
-/// `load` returns, because other models read it from their own queues.
-pub(super) fn get_or_load(
-    matrix: &DeviceMatrix,
-    source: WeightSource<'_>,
-    compute: &Compute,
-    load: impl FnOnce() -> Result<Memory>,
-) -> Result<Arc<Memory>> {
-    match key(matrix, source, compute)? {
-        Some(key) => MATRICES.get_or_read(key, load),
-        None => load().map(Arc::new),
+impl MatrixMemory {
+    /// Returns the memory of a matrix. Calls `allocate` only if no model on the device has it.
+    pub(super) fn get_or_allocate(
+        matrix: &DeviceMatrix,
+        source: WeightSource<'_>,
+        compute: &Compute,
+        allocate: impl FnOnce() -> Result<Memory>,
+    ) -> Result<Arc<Self>> {
+        let create = || Ok(Self { memory: allocate()?, is_filled: Mutex::new(false) });
+        match key(matrix, source, compute)? {
+            Some(key) => MATRICES.get_or_read(key, create),
+            None => create().map(Arc::new),
+        }
+    }
+
+    /// Calls `fill` unless another model has, and returns a share in the memory. The matrix must be complete when `fill`
+    /// returns, because other models read it from their own queues.
+    pub(super) fn fill_once(self: &Arc<Self>, fill: impl FnOnce(DeviceAddress) -> Result<()>) -> Result<Memory> {
+        let mut is_filled = self.is_filled.lock().unwrap_or_else(PoisonError::into_inner);
+        if !*is_filled {
+            fill(self.memory.address())?;
+            *is_filled = true;
+        }
+        Ok(Memory::new(self.memory.address(), self.memory.bytes(), Box::new(Arc::clone(self))))
     }
 }
 

@@ -198,6 +198,11 @@ bench-client: deps ## measure the Python client's processor time for each of 8,1
 bench-disk: deps ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
 
+bench-start: deps ## measure downloads and the time to a first result; downloads 14 GB, python3 needs torch and transformers
+	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	"$${PYTHON:-python3}" tests/benches/start/download.py "$$binary"; \
+	"$${PYTHON:-python3}" tests/benches/start/first_score.py "$$binary"
+
 bench-judges: deps ## measure how well three small models judge, with two wordings; downloads 4.4 GB
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
 	"$${PYTHON:-python3}" tests/benches/judges/measure.py --assay "$$binary"

@@ -417,7 +417,7 @@ fn a_waiting_rank_is_unblocked_when_its_peer_leaves() {
         for gpus in [[0, 1], [0, 0]] {
             let pair = RankPair::load("llama-sharded", gpus);
             let first = pair.good_step();
-            // first in the stream, then while the ranks join
+            // first at the barrier, then while the ranks join
             for _ in 0..2 {
                 let start = Instant::now();
                 std::thread::scope(|scope| {

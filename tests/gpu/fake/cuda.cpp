@@ -26,6 +26,7 @@
 #include <deque>
 #include <fstream>
 #include <thread>
+#include <utility>
 #include <vector>
 
 #include "kernels.h"
@@ -246,6 +247,7 @@ Driver& driver() {
 }
 
 thread_local Context* current = nullptr;
+thread_local std::function<void()> launch_check;
 
 int refuse(const char* function, int code, const std::string& why) {
     fake::complain(std::string(function) + ": error " + std::to_string(code) + ": " + why);
@@ -320,6 +322,8 @@ void check_turn(const std::string& call, int gpu) {
 }
 
 void watch_communicators(bool (*have_work)(int)) { driver().communicators_have_work = have_work; }
+
+void before_next_launch(std::function<void()> check) { launch_check = std::move(check); }
 
 bool is_old_copy(const void* address) {
     Dl_info info;
@@ -508,6 +512,7 @@ int cuMemGetInfo_v2(size_t* free, size_t* total) {
 
 int cuMemAlloc_v2(void** address, size_t bytes) {
     ENTER();
+    fake::check_turn(__func__);
     if (bytes == 0) REFUSE(INVALID_VALUE, "no bytes");
     if (context->used.fetch_add(rounded(bytes)) + rounded(bytes) > driver().memory) {
         context->used -= rounded(bytes);
@@ -680,6 +685,7 @@ int cuLaunchKernel(void* handle, unsigned grid_x, unsigned grid_y, unsigned grid
                    unsigned block_z, unsigned shared, void* of, void** parameters, void** extra) {
     ENTER();
     STREAM();
+    if (launch_check) std::exchange(launch_check, nullptr)();
     const auto function = driver().functions.find(handle);
     if (!function || function->module->context != context) REFUSE(INVALID_HANDLE, "no such function");
     if (!parameters || extra) REFUSE(INVALID_VALUE, "no parameters");

@@ -35,6 +35,9 @@ void check_turn(const std::string& call, int gpu = device());
 // Sets the function that tells whether a communicator has unfinished work on a GPU.
 void watch_communicators(bool (*have_work)(int device));
 
+// Runs a check when this thread next launches a kernel.
+void before_next_launch(std::function<void()> check);
+
 // Returns true if the library with this address was loaded from a folder named "old". It then reports an old version.
 bool is_old_copy(const void* address);
 

@@ -4,7 +4,8 @@
 // time. A program that continues earlier gets the wrong order.
 //
 // Communicators of different replicas that have unfinished operations on one GPU can deadlock in NCCL. That is added to
-// the report: "two communicators have unfinished work on GPU N".
+// the report: "two communicators have unfinished work on GPU N". So is a rank that launches a kernel after an
+// operation that a peer has not enqueued: "rank N launches past an operation".
 //
 // Environment variables for tests:
 //   FAKE_NCCL_FORMING      milliseconds to form a communicator after all ranks have joined (0)
@@ -76,6 +77,7 @@ struct World {
     std::set<int> here, connecting;  // ranks that have joined, and that have begun an operation
     Clock::time_point last;  // the time at which the last rank joined
     std::map<std::pair<int, int>, std::deque<Message>> sent;  // by sender and receiver
+    std::map<std::pair<int, int>, size_t> issued;  // the number of operations, by rank and peer
 };
 
 struct Comm {
@@ -226,12 +228,31 @@ void check_alone(Comm& comm) {
     }
 }
 
+// Counts an operation, and complains if this thread launches a kernel before all of its peers have issued it too.
+void expect_peers(const std::shared_ptr<Comm>& comm, const std::vector<Part>& parts) {
+    std::map<int, size_t> expected;
+    std::lock_guard guard(comm->world->lock);
+    for (int peer = 0; peer < comm->world->size; peer++) {
+        const auto has_peer = [&](const Part& part) { return part.what == Part::GATHER || part.peer == peer; };
+        if (std::any_of(parts.begin(), parts.end(), has_peer)) expected[peer] = ++comm->world->issued[{comm->rank, peer}];
+    }
+    fake::before_next_launch([comm, expected] {
+        std::lock_guard guard(comm->world->lock);
+        for (const auto& [peer, count] : expected) {
+            if (comm->aborted || comm->world->issued[{peer, comm->rank}] >= count) continue;
+            fake::complain("rank " + std::to_string(comm->rank) + " launches past an operation that rank " +
+                           std::to_string(peer) + " has not enqueued");
+        }
+    });
+}
+
 // Enqueues an operation in the stream. For the first one, another thread establishes the connections before that.
 int issue(std::vector<Part> parts) {
     const auto comm = parts.front().comm;
     void* stream = parts.front().stream;
     comm->waiting++;
     check_alone(*comm);
+    expect_peers(comm, parts);
     auto work = [parts] { return run(parts); };
     if (comm->connected) return fake::enqueue(stream, "ranks", work) == 0 ? SUCCESS : INTERNAL_ERROR;
     comm->connected = true;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use collective::{NcclOnly, Ticket};
 use model::{Compute, Device, Dtype};
 
 use super::fake::{Machine, machine_variable};
@@ -35,21 +36,33 @@ fn a_model_is_loaded_and_unloaded_beside_a_saturated_replica() {
 }
 
 #[test]
-fn the_fake_driver_reports_a_load_beside_a_step_without_a_turn() {
+fn the_fake_driver_reports_a_rank_that_runs_ahead_and_a_load_without_a_turn() {
     const COMPLAINT: &str = "a communicator has work on GPU 0";
+    const AHEAD: &str = "launches past an operation";
 
-    Machine::with_gpus(2).allow_report(COMPLAINT).run(|| {
+    Machine::with_gpus(2).allow_report(COMPLAINT).allow_report(AHEAD).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
+        // The fake ignores this byte of an id. The ranks take each other for remote ones, and share no barrier.
+        let mut ticket = Ticket::issue().unwrap();
+        for (rank, seat) in pair.seats.iter().enumerate() {
+            ticket.id[100] = rank as u8;
+            seat.join(Arc::new(NcclOnly::new(rank, 2, ticket.clone())));
+        }
         pair.good_step();
 
         // rank 0 waits for rank 1
         let first = pair.models[0].submit(&pair.batch).unwrap();
         let context = Arc::new(collective::driver::CudaDriver::get().unwrap().open(0).unwrap());
         drop(context.allocate_pinned(1).unwrap());
+        let _memory = context.allocate(1).unwrap();
         pair.models[1].forward(&pair.batch).unwrap();
         first.wait().unwrap();
 
         let report = std::fs::read_to_string(machine_variable("FAKE_CUDA_REPORT")).unwrap();
-        assert!(report.contains(&format!("cuMemFreeHost: {COMPLAINT}")), "{report}");
+        for line in
+            [format!("cuMemFreeHost: {COMPLAINT}"), format!("cuMemAlloc_v2: {COMPLAINT}"), format!("rank 0 {AHEAD}")]
+        {
+            assert!(report.contains(&line), "{line}: {report}");
+        }
     });
 }

@@ -120,24 +120,25 @@ impl RankCalls {
         self.library.status("ncclAllGather", code)
     }
 
-    /// Copies this rank's own part. Sends the other parts to other ranks and receives theirs, all at once.
+    /// Copies this rank's own part.
     ///
     /// # Safety
-    /// Only the stream may use the buffers until it has completed the operation.
-    pub(super) unsafe fn transfer(
-        &self,
-        comm: &Comm,
-        local: LocalCopy,
-        peers: &[Transfer],
-        row: RowFormat,
-    ) -> Result<Status, Error> {
-        self.bind()?;
-
+    /// Only the stream may use the buffers until it has completed the copy.
+    pub(super) unsafe fn copy(&self, local: LocalCopy, row: RowFormat) -> Result<(), Error> {
         if local.from != local.to && local.rows > 0 {
             let bytes = row.bytes(local.rows) as usize;
             // SAFETY: the caller guarantees that the stream may use the buffers
             unsafe { self.stream.copy(local.to, local.from, bytes) }?;
         }
+        Ok(())
+    }
+
+    /// Sends parts to other ranks and receives theirs, all at once.
+    ///
+    /// # Safety
+    /// Only the stream may use the buffers until it has completed the operation.
+    pub(super) unsafe fn transfer(&self, comm: &Comm, peers: &[Transfer], row: RowFormat) -> Result<Status, Error> {
+        self.bind()?;
         if peers.is_empty() {
             return Ok(Status::Done);
         }

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use super::barrier::LocalBarrier;
 use super::calls::RankCalls;
 use super::library::{Id, Library, format_version};
 use super::types::ID_BYTES;
@@ -31,9 +32,10 @@ pub(super) fn form<C: Collective + ?Sized>(
         None => agree_on_id(control, library)?,
     };
 
+    let barrier = LocalBarrier::join(&id);
     let calls = RankCalls::new(library, stream);
     let comm = Mutex::new(Some(calls.init(&id, rank, world_size, max_blocks)?));
-    let nccl = Nccl { rank, world_size, timeout, calls, comm };
+    let nccl = Nccl { rank, world_size, timeout, calls, barrier, comm };
     let departed_rank = || cancelled.load(Ordering::SeqCst).then_some(rank).or_else(|| control.departed_rank());
     nccl.wait_until_done("form a communicator", timeout, &departed_rank)?;
 

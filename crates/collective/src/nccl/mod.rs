@@ -1,7 +1,8 @@
 //! Communication between GPUs over NCCL, without copies to the host.
 //!
 //! An [`Nccl`] is formed over any other [`Collective`], which distributes the communicator's id. It belongs to one
-//! stream, on which its operations are queued. No function waits for a GPU.
+//! stream, on which its operations are queued. No function waits for a GPU, but operations wait for the other ranks in
+//! this process, so each rank needs a thread.
 //!
 //! NCCL runs in non-blocking mode, so that another thread can abort a communicator at any time. Calls that are "in
 //! progress" are polled until they are complete. docs/design/gpu.md describes the order of sums and its cost.
@@ -10,6 +11,7 @@
 
 #![allow(unsafe_code, reason = "NCCL is a C library that works on the memory of GPUs")]
 
+mod barrier;
 mod calls;
 mod forming;
 mod library;
@@ -23,9 +25,11 @@ use std::time::{Duration, Instant};
 
 use crate::driver::CudaStream;
 use crate::{Collective, Error, RowSplit};
+use barrier::LocalBarrier;
 use calls::{Comm, RankCalls};
 use library::{Library, Status};
 pub(crate) use slot::CommunicatorSlot;
+use transfers::{LocalCopy, Transfer};
 
 /// Timeout for forming a communicator, and for operations that connect ranks for the first time. NCCL is loaded from
 /// disk and examines all GPUs, connections and its own kernels. This usually takes seconds, on some machines a minute.
@@ -73,6 +77,7 @@ pub struct Nccl {
     world_size: usize,
     timeout: Duration,
     calls: RankCalls,
+    barrier: Arc<LocalBarrier>,
     /// None after an abort. The lock is held for one call of NCCL at a time, which never waits for other ranks.
     comm: Mutex<Option<Comm>>,
 }
@@ -179,7 +184,7 @@ impl Nccl {
         self.check_split("exchange", split)?;
         let (local, peers) = transfers::exchange(self.rank, split, row, send, receive);
         // SAFETY: guaranteed by the caller
-        self.run("exchange", |comm| unsafe { self.calls.transfer(comm, local, &peers, row) })
+        unsafe { self.transfer("exchange", local, &peers, row) }
     }
 
     /// Sends this rank's slice to all ranks and receives theirs. `slice` has `split.range(self.rank()).len()` rows,
@@ -202,7 +207,7 @@ impl Nccl {
 
         let (local, peers) = transfers::all_gather(self.rank, split, row, slice, output);
         // SAFETY: guaranteed by the caller
-        self.run("all-gather", |comm| unsafe { self.calls.transfer(comm, local, &peers, row) })
+        unsafe { self.transfer("all-gather", local, &peers, row) }
     }
 
     /// Checks that the communicator still works. Results of the stream are valid only if a check after the computation
@@ -225,13 +230,43 @@ impl Nccl {
         }
     }
 
-    /// Makes a call and waits until it is complete.
+    /// Copies this rank's own part, and exchanges the others.
+    ///
+    /// # Safety
+    /// Only the stream may use the buffers until it has completed the operation.
+    unsafe fn transfer(
+        &self,
+        operation: &'static str,
+        local: LocalCopy,
+        peers: &[Transfer],
+        row: RowFormat,
+    ) -> Result<(), Error> {
+        // The copy blocks if the stream is full, so it must not hold the lock that an abort needs.
+        // SAFETY: guaranteed by the caller
+        unsafe { self.calls.copy(local, row) }.or_else(|error| self.fail(error))?;
+        // SAFETY: as above
+        self.run(operation, |comm| unsafe { self.calls.transfer(comm, peers, row) })
+    }
+
+    /// Makes a call together with the other ranks in this process, and waits until it is complete on all of them.
     fn run(&self, operation: &'static str, call: impl FnOnce(&Comm) -> Result<Status, Error>) -> Result<(), Error> {
+        self.meet_local_ranks(operation)?;
         match self.with_comm(call) {
-            Ok(Status::Done) => Ok(()),
-            Ok(Status::InProgress) => self.wait_until_done(operation, self.timeout, &|| None),
-            Err(error) => self.fail(error),
+            Ok(Status::Done) => {}
+            Ok(Status::InProgress) => self.wait_until_done(operation, self.timeout, &|| None)?,
+            Err(error) => return self.fail(error),
         }
+        self.meet_local_ranks(operation)
+    }
+
+    /// Waits for the other ranks in this process, until an abort or the timeout.
+    fn meet_local_ranks(&self, operation: &'static str) -> Result<(), Error> {
+        self.barrier.wait(|waited| {
+            if waited >= self.timeout {
+                return self.fail(Error::Overdue { operation, timeout: self.timeout });
+            }
+            self.with_comm(|_| Ok(()))
+        })
     }
 
     /// Polls until the last call is complete, or `departed_rank` returns a rank that has left.

@@ -13,11 +13,17 @@ use model::{Compute, Device};
 
 const BLOCKING_VARIABLE: &str = "NCCL_COMM_BLOCKING";
 const NVLS_VARIABLE: &str = "NCCL_NVLS_ENABLE";
+const RUNTIME_CONNECT_VARIABLE: &str = "NCCL_RUNTIME_CONNECT";
 const SYSTEM_FILE: &str = "/etc/nccl.conf";
 
-/// The variables that Assay sets unless the user has. NVLS adds in the switches between GPUs. Ranks add by themselves,
-/// so they gain little from it, and NCCL fails on machines where it is set up wrongly.
-const DEFAULTS: [(&str, &str); 1] = [(NVLS_VARIABLE, "0")];
+/// The variables that Assay sets unless the user has.
+const DEFAULTS: [(&str, &str); 2] = [
+    // NVLS adds in the switches between GPUs. Ranks add by themselves, so they gain little from it, and NCCL fails on
+    // machines where it is set up wrongly.
+    (NVLS_VARIABLE, "0"),
+    // NCCL then connects its rings and allocates their buffers when a communicator is formed.
+    (RUNTIME_CONNECT_VARIABLE, "0"),
+];
 
 /// A setting of NCCL that the user has made.
 struct UserSetting {

@@ -29,18 +29,19 @@ fn calls_of_nccl_that_would_wait_are_refused() {
 }
 
 #[test]
-fn nvls_is_off_unless_the_user_has_set_it() {
+fn defaults_apply_unless_the_user_has_set_them() {
     let folder = tempfile::tempdir().unwrap();
     let system_file = folder.path().join("nccl.conf");
+    let connect = ("NCCL_RUNTIME_CONNECT", "0");
     let defaults_with = |name: &str| missing_defaults(&[(name.to_owned(), "1".to_owned())].into(), &system_file);
 
-    assert_eq!(defaults_with("NCCL_DEBUG"), [("NCCL_NVLS_ENABLE", "0")]);
-    assert_eq!(defaults_with("NCCL_NVLS_ENABLE"), []);
+    assert_eq!(defaults_with("NCCL_DEBUG"), [("NCCL_NVLS_ENABLE", "0"), connect]);
+    assert_eq!(defaults_with("NCCL_NVLS_ENABLE"), [connect]);
 
     fs::write(&system_file, "#NCCL_NVLS_ENABLE=1\n").unwrap();
-    assert_eq!(defaults_with("NCCL_DEBUG"), [("NCCL_NVLS_ENABLE", "0")]);
+    assert_eq!(defaults_with("NCCL_DEBUG"), [("NCCL_NVLS_ENABLE", "0"), connect]);
     fs::write(&system_file, "NCCL_NVLS_ENABLE=2\n").unwrap();
-    assert_eq!(defaults_with("NCCL_DEBUG"), []);
+    assert_eq!(defaults_with("NCCL_DEBUG"), [connect]);
 }
 
 #[test]

@@ -32,7 +32,7 @@ const CHUNK_BYTES: u64 = 128 << 10;
 const MAX_BUFFERED_BYTES: u64 = 32 << 20;
 /// The smallest range that is worth a request.
 const MIN_RANGE_BYTES: u64 = 4 << 20;
-/// The range of a file's only connection. It waits for no other range, so it may exceed the buffer.
+/// The largest range of a file's only connection. It waits for no other range, so it may exceed the buffer.
 const MAX_RANGE_BYTES: u64 = 256 << 20;
 
 impl Transfer<'_> {
@@ -82,10 +82,9 @@ impl Transfer<'_> {
     }
 
     fn range_from(&self, start: u64) -> Range<u64> {
-        let length = match self.connections() {
-            1 => MAX_RANGE_BYTES,
-            connections => self.file.size.div_ceil(connections as u64).clamp(MIN_RANGE_BYTES, MAX_BUFFERED_BYTES),
-        };
+        let max_length = if self.connections() == 1 { MAX_RANGE_BYTES } else { MAX_BUFFERED_BYTES };
+        // Even a single connection takes parts, so that those of finished files can join it.
+        let length = self.file.size.div_ceil(MAX_CONNECTIONS as u64).clamp(MIN_RANGE_BYTES, max_length);
         start..self.file.size.min(start + length)
     }
 

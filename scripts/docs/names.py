@@ -33,8 +33,9 @@ VARIABLES = {
     "CUDA_VISIBLE_DEVICES": "GPUs that the process may use",
     "LD_LIBRARY_PATH": "folders that are searched first for NVIDIA's libraries",
     "NCCL_NVLS_ENABLE": "set to 0 unless you set it, because Assay does not use NVLS and a wrong set-up breaks NCCL",
+    "NCCL_RUNTIME_CONNECT": "set to 0 unless you set it, so that ranks connect before their first step",
     "NCCL_COMM_BLOCKING": "must not be 1, because a failed rank would block the others",
-    "NCCL_CONF_FILE": "file with NCCL's settings, in which Assay also looks for these two",
+    "NCCL_CONF_FILE": "file with NCCL's settings, in which Assay also looks for these variables",
     "POD_NAME POD_IP": "name and IP address of the pod, for `--identity statefulset`",
     "LWS_LEADER_ADDRESS LWS_GROUP_SIZE LWS_WORKER_INDEX": "position of the pod, for `--identity leaderworkerset`",
     "LOCAL_RANK OMPI_COMM_WORLD_LOCAL_RANK MPI_LOCALRANKID MV2_COMM_WORLD_LOCAL_RANK": (
@@ -44,7 +45,7 @@ VARIABLES = {
     "WORLD_SIZE": "set by these launchers; above 1, a reward function may see only a part of a group",
     "SLURM_JOB_ID": "set by Slurm; two jobs never share the server of `serve`",
     "RAYON_NUM_THREADS CANDLE_NUM_THREADS": "set to 1 by `assay train`, which gives each core its own batch",
-    "ETCD_UNSUPPORTED_ARCH": "set for the etcd of a job, so that older versions start on Arm",
+    "ETCD_UNSUPPORTED_ARCH": "the only `ETCD_*` variable that reaches a job's etcd; etcd 3.4 needs it on Arm",
     "NO_COLOR": "turns colours off",
 }
 # read by libraries, so their names are not in the code

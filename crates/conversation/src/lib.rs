@@ -6,6 +6,9 @@
 //!
 //! - Each [`Guess`] is a value of the [`Input`], and reaches the result.
 //! - Guessed turns come with a [fallback](Input::fallback), so that a guess causes no refusal.
+//!
+//! The reader does not know the model's template, because `assay score` reads its rows in the client. So the gateway
+//! chooses between a guess and its fallback, by what the template accepts.
 
 mod error;
 mod guess;

@@ -4,6 +4,9 @@
 //! new one is promoted, and the others change at once, as they serve nothing. If one of them cannot, all go back.
 //!
 //! Each decision gets `unchanged_for`: the time for which neither the replacement nor the state of a replica has changed.
+//!
+//! A replacement that fails after its promotion is undone by one in the other direction, which begins with the replicas
+//! that do not serve. So the others keep the new weights if the old files are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,6 +3,9 @@
 //! It lists the members once and then follows the changes from the next revision on. If the stream fails or is silent
 //! for too long, it opens another one after the last revision that it has seen. It lists the members again only if etcd
 //! has compacted the changes in between or has lost its data. Progress requests check that a silent stream is alive.
+//!
+//! To find a loss, it lists the members at the last revision that it has seen, and compares them with its own. The
+//! current revision does not tell, because new writes may have reached the old number.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,6 +4,12 @@
 //! served, the waiting pieces of such requests move to the bound queue, and only replicas of their version get them.
 //! Requests for a generation that is not served wait there as well. If no replica of that version is left, a request
 //! without scores begins again with the version that is served.
+//!
+//! A small piece is urgent if its tenant had nothing waiting, so floods do not delay a tenant with few requests.
+//! Smaller pieces for everybody would compute the prompt of a group several times.
+//!
+//! A long conversation goes only to a replica whose pool holds it, and only with credits for all its tokens. While it
+//! waits, other tenants go first, and at intervals so do the other calls of its tenant.
 
 use std::collections::BTreeSet;
 use std::mem;

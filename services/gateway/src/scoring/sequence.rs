@@ -3,6 +3,8 @@
 //! Rows are read and tokenized concurrently, so they become ready in any order. Each holds a [`Turn`] from its arrival
 //! until it is queued or answered, and waits for the rows before it. They share a lane, which keeps the order from
 //! there.
+//!
+//! The deadline of a row is judged when it has its turn, because the estimate of the speed may improve until then.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -3,6 +3,8 @@
 //! Clients do not notice it: their answers are there before their conversations are scored again. This happens one
 //! conversation at a time, for at most a tenth of the time, and not while requests wait for room at a replica. It costs
 //! tenants nothing.
+//!
+//! Other samples are dropped. A queue of low priority would still delay requests behind a large step.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -1,5 +1,15 @@
 //! Keeps the content of generations in the record of a model. The first replica that has a generation writes its digest,
 //! by compare-and-swap, and all others must find the same. Replicas also answer questions for the digest of a source.
+//!
+//! The questions go through the record too, so gateways need no connection to replicas that sleep.
+//!
+//! A loaded version gets its digest before its weights are read. That of the settings gets it when it serves, so that
+//! weights that never worked can be repaired in place.
+//!
+//! Fingerprints and the hello of a gateway hash the bytes of config and tokenizer, because pinned keys have these. So a
+//! replica compares the properties of a new version with those of its settings, and then accepts the hello for the
+//! files of the settings. That builds a tokenizer for each version whose text files differ. The record keeps the
+//! properties, so that replicas and gateways can start without the folder of their settings.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,6 +5,10 @@
 //! Vin and Cheng 1996). A share is the sum of the weights of the tenants with work for the replica. The weight of a
 //! tenant with work for several replicas is divided among them. An idle replica takes no time, and saves none for
 //! later.
+//!
+//! Concurrent steps would compete for caches, and a GPU's driver would ignore the shares. The cost of turns is that a
+//! GPU idles between the steps of different models. Only leaders take turns, so ranks in several processes cannot wait
+//! for each other in a circle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

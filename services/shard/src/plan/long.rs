@@ -5,6 +5,10 @@
 //!   one that begins can end. One that has to wait for this is not overtaken by later ones.
 //! - The conversations of a tenant run one after another. Tenants take turns by the cost of their parts and their weight.
 //! - Parts get the room that whole pieces leave in a step. If there is none, they earn their tenants' share of it.
+//!
+//! A token costs 1, plus its position times the share of attention. The parts of a step cost at most as much as a step
+//! of short conversations, or one page if that is more. A drain finishes the conversations that have begun, and returns
+//! the others to their gateways.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! Holds the registry claims of a worker's ranks and keeps their record up to date, in a task that survives registry
 //! outages. Registry problems never end an epoch.
+//!
+//! The record of rank 0 says when the replica is ready. The entry of the epoch cannot be rewritten to say so, because
+//! its revision is the epoch's number.
 
 use std::convert::Infallible;
 use std::sync::Arc;

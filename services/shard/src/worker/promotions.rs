@@ -1,5 +1,8 @@
 //! The promotions and rollbacks of a model, as a replica knows them. A gateway may not know them: it has lost the
 //! registry, or reads one that has lost data. So replicas decline gateways that would serve the wrong generation.
+//!
+//! Clients cannot protect themselves from a missed rollback, because `min_generation` does not exclude a higher
+//! generation.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

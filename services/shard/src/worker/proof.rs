@@ -5,6 +5,9 @@
 //! 4. The canary must have the bits that it has on the replicas that serve the same fingerprint.
 //!
 //! If varying bits are allowed, results only have to be close, and replicas do not compare their canaries.
+//!
+//! The proof runs in every epoch, because a worker may have returned with another GPU, file or build. The timeouts of
+//! steps follow from the speed that it measures.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

@@ -3,6 +3,9 @@
 //! ```text
 //! ScoreInput --encode--> token sequences --(replicas)--> an answer for each --combine--> one for each conversation
 //! ```
+//!
+//! The questions of a judge about one response or pair are one item. So the judged text is their prefix, and counts
+//! once in credits and memory.
 
 mod context;
 mod head;

@@ -5,6 +5,8 @@
 //!
 //! The table is changed when a step is planned. Ranks compute steps in order, so a step may use all that earlier ones
 //! have written, even if they are not finished. Within a step, no slot is both read and written, or written twice.
+//!
+//! States are large, so they are kept only at the ends of sequences, prompts and parts, and at forks.
 
 mod history;
 mod slots;

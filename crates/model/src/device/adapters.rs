@@ -1,5 +1,9 @@
 //! LoRA adapters beside a model, in a device's memory. Two kernels compute the updates of a projection by all adapters,
 //! each for its own rows (kernels/lora.h).
+//!
+//! With cuBLASLt, the number of launches would grow with that of the adapters. For the 27B and rank 16, the roofline
+//! gives 92 % of the base's speed. The kernels write eight columns at a time, so `in_proj_a` and `in_proj_b` of
+//! Qwen3.5, which have one for each head, are joined into one update.
 
 use architecture::{DeltaRuleTensors, LayerTensors, MatrixSlice, ModelShard};
 

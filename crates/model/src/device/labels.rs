@@ -4,6 +4,13 @@
 //! ```text
 //! | log-sum-exp of each part: [pooled rows, the rank's parts] | logit of each label of each row |
 //! ```
+//!
+//! With cuBLASLt, the logits of a full step of one-token conversations would take 8 GB for a vocabulary of 256,000.
+//! These kernels need 2 MB of scratch memory for any step. For 80 rows, 128,000 tokens and a width of 4,096, their
+//! roofline is that of reading the weights: 0.3 ms on an H100.
+//!
+//! The plan of the memory counts a tied head as a matrix of its own. A single rank shares it with the embedding, and
+//! several ranks copy their rows.
 
 use std::ops::Range;
 

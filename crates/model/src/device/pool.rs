@@ -1,6 +1,9 @@
 //! The pool of the prefix cache in a device's memory (kernels/cache.h).
 //!
 //! Each layer has its own part of the pool, with a slot for every page or for every state.
+//!
+//! Attention reads pages in place, and a kernel copies new ones to the pool after it. All of this runs on one stream,
+//! so a step may read the pages of one that is still in flight.
 
 use architecture::{LayerKind, ModelShard};
 use protocol::PAGE_TOKENS;

@@ -1,5 +1,7 @@
 //! Matrices in the memory of a device that several models use, such as a base and the versions that have an adapter
 //! beside it. A matrix is read once for each device and dtype, and is freed with the last model that uses it.
+//!
+//! Versions have their own queues, so a matrix is shared only when its copy to the device is complete.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -4,6 +4,9 @@
 //! others. The largest branch comes last, so a walk keeps few states ([`state_slots`](crate::footprint::state_slots)).
 //!
 //! A root after a cached prefix begins with a state of the pool. A visit ends wherever a state is written to the pool.
+//!
+//! A walk goes token by token, because chunks as on the CPU would round the state to bf16 for tensor cores. Up to 8
+//! walks run in parallel, but a single long conversation has one, and waits for the latency of each token.
 
 use std::cmp::Reverse;
 use std::ops::Range;

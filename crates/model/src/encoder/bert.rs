@@ -2,6 +2,9 @@
 //!
 //! A step is divided into blocks of whole sequences, without padding. A thread takes a block through all layers, so
 //! threads do not wait for each other. Those without a block help with the operations of the others.
+//!
+//! The head reads only the first token, so the last layer computes only keys and values for the others. That saves 14 %
+//! of the matmuls of six layers. A replica gets no token types, and changes the type after the first separator.
 
 use architecture::{Bidirectional, Config, Family};
 use collective::Activations;

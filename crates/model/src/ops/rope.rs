@@ -2,6 +2,10 @@
 //!
 //! Element i of the first half is paired with element i of the second half, as in transformers' `rotate_half`. Angles
 //! are products of f32 numbers, as in transformers.
+//!
+//! YaRN does not depend on the length of a conversation, so prefixes are shared as without it. Its attention factor is
+//! part of the table of cosines and sines here. A GPU has it in the scale of attention, or in the norms of queries and
+//! keys.
 
 use architecture::{Llama3Scaling, Rope, RopeScaling, YarnScaling};
 use collective::Activations;

@@ -3,6 +3,9 @@
 //! The depth is divided into blocks. Each block of a row, and of a column of the weights, has its own scale
 //! ([`rounding`]). The dot product of two blocks is exact in 32 bits, so it is the same in any order and with any
 //! instructions ([`tile`]). It is then scaled to f32, and takes the place of a chain in the matmul's fixed order of sums.
+//!
+//! 8 bits would be too coarse for rewards. Blocks never cross the part of a rank. A block with NaN or infinity makes
+//! its row NaN.
 
 mod blocks;
 mod instructions;

@@ -62,11 +62,11 @@ pub struct ConnectionLimits {
     pub most: NonZeroUsize,
     /// Maximum number of concurrent TLS handshakes. Further ones wait, but not for slow clients.
     pub handshakes: NonZeroUsize,
-    /// Time limit for a TLS handshake.
+    /// Timeout for a TLS handshake.
     #[serde(with = "DurationText")]
     pub handshake: Duration,
-    /// Time limit for receiving the head of a request. It starts with the connection for the first request, and with
-    /// the first byte for later ones over HTTP/1.1. Every 1,024 open connections add it to all time limits here.
+    /// Timeout for receiving the head of a request. It starts with the connection for the first request, and with
+    /// the first byte for later ones over HTTP/1.1. Every 1,024 open connections add it to all timeouts here.
     #[serde(with = "DurationText")]
     pub head: Duration,
     /// Maximum size of a request head; at least 8 KiB.

@@ -38,7 +38,7 @@ pub struct ServerTls {
     pub certificate: PathBuf,
     /// A PEM file with the certificate's private key, not encrypted.
     pub key: PathBuf,
-    /// A PEM file with authorities. If set, clients must present a certificate of one of them.
+    /// A PEM file with CA certificates. If set, clients must present a certificate of one of them.
     #[serde(default)]
     pub client_ca: Option<PathBuf>,
 }
@@ -47,7 +47,7 @@ pub struct ServerTls {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClientTls {
-    /// A PEM file with the trusted authorities. Default: those of the system.
+    /// A PEM file with the trusted CA certificates. Default: those of the system.
     pub ca: Option<PathBuf>,
     /// A PEM file with the client's certificate, for servers that require one.
     pub certificate: Option<PathBuf>,

@@ -70,7 +70,7 @@ pub struct ServiceLimits {
     /// Memory for the cache of scores, used when a client repeats a request; 0B disables it.
     #[serde(with = "BytesText")]
     pub score_cache: usize,
-    /// Number of threads that render and tokenize. The default and the most is one for each core. Two more
+    /// Number of threads that render and tokenize. The default and the maximum is one for each core. Two more
     /// keep calls from waiting for those of another size.
     pub tokenizer_threads: NonZeroUsize,
     /// Timeout of calls that do not set one.

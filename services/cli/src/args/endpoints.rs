@@ -26,7 +26,7 @@ pub(crate) struct EndpointArgs {
 /// TLS settings for connections to gateways.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct TlsArgs {
-    /// PEM file with the authorities that sign the gateways' certificates [default: those that the system trusts]
+    /// PEM file with the CAs that sign the gateways' certificates [default: the system's]
     #[arg(long, help_heading = "TLS", value_name = "FILE", requires = "endpoint")]
     pub(crate) ca: Option<PathBuf>,
 

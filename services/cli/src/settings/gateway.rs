@@ -98,7 +98,7 @@ pub(crate) struct GatewaySettings {
 #[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ShardConnections {
-    /// Authorities that the gateway trusts, and its own certificate.
+    /// CAs that the gateway trusts, and its own certificate.
     pub(crate) client: Option<ClientTls>,
 }
 

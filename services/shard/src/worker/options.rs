@@ -70,23 +70,23 @@ pub struct Patience {
     /// Time without a message after which a worker is considered gone.
     #[serde(with = "DurationText")]
     pub silence: Duration,
-    /// Time limit for the ranks to connect to each other at the start of an epoch.
+    /// Timeout for the ranks to connect to each other at the start of an epoch.
     #[serde(with = "DurationText")]
     pub forming: Duration,
-    /// Time limit for ranks that wait for another rank within a step, if nothing else shows that it is gone.
+    /// Timeout for ranks that wait for another rank within a step, if nothing else shows that it is gone.
     #[serde(with = "DurationText")]
     pub meeting: Duration,
-    /// Time limit of each step on GPUs before an epoch serves, for every 8,192 tokens. It includes the start of NCCL.
+    /// Timeout of each step on GPUs before an epoch serves, for every 8,192 tokens. It includes the start of NCCL.
     #[serde(with = "DurationText")]
     pub first_step: Duration,
-    /// Minimum time limit of a step. Ten times the expected duration at the measured rate is added to it. On CPUs
+    /// Minimum timeout of a step. Ten times the expected duration at the measured rate is added to it. On CPUs
     /// it counts from the last progress within the step.
     #[serde(with = "DurationText")]
     pub step: Duration,
-    /// Time limit for finishing accepted work after the worker was told to stop.
+    /// Timeout for finishing accepted work after the worker was told to stop.
     #[serde(with = "DurationText")]
     pub drain: Duration,
-    /// Time limit for ranks to return from a step after its epoch has ended.
+    /// Timeout for ranks to return from a step after its epoch has ended.
     #[serde(with = "DurationText")]
     pub quiesce: Duration,
     /// Interval at which a short conversation is computed again. Other bits take the replica out of service.

@@ -138,7 +138,7 @@ pub(crate) enum ModelsCommand {
     ///     adapter = "/models/helpful-v3"    # optional
     ///
     /// The exit status is 3 if a retry cannot help: the file, the key or the weights are wrong.
-    /// It is 2 if a retry may help: a gateway, etcd or the replicas are away, the model sleeps, the
+    /// It is 2 if a retry may help: a gateway, etcd or the replicas are down, the model sleeps, the
     /// time is over, or someone else has promoted meanwhile.
     ///
     /// An empty table stands for the weights of the replicas' settings.

@@ -63,11 +63,6 @@ impl Activations {
         self.values_mut()
     }
 
-    /// Copies the shape and the numbers of `source`.
-    pub(crate) fn copy_from(&mut self, source: &Self) {
-        self.reshape(source.rows, source.columns).copy_from_slice(source.values());
-    }
-
     /// Replaces the shape and the numbers by the sum over all ranks, which are added pairwise: (0 + 1) + (2 + 3), and so
     /// on.
     pub(crate) fn set_sum(&mut self, ranks: &[&Self]) -> Result<(), Error> {

@@ -15,7 +15,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use self::hello::{HELLO_BYTES, HelloState, IncomingPeer, configure_stream, hello};
-use self::message::{encode, receive, send_to_all, write};
+use self::message::{READ_CHUNK_ELEMENTS, receive, receive_numbers, receive_shape, send, send_to_all};
 use crate::{Activations, Collective, Error};
 
 /// The parameters of a group of ranks. Ranks with another id or size are rejected.
@@ -144,17 +144,26 @@ impl Tcp {
 
         if self.rank > 0 {
             let leader = peers.first_mut().ok_or(Error::RankLeft { rank: 0 })?;
-            write(leader, 0, &encode(&dimensions, sum.values()))?;
-            sum.copy_from(&receive(leader, 0)?.activations()?);
-            return Ok(());
+            send(leader, 0, &dimensions, sum.values())?;
+            receive_shape(leader, 0, sum)?;
+            return receive_numbers(leader, 0, sum.values_mut());
         }
 
-        let mut ranks = vec![std::mem::take(sum)];
         for (peer, stream) in (1..).zip(peers.iter_mut()) {
-            ranks.push(receive(stream, peer)?.activations()?);
+            receive_shape(stream, peer, sum)?;
         }
-        sum.set_sum(&ranks.iter().collect::<Vec<_>>())?;
-        send_to_all(&mut peers, &encode(&dimensions, sum.values()))
+        // in chunks, so that adding overlaps with the transfer and needs no large buffer
+        let mut parts = vec![Activations::default(); self.group.world_size];
+        let mut chunk_sum = Activations::default();
+        for chunk in sum.values_mut().chunks_mut(READ_CHUNK_ELEMENTS) {
+            parts[0].reshape(1, chunk.len()).copy_from_slice(chunk);
+            for (peer, stream) in (1..).zip(peers.iter_mut()) {
+                receive_numbers(stream, peer, parts[peer].reshape(1, chunk.len()))?;
+            }
+            chunk_sum.set_sum(&parts.iter().collect::<Vec<_>>())?;
+            chunk.copy_from_slice(chunk_sum.values());
+        }
+        send_to_all(&mut peers, &dimensions, sum.values())
     }
 
     /// Distributes the numbers of `root`. The other ranks send an empty message, which is simple and cheap enough
@@ -164,20 +173,20 @@ impl Tcp {
         if self.rank > 0 {
             let leader = peers.first_mut().ok_or(Error::RankLeft { rank: 0 })?;
             let own_numbers = own_numbers.unwrap_or_default();
-            write(leader, 0, &encode(&[own_numbers.len()], &own_numbers))?;
-            return Ok(receive(leader, 0)?.numbers);
+            send(leader, 0, &[own_numbers.len()], &own_numbers)?;
+            return receive(leader, 0);
         }
 
         let mut shared = own_numbers;
         for (peer, stream) in (1..).zip(peers.iter_mut()) {
-            let peer_numbers = receive(stream, peer)?.numbers;
+            let peer_numbers = receive(stream, peer)?;
             if peer == root {
                 shared = Some(peer_numbers);
             }
         }
 
         let shared = shared.ok_or(Error::NothingToBroadcast { root, world_size: self.group.world_size })?;
-        send_to_all(&mut peers, &encode(&[shared.len()], &shared))?;
+        send_to_all(&mut peers, &[shared.len()], &shared)?;
         Ok(shared)
     }
 }

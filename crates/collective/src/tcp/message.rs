@@ -5,59 +5,67 @@ use std::net::TcpStream;
 
 use crate::{Activations, Error};
 
-/// Numbers and the dimensions of their array.
-pub(super) struct ArrayMessage {
-    dimensions: Vec<usize>,
-    pub(super) numbers: Vec<f32>,
-}
+// Numbers go to the socket as they are in memory.
+const _: () = assert!(cfg!(target_endian = "little"));
 
 /// First bytes of every message. They identify connections that are not from a rank.
 pub(super) const MAGIC: u32 = 0x4153_4159;
 /// Limits for a message. A header beyond them is invalid.
 const MAX_DIMENSIONS: u32 = 8;
 const MAX_NUMBERS: usize = 1 << 33;
-/// Number of elements that are converted at a time.
-const READ_CHUNK_ELEMENTS: usize = 1 << 16;
-
-// === impl ArrayMessage ===
-
-impl ArrayMessage {
-    pub(super) fn activations(self) -> Result<Activations, Error> {
-        match self.dimensions[..] {
-            [_, columns] => Ok(Activations::new(self.numbers, columns)),
-            _ => Err(Error::Connection(malformed("no rows and columns"))),
-        }
-    }
-}
+/// Number of elements that are read at a time. They stay in the cache until they are used.
+pub(super) const READ_CHUNK_ELEMENTS: usize = 1 << 15;
 
 fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed numbers: {what}"))
 }
 
-/// Encodes a message: magic, number of dimensions, dimensions, numbers in order. All values are little-endian.
-pub(super) fn encode(dimensions: &[usize], numbers: &[f32]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(8 + 8 * dimensions.len() + 4 * numbers.len());
-    bytes.extend_from_slice(&MAGIC.to_le_bytes());
-    bytes.extend_from_slice(&(dimensions.len() as u32).to_le_bytes());
-    bytes.extend(dimensions.iter().flat_map(|&dimension| (dimension as u64).to_le_bytes()));
-    bytes.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
-    bytes
+/// Sends a message: magic, number of dimensions, dimensions, numbers in order. All values are little-endian.
+pub(super) fn send(stream: &mut TcpStream, rank: usize, dimensions: &[usize], numbers: &[f32]) -> Result<(), Error> {
+    let mut header = [MAGIC.to_le_bytes(), (dimensions.len() as u32).to_le_bytes()].concat();
+    header.extend(dimensions.iter().flat_map(|&dimension| (dimension as u64).to_le_bytes()));
+
+    for bytes in [&header[..], bytemuck::cast_slice(numbers)] {
+        stream.write_all(bytes).map_err(|error| rank_error(rank, error))?;
+    }
+    Ok(())
 }
 
 /// Sends a message from rank 0 to all other ranks.
-pub(super) fn send_to_all(peers: &mut [TcpStream], message: &[u8]) -> Result<(), Error> {
-    (1..).zip(peers).try_for_each(|(rank, stream)| write(stream, rank, message))
+pub(super) fn send_to_all(peers: &mut [TcpStream], dimensions: &[usize], numbers: &[f32]) -> Result<(), Error> {
+    (1..).zip(peers).try_for_each(|(rank, stream)| send(stream, rank, dimensions, numbers))
 }
 
-pub(super) fn write(stream: &mut TcpStream, rank: usize, message: &[u8]) -> Result<(), Error> {
-    stream.write_all(message).map_err(|error| rank_error(rank, error))
+/// Receives a message of any shape.
+pub(super) fn receive(stream: &mut TcpStream, rank: usize) -> Result<Vec<f32>, Error> {
+    let count: usize = read_header(stream).map_err(|error| rank_error(rank, error))?.iter().product();
+
+    // allocated as data arrives, because the header may be wrong
+    let mut numbers = Vec::new();
+    for start in (0..count).step_by(READ_CHUNK_ELEMENTS) {
+        numbers.resize(count.min(start + READ_CHUNK_ELEMENTS), 0.0);
+        receive_numbers(stream, rank, &mut numbers[start..])?;
+    }
+    Ok(numbers)
 }
 
-pub(super) fn receive(stream: &mut TcpStream, rank: usize) -> Result<ArrayMessage, Error> {
-    decode(stream).map_err(|error| rank_error(rank, error))
+/// Receives the header of a message, which must have the shape of `own`.
+pub(super) fn receive_shape(stream: &mut TcpStream, rank: usize, own: &Activations) -> Result<(), Error> {
+    let own = (own.rows(), own.columns());
+    match read_header(stream).map_err(|error| rank_error(rank, error))?[..] {
+        [rows, columns] if (rows, columns) == own => Ok(()),
+        [rows, columns] => Err(Error::Shape { own, others: (rows, columns) }),
+        _ => Err(Error::Connection(malformed("no rows and columns"))),
+    }
 }
 
-fn decode(stream: &mut TcpStream) -> io::Result<ArrayMessage> {
+/// Receives the next numbers of a message whose header has been read.
+pub(super) fn receive_numbers(stream: &mut TcpStream, rank: usize, numbers: &mut [f32]) -> Result<(), Error> {
+    stream.read_exact(bytemuck::cast_slice_mut(numbers)).map_err(|error| rank_error(rank, error))
+}
+
+/// Returns the dimensions of the next message.
+fn read_header(stream: &mut TcpStream) -> io::Result<Vec<usize>> {
     let mut word = [0; 4];
     stream.read_exact(&mut word)?;
     if u32::from_le_bytes(word) != MAGIC {
@@ -78,20 +86,10 @@ fn decode(stream: &mut TcpStream) -> io::Result<ArrayMessage> {
     }
 
     let count = dimensions.iter().try_fold(1usize, |count, &dimension| count.checked_mul(dimension));
-    let count = count.filter(|&count| count <= MAX_NUMBERS);
-    let mut remaining = count.ok_or_else(|| malformed("too many numbers"))?;
-
-    // allocated as data arrives, because the header may be wrong
-    let mut numbers = Vec::new();
-    let mut bytes = vec![0; 4 * READ_CHUNK_ELEMENTS.min(remaining)];
-    while remaining > 0 {
-        let chunk = READ_CHUNK_ELEMENTS.min(remaining);
-        let bytes = &mut bytes[..4 * chunk];
-        stream.read_exact(bytes)?;
-        numbers.extend(bytes.as_chunks::<4>().0.iter().map(|bytes| f32::from_le_bytes(*bytes)));
-        remaining -= chunk;
+    if count.is_none_or(|count| count > MAX_NUMBERS) {
+        return Err(malformed("too many numbers"));
     }
-    Ok(ArrayMessage { dimensions, numbers })
+    Ok(dimensions)
 }
 
 /// Converts an I/O error of the connection to a rank.

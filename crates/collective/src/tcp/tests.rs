@@ -31,7 +31,9 @@ pub(crate) fn on_each_rank<T: Send>(group: TcpGroup, work: impl Fn(Tcp) -> T + S
 }
 
 fn part(rank: usize, round: usize) -> Vec<f32> {
-    (0..3000).map(|i| ((i * 31 + rank * 17 + round * 7) as f32).sin() * 1e3).collect()
+    // every second round takes several chunks
+    let count = if round % 2 == 1 { 75_000 } else { 3000 };
+    (0..count).map(|i| ((i * 31 + rank * 17 + round * 7) as f32).sin() * 1e3).collect()
 }
 
 fn bits(numbers: &[f32]) -> Vec<u32> {

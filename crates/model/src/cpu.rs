@@ -78,10 +78,6 @@ struct RunningStep<'a> {
     slots: std::slice::IterMut<'a, Slots>,
 }
 
-/// Number of query rows in a tile. Large enough to reuse a block of keys often, small enough to give every core some
-/// tiles.
-const TILE_ROWS: usize = 64;
-
 // === impl CpuModel ===
 
 impl CpuModel {
@@ -163,7 +159,8 @@ impl CpuModel {
 
     /// Computes a step.
     pub(crate) fn forward(&self, batch: &PackedBatch) -> Result<Partials> {
-        let plan = StepPlan::new(batch, self.block_rows, TILE_ROWS);
+        let plan =
+            StepPlan::new(batch, self.block_rows, tile_rows(self.block_rows.min(batch.tokens.len()), self.kv_heads));
         self.progress.track(self.has_delta_rule.len() * plan.blocks.len(), || self.compute(batch, &plan))
     }
 
@@ -293,6 +290,13 @@ fn embedded_checksums(batch: &PackedBatch, blocks: &[Activations]) -> Vec<u64> {
 fn block_rows(intermediate: usize) -> usize {
     const MAX_INTERMEDIATE_VALUES: usize = 4 << 20;
     (MAX_INTERMEDIATE_VALUES / (2 * intermediate)).clamp(64, 512)
+}
+
+/// Returns the number of query rows in a tile: many enough to reuse a block of keys often, few enough that every thread
+/// gets some tasks of a block.
+fn tile_rows(block_rows: usize, kv_heads: usize) -> usize {
+    const TASKS_PER_THREAD: usize = 3;
+    (block_rows * kv_heads).div_ceil(TASKS_PER_THREAD * rayon::current_num_threads()).clamp(64, 256)
 }
 
 /// Copies the pooled rows out of the residual stream: `[pooled rows, hidden]`.

@@ -14,16 +14,16 @@ use protocol::PAGE_TOKENS;
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
-use super::math::{exp, max_lane, sum_lanes, tanh_all};
+use super::math::{exp, sum_lanes, tanh_all};
 use super::product::{Product, WIDTH_MULTIPLE};
-use super::tile::{STRIP_VECTORS, copy};
+use super::tile::{STRIP_ROWS, STRIP_VECTORS, copy};
 use super::{KvPool, LayerCache, Slots, dispatch};
 use crate::plan::{KeyRun, QueryTile, RowBlock, key_runs};
 
 /// Number of keys in a block. Blocks begin at multiples of it, so each is either a cached page or has none of one.
 const KEY_BLOCK: usize = PAGE_TOKENS;
 /// Number of rows that are multiplied with a block at a time. Their scores stay in the L1 cache.
-const BAND_ROWS: usize = 16;
+const BAND_ROWS: usize = 4 * STRIP_ROWS;
 
 /// The attention parameters of one rank.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -139,6 +139,30 @@ struct Softmax {
     total: f32,
 }
 
+// === impl Attention ===
+
+impl Attention {
+    /// Converts the products of a query with a block of keys to scores.
+    #[inline(always)]
+    fn scale_and_mask(&self, scores: &mut [f32; KEY_BLOCK], visible: Range<usize>) {
+        let scale = self.soft_cap.map_or(self.scale, |cap| self.scale / cap);
+        for score in scores.iter_mut() {
+            *score *= scale;
+        }
+        if let Some(cap) = self.soft_cap {
+            tanh_all(scores);
+            for score in scores.iter_mut() {
+                *score *= cap;
+            }
+        }
+
+        if visible.len() < KEY_BLOCK {
+            scores[..visible.start].fill(f32::NEG_INFINITY);
+            scores[visible.end..].fill(f32::NEG_INFINITY);
+        }
+    }
+}
+
 // === impl Scratch ===
 
 impl Scratch {
@@ -246,12 +270,17 @@ impl TileKernel<'_> {
         }
         .set(simd, scores);
 
-        for (vector, scores) in vectors.clone().zip(scores.chunks_exact_mut(KEY_BLOCK)) {
+        for (vector, scores) in vectors.clone().zip(scores.as_chunks_mut().0) {
             let position = positions[vector / group] as usize;
             let lowest = window.map_or(0, |window| (position + 1).saturating_sub(window));
             let visible = lowest.saturating_sub(start)..(position + 1 - start).min(KEY_BLOCK);
             let sums = &mut sums[vector * padded..(vector + 1) * padded];
-            softmax[vector].update(self.spec, scores, visible, sums);
+            self.spec.scale_and_mask(scores, visible);
+            softmax[vector].update_max(simd, scores, sums);
+        }
+        // a loop of its own, in which no instruction waits for a maximum
+        for (softmax, scores) in softmax[vectors.clone()].iter_mut().zip(scores.as_chunks_mut().0) {
+            softmax.exponentiate(scores);
         }
 
         // sums += exponentials x values
@@ -315,32 +344,15 @@ impl TileKernel<'_> {
 // === impl Softmax ===
 
 impl Softmax {
-    /// Converts the products of a block to exponentials. Rescales the earlier sums if the maximum has grown.
+    /// Rescales the earlier sums if the scores of a block raise the maximum.
     #[inline(always)]
-    fn update(&mut self, spec: &Attention, scores: &mut [f32], visible: Range<usize>, sums: &mut [f32]) {
-        let Some((scores, _)) = scores.split_first_chunk_mut::<KEY_BLOCK>() else { return };
-        let scale = spec.soft_cap.map_or(spec.scale, |cap| spec.scale / cap);
-        for score in scores.iter_mut() {
-            *score *= scale;
-        }
-        if let Some(cap) = spec.soft_cap {
-            tanh_all(scores);
-            for score in scores.iter_mut() {
-                *score *= cap;
-            }
+    fn update_max<S: Simd>(&mut self, simd: S, scores: &[f32; KEY_BLOCK], sums: &mut [f32]) {
+        let mut lanes = simd.splat_f32s(self.max);
+        for &vector in S::as_simd_f32s(scores).0 {
+            lanes = simd.max_f32s(vector, lanes);
         }
 
-        scores[..visible.start].fill(f32::NEG_INFINITY);
-        scores[visible.end..].fill(f32::NEG_INFINITY);
-
-        let mut lanes = [f32::NEG_INFINITY; 16];
-        for chunk in scores.as_chunks::<16>().0 {
-            for (lane, &score) in lanes.iter_mut().zip(chunk) {
-                *lane = if score > *lane { score } else { *lane };
-            }
-        }
-
-        let max = self.max.max(max_lane(lanes));
+        let max = simd.reduce_max_f32s(lanes);
         if max > self.max {
             let correction = exp(self.max - max);
             self.total *= correction;
@@ -349,7 +361,12 @@ impl Softmax {
             }
             self.max = max;
         }
+    }
 
+    /// Replaces the scores of a block by their exponentials, and adds these to the total.
+    #[inline(always)]
+    fn exponentiate(&mut self, scores: &mut [f32; KEY_BLOCK]) {
+        let max = self.max;
         let mut totals = [0.0f32; 16];
         for chunk in scores.as_chunks_mut::<16>().0 {
             for (total, score) in totals.iter_mut().zip(chunk) {

@@ -2,7 +2,7 @@
 
 use pulp::{Simd, WithSimd};
 
-use super::tile::{STRIP_ROWS, STRIP_VECTORS, UNROLL, add_products};
+use super::tile::{MAX_LANES, STRIP_ROWS, STRIP_VECTORS, add_products};
 
 /// The width of `b` is a multiple of this: two of the longest vectors.
 pub(super) const WIDTH_MULTIPLE: usize = 32;
@@ -28,12 +28,6 @@ struct Addition<'a> {
     c: &'a mut [f32],
 }
 
-/// Rows of a matrix that are `stride` elements apart.
-struct StridedRows<T> {
-    values: T,
-    stride: usize,
-}
-
 // === impl Product ===
 
 impl Product<'_> {
@@ -57,62 +51,76 @@ impl WithSimd for Addition<'_> {
     type Output = ();
 
     #[inline(always)]
-    fn with_simd<S: Simd>(self, simd: S) {
-        let Self { product, c } = self;
-        let Product { a, a_width, depth, b, b_depth, b_width } = *product;
-        let strip = STRIP_VECTORS * S::F32_LANES;
+    fn with_simd<S: Simd>(mut self, simd: S) {
+        let strips = self.product.b.len() / (self.product.b_depth * STRIP_VECTORS * S::F32_LANES);
 
-        for (strip_index, b) in b.chunks_exact(b_depth * strip).enumerate() {
-            let b = S::as_simd_f32s(&b[..depth * strip]).0.as_chunks::<STRIP_VECTORS>().0;
-            for (c, a) in c.chunks_mut(STRIP_ROWS * b_width).zip(a.chunks(STRIP_ROWS * a_width)) {
-                let rows = c.len() / b_width;
-                let a = StridedRows { values: a, stride: a_width };
-                let c = StridedRows { values: &mut c[strip_index * strip..], stride: b_width };
-                match rows {
-                    1 => add_rows::<S, 1>(simd, a, b, c),
-                    2 => add_rows::<S, 2>(simd, a, b, c),
-                    3 => add_rows::<S, 3>(simd, a, b, c),
-                    4 => add_rows::<S, 4>(simd, a, b, c),
-                    5 => add_rows::<S, 5>(simd, a, b, c),
-                    _ => add_rows::<S, STRIP_ROWS>(simd, a, b, c),
-                }
-            }
+        // the 32 registers of AVX-512 hold the sums of two strips, which then share each load of `a`
+        let pairs = if const { S::F32_LANES == MAX_LANES } { strips / 2 } else { 0 };
+        for pair in 0..pairs {
+            self.add_strips::<S, 2>(simd, 2 * pair);
+        }
+        for strip in 2 * pairs..strips {
+            self.add_strips::<S, 1>(simd, strip);
         }
     }
 }
 
-/// Adds the product of N rows of `a` and one strip of columns to `c`.
-#[inline(always)]
-fn add_rows<S: Simd, const N: usize>(
-    simd: S,
-    a: StridedRows<&[f32]>,
-    b: &[[S::f32s; STRIP_VECTORS]],
-    c: StridedRows<&mut [f32]>,
-) {
-    // in chunks, so that bounds are checked once for each chunk and not for each number
-    let mut rows: [(&[[f32; UNROLL]], &[f32]); N] = [(&[], &[]); N];
-    let mut sums = [[simd.splat_f32s(0.0); STRIP_VECTORS]; N];
-    // not `from_fn`: it would be a call, whose result is in memory and not in registers
-    for (row, (a_row, sums)) in rows.iter_mut().zip(&mut sums).enumerate() {
-        *a_row = a.values[row * a.stride..][..b.len()].as_chunks();
-        let vectors = S::as_simd_f32s(&c.values[row * c.stride..][..STRIP_VECTORS * S::F32_LANES]).0;
-        *sums = [vectors[0], vectors[1]];
-    }
-
-    let (chunks, rest) = b.as_chunks::<UNROLL>();
-    for (chunk, b) in chunks.iter().enumerate() {
-        let a: [&[f32; UNROLL]; N] = rows.map(|(chunks, _)| &chunks[chunk]);
-        for k in 0..UNROLL {
-            add_products(simd, |row| a[row][k], b[k], &mut sums);
+impl Addition<'_> {
+    /// Adds the products of all rows with `STRIPS` strips of columns.
+    #[inline(always)]
+    fn add_strips<S: Simd, const STRIPS: usize>(&mut self, simd: S, first_strip: usize) {
+        let rows = self.c.len() / self.product.b_width;
+        for row in (0..rows).step_by(STRIP_ROWS) {
+            match rows - row {
+                1 => self.add_tile::<S, 1, STRIPS>(simd, row, first_strip),
+                2 => self.add_tile::<S, 2, STRIPS>(simd, row, first_strip),
+                3 => self.add_tile::<S, 3, STRIPS>(simd, row, first_strip),
+                4 => self.add_tile::<S, 4, STRIPS>(simd, row, first_strip),
+                5 => self.add_tile::<S, 5, STRIPS>(simd, row, first_strip),
+                _ => self.add_tile::<S, STRIP_ROWS, STRIPS>(simd, row, first_strip),
+            }
         }
     }
-    for (k, &b) in rest.iter().enumerate() {
-        add_products(simd, |row| rows[row].1[k], b, &mut sums);
-    }
 
-    for (row, [first, second]) in sums.into_iter().enumerate() {
-        let vectors = S::as_mut_simd_f32s(&mut c.values[row * c.stride..][..STRIP_VECTORS * S::F32_LANES]).0;
-        vectors[0] = first;
-        vectors[1] = second;
+    /// Adds the products of N rows with `STRIPS` strips of columns.
+    #[inline(always)]
+    fn add_tile<S: Simd, const N: usize, const STRIPS: usize>(
+        &mut self,
+        simd: S,
+        first_row: usize,
+        first_strip: usize,
+    ) {
+        let Product { a, a_width, depth, b, b_depth, b_width } = *self.product;
+        let columns = STRIP_VECTORS * S::F32_LANES;
+        let c = &mut self.c[first_row * b_width + first_strip * columns..];
+
+        // not `from_fn`: it would be a call, whose result is in memory and not in registers
+        let mut strips: [&[[S::f32s; STRIP_VECTORS]]; STRIPS] = [&[]; STRIPS];
+        for (index, strip) in strips.iter_mut().enumerate() {
+            *strip = &S::as_simd_f32s(&b[(first_strip + index) * b_depth * columns..]).0.as_chunks().0[..depth];
+        }
+        let mut rows: [&[f32]; N] = [&[]; N];
+        let mut sums = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
+        for (index, row) in rows.iter_mut().enumerate() {
+            *row = &a[(first_row + index) * a_width..][..depth];
+            let vectors = S::as_simd_f32s(&c[index * b_width..][..STRIPS * columns]).0.as_chunks().0;
+            for (strip, sums) in sums.iter_mut().enumerate() {
+                sums[index] = vectors[strip];
+            }
+        }
+
+        // not unrolled, which makes the compiler spill sums
+        for k in 0..depth {
+            for (strip, sums) in sums.iter_mut().enumerate() {
+                add_products(simd, |row| rows[row][k], strips[strip][k], sums);
+            }
+        }
+
+        for row in 0..N {
+            let vectors = S::as_mut_simd_f32s(&mut c[row * b_width..][..STRIPS * columns]).0.as_chunks_mut().0;
+            for (strip, sums) in sums.iter().enumerate() {
+                vectors[strip] = sums[row];
+            }
+        }
     }
 }

@@ -257,7 +257,7 @@ impl DrainRate {
 
     /// Returns the cost of work, with the share of attention.
     pub(crate) fn cost_of(&self, size: WorkSize) -> u64 {
-        self.cost_model.cost_with_keys(size.tokens, size.keys)
+        size.cost(self.cost_model)
     }
 
     /// Returns the estimated time to compute work with this cost; None if the throughput is unknown.

@@ -265,6 +265,7 @@ impl Core {
             self.fleet.skip(pause);
         }
         self.last_event = now;
+        self.fleet.clock.advance(now);
 
         // Time spent waiting for credits is busy time: replicas are computing for other gateways. Work for other
         // versions is not, as it tells nothing about the one that is served.
@@ -326,6 +327,7 @@ impl Core {
             Event::Stepped { link, step } => {
                 if let Some(replica) = self.membership.replica_at(link) {
                     self.speeds.record_step(replica, step);
+                    self.fleet.clock.set_speed(self.speeds.tokens_per_second(replica).unwrap_or_default());
                 }
             }
             Event::Answered { link, answers } => match self.membership.replica_at(link) {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use protocol::{PieceId, Tag, Tail};
 
+use crate::load::{PieceWork, Prompt};
 use crate::replica::Announcement;
 use crate::request::{PieceRange, prompt_hash};
 use crate::routing::{PieceNeeds, PrefixQuery};
@@ -124,8 +125,8 @@ enum ConversationState {
 pub(crate) struct Assignment {
     pub(crate) replica: ReplicaId,
     sent_at: Time,
-    /// The size of the piece when it was sent. Its tokens are the credits that it has taken there.
-    pub(crate) size: WorkSize,
+    /// The work of the piece when it was sent. Its tokens are the credits that it has taken there.
+    pub(crate) work: PieceWork,
 }
 
 /// The resources that are released when a piece, or one of its conversations, is finished.
@@ -299,7 +300,7 @@ impl Ledger {
         entry.is_begun = true;
         entry.version.get_or_insert_with(|| to.version.clone());
         piece.attempt += 1;
-        piece.assignment = Some(Assignment { replica: to.replica, sent_at: now, size: piece.size });
+        piece.assignment = Some(Assignment { replica: to.replica, sent_at: now, work: piece.work() });
         self.sent_work.insert(id, piece.size, piece.max_conversation_tokens > to.step_tokens);
         self.pieces_by_replica.entry(to.replica).or_default().insert(id);
 
@@ -470,8 +471,8 @@ impl Ledger {
     }
 
     fn unassign(&mut self, assignment: Assignment, id: PieceId) {
-        let Assignment { replica, size, .. } = assignment;
-        self.sent_work.remove(id, size);
+        let Assignment { replica, work, .. } = assignment;
+        self.sent_work.remove(id, work.size);
         if let Some(pieces) = self.pieces_by_replica.get_mut(&replica) {
             pieces.remove(&id);
             if pieces.is_empty() {
@@ -510,13 +511,17 @@ impl TrackedPiece {
     /// Returns the properties by which a replica is chosen.
     pub(crate) fn needs(&self) -> PieceNeeds {
         PieceNeeds {
-            tokens: self.size().tokens,
+            work: self.work(),
             max_conversation_tokens: self.max_conversation_tokens,
-            prompt_hash: self.prompt_hash,
             avoid: self.failed_at,
             urgent: false,
             backlog_tokens: 0,
+            tokens_behind: None,
         }
+    }
+
+    fn work(&self) -> PieceWork {
+        PieceWork { size: self.size, prompt: self.prompt_hash.map(|hash| Prompt { hash, tokens: self.prefix.len() }) }
     }
 
     /// Returns the number of times it was sent, except to slow replicas that it was taken back from.

@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `event` | the inputs and outputs of the core |
 //! | `request` | requests, and how they are split into pieces |
+//! | `batch_end` | split and order the last pieces of a request for several replicas |
 //! | `replica` | replicas, as the registry and their leaders describe them |
 //! | `admission` | admit a request, or refuse it with a reason and a retry delay |
 //! | `queue` | order the waiting pieces fairly |
 //! | `membership`, `vanished` | track replicas, dial their leaders, and remember lost ones |
 //! | `routing` | choose a replica for a piece |
+//! | `load` | estimate when each replica will be idle |
 //! | `speeds` | measure replicas, and find the slow ones |
 //! | `holders`, `preferences` | remember which replica holds a prefix, and which pieces wait for it |
 //! | `work_size`, `sent_work` | measure work, and sum up what is at replicas |
@@ -22,11 +24,13 @@
 //! | `gateway` | combine all of them |
 
 mod admission;
+mod batch_end;
 mod election;
 mod event;
 mod gateway;
 mod holders;
 mod ledger;
+mod load;
 mod membership;
 mod preferences;
 mod queue;

@@ -84,6 +84,11 @@ impl Preferences {
         self.waits.remove(&(preference.waits_until, piece)).then_some(tenant)
     }
 
+    /// Returns true if a waiting piece of the tenant prefers a replica.
+    pub(crate) fn has_tenant(&self, tenant: &TenantId) -> bool {
+        self.tenants.contains_key(tenant)
+    }
+
     /// Returns the replica that a piece prefers.
     pub(crate) fn replica(&self, piece: PieceId) -> Option<ReplicaId> {
         self.pieces.get(&piece).map(|(_, preference)| preference.replica)

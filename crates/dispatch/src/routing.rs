@@ -9,6 +9,9 @@
 //!
 //! So each step is at least half full, and a large piece waits for the next step at most, even if small pieces keep
 //! using up the credits. A replica never has more than half a step of work beyond its next step, unless that is urgent.
+//!
+//! When the queue runs short, a replica that would finish after the others leaves its credits unused. The replica that
+//! will be idle first never does, so a piece is never kept from all of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -20,6 +23,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::holders::{HeldPrefix, Holder, PrefixHolders};
+use crate::load::{PieceWork, ReplicaLoad, WorkClock};
 use crate::preferences::Preference;
 use crate::replica::Announcement;
 use crate::speeds::ReviewedReplica;
@@ -54,17 +58,17 @@ pub struct Routing {
 /// The properties of a piece by which a replica is chosen.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PieceNeeds {
-    pub(crate) tokens: u64,
+    pub(crate) work: PieceWork,
     /// Number of tokens of its longest conversation.
     pub(crate) max_conversation_tokens: u64,
-    /// The hash of its prompt.
-    pub(crate) prompt_hash: Option<u64>,
     /// The replica at which it failed.
     pub(crate) avoid: Option<ReplicaId>,
     /// True if it goes ahead of work that was sent and is not computed yet.
     pub(crate) urgent: bool,
     /// Tokens that its tenant has in the queue. They matter only while a replica rests.
     pub(crate) backlog_tokens: u64,
+    /// Tokens of all other waiting pieces; None if the loads of replicas do not matter for it.
+    pub(crate) tokens_behind: Option<u64>,
 }
 
 /// The suitability of a replica for a piece, from the worst to the best.
@@ -75,6 +79,8 @@ enum Suitability {
     Avoided,
     /// Other replicas would finish the tenant's whole queue earlier.
     TooSlow,
+    /// Other replicas would be idle before it has finished the piece.
+    TooBusy,
     Suitable,
 }
 
@@ -103,6 +109,9 @@ pub(crate) struct Fleet {
     /// Replicas that may get work, sorted by the number of the last report of demand to them.
     by_last_report: BTreeSet<(u64, ReplicaId)>,
     report_count: u64,
+    /// Replicas that may get work and do not rest, sorted by the end of their load.
+    by_load_end: BTreeSet<(u64, ReplicaId)>,
+    pub(crate) clock: WorkClock,
 
     /// Unused credits of all replicas.
     balance: i128,
@@ -160,6 +169,7 @@ struct ReplicaEpoch {
     /// Number of pieces that it has, and of their tokens.
     pieces: usize,
     tokens: u64,
+    load: ReplicaLoad,
     /// Number of tokens ever sent to it.
     total_sent_tokens: u64,
     /// Time of its last message that shows progress, or of the first piece sent to it while it was idle.
@@ -179,6 +189,7 @@ struct IndexEntry {
     is_idle: bool,
     is_resting: bool,
     alarm: Option<Time>,
+    load_end: Option<u64>,
     last_report: u64,
     tokens: u64,
     served_tokens: u64,
@@ -186,8 +197,8 @@ struct IndexEntry {
 
 /// Number of steps until a busy replica answers a new piece: two are planned, and credits fill a third.
 const STEPS_UNTIL_ANSWER: u64 = 3;
-/// Number of replicas that are told about a waiting piece.
-const REPORT_TARGETS: usize = 2;
+/// Loads count as equal if they differ by at most a step divided by this.
+const EQUAL_LOAD_DIVISOR: u64 = 32;
 /// Maximum number of replicas that are remembered after they failed and left.
 const MAX_DEPARTED_REPLICAS: usize = 1024;
 
@@ -219,6 +230,15 @@ impl Routing {
     }
 }
 
+// === impl PieceNeeds ===
+
+impl PieceNeeds {
+    /// Returns the credits that the piece takes.
+    pub(crate) fn tokens(self) -> u64 {
+        self.work.size.tokens
+    }
+}
+
 // === impl Fleet ===
 
 impl Fleet {
@@ -231,6 +251,8 @@ impl Fleet {
             alarms: BTreeSet::new(),
             by_last_report: BTreeSet::new(),
             report_count: 0,
+            by_load_end: BTreeSet::new(),
+            clock: WorkClock::default(),
             balance: 0,
             sent_tokens: 0,
             served_tokens: 0,
@@ -250,6 +272,7 @@ impl Fleet {
         // The version decides which replicas are open, so the indexes that depend on it are built again.
         self.served_tokens = 0;
         self.by_last_report.clear();
+        self.by_load_end.clear();
         for group in self.groups.values_mut() {
             *group = StepGroup::default();
         }
@@ -258,6 +281,7 @@ impl Fleet {
             let Some(entry) = replica.index_entry(&self.routing, self.served.as_ref()) else { continue };
             self.groups.entry(entry.step_tokens).or_default().insert(&entry);
             self.by_last_report.extend(entry.is_open.then_some((entry.last_report, *id)));
+            self.by_load_end.extend(entry.load_end.map(|end| (end, *id)));
             self.served_tokens += entry.served_tokens;
         }
     }
@@ -294,6 +318,7 @@ impl Fleet {
         self.replicas.entry(id).or_default();
         self.update(id, |replica| {
             replica.epoch = Some(ReplicaEpoch {
+                load: ReplicaLoad::new(announcement.cost),
                 announcement,
                 is_draining: false,
                 is_paused: replica.paused_until > now,
@@ -405,14 +430,14 @@ impl Fleet {
 
     /// Chooses the replicas to tell about a waiting piece: the one that saw its prompt, then those that were told the
     /// longest ago.
-    pub(crate) fn choose_report_targets(&mut self, needs: PieceNeeds) -> Vec<ReplicaId> {
+    pub(crate) fn choose_report_targets(&mut self, needs: PieceNeeds, count: usize) -> Vec<ReplicaId> {
         let with_prompt = self.last_replica_of_prompt(needs).filter(|id| self.may_take(*id, needs));
         let others = self
             .by_last_report
             .iter()
             .map(|(_, id)| *id)
             .filter(|id| Some(*id) != with_prompt && self.may_take(*id, needs));
-        let targets: Vec<ReplicaId> = with_prompt.into_iter().chain(others).take(REPORT_TARGETS).collect();
+        let targets: Vec<ReplicaId> = with_prompt.into_iter().chain(others).take(count).collect();
 
         for id in &targets {
             self.report_count += 1;
@@ -423,7 +448,7 @@ impl Fleet {
     }
 
     fn last_replica_of_prompt(&self, needs: PieceNeeds) -> Option<ReplicaId> {
-        self.holders.replica(needs.prompt_hash?)
+        self.holders.replica(needs.work.prompt?.hash)
     }
 
     /// Returns true if a replica may get a piece: it is able to compute it, and no other one is more suitable.
@@ -436,7 +461,12 @@ impl Fleet {
     }
 
     fn has_better_than(&self, suitability: Suitability, needs: PieceNeeds) -> bool {
-        self.by_last_report.iter().any(|(_, id)| self.suitability(*id, needs) > suitability)
+        // The replica with the least load usually ends the search.
+        self.by_load_end
+            .first()
+            .into_iter()
+            .chain(&self.by_last_report)
+            .any(|(_, id)| self.suitability(*id, needs) > suitability)
     }
 
     fn suitability(&self, id: ReplicaId, needs: PieceNeeds) -> Suitability {
@@ -447,9 +477,41 @@ impl Fleet {
             Suitability::Avoided
         } else if self.outlasts_backlog(epoch, STEPS_UNTIL_ANSWER, needs) {
             Suitability::TooSlow
+        } else if self.is_too_busy(epoch, needs) {
+            Suitability::TooBusy
         } else {
             Suitability::Suitable
         }
+    }
+
+    /// Returns true if another replica has less load, and the rest of the queue cannot keep all others busy until this
+    /// one has finished the piece.
+    fn is_too_busy(&self, epoch: &ReplicaEpoch, needs: PieceNeeds) -> bool {
+        let Some(tokens_behind) = needs.tokens_behind else { return false };
+        let Some(&(first_end, _)) = self.by_load_end.first() else { return false };
+
+        let excess = epoch.load.ends_at().saturating_sub(first_end.max(self.clock.now()));
+        if excess <= epoch.announcement.step_tokens / EQUAL_LOAD_DIVISOR {
+            return false;
+        }
+        // Elsewhere, the piece would cost at least twice as much.
+        let added = epoch.load.added_cost(needs.work);
+        if epoch.load.saved_cost(needs.work) >= added {
+            return false;
+        }
+
+        let others = self.by_load_end.len() as u64 - 1;
+        (excess + added).saturating_mul(others) > tokens_behind
+    }
+
+    /// Returns the number of replicas that may get work and do not rest.
+    pub(crate) fn active_replicas(&self) -> usize {
+        self.by_load_end.len()
+    }
+
+    /// Returns true if a replica may get work, and has none of this gateway.
+    pub(crate) fn is_idle(&self, id: ReplicaId) -> bool {
+        self.open_epoch(id).is_some_and(|epoch| epoch.pieces == 0)
     }
 
     /// Returns the current epoch of a replica, if it may get work.
@@ -464,7 +526,8 @@ impl Fleet {
 
     /// Records that a replica gets a piece, which uses its credits.
     pub(crate) fn record_sent(&mut self, now: Time, id: ReplicaId, needs: PieceNeeds) {
-        let PieceNeeds { tokens, prompt_hash, .. } = needs;
+        let tokens = needs.tokens();
+        let clock = self.clock.now();
         self.update_epoch(id, |epoch| {
             if epoch.pieces == 0 {
                 epoch.last_progress_at = now;
@@ -473,17 +536,20 @@ impl Fleet {
             epoch.total_sent_tokens += tokens;
             epoch.tokens += tokens;
             epoch.pieces += 1;
+            epoch.load.add(clock, needs.work);
         });
 
-        if let Some((prompt_hash, announcement)) = prompt_hash.zip(self.announcement(id)) {
-            self.holders.insert(prompt_hash, Holder { replica: id, epoch: announcement.epoch });
+        if let Some((prompt, announcement)) = needs.work.prompt.zip(self.announcement(id)) {
+            self.holders.insert(prompt.hash, Holder { replica: id, epoch: announcement.epoch });
         }
     }
 
     /// Records that a replica no longer has a piece.
-    pub(crate) fn record_returned(&mut self, id: ReplicaId, tokens: u64) {
+    pub(crate) fn record_returned(&mut self, id: ReplicaId, work: PieceWork) {
+        let clock = self.clock.now();
         self.update_epoch(id, |epoch| {
-            epoch.tokens = epoch.tokens.saturating_sub(tokens);
+            epoch.tokens = epoch.tokens.saturating_sub(work.size.tokens);
+            epoch.load.remove(clock, work);
             epoch.pieces = epoch.pieces.saturating_sub(1);
         });
     }
@@ -576,6 +642,9 @@ impl Fleet {
         if let Some(alarm) = entry.alarm {
             self.alarms.insert((alarm, id));
         }
+        if let Some(end) = entry.load_end {
+            self.by_load_end.insert((end, id));
+        }
         if entry.is_open {
             self.by_last_report.insert((entry.last_report, id));
         }
@@ -589,6 +658,9 @@ impl Fleet {
 
         if let Some(alarm) = entry.alarm {
             self.alarms.remove(&(alarm, id));
+        }
+        if let Some(end) = entry.load_end {
+            self.by_load_end.remove(&(end, id));
         }
         self.by_last_report.remove(&(entry.last_report, id));
         if let Some(group) = self.groups.get_mut(&entry.step_tokens) {
@@ -627,7 +699,7 @@ impl Fleet {
     }
 
     pub(crate) fn has_resting(&self) -> bool {
-        self.groups.values().map(|group| group.open.len()).sum::<usize>() < self.by_last_report.len()
+        self.active_replicas() < self.by_last_report.len()
     }
 
     /// Returns true if another replica can take a piece from one that rests, and the tenant's queue will be empty before
@@ -770,6 +842,7 @@ impl RoutedReplica {
             is_idle: is_open && epoch.pieces == 0,
             is_resting: epoch.resting_slowdown.is_some(),
             alarm: epoch.stalls_at(routing).into_iter().chain(pause_end).min(),
+            load_end: (is_open && epoch.resting_slowdown.is_none()).then(|| epoch.load.ends_at()),
             last_report: epoch.last_report,
             tokens: epoch.tokens,
             served_tokens: if served == Some(&epoch.announcement.version) { epoch.tokens } else { 0 },
@@ -792,10 +865,10 @@ impl ReplicaEpoch {
     fn has_room(&self, needs: PieceNeeds) -> bool {
         let half_step = self.announcement.step_tokens / 2;
 
-        let fits = self.balance >= to_credits(needs.tokens);
+        let fits = self.balance >= to_credits(needs.tokens());
         let may_overdraw = self.balance >= to_credits(half_step) || self.pieces == 0;
         let fits_as_urgent =
-            needs.urgent && self.balance.saturating_add_unsigned(half_step) >= to_credits(needs.tokens);
+            needs.urgent && self.balance.saturating_add_unsigned(half_step) >= to_credits(needs.tokens());
 
         (self.balance > 0 && (fits || may_overdraw)) || fits_as_urgent
     }

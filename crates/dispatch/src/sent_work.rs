@@ -34,8 +34,7 @@ impl SentWork {
     /// Returns the cost of the work that is computed ahead of other work. A long piece counts with at most
     /// `max_long_cost`.
     pub(crate) fn cost_ahead(&self, model: CostModel, max_long_cost: u64) -> u64 {
-        let cost = |size: &WorkSize| model.cost_with_keys(size.tokens, size.keys);
-        let later_cost: u64 = self.long.values().map(|size| cost(size).saturating_sub(max_long_cost)).sum();
-        cost(&self.total).saturating_sub(later_cost)
+        let later_cost: u64 = self.long.values().map(|size| size.cost(model).saturating_sub(max_long_cost)).sum();
+        self.total.cost(model).saturating_sub(later_cost)
     }
 }

@@ -45,6 +45,10 @@ impl WorkSize {
         Self { tokens: positions.len() as u64, conversations: 1, keys: CostModel::keys(positions) }
     }
 
+    pub(crate) fn cost(self, model: CostModel) -> u64 {
+        model.cost_with_keys(self.tokens, self.keys)
+    }
+
     /// Subtracts work that is a part of this.
     pub(crate) fn saturating_sub(self, other: Self) -> Self {
         debug_assert!(self.tokens >= other.tokens && self.conversations >= other.conversations, "released twice");

@@ -12,6 +12,7 @@ use crate::time::{Micros, SECOND};
 use crate::workload::{Conversations, random_conversation, random_group};
 use crate::world::{CacheShape, ClientTenant, ClusterShape, Simulation};
 
+mod batch_end;
 mod prefix_cache;
 mod slow_replicas;
 
@@ -192,6 +193,16 @@ fn healthy_cluster(seed: u64, shape: ClusterShape) -> Simulation {
     let mut world = Simulation::new(seed, shape, limits);
     world.run_for(SECOND / 10);
     world
+}
+
+/// Returns the time until all requests have their scores.
+fn finish(world: &mut Simulation) -> Micros {
+    let start = world.now;
+    while world.clients.unanswered() > 0 {
+        world.run_for(5_000);
+    }
+    assert_eq!((world.clients.refusals, world.clients.failures.len()), (0, 0));
+    world.now - start
 }
 
 fn computed_work(world: &Simulation) -> ComputedWork {

@@ -1,7 +1,9 @@
 //! Admits a request: checks it, splits it into pieces, and queues them.
 
+use super::sending::REPORT_TARGETS;
 use super::{Core, QueueKind};
 use crate::admission::check_items;
+use crate::batch_end::BatchEnd;
 use crate::request::PieceRange;
 use crate::work_size::WorkSize;
 use crate::{AdmissionError, CoreAction, QueueKey, ScoringRequest, Time, Version};
@@ -33,7 +35,14 @@ impl Core {
         if kind == QueueKind::Served {
             self.prefer_holders(now, &queue_key.tenant, &pieces, actions);
         }
-        self.unreported.insert(queue_key.tenant);
+
+        // A batch starts on all replicas at once.
+        let steps = checked.size.tokens.div_ceil(self.step_tokens().max(1)) as usize;
+        if steps > REPORT_TARGETS {
+            self.report_tenant_demand(kind, &queue_key.tenant, steps, actions);
+        } else {
+            self.unreported.insert(queue_key.tenant);
+        }
     }
 
     fn check_request(&self, now: Time, request: &ScoringRequest) -> Result<CheckedRequest, AdmissionError> {
@@ -55,6 +64,25 @@ impl Core {
         self.admission.check(&request.tenant, size, &self.drain_rate)?;
         self.check_deadline(now, request, size)?;
 
-        Ok(CheckedRequest { pinned_version, ranges, size })
+        let checked = CheckedRequest { pinned_version, ranges, size };
+        Ok(self.arrange_end(request, checked))
+    }
+
+    /// Arranges the last pieces of a request for several replicas. That repeats some prompts, so it is left out if
+    /// other work can keep the replicas busy, or if the queue has no room for them.
+    fn arrange_end(&self, request: &ScoringRequest, checked: CheckedRequest) -> CheckedRequest {
+        let replicas = self.fleet.active_replicas() as u64;
+        let is_most_of_the_work = checked.size.tokens > self.admission.held().tokens;
+        if replicas < 2 || request.is_row || checked.pinned_version.is_some() || !is_most_of_the_work {
+            return checked;
+        }
+
+        let end = BatchEnd { replicas, step_tokens: self.step_tokens(), cost: self.drain_rate.cost_model };
+        let ranges = end.arrange(&request.items, &checked.ranges);
+        let size = request.size_of(&ranges);
+        match self.admission.check(&request.tenant, size, &self.drain_rate) {
+            Ok(()) => CheckedRequest { ranges, size, ..checked },
+            Err(_) => checked,
+        }
     }
 }

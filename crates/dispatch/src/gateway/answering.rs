@@ -69,6 +69,7 @@ impl Core {
         }
         self.fleet.record_progress(now, replica);
         self.speeds.record_answer(replica);
+        self.report_if_idle(replica, actions);
     }
 
     /// Counts a failure of the replica that had no finite score for a conversation, now that another one has one.
@@ -122,7 +123,7 @@ impl Core {
     /// Takes a piece back from its replica. The piece is then done, queued again, or given up.
     fn end_attempt(&mut self, now: Time, id: PieceId, actions: &mut Vec<CoreAction>) {
         let Some(assignment) = self.ledger.take_back(id) else { return };
-        self.fleet.record_returned(assignment.replica, assignment.size.tokens);
+        self.fleet.record_returned(assignment.replica, assignment.work);
 
         let Some(piece) = self.ledger.piece(id) else { return };
         let remaining = piece.size();
@@ -211,7 +212,7 @@ impl Core {
 
         self.admission.release(&released.queue_key.tenant, released.size);
         if let Some(assignment) = released.assignment {
-            self.fleet.record_returned(assignment.replica, assignment.size.tokens);
+            self.fleet.record_returned(assignment.replica, assignment.work);
         }
         Some(released)
     }

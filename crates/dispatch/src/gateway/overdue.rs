@@ -45,8 +45,8 @@ impl Core {
         let Some(tag) = self.ledger.record_move(id) else { return };
         let Some(assignment) = self.ledger.take_back(id) else { return };
 
-        self.fleet.record_returned(from, assignment.size.tokens);
-        self.moved_tokens += assignment.size.tokens;
+        self.fleet.record_returned(from, assignment.work);
+        self.moved_tokens += assignment.work.size.tokens;
         self.queue_again(id);
         actions.push(CoreAction::Withdraw { link, tag });
     }

@@ -29,6 +29,8 @@ pub(super) struct TenantCredits {
 
 /// Interval at which demand is reported again to replicas.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// Number of replicas that are told about a waiting piece.
+pub(super) const REPORT_TARGETS: usize = 2;
 /// A piece can be urgent if it is at most a step divided by this.
 const URGENT_DIVISOR: u64 = 8;
 /// Maximum number of tenants that are looked at for a piece that any replica may get.
@@ -66,7 +68,7 @@ impl Core {
         let replica = match (kind, self.ledger.version(piece)) {
             (QueueKind::Bound, Some(version)) => self.fleet.choose_with_version(version, needs),
             _ => {
-                let is_small = needs.tokens <= self.step_tokens() / URGENT_DIVISOR;
+                let is_small = needs.tokens() <= self.step_tokens() / URGENT_DIVISOR;
                 let is_behind =
                     self.ledger.queue_key(piece).is_some_and(|key| self.served_queue.is_behind(&key.tenant));
                 needs.urgent = is_small && is_behind;
@@ -81,7 +83,7 @@ impl Core {
 
         let Some(send) = self.assign(now, piece, replica, needs) else { return false };
         actions.push(send);
-        self.dequeue(kind, piece, needs.tokens);
+        self.dequeue(kind, piece, needs.tokens());
         true
     }
 
@@ -108,7 +110,7 @@ impl Core {
             }
 
             let Some(needs) = self.piece_needs(piece) else { break };
-            if needs.tokens > unused {
+            if needs.tokens() > unused {
                 demand = self.demand(kind, tenant, replica).unwrap_or(demand);
                 break;
             }
@@ -118,10 +120,14 @@ impl Core {
 
             let Some(send) = self.assign(now, piece, replica, needs) else { break };
             actions.push(send);
-            self.dequeue(kind, piece, needs.tokens);
-            unused -= needs.tokens;
+            self.dequeue(kind, piece, needs.tokens());
+            unused -= needs.tokens();
         }
 
+        // The replicas that may take the next piece may know nothing of it.
+        if demand.tokens == 0 && self.queue(kind).peek_tenant(tenant).is_some() {
+            self.unreported.insert(tenant.clone());
+        }
         self.fleet.grant(now, replica, -to_credits(unused));
         actions.push(CoreAction::ReportDemand { link, demand: Demand { unused, ..demand } });
     }
@@ -200,12 +206,18 @@ impl Core {
     }
 
     pub(super) fn piece_needs(&self, piece: PieceId) -> Option<PieceNeeds> {
-        let needs = self.ledger.piece(piece)?.needs();
+        let mut needs = self.ledger.piece(piece)?.needs();
+        let tenant = &self.ledger.queue_key(piece)?.tenant;
+        // Leaders spread long conversations themselves. Cached prefixes outweigh the load, and their pieces would
+        // overtake without limit if their replica were too busy for the others.
+        if needs.max_conversation_tokens <= self.step_tokens() && !self.preferences.has_tenant(tenant) {
+            needs.tokens_behind = Some(self.served_queue.tokens().saturating_sub(needs.tokens()));
+        }
         if !self.fleet.has_resting() {
             return Some(needs);
         }
 
-        let queued = self.served_queue.peek_tenant(&self.ledger.queue_key(piece)?.tenant);
+        let queued = self.served_queue.peek_tenant(tenant);
         Some(PieceNeeds { backlog_tokens: queued.map_or(0, |queued| queued.waiting_tokens), ..needs })
     }
 }
@@ -261,7 +273,7 @@ impl Core {
 
         for tenant in mem::take(&mut self.unreported) {
             for kind in QueueKind::ALL {
-                self.report_tenant_demand(kind, &tenant, actions);
+                self.report_tenant_demand(kind, &tenant, REPORT_TARGETS, actions);
             }
         }
     }
@@ -282,8 +294,14 @@ impl Core {
         self.preferences.wakes_at().map_or(self.next_report, |wait_end| wait_end.min(self.next_report))
     }
 
-    /// Reports the demand of a tenant in one queue to the replicas that can compute its next piece.
-    fn report_tenant_demand(&mut self, kind: QueueKind, tenant: &TenantId, actions: &mut Vec<CoreAction>) {
+    /// Reports the demand of a tenant in one queue to `count` replicas that can compute its next piece.
+    pub(super) fn report_tenant_demand(
+        &mut self,
+        kind: QueueKind,
+        tenant: &TenantId,
+        count: usize,
+        actions: &mut Vec<CoreAction>,
+    ) {
         let Some(next) = self.queue(kind).peek_tenant(tenant) else { return };
         let Some(needs) = self.piece_needs(next.piece) else { return };
 
@@ -291,9 +309,19 @@ impl Core {
             (QueueKind::Bound, Some(version)) => self.fleet.open_with_version(version).collect(),
             // That replica was told when the piece arrived.
             _ if self.awaited_replica(next.piece).is_some() => return,
-            _ => self.fleet.choose_report_targets(needs),
+            _ => self.fleet.choose_report_targets(needs, count),
         };
         self.report_to(replicas, kind, tenant, actions);
+    }
+
+    /// Reports the next tenant to a replica that has answered everything. It may have been too busy for its pieces.
+    pub(super) fn report_if_idle(&self, replica: ReplicaId, actions: &mut Vec<CoreAction>) {
+        if self.fleet.has_choice()
+            && self.fleet.is_idle(replica)
+            && let Some(tenant) = self.served_queue.tenants().next()
+        {
+            self.report_to([replica], QueueKind::Served, tenant, actions);
+        }
     }
 
     fn report_to(
@@ -375,7 +403,7 @@ impl Core {
 
         self.forget_preference(piece);
         self.queue_mut(from).remove(piece, &queue_key);
-        self.queue_mut(to).put_back(piece, &queue_key, needs.tokens);
+        self.queue_mut(to).put_back(piece, &queue_key, needs.tokens());
         self.unreported.insert(queue_key.tenant);
     }
 }

@@ -288,15 +288,17 @@ fn waiting_work_goes_to_the_first_grant_and_unused_credits_are_returned() {
     assert_ne!(first, second);
 
     let grant = |link_id, tokens| Event::Granted { link: link(link_id), tenant: Some(TenantId::new("a")), tokens };
-    let actions = core.handle(at(1), grant(second, 60));
-    assert_eq!(reported_demand(&actions), [(second, 40, 40, 10)], "the third does not fit");
-    assert_eq!(
-        sent_pieces(actions).iter().map(|(link, piece)| (*link, piece.tokens())).collect::<Vec<_>>(),
-        [(second, 30), (second, 20)]
-    );
+    let actions = core.handle(at(1), grant(second, 10));
+    assert_eq!(reported_demand(&actions), [(second, 90, 30, 10)], "the first does not fit");
 
-    let actions = core.handle(at(1), grant(first, 60));
-    assert_eq!((reported_demand(&actions), sent_pieces(actions).len()), (vec![(first, 0, 0, 20)], 1));
+    // Each replica leaves the rest to those that are idle, although its credits would hold more.
+    let third = 3 - first - second;
+    for (replica, tokens) in [(second, 30), (first, 20), (third, 40)] {
+        let actions = core.handle(at(1), grant(replica, 60));
+        assert_eq!(reported_demand(&actions)[0], (replica, 0, 0, 60 - tokens));
+        let sent: Vec<_> = sent_pieces(actions).iter().map(|(link, piece)| (*link, piece.tokens())).collect();
+        assert_eq!(sent, [(replica, tokens)]);
+    }
 
     let actions = core.handle(at(1), grant(first, 60));
     assert_eq!((reported_demand(&actions), sent_pieces(actions).len()), (vec![(first, 0, 0, 60)], 0));

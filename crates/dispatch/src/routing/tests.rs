@@ -5,6 +5,8 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
+use crate::load::Prompt;
+use crate::work_size::WorkSize;
 
 const STEP_TOKENS: u64 = 1000;
 
@@ -59,13 +61,19 @@ fn fleet(credits: &[i64]) -> Fleet {
 
 fn needs(tokens: u64) -> PieceNeeds {
     PieceNeeds {
-        tokens,
+        work: PieceWork { size: WorkSize { tokens, ..WorkSize::default() }, prompt: None },
         max_conversation_tokens: tokens,
-        prompt_hash: None,
         avoid: None,
         urgent: false,
         backlog_tokens: 0,
+        tokens_behind: None,
     }
+}
+
+fn needs_with_prompt(hash: u64, tokens: u64) -> PieceNeeds {
+    let mut needs = needs(tokens);
+    needs.work.prompt = Some(Prompt { hash, tokens: 0 });
+    needs
 }
 
 fn choose(fleet: &Fleet, needs: PieceNeeds) -> Option<u64> {
@@ -116,7 +124,7 @@ fn equal_replicas_take_turns() {
     for turn in 0..6 {
         assert_eq!(choose(&fleet, needs(10)), Some(turn % 2));
         fleet.record_sent(at(0), ReplicaId(turn % 2), needs(10));
-        fleet.record_returned(ReplicaId(turn % 2), 10);
+        fleet.record_returned(ReplicaId(turn % 2), needs(10).work);
         fleet.grant(at(0), ReplicaId(turn % 2), 10);
     }
 }
@@ -124,7 +132,7 @@ fn equal_replicas_take_turns() {
 #[test]
 fn a_prompt_sticks_to_its_replica_while_load_allows() {
     let mut fleet = fleet(&[1000, 1000]);
-    let with_prompt = PieceNeeds { prompt_hash: Some(7), ..needs(100) };
+    let with_prompt = needs_with_prompt(7, 100);
     assert_eq!(choose(&fleet, with_prompt), Some(0));
 
     let mut chosen_replicas = Vec::new();
@@ -148,7 +156,7 @@ fn a_prompt_sticks_to_its_replica_while_load_allows() {
 fn memory_for_prompts_is_bounded() {
     let mut fleet = fleet(&[1000]);
     for prompt_hash in 0..1000 {
-        fleet.record_sent(at(0), ReplicaId(0), PieceNeeds { prompt_hash: Some(prompt_hash), ..needs(0) });
+        fleet.record_sent(at(0), ReplicaId(0), needs_with_prompt(prompt_hash, 0));
         assert!(fleet.known_prefixes() <= 200);
     }
     assert!((900..1000).all(|prompt_hash| fleet.holders.replica(prompt_hash).is_some()));
@@ -209,7 +217,7 @@ fn a_failing_replica_is_paused_and_then_probed_with_one_piece() {
     assert!(!choose(&mut fleet, 11), "one piece at a time");
 
     // The next failure doubles the pause, also in the next epoch.
-    fleet.record_returned(ReplicaId(0), 10);
+    fleet.record_returned(ReplicaId(0), needs(10).work);
     fleet.record_failure(at(11), ReplicaId(0));
     fleet.leave(ReplicaId(0));
     fleet.join(at(12), announcement(0, 2));
@@ -236,10 +244,10 @@ fn work_without_progress_is_a_stall() {
     assert_eq!((fleet.check_alarms(at(29)), fleet.wakes_at()), (vec![], Some(at(30))));
 
     fleet.record_progress(at(29), ReplicaId(0));
-    fleet.record_returned(ReplicaId(0), 10);
+    fleet.record_returned(ReplicaId(0), needs(10).work);
     assert_eq!((fleet.check_alarms(at(38)), fleet.check_alarms(at(39))), (vec![], vec![ReplicaId(0)]));
 
-    fleet.record_returned(ReplicaId(0), 10);
+    fleet.record_returned(ReplicaId(0), needs(10).work);
     assert_eq!(fleet.check_alarms(at(99)), vec![]);
 }
 
@@ -258,10 +266,10 @@ fn memory_for_departed_replicas_is_bounded() {
 #[test]
 fn demand_goes_to_the_replica_with_the_prompt_then_the_least_recently_asked() {
     let mut fleet = fleet(&[100, 0, 0, 0, 0]);
-    let with_prompt = PieceNeeds { prompt_hash: Some(7), ..needs(10) };
+    let with_prompt = needs_with_prompt(7, 10);
     fleet.record_sent(at(0), ReplicaId(0), with_prompt);
 
-    let mut ask = |needs| fleet.choose_report_targets(needs).iter().map(|id| id.0).collect::<Vec<_>>();
+    let mut ask = |needs| fleet.choose_report_targets(needs, 2).iter().map(|id| id.0).collect::<Vec<_>>();
     assert_eq!([ask(needs(10)), ask(needs(10)), ask(needs(10))], [[0, 1], [2, 3], [4, 0]]);
     assert_eq!([ask(with_prompt), ask(PieceNeeds { avoid: Some(ReplicaId(2)), ..needs(10) })], [[0, 1], [3, 4]]);
 }
@@ -280,22 +288,19 @@ fn apply_event(fleet: &mut Fleet, now: Time, kind: u8, replica: u64, number: u64
         3..8 => fleet.grant(now, id, number as i64 - 200),
         8 => fleet.record_failure(now, id),
         9 => fleet.record_success(id),
-        10..14 => fleet.record_returned(id, number / 4),
+        10..14 => fleet.record_returned(id, needs(number / 4).work),
         14 => fleet.record_progress(now, id),
         15 => fleet.serve(Some(version(1 + number % 2))),
         16 => {
-            let targets = fleet.choose_report_targets(PieceNeeds { avoid: Some(id), ..needs(number) });
+            let targets = fleet.choose_report_targets(PieceNeeds { avoid: Some(id), ..needs(number) }, 2);
             let others = fleet.by_last_report.iter().filter(|(_, other)| *other != id).count();
-            assert_eq!(targets.len(), if fleet.by_last_report.len() == 1 { 1 } else { others.min(REPORT_TARGETS) });
+            assert_eq!(targets.len(), if fleet.by_last_report.len() == 1 { 1 } else { others.min(2) });
         }
         _ => {
             let needs = PieceNeeds {
-                tokens: number,
-                max_conversation_tokens: number,
-                prompt_hash: Some(number % 3).filter(|hash| *hash > 0),
                 avoid: number.is_multiple_of(5).then_some(ReplicaId(number % 4)),
                 urgent: number.is_multiple_of(7),
-                backlog_tokens: 0,
+                ..if number.is_multiple_of(3) { needs(number) } else { needs_with_prompt(number % 3, number) }
             };
 
             let chosen = fleet.choose(needs);

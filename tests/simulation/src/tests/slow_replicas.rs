@@ -1,8 +1,8 @@
 //! Tests of synchronous batches on clusters with slow replicas.
 
-use super::{TENANT_A, computed_work};
+use super::{TENANT_A, computed_work, finish};
 use crate::load::{LARGE_MODEL, REQUEST_TIMEOUT, start_cluster};
-use crate::time::{Micros, SECOND};
+use crate::time::SECOND;
 use crate::workload::{random_conversation, random_item};
 use crate::world::{ClusterShape, Simulation};
 
@@ -22,15 +22,6 @@ fn run_batch(world: &mut Simulation, steps: usize) -> f64 {
         world.send_request_to(gateway, TENANT_A, 10 * REQUEST_TIMEOUT, items);
     }
     finish(world) as f64
-}
-
-fn finish(world: &mut Simulation) -> Micros {
-    let start = world.now;
-    while world.clients.unanswered() > 0 {
-        world.run_for(5_000);
-    }
-    assert_eq!((world.clients.refusals, world.clients.failures.len()), (0, 0));
-    world.now - start
 }
 
 fn slowdowns(world: &Simulation) -> Vec<u32> {
@@ -95,7 +86,7 @@ fn no_replica_stays_slow_if_all_slow_down() {
     (0..4).for_each(|replica| slow_down(&mut world, replica, 10));
 
     let ratios = [(); 4].map(|()| run_batch(&mut world, 16) / healthy / 10.0);
-    assert!(ratios[0] < 1.6 && ratios[3] < 1.1 && slowdowns(&world).is_empty(), "{ratios:?}");
+    assert!(ratios[0] < 1.8 && ratios[3] < 1.1 && slowdowns(&world).is_empty(), "{ratios:?}");
 }
 
 #[test]

@@ -123,7 +123,7 @@ fn a_popular_prefix_goes_to_any_replica_and_counts_as_no_saving() {
         assert_eq!(admit(&mut core, id, conversation(420)), [HOLDER]);
         assert_eq!(grant(&mut core, 0, HOLDER, 420), [id]);
     }
-    assert_eq!(admit(&mut core, 4, conversation(420)), [HOLDER, OTHER]);
+    assert_eq!(admit(&mut core, 4, conversation(420)), [OTHER], "the holder is busy");
     assert_eq!(grant(&mut core, 0, OTHER, 420), [4]);
 
     announce(&mut core, &[key(Some("a"), 384)], &[]);

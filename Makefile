@@ -181,13 +181,14 @@ gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everyt
 
 bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	scripts/deps.sh test; \
 	scripts/bench-peers.sh "$$binary"; \
+	PYTHONPATH=clients/python/src ASSAY_BINARY="$$binary" scripts/stage.sh "the Python client" scripts/bench-client.py; \
 	scripts/stage.sh "forward pass, assay score" $(BENCH) --bench score; \
 	scripts/stage.sh "a simulated cluster" \
 		$(BENCH) --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \
 	scripts/stage.sh decontamination $(BENCH) --bench decontaminate; \
 	scripts/stage.sh "rows from Parquet and into it" $(BENCH) --bench rows; \
-	scripts/deps.sh test; \
 	scripts/stage.sh gateway $(BENCH) --bench gateway; \
 	scripts/stage.sh cluster scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
 

@@ -4,7 +4,7 @@
 #     scripts/bench-peers.sh BINARY
 #
 # $PYTHON needs torch and transformers, and uses onnx, onnxruntime, gguf and llama-server if they are there.
-# $VLLM names the command of vLLM's build for CPUs.
+# $VLLM names the command of vLLM's build for CPUs, and $BEFORE the binary of an earlier release.
 set -euo pipefail
 
 binary=${1:?name the binary of assay}
@@ -20,6 +20,8 @@ if ! "$python" -c 'import torch, transformers' 2>/dev/null; then
     exit 0
 fi
 
+PYTHONPATH=clients/python/src $stage "an RL step" "$python" tests/benches/score/rl_step.py --assay "$binary" \
+    ${VLLM:+--vllm "$VLLM"} ${BEFORE:+--before "$BEFORE"}
 $stage "prefixes that return" "$python" tests/benches/score/reuse.py --assay "$binary" ${VLLM:+--vllm "$VLLM"}
 $stage "a rubric" "$python" tests/benches/score/rubric.py --assay "$binary"
 $stage "an encoder model" "$python" scripts/bench-encoder.py "$binary"

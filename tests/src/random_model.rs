@@ -16,6 +16,8 @@ use serde_json::json;
 pub const HIDDEN: usize = 1024;
 /// Number of layers.
 pub const LAYERS: usize = 8;
+/// Number of keys in the sliding window.
+pub const WINDOW: usize = 4096;
 /// Number of query heads.
 pub const HEADS: usize = 8;
 /// Number of key and value heads.
@@ -51,7 +53,7 @@ pub fn write(folder: &Path) -> Result<RandomCheckpoint> {
         "architectures": ["Gemma2ForSequenceClassification"], "model_type": "gemma2", "id2label": {"0": "LABEL_0"},
         "hidden_size": HIDDEN, "num_hidden_layers": LAYERS, "num_attention_heads": HEADS, "vocab_size": VOCAB,
         "num_key_value_heads": KV_HEADS, "head_dim": HEAD_DIM, "intermediate_size": INTERMEDIATE, "rms_norm_eps": 1e-6,
-        "max_position_embeddings": 8192, "sliding_window": 4096, "query_pre_attn_scalar": 144, "pad_token_id": 0,
+        "max_position_embeddings": 8192, "sliding_window": WINDOW, "query_pre_attn_scalar": 144, "pad_token_id": 0,
         "attn_logit_softcapping": 50.0, "final_logit_softcapping": 30.0, "hidden_activation": "gelu_pytorch_tanh",
     });
 

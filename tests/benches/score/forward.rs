@@ -9,13 +9,13 @@ use collective::Solo;
 use model::{Compute, Model, PackedBatch, Packer, WeightFiles};
 use pulp::{Simd, WithSimd};
 use rayon::{ThreadPool, ThreadPoolBuilder};
-use tests::random_model::{HEAD_DIM, HEADS, HIDDEN, INTERMEDIATE, KV_HEADS, LAYERS, RandomCheckpoint};
+use tests::random_model::{HEAD_DIM, HEADS, HIDDEN, INTERMEDIATE, KV_HEADS, LAYERS, RandomCheckpoint, WINDOW};
 
 use crate::THREADS;
 use crate::workload::{EVEN, GROUPS, RAGGED, SHORT, Workload};
 
 /// Number of rounds over all workloads. The peak is measured before and after each run, and medians are reported.
-pub(crate) const ROUNDS: usize = 5;
+pub(crate) const ROUNDS: usize = 3;
 
 /// The measurements of a workload's run.
 pub(crate) struct Measurement {
@@ -113,19 +113,23 @@ fn flops(batch: &PackedBatch) -> f64 {
     let rest = 2.0 * (HIDDEN * 2 * queries + 3 * HIDDEN * INTERMEDIATE) as f64;
     let attention = |keys: usize| 4.0 * (keys * queries) as f64;
     let inner_layers = (LAYERS - 1) as f64;
+    // every second layer has a sliding window, and the last one has none
+    let sliding_layers = (LAYERS / 2) as f64;
+    let inner_attention =
+        |keys: usize| sliding_layers * attention(keys.min(WINDOW)) + (inner_layers - sliding_layers) * attention(keys);
     let tokens = batch.tokens.len() as f64;
 
     let every_token = batch.segments.iter().map(|segment| {
         let positions = segment.position..segment.position + segment.rows.len();
-        positions.map(|position| attention(position + 1)).sum::<f64>()
+        positions.map(|position| inner_attention(position + 1)).sum::<f64>()
     });
     let last_tokens = batch.pooled_segments().into_iter().map(|end| {
         let segment = &batch.segments[end];
         rest + attention(segment.position + segment.rows.len())
     });
 
-    let inner_layer = tokens * (key_values + rest) + every_token.sum::<f64>();
-    inner_layers * inner_layer + tokens * key_values + last_tokens.sum::<f64>()
+    let inner = inner_layers * tokens * (key_values + rest) + every_token.sum::<f64>();
+    inner + tokens * key_values + last_tokens.sum::<f64>()
 }
 
 /// Measures the peak of floating-point operations per second on all threads, with operands in registers.

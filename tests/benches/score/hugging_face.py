@@ -1,4 +1,4 @@
-"""The models of peers.py, and their scores in transformers. All have the tokenizer of SmolLM2 and a random head."""
+"""The models of the benchmarks, and their scores in transformers. All have the tokenizer of SmolLM2 and a random head."""
 
 import functools
 from pathlib import Path
@@ -21,7 +21,16 @@ SHAPE = {
     "head_dim": 128,
     "intermediate_size": 4096,
 }
+SMALL_SHAPE = SHAPE | {
+    "hidden_size": 512,
+    "num_attention_heads": 4,
+    "num_key_value_heads": 2,
+    "intermediate_size": 2048,
+    "max_position_embeddings": 8192,
+}
 RANDOM_MODELS = {
+    "small Llama": ("llama", SMALL_SHAPE),
+    "tiny Llama": ("llama", SMALL_SHAPE | {"hidden_size": 64, "num_hidden_layers": 1}),
     "Llama": ("llama", SHAPE),
     "Gemma-2": ("gemma2", SHAPE),
     "Qwen3.5": (

@@ -87,7 +87,7 @@ AIMS = [
 ]
 
 
-def classify(url: str, conversations: list[Conversation]) -> list[float]:
+def classify(url: str, conversations: list[Conversation] | list[str]) -> list[float]:
     body = json.dumps({"input": conversations, "use_activation": False}).encode()
     request = urllib.request.Request(f"{url}/classify", body, {"Content-Type": "application/json"})
     with OPENER.open(request, timeout=START_TIMEOUT) as response:
@@ -132,6 +132,21 @@ def has_started(process: subprocess.Popen[bytes], url: str, score: Probe) -> boo
     return False
 
 
+def serve_vllm(command: list[str], threads: int) -> contextlib.AbstractContextManager[str]:
+    """Run `vllm serve` in f32, with this many threads for each rank."""
+    flags = ["--host", "127.0.0.1", "--port", "PORT", "--dtype", "float32", "--runner", "pooling"]
+    environment = {
+        "VLLM_CPU_KVCACHE_SPACE": "2",
+        "VLLM_CPU_OMP_THREADS_BIND": "nobind",
+        "OMP_NUM_THREADS": str(threads),
+        "VLLM_HOST_IP": "127.0.0.1",
+        "GLOO_SOCKET_IFNAME": "lo",
+        "VLLM_NO_USAGE_STATS": "1",
+        "HF_HUB_OFFLINE": "1",
+    }
+    return serve([*command, *flags], environment)
+
+
 def start_servers(args: argparse.Namespace, stack: contextlib.ExitStack) -> dict[str, str]:
     """Return the URL of each server."""
     assay = [args.assay, "up", args.model, "--listen", "127.0.0.1:PORT", "--http", "none", "--threads", args.threads]
@@ -140,16 +155,9 @@ def start_servers(args: argparse.Namespace, stack: contextlib.ExitStack) -> dict
         UNCACHED: stack.enter_context(serve([*assay, "--prefix-cache", "0"], {})),
     }
     if args.vllm:
-        vllm = [args.vllm, "serve", args.model, "--host", "127.0.0.1", "--port", "PORT", "--dtype", "float32"]
-        environment = {
-            "VLLM_CPU_KVCACHE_SPACE": "4",
-            "VLLM_CPU_OMP_THREADS_BIND": "nobind",
-            "OMP_NUM_THREADS": args.threads,
-            "VLLM_HOST_IP": "127.0.0.1",
-            "VLLM_NO_USAGE_STATS": "1",
-            "HF_HUB_OFFLINE": "1",
-        }
-        urls[VLLM] = stack.enter_context(serve([*vllm, "--runner", "pooling", "--enforce-eager"], environment))
+        urls[VLLM] = stack.enter_context(
+            serve_vllm([args.vllm, "serve", args.model, "--enforce-eager"], int(args.threads))
+        )
     return urls
 
 

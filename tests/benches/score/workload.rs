@@ -25,11 +25,11 @@ pub(crate) const SHORT: usize = 3;
 /// Returns all workloads.
 pub(crate) fn all() -> Vec<Workload> {
     let mut rng = TokenRng::new(1);
-    let even = (0..32).map(|_| rng.conversation(&[], 256..257)).collect();
-    let ragged = (0..32).map(|_| rng.conversation(&[], 100..400)).collect();
-    let groups = (0..8).flat_map(|_| group(&mut rng)).collect();
+    let even = (0..16).map(|_| rng.conversation(&[], 256..257)).collect();
+    let ragged = (0..16).map(|_| rng.conversation(&[], 100..400)).collect();
+    let groups = (0..4).flat_map(|_| group(&mut rng)).collect();
     let short = (0..16).map(|_| rng.conversation(&[], 32..33)).collect();
-    let long = vec![rng.conversation(&[], 4000..4001)];
+    let long = vec![rng.conversation(&[], 8000..8001)];
 
     let workload = |name, sequences, step_tokens, min_share| Workload { name, sequences, step_tokens, min_share };
     vec![
@@ -37,7 +37,7 @@ pub(crate) fn all() -> Vec<Workload> {
         workload("ragged, 100 to 400 tokens", ragged, MAX_STEP_TOKENS, 0.83),
         workload("groups of 8, prompt as long as response", groups, MAX_STEP_TOKENS, 0.83),
         workload("32 tokens, alone", short, 32, 0.42),
-        workload("one conversation of 4,000 tokens", long, MAX_STEP_TOKENS, 0.75),
+        workload("one conversation of 8,000 tokens", long, MAX_STEP_TOKENS, 0.82),
     ]
 }
 

@@ -1,0 +1,229 @@
+"""Measure the time until the last reward of an RL step, through a gateway and etcd, for `make bench`.
+
+    PYTHONPATH=clients/python/src python3 rl_step.py --assay target/dist/assay [--before BINARY] [--vllm PATH/TO/vllm]
+
+A batch has groups of 8 responses, as text from Python's manual. It goes through the reward function for TRL, or as
+concurrent single calls through that for verl. vLLM gets the rendered texts in one call, in the configuration that wins a
+trial. All take turns with the same batches, which are new in each round, and the median ratio of the rounds counts.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import functools
+import math
+import random
+import statistics
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from pydoc_data.topics import topics
+from typing import Any
+
+import transformers
+from assay_reward import trl, verl
+
+import hugging_face
+from cluster import THREADS, Cluster, Layout
+from results import median_ratio, record
+from reuse import VLLM, classify, serve_vllm
+
+GROUP_SIZE = 8
+PROMPT_TOKENS = 150
+# tokens of the conversations of a batch
+LONG_TAIL = [round(200 * 1.07**index) for index in range(29)] + [2000, 3500, 8000]
+SMALL = [round(360 * 1.109**index) for index in range(16)]
+WARM_UP = [400] * GROUP_SIZE
+
+ONE_PROCESS = "one process"
+TWO_RANKS = "two ranks"
+TWO_REPLICAS = "two replicas"
+SINGLE_CALLS = "two replicas, single calls"
+INT16 = "one process, int16"
+LAYOUTS = {
+    ONE_PROCESS: Layout(),
+    TWO_RANKS: Layout(ranks=2),
+    TWO_REPLICAS: Layout(replicas=2),
+    SINGLE_CALLS: Layout(replicas=2),
+    INT16: Layout(dtype="int16"),
+}
+BEFORE = ", release before"
+VLLM_FLAGS = ["--enforce-eager", "--enforce-eager --tensor-parallel-size=2"]
+
+
+@dataclass
+class Rollout:
+    prompt: str
+    response: str
+    rendered: str
+    tokens: int
+
+
+Batch = list[Rollout]
+Rewarder = Callable[[Batch], Sequence[Any]]
+
+
+class Corpus:
+    """Real text, of which no paragraph returns before all others are used."""
+
+    def __init__(self) -> None:
+        self._tokenizer = transformers.AutoTokenizer.from_pretrained(hugging_face.TOKENIZER)
+        self._paragraphs = sorted(set("\n\n".join(topics.values()).split("\n\n")))
+        self._unused: list[int] = []
+
+    def batch(self, lengths: list[int]) -> Batch:
+        batch = []
+        for index, length in enumerate(random.sample(lengths, len(lengths))):
+            if index % GROUP_SIZE == 0:
+                prompt = self._text(PROMPT_TOKENS)
+            batch.append(self._rollout(prompt, self._text(length - self._rollout(prompt, "").tokens)))
+        return batch
+
+    def _text(self, tokens: int) -> str:
+        if len(self._unused) < tokens:
+            random.shuffle(self._paragraphs)
+            self._unused += self._tokenizer.encode("\n\n".join(self._paragraphs))
+        ids, self._unused = self._unused[:tokens], self._unused[tokens:]
+        return str(self._tokenizer.decode(ids)).strip()
+
+    def _rollout(self, prompt: str, response: str) -> Rollout:
+        messages = [{"role": "user", "content": prompt}, {"role": "assistant", "content": response}]
+        rendered = self._tokenizer.apply_chat_template(messages, tokenize=False)
+        return Rollout(prompt, response, rendered, len(self._tokenizer.encode(rendered)))
+
+
+def through_trl(function: trl.RewardFunction, batch: Batch) -> Sequence[Any]:
+    prompts = [[{"role": "user", "content": rollout.prompt}] for rollout in batch]
+    return list(function(prompts, [[{"role": "assistant", "content": rollout.response}] for rollout in batch]))
+
+
+def through_verl(url: str, batch: Batch) -> Sequence[Any]:
+    async def call_all() -> Sequence[Any]:
+        calls = [
+            verl.compute_score("", rollout.response, "", {"question": rollout.prompt}, url=url) for rollout in batch
+        ]
+        return await asyncio.gather(*calls)
+
+    return asyncio.run(call_all())
+
+
+def through_vllm(url: str, batch: Batch) -> Sequence[Any]:
+    return classify(url, [rollout.rendered for rollout in batch])
+
+
+def run(
+    rewarder: Rewarder, batch: Batch, clock: Callable[[], float] = time.perf_counter
+) -> tuple[float, Sequence[Any]]:
+    """Return the input tokens per second, and the rewards."""
+    start = clock()
+    rewards = rewarder(batch)
+    return sum(rollout.tokens for rollout in batch) / (clock() - start), rewards
+
+
+def start_fastest_vllm(args: argparse.Namespace, model: Path, trial: Batch, stack: contextlib.ExitStack) -> Rewarder:
+    best_rate = 0.0
+    best_server = stack.enter_context(contextlib.ExitStack())
+    for flags in args.vllm_flags or VLLM_FLAGS:
+        with contextlib.ExitStack() as server:
+            threads = THREADS // 2 if "parallel" in flags else THREADS
+            url = server.enter_context(serve_vllm([args.vllm, "serve", str(model), *flags.split()], threads))
+            rate, _ = run(functools.partial(through_vllm, url), trial)
+            print(f"trial of vLLM {flags}: {rate:.0f} tokens/s", flush=True)
+            if rate > best_rate:
+                best_rate, best_url = rate, url
+                best_server.close()
+                best_server.push(server.pop_all())
+    return functools.partial(through_vllm, best_url)
+
+
+def start_clusters(args: argparse.Namespace, model: Path, stack: contextlib.ExitStack) -> dict[str, Rewarder]:
+    clusters = {name: Cluster(stack, args.assay, model, layout) for name, layout in LAYOUTS.items()}
+    if args.before:
+        for name in (ONE_PROCESS, TWO_RANKS, TWO_REPLICAS):
+            clusters[name + BEFORE] = Cluster(stack, args.before, model, LAYOUTS[name])
+
+    rewarders: dict[str, Rewarder] = {}
+    for name, cluster in clusters.items():
+        if name == SINGLE_CALLS:
+            rewarders[name] = functools.partial(through_verl, cluster.url)
+        else:
+            rewarders[name] = functools.partial(through_trl, trl.RewardFunction(cluster.url))
+    return rewarders
+
+
+def measure(rewarders: dict[str, Rewarder], batches: list[Batch]) -> dict[str, list[float]]:
+    """Return the tokens per second in each round, and compare the rewards."""
+    rates: dict[str, list[float]] = {name: [] for name in rewarders}
+    for batch in batches:
+        rewards = {}
+        for name in random.sample(list(rewarders), len(rewarders)):
+            rate, rewards[name] = run(rewarders[name], batch)
+            rates[name].append(rate)
+
+        for name in rewarders:
+            tolerance = {VLLM: 1e-3, INT16: 0.05}.get(name, 0)
+            assert math.dist(rewards[name], rewards[ONE_PROCESS]) <= tolerance, f"{name} has other rewards"
+    return rates
+
+
+def report(lengths: list[int], rates: dict[str, list[float]]) -> None:
+    title = f"{len(lengths)} rollouts, {sum(lengths)} tokens"
+    print(f"\n{title:<32}{'seconds':>9}{'speed':>7}  tokens/s in each round")
+    for name, own in rates.items():
+        seconds = sum(lengths) / statistics.median(own)
+        rounds = " ".join(f"{rate:.0f}" for rate in own)
+        print(f"{name:<32}{seconds:>9.2f}{median_ratio(own, rates[ONE_PROCESS]):>7.2f}  {rounds}", flush=True)
+
+
+def bench_batches(args: argparse.Namespace, model: Path) -> None:
+    corpus = Corpus()
+    hugging_face.write_model("small Llama", model)
+    with contextlib.ExitStack() as stack:
+        rewarders = {}
+        if args.vllm:
+            rewarders[VLLM] = start_fastest_vllm(args, model, corpus.batch(LONG_TAIL[2::4]), stack)
+        rewarders |= start_clusters(args, model, stack)
+        measure(rewarders, [corpus.batch(WARM_UP)])
+
+        rates = measure(rewarders, [corpus.batch(LONG_TAIL) for _ in range(args.rounds)])
+        report(LONG_TAIL, rates)
+        if args.vllm:
+            record("RL step through a cluster", "f32", VLLM, rates[ONE_PROCESS], rates[VLLM])
+            record("RL step through a cluster", "int16", VLLM, rates[INT16], rates[VLLM])
+
+        rewarders = {name: each for name, each in rewarders.items() if name == ONE_PROCESS or TWO_REPLICAS in name}
+        report(SMALL, measure(rewarders, [corpus.batch(SMALL) for _ in range(args.rounds)]))
+
+
+def bench_gateway(args: argparse.Namespace, model: Path) -> None:
+    """Measure new gateways with text that they have not seen. The model is tiny, so that they hardly wait."""
+    corpus = Corpus()
+    batches = [corpus.batch(SMALL) for _ in range(6)]
+    hugging_face.write_model("tiny Llama", model)
+    for binary in filter(None, [args.assay, args.before]):
+        with contextlib.ExitStack() as stack:
+            cluster = Cluster(stack, binary, model, Layout())
+            rewarder = functools.partial(through_trl, trl.RewardFunction(cluster.url))
+            rates = [run(rewarder, batch, cluster.gateway_seconds)[0] for batch in batches]
+        print(f"a gateway's core, million tokens/s in each batch, {binary}:", *(f"{rate / 1e6:.2f}" for rate in rates))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--assay", required=True)
+    parser.add_argument("--before", help="the binary of an earlier release")
+    parser.add_argument("--vllm")
+    parser.add_argument("--vllm-flags", action="append", help="a configuration for the trial; may be repeated")
+    parser.add_argument("--rounds", type=int, default=3)
+    args = parser.parse_args()
+
+    random.seed(1)
+    for bench in (bench_gateway, bench_batches):
+        with tempfile.TemporaryDirectory() as folder:
+            bench(args, Path(folder))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,7 +1,7 @@
 //! Tests the clusters of jobs, `assay up --cluster` and `assay wait`, on one host. `make test-slurm` has several.
 
 use std::fs::{self, Permissions};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -92,6 +92,10 @@ fn a_job_outlives_its_first_node_and_keeps_its_promotion_when_it_is_requeued() {
     let weights = doubled_checkpoint();
     let promote = format!("models load {} --promote --endpoint {}", weights.path().display(), access.urls[0]);
     run_with_key(&access.api_key, &promote).unwrap();
+
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let list = format!("models list --endpoint {},{}", silent.local_addr().unwrap(), access.urls[0]);
+    assert!(run_with_key(&access.api_key, &list).unwrap().contains("promote"));
 
     let first = nodes.iter().position(|node| node.log().contains("runs the job's etcd")).unwrap();
     nodes[first].signal("KILL");

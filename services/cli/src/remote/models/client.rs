@@ -63,6 +63,11 @@ impl ModelClient {
         for _ in 0..untried.count() {
             match untried.dial().await {
                 Ok(gateway) => {
+                    // a process that hangs still accepts connections
+                    if let Some(status) = gateway.models().await.err().filter(is_lost) {
+                        reasons.push(format!("{}: {}", gateway.name, status_text(&status)));
+                        continue;
+                    }
                     return Ok(Self {
                         model: model.to_owned(),
                         expected: 0,

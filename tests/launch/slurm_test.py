@@ -218,3 +218,15 @@ def test_shards_on_all_interfaces_register_their_own_nodes() -> None:
         return sorted(re.findall(r" ready .* (\S+):7610", subprocess.getoutput("assay status --endpoint n1:7600")))
 
     wait_until(lambda: ready_hosts() == list(NODES.values()))
+
+
+def test_the_guides_array_scores_a_file_and_skips_finished_parts() -> None:
+    expected = scores_of_one_process(count=50)
+    submit("score.md", "--wait", "job.sbatch")
+    parts = sorted(Path("scores").glob("part-*.jsonl"))
+    written_at = parts[0].stat().st_mtime_ns
+
+    parts[2].unlink()
+    submit("score.md", "--wait", "job.sbatch")
+    assert parts[0].stat().st_mtime_ns == written_at
+    assert scores_in("".join(part.read_text() for part in parts)) == expected

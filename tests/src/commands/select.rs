@@ -27,12 +27,12 @@ fn ties_equal_responses_and_missing_scores_give_no_pair() {
 
     let summary = "responses: 11 scored, 5 without a score\n\
         groups: 1 of 5 written, 1 with one score, 1 with equal responses, 1 tied, 1 below the margin\n";
-    assert_eq!(folder.run("select pairs rows.jsonl --min-margin 1 --output pairs.jsonl"), summary);
+    assert_eq!(folder.run("select pairs rows.jsonl --unchecked --min-margin 1 --output pairs.jsonl"), summary);
     let pairs = folder.rows("pairs.jsonl");
     assert_eq!([texts(&pairs, "chosen"), texts(&pairs, "rejected")], [["b"], ["d"]]);
     assert_eq!([&pairs[0]["score_chosen"], &pairs[0]["score_rejected"]], [-1.0, -2.0]);
 
-    folder.run("select best rows.jsonl --output best.jsonl");
+    folder.run("select best rows.jsonl --unchecked --output best.jsonl");
     assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["b", "f", "h", "j", "l"]);
 }
 
@@ -52,7 +52,7 @@ fn episodes_keep_their_turns_and_tools_through_curate() {
         json!({"prompt": "q", "completion": "d", "scores": [2]}),
     ]);
 
-    folder.check("select pairs rows.jsonl --output pairs.jsonl", 0, "2 of 2 written");
+    folder.check("select pairs rows.jsonl --unchecked --output pairs.jsonl", 0, "2 of 2 written");
     let pairs = folder.rows("pairs.jsonl");
     assert_eq!([&pairs[0]["chosen"], &pairs[1]["chosen"]], [&json!(episode[1..]), &json!(dialogue)]);
 
@@ -101,6 +101,7 @@ fn parts_are_read_in_order_and_must_fit_together() {
     for (files, problem) in [
         ("0.csv other.csv", "other.csv has fingerprint"),
         ("0.csv copy.csv", "unknown weights"),
+        ("copy.csv", "unknown weights"),
         ("0.csv", "part 1/2 is missing"),
         ("0.csv 1.csv 1.csv", "and 1.csv is 1/2"),
         ("0.csv 1.csv whole.csv", "and whole.csv is 0/1"),
@@ -118,11 +119,11 @@ fn unusable_rows_are_named_and_destroy_no_file() {
         json!({"prompt": "q", "responses": ["a", "b"], "scores": [1, 2]}),
     ]);
     let problem = "2 rows cannot be used; the first: rows.jsonl:1: there are 2 responses but 3 scores";
-    folder.check("select best rows.jsonl --output best.jsonl", 1, problem);
-    folder.check("select best rows.jsonl --output rows.jsonl", 2, "overwritten");
+    folder.check("select best rows.jsonl --unchecked --output best.jsonl", 1, problem);
+    folder.check("select best rows.jsonl --unchecked --output rows.jsonl", 2, "overwritten");
 
     folder.write("scores.jsonl", r#"{"scores": [1, 2], "tokens": [3, 3], "status": ["ok", "ok"]}"#);
-    folder.check("select best scores.jsonl --output best.jsonl", 2, "--with-input");
+    folder.check("select best scores.jsonl --unchecked --output best.jsonl", 2, "--with-input");
     assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["b"]);
     assert!(!folder.path("best.jsonl.part").exists());
 }

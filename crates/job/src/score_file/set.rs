@@ -32,7 +32,9 @@ impl FinishedFile {
     fn required_header(&self) -> Result<&ScoreHeader> {
         let Some(header) = &self.header else {
             let manifest = manifest_path(&self.path);
-            return Err(self.error(format!("is of unknown weights: {} is missing or outdated", manifest.display())));
+            return Err(
+                self.error(format!("is of unknown weights and columns: {} is missing or outdated", manifest.display()))
+            );
         };
         if header.fingerprint.is_empty() {
             return Err(self.error("may have scores of several versions of a model".to_owned()));
@@ -83,10 +85,6 @@ impl ScoreSet {
     /// With the first file that does not fit.
     pub fn check(&self) -> Result<()> {
         let Some(first) = self.files().next() else { return Ok(()) };
-        if first.header.is_none() && self.files().count() == 1 {
-            return Ok(());
-        }
-
         let expected = first.required_header()?;
         for file in self.files().skip(1) {
             if let Some(field) = file.required_header()?.changed_scoring(expected)? {

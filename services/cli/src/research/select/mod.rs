@@ -43,7 +43,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode> {
 
     let set = ScoreSet::open(files);
     if !args.unchecked {
-        set.check().map_err(|error| anyhow!("{error}; score each part once and alike, or pass --unchecked"))?;
+        set.check().map_err(|error| {
+            anyhow!("{error}; score each part once and alike, or pass --unchecked and its --column flags")
+        })?;
     }
 
     let writer = Writer::create(&args.output)?;

@@ -122,6 +122,7 @@ fn unusable_rows_are_named_and_destroy_no_file() {
     folder.check("select best rows.jsonl --unchecked --output best.jsonl", 1, problem);
     folder.check("select best rows.jsonl --unchecked --output rows.jsonl", 2, "overwritten");
 
+    folder.check("select pairs rows.jsonl --unchecked --min-margin 9 --output best.jsonl", 2, "no group gives a pair");
     folder.write("scores.jsonl", r#"{"scores": [1, 2], "tokens": [3, 3], "status": ["ok", "ok"]}"#);
     folder.check("select best scores.jsonl --unchecked --output best.jsonl", 2, "--with-input");
     assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["b"]);

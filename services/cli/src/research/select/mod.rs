@@ -83,7 +83,13 @@ impl Selection<'_> {
             let problem = first_problem(&self.counts.bad_rows);
             bail!("no row has a response with its score, as `assay score --with-input` writes them{problem}");
         }
-        self.write_group()
+        self.write_group()?;
+
+        if self.counts.written() == 0 {
+            self.counts.report()?;
+            bail!("no group gives a pair, so {} is not written", self.args.output.display());
+        }
+        Ok(())
     }
 
     fn add_file(&mut self, file: &FinishedFile) -> Result<()> {
@@ -153,9 +159,13 @@ impl Selection<'_> {
 // === impl SelectionCounts ===
 
 impl SelectionCounts {
+    fn written(&self) -> u64 {
+        self.groups - self.without_pair.values().sum::<u64>()
+    }
+
     fn report(&self) -> Result<()> {
         let Self { groups, scored_responses, unscored_responses, without_pair, bad_rows } = self;
-        let written = groups - without_pair.values().sum::<u64>();
+        let written = self.written();
         let mut text = format!("responses: {scored_responses} scored, {unscored_responses} without a score\n");
         write!(text, "groups: {written} of {groups} written")?;
         for (reason, count) in without_pair {

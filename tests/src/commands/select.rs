@@ -128,3 +128,10 @@ fn unusable_rows_are_named_and_destroy_no_file() {
     assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["b"]);
     assert!(!folder.path("best.jsonl.part").exists());
 }
+
+#[test]
+fn truncated_responses_are_counted() {
+    let folder = Workdir::with_rows(samples(3));
+    folder.run("score model --input rows.jsonl --with-input --max-length 4 --truncate right --output scored.csv");
+    folder.check("select best scored.csv --output best.jsonl", 0, "3 rows were truncated");
+}

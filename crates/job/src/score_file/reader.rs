@@ -86,6 +86,12 @@ impl ScoreLine {
         }
     }
 
+    /// Returns true if one of its conversations was truncated.
+    pub fn has_truncation(&self) -> bool {
+        let columns = self.row.columns().filter(|column| column.starts_with("status"));
+        columns.filter_map(|column| self.row.json_text(column)).any(|json| json.contains(&Status::Truncated.word()))
+    }
+
     /// Reads a number, which a table has as text.
     fn number(&self, column: &str) -> Result<Option<f64>, BadRow> {
         let Some(json) = self.row.json_text(column) else { return Ok(None) };

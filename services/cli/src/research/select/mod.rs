@@ -31,6 +31,7 @@ struct SelectionCounts {
     groups: u64,
     scored_responses: usize,
     unscored_responses: usize,
+    truncated_rows: usize,
     without_pair: BTreeMap<NoPair, u64>,
     bad_rows: BadRows,
 }
@@ -124,6 +125,7 @@ impl Selection<'_> {
     ) -> Result<Option<ScoredGroup>, BadRow> {
         let scores = line.scores()?;
         self.counts.unscored_responses += scores.iter().filter(|score| score.is_none()).count();
+        self.counts.truncated_rows += usize::from(line.has_truncation());
         ScoredGroup::read(line.row(), &scores, names, options)
     }
 
@@ -164,7 +166,7 @@ impl SelectionCounts {
     }
 
     fn report(&self) -> Result<()> {
-        let Self { groups, scored_responses, unscored_responses, without_pair, bad_rows } = self;
+        let Self { groups, scored_responses, unscored_responses, truncated_rows, without_pair, bad_rows } = self;
         let written = self.written();
         let mut text = format!("responses: {scored_responses} scored, {unscored_responses} without a score\n");
         write!(text, "groups: {written} of {groups} written")?;
@@ -183,6 +185,9 @@ impl SelectionCounts {
             tracing::warn!(
                 "groups have under two responses on average: sort the rows by prompt, because only neighbors are compared"
             );
+        }
+        if *truncated_rows > 0 {
+            tracing::warn!("{truncated_rows} rows were truncated for scoring, but their responses are written in full");
         }
         if bad_rows.count() > 0 {
             tracing::warn!("{} rows cannot be used; the first{}", bad_rows.count(), first_problem(bad_rows));

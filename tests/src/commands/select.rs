@@ -135,3 +135,12 @@ fn truncated_responses_are_counted() {
     folder.run("score model --input rows.jsonl --with-input --max-length 4 --truncate right --output scored.csv");
     folder.check("select best scored.csv --output best.jsonl", 0, "3 rows were truncated");
 }
+
+#[test]
+fn scores_of_an_earlier_run_in_numbered_columns_are_not_selected() {
+    let row = json!({"prompt": "q", "response": "a", "scores_1": 99, "tokens_1": 3, "status_1": "ok"});
+    let folder = Workdir::with_rows([row]);
+    folder.run("score model --input rows.jsonl --with-input --output scored.csv");
+    folder.run("select best scored.csv --output best.jsonl");
+    assert_ne!(folder.rows("best.jsonl")[0]["score"], 99.0);
+}

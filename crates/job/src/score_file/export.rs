@@ -64,15 +64,23 @@ fn results_for<'a>(input_row: &'a Row, score_line: &'a Row) -> Result<Vec<(&'a s
         results.push((column, score_line.get(column)?.unwrap_or_default()));
     }
 
-    // the errors, unread parts and guesses of an earlier run do not belong to the new scores
-    let is_stale = |column: &&str| {
-        let suffix = ["errors", "unread", "guesses"].iter().find_map(|name| column.strip_prefix(name));
-        let status = suffix.map(|suffix| format!("status{suffix}"));
-        status.is_some_and(|status| input_row.json_text(&status).is_some())
-            && score_line.columns().all(|result| result != *column)
-    };
+    let is_stale =
+        |column: &&str| is_earlier_result(input_row, column) && score_line.columns().all(|result| result != *column);
     results.extend(input_row.columns().filter(is_stale).map(|column| (column, Value::Null)));
     Ok(results)
+}
+
+/// Returns true for a column that an earlier run has written. It does not belong to the new scores.
+fn is_earlier_result(row: &Row, column: &str) -> bool {
+    let name = column.trim_end_matches(|character: char| character.is_ascii_digit()).trim_end_matches('_');
+    let has_sibling = |sibling: &str| row.json_text(&column.replacen(name, sibling, 1)).is_some();
+    match name {
+        "errors" | "unread" | "guesses" => has_sibling("status"),
+        "scores" | "tokens" | "status" | "named_outputs" => has_sibling("status") && has_sibling("tokens"),
+        // a rubric may have this name too
+        "criteria" => has_sibling("status") && row.json_text(column).is_some_and(|json| json.contains("label_mass")),
+        _ => false,
+    }
 }
 
 /// Returns the largest number of conversations in a row.

@@ -83,3 +83,9 @@ fn an_output_is_skipped_only_if_it_would_be_the_same() {
     folder.run(&format!("score other {flags}"));
     assert_eq!(folder.rows("out.parquet").len(), 1);
 }
+
+#[test]
+fn a_model_after_the_input_is_not_read_as_rows() {
+    let folder = Workdir::with_rows(samples(1));
+    folder.check("score model --input rows.jsonl other", 2, "other is a model, but follows --input");
+}

@@ -64,6 +64,9 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
     let input = if args.input == [Path::new(STANDARD_STREAM)] {
         JobInput::stdin()?
     } else {
+        if let Some(model) = args.input.iter().skip(1).find(|path| is_model_folder(path)) {
+            anyhow::bail!("{} is a model, but follows --input: put it first, or pass it as --model", model.display());
+        }
         let files = sources::files(&args.input, &scorer.hub.options())?;
         JobInput::open(files)?.named(&args.input[0])
     };
@@ -87,4 +90,9 @@ pub(crate) fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> 
     let result = runtime.block_on(future);
     runtime.shutdown_background();
     result
+}
+
+fn is_model_folder(path: &Path) -> bool {
+    let mut files = path.read_dir().into_iter().flatten().flatten();
+    files.any(|file| file.path().extension().is_some_and(|extension| extension == "safetensors"))
 }

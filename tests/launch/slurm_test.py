@@ -230,3 +230,9 @@ def test_the_guides_array_scores_a_file_and_skips_finished_parts() -> None:
     submit("score.md", "--wait", "job.sbatch")
     assert parts[0].stat().st_mtime_ns == written_at
     assert scores_in("".join(part.read_text() for part in parts)) == expected
+
+
+def test_a_wrong_flag_ends_the_job_before_its_trainer_starts() -> None:
+    submit("slurm.md", "job.sbatch", "touch", "trained", model="--no-such-flag")
+    wait_until(lambda: not run("squeue", "--noheader"))
+    assert not Path("trained").exists()

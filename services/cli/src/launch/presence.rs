@@ -45,7 +45,7 @@ pub(super) struct Presence {
 const FILE_PREFIX: &str = "node-";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Age of its file at which a node counts as lost.
-pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(15);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A read fails on NFS if another node replaces the file meanwhile.
 const MAX_READ_ATTEMPTS: usize = 3;
 

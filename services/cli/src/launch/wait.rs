@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::folder::JobFolder;
 use super::job_file::{JOB_FILE, JobFile};
-use super::presence::{HEARTBEAT_TIMEOUT, NodeState, SeenNode, list_nodes};
+use super::presence::{NodeState, SeenNode, list_nodes};
 use crate::args::parse_duration;
 use crate::connection;
 use crate::screen::{self, shell_word};
@@ -144,12 +144,12 @@ async fn ready_replicas(endpoint: Endpoint) -> Option<u32> {
     Some(fewest)
 }
 
-/// Fails with the error of a node. Errors from long before the wait belong to an earlier run of the job.
+/// Fails with the error of a node. Errors from before the wait belong to an earlier run of the job.
 fn check_no_failure(nodes: &[SeenNode], waited: Duration) -> Result<()> {
     for SeenNode { record, age } in nodes {
         if let NodeState::Failed(error) = &record.state
             && waited.min(*age) > RESTART_TIMEOUT
-            && *age < waited + HEARTBEAT_TIMEOUT
+            && *age < waited + RESTART_TIMEOUT
         {
             bail!("the node {} has failed: {error}", record.name);
         }

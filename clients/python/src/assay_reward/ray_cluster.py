@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import atexit
+import logging
 import os
+import time
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -17,6 +19,7 @@ from .ray_node import Bundle, Job, Node
 from .server import split_options
 
 MAX_START_SECONDS = 1800.0
+MAX_SILENT_SECONDS = 10.0
 OWN_OPTIONS = frozenset({"advertise", "cluster", "key", "keys", "listen", "port"})
 
 
@@ -99,11 +102,7 @@ class Cluster(ServerHandle):
         """Returns the bundles and the number of replicas of each node that gets any."""
         by_node: dict[str, list[Bundle]] = {}
         for bundle in bundles:
-            if not bundle.group.wait(self._job.start_timeout):
-                raise ServerError(
-                    f"Ray has found no room for {bundle.group.bundle_specs} in {self._job.start_timeout:g} s: "
-                    "add nodes, or ask for fewer replicas or ranks"
-                )
+            _wait_for_room(bundle.group, self._job.start_timeout)
             if bundle.gpus or not self._job.uses_gpus:
                 by_node.setdefault(bundle.node, []).append(bundle)
 
@@ -121,6 +120,20 @@ class Cluster(ServerHandle):
                 shares.append((local, count))
                 remaining -= count
         return shares
+
+
+def _wait_for_room(group: Any, timeout: float) -> None:
+    """Waits until Ray has placed a group. Short waits let Ctrl-C through."""
+    start = time.monotonic()
+    has_warned = False
+    while not group.wait(1):
+        waited = time.monotonic() - start
+        problem = f"Ray has found no room for {group.bundle_specs} in {waited:.0f} s"
+        if waited >= timeout:
+            raise ServerError(f"{problem}: add nodes, or ask for fewer replicas or ranks")
+        if waited >= MAX_SILENT_SECONDS and not has_warned:
+            has_warned = True
+            logging.getLogger("assay_reward").warning("%s: still waiting, see `ray status`", problem)
 
 
 def _current_owner() -> tuple[int, str, str]:

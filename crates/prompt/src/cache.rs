@@ -11,33 +11,27 @@ use quick_cache::sync::Cache;
 
 /// Token ids by prompt. Threads can share it.
 pub(crate) struct PromptCache {
-    prompts: IdsByText,
+    prompts: Cache<Box<str>, Arc<[u32]>, EntryWeighter>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
 
-/// Token ids by text, with bounded memory.
-pub(crate) type IdsByText = Cache<Box<str>, Arc<[u32]>, EntryWeighter>;
-
 /// Measures the size of an entry in bytes.
 #[derive(Clone)]
-pub(crate) struct EntryWeighter;
+struct EntryWeighter;
 
 /// Size of a typical prompt with its ids.
 const TYPICAL_ENTRY_BYTES: usize = 4096;
 /// Memory that an entry needs besides its prompt and its ids.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-pub(crate) fn ids_by_text(capacity_bytes: usize, typical_entry_bytes: usize) -> IdsByText {
-    Cache::with_weighter(capacity_bytes / typical_entry_bytes + 1, capacity_bytes as u64, EntryWeighter)
-}
-
 // === impl PromptCache ===
 
 impl PromptCache {
     /// Creates an empty cache.
     pub(crate) fn new(capacity_bytes: usize) -> Self {
-        let prompts = ids_by_text(capacity_bytes, TYPICAL_ENTRY_BYTES);
+        let estimated_entries = capacity_bytes / TYPICAL_ENTRY_BYTES + 1;
+        let prompts = Cache::with_weighter(estimated_entries, capacity_bytes as u64, EntryWeighter);
         Self { prompts, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 

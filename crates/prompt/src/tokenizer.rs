@@ -9,7 +9,6 @@ mod pair_class;
 mod pattern;
 mod rules;
 mod slices;
-mod words;
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -29,7 +28,6 @@ pub use self::rules::{BosReason, BosRule, EndRule};
 #[cfg(test)]
 pub(crate) use self::slices::tests::check_slices;
 use self::slices::{MIN_SLICE_BYTES, Slicer};
-use self::words::WordCache;
 use crate::Error;
 use crate::config::Config;
 
@@ -37,8 +35,6 @@ use crate::config::Config;
 const MAX_PART_BYTES: usize = 512 << 10;
 /// Maximum length of a text, if texts cannot be split. Tokenizing it may take 256 MiB.
 const MAX_WHOLE_TEXT_BYTES: usize = 1_340_000;
-/// Minimum length of a text that is split into words. The first split may read the whole vocabulary.
-const MIN_WORDS_TEXT_BYTES: usize = 256;
 /// Estimated bytes of text for each token.
 const TYPICAL_TOKEN_BYTES: usize = 4;
 
@@ -57,7 +53,6 @@ pub(crate) struct Tokenizer {
     head_finder: Option<HeadFinder>,
     /// Finds the places to split long texts; `None` if texts of this tokenizer cannot be split.
     slicer: Option<Slicer>,
-    words: WordCache,
 }
 
 /// Limits on the tokenization of one text.
@@ -95,17 +90,8 @@ impl Tokenizer {
         let head_finder = if config.split_special_tokens { None } else { HeadFinder::new(&inner, &added_tokens) };
         let slicer = Slicer::new(&inner, &added_tokens);
 
-        let mut tokenizer = Self {
-            inner,
-            bos_rule,
-            end_rule,
-            added_tokens,
-            added_texts,
-            newline_ids: Vec::new(),
-            head_finder,
-            slicer,
-            words: WordCache::new(),
-        };
+        let mut tokenizer =
+            Self { inner, bos_rule, end_rule, added_tokens, added_texts, newline_ids: Vec::new(), head_finder, slicer };
         tokenizer.newline_ids = tokenizer.encode("\n").unwrap_or_default();
         Ok(tokenizer)
     }
@@ -235,15 +221,6 @@ impl Tokenizer {
     }
 
     fn encode_part(&self, text: &str) -> Result<Vec<u32>, ItemError> {
-        match &self.slicer {
-            Some(slicer) if text.len() >= MIN_WORDS_TEXT_BYTES => {
-                self.words.encode(slicer.words(&self.inner, text), |word| self.encode_uncached(word))
-            }
-            _ => self.encode_uncached(text),
-        }
-    }
-
-    fn encode_uncached(&self, text: &str) -> Result<Vec<u32>, ItemError> {
         if text.is_empty() {
             return Ok(Vec::new());
         }

@@ -5,9 +5,9 @@
 //! Two kinds of tokenizers are supported. Texts of all others are not split.
 //!
 //! - **Words**: a pattern splits a text into words, and each word is tokenized separately. All supported patterns end a
-//!   match after a letter that is followed by a space or punctuation mark, and after any visible ASCII character that is
-//!   followed by a space. They look at most one character beyond a match of whitespace, and never look back. So a text
-//!   can be split there, and both parts match as before. NFC joins nothing across such a place.
+//!   match after a letter that is followed by a space or punctuation mark, look at most one character beyond a match of
+//!   whitespace, and never look back. So a text can be split there, and both parts match as before. NFC joins nothing
+//!   across such a place.
 //! - **Adjacent characters**: the whole text is merged at once (BPE as in Gemma and InternLM2), with spaces replaced.
 //!   Every token is an entry of the vocabulary, and every merge produces one. If no entry contains two characters side
 //!   by side, no merge crosses the place between them. If both characters are entries themselves, neither is merged
@@ -90,7 +90,7 @@ impl Slicer {
         let is_nfc = normalizer["type"] == "NFC";
         let rule = if splits_into_words(&pre_tokenizer) && (normalizer.is_null() || is_nfc) {
             SplitRule::Words
-        } else if keeps_text_whole(&pre_tokenizer) && normalizer == space_replacing_normalizer() && !bpe.ignore_merges {
+        } else if keeps_text_whole(&pre_tokenizer) && normalizer == space_replacing_normalizer() {
             SplitRule::AdjacentCharacters(OnceLock::new())
         } else {
             return None;
@@ -131,15 +131,6 @@ impl Slicer {
         text.len()
     }
 
-    /// Splits a text before each space at which it can be split.
-    pub(super) fn words<'t>(&self, tokenizer: &tokenizers::Tokenizer, text: &'t str) -> impl Iterator<Item = &'t str> {
-        let boundaries = memchr::memchr_iter(b' ', text.as_bytes()).filter(move |&space| {
-            text[..space].chars().next_back().is_some_and(|before| self.can_split_between(tokenizer, before, ' '))
-        });
-        let mut start = 0;
-        boundaries.chain([text.len()]).map(move |end| &text[std::mem::replace(&mut start, end)..end])
-    }
-
     /// True if a text can be split between these two adjacent characters.
     fn can_split_between(&self, tokenizer: &tokenizers::Tokenizer, before: char, after: char) -> bool {
         if self.added_token_pairs.contains(&(before, after)) {
@@ -147,7 +138,6 @@ impl Slicer {
         }
 
         match &self.rule {
-            SplitRule::Words if after == ' ' && before.is_ascii_graphic() => true,
             SplitRule::Words => {
                 is_common_letter(before) && matches!(after, ' ' | '\n' | '.' | ',' | '。' | '，' | '、' | '！' | '？')
             }

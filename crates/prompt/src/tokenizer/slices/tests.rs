@@ -96,16 +96,12 @@ pub(crate) fn check_slices(name: &str, tokenizer: &Tokenizer, texts: usize) {
         let mut start = 0;
         while start < text.len() {
             let end = slicer.next_boundary(&tokenizer.inner, &text, start + 1);
-            ids.extend(tokenizer.encode_uncached(&text[start..end]).unwrap());
+            ids.extend(tokenizer.encode_part(&text[start..end]).unwrap());
             cuts += usize::from(end < text.len());
             start = end;
         }
 
-        assert_eq!(ids, tokenizer.encode_uncached(&text).unwrap(), "{name}: {text:?}");
-        let words = slicer.words(&tokenizer.inner, &text);
-        let of_words = tokenizer.words.encode(words, |word| tokenizer.encode_uncached(word)).unwrap();
-        assert_eq!(of_words, ids, "{name}: {text:?}");
-
+        assert_eq!(ids, tokenizer.encode_part(&text).unwrap(), "{name}: {text:?}");
         let max_bytes = tokenizer.max_token_bytes().unwrap() * ids.len();
         assert!(text.len() <= max_bytes, "{name}: {} bytes are {} tokens: {text:?}", text.len(), ids.len());
     }
@@ -127,13 +123,6 @@ fn slices_have_the_ids_of_the_whole_if_words_include_marks() {
     let file = format!("{}/../../tests/golden/qwen3_5/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
     let tokenizer = tokenizer_of_class(&std::fs::read(file).unwrap(), TokenizerClass::Qwen3_5);
     check_slices("qwen3_5", &tokenizer, fuzz::by_depth(2_000, 20_000));
-}
-
-#[test]
-fn slices_have_the_ids_of_the_whole_with_the_pattern_of_gpt2() {
-    let file = format!("{}/../../tests/golden/qwen2/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
-    let tokenizer = tokenizer_of_class(&std::fs::read(file).unwrap(), TokenizerClass::Gpt2);
-    check_slices("gpt2", &tokenizer, fuzz::by_depth(2_000, 20_000));
 }
 
 #[test]
@@ -179,7 +168,7 @@ fn a_long_text_is_tokenized_only_as_far_as_needed_from_either_end() {
     let golden = format!("{}/../../tests/golden/gemma2-v4/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
     let tokenizer = tokenizer(&std::fs::read(golden).unwrap());
     let text: String = (0..40_000).map(|number| format!("{number} is a number. ")).collect();
-    let ids = tokenizer.encode_uncached(&text).unwrap();
+    let ids = tokenizer.encode(&text).unwrap();
     let limits = |max_tokens| EncodeLimits { max_tokens, keep_going: &|| true };
 
     for max_tokens in [0, 100, 5000, 100_000] {

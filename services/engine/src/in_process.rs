@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use discovery::Registry;
 use gateway::{Gateway, ServiceOptions};
-use runtime::server::ConnectionLimits;
 use runtime::{Ended, Network};
 use shard::{Fault, Host, HostedModel, StepCounters};
 use tokio::task::JoinSet;
@@ -21,7 +20,6 @@ const REPLICA_STOPPED: &str = "a replica stopped";
 /// A gateway and its replicas. Dropping it stops the replicas.
 pub struct InProcessCluster {
     gateway: Arc<Gateway>,
-    network: Network,
     replicas: JoinSet<Result<Ended, shard::Error>>,
     /// Tells the replicas to finish their work and leave.
     shutdown: CancellationToken,
@@ -79,9 +77,9 @@ impl InProcessCluster {
             replicas.spawn(fail_with_last_replica(faulty, shutdown.clone()));
         }
 
-        let gateway = Gateway::start(options, registry, network.clone());
+        let gateway = Gateway::start(options, registry, network);
         let gateway = Arc::new(gateway.map_err(|error| Error::Settings(error.to_string()))?);
-        Ok((Self { gateway, network, replicas, shutdown }, counters))
+        Ok((Self { gateway, replicas, shutdown }, counters))
     }
 
     /// Returns the gateway.
@@ -99,21 +97,6 @@ impl InProcessCluster {
             () = observer.until(true) => Ok(()),
             error = self.failed() => Err(error),
         }
-    }
-
-    /// Serves the gateway at an address of the in-memory network, and returns that network.
-    pub async fn listen(&self, address: &str) -> Result<Network> {
-        let gateway = Arc::clone(&self.gateway);
-        let server = self.network.server(ConnectionLimits::default());
-        let listener = self.network.listen(address).await.map_err(|error| Error::stopped(address, &error))?;
-
-        tokio::spawn(async move {
-            let served = gateway.serve(server, Routes::default(), listener, CancellationToken::new()).await;
-            if let Err(error) = served {
-                tracing::error!(%error, "the gateway stopped");
-            }
-        });
-        Ok(self.network.clone())
     }
 
     /// Waits until a replica has failed, and returns the error.

@@ -134,11 +134,9 @@ impl ClusterPlan {
 
     /// Loads the weights and returns the gateway's endpoint.
     pub(super) async fn start(self) -> Result<(LocalCluster, Endpoint)> {
-        let mut configured = self.workers.iter().flat_map(|worker| &worker.configured);
-        let is_slow = configured.any(|worker| worker.ranks.placement.reads_from_disk());
         let workers = self.workers.into_iter().map(|worker| vec![worker]).collect();
         let (mut cluster, computed) = InProcessCluster::start(workers, self.gateway).await?;
-        let progress = is_slow.then(|| show_loading(computed.clone()));
+        let progress = show_loading(computed.clone());
         cluster.ready().await?;
         drop(progress);
 

@@ -8,7 +8,7 @@
 //!
 //! The time also releases a process that was cut off meanwhile, so its snapshot never undoes later changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -71,28 +71,36 @@ impl Registry {
     /// # Errors
     /// [`Error::Refused`] or [`Error::Unavailable`]. It is safe to retry.
     pub async fn settle(&self, settlement: Settlement) -> Result<Vec<Key>, Error> {
-        let mut folders = BTreeMap::<Key, Vec<LossReport>>::new();
-        for report in self.loss_reports().await? {
-            folders.entry(report.folder.clone()).or_default().push(report);
-        }
-
-        for (folder, reports) in &folders {
-            if settlement == Settlement::KeepRunning
-                && let Some(report) = newest_before_loss(reports)
-            {
-                self.request_restore(report).await?;
-            }
-            // The clock of this machine may be behind.
-            let time = reports.iter().map(|report| report.updated_at + 1).fold(unix_millis(), u64::max);
-            self.overwrite(&Key::new(SETTLED)?.join(folder)?, Some(time.to_string().into_bytes())).await?;
-        }
-
-        let deadline = Instant::now() + RESTORE_TIMEOUT;
+        let mut settled = BTreeSet::new();
+        let mut deadline = Instant::now() + RESTORE_TIMEOUT;
+        // Each watch reports on its own, so further folders may appear meanwhile.
         while self.has_loss().await? && Instant::now() < deadline {
+            let mut folders = BTreeMap::<Key, Vec<LossReport>>::new();
+            for report in self.loss_reports().await? {
+                folders.entry(report.folder.clone()).or_default().push(report);
+            }
+
+            for (folder, reports) in folders {
+                if settled.insert(folder.clone()) {
+                    self.settle_folder(&folder, &reports, settlement).await?;
+                    deadline = Instant::now() + RESTORE_TIMEOUT;
+                }
+            }
             sleep(POLL_INTERVAL).await;
         }
         self.check_settled().await?;
-        Ok(folders.into_keys().collect())
+        Ok(settled.into_iter().collect())
+    }
+
+    async fn settle_folder(&self, folder: &Key, reports: &[LossReport], settlement: Settlement) -> Result<(), Error> {
+        if settlement == Settlement::KeepRunning
+            && let Some(report) = newest_before_loss(reports)
+        {
+            self.request_restore(report).await?;
+        }
+        // The clock of this machine may be behind.
+        let time = reports.iter().map(|report| report.updated_at + 1).fold(unix_millis(), u64::max);
+        self.overwrite(&Key::new(SETTLED)?.join(folder)?, Some(time.to_string().into_bytes())).await
     }
 
     async fn request_restore(&self, report: &LossReport) -> Result<(), Error> {

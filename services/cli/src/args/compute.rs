@@ -3,11 +3,11 @@
 use std::num::NonZeroUsize;
 
 use anyhow::Result;
-use engine::WeightsMemory;
+use engine::{WeightsMemory, WeightsOptions};
 use model::Compute;
 use shard::pool::PrefixCacheSize;
 
-use crate::settings::{Devices, DtypeName, GpuSettings};
+use crate::settings::{Devices, DtypeName, GpuSettings, ShardSettings, threads_or_cores};
 
 /// Device and number format of the ranks.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -51,5 +51,29 @@ impl ComputeArgs {
     /// Returns the device and dtype of each of `ranks` ranks of this process.
     pub(crate) fn computes(&self, ranks: NonZeroUsize, step_tokens: usize) -> Result<Vec<Compute>> {
         self.device.clone().unwrap_or_default().computes(self.dtype, self.gpu.options(), ranks.get(), step_tokens)
+    }
+
+    /// Returns the rules for the weights of this number of replicas in one process.
+    pub(crate) fn weights_options(&self, replicas: NonZeroUsize) -> WeightsOptions {
+        WeightsOptions { memory: self.weights_memory.unwrap_or(WeightsMemory::Auto), replicas: replicas.get() }
+    }
+
+    /// Divides the devices, and the threads of `process`, among its replicas. Their names get a number.
+    pub(crate) fn divide(&self, process: &ShardSettings, replicas: NonZeroUsize) -> Result<Vec<ShardSettings>> {
+        let devices =
+            self.device.clone().unwrap_or_default().per_replica(replicas.get(), process.tensor_parallel.get())?;
+        let threads = NonZeroUsize::new(threads_or_cores(process.threads) / replicas).unwrap_or(NonZeroUsize::MIN);
+
+        let workers = devices.into_iter().enumerate().map(|(number, device)| ShardSettings {
+            replica: format!("{}-{number}", process.replica),
+            device,
+            dtype: self.dtype,
+            gpu: self.gpu,
+            threads: Some(threads),
+            weights_memory: self.weights_options(replicas).memory,
+            prefix_cache: self.prefix_cache.unwrap_or_default(),
+            ..process.clone()
+        });
+        Ok(workers.collect())
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Error, Result};
 use client::Endpoint;
 use dispatch::Routing;
-use engine::{InProcessCluster, ModelSpec, ReplicaSpec, WeightsMemory, WeightsOptions};
+use engine::{InProcessCluster, ModelSpec, ReplicaSpec};
 use gateway::{Gateway, ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use judge::Judge;
@@ -21,7 +21,7 @@ use tonic::service::Routes;
 use super::progress::show_loading;
 use crate::args::{ScorerArgs, check_holds, plan_with_steps};
 use crate::connection::TOO_LONG_HINT;
-use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardSettings, threads_or_cores};
+use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardSettings};
 
 /// The hint for a conversation that exceeds the model's own limit.
 const MODEL_LIMIT_HINT: &str = "that is the model's limit; truncate with --truncate";
@@ -163,29 +163,20 @@ async fn serve_in_memory(gateway: Arc<Gateway>, stop: CancellationToken) -> Resu
 
 /// Divides the devices and threads among the replicas, which never give up.
 fn replica_specs(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<Vec<ReplicaSpec>> {
-    let count = args.replicas.get();
-    let devices = args.compute.device.clone().unwrap_or_default().per_replica(count, args.tensor_parallel.get())?;
-    let threads = NonZeroUsize::new(threads_or_cores(args.threads) / count).unwrap_or(NonZeroUsize::MIN);
-    let memory = args.compute.weights_memory.unwrap_or(WeightsMemory::Auto);
+    let process = ShardSettings {
+        model: ModelSettings::new(args.spec().source),
+        replica: "replica".to_owned(),
+        tensor_parallel: args.tensor_parallel,
+        threads: args.threads,
+        max_batch_tokens: step_tokens,
+        ..ShardSettings::default()
+    };
 
     let mut replicas = Vec::new();
-    for (number, device) in devices.into_iter().enumerate() {
-        let settings = ShardSettings {
-            model: ModelSettings::new(args.spec().source),
-            replica: format!("replica-{number}"),
-            tensor_parallel: args.tensor_parallel,
-            device,
-            dtype: args.compute.dtype,
-            gpu: args.compute.gpu,
-            threads: Some(threads),
-            max_batch_tokens: step_tokens,
-            weights_memory: memory,
-            prefix_cache: args.compute.prefix_cache.unwrap_or_default(),
-            ..ShardSettings::default()
-        };
+    for settings in args.compute.divide(&process, args.replicas)? {
         replicas.push(ReplicaSpec {
             timeouts: Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..settings.patience },
-            weights: WeightsOptions { memory, replicas: count },
+            weights: args.compute.weights_options(args.replicas),
             ..settings.replica_spec(&args.hub.options())?
         });
     }

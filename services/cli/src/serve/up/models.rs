@@ -4,14 +4,14 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
-use engine::{ReplicaSpec, WeightsMemory, WeightsOptions, memory};
+use engine::{ReplicaSpec, memory};
 use gateway::ServedModel;
 use shard::HostedModel;
 use tokio::task::spawn_blocking;
 
 use crate::args::{check_holds, plan_with_steps, step_tokens};
 use crate::serve::args::Up;
-use crate::settings::{ServedSettings, ShardSettings, threads_or_cores};
+use crate::settings::{ServedSettings, ShardSettings};
 
 /// The models of the cluster, opened but without their weights.
 pub(super) struct ClusterModels {
@@ -64,7 +64,9 @@ fn open_with_steps(
         let hosted = opened.iter().zip(worker).map(|(model, replica)| model.host(replica, &hub));
         workers.push(hosted.collect::<Result<Vec<_>, _>>()?);
     }
-    weights_options(args).place(workers.iter_mut().flatten().filter_map(|model| model.configured.as_mut()))?;
+    args.compute
+        .weights_options(args.replicas)
+        .place(workers.iter_mut().flatten().filter_map(|model| model.configured.as_mut()))?;
     for hosted in &workers {
         memory::check_models_fit(hosted.iter().filter_map(|model| model.configured.as_ref()))?;
     }
@@ -77,10 +79,6 @@ fn open_with_steps(
     }
 
     Ok(ClusterModels { workers, served })
-}
-
-fn weights_options(args: &Up) -> WeightsOptions {
-    WeightsOptions { memory: args.compute.weights_memory.unwrap_or(WeightsMemory::Auto), replicas: args.replicas.get() }
 }
 
 /// Divides the devices and threads among the workers, one for each replica. Returns each worker's replica of each model,
@@ -101,32 +99,24 @@ fn replica_specs(
         model.known_answers = Some(file.clone());
     }
 
-    let threads = NonZeroUsize::new(threads_or_cores(args.threads) / args.replicas).unwrap_or(NonZeroUsize::MIN);
-    let ranks = args.tensor_parallel.get();
-    let devices = args.compute.device.clone().unwrap_or_default().per_replica(args.replicas.get(), ranks)?;
+    let process = ShardSettings {
+        models,
+        replica: prefix.to_owned(),
+        tensor_parallel: args.tensor_parallel,
+        threads: args.threads,
+        max_batch_tokens: step_tokens,
+        share_prefixes: args.share_prefixes,
+        permitted_sources: args.permitted_sources.clone(),
+        ..ShardSettings::default()
+    };
 
     let hub = args.hub.options();
     let mut workers = Vec::new();
-    for (number, device) in devices.into_iter().enumerate() {
-        let worker = ShardSettings {
-            models: models.clone(),
-            replica: format!("{prefix}-{number}"),
-            tensor_parallel: args.tensor_parallel,
-            device,
-            dtype: args.compute.dtype,
-            gpu: args.compute.gpu,
-            threads: Some(threads),
-            max_batch_tokens: step_tokens,
-            weights_memory: weights_options(args).memory,
-            prefix_cache: args.compute.prefix_cache.unwrap_or_default(),
-            share_prefixes: args.share_prefixes,
-            permitted_sources: args.permitted_sources.clone(),
-            ..ShardSettings::default()
-        };
+    for worker in args.compute.divide(&process, args.replicas)? {
         let mut replicas =
             worker.per_model().iter().map(|model| model.replica_spec(&hub)).collect::<Result<Vec<_>>>()?;
         for replica in &mut replicas {
-            replica.weights = weights_options(args);
+            replica.weights = args.compute.weights_options(args.replicas);
             // the program that has started the server may be a trainer, which loads its own model afterwards
             replica.prefix_cache.expects_neighbor = args.exit_with_stdin;
         }

@@ -17,7 +17,7 @@ npm install --loglevel error --no-audit --no-fund --ignore-scripts --prefer-offl
 export NODE_PATH=$folder/node_modules
 exec 9>&-
 
-git grep -lzE '^#!.*[ /](bash|sh)$' | xargs -0 shellcheck
+git grep -lzE '^#!.*[ /](bash|sh)$' -- ':!*.md' | xargs -0 shellcheck
 git ls-files -z '*.js' | xargs -0 "$NODE_PATH/.bin/eslint" --config .config/eslint.config.js
 # the files of recipes are parts of scripts, whose names are defined when they are put together
 ruff check --quiet --isolated --select E9,F --exclude clients --per-file-ignores 'services/cli/src/research/recipe/*:F821'

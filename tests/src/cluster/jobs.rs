@@ -135,6 +135,11 @@ async fn two_jobs_in_one_etcd_do_not_mix() {
     );
     assert_eq!(post(&local, "/sleep", &json!({})).0, 403);
     assert_fails(jobs[0].node("c", &golden(MODEL), ""), "was started with --etcd");
+
+    let folder = jobs[1].folder().display().to_string();
+    run_with_key("", &format!("keys revoke job --file {folder}/keys.toml")).unwrap();
+    let error = run_with_key("", &format!("wait {folder} --replicas 2 --timeout 60s")).unwrap_err();
+    assert!(error.contains("refuses the job's key"), "{error}");
 }
 
 #[test]

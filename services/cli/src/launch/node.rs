@@ -60,7 +60,8 @@ impl Node {
     pub(crate) async fn join(&mut self, args: &ClusterArgs, settings: &mut GatewaySettings) -> Result<Membership> {
         ensure!(
             settings.tls.is_none() && settings.keys.file.is_none(),
-            "--cluster makes its own keys and certificates: remove [tls] and keys.file from the settings"
+            "--cluster makes its own keys and certificates: remove [tls] and keys.file from the settings, and add \
+             further keys to keys.toml in its folder"
         );
         let local_listener = match args.local_port {
             Some(port) => Some(listen((Ipv4Addr::LOCALHOST, port).into()).await.context("--local-port")?),

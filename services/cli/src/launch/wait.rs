@@ -12,6 +12,7 @@ use runtime::Network;
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use tonic::{Code, Status};
 
 use super::folder::JobFolder;
 use super::job_file::{JOB_FILE, JobFile};
@@ -122,18 +123,33 @@ async fn survey(args: &Wait) -> Result<(Vec<SeenNode>, Access)> {
         let address = node.record.gateway.to_string();
         let url = format!("http://{address}");
         let endpoint = Endpoint::new(&url, Network::tcp(None, None), address).with_key(&api_key)?;
-        answers.spawn(async move { Some((url, ready_replicas(endpoint).await?)) });
+        let gateway = Endpoints::new(vec![endpoint])?;
+        answers.spawn(async move { (url, ready_replicas(gateway).await) });
     }
-    let (mut urls, counts): (Vec<_>, Vec<_>) = answers.join_all().await.into_iter().flatten().unzip();
-    urls.sort();
-    Ok((nodes, Access { urls, api_key, replicas: counts.into_iter().max().unwrap_or_default() }))
+
+    let mut access = Access { api_key, ..Access::default() };
+    for (url, answer) in answers.join_all().await {
+        match answer {
+            Ok(replicas) => {
+                access.urls.push(url);
+                access.replicas = access.replicas.max(replicas);
+            }
+            Err(status) if status.code() == Code::Unauthenticated => {
+                bail!("{url} refuses the job's key: if it was rotated, write the new one as api_key into {JOB_FILE}")
+            }
+            // it is still starting, or is lost
+            Err(_) => {}
+        }
+    }
+    access.urls.sort();
+    Ok((nodes, access))
 }
 
-/// Returns the ready replicas of the model with the fewest; None if the gateway does not answer.
-async fn ready_replicas(endpoint: Endpoint) -> Option<u32> {
-    let gateway = Endpoints::new(vec![endpoint]).ok()?.dial().await.ok()?;
+/// Returns the ready replicas of the model with the fewest.
+async fn ready_replicas(mut gateway: Endpoints) -> Result<u32, Status> {
+    let gateway = gateway.dial().await.map_err(|(_, status)| status)?;
     let mut fewest = u32::MAX;
-    for model in gateway.models().await.ok()? {
+    for model in gateway.models().await? {
         // only the holder of the key can wake it
         if model.replicas_ready == 0 && gateway.versions(&model.name).await.is_ok_and(|versions| versions.asleep) {
             tracing::warn!("{} is asleep: calls wait until `assay models wake`", model.name);
@@ -141,7 +157,7 @@ async fn ready_replicas(endpoint: Endpoint) -> Option<u32> {
             fewest = fewest.min(model.replicas_ready);
         }
     }
-    Some(fewest)
+    Ok(fewest)
 }
 
 /// Fails with the error of a node. Errors from before the wait belong to an earlier run of the job.

@@ -1,5 +1,7 @@
 //! The flags that make `assay up` a node of a job's cluster.
 
+#![allow(rustdoc::broken_intra_doc_links, reason = "these doc comments are the text of --help, with brackets")]
+
 use std::path::PathBuf;
 
 /// The cluster that this process joins.

@@ -10,7 +10,7 @@ use crate::file_names::{
     ADAPTER_CONFIG, ADAPTER_WEIGHTS, ADDED_TOKENS, CHAT_TEMPLATE, CONFIG, SPECIAL_TOKENS_MAP, TOKENIZER,
     TOKENIZER_CONFIG, TRAINING_ARGS, VALUE_HEAD,
 };
-use crate::{Checkpoint, Error};
+use crate::{Checkpoint, Error, blob};
 
 /// Extensions of files that may hold weights.
 const WEIGHT_EXTENSIONS: [&str; 5] = ["safetensors", "bin", "pt", "pth", "ckpt"];
@@ -60,6 +60,8 @@ impl Adapter {
         check_value_head(&location, has_file)?;
         weights.extend(optional(VALUE_HEAD));
         weights.iter().try_for_each(|file| refuse_lfs_pointer(file))?;
+        blob::check_small_files(folder)?;
+        weights.iter().try_for_each(|file| blob::check_header(file))?;
 
         Ok(Self {
             folder: folder.to_owned(),

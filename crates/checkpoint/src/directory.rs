@@ -14,7 +14,7 @@ use crate::file_names::{
     ADAPTER_CONFIG, ADAPTER_WEIGHTS, ADDED_TOKENS, CHAT_TEMPLATE, CONFIG, INDEX, SENTENCEPIECE, SPECIAL_TOKENS_MAP,
     TOKENIZER, TOKENIZER_CONFIG, TRAINING_ARGS, VALUE_HEAD, WEIGHTS,
 };
-use crate::{Checkpoint, CheckpointSource, Error};
+use crate::{Checkpoint, CheckpointSource, Error, blob};
 
 /// Files of a PEFT adapter. Transformers would apply it to the weights beside it.
 const ADAPTER_FILES: [&str; 3] = [ADAPTER_CONFIG, ADAPTER_WEIGHTS, "adapter_model.bin"];
@@ -31,6 +31,7 @@ pub(crate) fn open(
     let place = directory.display().to_string();
     let optional = |file: &str| has_file(file).then(|| directory.join(file));
     check_files(&place, &has_file)?;
+    blob::check_small_files(directory)?;
 
     let index = (!has_file(WEIGHTS)).then(|| directory.join(INDEX));
     let mut weights = Vec::new();
@@ -48,6 +49,7 @@ pub(crate) fn open(
         }
     }
     weights.extend(optional(VALUE_HEAD));
+    weights.iter().try_for_each(|file| blob::check_header(file))?;
 
     let checkpoint = Checkpoint {
         source,

@@ -250,9 +250,10 @@ the directory of a copy", .cache.display()
         free_bytes: u64,
     },
 
-    /// A blob of the cache does not have the SHA-256 in its name.
+    /// A blob of the cache does not have the hash in its name.
     #[error(
-        "{} is damaged, its sha-256 {found} is not the hub's: remove {}, and run again online to download it",
+        "{} is damaged, its hash is not the hub's: remove {}, and run again online to download it; if you have edited \
+         the file, replace this link by a copy instead",
         .file.display(), .blob.display()
     )]
     DamagedBlob {
@@ -260,8 +261,6 @@ the directory of a copy", .cache.display()
         file: PathBuf,
         /// The file with the content.
         blob: PathBuf,
-        /// The hash of the content.
-        found: String,
     },
 
     /// The SHA-256 of a fetched file differs from the one that the hub announced. The file has been deleted.

@@ -21,7 +21,8 @@ use blake3::Hash;
 
 use self::store::HashEntry;
 use self::stream::BLOCK_BYTES;
-pub(crate) use self::stream::{StreamHasher, is_sha256};
+pub(crate) use self::stream::StreamHasher;
+use crate::blob::Blob;
 use crate::progress::Phase;
 use crate::stamps::ChangeStamp;
 use crate::{Error, parallel};
@@ -39,8 +40,8 @@ struct HashedFile<'a> {
     path: &'a Path,
     file: File,
     stamp: ChangeStamp,
-    /// The SHA-256 in the name of the blob to which the path is a link.
-    blob_name: Option<String>,
+    /// The blob to which the path is a link, if its name is a SHA-256.
+    blob: Option<Blob>,
 }
 
 /// A hash that this process has computed.
@@ -85,7 +86,7 @@ impl FileHasher {
 
         // Threads cannot divide a SHA-256, so they take whole blobs.
         let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
-        let blobs = paths.iter().filter(|path| blob_name(path).is_some()).count();
+        let blobs = paths.iter().filter(|path| sha256_blob(path).is_some()).count();
         parallel::try_map(paths, blobs.min(threads), |path| self.hash(path, threads, &phase))
     }
 
@@ -136,7 +137,7 @@ impl FileHasher {
         if !file.has_lasting_hash() {
             return None;
         }
-        HashEntry::new(self.store.as_deref()?, file.stamp, file.blob_name.as_deref())
+        HashEntry::new(self.store.as_deref()?, file.stamp, file.blob.as_ref().map(|blob| blob.name.as_str()))
     }
 }
 
@@ -144,10 +145,8 @@ fn slot(path: &Path) -> HashSlot {
     Arc::clone(HASHES.lock().unwrap_or_else(PoisonError::into_inner).entry(path.to_owned()).or_default())
 }
 
-fn blob_name(path: &Path) -> Option<String> {
-    let target = path.read_link().ok()?;
-    let name = target.file_name()?.to_str()?;
-    (target.parent()?.ends_with("blobs") && is_sha256(name)).then(|| name.to_owned())
+fn sha256_blob(path: &Path) -> Option<Blob> {
+    Blob::behind(path).filter(Blob::has_sha256)
 }
 
 // === impl HashedFile ===
@@ -157,7 +156,7 @@ impl<'a> HashedFile<'a> {
         // Opening makes a network file system fetch the current metadata.
         let file = File::open(path).map_err(Error::io(path))?;
         let stamp = ChangeStamp::of_file(&file).map_err(Error::io(path))?;
-        Ok(Self { path, file, stamp, blob_name: blob_name(path) })
+        Ok(Self { path, file, stamp, blob: sha256_blob(path) })
     }
 
     /// Returns true if later loads may use the hash. On tmpfs, a write through a memory mapping may keep the stamp.
@@ -177,10 +176,9 @@ impl<'a> HashedFile<'a> {
             let _ = self.file.sync_data();
         }
 
-        if let Some(name) = &self.blob_name {
-            let blob = self.path.canonicalize().map_err(Error::io(self.path))?;
-            let hasher = self.hash_part(0..size, StreamHasher::for_blob(name), phase)?;
-            return hasher.verify(name).map_err(|found| Error::DamagedBlob { file: self.path.to_owned(), blob, found });
+        if let Some(blob) = &self.blob {
+            let hasher = self.hash_part(0..size, StreamHasher::for_blob(&blob.name), phase)?;
+            return hasher.verify(&blob.name).map_err(|_| blob.damaged());
         }
 
         let part_bytes = size.div_ceil(threads as u64).max(1).next_multiple_of(BLOCK_BYTES);

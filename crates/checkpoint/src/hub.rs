@@ -30,7 +30,7 @@ use self::download::Downloader;
 use crate::file_names::{
     ADAPTER_CONFIG, ADAPTER_WEIGHTS, CONFIG, INDEX, OPTIONAL_FILES, SENTENCE_FILES, TOKENIZER, VALUE_HEAD, WEIGHTS,
 };
-use crate::{Adapter, Checkpoint, CheckpointSource, Error, directory};
+use crate::{Adapter, Checkpoint, CheckpointSource, Error, blob, directory};
 
 /// Options for reaching the hub. There is no `Debug`, because they contain a token. Of the environment, only the proxy
 /// and the certificate authorities (`SSL_CERT_FILE`, `SSL_CERT_DIR`) are read.
@@ -344,7 +344,11 @@ impl Repository {
     /// Returns the cached copy if there is one and the error allows that; otherwise the error.
     fn fall_back_to_cache<T>(&self, error: Error, cached: Result<T, Error>) -> Result<T, Error> {
         let Some(reason) = error.fallback_reason() else { return Err(error) };
-        let Ok(cached) = cached else { return Err(error) };
+        let cached = match cached {
+            Ok(cached) => cached,
+            Err(damaged @ Error::DamagedBlob { .. }) => return Err(damaged),
+            Err(_) => return Err(error),
+        };
 
         let commit = self.cached_commit();
         tracing::warn!("{} at {}: {reason}: using commit {commit} from the cache", self.name, self.revision);
@@ -370,6 +374,7 @@ impl Repository {
         small_files.extend(OPTIONAL_FILES.into_iter().filter(|file| has_file(file)));
         small_files.extend(is_sharded.then_some(INDEX));
         downloader.download(&small_files)?;
+        blob::check_small_files(&self.cache.snapshot_path(&info.commit))?;
         self.cache.record_file_names(&info.commit, &names);
 
         let mut weights = if is_sharded {

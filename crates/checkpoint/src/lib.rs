@@ -10,6 +10,7 @@
 //! Of the environment, only the HTTP client reads variables: the proxy, and certificate authorities.
 
 mod adapter;
+mod blob;
 mod cross_encoder;
 mod digest;
 mod directory;

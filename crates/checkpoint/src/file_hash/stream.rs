@@ -3,6 +3,8 @@
 use blake3::{Hash, Hasher};
 use sha2::{Digest as _, Sha256};
 
+use crate::blob::{hex_digest, is_sha256};
+
 /// The BLAKE3 of each block, and the SHA-256 of all bytes if the hub has published one.
 #[derive(Default)]
 pub(crate) struct StreamHasher {
@@ -13,11 +15,6 @@ pub(crate) struct StreamHasher {
 
 /// The size of a block. Every digest depends on it.
 pub(super) const BLOCK_BYTES: u64 = 4 << 20;
-
-/// Returns true if the name of a blob is the SHA-256 of its content. On the hub, only large files have such names.
-pub(crate) fn is_sha256(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
 
 impl StreamHasher {
     pub(crate) fn for_blob(name: &str) -> Self {
@@ -47,7 +44,7 @@ impl StreamHasher {
     /// Returns the hash of a blob. The error is its SHA-256, if that differs from its name.
     pub(crate) fn verify(&self, name: &str) -> Result<Hash, String> {
         if let Some(sha256) = self.sha256.clone() {
-            let found: String = sha256.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+            let found = hex_digest(sha256);
             if !found.eq_ignore_ascii_case(name) {
                 return Err(found);
             }

@@ -18,7 +18,8 @@ use super::is_safe_name;
 use super::partial::{OtherDownload, PartialBlob};
 use super::remote_file::RemoteFile;
 use super::transfer::Transfer;
-use crate::file_hash::{FileHasher, is_sha256};
+use crate::blob::is_sha256;
+use crate::file_hash::FileHasher;
 use crate::progress::Phase;
 use crate::{Error, parallel};
 

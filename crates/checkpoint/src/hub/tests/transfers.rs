@@ -60,7 +60,8 @@ fn weights_that_do_not_fit_on_the_disk_are_not_begun() {
 #[test]
 fn a_damaged_blob_is_refused_until_it_is_removed() {
     let hub = HubFixture::new();
-    let checksums = || locate(REPO, &hub.options()).unwrap().checksums(&FileHasher::default());
+    let checkpoint = locate(REPO, &hub.options()).unwrap();
+    let checksums = || checkpoint.checksums(&FileHasher::default());
     let expected = checksums().unwrap();
 
     let blob = first_blob(&hub);
@@ -69,6 +70,7 @@ fn a_damaged_blob_is_refused_until_it_is_removed() {
     assert!(error.contains(FIRST_SHARD) && error.contains(&format!("remove {}", blob.display())), "{error}");
 
     fs::remove_file(blob).unwrap();
+    locate(REPO, &hub.options()).unwrap();
     assert_eq!(checksums().unwrap(), expected);
 }
 

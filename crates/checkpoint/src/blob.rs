@@ -1,0 +1,121 @@
+//! Finds damaged files in the hub's cache. A file there is a link to a blob, whose name is the hash of its content: the
+//! SHA-256 for large files, and git's SHA-1 for small ones.
+//!
+//! Weights are read here only if their header is invalid. Otherwise `file_hash.rs` compares them while it hashes them.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use sha1::Sha1;
+use sha2::{Digest, Sha256};
+
+use crate::Error;
+use crate::file_names::{ADAPTER_CONFIG, CONFIG, INDEX, OPTIONAL_FILES, SENTENCEPIECE, TOKENIZER};
+use crate::weights::SafetensorsFile;
+
+/// A file of a snapshot whose blob is named like a hash.
+pub(crate) struct Blob {
+    link: PathBuf,
+    pub(crate) name: String,
+}
+
+const READ_BYTES: usize = 128 << 10;
+
+/// Refuses a folder with a damaged config, tokenizer, template or index.
+pub(crate) fn check_small_files(folder: &Path) -> Result<(), Error> {
+    let names = [CONFIG, TOKENIZER, SENTENCEPIECE, INDEX, ADAPTER_CONFIG].into_iter().chain(OPTIONAL_FILES);
+
+    // Some mirrors send other etags of 40 digits. One file that matches shows that these are git's hashes.
+    let mut has_git_hashes = false;
+    let mut mismatched = Vec::new();
+    for blob in names.filter_map(|name| Blob::behind(&folder.join(name))) {
+        if blob.matches_name()? {
+            has_git_hashes |= !blob.has_sha256();
+        } else {
+            mismatched.push(blob);
+        }
+    }
+
+    match mismatched.iter().find(|blob| has_git_hashes || blob.has_sha256() || blob.is_empty()) {
+        Some(blob) => Err(blob.damaged()),
+        None => Ok(()),
+    }
+}
+
+/// Refuses weights that were truncated in the cache, or have lost their header there.
+pub(crate) fn check_header(path: &Path) -> Result<(), Error> {
+    let Some(blob) = Blob::behind(path).filter(Blob::has_sha256) else { return Ok(()) };
+
+    let file = SafetensorsFile::open(path)?;
+    let is_valid = file.read_header().and_then(|header| file.parse_header(&header)).is_ok();
+    if is_valid || blob.matches_name()? { Ok(()) } else { Err(blob.damaged()) }
+}
+
+/// Returns true if the name of a blob is the SHA-256 of its content.
+pub(crate) fn is_sha256(name: &str) -> bool {
+    is_hash::<Sha256>(name)
+}
+
+fn is_hash<D: Digest>(name: &str) -> bool {
+    name.len() == 2 * <D as Digest>::output_size() && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns a hash as the names of blobs spell it.
+pub(crate) fn hex_digest(hasher: impl Digest) -> String {
+    hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+// === impl Blob ===
+
+impl Blob {
+    /// Returns the blob to which a path is a link, if it exists.
+    pub(crate) fn behind(link: &Path) -> Option<Self> {
+        let target = link.read_link().ok()?;
+        let name = target.file_name()?.to_str()?;
+        let is_blob = target.parent()?.ends_with("blobs") && (is_sha256(name) || is_hash::<Sha1>(name));
+        (is_blob && link.exists()).then(|| Self { link: link.to_owned(), name: name.to_owned() })
+    }
+
+    pub(crate) fn has_sha256(&self) -> bool {
+        is_sha256(&self.name)
+    }
+
+    /// Returns the error for a content that differs from the name.
+    pub(crate) fn damaged(&self) -> Error {
+        match self.link.canonicalize() {
+            Ok(blob) => Error::DamagedBlob { file: self.link.clone(), blob },
+            Err(error) => Error::io(&self.link)(error),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.link.metadata().is_ok_and(|file| file.len() == 0)
+    }
+
+    fn matches_name(&self) -> Result<bool, Error> {
+        Ok(self.hash().map_err(Error::io(&self.link))?.eq_ignore_ascii_case(&self.name))
+    }
+
+    fn hash(&self) -> io::Result<String> {
+        let file = File::open(&self.link)?;
+        if self.has_sha256() {
+            return hash_file(Sha256::new(), file);
+        }
+        // the header of an object: Pro Git, section 10.2
+        hash_file(Sha1::new_with_prefix(format!("blob {}\0", file.metadata()?.len())), file)
+    }
+}
+
+fn hash_file(mut hasher: impl Digest, mut file: File) -> io::Result<String> {
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(hex_digest(hasher)),
+            length => hasher.update(&buffer[..length]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -9,6 +9,7 @@ mod pair_class;
 mod pattern;
 mod rules;
 mod slices;
+mod words;
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -28,6 +29,7 @@ pub use self::rules::{BosReason, BosRule, EndRule};
 #[cfg(test)]
 pub(crate) use self::slices::tests::check_slices;
 use self::slices::{MIN_SLICE_BYTES, Slicer};
+use self::words::WordEncoder;
 use crate::Error;
 use crate::config::Config;
 
@@ -53,6 +55,8 @@ pub(crate) struct Tokenizer {
     head_finder: Option<HeadFinder>,
     /// Finds the places to split long texts; `None` if texts of this tokenizer cannot be split.
     slicer: Option<Slicer>,
+    /// A faster way to the ids of `inner`, if there is one.
+    words: Option<WordEncoder>,
 }
 
 /// Limits on the tokenization of one text.
@@ -89,9 +93,19 @@ impl Tokenizer {
         let added_texts = added_tokens.iter().map(|token| token.content.clone()).collect();
         let head_finder = if config.split_special_tokens { None } else { HeadFinder::new(&inner, &added_tokens) };
         let slicer = Slicer::new(&inner, &added_tokens);
+        let words = slicer.as_ref().and_then(|slicer| WordEncoder::new(&inner, slicer, &added_tokens));
 
-        let mut tokenizer =
-            Self { inner, bos_rule, end_rule, added_tokens, added_texts, newline_ids: Vec::new(), head_finder, slicer };
+        let mut tokenizer = Self {
+            inner,
+            bos_rule,
+            end_rule,
+            added_tokens,
+            added_texts,
+            newline_ids: Vec::new(),
+            head_finder,
+            slicer,
+            words,
+        };
         tokenizer.newline_ids = tokenizer.encode("\n").unwrap_or_default();
         Ok(tokenizer)
     }
@@ -223,6 +237,11 @@ impl Tokenizer {
     fn encode_part(&self, text: &str) -> Result<Vec<u32>, ItemError> {
         if text.is_empty() {
             return Ok(Vec::new());
+        }
+        if let Some(slicer) = &self.slicer
+            && let Some(words) = &self.words
+        {
+            return words.encode(&self.inner, slicer, text).map_err(tokenizer_error);
         }
         let encoding = self.inner.encode_fast(text, false).map_err(tokenizer_error)?;
         Ok(encoding.get_ids().to_vec())

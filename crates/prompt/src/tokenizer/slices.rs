@@ -42,7 +42,8 @@ pub(super) struct Slicer {
 
 /// The kind of a tokenizer, as the module's documentation describes it.
 enum SplitRule {
-    Words,
+    /// One of [`WORD_PATTERNS`].
+    Words(&'static str),
     /// The characters are computed on first use, because that reads the whole vocabulary.
     AdjacentCharacters(OnceLock<VocabularyCharacters>),
 }
@@ -66,10 +67,11 @@ const WORD_PATTERNS: [&str; 4] = [
     r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}{1,3}| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+",
     QWEN2_PATTERN,
     QWEN3_5_PATTERN,
-    r"'s|'t|'re|'ve|'m|'ll|'d| ?\p{L}+| ?\p{N}+| ?[^\s\p{L}\p{N}]+|\s+(?!\S)|\s+",
+    GPT2_PATTERN,
 ];
+const GPT2_PATTERN: &str = r"'s|'t|'re|'ve|'m|'ll|'d| ?\p{L}+| ?\p{N}+| ?[^\s\p{L}\p{N}]+|\s+(?!\S)|\s+";
 /// The character that replaces spaces in Gemma's texts.
-const METASPACE: char = '\u{2581}';
+pub(super) const METASPACE: char = '\u{2581}';
 
 // === impl Slicer ===
 
@@ -88,9 +90,11 @@ impl Slicer {
         }
 
         let is_nfc = normalizer["type"] == "NFC";
-        let rule = if splits_into_words(&pre_tokenizer) && (normalizer.is_null() || is_nfc) {
-            SplitRule::Words
-        } else if keeps_text_whole(&pre_tokenizer) && normalizer == space_replacing_normalizer() {
+        let rule = if let Some(pattern) = find_word_pattern(&pre_tokenizer)
+            && (normalizer.is_null() || is_nfc)
+        {
+            SplitRule::Words(pattern)
+        } else if keeps_text_whole(&pre_tokenizer) && normalizer == space_replacing_normalizer() && !bpe.ignore_merges {
             SplitRule::AdjacentCharacters(OnceLock::new())
         } else {
             return None;
@@ -105,6 +109,14 @@ impl Slicer {
             max_shrink,
             max_entry_bytes: OnceLock::new(),
         })
+    }
+
+    /// Returns the pattern of words; `None` if the whole text is merged at once.
+    pub(super) fn word_pattern(&self) -> Option<&'static str> {
+        match self.rule {
+            SplitRule::Words(pattern) => Some(pattern),
+            SplitRule::AdjacentCharacters(_) => None,
+        }
     }
 
     /// Returns the maximum number of bytes of text in one token; `None` if there is no limit.
@@ -132,13 +144,13 @@ impl Slicer {
     }
 
     /// True if a text can be split between these two adjacent characters.
-    fn can_split_between(&self, tokenizer: &tokenizers::Tokenizer, before: char, after: char) -> bool {
+    pub(super) fn can_split_between(&self, tokenizer: &tokenizers::Tokenizer, before: char, after: char) -> bool {
         if self.added_token_pairs.contains(&(before, after)) {
             return false;
         }
 
         match &self.rule {
-            SplitRule::Words => {
+            SplitRule::Words(_) => {
                 is_common_letter(before) && matches!(after, ' ' | '\n' | '.' | ',' | '。' | '，' | '、' | '！' | '？')
             }
             SplitRule::AdjacentCharacters(vocabulary) => {
@@ -164,7 +176,7 @@ impl SplitRule {
         let is_character_entry = |character: char| is_entry(character.encode_utf8(&mut [0; 4]));
 
         match self {
-            Self::Words => ByteLevel::alphabet().into_iter().all(is_character_entry),
+            Self::Words(_) => ByteLevel::alphabet().into_iter().all(is_character_entry),
             Self::AdjacentCharacters(_) => {
                 // an ASCII byte can be an entry as a character: Gemma 2 has a tab but no <0x09>
                 let is_byte_entry = |byte: u8| {
@@ -179,7 +191,7 @@ impl SplitRule {
     fn text_bytes(&self, entry: &str) -> usize {
         match self {
             // each character represents one byte
-            Self::Words => entry.chars().count(),
+            Self::Words(_) => entry.chars().count(),
             Self::AdjacentCharacters(_) => entry.len(),
         }
     }
@@ -213,22 +225,22 @@ fn is_common_letter(character: char) -> bool {
         | 'あ'..='ん' | 'ア'..='ン' | '一'..='龥' | '가'..='힣')
 }
 
-/// True if the pre-tokenizer only splits texts with one of the supported patterns.
-fn splits_into_words(pre_tokenizer: &Value) -> bool {
+/// Returns the pattern of a pre-tokenizer that only splits texts with one of the supported patterns.
+fn find_word_pattern(pre_tokenizer: &Value) -> Option<&'static str> {
     let is_byte_level = |step: &Value, use_regex: bool| {
         step["type"] == "ByteLevel" && step["add_prefix_space"] == false && step["use_regex"] == use_regex
     };
     if is_byte_level(pre_tokenizer, true) {
-        return true;
+        return Some(GPT2_PATTERN);
     }
 
-    let Some([split, byte_level]) = pre_tokenizer["pretokenizers"].as_array().map(Vec::as_slice) else { return false };
+    let Some([split, byte_level]) = pre_tokenizer["pretokenizers"].as_array().map(Vec::as_slice) else { return None };
     let pattern = split["pattern"]["Regex"].as_str().unwrap_or_default();
     let is_split = split["type"] == "Split" && split["behavior"] == "Isolated" && split["invert"] == false;
-    pre_tokenizer["type"] == "Sequence"
-        && is_split
-        && WORD_PATTERNS.contains(&pattern)
-        && is_byte_level(byte_level, false)
+    if pre_tokenizer["type"] != "Sequence" || !is_split || !is_byte_level(byte_level, false) {
+        return None;
+    }
+    WORD_PATTERNS.into_iter().find(|known| *known == pattern)
 }
 
 /// True if the pre-tokenizer does not split a text without spaces.

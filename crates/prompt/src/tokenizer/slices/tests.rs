@@ -1,5 +1,5 @@
-//! Tests that the slices of difficult texts have the ids of the whole text, and that no token exceeds the maximum
-//! length.
+//! Tests that the slices and the words of difficult texts have the library's ids of the whole text, and that no token
+//! exceeds the maximum length.
 
 use super::*;
 use crate::config::{Config, Sources};
@@ -27,7 +27,7 @@ impl TestRng {
 
 /// Builds a text of pieces that tokenizers treat specially, including added tokens.
 fn random_text(rng: &mut TestRng, added_tokens: &[AddedToken]) -> String {
-    const PIECES: [&str; 42] = [
+    const PIECES: [&str; 48] = [
         " ",
         "  ",
         "   ",
@@ -70,6 +70,12 @@ fn random_text(rng: &mut TestRng, added_tokens: &[AddedToken]) -> String {
         "\u{212a}",
         "ß",
         "<0x0A>",
+        "'ſ",
+        "\u{3000}",
+        "\u{85}",
+        "\u{1c}",
+        "²",
+        "> </",
     ];
     (0..1 + rng.below(24))
         .map(|_| match rng.below(8) {
@@ -82,6 +88,18 @@ fn random_text(rng: &mut TestRng, added_tokens: &[AddedToken]) -> String {
             _ => PIECES[rng.below(PIECES.len())].to_owned(),
         })
         .collect()
+}
+
+/// Compares the ids of a text with those of the library alone, and returns them.
+#[track_caller]
+fn check_words(tokenizer: &Tokenizer, text: &str) -> Vec<u32> {
+    let ids = tokenizer.encode_part(text).unwrap();
+    assert_eq!(ids, tokenizer.inner.encode_fast(text, false).unwrap().get_ids(), "{text:?}");
+    ids
+}
+
+fn golden_file(name: &str) -> Vec<u8> {
+    std::fs::read(format!("{}/../../tests/golden/{name}/tokenizer.json", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
 /// Tests this many random texts, each split at every possible place.
@@ -101,34 +119,69 @@ pub(crate) fn check_slices(name: &str, tokenizer: &Tokenizer, texts: usize) {
             start = end;
         }
 
-        assert_eq!(ids, tokenizer.encode_part(&text).unwrap(), "{name}: {text:?}");
+        assert_eq!(ids, check_words(tokenizer, &text), "{name}: {text:?}");
         let max_bytes = tokenizer.max_token_bytes().unwrap() * ids.len();
         assert!(text.len() <= max_bytes, "{name}: {} bytes are {} tokens: {text:?}", text.len(), ids.len());
     }
 
+    check_characters(tokenizer);
     assert!(cuts > texts / 4, "{name}: {cuts} cuts in {texts} texts");
     println!("{name}: {texts} texts with {cuts} cuts");
+}
+
+/// Tests the characters of Unicode between letters, spaces and digits: all of them at full depth.
+fn check_characters(tokenizer: &Tokenizer) {
+    let sampled = ('\u{400}'..=char::MAX).step_by(fuzz::by_depth(499, 1));
+    for character in ('\0'..'\u{400}').chain(sampled) {
+        check_words(tokenizer, &"e_ the  _1'_ _".replace('_', character.encode_utf8(&mut [0; 4])));
+    }
 }
 
 #[test]
 fn slices_have_the_ids_of_the_whole() {
     for name in ["gemma2-v4", "llama-sharded", "qwen2", "qwen3", "mistral"] {
-        let file = format!("{}/../../tests/golden/{name}/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
-        check_slices(name, &tokenizer(&std::fs::read(file).unwrap()), fuzz::by_depth(2_000, 20_000));
+        check_slices(name, &tokenizer(&golden_file(name)), fuzz::by_depth(2_000, 20_000));
     }
 }
 
 #[test]
 fn slices_have_the_ids_of_the_whole_if_words_include_marks() {
-    let file = format!("{}/../../tests/golden/qwen3_5/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
-    let tokenizer = tokenizer_of_class(&std::fs::read(file).unwrap(), TokenizerClass::Qwen3_5);
+    let tokenizer = tokenizer_of_class(&golden_file("qwen3_5"), TokenizerClass::Qwen3_5);
     check_slices("qwen3_5", &tokenizer, fuzz::by_depth(2_000, 20_000));
 }
 
 #[test]
+fn slices_have_the_ids_of_the_whole_with_the_pattern_of_gpt2() {
+    let tokenizer = tokenizer_of_class(&golden_file("qwen2"), TokenizerClass::Gpt2);
+    check_slices("gpt2", &tokenizer, fuzz::by_depth(2_000, 20_000));
+}
+
+#[test]
+fn a_word_of_the_vocabulary_is_one_token_only_if_the_library_finds_it() {
+    for (name, entry) in [("qwen3", "Ġzqx"), ("gemma2-v4", "▁zqx")] {
+        for ignore_merges in [false, true] {
+            let mut file: Value = serde_json::from_slice(&golden_file(name)).unwrap();
+            file["model"]["vocab"][entry] = file["model"]["vocab"].as_object().unwrap().len().into();
+            file["model"]["ignore_merges"] = ignore_merges.into();
+
+            let tokenizer = tokenizer(file.to_string().as_bytes());
+            assert!(ignore_merges || tokenizer.words.is_some(), "{name}");
+            check_words(&tokenizer, "1 zqx zqx");
+        }
+    }
+}
+
+#[test]
+fn an_added_token_with_a_space_is_found_after_normalization() {
+    let mut file: Value = serde_json::from_slice(&golden_file("gemma2-v4")).unwrap();
+    file["added_tokens"][0]["content"] = "zq x".into();
+    file["added_tokens"][0]["normalized"] = true.into();
+    assert_eq!(check_words(&tokenizer(file.to_string().as_bytes()), "zq x").len(), 1);
+}
+
+#[test]
 fn texts_are_not_sliced_for_unknown_tokenizer_pipelines() {
-    let golden = format!("{}/../../tests/golden/qwen3/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
-    let file: Value = serde_json::from_slice(&std::fs::read(golden).unwrap()).unwrap();
+    let file: Value = serde_json::from_slice(&golden_file("qwen3")).unwrap();
     let changed = |path: &str, value: Value| {
         let mut file = file.clone();
         *file.pointer_mut(path).unwrap() = value;
@@ -165,8 +218,7 @@ fn texts_are_not_sliced_for_unknown_tokenizer_pipelines() {
 
 #[test]
 fn a_long_text_is_tokenized_only_as_far_as_needed_from_either_end() {
-    let golden = format!("{}/../../tests/golden/gemma2-v4/tokenizer.json", env!("CARGO_MANIFEST_DIR"));
-    let tokenizer = tokenizer(&std::fs::read(golden).unwrap());
+    let tokenizer = tokenizer(&golden_file("gemma2-v4"));
     let text: String = (0..40_000).map(|number| format!("{number} is a number. ")).collect();
     let ids = tokenizer.encode(&text).unwrap();
     let limits = |max_tokens| EncodeLimits { max_tokens, keep_going: &|| true };

@@ -1,0 +1,141 @@
+//! Encodes a text word by word, for the tokenizers that [`Slicer`] knows.
+//!
+//! The library's pre-tokenizers copy each word with the offsets of its bytes, which takes most of their time. Here a
+//! word is a slice of the text. The library still finds the added tokens, applies NFC and merges.
+
+use std::sync::OnceLock;
+
+use regex::Regex;
+use tokenizers::{AddedToken, Model as _, ModelWrapper, OffsetReferential, OffsetType, Tokenizer};
+use unicode_normalization::{IsNormalized, is_nfc_quick};
+
+use super::slices::{METASPACE, Slicer};
+
+/// An encoder with the same ids as the library's.
+pub(super) struct WordEncoder {
+    rule: WordRule,
+    /// By id: true if merging the text of this token gives the token. Most words are such a text, and need no merges.
+    merges_to_itself: Vec<OnceLock<bool>>,
+}
+
+/// The way in which a text becomes words in the alphabet of the vocabulary.
+enum WordRule {
+    /// A pattern matches the words, and each of their bytes becomes a character.
+    ByteLevel(Regex),
+    /// Words begin at spaces that no merge crosses, and spaces are replaced.
+    Metaspace,
+}
+
+/// The last alternatives of all patterns. Their look-ahead needs a slow engine, so [`whitespace_len`] replaces them.
+const WHITESPACE_ALTERNATIVES: &str = r"|\s+(?!\S)|\s+";
+
+// === impl WordEncoder ===
+
+impl WordEncoder {
+    /// Creates the encoder; `None` if only the library can encode for this tokenizer.
+    pub(super) fn new(tokenizer: &Tokenizer, slicer: &Slicer, added_tokens: &[AddedToken]) -> Option<Self> {
+        let rule = match slicer.word_pattern() {
+            Some(pattern) => {
+                let pattern = pattern.strip_suffix(WHITESPACE_ALTERNATIVES)?;
+                WordRule::ByteLevel(Regex::new(&format!("^(?:{pattern})")).ok()?)
+            }
+            // these are found only after the spaces are replaced
+            None if added_tokens.iter().any(|token| token.normalized) => return None,
+            None => WordRule::Metaspace,
+        };
+        Some(Self { rule, merges_to_itself: vec![OnceLock::new(); tokenizer.get_model().get_vocab_size()] })
+    }
+
+    /// Encodes a text without adding any tokens.
+    pub(super) fn encode(&self, tokenizer: &Tokenizer, slicer: &Slicer, text: &str) -> tokenizers::Result<Vec<u32>> {
+        let normalizer = tokenizer.get_normalizer().filter(|_| self.rule.needs_normalizer(text));
+        let pieces = tokenizer.get_added_vocabulary().extract_and_normalize(normalizer, text);
+
+        let mut ids = Vec::new();
+        let mut spelled = String::new();
+        for (mut piece, _, added) in pieces.get_splits(OffsetReferential::Normalized, OffsetType::None) {
+            if let Some(tokens) = added {
+                ids.extend(tokens.iter().map(|token| token.id));
+                continue;
+            }
+            while !piece.is_empty() {
+                let (word, rest) = piece.split_at(self.rule.first_word_len(tokenizer, slicer, piece));
+                self.rule.spell(word, &mut spelled);
+                self.merge(tokenizer.get_model(), &spelled, &mut ids)?;
+                piece = rest;
+            }
+        }
+        Ok(ids)
+    }
+
+    /// Appends the ids of a word.
+    fn merge(&self, model: &ModelWrapper, word: &str, ids: &mut Vec<u32>) -> tokenizers::Result<()> {
+        if let Some(id) = model.token_to_id(word)
+            && let Some(merges_to_itself) = self.merges_to_itself.get(id as usize)
+            && *merges_to_itself.get_or_init(|| matches!(model.tokenize(word).as_deref(), Ok([only]) if only.id == id))
+        {
+            ids.push(id);
+        } else {
+            ids.extend(model.tokenize(word)?.iter().map(|token| token.id));
+        }
+        Ok(())
+    }
+}
+
+// === impl WordRule ===
+
+impl WordRule {
+    fn needs_normalizer(&self, text: &str) -> bool {
+        match self {
+            Self::ByteLevel(_) => is_nfc_quick(text.chars()) != IsNormalized::Yes,
+            Self::Metaspace => false,
+        }
+    }
+
+    /// Returns the length in bytes of the first word of a text that is not empty.
+    fn first_word_len(&self, tokenizer: &Tokenizer, slicer: &Slicer, text: &str) -> usize {
+        if let Self::ByteLevel(pattern) = self {
+            return pattern.find(text).map_or_else(|| whitespace_len(text), |word| word.end());
+        }
+
+        for space in memchr::memchr_iter(b' ', text.as_bytes()) {
+            if let Some(before) = text[..space].chars().next_back()
+                && slicer.can_split_between(tokenizer, before, ' ')
+            {
+                return space;
+            }
+        }
+        text.len()
+    }
+
+    /// Writes a word in the alphabet of the vocabulary.
+    fn spell(&self, word: &str, to: &mut String) {
+        to.clear();
+        match self {
+            Self::ByteLevel(_) => to.extend(word.bytes().map(byte_character)),
+            Self::Metaspace => to.extend(word.chars().map(|letter| if letter == ' ' { METASPACE } else { letter })),
+        }
+    }
+}
+
+/// Returns the length of the whitespace at the start of a text. Of several characters, the last one belongs to the next
+/// word if there is one.
+fn whitespace_len(text: &str) -> usize {
+    let run_len = text.len() - text.trim_start().len();
+    if run_len == text.len() {
+        return run_len;
+    }
+    text.floor_char_boundary(run_len.saturating_sub(1)).max(text.ceil_char_boundary(1))
+}
+
+/// Returns the character of a byte in GPT-2's alphabet. Bytes that are visible in Latin-1 keep their number, and the
+/// others are numbered from 256 on.
+fn byte_character(byte: u8) -> char {
+    let invisible_before = match byte {
+        ..=0x20 => byte,
+        0x7f..=0xa0 => byte - 0x7f + 0x21,
+        0xad => 0x43,
+        _ => return char::from(byte),
+    };
+    char::from_u32(0x100 + u32::from(invisible_before)).unwrap_or_default()
+}

@@ -9,12 +9,14 @@
 use std::cell::RefCell;
 use std::ops::Range;
 
-use collective::Activations;
+use collective::{Activations, LINE_BYTES};
 use protocol::PAGE_TOKENS;
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
 use super::math::{exp, sum_lanes, tanh_all};
+use super::pool::PagePart;
+use super::prefetch::Prefetcher;
 use super::product::{Product, WIDTH_MULTIPLE};
 use super::tile::{STRIP_ROWS, STRIP_VECTORS, copy};
 use super::{KvPool, LayerCache, Slots, dispatch};
@@ -132,6 +134,15 @@ thread_local! {
     static SCRATCH: RefCell<Scratch> = RefCell::default();
 }
 
+/// The keys and values of the next block, which are prefetched during the exponentials of this one. Those of a long
+/// conversation do not fit the L2 cache.
+struct NextBlock {
+    keys: Prefetcher,
+    values: Prefetcher,
+    /// Number of cache lines of each that one query vector prefetches.
+    lines: usize,
+}
+
 /// The running state of one query vector's softmax.
 #[derive(Clone, Copy)]
 struct Softmax {
@@ -197,7 +208,7 @@ impl WithSimd for TileKernel<'_> {
     }
 }
 
-impl TileKernel<'_> {
+impl<'a> TileKernel<'a> {
     /// Returns the number of query heads that share a key/value head.
     fn group(&self) -> usize {
         self.spec.heads / self.spec.kv_heads
@@ -235,18 +246,35 @@ impl TileKernel<'_> {
         let Some(&last) = positions[rows.clone()].last() else { return };
         let end = (start + KEY_BLOCK).min(last as usize + 1);
         self.gather_keys_values::<S>(start..end);
+        let mut next = self.find_next_block(start + KEY_BLOCK, rows.len());
 
         // in bands of rows, each with only the keys up to its last row, which skips most of the masked products
         for first in rows.clone().step_by(BAND_ROWS) {
             let band = first..rows.end.min(first + BAND_ROWS);
             let band_end = end.min(positions[band.end - 1] as usize + 1);
-            self.add_band(simd, band, start..band_end);
+            self.add_band(simd, band, start..band_end, &mut next);
         }
+    }
+
+    /// Returns the block at a position if the conversation has it, to be prefetched by a number of rows.
+    #[inline(always)]
+    fn find_next_block(&self, start: usize, rows: usize) -> Option<NextBlock> {
+        // an earlier part shares its page with the current block
+        let part = self.read_block(start..start + KEY_BLOCK).last()?;
+        let page_lines = KEY_BLOCK * self.spec.head_dim * size_of::<f32>() / LINE_BYTES;
+        let lines = page_lines.div_ceil(rows * self.group());
+        Some(NextBlock { keys: Prefetcher::at(part.keys, 0), values: Prefetcher::at(part.values, 0), lines })
     }
 
     /// Adds the contribution of the first gathered keys, which have these positions, to the sums of some rows.
     #[inline(always)]
-    fn add_band<S: Simd>(&mut self, simd: S, rows: Range<usize>, key_positions: Range<usize>) {
+    fn add_band<S: Simd>(
+        &mut self,
+        simd: S,
+        rows: Range<usize>,
+        key_positions: Range<usize>,
+        next: &mut Option<NextBlock>,
+    ) {
         let Attention { head_dim, window, .. } = *self.spec;
         let Range { start, end } = key_positions;
         let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
@@ -280,6 +308,10 @@ impl TileKernel<'_> {
         }
         // a loop of its own, in which no instruction waits for a maximum
         for (softmax, scores) in softmax[vectors.clone()].iter_mut().zip(scores.as_chunks_mut().0) {
+            if let Some(NextBlock { keys, values, lines }) = next {
+                keys.fetch(*lines);
+                values.fetch(*lines);
+            }
             softmax.exponentiate(scores);
         }
 
@@ -295,17 +327,24 @@ impl TileKernel<'_> {
         .add(simd, &mut sums[vectors.start * padded..vectors.end * padded]);
     }
 
-    /// Copies the keys and values of a range of positions from their cached page, or from their segments in the pool.
+    /// Iterates over keys and values of one block: in its cached page, or in their segments in the pool.
+    #[inline(always)]
+    fn read_block(&self, positions: Range<usize>) -> impl Iterator<Item = PagePart<'a>> + use<'a> {
+        let page = self.pages.get(positions.start / PAGE_TOKENS);
+        let cached = page.map(|&slot| self.pool.read_slot(self.slots.get(slot), self.kv_head, positions.start));
+        let computed = if cached.is_some() { 0..0 } else { positions };
+        cached.into_iter().chain(self.pool.read(self.runs, self.kv_head, computed))
+    }
+
+    /// Copies keys and values of one block into the buffers.
     #[inline(always)]
     fn gather_keys_values<S: Simd>(&mut self, positions: Range<usize>) {
         let strip = STRIP_VECTORS * S::F32_LANES;
         let head_dim = self.spec.head_dim;
+        let parts = self.read_block(positions.clone());
         let Scratch { keys, values, .. } = &mut *self.scratch;
-        let page = self.pages.get(positions.start / PAGE_TOKENS);
-        let cached = page.map(|&slot| self.pool.read_slot(self.slots.get(slot), self.kv_head, positions.start));
-        let computed = if cached.is_some() { 0..0 } else { positions.clone() };
 
-        for part in cached.into_iter().chain(self.pool.read(self.runs, self.kv_head, computed)) {
+        for part in parts {
             let block_columns = part.positions.start - positions.start..part.positions.end - positions.start;
             for (to, start) in keys.values_mut().chunks_exact_mut(head_dim * strip).zip((0..KEY_BLOCK).step_by(strip)) {
                 let columns = block_columns.start.max(start)..block_columns.end.min(start + strip);

@@ -1,4 +1,4 @@
-//! Prefetches weights into the cache.
+//! Prefetches weights, keys and values into the cache.
 #![allow(unsafe_code, reason = "the hint is an instruction over a raw address")]
 
 use collective::LINE_BYTES;

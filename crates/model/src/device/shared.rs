@@ -71,14 +71,14 @@ pub(crate) fn loaded_bytes(shard: &ModelShard, source: WeightSource<'_>, compute
     Ok(bytes)
 }
 
-/// Returns the key of a matrix. None if it belongs to one model only: it is random, or an adapter is merged into it.
+/// Returns the key of a matrix. None if it is random, and so belongs to one model only.
 fn key(matrix: &DeviceMatrix, source: WeightSource<'_>, compute: &Compute) -> Result<Option<DeviceMatrixKey>> {
-    let slices: Option<Vec<MatrixKey>> = match source {
+    match source {
         WeightSource::Files { weights, .. } => {
-            matrix.slices.iter().map(|slice| weights.key(slice)).collect::<Result<_>>()?
+            let slices = matrix.slices.iter().map(|slice| weights.key(slice)).collect::<Result<_>>()?;
+            Ok(Some(DeviceMatrixKey { device: compute.device, dtype: compute.dtype, slices, rows: matrix.rows }))
         }
         #[cfg(feature = "trial")]
-        WeightSource::Random { .. } => None,
-    };
-    Ok(slices.map(|slices| DeviceMatrixKey { device: compute.device, dtype: compute.dtype, slices, rows: matrix.rows }))
+        WeightSource::Random { .. } => Ok(None),
+    }
 }

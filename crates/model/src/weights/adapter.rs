@@ -280,7 +280,7 @@ impl Weights {
 
         let scale = config.scale(&pair.module, rank);
         let b = tensors.read(&pair.b)?.into_iter().map(|value| f64::from(value) * scale).collect();
-        Ok(LowRank { a: tensors.read(&pair.a)?, b, rank })
+        Ok(LowRank::new(tensors.read(&pair.a)?, b, rank))
     }
 }
 

@@ -2,8 +2,11 @@
 //! For adapters that share a base it is computed beside the matrix. Source: PEFT, `get_delta_weight`.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use architecture::MatrixSlice;
+use blake3::{Hash, Hasher};
+use pulp::bytemuck::cast_slice;
 use rayon::prelude::*;
 
 use crate::ops::LowRankWeights;
@@ -15,11 +18,21 @@ pub(super) struct LowRank {
     /// B times the scale, [out, rank].
     pub(super) b: Vec<f64>,
     pub(super) rank: usize,
+    hash: OnceLock<Hash>,
 }
 
 // === impl LowRank ===
 
 impl LowRank {
+    pub(super) fn new(a: Vec<f32>, b: Vec<f64>, rank: usize) -> Self {
+        Self { a, b, rank, hash: OnceLock::new() }
+    }
+
+    /// Returns the hash of the numbers, which tells the updates of one matrix apart.
+    pub(super) fn hash(&self) -> Hash {
+        *self.hash.get_or_init(|| Hasher::new().update(cast_slice(&self.a)).update(cast_slice(&self.b)).finalize())
+    }
+
     /// Returns the part of the update for a slice of the matrix, to be computed beside it.
     pub(super) fn for_slice(&self, slice: &MatrixSlice) -> LowRankWeights {
         let rank = self.rank;
@@ -54,8 +67,7 @@ mod tests {
 
     #[test]
     fn an_update_is_added_to_a_part_of_a_matrix() {
-        let update =
-            LowRank { a: vec![1.0, 2.0, 3.0, 10.0, 20.0, 30.0], b: vec![0.0, 0.0, 1.0, 0.5, 2.0, 1.0], rank: 2 };
+        let update = LowRank::new(vec![1.0, 2.0, 3.0, 10.0, 20.0, 30.0], vec![0.0, 0.0, 1.0, 0.5, 2.0, 1.0], 2);
         let mut values = [100.0; 4];
         update.add_to(&(1..3), &(1..3), &mut values);
         assert_eq!(values, [112.0, 118.0, 124.0, 136.0]);

@@ -1,8 +1,8 @@
 //! Matrices in the memory of this process that several models use. Replicas, ranks and versions that need the same part
 //! of the same file read it once. It is freed with the last of them.
 //!
-//! A file counts as the same if its inode, length and time of change are. A matrix that an adapter was merged into
-//! belongs to one model only.
+//! A file counts as the same if its inode, length and time of change are. A merged adapter counts as the same if its
+//! numbers are.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -13,6 +13,7 @@ use architecture::{MatrixSlice, Rows};
 
 use super::Weights;
 use super::file::FileStamp;
+use super::low_rank::LowRank;
 use super::names::plain;
 use crate::error::Result;
 use crate::ops::{PackedWeights, WeightValues};
@@ -37,6 +38,7 @@ pub(crate) struct MatrixKey {
     rows: Rows,
     columns: Range<usize>,
     is_rounded: bool,
+    merged_update: Option<blake3::Hash>,
 }
 
 // === impl Weights ===
@@ -49,43 +51,31 @@ impl Weights {
             let weights = self.packed(slice)?.with_leaves(leaves);
             Ok(if self.rounded.contains_key(&slice.name) { weights.into_int16() } else { weights })
         };
-        match self.key(slice)? {
-            Some(key) => PACKED.get_or_read(key, read),
-            None => read().map(Arc::new),
-        }
+        PACKED.get_or_read(self.key(slice)?, read)
     }
 
     /// Returns a whole matrix as [`matrix_as_stored`](Self::matrix_as_stored) does. Reads it only if no model in this
     /// process has it.
     pub(crate) fn shared_as_stored(&self, slice: &MatrixSlice) -> Result<Arc<WeightValues>> {
-        let read = || self.matrix_as_stored(&slice.name, slice.shape);
-        match self.key(slice)? {
-            Some(key) => STORED.get_or_read(key, read),
-            None => read().map(Arc::new),
-        }
+        STORED.get_or_read(self.key(slice)?, || self.matrix_as_stored(&slice.name, slice.shape))
     }
 
     /// Returns true if a model in this process has this slice.
     pub(super) fn is_loaded(&self, slice: &MatrixSlice) -> Result<bool> {
-        let Some(key) = self.key(slice)? else { return Ok(false) };
+        let key = self.key(slice)?;
         Ok(PACKED.is_in_use(&key) || STORED.is_in_use(&key))
     }
 
-    /// Returns the key of a slice; None if an adapter is merged into the matrix.
-    pub(crate) fn key(&self, slice: &MatrixSlice) -> Result<Option<MatrixKey>> {
+    pub(crate) fn key(&self, slice: &MatrixSlice) -> Result<MatrixKey> {
         let tensor = self.find(&slice.name, &slice.shape)?;
-        if self.updates.contains_key(plain(&slice.name)) {
-            return Ok(None);
-        }
-
-        let file = tensor.file.stamp();
-        Ok(Some(MatrixKey {
-            file,
+        Ok(MatrixKey {
+            file: tensor.file.stamp(),
             start: tensor.stored.start,
             rows: slice.rows.clone(),
             columns: slice.columns.clone(),
             is_rounded: self.rounded.contains_key(&slice.name),
-        }))
+            merged_update: self.updates.get(plain(&slice.name)).map(LowRank::hash),
+        })
     }
 }
 

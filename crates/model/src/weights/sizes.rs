@@ -97,7 +97,7 @@ impl WeightSizes {
             let shard = ModelShard::new(config, rank, world_size)?;
             sizes.rounding_bytes += weights.rounding_bytes(&shard)?;
             sizes.add_rank(&shard, |slice| {
-                Ok(WeightsUsage::of_matrix(weights.key(slice)?, weights.matrix_bytes(slice)?))
+                Ok(WeightsUsage::of_matrix(Some(weights.key(slice)?), weights.matrix_bytes(slice)?))
             })?;
         }
         Ok(sizes)

@@ -640,3 +640,20 @@ fn a_loaded_matrix_is_shared_while_in_use() {
     drop(first);
     assert!(!weights.is_loaded(&slice(0..2)).unwrap());
 }
+
+#[test]
+fn a_merged_matrix_is_shared_only_with_the_same_update() {
+    let (folder, base) = checkpoint(&[("m", Dtype::F32, &[1, 1][..], encode(Dtype::F32, [1.0]))]);
+    let slice = MatrixSlice { name: "m".into(), shape: [1, 1], rows: (0..1).into(), columns: 0..1 };
+    let merged = |a: f32, b: f64| {
+        let mut weights = Weights::open(&[folder.path().join("model.safetensors")]).unwrap();
+        weights.updates.insert("m".to_owned(), LowRank::new(vec![a], vec![b], 1));
+        weights.shared_packed(&slice, 1).unwrap()
+    };
+
+    let first = merged(2.0, 3.0);
+    assert!(Arc::ptr_eq(&first, &merged(2.0, 3.0)));
+    for other in [merged(2.5, 3.0), merged(2.0, 3.5), base.shared_packed(&slice, 1).unwrap()] {
+        assert!(!Arc::ptr_eq(&first, &other));
+    }
+}

@@ -11,6 +11,7 @@ mod options;
 mod pool_memory;
 mod prefix_cache;
 mod proof;
+mod reads;
 mod start;
 mod timeline;
 mod turns;

@@ -8,6 +8,7 @@
 //   FAKE_CUDA_VERSION  the version of CUDA that the driver supports (13000)
 //   FAKE_CUDA_CAPABILITY  the compute capability (9). With 7.5, only the kernels and shared memory of a T4 exist
 //   FAKE_CUDA_IDLE     the start of the names of kernels that do nothing on the last GPU
+//   FAKE_CUDA_READ_FLIPS  if set, each copy from a GPU to the pinned memory of another one has a wrong bit
 //   FAKE_CUDA_FAULT    a file that injects a fault when it is created: see `Faults`
 //   FAKE_CUDA_REPORT   the file for incorrect use of the driver, and for objects that are left at the end
 //   FAKE_CUDA_TIMELINE the file for the operations of each stream: "GPU STREAM FROM TO WHAT", in microseconds
@@ -603,6 +604,10 @@ int cuMemcpyDtoHAsync_v2(void* to, const void* from, size_t bytes, void* of) {
     if (auto pinned = driver().find(driver().pinned, to)) {
         if (!pinned->holds(to, bytes)) REFUSE(INVALID_VALUE, "beyond pinned memory");
         copy_later(*stream, pinned, to, from, bytes);
+        if (pinned->context != context && getenv("FAKE_CUDA_READ_FLIPS")) {
+            stream->wait();
+            static_cast<char*>(to)[bytes - 1] ^= 1;
+        }
         return SUCCESS;
     }
     stream->wait();

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::support::assay::command;
 use crate::support::folder::{ModelFolder, WEIGHTS};
+use crate::support::process::read_bytes;
 use crate::support::up::UpServer;
 
 /// A library that prints the descriptor, the offset and the length of each large read.
@@ -44,10 +45,8 @@ fn four_replicas_read_weights_on_tmpfs_twice() {
 
     let flags = ["--replicas", "4", "--tensor-parallel", "2", "--max-batch-tokens", "256"];
     let server = UpServer::start(folder.path(), &flags);
-    let counters = fs::read_to_string(format!("/proc/{}/io", server.child.id())).unwrap();
-    let read_bytes: f64 = counters.split_whitespace().nth(1).unwrap().parse().unwrap();
 
-    let passes = read_bytes / folder.path().join(WEIGHTS).metadata().unwrap().len() as f64;
+    let passes = read_bytes(server.child.id()) as f64 / folder.path().join(WEIGHTS).metadata().unwrap().len() as f64;
     assert!((1.9..2.2).contains(&passes), "{passes}");
 }
 

@@ -19,6 +19,8 @@ pub(crate) mod language_head;
 pub(crate) mod long_conversations;
 pub(crate) mod pairs;
 pub(crate) mod prefix_pool;
+#[cfg(target_os = "linux")]
+pub(crate) mod process;
 pub(crate) mod replica;
 pub(crate) mod sources;
 pub(crate) mod tools;

@@ -5,9 +5,7 @@
 
 use std::sync::Arc;
 
-use architecture::{
-    DeltaRuleTensors, Layer, LayerNorms, LayerTensors, MatrixSlice, ModelShard, Output, RopePairs, VectorSlice,
-};
+use architecture::{DeltaRuleTensors, Layer, LayerNorms, LayerTensors, ModelShard, Output, RopePairs, VectorSlice};
 use collective::GpuTurn;
 
 use super::adapters::AdapterLoader;
@@ -19,6 +17,7 @@ use super::labels::LabelHead;
 use super::layers::{
     AttentionParameters, DeltaRuleParameters, DeviceHead, DeviceLayer, DeviceMixer, DeviceWeights, HeadParameters,
 };
+use super::original::PanelSource;
 use super::shared::MatrixMemory;
 #[cfg(feature = "trial")]
 use super::source::RANDOM_WEIGHT_RANGE;
@@ -223,7 +222,7 @@ impl<'a> DeviceLoader<'a> {
         let Some((_, memory)) = self.matrices.iter().find(|(allocated, _)| is_same_matrix(allocated, matrix)) else {
             return Err(Error::Device("a matrix is missing from the plan of the device's memory".to_owned()));
         };
-        let memory = memory.fill_once(|to| self.upload_matrix(matrix, to))?;
+        let memory = memory.fill_once(self.device, &|to, panels| self.upload_matrix(matrix, to, panels))?;
 
         let weight = memory.address();
         self.allocations.push(memory);
@@ -231,32 +230,28 @@ impl<'a> DeviceLoader<'a> {
     }
 
     /// Reads the slices of a matrix. Returns when they are on the device.
-    fn upload_matrix(&self, matrix: &DeviceMatrix, mut to: DeviceAddress) -> Result<()> {
-        let element_bytes = self.device.dtype().size();
-        for slice in &matrix.slices {
-            self.load_slice(slice, to)?;
-            to = to + slice.elements() * element_bytes;
-        }
-
-        self.device.wait_for_uploads()
-    }
-
-    /// Loads a slice to an address.
-    fn load_slice(&self, slice: &MatrixSlice, to: DeviceAddress) -> Result<()> {
+    fn upload_matrix(&self, matrix: &DeviceMatrix, to: DeviceAddress, mut panels: PanelSource<'_>) -> Result<()> {
         let device = self.device;
-        match self.source {
-            WeightSource::Files { weights, .. } => {
-                let mut upload = |offset, len, read: FillBuffer<'_>| device.upload_read(to + offset, len, read);
-                weights.read_for_device(slice, device.dtype(), &mut upload)
+        let mut slice_offset = 0;
+        for slice in &matrix.slices {
+            let mut upload = |offset_in_slice: usize, len, read: FillBuffer<'_>| {
+                let offset = slice_offset + offset_in_slice;
+                device.upload_read(to + offset, len, &mut |panel| panels.fill(offset, panel, read))
+            };
+            match self.source {
+                WeightSource::Files { weights, .. } => weights.read_for_device(slice, device.dtype(), &mut upload)?,
+                #[cfg(feature = "trial")]
+                WeightSource::Random { .. } => self.fill_random_slice(slice, to + slice_offset)?,
             }
-            #[cfg(feature = "trial")]
-            WeightSource::Random { .. } => self.fill_random_slice(slice, to),
+            slice_offset += slice.elements() * device.dtype().size();
         }
+
+        device.wait_for_uploads()
     }
 
     /// Generates a slice of a random matrix. The matrix is the same for any number of ranks.
     #[cfg(feature = "trial")]
-    fn fill_random_slice(&self, slice: &MatrixSlice, to: DeviceAddress) -> Result<()> {
+    fn fill_random_slice(&self, slice: &architecture::MatrixSlice, to: DeviceAddress) -> Result<()> {
         let [stored_rows, stored_columns] = slice.shape;
         let columns = slice.columns.len();
         let kernels = Kernels { device: self.device };

@@ -39,6 +39,7 @@ pub(crate) mod layers;
 pub(crate) mod loader;
 mod memory;
 mod model;
+mod original;
 pub(crate) mod plan;
 mod pool;
 mod reduce;
@@ -54,6 +55,7 @@ use collective::RowSplit;
 pub(crate) use self::kernel_set::KernelSet;
 pub(crate) use self::memory::{DeviceAddress, MatrixView, Memory};
 pub(crate) use self::model::DeviceModel;
+use self::original::MemoryReader;
 pub(crate) use self::source::WeightSource;
 use crate::compute::{Compute, Device as DeviceKind};
 use crate::error::{Error, Result};
@@ -154,6 +156,11 @@ pub(crate) trait Device: Send + Sync {
 
     /// Waits for all enqueued operations, then copies from the device.
     fn download(&self, from: DeviceAddress, bytes: &mut [u8]) -> Result<()>;
+
+    /// Returns the reader through which other devices copy weights, if they can.
+    fn memory_reader(&self) -> Option<MemoryReader> {
+        None
+    }
 
     /// Copies within the device's memory.
     fn copy(&self, from: DeviceAddress, to: DeviceAddress, bytes: usize) -> Result<()>;

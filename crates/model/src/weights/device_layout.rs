@@ -105,7 +105,9 @@ impl Weights {
 
         let mut panel = Vec::new();
         for (rows, rows_before) in slice.rows.pieces(panel_rows) {
+            let mut is_read = false;
             let mut read = |to: &mut [u8]| {
+                is_read = true;
                 if update.is_none() && is_same_format(file_dtype, dtype) {
                     return tensor.read_panel(slice, rows.start, to, |bytes| all_finite(file_dtype, bytes));
                 }
@@ -122,6 +124,11 @@ impl Weights {
                 if is_finite { Ok(()) } else { Err(tensor.not_finite()) }
             };
             sink(rows_before * device_row_bytes, rows.len() * device_row_bytes, &mut read)?;
+
+            // a copy from another GPU is progress too
+            if !is_read {
+                tensor.file.progress.count_read(rows.len() * file_row_bytes);
+            }
         }
         Ok(())
     }

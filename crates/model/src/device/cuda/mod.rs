@@ -1,5 +1,5 @@
 //! The device implementation for NVIDIA GPUs. It consists of:
-//! - one stream for computation and one for the communication between ranks
+//! - a stream each for computation, for the communication between ranks, and for copies of weights to other GPUs
 //! - kernels that the build script compiles
 //! - matmuls by cuBLASLt
 //! - NCCL between ranks
@@ -36,8 +36,8 @@ use self::slot::CudaSlot;
 use self::staging::Staging;
 use self::start::{FREE_MEMORY_ADVICE, start_failed};
 use super::{
-    Device, DeviceAddress, Enqueue, FillBuffer, KernelSet, Launch, Matrix, Memory, Slot, SlotSizes, WeightShape,
-    checks, kernel_version, kernels,
+    Device, DeviceAddress, Enqueue, FillBuffer, KernelSet, Launch, Matrix, Memory, MemoryReader, Slot, SlotSizes,
+    WeightShape, checks, kernel_version, kernels,
 };
 use crate::compute::{AttentionKernel, Compute};
 use crate::cuda_machine::GpuMemory;
@@ -64,6 +64,8 @@ pub(crate) struct CudaDevice {
     nccl_multiprocessors: Option<usize>,
     matmuls: Matmuls,
     staging: Mutex<Option<Staging>>,
+    /// The stream through which other GPUs copy weights.
+    reader_stream: Arc<CudaStream>,
     module: Module,
     gpu: Gpu,
 }
@@ -280,6 +282,7 @@ impl CudaDevice {
             nccl_multiprocessors,
             matmuls,
             staging: Mutex::new(None),
+            reader_stream: Arc::new(gpu.context.new_stream(0).map_err(failed("cannot create a stream"))?),
             module,
             gpu,
         })
@@ -393,6 +396,15 @@ impl Device for CudaDevice {
         // SAFETY: `from` is memory of this device. `bytes` is not used before the stream has been waited for.
         unsafe { self.gpu.stream.copy_to_host(bytes, from.0) }.map_err(failed("cannot copy from the GPU"))?;
         self.gpu.check_alive()
+    }
+
+    fn memory_reader(&self) -> Option<MemoryReader> {
+        let stream = Arc::clone(&self.reader_stream);
+        Some(Box::new(move |from, bytes| {
+            // SAFETY: `from` is memory of this device. `bytes` is not used before the stream has been waited for.
+            let started = unsafe { stream.copy_to_host(bytes, from.0) };
+            started.and_then(|()| stream.synchronize()).map_err(failed("cannot copy from the GPU"))
+        }))
     }
 
     fn copy(&self, from: DeviceAddress, to: DeviceAddress, bytes: usize) -> Result<()> {

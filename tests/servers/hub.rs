@@ -65,6 +65,7 @@ struct State {
     /// The new names of repositories by their old ones.
     renamed: HashMap<String, String>,
     required_token: Option<String>,
+    xet: Option<XetFile>,
     faults: Vec<PendingFault>,
     requests: Vec<RecordedRequest>,
 }
@@ -73,6 +74,12 @@ struct State {
 struct Revision {
     commit: String,
     files: BTreeMap<String, Vec<u8>>,
+}
+
+/// The place of the weights in a store of Xet.
+struct XetFile {
+    store_url: String,
+    hash: String,
 }
 
 struct PendingFault {
@@ -108,6 +115,11 @@ impl HubServer {
             }
         });
         server
+    }
+
+    /// Offers the weights through Xet too.
+    pub fn offer_xet(&self, store_url: String, hash: String) {
+        self.state.lock().unwrap().xet = Some(XetFile { store_url, hash });
     }
 
     /// Publishes files as a revision of a repository. Returns the commit, which can be used as a revision too. The name
@@ -211,6 +223,13 @@ impl State {
             return HubResponse::new(401);
         }
 
+        if let Some(xet) = &self.xet
+            && path.contains("/xet-read-token/")
+        {
+            let body = serde_json::json!({ "accessToken": "xet", "exp": u32::MAX, "casUrl": xet.store_url });
+            return HubResponse { body: body.to_string().into(), ..HubResponse::new(200) };
+        }
+
         // The names of data sets begin with datasets/ in all paths.
         if let Some(api_path) = path.strip_prefix("/api/models/").or_else(|| path.strip_prefix("/api/")) {
             let (repo, revision) = api_path.split_once("/revision/").unwrap_or((api_path, "main"));
@@ -246,7 +265,8 @@ impl State {
         let sha = hex(&Sha256::digest(&content));
 
         if file.ends_with(".safetensors") {
-            return HubResponse::new(302)
+            let headers = self.xet.iter().map(|xet| format!("X-Xet-Hash: {}", xet.hash)).collect();
+            return HubResponse { headers, ..HubResponse::new(302) }
                 .header(format!("Location: http://localhost:{}/storage/{key}//{file}", self.port))
                 .header(format!("X-Linked-Etag: \"{sha}\""))
                 .header(format!("X-Linked-Size: {}", content.len()))

@@ -3,6 +3,7 @@
 //! - `works` has the scenarios that hf-hub passes.
 //! - `client_gaps` asserts the shortcomings of every request through hf-hub.
 //! - `download_gaps` asserts those of its downloads into the cache.
+//! - `xet_gaps` asserts those of its downloads through Xet.
 //!
 //! A test of a gap fails when hf-hub has mended it. Then see which code in crates/checkpoint/src/hub it can replace.
 
@@ -15,3 +16,4 @@ mod fixture;
 #[path = "../../servers/hub.rs"]
 mod hub_server;
 mod works;
+mod xet_gaps;

@@ -8,9 +8,11 @@ workload, and the median ratio of the rounds counts. Each round has new tokens.
 
 import argparse
 import contextlib
+import ctypes.util
 import json
 import os
 import random
+import shutil
 import socket
 import statistics
 import subprocess
@@ -132,10 +134,20 @@ def has_started(process: subprocess.Popen[bytes], url: str, score: Probe) -> boo
     return False
 
 
+def vllm_preloads(vllm: str) -> str:
+    """Return the libraries that vLLM's manual for CPUs recommends: TCMalloc, and Intel's OpenMP of its environment."""
+    tcmalloc = ctypes.util.find_library("tcmalloc_minimal")
+    if not tcmalloc:
+        raise SystemExit("vLLM is slower without TCMalloc: install it, on Debian as libtcmalloc-minimal4")
+    environment = Path(shutil.which(vllm) or vllm).resolve().parent.parent
+    return ":".join([tcmalloc, *map(str, environment.glob("lib/libiomp5.so"))])
+
+
 def serve_vllm(command: list[str], threads: int) -> contextlib.AbstractContextManager[str]:
     """Run `vllm serve` in f32, with this many threads for each rank."""
     flags = ["--host", "127.0.0.1", "--port", "PORT", "--dtype", "float32", "--runner", "pooling"]
     environment = {
+        "LD_PRELOAD": vllm_preloads(command[0]),
         "VLLM_CPU_KVCACHE_SPACE": "2",
         "VLLM_CPU_OMP_THREADS_BIND": "nobind",
         "OMP_NUM_THREADS": str(threads),
@@ -155,9 +167,7 @@ def start_servers(args: argparse.Namespace, stack: contextlib.ExitStack) -> dict
         UNCACHED: stack.enter_context(serve([*assay, "--prefix-cache", "0"], {})),
     }
     if args.vllm:
-        urls[VLLM] = stack.enter_context(
-            serve_vllm([args.vllm, "serve", args.model, "--enforce-eager"], int(args.threads))
-        )
+        urls[VLLM] = stack.enter_context(serve_vllm([args.vllm, "serve", args.model], int(args.threads)))
     return urls
 
 

@@ -50,7 +50,7 @@ LAYOUTS = {
     INT16: Layout(dtype="int16"),
 }
 BEFORE = ", release before"
-VLLM_FLAGS = ["--enforce-eager", "--enforce-eager --tensor-parallel-size=2"]
+VLLM_FLAGS = ["--enforce-eager", "--no-enforce-eager", "--max-num-batched-tokens=8192", "--tensor-parallel-size=2"]
 
 
 @dataclass
@@ -183,7 +183,7 @@ def bench_batches(args: argparse.Namespace, model: Path) -> None:
     with contextlib.ExitStack() as stack:
         rewarders = {}
         if args.vllm:
-            rewarders[VLLM] = start_fastest_vllm(args, model, corpus.batch(LONG_TAIL[2::4]), stack)
+            rewarders[VLLM] = start_fastest_vllm(args, model, corpus.batch(LONG_TAIL), stack)
         rewarders |= start_clusters(args, model, stack)
         measure(rewarders, [corpus.batch(WARM_UP)])
 

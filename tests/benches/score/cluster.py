@@ -13,6 +13,11 @@ from reuse import OPENER, START_TIMEOUT, free_port
 THREADS = 2
 
 
+def idle_seconds() -> float:
+    """Return the time for which the cores of the machine have been idle, together."""
+    return float(Path("/proc/uptime").read_text().split()[1])
+
+
 @dataclass(frozen=True)
 class Layout:
     """The division of the threads among shards."""

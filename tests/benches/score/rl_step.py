@@ -17,7 +17,7 @@ import statistics
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from pydoc_data.topics import topics
 from typing import Any
@@ -26,7 +26,7 @@ import transformers
 from assay_reward import trl, verl
 
 import hugging_face
-from cluster import THREADS, Cluster, Layout
+from cluster import THREADS, Cluster, Layout, idle_seconds
 from results import median_ratio, record
 from reuse import VLLM, classify, serve_vllm
 
@@ -59,6 +59,14 @@ class Rollout:
     response: str
     rendered: str
     tokens: int
+
+
+@dataclass
+class Rounds:
+    """The tokens per second and the mean number of idle cores, in each round."""
+
+    rates: list[float] = field(default_factory=list)
+    idle_cores: list[float] = field(default_factory=list)
 
 
 Batch = list[Rollout]
@@ -153,28 +161,33 @@ def start_clusters(args: argparse.Namespace, model: Path, stack: contextlib.Exit
     return rewarders
 
 
-def measure(rewarders: dict[str, Rewarder], batches: list[Batch]) -> dict[str, list[float]]:
-    """Return the tokens per second in each round, and compare the rewards."""
-    rates: dict[str, list[float]] = {name: [] for name in rewarders}
+def measure(rewarders: dict[str, Rewarder], batches: list[Batch]) -> dict[str, Rounds]:
+    """Run a round for each batch, and compare the rewards."""
+    results = {name: Rounds() for name in rewarders}
     for batch in batches:
         rewards = {}
         for name in random.sample(list(rewarders), len(rewarders)):
+            idle_before = idle_seconds()
+            start = time.perf_counter()
             rate, rewards[name] = run(rewarders[name], batch)
-            rates[name].append(rate)
+            results[name].rates.append(rate)
+            results[name].idle_cores.append((idle_seconds() - idle_before) / (time.perf_counter() - start))
 
         for name in rewarders:
             tolerance = {VLLM: 1e-3, INT16: 0.05}.get(name, 0)
             assert math.dist(rewards[name], rewards[ONE_PROCESS]) <= tolerance, f"{name} has other rewards"
-    return rates
+    return results
 
 
-def report(lengths: list[int], rates: dict[str, list[float]]) -> None:
+def report(lengths: list[int], results: dict[str, Rounds]) -> None:
     title = f"{len(lengths)} rollouts, {sum(lengths)} tokens"
-    print(f"\n{title:<32}{'seconds':>9}{'speed':>7}  tokens/s in each round")
-    for name, own in rates.items():
-        seconds = sum(lengths) / statistics.median(own)
-        rounds = " ".join(f"{rate:.0f}" for rate in own)
-        print(f"{name:<32}{seconds:>9.2f}{median_ratio(own, rates[ONE_PROCESS]):>7.2f}  {rounds}", flush=True)
+    print(f"\n{title:<32}{'seconds':>9}{'speed':>7}{'idle cores':>12}  tokens/s in each round")
+    for name, rounds in results.items():
+        seconds = sum(lengths) / statistics.median(rounds.rates)
+        speed = median_ratio(rounds.rates, results[ONE_PROCESS].rates)
+        idle_cores = statistics.median(rounds.idle_cores)
+        rates = " ".join(f"{rate:.0f}" for rate in rounds.rates)
+        print(f"{name:<32}{seconds:>9.2f}{speed:>7.2f}{idle_cores:>12.2f}  {rates}", flush=True)
 
 
 def bench_batches(args: argparse.Namespace, model: Path) -> None:
@@ -187,11 +200,11 @@ def bench_batches(args: argparse.Namespace, model: Path) -> None:
         rewarders |= start_clusters(args, model, stack)
         measure(rewarders, [corpus.batch(WARM_UP)])
 
-        rates = measure(rewarders, [corpus.batch(LONG_TAIL) for _ in range(args.rounds)])
-        report(LONG_TAIL, rates)
+        results = measure(rewarders, [corpus.batch(LONG_TAIL) for _ in range(args.rounds)])
+        report(LONG_TAIL, results)
         if args.vllm:
-            record("RL step through a cluster", "f32", VLLM, rates[ONE_PROCESS], rates[VLLM])
-            record("RL step through a cluster", "int16", VLLM, rates[INT16], rates[VLLM])
+            record("RL step through a cluster", "f32", VLLM, results[ONE_PROCESS].rates, results[VLLM].rates)
+            record("RL step through a cluster", "int16", VLLM, results[INT16].rates, results[VLLM].rates)
 
         rewarders = {name: each for name, each in rewarders.items() if name == ONE_PROCESS or TWO_REPLICAS in name}
         report(SMALL, measure(rewarders, [corpus.batch(SMALL) for _ in range(args.rounds)]))

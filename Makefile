@@ -183,7 +183,8 @@ bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp wh
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
 	scripts/deps.sh test; \
 	scripts/bench-peers.sh "$$binary"; \
-	PYTHONPATH=clients/python/src ASSAY_BINARY="$$binary" scripts/stage.sh "the Python client" scripts/bench-client.py; \
+	PYTHONPATH=clients/python/src ASSAY_BINARY="$$binary" scripts/stage.sh "the Python client" \
+		"$${PYTHON:-python3}" scripts/bench-client.py; \
 	scripts/stage.sh "forward pass, assay score" $(BENCH) --bench score; \
 	scripts/stage.sh "a simulated cluster" \
 		$(BENCH) --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \
@@ -202,7 +203,7 @@ bench-disk: deps ## measure the speed of weights from disk; python3 needs torch,
 bench-start: deps ## measure downloads and the time to a first result; downloads 14 GB, python3 needs torch and transformers
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
 	"$${PYTHON:-python3}" tests/benches/start/download.py "$$binary"; \
-	"$${PYTHON:-python3}" tests/benches/start/first_score.py "$$binary"
+	"$${PYTHON:-python3}" tests/benches/start/first_score.py "$$binary" $(BEFORE)
 
 bench-judges: deps ## measure how well three small models judge, with two wordings; downloads 4.4 GB
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \

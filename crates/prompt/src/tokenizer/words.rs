@@ -3,6 +3,7 @@
 //! The library's pre-tokenizers copy each word with the offsets of its bytes, which takes most of their time. Here a
 //! word is a slice of the text. The library still finds the added tokens, applies NFC and merges.
 
+use std::array::from_fn;
 use std::sync::OnceLock;
 
 use regex::Regex;
@@ -22,9 +23,12 @@ pub(super) struct WordEncoder {
 enum WordRule {
     /// A pattern matches the words, and each of their bytes becomes a character.
     ByteLevel(Regex),
-    /// Words begin at spaces that no merge crosses, and spaces are replaced.
-    Metaspace,
+    /// Words end at places that no merge crosses, and spaces are replaced.
+    Metaspace(Box<AsciiBoundaries>),
 }
+
+/// The answers of [`Slicer::can_split_between`] for ASCII characters: `[before][after]`.
+type AsciiBoundaries = [[bool; 128]; 128];
 
 /// The last alternatives of all patterns. Their look-ahead needs a slow engine, so [`whitespace_len`] replaces them.
 const WHITESPACE_ALTERNATIVES: &str = r"|\s+(?!\S)|\s+";
@@ -41,7 +45,11 @@ impl WordEncoder {
             }
             // these are found only after the spaces are replaced
             None if added_tokens.iter().any(|token| token.normalized) => return None,
-            None => WordRule::Metaspace,
+            None => {
+                let can_split =
+                    |before, after| slicer.can_split_between(tokenizer, char::from(before), char::from(after));
+                WordRule::Metaspace(Box::new(from_fn(|before| from_fn(|after| can_split(before as u8, after as u8)))))
+            }
         };
         Some(Self { rule, merges_to_itself: vec![OnceLock::new(); tokenizer.get_model().get_vocab_size()] })
     }
@@ -88,21 +96,27 @@ impl WordRule {
     fn needs_normalizer(&self, text: &str) -> bool {
         match self {
             Self::ByteLevel(_) => is_nfc_quick(text.chars()) != IsNormalized::Yes,
-            Self::Metaspace => false,
+            Self::Metaspace(_) => false,
         }
     }
 
     /// Returns the length in bytes of the first word of a text that is not empty.
     fn first_word_len(&self, tokenizer: &Tokenizer, slicer: &Slicer, text: &str) -> usize {
-        if let Self::ByteLevel(pattern) = self {
-            return pattern.find(text).map_or_else(|| whitespace_len(text), |word| word.end());
-        }
+        let boundaries = match self {
+            Self::ByteLevel(pattern) => {
+                return pattern.find(text).map_or_else(|| whitespace_len(text), |word| word.end());
+            }
+            Self::Metaspace(boundaries) => boundaries,
+        };
 
-        for space in memchr::memchr_iter(b' ', text.as_bytes()) {
-            if let Some(before) = text[..space].chars().next_back()
-                && slicer.can_split_between(tokenizer, before, ' ')
-            {
-                return space;
+        for (before, (offset, after)) in text.chars().zip(text.char_indices().skip(1)) {
+            let is_boundary = if before.is_ascii() && after.is_ascii() {
+                boundaries[before as usize][after as usize]
+            } else {
+                after == ' ' && slicer.can_split_between(tokenizer, before, after)
+            };
+            if is_boundary {
+                return offset;
             }
         }
         text.len()
@@ -113,7 +127,7 @@ impl WordRule {
         to.clear();
         match self {
             Self::ByteLevel(_) => to.extend(word.bytes().map(byte_character)),
-            Self::Metaspace => to.extend(word.chars().map(|letter| if letter == ' ' { METASPACE } else { letter })),
+            Self::Metaspace(_) => to.extend(word.chars().map(|letter| if letter == ' ' { METASPACE } else { letter })),
         }
     }
 }

@@ -45,7 +45,8 @@ pub(crate) fn by_key(members: &[Member]) -> BTreeMap<Key, Member> {
 // === impl Event ===
 
 impl Event {
-    pub(crate) fn apply_to(&self, members: &mut BTreeMap<Key, Member>) {
+    /// Updates a copy of the registry.
+    pub fn apply_to(&self, members: &mut BTreeMap<Key, Member>) {
         match self {
             Self::Reset(all) => *members = by_key(all),
             Self::Add(member) => drop(members.insert(member.key.clone(), member.clone())),

@@ -98,14 +98,8 @@ impl UsageBook {
 
     /// Applies an event of the registry.
     pub(super) fn apply(&mut self, event: Event) {
-        match event {
-            Event::Reset(members) => {
-                self.stored = members.into_iter().map(|member| (member.key.clone(), member)).collect();
-                self.is_loaded = true;
-            }
-            Event::Add(member) => drop(self.stored.insert(member.key.clone(), member)),
-            Event::Remove(key) => drop(self.stored.remove(&key)),
-        }
+        event.apply_to(&mut self.stored);
+        self.is_loaded |= matches!(event, Event::Reset(_));
 
         if let Ok(key) = self.receipt_key()
             && let Some(receipt) = self.stored.get(&key).and_then(parse_receipt)

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::directory::{check_value_head, refuse_lfs_pointer};
+use crate::directory::{check_value_head, refuse_broken_links, refuse_lfs_pointer};
 use crate::file_names::{
     ADAPTER_CONFIG, ADAPTER_WEIGHTS, ADDED_TOKENS, CHAT_TEMPLATE, CONFIG, SPECIAL_TOKENS_MAP, TOKENIZER,
     TOKENIZER_CONFIG, TRAINING_ARGS, VALUE_HEAD,
@@ -60,6 +60,7 @@ impl Adapter {
         check_value_head(&location, has_file)?;
         weights.extend(optional(VALUE_HEAD));
         weights.iter().try_for_each(|file| refuse_lfs_pointer(file))?;
+        refuse_broken_links(folder, has_file)?;
         blob::check_small_files(folder)?;
         weights.iter().try_for_each(|file| blob::check_header(file))?;
 

@@ -11,8 +11,8 @@ use std::path::{Component, Path, PathBuf};
 use serde::Deserialize;
 
 use crate::file_names::{
-    ADAPTER_CONFIG, ADAPTER_WEIGHTS, ADDED_TOKENS, CHAT_TEMPLATE, CONFIG, INDEX, SENTENCEPIECE, SPECIAL_TOKENS_MAP,
-    TOKENIZER, TOKENIZER_CONFIG, TRAINING_ARGS, VALUE_HEAD, WEIGHTS,
+    ADAPTER_CONFIG, ADAPTER_WEIGHTS, ADDED_TOKENS, CHAT_TEMPLATE, CONFIG, INDEX, OPTIONAL_FILES, SENTENCEPIECE,
+    SPECIAL_TOKENS_MAP, TOKENIZER, TOKENIZER_CONFIG, TRAINING_ARGS, VALUE_HEAD, WEIGHTS,
 };
 use crate::{Checkpoint, CheckpointSource, Error, blob};
 
@@ -30,6 +30,7 @@ pub(crate) fn open(
 ) -> Result<Checkpoint, Error> {
     let place = directory.display().to_string();
     let optional = |file: &str| has_file(file).then(|| directory.join(file));
+    refuse_broken_links(directory, &has_file)?;
     check_files(&place, &has_file)?;
     blob::check_small_files(directory)?;
 
@@ -83,6 +84,17 @@ pub fn check_one_set_of_weights(directory: &Path) -> Result<(), Error> {
 /// Returns the name of the tokenizer's file.
 pub(crate) fn tokenizer_name(has_file: impl Fn(&str) -> bool) -> &'static str {
     if has_file(TOKENIZER) { TOKENIZER } else { SENTENCEPIECE }
+}
+
+/// Refuses a link whose target is gone. An optional file would otherwise count as absent, which changes scores.
+pub(crate) fn refuse_broken_links(directory: &Path, has_file: impl Fn(&str) -> bool) -> Result<(), Error> {
+    let mut files = [CONFIG, TOKENIZER, WEIGHTS, VALUE_HEAD].into_iter().chain(OPTIONAL_FILES);
+    let is_broken = |path: PathBuf| path.is_symlink() && !path.exists();
+    let Some(file) = files.find(|file| !has_file(file) && is_broken(directory.join(file))) else { return Ok(()) };
+
+    let hint = "the link is broken: repair the hub's cache by passing the model as owner/name while online, and copy \
+        from there with cp -rL";
+    Err(Error::Missing { place: directory.display().to_string(), file: file.to_owned(), hint })
 }
 
 /// Refuses a git-LFS pointer. A file that is not downloaded is accepted.

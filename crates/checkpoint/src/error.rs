@@ -252,8 +252,8 @@ the directory of a copy", .cache.display()
 
     /// A blob of the cache does not have the hash in its name.
     #[error(
-        "{} is damaged, its hash is not the hub's: remove {}, and run again online to download it; if you have edited \
-         the file, replace this link by a copy instead",
+        "{} is damaged, its hash is not the hub's: remove {}, and pass the model as owner/name while online to download \
+         it; if you have edited the file, pass a copy of its folder (cp -rL)",
         .file.display(), .blob.display()
     )]
     DamagedBlob {

@@ -81,6 +81,18 @@ fn the_files_of_an_adapter_are_checked_too() {
 }
 
 #[test]
+fn a_file_whose_blob_is_removed_does_not_count_as_absent() {
+    let adapter = Snapshot::new(ADAPTER_WEIGHTS);
+    fs::rename(adapter.path(CONFIG), adapter.path(ADAPTER_CONFIG)).unwrap();
+
+    for snapshot in [Snapshot::new(WEIGHTS), adapter] {
+        fs::remove_file(snapshot.path(CHAT_TEMPLATE).canonicalize().unwrap()).unwrap();
+        let error = snapshot.open().unwrap_err().to_string();
+        assert!(error.contains("has no chat_template.jinja: the link is broken"), "{error}");
+    }
+}
+
+#[test]
 fn files_that_a_power_loss_has_all_left_empty_are_damaged() {
     let snapshot = Snapshot::new(WEIGHTS);
     for (name, ..) in GIT_FILES {

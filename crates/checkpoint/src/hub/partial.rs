@@ -66,6 +66,12 @@ impl OtherDownload {
     /// Waits while others download a blob, and returns the files that they have abandoned.
     pub(super) fn wait_for_all(blob: &Path, phase: &Phase) -> Vec<Self> {
         let mut others = Self::list(blob);
+        if !others.iter().all(Self::is_idle) {
+            tracing::info!(
+                "waiting for another download of a file: it is taken over if it stops for {MAX_IDLE_TIME:?}"
+            );
+        }
+
         // The clock of the file system may be ahead, so the time is also measured here.
         let mut last_change = Instant::now();
         while !others.iter().all(Self::is_idle) && last_change.elapsed() < MAX_IDLE_TIME {

@@ -26,7 +26,8 @@ async fn hub_with_xet() -> (Fixture, TempDir) {
 
 /// Changes a byte in the first third of the weights.
 fn damage(store: &TempDir) {
-    let chunks = fs::read_dir(store.path().join("xet/xorbs/xorbs")).unwrap().next().unwrap().unwrap().path();
+    let files = fs::read_dir(store.path().join("xet/xorbs/xorbs")).unwrap().map(Result::unwrap);
+    let chunks = files.max_by_key(|file| file.metadata().unwrap().len()).unwrap().path();
     let mut bytes = fs::read(&chunks).unwrap();
     bytes[MIB / 2] ^= 1;
 

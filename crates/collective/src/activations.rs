@@ -72,24 +72,41 @@ impl Activations {
             return Err(Error::Shape { own: (rows, columns), others: shape(other) });
         }
 
-        for (index, sum) in self.reshape(rows, columns).chunks_mut(SUM_CHUNK_ELEMENTS).enumerate() {
-            add_pairwise(ranks, index * SUM_CHUNK_ELEMENTS, sum);
+        let sum = self.reshape(rows, columns);
+        if let Some((first, others)) = ranks.split_first() {
+            sum.copy_from_slice(first.values());
+            add_ranks(sum, others);
         }
         Ok(())
     }
 }
 
-/// Sets `sum` to the sum of the ranks' numbers that begin at `start`. It has at most [`SUM_CHUNK_ELEMENTS`] numbers.
-fn add_pairwise(ranks: &[&Activations], start: usize, sum: &mut [f32]) {
-    if let [rank] = ranks {
-        return sum.copy_from_slice(&rank.values()[start..start + sum.len()]);
+/// Adds the numbers of the other ranks to those of rank 0, in the order of [`Activations::set_sum`].
+pub(crate) fn add_ranks(sum: &mut [f32], others: &[&Activations]) {
+    for (index, sum) in sum.chunks_mut(SUM_CHUNK_ELEMENTS).enumerate() {
+        add_pairwise(sum, others, index * SUM_CHUNK_ELEMENTS);
     }
+}
 
-    let (first, second) = ranks.split_at(ranks.len().next_power_of_two() / 2);
-    let mut second_sum = [0.0; SUM_CHUNK_ELEMENTS];
-    let second_sum = &mut second_sum[..sum.len()];
+/// Adds the numbers of the later ranks that begin at `start` to at most [`SUM_CHUNK_ELEMENTS`] numbers of one rank.
+fn add_pairwise(sum: &mut [f32], later: &[&Activations], start: usize) {
+    if later.is_empty() {
+        return;
+    }
+    let half = (1 + later.len()).next_power_of_two() / 2;
+    let (rest_of_first, second) = later.split_at(half - 1);
+    add_pairwise(sum, rest_of_first, start);
 
-    add_pairwise(first, start, sum);
-    add_pairwise(second, start, second_sum);
-    sum.iter_mut().zip(second_sum).for_each(|(sum, second_sum)| *sum += *second_sum);
+    let values = &second[0].values()[start..][..sum.len()];
+    if second.len() == 1 {
+        return add(sum, values);
+    }
+    let second_sum = &mut [0.0; SUM_CHUNK_ELEMENTS][..sum.len()];
+    second_sum.copy_from_slice(values);
+    add_pairwise(second_sum, &second[1..], start);
+    add(sum, second_sum);
+}
+
+fn add(sums: &mut [f32], values: &[f32]) {
+    sums.iter_mut().zip(values).for_each(|(sum, value)| *sum += value);
 }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use self::hello::{HELLO_BYTES, HelloState, IncomingPeer, configure_stream, hello};
 use self::message::{READ_CHUNK_ELEMENTS, receive, receive_numbers, receive_shape, send, send_to_all};
+use crate::activations::add_ranks;
 use crate::{Activations, Collective, Error};
 
 /// The parameters of a group of ranks. Ranks with another id or size are rejected.
@@ -153,15 +154,12 @@ impl Tcp {
             receive_shape(stream, peer, sum)?;
         }
         // in chunks, so that adding overlaps with the transfer and needs no large buffer
-        let mut parts = vec![Activations::default(); self.group.world_size];
-        let mut chunk_sum = Activations::default();
+        let mut parts = vec![Activations::default(); peers.len()];
         for chunk in sum.values_mut().chunks_mut(READ_CHUNK_ELEMENTS) {
-            parts[0].reshape(1, chunk.len()).copy_from_slice(chunk);
             for (peer, stream) in (1..).zip(peers.iter_mut()) {
-                receive_numbers(stream, peer, parts[peer].reshape(1, chunk.len()))?;
+                receive_numbers(stream, peer, parts[peer - 1].reshape(1, chunk.len()))?;
             }
-            chunk_sum.set_sum(&parts.iter().collect::<Vec<_>>())?;
-            chunk.copy_from_slice(chunk_sum.values());
+            add_ranks(chunk, &parts.iter().collect::<Vec<_>>());
         }
         send_to_all(&mut peers, &dimensions, sum.values())
     }

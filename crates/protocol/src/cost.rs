@@ -6,7 +6,7 @@ use std::ops::Range;
 /// Estimates the cost of tokens, as a multiple of the cost of a conversation's first token. The default counts tokens.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CostModel {
-    /// Number of keys whose attention costs as much as the rest of a token. None if no layer attends to all keys.
+    /// Number of keys whose attention costs as much as the rest of a token. None if no layer has attention.
     pub keys_per_token: Option<NonZeroU64>,
 }
 

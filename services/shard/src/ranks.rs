@@ -18,7 +18,7 @@ use model::{
     Compute, Config, CpuOptions, Device, Model, PackedBatch, Pass, Pending, PoolSize, StepProgress, WeightFiles,
     WeightsUsage,
 };
-use protocol::Partials;
+use protocol::{CostModel, Partials};
 use rayon::ThreadPoolBuilder;
 use tokio::sync::oneshot;
 
@@ -123,6 +123,10 @@ impl RanksOptions {
     /// Returns true if the bits of a score may depend on its step.
     pub(crate) fn allows_varying_bits(&self) -> bool {
         self.computes.iter().any(|compute| compute.gpu.allow_varying_bits)
+    }
+
+    pub(crate) fn cost_model(&self) -> CostModel {
+        model::cost_model(&self.config, &self.computes.first().copied().unwrap_or_default())
     }
 
     /// Returns the GPUs of these ranks. Empty for a single rank, which needs no NCCL.

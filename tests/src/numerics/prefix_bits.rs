@@ -134,7 +134,10 @@ impl Trial {
             CacheSettings { shares_pages: self.random.range(0..2) == 0, ..CacheSettings::new(&self.config, pool) };
 
         let settings = leader::Settings {
-            plan: plan::Settings { cost: model::cost_model(&self.config), ..plan::Settings::new(step_tokens) },
+            plan: plan::Settings {
+                cost: model::cost_model(&self.config, &Compute::default()),
+                ..plan::Settings::new(step_tokens)
+            },
             stamp: Stamp { generation: 1, epoch: 1, step: 0 },
             ranks: self.ranks,
             vocab: self.config.vocab,

@@ -3,6 +3,7 @@
 use architecture::{Config, Dtype, LayerKind, ModelShard};
 use protocol::{CostModel, PAGE_TOKENS};
 
+use crate::compute::{Compute, Device, Projections};
 use crate::ops::stored_state_len;
 use crate::pool_size::PoolSize;
 
@@ -15,8 +16,11 @@ pub struct PageBytes {
     pub state: usize,
 }
 
-/// Attention takes about this many times as long as a matmul with as many multiplications.
-const ATTENTION_SLOWDOWN: usize = 2;
+/// The time of attention, as a multiple of that of a matmul with as many multiplications. The first two are from
+/// profiles of decoders on CPUs (docs/bench.md). The last is an estimate for GPUs and encoder models.
+const F32_ATTENTION_SLOWDOWN: f64 = 1.1;
+const INT16_ATTENTION_SLOWDOWN: f64 = 1.6;
+const OTHER_ATTENTION_SLOWDOWN: f64 = 2.0;
 
 // === impl PageBytes ===
 
@@ -40,25 +44,42 @@ impl PageBytes {
     }
 }
 
-/// Returns the cost of a model's tokens. Attention within a sliding window is bounded, and is left out.
-pub fn cost_model(config: &Config) -> CostModel {
+/// Returns the cost of a model's tokens on a device.
+pub fn cost_model(config: &Config, compute: &Compute) -> CostModel {
     let Ok(shard) = ModelShard::new(config, 0, 1) else { return encoder_cost_model(config) };
-    let mut per_token = 0;
-    let mut per_key = 0;
+    let slowdown = match (compute.device, compute.projections) {
+        (Device::Cpu, Projections::Float) => F32_ATTENTION_SLOWDOWN,
+        (Device::Cpu, Projections::Int16) => INT16_ATTENTION_SLOWDOWN,
+        _ => OTHER_ATTENTION_SLOWDOWN,
+    };
 
+    let mut per_token = 0;
+    let mut per_key = 0.0;
     for layer in &config.layers {
         let (projected, mixed) = shard.mixer_widths(layer.kind);
         per_token += config.hidden * (projected + mixed + 3 * config.intermediate);
-        if layer.kind == LayerKind::Attention && layer.window.is_none() {
-            per_key += 2 * shard.query_width * ATTENTION_SLOWDOWN;
+        if layer.kind == LayerKind::Attention {
+            per_key += (2 * shard.query_width) as f64 * visible_share(layer.window, config.max_positions);
         }
     }
-    CostModel::new(per_token.checked_div(per_key).map_or(0, |keys| keys.max(1) as u64))
+    from_multiplications(per_token, per_key * slowdown)
+}
+
+/// Returns the share of the earlier keys that a sliding window shows to the tokens of the longest conversation.
+fn visible_share(window: Option<usize>, max_positions: usize) -> f64 {
+    let beyond_window = window.map_or(0, |window| max_positions.saturating_sub(window));
+    1.0 - (beyond_window as f64 / max_positions as f64).powi(2)
 }
 
 /// Returns the cost of an encoder model's tokens. Each key before a token stands for one after it too.
 fn encoder_cost_model(config: &Config) -> CostModel {
     let per_token = config.hidden * (4 * config.hidden + 2 * config.intermediate);
-    let per_key = 2 * 2 * config.hidden * ATTENTION_SLOWDOWN;
-    CostModel::new((per_token / per_key).max(1) as u64)
+    from_multiplications(per_token, (2 * 2 * config.hidden) as f64 * OTHER_ATTENTION_SLOWDOWN)
 }
+
+fn from_multiplications(per_token: usize, per_key: f64) -> CostModel {
+    if per_key > 0.0 { CostModel::new((per_token as f64 / per_key).max(1.0) as u64) } else { CostModel::default() }
+}
+
+#[cfg(test)]
+mod tests;

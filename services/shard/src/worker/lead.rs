@@ -228,7 +228,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let settings = Settings {
             plan: plan::Settings {
                 linger: options.linger,
-                cost: model::cost_model(&options.ranks.config),
+                cost: options.ranks.cost_model(),
                 sharing: Sharing::of(&options.ranks.config.backbone),
                 ..plan::Settings::new(options.step_tokens)
             },

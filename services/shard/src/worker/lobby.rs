@@ -325,7 +325,7 @@ impl CacheOffer {
     pub(super) fn new(options: &WorkerOptions, pool: PoolSize) -> Self {
         Self {
             max_tokens: options.max_tokens(pool) as u64,
-            keys_per_token: model::cost_model(&options.ranks.config).keys_per_token.map_or(0, u64::from),
+            keys_per_token: options.ranks.cost_model().keys_per_token.map_or(0, u64::from),
             pool_tokens: pool.tokens() as u64,
             shares_pages: options.prefix_cache.shares_pages,
         }

@@ -218,7 +218,7 @@ impl Runner {
         let conversations = request.conversations() as usize;
         let open = PendingRequest {
             answer,
-            outcomes: Vec::with_capacity(conversations),
+            outcomes: Vec::new(),
             conversations,
             unsent: conversations,
             adapter: Arc::clone(&request.adapter),
@@ -309,6 +309,10 @@ impl Runner {
             scored.tokens += outcome.tokens;
         }
 
+        // a request that still waits takes no memory for its outcomes
+        if open.outcomes.is_empty() {
+            open.outcomes.reserve_exact(open.conversations);
+        }
         open.outcomes.push(outcome);
         if open.outcomes.len() == open.conversations
             && let Some(open) = self.requests.remove(&request)

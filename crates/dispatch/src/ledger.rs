@@ -89,7 +89,7 @@ pub(crate) struct TrackedPiece {
     prompt_hash: Option<u64>,
     /// Number of tokens of its longest conversation.
     max_conversation_tokens: u64,
-    conversations: Vec<Conversation>,
+    conversations: Box<[Conversation]>,
     /// The work that is held: the prefix until the piece is removed, and each conversation until it is answered.
     size: WorkSize,
     /// Number of conversations without an answer that the replica has not reported on in this attempt.
@@ -98,7 +98,8 @@ pub(crate) struct TrackedPiece {
     attempt: u32,
     /// Number of times it was taken back from a slow replica.
     moves: u32,
-    assignment: Option<Assignment>,
+    /// Boxed, because most pieces of a long queue have none.
+    assignment: Option<Box<Assignment>>,
     /// The replica at which it failed last.
     failed_at: Option<ReplicaId>,
 }
@@ -300,7 +301,7 @@ impl Ledger {
         entry.is_begun = true;
         entry.version.get_or_insert_with(|| to.version.clone());
         piece.attempt += 1;
-        piece.assignment = Some(Assignment { replica: to.replica, sent_at: now, work: piece.work() });
+        piece.assignment = Some(Box::new(Assignment { replica: to.replica, sent_at: now, work: piece.work() }));
         self.sent_work.insert(id, piece.size, piece.max_conversation_tokens > to.step_tokens);
         self.pieces_by_replica.entry(to.replica).or_default().insert(id);
 
@@ -324,7 +325,7 @@ impl Ledger {
         let Some(piece) = self.pieces.get(&tag.piece) else { return false };
 
         piece.attempt == tag.attempt
-            && piece.assignment.is_some_and(|assignment| assignment.replica == replica)
+            && piece.assignment().is_some_and(|assignment| assignment.replica == replica)
             && piece.conversation(index).is_some_and(Conversation::is_open)
     }
 
@@ -383,7 +384,7 @@ impl Ledger {
     /// Marks an open conversation as failed, so that it is sent again.
     pub(crate) fn mark_failed(&mut self, id: ConversationId, is_not_finite: bool) {
         let Some(piece) = self.pieces.get_mut(&id.piece) else { return };
-        let Some(Assignment { replica, .. }) = piece.assignment else { return };
+        let Some(Assignment { replica, .. }) = piece.assignment() else { return };
         let Some(conversation) = piece.open_conversation_mut(id.index) else { return };
 
         conversation.state = ConversationState::Failed;
@@ -407,7 +408,7 @@ impl Ledger {
     /// Takes a piece back from its replica. All its conversations without an answer are open again.
     pub(crate) fn take_back(&mut self, id: PieceId) -> Option<Assignment> {
         let piece = self.pieces.get_mut(&id)?;
-        let assignment = piece.assignment.take()?;
+        let assignment = *piece.assignment.take()?;
         if piece.open > 0 {
             piece.failed_at = Some(assignment.replica);
         }
@@ -450,7 +451,7 @@ impl Ledger {
 
         let fail = |tail: Tail| piece.outcome(now, entry.admitted_at, tail.conversation as usize, Err(failure.clone()));
         let released = Released {
-            assignment: piece.assignment,
+            assignment: piece.assignment(),
             tag: Tag { piece: id, attempt: piece.attempt },
             queue_key: entry.queue_key.clone(),
             size: piece.size(),
@@ -463,7 +464,7 @@ impl Ledger {
             self.deadlines.remove(&(entry.deadline, piece.request));
             self.requests.remove(&piece.request);
         }
-        if let Some(assignment) = piece.assignment {
+        if let Some(assignment) = piece.assignment() {
             self.unassign(assignment, id);
         }
 
@@ -520,6 +521,10 @@ impl TrackedPiece {
         }
     }
 
+    fn assignment(&self) -> Option<Assignment> {
+        self.assignment.as_deref().copied()
+    }
+
     fn work(&self) -> PieceWork {
         PieceWork { size: self.size, prompt: self.prompt_hash.map(|hash| Prompt { hash, tokens: self.prefix.len() }) }
     }
@@ -572,7 +577,7 @@ impl TrackedPiece {
         index: usize,
         result: Result<ComputedScore, ScoringFailure>,
     ) -> ScoringOutcome {
-        let sent_at = self.assignment.map_or(now, |assignment| assignment.sent_at);
+        let sent_at = self.assignment().map_or(now, |assignment| assignment.sent_at);
         let tail_tokens = self.conversation(index).map_or(0, |conversation| conversation.tail.ids.len());
 
         ScoringOutcome {

@@ -51,10 +51,16 @@ pub(super) struct AnswerPlace {
     /// Index of the conversation in that input.
     pub(super) conversation: usize,
     pub(super) score_place: ScorePlace,
-    /// The key of the conversation in the score cache; None if the call does not use the cache.
-    pub(super) cache_key: Option<CacheKey>,
-    /// The duty to compute the conversation for other calls as well.
-    pub(super) promise: Option<Promise>,
+    pub(super) cache_entry: CacheEntry,
+}
+
+/// The entry of a conversation in the score cache.
+pub(super) enum CacheEntry {
+    /// The call does not use the cache.
+    Unused,
+    Key(CacheKey),
+    /// The call computes the conversation for other calls as well.
+    Promised(Promise),
 }
 
 /// Durations of a call's stages.

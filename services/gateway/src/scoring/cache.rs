@@ -12,6 +12,8 @@ use protocol::Readout;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
 
+use super::saturating_u32;
+
 /// A cache key: the digest of a tenant, a model and token ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct CacheKey([u8; 32]);
@@ -27,6 +29,8 @@ pub(crate) struct ScoreCache {
 struct ScoreTable {
     /// Conversations that are being computed.
     in_flight: HashMap<CacheKey, Computation>,
+    /// The other calls that wait for one of them. Few have any.
+    waiters: HashMap<CacheKey, Vec<oneshot::Sender<ComputedScore>>>,
     /// Recent scores in two generations of half the memory each. When `recent` is full it replaces `older`.
     recent: HashMap<CacheKey, ComputedScore>,
     older: HashMap<CacheKey, ComputedScore>,
@@ -38,11 +42,9 @@ struct ScoreTable {
 #[derive(Default)]
 struct Computation {
     /// Number of conversations in that call.
-    call_size: usize,
+    call_size: u32,
     /// True if the cache was cleared meanwhile, so the score must not enter it.
     is_doubted: bool,
-    /// The other calls that wait for the score.
-    waiters: Vec<oneshot::Sender<ComputedScore>>,
 }
 
 /// The result of a lookup.
@@ -138,15 +140,15 @@ impl ScoreCache {
             return CacheLookup::Hit(score.clone());
         }
 
-        match table.in_flight.get_mut(&key) {
-            Some(computation) if computation.call_size <= max_awaited_size => {
+        match table.in_flight.get(&key) {
+            Some(computation) if computation.call_size as usize <= max_awaited_size => {
                 let (sender, receiver) = oneshot::channel();
-                computation.waiters.push(sender);
+                table.waiters.entry(key).or_default().push(sender);
                 CacheLookup::InFlight(receiver)
             }
             Some(_) => CacheLookup::Miss(None),
             None => {
-                table.in_flight.insert(key, Computation { call_size, ..Computation::default() });
+                table.in_flight.insert(key, Computation { call_size: saturating_u32(call_size), is_doubted: false });
                 CacheLookup::Miss(Some(Promise { cache: Arc::clone(self), key, score: None }))
             }
         }
@@ -155,9 +157,9 @@ impl ScoreCache {
     /// Forgets all scores, and those that are being computed.
     pub(crate) fn clear(&self) {
         let mut table = self.lock();
-        let mut in_flight = std::mem::take(&mut table.in_flight);
+        let ScoreTable { mut in_flight, waiters, .. } = std::mem::take(&mut *table);
         in_flight.values_mut().for_each(|computation| computation.is_doubted = true);
-        *table = ScoreTable { in_flight, ..ScoreTable::default() };
+        *table = ScoreTable { in_flight, waiters, ..ScoreTable::default() };
     }
 
     fn lock(&self) -> MutexGuard<'_, ScoreTable> {
@@ -178,9 +180,10 @@ impl Drop for Promise {
     fn drop(&mut self) {
         let mut table = self.cache.lock();
         let computation = table.in_flight.remove(&self.key).unwrap_or_default();
+        let waiters = table.waiters.remove(&self.key).unwrap_or_default();
         // without a score, the waiters see that their channels are closed
         let Some(score) = self.score.take().filter(|_| !computation.is_doubted) else { return };
-        for waiter in computation.waiters {
+        for waiter in waiters {
             // ignore callers that have gone
             let _ = waiter.send((*score).clone());
         }

@@ -11,7 +11,7 @@ use protocol::ReadoutKind;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
-use super::answer::{Answer, AnswerPlace};
+use super::answer::{Answer, AnswerPlace, CacheEntry};
 use super::cache::{CacheLookup, ScoreCache};
 use super::caller::Caller;
 use super::model::Model;
@@ -105,9 +105,9 @@ impl Draft {
             let mut missed_places = Vec::with_capacity(conversations);
 
             for (index, mut place) in places.into_iter().enumerate() {
-                let lookup = match place.cache_key {
-                    Some(key) => cache.lookup(key, served, call_size, max_awaited_size),
-                    None => CacheLookup::Miss(None),
+                let lookup = match place.cache_entry {
+                    CacheEntry::Key(key) => cache.lookup(key, served, call_size, max_awaited_size),
+                    CacheEntry::Unused | CacheEntry::Promised(_) => CacheLookup::Miss(None),
                 };
                 match lookup {
                     CacheLookup::Hit(score) => self.fill_cached(&place, caller, score),
@@ -115,7 +115,9 @@ impl Draft {
                         awaited.push(AwaitedScore { item: item.select(&[index]), place, receiver });
                     }
                     CacheLookup::Miss(promise) => {
-                        place.promise = promise;
+                        if let Some(promise) = promise {
+                            place.cache_entry = CacheEntry::Promised(promise);
+                        }
                         missed_indices.push(index);
                         missed_places.push(place);
                     }
@@ -154,7 +156,7 @@ impl Draft {
                 cost.conversations += 1;
                 cost.tokens += tokens;
                 // the cache has the replica's values, which depend only on what the key covers
-                if let Some(promise) = &mut place.promise {
+                if let CacheEntry::Promised(promise) = &mut place.cache_entry {
                     promise.fulfill(score);
                 }
             }

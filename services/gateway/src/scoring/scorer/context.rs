@@ -8,7 +8,7 @@ use protocol::ReadoutKind;
 
 use crate::lengths::REPLICA_LIMIT_ADVICE;
 use crate::problem::Problem;
-use crate::scoring::answer::{Answer, AnswerPlace};
+use crate::scoring::answer::{Answer, AnswerPlace, CacheEntry};
 use crate::scoring::cache::CacheKey;
 use crate::scoring::readout::ReadPlan;
 use crate::scoring::size::{CONVERSATION_BYTES, InputSize, ResultMeter, TOKEN_BYTES};
@@ -87,10 +87,13 @@ impl EncodeContext<'_> {
 
     /// Returns the place of the answer for the sequence with this index. The draft fills in the index of the input.
     pub(super) fn place(&self, index: usize, plan: &ReadPlan<'_>) -> AnswerPlace {
-        let cache_key = self
-            .cache_tenant
-            .map(|tenant| CacheKey::new(tenant, self.model_name, plan.ids).with_readout(&plan.readout));
-        AnswerPlace { input: 0, conversation: index, score_place: plan.score_place, cache_key, promise: None }
+        let cache_entry = match self.cache_tenant {
+            Some(tenant) => {
+                CacheEntry::Key(CacheKey::new(tenant, self.model_name, plan.ids).with_readout(&plan.readout))
+            }
+            None => CacheEntry::Unused,
+        };
+        AnswerPlace { input: 0, conversation: index, score_place: plan.score_place, cache_entry }
     }
 }
 

@@ -1,6 +1,8 @@
 //! The values that a chat template reads besides the messages: `tools`, `documents`, and the fields of
 //! `chat_template_kwargs`. They are the arguments of these names of `apply_chat_template`, with their keys in order.
 
+use std::sync::LazyLock;
+
 use serde_json::{Map, Value};
 
 use crate::{ItemError, ItemErrorKind};
@@ -8,9 +10,11 @@ use crate::{ItemError, ItemErrorKind};
 /// The variables of a conversation. Empty lists and null values are absent, as in TRL's `RewardTrainer`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct TemplateVariables {
-    /// The values, under the names by which the template reads them.
-    values: Map<String, Value>,
+    /// The values, under the names by which the template reads them. Boxed, because most inputs have none.
+    values: Option<Box<Map<String, Value>>>,
 }
+
+static NO_VALUES: LazyLock<Map<String, Value>> = LazyLock::new(Map::new);
 
 /// The fields of a row or an item that hold variables.
 pub const VARIABLE_FIELDS: [&str; 3] = [TOOLS, DOCUMENTS, KWARGS];
@@ -48,18 +52,18 @@ pub const RESERVED_NAMES: [&str; 17] = [
 impl TemplateVariables {
     /// Creates variables from the values that the reader has checked.
     pub(crate) fn new(values: Map<String, Value>) -> Self {
-        Self { values }
+        Self { values: if values.is_empty() { None } else { Some(Box::new(values)) } }
     }
 
     /// True if there are no variables.
     pub fn is_empty(&self) -> bool {
-        self.values.is_empty()
+        self.values().is_empty()
     }
 
     /// Returns those of [`VARIABLE_FIELDS`] that have a value, as the columns of a row.
     pub fn to_columns(&self) -> Map<String, Value> {
         let (mut columns, kwargs): (Map<_, _>, Map<_, _>) =
-            self.values.clone().into_iter().partition(|(name, _)| is_list_name(name));
+            self.values().clone().into_iter().partition(|(name, _)| is_list_name(name));
         if !kwargs.is_empty() {
             columns.insert(KWARGS.to_owned(), Value::Object(kwargs));
         }
@@ -74,23 +78,23 @@ impl TemplateVariables {
 
     /// Returns the size in bytes of the variables as JSON.
     pub fn bytes(&self) -> usize {
-        self.values.iter().map(|(name, value)| name.len() + value.to_string().len()).sum()
+        self.values().iter().map(|(name, value)| name.len() + value.to_string().len()).sum()
     }
 
     /// Returns the tools and the documents, by the name of their field.
     pub fn lists(&self) -> impl Iterator<Item = (&str, &Value)> {
-        self.values.iter().map(|(name, value)| (name.as_str(), value)).filter(|(name, _)| is_list_name(name))
+        self.values().iter().map(|(name, value)| (name.as_str(), value)).filter(|(name, _)| is_list_name(name))
     }
 
     /// Returns the fields of `chat_template_kwargs` alone.
     pub fn kwargs(&self) -> Self {
-        let kwargs = self.values.iter().filter(|(name, _)| !is_list_name(name));
-        Self { values: kwargs.map(|(name, value)| (name.clone(), value.clone())).collect() }
+        let kwargs = self.values().iter().filter(|(name, _)| !is_list_name(name));
+        Self::new(kwargs.map(|(name, value)| (name.clone(), value.clone())).collect())
     }
 
     /// Returns the values by the names that the template uses.
     pub fn values(&self) -> &Map<String, Value> {
-        &self.values
+        self.values.as_deref().unwrap_or(&NO_VALUES)
     }
 }
 

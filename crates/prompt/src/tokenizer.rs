@@ -206,7 +206,7 @@ impl Tokenizer {
         let mut tail_bytes = limits.max_tokens.saturating_mul(TYPICAL_TOKEN_BYTES).max(MIN_SLICE_BYTES);
         loop {
             let earliest_start = text.len().checked_sub(tail_bytes);
-            let start = earliest_start.map_or(0, |earliest| slicer.next_boundary(&self.inner, text, earliest));
+            let start = earliest_start.map_or(0, |earliest| slicer.next_boundary(text, earliest));
             if start == 0 {
                 return self.encode_from_start(text, &unlimited);
             }
@@ -313,7 +313,7 @@ impl Tokenizer {
 
     /// Returns the first place at or after `earliest` where a text can be split; its end if there is none.
     pub(crate) fn next_boundary(&self, text: &str, earliest: usize) -> usize {
-        self.slicer.as_ref().map_or(text.len(), |slicer| slicer.next_boundary(&self.inner, text, earliest))
+        self.slicer.as_ref().map_or(text.len(), |slicer| slicer.next_boundary(text, earliest))
     }
 
     /// Returns the length in bytes of the longest start that all texts share and that can be encoded separately.

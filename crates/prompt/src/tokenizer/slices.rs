@@ -44,8 +44,7 @@ pub(super) struct Slicer {
 enum SplitRule {
     /// One of [`WORD_PATTERNS`].
     Words(&'static str),
-    /// The characters are computed on first use, because that reads the whole vocabulary.
-    AdjacentCharacters(OnceLock<VocabularyCharacters>),
+    AdjacentCharacters(VocabularyCharacters),
 }
 
 /// The characters in the entries of a vocabulary.
@@ -95,7 +94,7 @@ impl Slicer {
         {
             SplitRule::Words(pattern)
         } else if keeps_text_whole(&pre_tokenizer) && normalizer == space_replacing_normalizer() && !bpe.ignore_merges {
-            SplitRule::AdjacentCharacters(OnceLock::new())
+            SplitRule::AdjacentCharacters(VocabularyCharacters::new(tokenizer))
         } else {
             return None;
         };
@@ -130,12 +129,12 @@ impl Slicer {
     }
 
     /// Returns the first place at or after `earliest` where a text can be split; its end if there is none.
-    pub(super) fn next_boundary(&self, tokenizer: &tokenizers::Tokenizer, text: &str, earliest: usize) -> usize {
+    pub(super) fn next_boundary(&self, text: &str, earliest: usize) -> usize {
         let start = (earliest.max(1)..text.len()).find(|offset| text.is_char_boundary(*offset)).unwrap_or(text.len());
 
         let mut before = text[..start].chars().next_back();
         for (offset, after) in text[start..].char_indices() {
-            if before.is_some_and(|before| self.can_split_between(tokenizer, before, after)) {
+            if before.is_some_and(|before| self.can_split_between(before, after)) {
                 return start + offset;
             }
             before = Some(after);
@@ -144,7 +143,7 @@ impl Slicer {
     }
 
     /// True if a text can be split between these two adjacent characters.
-    pub(super) fn can_split_between(&self, tokenizer: &tokenizers::Tokenizer, before: char, after: char) -> bool {
+    pub(super) fn can_split_between(&self, before: char, after: char) -> bool {
         if self.added_token_pairs.contains(&(before, after)) {
             return false;
         }
@@ -154,7 +153,6 @@ impl Slicer {
                 is_common_letter(before) && matches!(after, ' ' | '\n' | '.' | ',' | '。' | '，' | '、' | '！' | '？')
             }
             SplitRule::AdjacentCharacters(vocabulary) => {
-                let vocabulary = vocabulary.get_or_init(|| VocabularyCharacters::new(tokenizer));
                 let normalize = |character| if character == ' ' { METASPACE } else { character };
                 let before = normalize(before);
                 let after = normalize(after);

@@ -46,8 +46,7 @@ impl WordEncoder {
             // these are found only after the spaces are replaced
             None if added_tokens.iter().any(|token| token.normalized) => return None,
             None => {
-                let can_split =
-                    |before, after| slicer.can_split_between(tokenizer, char::from(before), char::from(after));
+                let can_split = |before, after| slicer.can_split_between(char::from(before), char::from(after));
                 WordRule::Metaspace(Box::new(from_fn(|before| from_fn(|after| can_split(before as u8, after as u8)))))
             }
         };
@@ -67,7 +66,7 @@ impl WordEncoder {
                 continue;
             }
             while !piece.is_empty() {
-                let (word, rest) = piece.split_at(self.rule.first_word_len(tokenizer, slicer, piece));
+                let (word, rest) = piece.split_at(self.rule.first_word_len(slicer, piece));
                 self.rule.spell(word, &mut spelled);
                 self.merge(tokenizer.get_model(), &spelled, &mut ids)?;
                 piece = rest;
@@ -101,7 +100,7 @@ impl WordRule {
     }
 
     /// Returns the length in bytes of the first word of a text that is not empty.
-    fn first_word_len(&self, tokenizer: &Tokenizer, slicer: &Slicer, text: &str) -> usize {
+    fn first_word_len(&self, slicer: &Slicer, text: &str) -> usize {
         let boundaries = match self {
             Self::ByteLevel(pattern) => {
                 return pattern.find(text).map_or_else(|| whitespace_len(text), |word| word.end());
@@ -113,7 +112,7 @@ impl WordRule {
             let is_boundary = if before.is_ascii() && after.is_ascii() {
                 boundaries[before as usize][after as usize]
             } else {
-                after == ' ' && slicer.can_split_between(tokenizer, before, after)
+                after == ' ' && slicer.can_split_between(before, after)
             };
             if is_boundary {
                 return offset;

@@ -113,7 +113,7 @@ pub(crate) fn check_slices(name: &str, tokenizer: &Tokenizer, texts: usize) {
         let mut ids = Vec::new();
         let mut start = 0;
         while start < text.len() {
-            let end = slicer.next_boundary(&tokenizer.inner, &text, start + 1);
+            let end = slicer.next_boundary(&text, start + 1);
             ids.extend(tokenizer.encode_part(&text[start..end]).unwrap());
             cuts += usize::from(end < text.len());
             start = end;

@@ -9,6 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use sha1::Sha1;
 use sha2::{Digest, Sha256};
 
 /// The time for which a connection that hangs or stalls stays open.
@@ -262,9 +263,9 @@ impl State {
             return HubResponse::new(404).header("X-Error-Code: EntryNotFound");
         };
         let commit_header = format!("X-Repo-Commit: {}", self.revisions[key].commit);
-        let sha = hex(&Sha256::digest(&content));
 
         if file.ends_with(".safetensors") {
+            let sha = hex(&Sha256::digest(&content));
             let headers = self.xet.iter().map(|xet| format!("X-Xet-Hash: {}", xet.hash)).collect();
             return HubResponse { headers, ..HubResponse::new(302) }
                 .header(format!("Location: http://localhost:{}/storage/{key}//{file}", self.port))
@@ -275,8 +276,9 @@ impl State {
         }
 
         // Small files have git's hash, 40 digits. As with some mirrors, only responses to HEAD have it.
+        let hash = hex(&Sha1::new_with_prefix(format!("blob {}\0", content.len())).chain_update(&content).finalize());
         let response = self.content(request, content).header(commit_header);
-        if request.is_head { response.header(format!("ETag: \"{}\"", &sha[..40])) } else { response }
+        if request.is_head { response.header(format!("ETag: \"{hash}\"")) } else { response }
     }
 
     /// Responds with the content of a file, or with a range of it.

@@ -3,9 +3,11 @@
 //!
 //! Weights are read here only if their header is invalid. Otherwise `file_hash.rs` compares them while it hashes them.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
@@ -37,15 +39,31 @@ pub(crate) fn check_small_files(folder: &Path) -> Result<(), Error> {
         }
     }
 
-    match mismatched.iter().find(|blob| has_git_hashes || blob.has_sha256() || blob.is_empty()) {
-        Some(blob) => Err(blob.damaged()),
-        None => Ok(()),
+    if let Some(blob) = mismatched.iter().find(|blob| has_git_hashes || blob.has_sha256() || blob.is_empty()) {
+        return Err(blob.damaged());
+    }
+    if !mismatched.is_empty() {
+        warn_of_unverified(folder);
+    }
+    Ok(())
+}
+
+/// Warns once for each folder, because a start checks it several times.
+fn warn_of_unverified(folder: &Path) {
+    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+
+    if WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(folder.to_owned()) {
+        tracing::warn!(
+            "no config or template in {} has the hash in its name: unless they come from a mirror with other etags, \
+             they are damaged, so remove the model from the cache",
+            folder.display()
+        );
     }
 }
 
 /// Refuses weights that were truncated in the cache, or have lost their header there.
 pub(crate) fn check_header(path: &Path) -> Result<(), Error> {
-    let Some(blob) = Blob::behind(path).filter(Blob::has_sha256) else { return Ok(()) };
+    let Some(blob) = Blob::with_sha256_behind(path) else { return Ok(()) };
 
     let file = SafetensorsFile::open(path)?;
     let is_valid = file.read_header().and_then(|header| file.parse_header(&header)).is_ok();
@@ -70,14 +88,19 @@ pub(crate) fn hex_digest(hasher: impl Digest) -> String {
 
 impl Blob {
     /// Returns the blob to which a path is a link, if it exists.
-    pub(crate) fn behind(link: &Path) -> Option<Self> {
+    fn behind(link: &Path) -> Option<Self> {
         let target = link.read_link().ok()?;
         let name = target.file_name()?.to_str()?;
         let is_blob = target.parent()?.ends_with("blobs") && (is_sha256(name) || is_hash::<Sha1>(name));
         (is_blob && link.exists()).then(|| Self { link: link.to_owned(), name: name.to_owned() })
     }
 
-    pub(crate) fn has_sha256(&self) -> bool {
+    /// Does the same for a large file, whose blob is named by its SHA-256.
+    pub(crate) fn with_sha256_behind(link: &Path) -> Option<Self> {
+        Self::behind(link).filter(Self::has_sha256)
+    }
+
+    fn has_sha256(&self) -> bool {
         is_sha256(&self.name)
     }
 

@@ -86,7 +86,7 @@ impl FileHasher {
 
         // Threads cannot divide a SHA-256, so they take whole blobs.
         let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
-        let blobs = paths.iter().filter(|path| sha256_blob(path).is_some()).count();
+        let blobs = paths.iter().filter(|path| Blob::with_sha256_behind(path).is_some()).count();
         parallel::try_map(paths, blobs.min(threads), |path| self.hash(path, threads, &phase))
     }
 
@@ -145,10 +145,6 @@ fn slot(path: &Path) -> HashSlot {
     Arc::clone(HASHES.lock().unwrap_or_else(PoisonError::into_inner).entry(path.to_owned()).or_default())
 }
 
-fn sha256_blob(path: &Path) -> Option<Blob> {
-    Blob::behind(path).filter(Blob::has_sha256)
-}
-
 // === impl HashedFile ===
 
 impl<'a> HashedFile<'a> {
@@ -156,7 +152,7 @@ impl<'a> HashedFile<'a> {
         // Opening makes a network file system fetch the current metadata.
         let file = File::open(path).map_err(Error::io(path))?;
         let stamp = ChangeStamp::of_file(&file).map_err(Error::io(path))?;
-        Ok(Self { path, file, stamp, blob: sha256_blob(path) })
+        Ok(Self { path, file, stamp, blob: Blob::with_sha256_behind(path) })
     }
 
     /// Returns true if later loads may use the hash. On tmpfs, a write through a memory mapping may keep the stamp.

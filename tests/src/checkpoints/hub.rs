@@ -95,6 +95,24 @@ fn a_model_of_the_hub_scores_as_its_copy_on_disk() {
 }
 
 #[test]
+fn a_snapshot_in_which_no_small_file_has_its_hash_gets_one_warning() {
+    let hub = HubAndCache::new();
+    let commit = hub.publish("qwen3", "main");
+    let warnings = || hub.score(&[]).call.stderr.matches("has the hash in its name").count();
+    assert_eq!(warnings(), 0);
+
+    let snapshot = hub.cache.path().join("models--owner--name/snapshots").join(commit);
+    for entry in std::fs::read_dir(snapshot).unwrap() {
+        let blob = entry.unwrap().path().canonicalize().unwrap();
+        let has_git_hash = blob.file_name().unwrap().len() == 40;
+        if has_git_hash {
+            std::fs::write(&blob, std::fs::read_to_string(&blob).unwrap() + "\n").unwrap();
+        }
+    }
+    assert_eq!(warnings(), 1);
+}
+
+#[test]
 fn inspect_downloads_no_weights() {
     let hub = HubAndCache::new();
     hub.publish("qwen3", "main");

@@ -218,26 +218,6 @@ async fn a_client_that_goes_away_frees_its_place() {
 }
 
 #[tokio::test]
-async fn tenant_trace_and_deadline_travel_with_the_call() {
-    let (cluster, fakes) = TestCluster::start(&["a"]).await;
-    fakes[0].set_behavior(ReplicaBehavior::Hold);
-    let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-    let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![text("a b c")], options: None });
-    request.metadata_mut().insert("traceparent", trace.parse().unwrap());
-    request.metadata_mut().insert(TENANT_KEY, "lab".parse().unwrap());
-    request.set_timeout(Duration::from_millis(1000));
-
-    let response = cluster.client.clone().score(request).await.unwrap().into_inner();
-
-    // the answer arrives before the client's timeout, with the scores that there are
-    assert_eq!(response.items[0].results[0].status(), Status::DeadlineExceeded);
-
-    let pieces = fakes[0].state.pieces.lock().unwrap();
-    assert_eq!((pieces.len(), &*pieces[0].traceparent), (1, trace));
-    assert!((500_000..=950_000).contains(&pieces[0].timeout_micros), "{}", pieces[0].timeout_micros);
-}
-
-#[tokio::test]
 async fn prompts_that_come_one_by_one_are_tokenized_once() {
     let (cluster, fakes) = TestCluster::start(&["a", "b"]).await;
     let prompt = PROMPT.repeat(5);
@@ -293,5 +273,25 @@ mod timed {
         after_abort.sort_unstable();
         println!("a text alone takes {:.1?}, after one that was left {:.1?}", alone[4], after_abort[4]);
         assert!(after_abort[4] < alone[4] + Duration::from_millis(50), "{after_abort:?}, alone {alone:?}");
+    }
+
+    #[tokio::test]
+    async fn tenant_trace_and_deadline_travel_with_the_call() {
+        let (cluster, fakes) = TestCluster::start(&["a"]).await;
+        fakes[0].set_behavior(ReplicaBehavior::Hold);
+        let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![text("a b c")], options: None });
+        request.metadata_mut().insert("traceparent", trace.parse().unwrap());
+        request.metadata_mut().insert(TENANT_KEY, "lab".parse().unwrap());
+        request.set_timeout(Duration::from_millis(1000));
+
+        let response = cluster.client.clone().score(request).await.unwrap().into_inner();
+
+        // the answer arrives before the client's timeout, with the scores that there are
+        assert_eq!(response.items[0].results[0].status(), Status::DeadlineExceeded);
+
+        let pieces = fakes[0].state.pieces.lock().unwrap();
+        assert_eq!((pieces.len(), &*pieces[0].traceparent), (1, trace));
+        assert!((500_000..=950_000).contains(&pieces[0].timeout_micros), "{}", pieces[0].timeout_micros);
     }
 }

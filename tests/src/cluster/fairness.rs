@@ -119,7 +119,7 @@ async fn a_flood_lets_others_through_within_six_steps_and_floods_share_by_weight
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     // The latency consists of the current step, the planned ones, the requested one and its own: 4.3 to 4.8 steps on a
-    // quiet machine (docs/bench.md). Other tests on the same machine may delay an attempt.
+    // quiet machine. Other tests on the same machine may delay an attempt.
     let mut p99 = f64::INFINITY;
     for _ in 0..MAX_ATTEMPTS {
         let latencies = measure_latencies(&cluster, "rare", &scored).await;

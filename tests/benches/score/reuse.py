@@ -3,7 +3,8 @@
     python3 reuse.py --assay target/dist/assay [--vllm PATH/TO/vllm]
 
 Assay with its prefix cache, Assay without it, and vLLM get the same token ids at /classify. They take turns for each
-workload, and the median ratio of the rounds counts. Each round has new tokens.
+workload, and the median ratio of the rounds counts. Each round has new tokens. vLLM runs with two sizes of steps, and
+the faster one counts for each workload.
 """
 
 import argparse
@@ -37,6 +38,8 @@ START_TIMEOUT = 600
 CACHED = "Assay"
 UNCACHED = "no cache"
 VLLM = "vLLM"
+VLLM_LARGE_STEPS = "vLLM 8192"
+LARGE_STEPS_FLAG = "--max-num-batched-tokens=8192"
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -167,7 +170,9 @@ def start_servers(args: argparse.Namespace, stack: contextlib.ExitStack) -> dict
         UNCACHED: stack.enter_context(serve([*assay, "--prefix-cache", "0"], {})),
     }
     if args.vllm:
-        urls[VLLM] = stack.enter_context(serve_vllm([args.vllm, "serve", args.model], int(args.threads)))
+        vllm = [args.vllm, "serve", args.model]
+        urls[VLLM] = stack.enter_context(serve_vllm(vllm, int(args.threads)))
+        urls[VLLM_LARGE_STEPS] = stack.enter_context(serve_vllm([*vllm, LARGE_STEPS_FLAG], int(args.threads)))
     return urls
 
 
@@ -191,6 +196,12 @@ def measure(urls: dict[str, str], rounds: int) -> Rates:
     return rates
 
 
+def best_rates(rates: Rates, workload: str, server: str) -> list[float]:
+    """Return the rates of a server in its fastest configuration."""
+    configurations = [VLLM, VLLM_LARGE_STEPS] if server == VLLM else [server]
+    return max((rates[workload, name] for name in configurations), key=statistics.median)
+
+
 def report(rates: Rates, servers: list[str]) -> None:
     print(f"\n{'input tokens/s':<20}" + "".join(f"{server:>10}" for server in servers))
     for workload in WORKLOADS:
@@ -199,14 +210,15 @@ def report(rates: Rates, servers: list[str]) -> None:
     print()
     for workload, other_workload, other_server, aim in AIMS:
         if other_server in servers:
-            pairs = zip(rates[workload, CACHED], rates[other_workload, other_server])
+            pairs = zip(rates[workload, CACHED], best_rates(rates, other_workload, other_server))
             ratio = statistics.median(ours / other for ours, other in pairs)
             title = f"{workload} / {other_workload if other_server == CACHED else other_server}"
             print(f"{title:<30}{ratio:>6.2f}  (aim {aim}){'' if ratio >= aim else '  MISSED'}")
 
     if VLLM in servers:
         for workload in WORKLOADS:
-            record(f"Llama with cache, {workload}", "f32", VLLM, rates[workload, CACHED], rates[workload, VLLM])
+            theirs = best_rates(rates, workload, VLLM)
+            record(f"Llama with cache, {workload}", "f32", VLLM, rates[workload, CACHED], theirs)
 
 
 def main() -> None:

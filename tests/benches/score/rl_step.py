@@ -28,7 +28,7 @@ from assay_reward import trl, verl
 import hugging_face
 from cluster import THREADS, Cluster, Layout, idle_seconds
 from results import median_ratio, record
-from reuse import VLLM, classify, serve_vllm
+from reuse import LARGE_STEPS_FLAG, VLLM, classify, serve_vllm
 
 GROUP_SIZE = 8
 PROMPT_TOKENS = 150
@@ -50,7 +50,7 @@ LAYOUTS = {
     INT16: Layout(dtype="int16"),
 }
 BEFORE = ", release before"
-VLLM_FLAGS = ["--enforce-eager", "--no-enforce-eager", "--max-num-batched-tokens=8192", "--tensor-parallel-size=2"]
+VLLM_FLAGS = ["--enforce-eager", "--no-enforce-eager", LARGE_STEPS_FLAG, "--tensor-parallel-size=2"]
 
 
 @dataclass

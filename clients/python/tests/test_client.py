@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -25,6 +26,7 @@ from assay_reward import (
     UnavailableError,
 )
 from fake import Gateway, cut, drop, failed, garbage, hang, number, refuse, scored, texts
+from served import Assay
 
 Connect = Callable[..., Any]
 TURNS = [{"role": "user", "content": "1+1?"}, {"role": "assistant", "content": "2: größer als 1"}]
@@ -315,6 +317,15 @@ def test_an_async_client_works_across_event_loops(gateway: Gateway) -> None:
             await asyncio.gather(*(score() for _ in range(20)))
 
     asyncio.run(closing())
+
+
+def test_an_event_loop_leaves_no_socket_open(assay: Assay) -> None:
+    client = AsyncClient(assay.url)
+    open_files = len(list(Path("/dev/fd").iterdir()))
+    for _ in range(50):
+        assert asyncio.run(client.score(text="a")).ok
+    # the watchdogs of other tests may be asking their gateways
+    assert len(list(Path("/dev/fd").iterdir())) < open_files + 5
 
 
 def test_a_gateway_that_ignores_step_positions_is_noticed(gateway: Gateway, connect: Connect) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Any
 
 import httpx2
@@ -78,9 +79,13 @@ class AsyncConnections:
         self._requests: set[asyncio.Task[Reply | Lost]] = set()
         self._last_abort = Lost("the request was cancelled")
         self._has_stale_connections = False
+        self._closer: AsyncGenerator[None, None] | None = None
 
     async def send(self, send: Send) -> Reply | Lost:
         """Sends a request and waits for its response."""
+        if self._closer is None:
+            self._closer = _close_with_loop(self._http)
+            await _start_without_finalizer(self._closer)
         if self._has_stale_connections:
             self._has_stale_connections = False
             await self._transport.aclose()
@@ -99,7 +104,8 @@ class AsyncConnections:
 
     async def close(self) -> None:
         """Closes all connections."""
-        await self._http.aclose()
+        if self._closer is not None:
+            await self._closer.aclose()
 
     async def _send(self, send: Send) -> Reply | Lost:
         async def trace(event: str, details: Mapping[str, Any]) -> None:
@@ -120,6 +126,23 @@ class AsyncConnections:
         self._has_stale_connections = True
         for request in self._requests:
             request.cancel()
+
+
+async def _close_with_loop(http: httpx2.AsyncClient) -> AsyncGenerator[None, None]:
+    """Closes the connections at the end of `asyncio.run`, which closes all started generators and has no other hook."""
+    try:
+        yield
+    finally:
+        await http.aclose()
+
+
+async def _start_without_finalizer(generator: AsyncGenerator[None, None]) -> None:
+    """Starts a generator. With the loop's finalizer, Python warns at its exit if nobody has closed the loop."""
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(finalizer=lambda _: None)
+    first_step = anext(generator)
+    sys.set_asyncgen_hooks(*hooks)
+    await first_step
 
 
 def _request(send: Send) -> dict[str, Any]:

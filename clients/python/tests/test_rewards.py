@@ -129,6 +129,22 @@ def test_options_come_from_the_environment(adapter: Adapter, gateway: Gateway, m
         adapter()()
 
 
+def test_substitutes_in_an_outage_are_logged_again_and_again(
+    adapter: Adapter, gateway: Gateway, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("assay_reward.substitutes.OUTAGE_WARNING_SECONDS", 0)
+    reward = adapter(missing=-50)
+    gateway.score = lambda _: failed("too_long")
+    assert [reward(), reward()] == [-50, -50]
+    gateway.score = lambda _: failed("internal")
+    assert [reward(), reward()] == [-50, -50]
+
+    first, *outage = (message for message in caplog.messages if message.startswith("missing=-50"))
+    assert "too_long" in first
+    assert len(outage) == 2
+    assert "has not computed, 2 so far" in outage[1]
+
+
 def test_a_missing_score_is_an_error_or_the_given_number(adapter: Adapter, gateway: Gateway) -> None:
     gateway.score = lambda _: failed("too_long")
     with pytest.raises(MissingScoreError, match="too_long"):

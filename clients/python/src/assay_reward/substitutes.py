@@ -7,6 +7,8 @@ the set-up, which any other response would meet too.
 from __future__ import annotations
 
 import logging
+import math
+import time
 from collections.abc import Sequence
 from typing import Any, Literal, TypeAlias
 
@@ -21,6 +23,7 @@ log = logging.getLogger("assay_reward")
 Missing: TypeAlias = Literal["raise", "none", "lowest"] | float
 
 MAX_QUOTED_CHARACTERS = 200
+OUTAGE_WARNING_SECONDS = 10.0
 # older gateways blame a response only for these
 RESPONSE_CODES = ("low_mass", "too_long", "special_token")
 
@@ -35,6 +38,8 @@ class Substitutes:
             raise ValueError(f"missing is {missing!r}, but must be 'lowest', 'raise', 'none' or a number")
         self._missing = missing
         self._has_replaced = False
+        self._lost_scores = 0
+        self._outage_warned_at = -math.inf
 
     def call_options(self, model: ServedModel) -> dict[str, Any]:
         """Returns the options that make the gateway mark the failures that responses have caused."""
@@ -57,11 +62,30 @@ class Substitutes:
         elif not isinstance(self._missing, str):
             rewards = [float(self._missing) if reward is None else reward for reward in rewards]
 
-        if failed and not self._has_replaced:
-            self._has_replaced = True
-            reason = _reason(results[failed[0]])
-            log.warning("missing=%r replaces a score, which is logged only once; the reason: %s", self._missing, reason)
+        if failed:
+            self._log([results[index] for index in failed])
         return rewards
+
+    def _log(self, failures: Sequence[Result]) -> None:
+        if lost := [result for result in failures if result.status != "invalid" and not _is_about_response(result)]:
+            self._log_outage(lost)
+        elif not self._has_replaced:
+            self._has_replaced = True
+            reason = _reason(failures[0])
+            log.warning("missing=%r replaces a score, which is logged only once; the reason: %s", self._missing, reason)
+
+    def _log_outage(self, lost: Sequence[Result]) -> None:
+        """Warns as long as the outage lasts, because the policy learns from these rewards."""
+        self._lost_scores += len(lost)
+        if time.monotonic() - self._outage_warned_at >= OUTAGE_WARNING_SECONDS:
+            self._outage_warned_at = time.monotonic()
+            log.warning(
+                "missing=%r replaces scores that the server has not computed, %d so far: check `assay status`, or "
+                "raise `timeout`; the reason: %s",
+                self._missing,
+                self._lost_scores,
+                _reason(lost[0]),
+            )
 
     def _check_covered(self, row: Row, result: Result, model: ServedModel) -> None:
         if model.is_judge and _is_about_rubric(result):
@@ -76,7 +100,7 @@ class Substitutes:
             if self._missing == "raise":
                 raise _error(row, result, "if the response is the cause, missing=NUMBER gives it a reward")
             raise MissingScoreError(
-                f"{_reason(result)} (missing={self._missing!r} does not cover a mistake in the prompt or the options)"
+                f"{_reason(result)} (missing={self._missing!r} does not cover a mistake in the data or the options)"
             )
         elif self._missing in ("raise", "lowest"):
             raise _error(row, result, "missing=NUMBER gives it a reward")

@@ -84,7 +84,7 @@ class AsyncConnections:
     async def send(self, send: Send) -> Reply | Lost:
         """Sends a request and waits for its response."""
         if self._closer is None:
-            self._closer = _close_with_loop(self._http)
+            self._closer = _close_with_loop(self._transport)
             await _start_without_finalizer(self._closer)
         if self._has_stale_connections:
             self._has_stale_connections = False
@@ -128,12 +128,12 @@ class AsyncConnections:
             request.cancel()
 
 
-async def _close_with_loop(http: httpx2.AsyncClient) -> AsyncGenerator[None, None]:
+async def _close_with_loop(transport: httpx2.AsyncHTTPTransport) -> AsyncGenerator[None, None]:
     """Closes the connections at the end of `asyncio.run`, which closes all started generators and has no other hook."""
     try:
         yield
     finally:
-        await http.aclose()
+        await transport.aclose()
 
 
 async def _start_without_finalizer(generator: AsyncGenerator[None, None]) -> None:

@@ -21,13 +21,13 @@ random.seed(1)
 for _ in range(1000):
     print(json.dumps({"input_ids": [random.randrange(10, 700) for _ in range(300)]}))
 END
-# the input is scored three times, so the cache has to be off
+# the input is scored three times, so both caches have to be off
 printf '[limits]\nscore_cache = "0B"\n' >"$folder/up.toml"
-start up "$binary" up --config "$folder/up.toml" --model "$model" --listen "$gateway" --http none
+start up "$binary" up --config "$folder/up.toml" --prefix-cache 0 --model "$model" --listen "$gateway" --http none
 wait_for_replicas "$binary" "$gateway" 1
 best_local=1e9 best_remote=1e9
 for _ in 1 2 3; do
-    local_run=$(seconds "$binary" score --model "$model" --input "$folder/input.jsonl" --output "$folder/local.jsonl")
+    local_run=$(seconds "$binary" score --prefix-cache 0 --model "$model" --input "$folder/input.jsonl" --output "$folder/local.jsonl")
     remote_run=$(seconds "$binary" score --endpoint "$gateway" --input "$folder/input.jsonl" --output "$folder/remote.jsonl")
     best_local=$(python3 -c "print(min($best_local, $local_run))")
     best_remote=$(python3 -c "print(min($best_remote, $remote_run))")

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proto::v1;
+use reward::{OptionError, RewardOptions};
 use runtime::Backoff;
 use runtime::net::tls_refusal;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,7 +43,7 @@ pub(crate) struct ProgressTimer {
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(6);
 
-// === impl Patience ===
+// === impl ProgressTimer ===
 
 impl ProgressTimer {
     pub(crate) fn new(limit: Duration) -> Self {
@@ -78,29 +79,13 @@ impl Connector {
         &self.terms
     }
 
-    /// Sets the options that the caller has left to the gateway to the defaults of this one. Other gateways then
-    /// treat messages in the same way, whatever their settings are.
-    pub(crate) fn adopt_defaults(&mut self, model: &v1::Model) {
-        let options = &mut self.terms.options;
-        if options.system_message() == v1::SystemMessage::Unspecified {
-            options.set_system_message(model.system_message().max(v1::SystemMessage::Refuse));
-        }
-        if options.reasoning() == v1::Reasoning::Unspecified {
-            options.set_reasoning(model.reasoning().max(v1::Reasoning::Keep));
-        }
-        if options.unread() == v1::UnreadAction::Unspecified {
-            options.set_unread(model.unread().max(v1::UnreadAction::Warn));
-        }
-        if options.policy_format.is_empty() {
-            options.policy_format.clone_from(&model.policy_format);
-        }
-        if options.guesses() == v1::GuessAction::Unspecified {
-            options.set_guesses(model.guesses());
-        }
-        if options.rubric_lines() == v1::RubricLines::Unspecified {
-            options.set_rubric_lines(model.rubric_lines());
-        }
-        options.strict_special_tokens |= model.strict_special_tokens;
+    /// Sets the options that the caller has left to the gateway to the defaults of this one, and returns all. Other
+    /// gateways then score in the same way, whatever their settings are.
+    pub(crate) fn adopt_defaults(&mut self, model: &v1::Model) -> Result<RewardOptions, OptionError> {
+        let options =
+            RewardOptions::from_wire(&self.terms.options)?.or(&RewardOptions::from_model(model)?).or_built_in();
+        self.terms.options = options.to_wire(self.terms.options.clone());
+        Ok(options)
     }
 
     /// Sets the limit to the model's `max_length`, unless the caller has set one.

@@ -42,6 +42,9 @@ pub enum Error {
         /// The reason.
         reason: &'static str,
     },
+    /// An option of the caller or of the gateway cannot be used.
+    #[error(transparent)]
+    Option(#[from] reward::OptionError),
     /// A score was computed by another version of the model than the scores before.
     #[error(
         "{endpoint}: another version of the model is served now, with generation {} and fingerprint {}; the earlier \

@@ -53,6 +53,7 @@ mod window;
 use std::time::Duration;
 
 use proto::v1::Output;
+use reward::RewardOptions;
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub use self::answer::{ItemAnswer, Score, ScoreFailure, WorkItem};
@@ -101,6 +102,7 @@ pub enum Order {
 /// A client with a connected gateway that serves the model.
 pub struct Client {
     options: Options,
+    reward_options: RewardOptions,
     connector: Connector,
     gateway: connector::ConnectedGateway,
 }
@@ -145,17 +147,17 @@ impl Client {
         let output = if options.features { Output::Features } else { Output::Score };
         options.request_options.set_output(output);
 
-        let Options { request_options: reading, tenant, timeout, progress_timeout: patience, .. } = options.clone();
-        let terms = RequestParams { options: reading, tenant, timeout };
-        let mut connector = Connector::new(Endpoints::new(endpoints)?, terms, patience);
+        let Options { request_options, tenant, timeout, .. } = options.clone();
+        let params = RequestParams { options: request_options, tenant, timeout };
+        let mut connector = Connector::new(Endpoints::new(endpoints)?, params, options.progress_timeout);
         connector.select_random_gateway();
         let gateway = connector.connect().await?;
-        connector.adopt_defaults(&gateway.model);
         if options.has_fixed_limit {
             connector.adopt_max_length(&gateway.model);
         }
+        let reward_options = connector.adopt_defaults(&gateway.model)?;
 
-        Ok(Self { options, connector, gateway })
+        Ok(Self { options, reward_options, connector, gateway })
     }
 
     /// Returns the model, as described by the connected gateway.
@@ -164,8 +166,8 @@ impl Client {
     }
 
     /// Returns the options of its requests, with the defaults of the first gateway.
-    pub fn request_options(&self) -> &proto::v1::Options {
-        &self.connector.terms().options
+    pub fn reward_options(&self) -> &RewardOptions {
+        &self.reward_options
     }
 
     /// Returns what the model reads of items: text, token ids, and what was done about BOS and length.

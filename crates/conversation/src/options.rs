@@ -1,4 +1,6 @@
 //! The options that change a conversation before a model reads it.
+//!
+//! Their comments are also the text of `--help`, of the settings and of the REST API's description.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,34 +10,54 @@ use crate::{Guesses, ItemError, ItemErrorKind, Part, PolicyFormat, Unread};
 /// The way in which conversations are read. An option that is not set has its default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[cfg_attr(feature = "clap", derive(clap::Args))]
 pub struct MessageOptions {
     /// Treatment of a system message that the chat template refuses: refuse (the default), join or drop.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = SystemMessage::Join)]
+    #[cfg_attr(feature = "clap", arg(long, value_name = "ACTION"))]
     pub system_message: Option<SystemMessage>,
+
     /// Treatment of the assistant's reasoning: keep (the default) or drop.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = Reasoning::Drop)]
+    #[cfg_attr(feature = "clap", arg(long, value_name = "ACTION"))]
     pub reasoning: Option<Reasoning>,
-    /// Treatment of a conversation with parts that do not reach the model: warn (the default) or refuse.
+
+    /// Treatment of a conversation with parts that do not reach the model, such as tool calls that the chat template
+    /// leaves out: warn (the default) or refuse.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = UnreadAction::Refuse)]
+    #[cfg_attr(feature = "clap", arg(long, value_name = "ACTION"))]
     pub unread: Option<UnreadAction>,
-    /// Format of the policy's prompts and responses, as in --policy-format; by default auto, which guesses.
+
+    /// Format of the policy's prompts and responses; by default auto, which guesses from their text.
+    ///
+    /// One of auto, literal, plain (User: and Assistant:), chatml (Qwen), llama-3, gemma, mistral, deepseek, glm and
+    /// phi-3. A response is then one message, less one end token and its padding. Add ,turns for episodes, and
+    /// ,end=TOKEN or ,pad=TOKEN for other tokens, as in `literal,end=<|endoftext|>`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", example = &"chatml")]
+    #[cfg_attr(feature = "clap", arg(long, value_name = "FORMAT"))]
     pub policy_format: Option<PolicyFormat>,
+
     /// Read the model's special tokens in messages as plain text, so that a response cannot forge turns.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = true)]
-    pub strict_special_tokens: bool,
-    /// Treatment of a conversation whose reading is a guess: warn (the default) or refuse.
+    #[cfg_attr(feature = "clap", arg(long, num_args = 0, default_missing_value = "true"))]
+    pub strict_special_tokens: Option<bool>,
+
+    /// Treatment of a conversation whose reading is a guess, such as a prompt that is split into turns: warn (the
+    /// default) or refuse.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = UnreadAction::Refuse)]
+    #[cfg_attr(feature = "clap", arg(long, value_name = "ACTION"))]
     pub guesses: Option<UnreadAction>,
-    /// Meaning of the lines of a row's rubric: criteria or text; by default that of the judge's file.
+
+    /// Meaning of the lines of a rubric that is one string: criteria or text; by default that of the judge's file.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = RubricLines::Criteria)]
+    #[cfg_attr(feature = "clap", arg(long, value_name = "MEANING"))]
     pub rubric_lines: Option<RubricLines>,
 }
 
@@ -51,6 +73,7 @@ pub struct ReadOptions {
 /// The meaning of the lines of a rubric that is one string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum RubricLines {
     /// Each line is a criterion, unless the string is a list or a scale of a known form.
     Criteria,
@@ -61,6 +84,7 @@ pub enum RubricLines {
 /// The treatment of a system message that the chat template refuses. One that it shows is never changed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum SystemMessage {
     /// The conversation is an error.
     #[default]
@@ -74,6 +98,7 @@ pub enum SystemMessage {
 /// The treatment of the assistant's reasoning, in `<think>` blocks and in `reasoning_content`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum Reasoning {
     /// The template gets it, and decides what the model reads.
     #[default]
@@ -85,6 +110,7 @@ pub enum Reasoning {
 /// The treatment of a conversation with unread parts, or with guesses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum UnreadAction {
     /// It is scored, and its result names them.
     #[default]
@@ -94,21 +120,38 @@ pub enum UnreadAction {
 }
 
 /// The side of a conversation that is truncated if it is too long.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum Truncate {
-    /// None: a conversation that is too long is an error.
+    /// A conversation that is too long is an error.
     #[default]
     None,
     /// Removes the oldest tokens but keeps the BOS token.
+    #[serde(alias = "Left")]
     Left,
     /// Removes the newest tokens.
+    #[serde(alias = "Right")]
     Right,
 }
 
 // === impl MessageOptions ===
 
 impl MessageOptions {
-    /// Takes the options that are not set from `defaults`.
+    /// The values of the options that nobody sets.
+    pub fn built_in() -> Self {
+        Self {
+            system_message: Some(SystemMessage::default()),
+            reasoning: Some(Reasoning::default()),
+            unread: Some(UnreadAction::default()),
+            policy_format: Some(PolicyFormat::default()),
+            strict_special_tokens: Some(false),
+            guesses: Some(UnreadAction::default()),
+            rubric_lines: None,
+        }
+    }
+
+    /// Takes the options that are not set from `defaults`. Strict special tokens cannot be turned off.
     #[must_use]
     pub fn or(self, defaults: Self) -> Self {
         Self {
@@ -116,18 +159,35 @@ impl MessageOptions {
             reasoning: self.reasoning.or(defaults.reasoning),
             unread: self.unread.or(defaults.unread),
             policy_format: self.policy_format.or(defaults.policy_format),
-            strict_special_tokens: self.strict_special_tokens || defaults.strict_special_tokens,
+            strict_special_tokens: self.strict_special_tokens.max(defaults.strict_special_tokens),
             guesses: self.guesses.or(defaults.guesses),
             rubric_lines: self.rubric_lines.or(defaults.rubric_lines),
         }
     }
 
+    /// Returns the options as the headers of files store them: without defaults, and without strict special tokens,
+    /// which have a field of their own.
+    #[must_use]
+    pub fn stored(self) -> Self {
+        Self {
+            system_message: unless_default(self.system_message),
+            reasoning: unless_default(self.reasoning),
+            unread: unless_default(self.unread),
+            policy_format: unless_default(self.policy_format),
+            strict_special_tokens: None,
+            guesses: unless_default(self.guesses),
+            rubric_lines: self.rubric_lines,
+        }
+    }
+
+    /// True if special tokens in messages are read as plain text.
+    pub fn is_strict(self) -> bool {
+        self.strict_special_tokens == Some(true)
+    }
+
     /// Returns the options of the reader.
     pub fn reading(self) -> ReadOptions {
-        ReadOptions {
-            format: self.policy_format.unwrap_or_default(),
-            keeps_responses_whole: self.strict_special_tokens,
-        }
+        ReadOptions { format: self.policy_format.unwrap_or_default(), keeps_responses_whole: self.is_strict() }
     }
 
     /// Returns the guesses that a result names.
@@ -157,5 +217,22 @@ impl MessageOptions {
             return Err(ItemErrorKind::Unread(unread).into());
         }
         Ok(unread)
+    }
+}
+
+fn unless_default<T: Default + PartialEq>(option: Option<T>) -> Option<T> {
+    option.filter(|value| *value != T::default())
+}
+
+// === impl Truncate ===
+
+impl Truncate {
+    /// Returns the name that options and files use.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Left => "left",
+            Self::Right => "right",
+        }
     }
 }

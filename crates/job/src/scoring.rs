@@ -119,7 +119,7 @@ impl ScoringJob {
     ) -> Result<ScoredRows<T>> {
         let (sender, receiver) = mpsc::channel(MAX_READ_AHEAD);
         let model = self.client.model().clone();
-        let options = self.client.request_options().clone();
+        let options = self.client.reward_options().clone();
         let read_rows = move || {
             for row in rows {
                 if let Some(source) = &row.source {

@@ -389,7 +389,7 @@ impl Encoder {
         }
 
         let is_text = matches!(input.content, Content::Text(_));
-        let is_strict = (options.messages.strict_special_tokens || self.is_always_strict) && !is_text;
+        let is_strict = (options.messages.is_strict() || self.is_always_strict) && !is_text;
         let system_message = options.messages.system_message.unwrap_or_default();
         let texts = match &input.content {
             // the end tokens are appended to the ids, so that they are there exactly once

@@ -17,7 +17,9 @@ impl Options {
     /// Returns these options with strict special tokens, if they have them or `is_strict` is true.
     #[must_use]
     pub fn or_strict(mut self, is_strict: bool) -> Self {
-        self.messages.strict_special_tokens |= is_strict;
+        if is_strict {
+            self.messages.strict_special_tokens = Some(true);
+        }
         self
     }
 

@@ -11,13 +11,13 @@ use judge::Judge;
 use prompt::Encoder;
 pub use proto::TENANT_KEY;
 use protocol::Versions;
+use reward::MissingReward;
 use runtime::config::{BytesText, DurationText, Unusable, ensure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::class_labels::ClassLabels;
 use crate::lengths::LengthLimits;
-use crate::missing::MissingReward;
 use crate::tenants::{KeyOptions, SampleOptions, Tenants};
 
 /// All options of a gateway.

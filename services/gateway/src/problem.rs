@@ -46,6 +46,7 @@ use conversation::{ItemError, ItemErrorKind};
 use dispatch::{AdmissionError, ScoringFailure};
 use proto::MAX_BUDGET_WAIT;
 use proto::v1::{self, ProblemCode as Code};
+use reward::OptionError;
 use runtime::axum::http::StatusCode;
 use runtime::server::Refused;
 use tonic::Status;
@@ -248,6 +249,12 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::Strict(_) | ItemErrorKind::SeparatorInFirstText => Code::SpecialToken,
         };
         Self { path: error.path.clone(), ..Self::new(code, error.kind.to_string()) }
+    }
+}
+
+impl From<OptionError> for Problem {
+    fn from(error: OptionError) -> Self {
+        Self::bad_request(&error.option, error.reason)
     }
 }
 

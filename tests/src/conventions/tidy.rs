@@ -29,6 +29,7 @@ const MAP: &[SourcePlace] = &[
     ("prompt", "crates/prompt", &["architecture", "conversation", "jinja"]),
     ("architecture", "crates/architecture", &["protocol"]),
     ("judge", "crates/judge", &["jinja", "conversation", "prompt", "protocol"]),
+    ("reward", "crates/reward", &["conversation", "proto"]),
     ("collective", "crates/collective", &[]),
     ("model", "crates/model", &["architecture", "collective", "protocol"]),
     ("bidirectional", "crates/bidirectional", &["architecture", "model", "protocol"]),
@@ -36,9 +37,9 @@ const MAP: &[SourcePlace] = &[
     ("checkpoint", "crates/checkpoint", &[]),
     ("config", "crates/config", &[]),
     ("runtime", "crates/runtime", &["config", "limits"]),
-    ("client", "crates/client", &["proto", "runtime"]),
+    ("client", "crates/client", &["proto", "reward", "runtime"]),
     ("records", "crates/records", &["conversation"]),
-    ("job", "crates/job", &["client", "conversation", "proto", "records"]),
+    ("job", "crates/job", &["client", "conversation", "proto", "records", "reward"]),
     ("curate", "crates/curate", &["conversation", "records"]),
     ("evaluate", "crates/evaluate", &["conversation", "records"]),
     ("fit", "crates/fit", &[]),
@@ -51,7 +52,7 @@ const MAP: &[SourcePlace] = &[
         "services/gateway",
         &[
             "dispatch", "generations", "judge", "limits", "proto", "protocol", "conversation", "prompt", "checkpoint",
-            "discovery", "runtime",
+            "discovery", "reward", "runtime",
         ],
     ),
     (
@@ -76,7 +77,7 @@ const MAP: &[SourcePlace] = &[
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
             "conversation", "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine",
-            "job", "judge",
+            "job", "judge", "reward",
         ],
     ),
 ];
@@ -100,7 +101,7 @@ const LINKS: &[(&str, &[&str])] = &[
     ("flate2", &["records", "runtime"]),
     ("zstd", &["records", "runtime"]),
     ("parquet", &["records"]),
-    ("clap", &["assay"]),
+    ("clap", &["conversation", "assay"]),
     ("anyhow", &["assay"]),
     ("indicatif", &["checkpoint", "assay"]),
     ("tracing-subscriber", &["runtime"]),

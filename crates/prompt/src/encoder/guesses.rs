@@ -31,7 +31,7 @@ impl Encoder {
     /// # Errors
     /// If there are any, and the options refuse them.
     pub fn guesses(&self, input: &Input, index: usize, options: &Options) -> Result<Guesses, ItemError> {
-        let is_strict = options.messages.strict_special_tokens || self.is_always_strict;
+        let is_strict = options.messages.is_strict() || self.is_always_strict;
         let has_token = |text: &str| !is_strict && self.has_control_token(text);
 
         let mut guesses = input.guesses_of(index);

@@ -37,8 +37,8 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Batch {
-        let is_strict = (options.messages.strict_special_tokens || self.is_always_strict)
-            && !matches!(input.content, Content::Text(_));
+        let is_strict =
+            (options.messages.is_strict() || self.is_always_strict) && !matches!(input.content, Content::Text(_));
         let mut encoder = PairEncoder { encoder: self, layout, options, is_strict, tokenized_bytes: 0 };
         let check_wanted = || if keep_going() { Ok(()) } else { Err(ItemError::from(ItemErrorKind::Cancelled)) };
 

@@ -85,7 +85,7 @@ impl Encoder {
     ) -> QuestionEncoder<'a> {
         QuestionEncoder {
             encoder: self,
-            is_strict: options.messages.strict_special_tokens || self.is_always_strict,
+            is_strict: options.messages.is_strict() || self.is_always_strict,
             max_length: options.max_length.unwrap_or(usize::MAX),
             keep_going,
             slices: HashMap::new(),

@@ -45,7 +45,7 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Option<Batch> {
-        let is_strict = options.messages.strict_special_tokens || self.is_always_strict;
+        let is_strict = options.messages.is_strict() || self.is_always_strict;
         let Pairs { prompt, responses } = match self.find_pairs(input)? {
             Ok(pairs) => pairs,
             Err(error) => {

@@ -4,12 +4,12 @@ use std::num::NonZeroUsize;
 use std::sync::LazyLock;
 
 use anyhow::{Result, ensure};
-use clap::ValueEnum;
-use conversation::Truncate;
+use clap::{Arg, Args as _, Command, Id};
+use conversation::{MessageOptions, Truncate};
 use engine::Variant;
+use reward::RewardOptions;
 use shard::WorkerOptions;
 
-use super::messages::MessageArgs;
 use crate::settings::DEFAULT_STEP_TOKENS;
 
 /// The default of `--max-batch-tokens`, in the form that clap takes for an optional value.
@@ -26,29 +26,29 @@ pub(crate) struct LimitArgs {
     /// Side to truncate longer conversations on: left cuts the oldest tokens, right the newest, none refuses them
     /// [default: none]
     #[arg(long, value_enum, value_name = "SIDE", visible_alias = "truncation")]
-    pub(crate) truncate: Option<TruncateArg>,
+    pub(crate) truncate: Option<Truncate>,
 
     #[command(flatten)]
-    pub(crate) messages: MessageArgs,
-}
-
-/// [`Truncate`] as a flag.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub(crate) enum TruncateArg {
-    None,
-    Left,
-    Right,
+    pub(crate) messages: MessageOptions,
 }
 
 // === impl LimitArgs ===
 
 impl LimitArgs {
-    /// Returns the side to truncate on.
-    pub(crate) fn truncate(&self) -> Truncate {
-        match self.truncate {
-            None | Some(TruncateArg::None) => Truncate::None,
-            Some(TruncateArg::Left) => Truncate::Left,
-            Some(TruncateArg::Right) => Truncate::Right,
+    /// Returns the ids of these flags.
+    pub(crate) fn ids() -> &'static [Id] {
+        static IDS: LazyLock<Vec<Id>> = LazyLock::new(|| {
+            LimitArgs::augment_args(Command::default()).get_arguments().map(Arg::get_id).cloned().collect()
+        });
+        &IDS
+    }
+
+    /// Returns the options that these flags set.
+    pub(crate) fn reward_options(&self) -> RewardOptions {
+        RewardOptions {
+            max_length: self.max_length.map(usize::from),
+            truncation: self.truncate,
+            ..self.messages.into()
         }
     }
 
@@ -62,19 +62,14 @@ impl LimitArgs {
     pub(crate) fn options(&self, variant: &Variant) -> Result<prompt::Options> {
         Ok(prompt::Options {
             max_length: Some(self.max_length_for(variant, usize::MAX)?),
-            truncate: self.truncate(),
-            messages: self.messages.options(),
+            truncate: self.truncate.unwrap_or_default(),
+            messages: self.messages,
         })
     }
 
     /// Returns the side in lower case, as files store it.
     pub(crate) fn truncate_name(&self) -> String {
-        let side = match self.truncate() {
-            Truncate::None => "none",
-            Truncate::Left => "left",
-            Truncate::Right => "right",
-        };
-        side.to_owned()
+        self.truncate.unwrap_or_default().name().to_owned()
     }
 }
 
@@ -110,16 +105,4 @@ pub(crate) fn check_holds(max_length: usize, worker: &WorkerOptions, workers: &[
         worker.model
     );
     Ok(())
-}
-
-// === impl TruncateArg ===
-
-impl From<Truncate> for TruncateArg {
-    fn from(side: Truncate) -> Self {
-        match side {
-            Truncate::None => Self::None,
-            Truncate::Left => Self::Left,
-            Truncate::Right => Self::Right,
-        }
-    }
 }

@@ -15,10 +15,8 @@ mod values;
 pub(crate) use self::compute::ComputeArgs;
 pub(crate) use self::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 pub(crate) use self::hub::HubArgs;
-#[cfg(feature = "research")]
-pub(crate) use self::limits::TruncateArg;
 pub(crate) use self::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, check_holds, plan_with_steps, step_tokens};
-pub(crate) use self::messages::{MessageArgs, read_options, stored_message_options};
+pub(crate) use self::messages::read_options;
 pub(crate) use self::model::ModelArgs;
 pub(crate) use self::rubric::RubricArgs;
 pub(crate) use self::scorer::ScorerArgs;

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command};
 
-use crate::args::MODEL_ARGUMENT;
+use crate::args::{LimitArgs, MODEL_ARGUMENT};
 
 /// The commands of `assay --help`, by heading.
 const COMMAND_GROUPS: [(&str, &str); 4] = [
@@ -16,14 +16,13 @@ const COMMAND_GROUPS: [(&str, &str); 4] = [
     ("Make and evaluate reward models", "eval fit train recipe curate decontaminate"),
 ];
 
+/// The heading of [`LimitArgs`].
+const CONVERSATIONS: &str = "Conversations";
+
 /// The flags of long lists, by heading. All others stay under "Options".
 const FLAG_GROUPS: [(&str, &str); 8] = [
     ("Model", "model name judge adapter adapters chat-template reward-head score-label bos known-answers"),
-    (
-        "Conversations",
-        "max-length truncate policy-format strict-special-tokens system-message reasoning unread guesses rubric-lines \
-         missing",
-    ),
+    (CONVERSATIONS, "missing"),
     (
         "Compute",
         "device dtype replicas tensor-parallel threads max-batch-tokens prefix-cache share-prefixes weights-memory \
@@ -99,6 +98,7 @@ fn offer_model_argument(flag: Arg) -> Arg {
 fn add_heading(flag: Arg) -> Arg {
     match FLAG_GROUPS.into_iter().find(|(_, names)| is_among(&flag, names)) {
         Some((heading, _)) => flag.help_heading(heading),
+        None if LimitArgs::ids().contains(flag.get_id()) => flag.help_heading(CONVERSATIONS),
         None => flag,
     }
 }

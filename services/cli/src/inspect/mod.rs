@@ -49,12 +49,12 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
         encoder,
         judge: model.checked_judge()?,
         options,
-        names: ColumnNames::new(args.columns.clone()).for_reading(args.limits.messages.options().reading()),
+        names: ColumnNames::new(args.columns.clone()).for_reading(args.limits.messages.reading()),
         rubric: args.rubric.json(),
         steps,
     };
     args.rubric.check_model(reader.judge.is_some())?;
-    args.rubric.check(reader.judge.as_deref(), args.limits.messages.options().rubric_lines)?;
+    args.rubric.check(reader.judge.as_deref(), args.limits.messages.rubric_lines)?;
     if args.token_scores {
         return token_scores::run(args, reader, path);
     }

@@ -5,10 +5,10 @@
 
 use std::fmt::Display;
 
-use conversation::{MessageOptions, Reasoning, SystemMessage, UnreadAction};
+use conversation::{MessageOptions, Reasoning, SystemMessage, Truncate, UnreadAction};
 use model::AttentionKernel;
 
-use crate::args::{ComputeArgs, LimitArgs, TruncateArg};
+use crate::args::{ComputeArgs, LimitArgs};
 use crate::settings::{Devices, DtypeName};
 
 /// Returns the `reading` of a run of `assay fit`. `rules` are those of [`engine::OpenModel::rules`].
@@ -25,10 +25,10 @@ pub(super) fn train_reading(limits: &LimitArgs, rules: &str) -> String {
 fn limits_text(limits: &LimitArgs) -> String {
     // without `..`, so that a new flag cannot be forgotten here
     let LimitArgs { max_length, truncate, messages } = *limits;
-    let strict_special_tokens = messages.strict_special_tokens;
+    let strict_special_tokens = messages.is_strict();
     let max_length = option_text(max_length);
     let truncate = option_text(truncate.map(truncate_text));
-    let messages = messages_text(messages.options());
+    let messages = messages_text(messages);
 
     format!(
         "LimitArgs {{ max_length: {max_length}, truncate: {truncate}, strict_special_tokens: \
@@ -83,11 +83,11 @@ fn option_text(value: Option<impl Display>) -> String {
     }
 }
 
-fn truncate_text(side: TruncateArg) -> &'static str {
+fn truncate_text(side: Truncate) -> &'static str {
     match side {
-        TruncateArg::None => "None",
-        TruncateArg::Left => "Left",
-        TruncateArg::Right => "Right",
+        Truncate::None => "None",
+        Truncate::Left => "Left",
+        Truncate::Right => "Right",
     }
 }
 

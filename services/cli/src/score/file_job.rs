@@ -20,7 +20,7 @@ use super::STANDARD_STREAM;
 use super::input::{JobInput, ReadProgress, text_bytes};
 use super::progress::Progress;
 use super::scorer::ScorerPlan;
-use crate::args::{read_options, stored_message_options};
+use crate::args::read_options;
 use crate::screen;
 
 /// The files that a job writes.
@@ -225,8 +225,8 @@ fn header(input: &JobInput, client: &Client, fingerprint: &str, settings: ScoreS
         rubric: input.rubric.json(),
         fingerprint: fingerprint.to_owned(),
         settings: ScoreSettings {
-            strict_special_tokens: client.request_options().strict_special_tokens,
-            messages: stored_message_options(client),
+            strict_special_tokens: client.reward_options().messages.is_strict(),
+            messages: client.reward_options().messages.stored(),
             ..settings
         },
         reader: job::ReaderVersion::CURRENT,

@@ -59,7 +59,7 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
     let spec = scorer.spec().with_output(output.into());
     let plan = ScorerPlan::new(scorer, &spec)?.with_long_conversations();
     let plan = plan.with_options(args.normalize, args.step_token.as_deref());
-    args.rubric.check(plan.judge(), scorer.limits.messages.options().rubric_lines)?;
+    args.rubric.check(plan.judge(), scorer.limits.messages.rubric_lines)?;
 
     let input = if args.input == [Path::new(STANDARD_STREAM)] {
         JobInput::stdin()?

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use client::{Client, Endpoint, Endpoints, RequestParams};
-use conversation::Truncate;
 use engine::ModelSpec;
 use job::{JobRow, JobSummary, RowSink, ScoreSettings, ScoreStats, ScoringJob};
 use judge::Judge;
@@ -54,7 +53,7 @@ impl ScorerPlan {
         let settings = ScoreSettings {
             max_length: args.limits.max_length.map(usize::from),
             truncate: args.limits.truncate_name(),
-            strict_special_tokens: args.limits.messages.strict_special_tokens,
+            strict_special_tokens: args.limits.messages.is_strict(),
             normalize: false,
             step_token: None,
             // known once a gateway has named its defaults
@@ -176,18 +175,7 @@ async fn check_step_token(endpoints: Vec<Endpoint>, options: v1::Options) -> Res
 
 /// Returns the options of a request in the protocol.
 pub(crate) fn request_options(model: &str, limits: &LimitArgs) -> v1::Options {
-    let truncation = match limits.truncate() {
-        Truncate::None => v1::Truncation::None,
-        Truncate::Left => v1::Truncation::Left,
-        Truncate::Right => v1::Truncation::Right,
-    };
-
-    v1::Options {
-        model: model.to_owned(),
-        max_length: limits.max_length.map_or(0, |length| u32::try_from(length.get()).unwrap_or(u32::MAX)),
-        truncation: truncation.into(),
-        ..limits.messages.request_options()
-    }
+    limits.reward_options().to_wire(v1::Options { model: model.to_owned(), ..v1::Options::default() })
 }
 
 // === impl Scorer ===

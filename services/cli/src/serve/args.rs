@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use clap::builder::ArgPredicate;
 use clap::{Subcommand, ValueEnum};
-use gateway::MissingReward;
+use conversation::MessageOptions;
+use reward::MissingReward;
 
-use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs, MessageArgs};
+use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs};
 use crate::launch::ClusterArgs;
 use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads};
 
@@ -109,7 +110,7 @@ pub(crate) struct Up {
     pub(crate) keys: Option<PathBuf>,
 
     #[command(flatten)]
-    pub(crate) messages: MessageArgs,
+    pub(crate) messages: MessageOptions,
 
     #[command(flatten)]
     pub(crate) samples: SampleArgs,
@@ -159,7 +160,7 @@ pub(crate) struct Gateway {
     pub(crate) keys: Option<PathBuf>,
 
     #[command(flatten)]
-    pub(crate) messages: MessageArgs,
+    pub(crate) messages: MessageOptions,
 
     #[command(flatten)]
     pub(crate) samples: SampleArgs,

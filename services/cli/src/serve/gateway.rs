@@ -55,7 +55,7 @@ pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<G
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
     super::apply_flag(&mut settings.dialects.missing, args.missing.reward);
     super::apply_keys_flag(&mut settings, args.keys.as_ref());
-    settings.messages = args.messages.options().or(settings.messages);
+    settings.messages = args.messages.or(settings.messages);
     settings.samples.keep |= args.samples.keep_samples;
 
     settings.check()?;

@@ -7,8 +7,7 @@
 //! - A field that could change a score is accepted only with its server's default value.
 //! - A field that is not in the table is an error.
 
-use conversation::{ItemError, Part, Truncate, Unread, find_rubric};
-use schemars::JsonSchema;
+use conversation::{ItemError, Part, Unread, find_rubric};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};
 
@@ -36,21 +35,6 @@ enum AcceptedValues {
     Word(&'static [&'static str]),
     /// An empty value: null, or an empty list, object or text.
     Empty,
-}
-
-/// Side at which a conversation is truncated if it is too long.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Truncation {
-    /// Rejects the conversation.
-    #[default]
-    None,
-    /// Removes the oldest tokens.
-    #[serde(alias = "Left")]
-    Left,
-    /// Removes the newest tokens.
-    #[serde(alias = "Right")]
-    Right,
 }
 
 /// A text, or an object with a field `text`. Other fields of the object, such as an id, are ignored.
@@ -239,16 +223,6 @@ impl<'de> Deserialize<'de> for OtherFields {
 }
 
 // === conversions ===
-
-impl From<Truncation> for Truncate {
-    fn from(truncation: Truncation) -> Self {
-        match truncation {
-            Truncation::None => Self::None,
-            Truncation::Left => Self::Left,
-            Truncation::Right => Self::Right,
-        }
-    }
-}
 
 impl From<Document> for String {
     fn from(document: Document) -> Self {

@@ -25,9 +25,7 @@ pub(crate) mod tensors;
 use std::sync::Arc;
 
 pub(crate) use self::clients::{ClientProfile, openai_error, plain_error};
-pub(crate) use self::fields::{
-    Document, Documents, OpenAiList, OtherFields, Strings, TokenUsage, Truncation, texts_to_rank,
-};
+pub(crate) use self::fields::{Document, Documents, OpenAiList, OtherFields, Strings, TokenUsage, texts_to_rank};
 pub(crate) use self::inputs::{Inputs, TemplateFields, TextInput};
 pub(crate) use self::json::{parse_json, parse_value, replace_non_finite};
 pub(crate) use self::params::{Activation, PartLimits, ScoreParams};

@@ -1,9 +1,9 @@
 //! The parameters of a request for scores. Each dialect converts its bodies to this one form.
 
-use conversation::{ColumnNames, Conversations, ItemError, JsonRow, ReadOptions, Unread};
+use conversation::{ColumnNames, Conversations, ItemError, JsonRow, ReadOptions, Truncate, Unread};
 use serde_json::Value;
 
-use super::fields::{OtherFields, Truncation};
+use super::fields::OtherFields;
 use super::inputs::Inputs;
 use crate::problem::Problem;
 
@@ -83,7 +83,7 @@ impl ScoreParams {
 
     /// Applies vLLM's fields for truncation: the maximum number of tokens, or -1 for the default length, and the side.
     /// The side is required, as vLLM's default removes the response, and all scores would be equal.
-    pub(crate) fn with_vllm_truncation(self, tokens: Option<i64>, side: Option<Truncation>) -> Result<Self, Problem> {
+    pub(crate) fn with_vllm_truncation(self, tokens: Option<i64>, side: Option<Truncate>) -> Result<Self, Problem> {
         const FIELDS: MissingSide =
             MissingSide { truncate_field: "truncate_prompt_tokens", side_field: "truncation_side" };
 
@@ -94,7 +94,7 @@ impl ScoreParams {
             Some(tokens) => Some(usize::try_from(tokens).map_err(negative)?),
         };
 
-        let encoding = prompt::Options { max_length, truncate: side.unwrap_or_default().into(), ..self.encoding };
+        let encoding = prompt::Options { max_length, truncate: side.unwrap_or_default(), ..self.encoding };
         Ok(Self { encoding, missing_side: side.is_none().then_some(FIELDS), ..self })
     }
 }

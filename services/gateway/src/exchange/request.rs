@@ -11,9 +11,10 @@ use std::time::{Duration, SystemTime};
 
 use conversation::{
     Content, Input, Message, MessageOptions, Part, PolicyFormat, RUBRIC_FIELD, ReadOptions, Reasoning, RubricLines,
-    SystemMessage, UnreadAction,
+    SystemMessage, Truncate, UnreadAction,
 };
 use proto::v1::ProblemCode;
+use reward::MissingReward;
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::extract::Query;
@@ -27,7 +28,6 @@ use tokio::time::{Instant, sleep_until};
 
 use super::GatewayState;
 use super::clients::ClientProfile;
-use super::fields::Truncation;
 use super::inputs::Inputs;
 use super::json::parse_json;
 use super::label::{LabelMeaning, find_in_labels};
@@ -35,7 +35,6 @@ use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
 use super::scores::{ConversationScore, ScoringResult, WARNING_HEADER, activate_all, score_headers};
 use super::template::{Template, need_own_template, warn_of_foreign_text};
 use crate::headers::grpc_timeout;
-use crate::missing::MissingReward;
 use crate::problem::Problem;
 use crate::scoring::{
     Answer, CallAnswers, CallOptions, Caller, Model, ScoreInput, StageTimes, TokenizedText, advise_substitutes,
@@ -95,7 +94,7 @@ pub(crate) struct QueryParameters {
     unknown: BTreeMap<String, IgnoredAny>,
     pub(crate) model: Option<String>,
     max_length: Option<usize>,
-    truncation: Option<Truncation>,
+    truncation: Option<Truncate>,
     /// Timeout in seconds.
     pub(crate) timeout: Option<f64>,
     pub(crate) missing: Option<MissingReward>,
@@ -105,7 +104,7 @@ pub(crate) struct QueryParameters {
     reasoning: Option<Reasoning>,
     unread: Option<UnreadAction>,
     policy_format: Option<PolicyFormat>,
-    strict_special_tokens: bool,
+    strict_special_tokens: Option<bool>,
     guesses: Option<UnreadAction>,
     rubric_lines: Option<RubricLines>,
 }
@@ -436,7 +435,7 @@ impl QueryParameters {
     pub(crate) fn apply_to(&self, body: prompt::Options) -> prompt::Options {
         prompt::Options {
             max_length: self.max_length.or(body.max_length),
-            truncate: self.truncation.map_or(body.truncate, Into::into),
+            truncate: self.truncation.unwrap_or(body.truncate),
             messages: self.messages().or(body.messages),
         }
     }
@@ -468,12 +467,12 @@ impl QueryParameters {
     /// Returns the name of a parameter that changes texts, if there is one.
     fn text_parameter(&self) -> Option<&'static str> {
         let parameters = [
-            ("truncation", self.truncation.is_some_and(|side| side != Truncation::None)),
+            ("truncation", self.truncation.is_some_and(|side| side != Truncate::None)),
             ("template", self.template == Some(Template::Own)),
             ("system_message", self.system_message.is_some()),
             ("reasoning", self.reasoning.is_some()),
             ("policy_format", self.policy_format.is_some()),
-            ("strict_special_tokens", self.strict_special_tokens),
+            ("strict_special_tokens", self.messages().is_strict()),
         ];
         parameters.into_iter().find_map(|(name, changes_texts)| changes_texts.then_some(name))
     }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use conversation::{Guesses, Unread};
 use prompt::SavedActivation;
+use reward::MissingReward;
 use runtime::axum::http::header::{HeaderMap, HeaderName};
 
 use crate::class_labels::{ClassLabels, DEFAULT_LABEL};
-use crate::missing::MissingReward;
 use crate::problem::Problem;
 use crate::scoring::{Answer, StageTimes};
 

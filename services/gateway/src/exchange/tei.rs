@@ -4,7 +4,7 @@
 use conversation::{Input, ReadOptions, Truncate};
 use serde::{Deserialize, Serialize};
 
-use super::fields::{Documents, OtherFields, Strings, Truncation, texts_to_rank};
+use super::fields::{Documents, OtherFields, Strings, texts_to_rank};
 use super::inputs::Inputs;
 use super::params::{Activation, MissingSide, ScoreParams};
 use super::request::ScoreBody;
@@ -15,7 +15,7 @@ use crate::problem::Problem;
 struct PredictOptions {
     model: Option<String>,
     truncate: Option<bool>,
-    truncation_direction: Option<Truncation>,
+    truncation_direction: Option<Truncate>,
     raw_scores: Option<bool>,
 }
 
@@ -25,7 +25,7 @@ pub(crate) struct Predict {
     pub(crate) model: Option<String>,
     pub(crate) inputs: PredictInputs,
     pub(crate) truncate: Option<bool>,
-    pub(crate) truncation_direction: Option<Truncation>,
+    pub(crate) truncation_direction: Option<Truncate>,
     pub(crate) raw_scores: Option<bool>,
     /// Parameters of `huggingface_hub`; empty by default.
     #[serde(default)]
@@ -51,7 +51,7 @@ pub(crate) struct Rerank {
     pub(crate) documents: Option<Documents>,
     pub(crate) return_text: Option<bool>,
     pub(crate) truncate: Option<bool>,
-    pub(crate) truncation_direction: Option<Truncation>,
+    pub(crate) truncation_direction: Option<Truncate>,
     pub(crate) raw_scores: Option<bool>,
     #[serde(flatten)]
     pub(crate) others: OtherFields,
@@ -92,7 +92,7 @@ impl PredictOptions {
         const FIELDS: MissingSide = MissingSide { truncate_field: "truncate", side_field: "truncation_direction" };
 
         let truncates = self.truncate.unwrap_or_default();
-        let truncate = self.truncation_direction.filter(|_| truncates).map_or(Truncate::None, Into::into);
+        let truncate = self.truncation_direction.filter(|_| truncates).unwrap_or_default();
         Ok(ScoreParams {
             model: self.model.unwrap_or_default(),
             encoding: prompt::Options { truncate, ..prompt::Options::default() },

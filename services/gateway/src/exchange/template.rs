@@ -39,7 +39,7 @@ impl Template {
 
 /// True for options that have no effect on a text that is scored as it is.
 pub(super) fn need_own_template(options: MessageOptions) -> bool {
-    options.strict_special_tokens || options.reading().format.is_declared()
+    options.is_strict() || options.reading().format.is_declared()
 }
 
 /// Returns a warning if a text has the markers of a template that the model does not know.

@@ -1,8 +1,8 @@
 //! Converts items and options of the protocol to the gateway's types, and answers to results of the protocol.
 
 use conversation::{
-    Guesses, Input, ItemError, ItemErrorKind, Message, MessageOptions, NameSet, Named, ReadOptions, Reasoning, Role,
-    RubricLines, SystemMessage, TemplateVariables, Truncate, UnreadAction,
+    Guesses, Input, ItemError, ItemErrorKind, Message, MessageOptions, NameSet, Named, ReadOptions, Role,
+    TemplateVariables,
 };
 use judge::{Question, Verdict};
 use prompt::Bos;
@@ -10,6 +10,7 @@ use proto::v1;
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use protocol::ReadoutKind;
+use reward::RewardOptions;
 use serde_json::{Map, Value};
 
 use crate::problem::Problem;
@@ -182,10 +183,14 @@ fn parse_json_field(
 pub(super) fn call_options(scoring: &ScoringService, options: Option<&v1::Options>) -> Result<CallOptions, Problem> {
     let convert = |options: &v1::Options| -> Result<CallOptions, Problem> {
         let kind = readout_kind(options)?;
+        let RewardOptions { max_length, truncation, messages, missing, .. } = RewardOptions::from_wire(options)?;
         Ok(scoring
-            .call_options(&options.model, encoding_options(options)?)?
+            .call_options(
+                &options.model,
+                prompt::Options { max_length, truncate: truncation.unwrap_or_default(), messages },
+            )?
             .with_kind(kind)
-            .with_missing(parse_option("missing", &options.missing)?.unwrap_or_default())
+            .with_missing(missing.unwrap_or_default())
             .with_normalization(options.normalize)?
             .with_steps(&options.step_token, options.step_positions.clone())?
             .with_generations(options.min_generation, options.generation))
@@ -193,73 +198,6 @@ pub(super) fn call_options(scoring: &ScoringService, options: Option<&v1::Option
 
     let result = convert(options.unwrap_or(&v1::Options::default()));
     result.map_err(|problem| if problem.path.is_empty() { problem } else { problem.within("options") })
-}
-
-fn encoding_options(options: &v1::Options) -> Result<prompt::Options, Problem> {
-    let truncate = match v1::Truncation::try_from(options.truncation) {
-        Ok(v1::Truncation::Unspecified | v1::Truncation::None) => Truncate::None,
-        Ok(v1::Truncation::Left) => Truncate::Left,
-        Ok(v1::Truncation::Right) => Truncate::Right,
-        Err(_) => return Err(Problem::bad_request("truncation", format!("unknown value {}", options.truncation))),
-    };
-
-    let max_length = Some(options.max_length as usize).filter(|limit| *limit > 0);
-    let messages = message_options(options)?;
-    Ok(prompt::Options { max_length, truncate, messages })
-}
-
-fn message_options(options: &v1::Options) -> Result<MessageOptions, Problem> {
-    let unknown = |option, value: i32| Problem::bad_request(option, format!("unknown value {value}"));
-
-    let system_message = match v1::SystemMessage::try_from(options.system_message) {
-        Ok(v1::SystemMessage::Unspecified) => None,
-        Ok(v1::SystemMessage::Refuse) => Some(SystemMessage::Refuse),
-        Ok(v1::SystemMessage::Join) => Some(SystemMessage::Join),
-        Ok(v1::SystemMessage::Drop) => Some(SystemMessage::Drop),
-        Err(_) => return Err(unknown("system_message", options.system_message)),
-    };
-    let reasoning = match v1::Reasoning::try_from(options.reasoning) {
-        Ok(v1::Reasoning::Unspecified) => None,
-        Ok(v1::Reasoning::Keep) => Some(Reasoning::Keep),
-        Ok(v1::Reasoning::Drop) => Some(Reasoning::Drop),
-        Err(_) => return Err(unknown("reasoning", options.reasoning)),
-    };
-    let unread = match v1::UnreadAction::try_from(options.unread) {
-        Ok(v1::UnreadAction::Unspecified) => None,
-        Ok(v1::UnreadAction::Warn) => Some(UnreadAction::Warn),
-        Ok(v1::UnreadAction::Refuse) => Some(UnreadAction::Refuse),
-        Err(_) => return Err(unknown("unread", options.unread)),
-    };
-    let guesses = match v1::GuessAction::try_from(options.guesses) {
-        Ok(v1::GuessAction::Unspecified) => None,
-        Ok(v1::GuessAction::Warn) => Some(UnreadAction::Warn),
-        Ok(v1::GuessAction::Refuse) => Some(UnreadAction::Refuse),
-        Err(_) => return Err(unknown("guesses", options.guesses)),
-    };
-    let rubric_lines = match v1::RubricLines::try_from(options.rubric_lines) {
-        Ok(v1::RubricLines::Unspecified) => None,
-        Ok(v1::RubricLines::Criteria) => Some(RubricLines::Criteria),
-        Ok(v1::RubricLines::Text) => Some(RubricLines::Text),
-        Err(_) => return Err(unknown("rubric_lines", options.rubric_lines)),
-    };
-
-    Ok(MessageOptions {
-        system_message,
-        reasoning,
-        unread,
-        policy_format: parse_option("policy_format", &options.policy_format)?,
-        strict_special_tokens: options.strict_special_tokens,
-        guesses,
-        rubric_lines,
-    })
-}
-
-/// Parses an option that is a text. An empty one is not set.
-fn parse_option<T: std::str::FromStr<Err: ToString>>(name: &str, text: &str) -> Result<Option<T>, Problem> {
-    if text.is_empty() {
-        return Ok(None);
-    }
-    T::from_str(text).map(Some).map_err(|error| Problem::bad_request(name, error.to_string()))
 }
 
 fn readout_kind(options: &v1::Options) -> Result<ReadoutKind, Problem> {
@@ -412,44 +350,7 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         judge: judge.unwrap_or_default(),
         compares_responses,
         columns,
-        ..model_with_defaults(defaults)
-    }
-}
-
-/// Returns a model that has only the gateway's defaults for the options of a call.
-fn model_with_defaults(defaults: MessageOptions) -> v1::Model {
-    let system_message = match defaults.system_message.unwrap_or_default() {
-        SystemMessage::Refuse => v1::SystemMessage::Refuse,
-        SystemMessage::Join => v1::SystemMessage::Join,
-        SystemMessage::Drop => v1::SystemMessage::Drop,
-    };
-    let reasoning = match defaults.reasoning.unwrap_or_default() {
-        Reasoning::Keep => v1::Reasoning::Keep,
-        Reasoning::Drop => v1::Reasoning::Drop,
-    };
-    let unread = match defaults.unread.unwrap_or_default() {
-        UnreadAction::Warn => v1::UnreadAction::Warn,
-        UnreadAction::Refuse => v1::UnreadAction::Refuse,
-    };
-    let guesses = match defaults.guesses.unwrap_or_default() {
-        UnreadAction::Warn => v1::GuessAction::Warn,
-        UnreadAction::Refuse => v1::GuessAction::Refuse,
-    };
-    let rubric_lines = match defaults.rubric_lines {
-        None => v1::RubricLines::Unspecified,
-        Some(RubricLines::Criteria) => v1::RubricLines::Criteria,
-        Some(RubricLines::Text) => v1::RubricLines::Text,
-    };
-
-    v1::Model {
-        system_message: system_message.into(),
-        reasoning: reasoning.into(),
-        unread: unread.into(),
-        policy_format: defaults.reading().format.into(),
-        guesses: guesses.into(),
-        rubric_lines: rubric_lines.into(),
-        strict_special_tokens: defaults.strict_special_tokens,
-        ..v1::Model::default()
+        ..RewardOptions::from(defaults).or_built_in().to_model()
     }
 }
 

@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use conversation::Truncate;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use proto::tei::v1 as wire;
 use proto::tei::v1::{info_server, predict_server, rerank_server};
@@ -13,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::response_with_headers;
 use crate::exchange::tei::{LabelScore, Predict, PredictInputs, Predicted, RankedText, Rerank};
-use crate::exchange::{DialectRequest, Document, Documents, GatewayState, OtherFields, ScoreBody, Strings, Truncation};
+use crate::exchange::{DialectRequest, Document, Documents, GatewayState, OtherFields, ScoreBody, Strings};
 use crate::problem::Problem;
 use crate::scoring::saturating_u32;
 
@@ -142,11 +143,11 @@ fn predict_body(
     })
 }
 
-fn convert_direction(direction: Option<i32>) -> Result<Option<Truncation>, Problem> {
+fn convert_direction(direction: Option<i32>) -> Result<Option<Truncate>, Problem> {
     let Some(value) = direction else { return Ok(None) };
     match wire::TruncationDirection::try_from(value) {
-        Ok(wire::TruncationDirection::Left) => Ok(Some(Truncation::Left)),
-        Ok(wire::TruncationDirection::Right) => Ok(Some(Truncation::Right)),
+        Ok(wire::TruncationDirection::Left) => Ok(Some(Truncate::Left)),
+        Ok(wire::TruncationDirection::Right) => Ok(Some(Truncate::Right)),
         Err(_) => Err(Problem::bad_request("truncation_direction", format!("unknown value {value}"))),
     }
 }

@@ -6,6 +6,7 @@ use conversation::{MessageOptions, Truncate};
 use dispatch::TenantId;
 use prompt::{Normalization, Steps};
 use protocol::ReadoutKind;
+use reward::MissingReward;
 
 use super::ScoringService;
 use super::input::ScoreInput;
@@ -13,7 +14,6 @@ use super::model::Model;
 use super::scorer::{EncodeContext, Scorer};
 use super::size::{InputSize, ResultMeter};
 use crate::lengths::REPLICA_LIMIT_ADVICE;
-use crate::missing::MissingReward;
 use crate::problem::Problem;
 use crate::tokenizers::IsWanted;
 

@@ -3,10 +3,9 @@
 
 use std::time::SystemTime;
 
-use conversation::{
-    Content, Input, Message, MessageOptions, ReadOptions, Role, TemplateVariables, Truncate, parse_rendered,
-};
+use conversation::{Content, Input, Message, ReadOptions, Role, TemplateVariables, Truncate, parse_rendered};
 use judge::{Rubric, Verdict};
+use reward::RewardOptions;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -56,24 +55,13 @@ struct SampleColumn<'a> {
     /// Seconds since 1970.
     time: f64,
     generation: u64,
-    options: EncodingOptions,
+    options: RewardOptions,
     /// The messages of a rendered text, if its template is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     turns: Option<Vec<Fields>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     criteria: Vec<CriterionText<'a>>,
     results: Vec<SampleResult<'a>>,
-}
-
-/// The options of the call that change scores, as `/assay/v1/score` names them.
-#[derive(Serialize)]
-struct EncodingOptions {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_length: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    truncation: Option<&'static str>,
-    #[serde(flatten)]
-    messages: MessageOptions,
 }
 
 #[derive(Serialize)]
@@ -125,7 +113,7 @@ impl SampleRow<'_> {
                 group: format!("{:016x}", self.group),
                 time: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
                 generation: self.generation,
-                options: EncodingOptions::new(&self.options.encoding),
+                options: sampled_options(&self.options.encoding),
                 turns,
                 criteria: criteria.map(|each| CriterionText { text: &each.text, weight: each.weight }).collect(),
                 results: self.answers.iter().map(SampleResult::new).collect(),
@@ -149,18 +137,10 @@ impl<'a> ConversationColumns<'a> {
     }
 }
 
-impl EncodingOptions {
-    fn new(options: &prompt::Options) -> Self {
-        Self {
-            max_length: options.max_length,
-            truncation: match options.truncate {
-                Truncate::None => None,
-                Truncate::Left => Some("left"),
-                Truncate::Right => Some("right"),
-            },
-            messages: options.messages,
-        }
-    }
+/// Returns the options that decide the tokens of a sample.
+fn sampled_options(encoding: &prompt::Options) -> RewardOptions {
+    let truncation = Some(encoding.truncate).filter(|side| *side != Truncate::None);
+    RewardOptions { max_length: encoding.max_length, truncation, ..encoding.messages.into() }
 }
 
 impl<'a> SampleResult<'a> {

@@ -8,13 +8,13 @@ use std::iter;
 use conversation::{Content, Input, Message};
 use proto::v1::{ProblemCode as Code, Status};
 use protocol::ReadoutKind;
+use reward::MissingReward;
 
 use super::answer::Answer;
 use super::input::ScoreInput;
 use super::options::CallOptions;
 use super::outline::outlines;
 use super::size::ResultMeter;
-use crate::missing::MissingReward;
 use crate::tokenizers::IsWanted;
 
 /// Maximum size of the end of a response that an error quotes.

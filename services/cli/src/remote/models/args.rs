@@ -201,9 +201,7 @@ pub(crate) struct ComparisonLimits {
 
 /// A comparison on the groups of a file.
 #[derive(Debug, Clone, clap::Args)]
-#[command(group(ArgGroup::new("of_input").multiple(true).requires("input").args([
-    "show", "columns", "max_length", "truncate", "strict_special_tokens", "system_message", "reasoning", "unread", "policy_format", "guesses", "rubric_lines",
-])))]
+#[command(group(ArgGroup::new("of_input").multiple(true).requires("input").args(["show", "columns"]).args(LimitArgs::ids())))]
 pub(crate) struct FileComparison {
     /// Compare on this file instead of live traffic, and show the groups whose winner changes
     ///

@@ -117,7 +117,7 @@ impl Eval {
             prompt: self.columns.get("prompt").unwrap_or(prompt_column).to_owned(),
             chosen: self.columns.get("chosen").unwrap_or(chosen_column).to_owned(),
             rejected: self.columns.get("rejected").unwrap_or(rejected_column).to_owned(),
-            options: self.scorer.limits.messages.options().reading(),
+            options: self.scorer.limits.messages.reading(),
         }
     }
 }

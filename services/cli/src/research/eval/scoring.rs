@@ -14,7 +14,7 @@ use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
 use super::results::Header;
 use super::store::{ComparisonStore, OpenedStore};
-use crate::args::{RubricArgs, ScorerArgs, read_options, stored_message_options};
+use crate::args::{RubricArgs, ScorerArgs, read_options};
 use crate::score::{Progress, Scorer, ScorerPlan, explain_client_error};
 
 /// The scores of a benchmark.
@@ -74,10 +74,10 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         bos: bos_handling(&client, data).await?,
         max_length: max_length.unwrap_or(model.max_length),
         truncate: limits.truncate_name(),
-        strict_special_tokens: client.request_options().strict_special_tokens,
+        strict_special_tokens: client.reward_options().messages.is_strict(),
         reader: job::ReaderVersion::CURRENT,
         reads_row_rubrics: !model.judge.is_empty() && with_rubrics.peek().is_some(),
-        messages: stored_message_options(&client),
+        messages: client.reward_options().messages.stored(),
     };
     let store = store.begin(header, with_rubrics.map(|item| item.number))?;
 
@@ -110,14 +110,14 @@ async fn connect(args: &ScorerArgs, rubric: &RubricArgs, benchmark: &Benchmark) 
     ensure!(!args.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
 
     let mut args = args.clone();
-    args.limits.truncate = args.limits.truncate.or(Some(benchmark.truncate.into()));
+    args.limits.truncate = args.limits.truncate.or(Some(benchmark.truncate));
     // the benchmark's length is that of one conversation, and the question of a judge is longer
     if args.limits.max_length.is_none() && benchmark.max_length.is_some() && !is_judge(&args).await? {
         args.limits.max_length = benchmark.max_length;
     }
 
     let plan = ScorerPlan::new(&args, &args.spec())?;
-    rubric.check(plan.judge(), args.limits.messages.options().rubric_lines)?;
+    rubric.check(plan.judge(), args.limits.messages.rubric_lines)?;
     let dtype = plan.dtype();
     let (client, scorer) = plan.connect().await?;
     Ok(ConnectedScorer { args, dtype, client, scorer })

@@ -33,7 +33,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
     let origin = Origin::new(args, &pair_files, &backbone)?;
     cache.compute(&args.scorer, &pair_files, &origin)?;
-    let columns = args.columns.columns(args.scorer.limits.messages.options().reading());
+    let columns = args.columns.columns(args.scorer.limits.messages.reading());
     let (pairs, bad_rows) = cache.read_pairs(&pair_files, &origin, args.margin(), columns)?;
 
     let held_out = fit::judge(&pairs, &objective, args.folds)?;

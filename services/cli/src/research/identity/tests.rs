@@ -3,17 +3,16 @@
 use std::num::NonZeroUsize;
 
 use super::*;
-use crate::args::MessageArgs;
 
 const DEFAULT_LIMITS: LimitArgs = LimitArgs {
     max_length: None,
     truncate: None,
-    messages: MessageArgs {
+    messages: MessageOptions {
         system_message: None,
         reasoning: None,
         unread: None,
         policy_format: None,
-        strict_special_tokens: false,
+        strict_special_tokens: None,
         guesses: None,
         rubric_lines: None,
     },
@@ -46,12 +45,12 @@ fn every_limit_has_its_stored_text() {
         limits_text(&LimitArgs {
             max_length,
             truncate: Some(side),
-            messages: MessageArgs { strict_special_tokens: true, ..DEFAULT_LIMITS.messages },
+            messages: MessageOptions { strict_special_tokens: Some(true), ..DEFAULT_LIMITS.messages },
         })
     };
 
     assert_eq!(
-        [TruncateArg::None, TruncateArg::Left, TruncateArg::Right].map(text),
+        [Truncate::None, Truncate::Left, Truncate::Right].map(text),
         [
             "LimitArgs { max_length: Some(512), truncate: Some(None), strict_special_tokens: true }",
             "LimitArgs { max_length: Some(512), truncate: Some(Left), strict_special_tokens: true }",
@@ -89,7 +88,7 @@ fn options_for_messages_change_the_text_only_if_they_are_not_the_defaults() {
             reasoning: Some(reasoning),
             unread: None,
             policy_format: None,
-            strict_special_tokens: false,
+            strict_special_tokens: None,
             guesses: None,
             rubric_lines: None,
         })

@@ -105,8 +105,8 @@ impl<'a> TrainReport<'a> {
             limits: LengthLimits {
                 max_length: args.limits.max_length.map(usize::from),
                 truncate: args.limits.truncate_name(),
-                strict_special_tokens: args.limits.messages.strict_special_tokens,
-                messages: MessageOptions { strict_special_tokens: false, ..args.limits.messages.options() },
+                strict_special_tokens: args.limits.messages.is_strict(),
+                messages: MessageOptions { strict_special_tokens: None, ..args.limits.messages },
             },
             pairs: PairCounts {
                 training: examples.training.len(),

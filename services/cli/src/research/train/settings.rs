@@ -14,7 +14,7 @@ pub(super) fn describe(args: &Args, settings: &TrainerSettings, plan: StepPlan) 
     };
     let max_length = args.limits.max_length.map_or("the model's limit".to_owned(), |tokens| format!("{tokens} tokens"));
 
-    let messages = args.limits.messages.options();
+    let messages = args.limits.messages;
     let system_messages = match messages.system_message.unwrap_or_default() {
         SystemMessage::Refuse => "the pair is left out",
         SystemMessage::Join => "joined with a user message",

@@ -119,7 +119,7 @@ fn load_settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
     super::apply_flag(&mut settings.dialects.missing, args.missing.reward);
     super::apply_keys_flag(&mut settings, args.keys.as_ref());
-    settings.messages = args.messages.options().or(settings.messages);
+    settings.messages = args.messages.or(settings.messages);
     settings.samples.keep |= args.samples.keep_samples;
 
     settings.check()?;

@@ -14,10 +14,11 @@ use std::mem;
 
 use conversation::{
     ColumnNames, Conversations, JsonRow, MessageOptions, Part, PolicyFormat, ReadOptions, Reasoning, RubricLines,
-    SystemMessage, UnreadAction, split_columns, split_elements,
+    SystemMessage, Truncate, UnreadAction, split_columns, split_elements,
 };
 use judge::{Question, Verdict};
 use prompt::Bos;
+use reward::MissingReward;
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::response::{IntoResponse as _, Response};
@@ -26,9 +27,8 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
-use crate::exchange::{ClientProfile, DialectRequest, QueryParameters, Truncation, score_headers};
+use crate::exchange::{ClientProfile, DialectRequest, QueryParameters, score_headers};
 use crate::http::Route;
-use crate::missing::MissingReward;
 use crate::problem::Problem;
 use crate::scoring::{Answer, CallAnswers, CallOptions, ModelListing, ScoreInput, StageTimes, TokenizedText};
 
@@ -64,9 +64,9 @@ struct Options {
     /// with truncation.
     max_length: Option<usize>,
     /// Side at which longer conversations are truncated.
-    truncation: Truncation,
+    truncation: Truncate,
     /// Reads the text of special tokens inside content as plain text.
-    strict_special_tokens: bool,
+    strict_special_tokens: Option<bool>,
     /// Treatment of a system message that the chat template refuses; by default the gateway's, which is `refuse` unless
     /// its settings say otherwise.
     system_message: Option<SystemMessage>,
@@ -380,7 +380,7 @@ impl Options {
         address.check_for_rows()?;
         let encoding = address.apply_to(prompt::Options {
             max_length: self.max_length,
-            truncate: self.truncation.into(),
+            truncate: self.truncation,
             messages: MessageOptions {
                 system_message: self.system_message,
                 reasoning: self.reasoning,

@@ -3,13 +3,13 @@
 //! The query is a user message, and the document is an assistant message, rendered with the model's template. The query
 //! is computed once for all documents.
 
-use conversation::ReadOptions;
+use conversation::{ReadOptions, Truncate};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::exchange::{
     Activation, ClientProfile, Document, Documents, Inputs, OpenAiList, OtherFields, PartLimits, ScoreBody,
-    ScoreParams, ScoringResult, TokenUsage, Truncation, score, texts_to_rank,
+    ScoreParams, ScoringResult, TokenUsage, score, texts_to_rank,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -42,7 +42,7 @@ struct PairsRequest {
     #[serde(alias = "activation")]
     use_activation: Option<bool>,
     truncate_prompt_tokens: Option<i64>,
-    truncation_side: Option<Truncation>,
+    truncation_side: Option<Truncate>,
     max_tokens_per_query: Option<usize>,
     max_tokens_per_doc: Option<usize>,
     #[serde(alias = "instruct")]
@@ -64,7 +64,7 @@ struct Ranking {
     use_activation: Option<bool>,
     return_documents: Option<bool>,
     truncate_prompt_tokens: Option<i64>,
-    truncation_side: Option<Truncation>,
+    truncation_side: Option<Truncate>,
     max_tokens_per_query: Option<usize>,
     max_tokens_per_doc: Option<usize>,
     #[serde(alias = "instruct")]

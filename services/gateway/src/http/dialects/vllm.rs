@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use conversation::ReadOptions;
+use conversation::{ReadOptions, Truncate};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::exchange::{
     Activation, ClientProfile, Inputs, OpenAiList, OtherFields, ScoreBody, ScoreParams, ScoringResult, TemplateFields,
-    TextInput, Truncation, openai_error, score,
+    TextInput, openai_error, score,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -41,7 +41,7 @@ struct Body {
     #[serde(alias = "activation")]
     use_activation: Option<bool>,
     truncate_prompt_tokens: Option<i64>,
-    truncation_side: Option<Truncation>,
+    truncation_side: Option<Truncate>,
     encoding_format: Option<Encoding>,
     task: Option<Task>,
     #[serde(flatten)]

@@ -1,0 +1,19 @@
+//! Rewards as values. A policy trains on a reward: a model together with the options that change its scores.
+//!
+//! | module | job |
+//! |---|---|
+//! | `options`, `missing` | the options of a reward |
+//! | `request` | those of a call, which also name the model and its version |
+//! | `wire` | both in gRPC |
+
+mod missing;
+mod options;
+mod request;
+mod wire;
+
+pub use self::missing::MissingReward;
+pub use self::options::{OptionError, RewardOptions};
+pub use self::request::RequestOptions;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,42 @@
+//! Tests that options keep their values in every form.
+
+use proto::v1;
+use serde_json::{Value, json};
+
+use super::*;
+
+fn options(value: Value) -> RewardOptions {
+    serde_json::from_value(value).unwrap()
+}
+
+#[test]
+fn every_option_survives_grpc_and_merging() {
+    let all = options(json!({
+        "max_length": 9, "truncation": "left", "system_message": "join", "reasoning": "drop", "unread": "refuse",
+        "policy_format": "chatml,turns", "strict_special_tokens": true, "guesses": "warn", "rubric_lines": "text",
+        "normalize": true, "step_token": "x", "missing": -0.5,
+    }));
+    let declared = schemars::schema_for!(RewardOptions).as_value()["properties"].as_object().unwrap().len();
+
+    assert_eq!(all.entries().len(), declared, "add the new option to this test");
+    assert_eq!(RewardOptions::from_wire(&all.to_wire(v1::Options::default())).unwrap(), all);
+    assert_eq!(RewardOptions::default().or(&all).or_built_in(), all);
+    assert_eq!(RewardOptions::from_wire(&v1::Options::default()).unwrap(), RewardOptions::default());
+}
+
+#[test]
+fn values_have_their_names_in_the_protocol() {
+    let check = |option: &str, values: &[&str], name_of: fn(v1::Options) -> &'static str| {
+        for value in values {
+            let name = name_of(options(json!({ option: value })).to_wire(v1::Options::default()));
+            assert!(name.ends_with(&value.to_uppercase()), "{option}={value} is {name}");
+        }
+    };
+
+    check("truncation", &["none", "left", "right"], |wire| wire.truncation().as_str_name());
+    check("system_message", &["refuse", "join", "drop"], |wire| wire.system_message().as_str_name());
+    check("reasoning", &["keep", "drop"], |wire| wire.reasoning().as_str_name());
+    check("unread", &["warn", "refuse"], |wire| wire.unread().as_str_name());
+    check("guesses", &["warn", "refuse"], |wire| wire.guesses().as_str_name());
+    check("rubric_lines", &["criteria", "text"], |wire| wire.rubric_lines().as_str_name());
+}

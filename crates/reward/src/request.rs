@@ -1,9 +1,12 @@
 //! The options of a call, as a body, a URL and gRPC have them.
 
+use std::sync::LazyLock;
+
 use schemars::JsonSchema;
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
-use crate::options::RewardOptions;
+use crate::options::{OptionError, RewardOptions};
 
 /// The options of a call.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -24,4 +27,51 @@ pub struct RequestOptions {
     pub generation: Option<u64>,
     /// Makes `tokenize` also return the text of each token.
     pub token_texts: Option<bool>,
+}
+
+impl RequestOptions {
+    /// Returns the names of all options.
+    pub fn names() -> &'static [String] {
+        static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+            let schema = schemars::schema_for!(RequestOptions).to_value();
+            schema["properties"].as_object().into_iter().flat_map(Map::keys).cloned().collect()
+        });
+        &NAMES
+    }
+
+    /// Reads one option. In a flattened struct, serde neither names an invalid field nor refuses an unknown one.
+    ///
+    /// # Errors
+    /// If the name is unknown, or the value invalid.
+    pub fn parse(name: &str, value: Value) -> Result<Self, OptionError> {
+        if !Self::names().iter().any(|known| known == name) {
+            let expected = Self::names().join("`, `");
+            return Err(OptionError::new(name, format!("unknown field `{name}`, expected one of `{expected}`")));
+        }
+        Self::deserialize(Value::from_iter([(name, value)])).map_err(|error| OptionError::new(name, error))
+    }
+
+    /// Reads one option of a URL. Its value is a text, or else JSON such as `true`, `7` or `[4,9]`.
+    ///
+    /// # Errors
+    /// Those of [`Self::parse`].
+    pub fn parse_text(name: &str, text: &str) -> Result<Self, OptionError> {
+        Self::parse(name, text.into()).or_else(|error| match serde_json::from_str(text) {
+            Ok(Value::Null) | Err(_) => Err(error),
+            Ok(value) => Self::parse(name, value).or(Err(error)),
+        })
+    }
+
+    /// Takes the options that are not set from `others`.
+    #[must_use]
+    pub fn or(self, others: Self) -> Self {
+        Self {
+            model: self.model.or(others.model),
+            reward: self.reward.or(&others.reward),
+            step_positions: self.step_positions.or(others.step_positions),
+            min_generation: self.min_generation.or(others.min_generation),
+            generation: self.generation.or(others.generation),
+            token_texts: self.token_texts.or(others.token_texts),
+        }
+    }
 }

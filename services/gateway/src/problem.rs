@@ -137,6 +137,12 @@ impl Problem {
         self
     }
 
+    /// Prepends `options` to the name of an option.
+    #[must_use]
+    pub(crate) fn within_options(self) -> Self {
+        if self.path.is_empty() { self } else { self.within("options") }
+    }
+
     /// Returns true if the retry delay is too long to wait for, as with a spent budget.
     pub(crate) fn has_long_retry_delay(&self) -> bool {
         self.retry_after.is_some_and(|delay| delay > MAX_BUDGET_WAIT)

@@ -1,6 +1,7 @@
 //! The parameters of a request for scores. Each dialect converts its bodies to this one form.
 
 use conversation::{ColumnNames, Conversations, ItemError, JsonRow, ReadOptions, Truncate, Unread};
+use reward::RewardOptions;
 use serde_json::Value;
 
 use super::fields::OtherFields;
@@ -12,7 +13,7 @@ use crate::problem::Problem;
 pub(crate) struct ScoreParams {
     /// Empty for the only model.
     pub(crate) model: String,
-    pub(crate) encoding: prompt::Options,
+    pub(crate) options: RewardOptions,
     /// Set if the body enables truncation without naming a side. That is an error, unless the address names the side.
     pub(crate) missing_side: Option<MissingSide>,
     pub(crate) part_limits: PartLimits,
@@ -94,8 +95,8 @@ impl ScoreParams {
             Some(tokens) => Some(usize::try_from(tokens).map_err(negative)?),
         };
 
-        let encoding = prompt::Options { max_length, truncate: side.unwrap_or_default(), ..self.encoding };
-        Ok(Self { encoding, missing_side: side.is_none().then_some(FIELDS), ..self })
+        let options = RewardOptions { max_length, truncation: side, ..self.options };
+        Ok(Self { options, missing_side: side.is_none().then_some(FIELDS), ..self })
     }
 }
 

@@ -3,34 +3,31 @@
 //!
 //! A request fails unless each conversation has a score, or the substitute that the caller has asked for.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use conversation::{
-    Content, Input, Message, MessageOptions, Part, PolicyFormat, RUBRIC_FIELD, ReadOptions, Reasoning, RubricLines,
-    SystemMessage, Truncate, UnreadAction,
-};
+use conversation::{Content, Input, Message, Part, RUBRIC_FIELD, ReadOptions};
 use proto::v1::ProblemCode;
-use reward::MissingReward;
+use protocol::ReadoutKind;
+use reward::{RequestOptions, RewardOptions};
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
-use runtime::axum::extract::Query;
 use runtime::axum::http::Uri;
 use runtime::axum::http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use runtime::axum::response::{IntoResponse as _, Response};
 use runtime::server::REQUEST_ID;
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until};
 
 use super::GatewayState;
+use super::address::Address;
 use super::clients::ClientProfile;
 use super::inputs::Inputs;
 use super::json::parse_json;
-use super::label::{LabelMeaning, find_in_labels};
+use super::label::find_in_labels;
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
 use super::scores::{ConversationScore, ScoringResult, WARNING_HEADER, activate_all, score_headers};
 use super::template::{Template, need_own_template, warn_of_foreign_text};
@@ -47,6 +44,7 @@ pub(crate) struct DialectRequest {
     pub(crate) dialect: &'static str,
     pub(crate) clients: &'static ClientProfile,
     pub(crate) uri: Uri,
+    pub(crate) address: Result<Address, Problem>,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
     /// Time that the body has taken to get memory and to arrive. It counts against the timeout.
@@ -67,7 +65,7 @@ pub(crate) trait ScoreBody: DeserializeOwned + Send + 'static {
     type Response: Serialize;
 
     /// Moves the conversations and options out of the body. Fields that the response needs stay in it.
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem>;
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem>;
 
     /// Creates the body of the response.
     fn into_response(self, scores: ScoringResult) -> Self::Response;
@@ -82,31 +80,6 @@ pub(crate) struct PreparedCall {
     template: Template,
     /// Set if the texts were rendered for another model, or a label may be a rubric.
     warning: Option<String>,
-}
-
-/// Query parameters of the address. They override the body, as people can set the address of a trainer, but not its
-/// bodies.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct QueryParameters {
-    /// Parameters of other names. Dialects refuse them, and the REST API ignores them.
-    #[serde(flatten)]
-    unknown: BTreeMap<String, IgnoredAny>,
-    pub(crate) model: Option<String>,
-    max_length: Option<usize>,
-    truncation: Option<Truncate>,
-    /// Timeout in seconds.
-    pub(crate) timeout: Option<f64>,
-    pub(crate) missing: Option<MissingReward>,
-    template: Option<Template>,
-    label: Option<LabelMeaning>,
-    system_message: Option<SystemMessage>,
-    reasoning: Option<Reasoning>,
-    unread: Option<UnreadAction>,
-    policy_format: Option<PolicyFormat>,
-    strict_special_tokens: Option<bool>,
-    guesses: Option<UnreadAction>,
-    rubric_lines: Option<RubricLines>,
 }
 
 /// Delay of a retry if the failure names none.
@@ -143,6 +116,7 @@ impl DialectRequest {
             dialect,
             clients: if in_stream { &STREAMS } else { &CALLS },
             uri: Uri::default(),
+            address: Ok(Address::default()),
             headers,
             body: Bytes::new(),
             body_wait: Duration::ZERO,
@@ -152,7 +126,7 @@ impl DialectRequest {
 
     /// Answers the request for the scores of a body.
     pub(crate) async fn respond(&self, mut body: impl ScoreBody) -> Result<Response, Problem> {
-        let params = body.take_params(self.reading()?)?;
+        let params = body.take_params(self)?;
         if let Some(format) = self.explain {
             return self.tokenize(params).await.map(format);
         }
@@ -225,21 +199,26 @@ impl DialectRequest {
         parse_json(&self.body)
     }
 
-    /// Parses the parameters of the address.
-    pub(crate) fn query(&self) -> Result<QueryParameters, Problem> {
-        match Query::try_from_uri(&self.uri) {
-            Ok(Query(parameters)) => Ok(parameters),
-            Err(error) => Err(Problem::bad_request("address", error.body_text())),
-        }
+    /// Returns the options in the URL.
+    pub(crate) fn address(&self) -> Result<&Address, Problem> {
+        self.address.as_ref().map_err(Clone::clone)
     }
 
-    /// Returns the reader's options from the address and the settings. No body of a dialect has any.
-    pub(crate) fn reading(&self) -> Result<ReadOptions, Problem> {
-        Ok(self.query()?.messages().or(self.state.scoring.default_messages).reading())
+    /// Returns the options of the call: those of the URL, or else those of the body, or else the defaults.
+    pub(crate) fn call_options(&self, of_body: RequestOptions) -> Result<CallOptions, Problem> {
+        let options = self.address()?.options.clone().or(of_body);
+        self.state.scoring.call_options(options, ReadoutKind::Score, self.state.dialects.missing)
     }
 
-    /// Returns the timeout that the client has chosen: `timeout_seconds` from the address, or else that of a header.
-    fn chosen_timeout(&self, mut timeout_seconds: Option<f64>) -> Result<Option<Duration>, Problem> {
+    /// Returns the reader's options for a body that names this model. No body of a dialect has any.
+    pub(crate) fn reading(&self, model: Option<&str>) -> Result<ReadOptions, Problem> {
+        let of_body = RequestOptions { model: model.map(str::to_owned), ..RequestOptions::default() };
+        Ok(self.call_options(of_body)?.messages().reading())
+    }
+
+    /// Returns the timeout that the client has chosen: that of the address, or else that of a header.
+    fn chosen_timeout(&self) -> Result<Option<Duration>, Problem> {
+        let mut timeout_seconds = self.address()?.timeout;
         let invalid = || Problem::bad_request(TIMEOUT_HEADER, "expected seconds");
         if timeout_seconds.is_none()
             && let Some(header) = self.headers.get(TIMEOUT_HEADER)
@@ -254,21 +233,21 @@ impl DialectRequest {
     }
 
     /// Returns the deadline of a request that arrives now.
-    pub(crate) fn deadline(&self, timeout_seconds: Option<f64>) -> Result<Instant, Problem> {
-        let timeout = self.chosen_timeout(timeout_seconds)?.or(self.clients.wait_timeout);
+    pub(crate) fn deadline(&self) -> Result<Instant, Problem> {
+        let timeout = self.chosen_timeout()?.or(self.clients.wait_timeout);
         Ok(Instant::now() + Caller::time_budget(timeout, self.state.scoring.default_timeout))
     }
 
     /// Authenticates the client. Unless it has chosen a timeout, it gets that of the dialect.
-    pub(crate) fn caller(&self, timeout_seconds: Option<f64>) -> Result<Caller, Problem> {
-        let timeout = self.chosen_timeout(timeout_seconds)?;
+    pub(crate) fn caller(&self) -> Result<Caller, Problem> {
+        let timeout = self.chosen_timeout()?;
         let caller = self.state.scoring.caller(&self.headers, timeout.or(self.clients.wait_timeout))?;
         Ok(Caller { has_chosen_timeout: timeout.is_some(), ..caller.after_waiting(self.body_wait) })
     }
 
-    /// Returns the model that the path names, or the only model.
+    /// Returns the model that the URL names, or the only model.
     pub(crate) fn model(&self) -> Result<Arc<Model>, Problem> {
-        self.state.scoring.model(&self.model_name_in_path()?.unwrap_or_default())
+        self.state.scoring.model(self.address()?.options.model.as_deref().unwrap_or_default())
     }
 
     /// Fails unless a replica of any model is ready.
@@ -285,31 +264,27 @@ impl DialectRequest {
     /// Authenticates the client, and resolves the model, the options and the template. Rewrites the inputs in `params`
     /// if they have to be parsed into messages or truncated.
     async fn prepare(&self, params: &mut ScoreParams) -> Result<PreparedCall, Problem> {
-        let query = self.query()?;
-        if let Some(name) = query.unknown.keys().next() {
-            let message = format!("unknown field `{name}`: docs/reference/api.md lists the parameters");
-            return Err(Problem::bad_request("address", message));
-        }
-        let caller = self.caller(query.timeout)?;
-        let text_parameter = query.text_parameter();
+        let address = self.address()?;
+        address.check_for_dialects()?;
+        let caller = self.caller()?;
 
-        let encoding = query.apply_to(params.encoding);
-        if query.truncation.is_none()
+        let model = Some(mem::take(&mut params.model));
+        let options =
+            self.call_options(RequestOptions { model, reward: params.options.clone(), ..RequestOptions::default() })?;
+        let chosen = address.options.reward.clone();
+        let text_parameter = text_parameter(&chosen, address.template);
+        if chosen.truncation.is_none()
             && let Some(MissingSide { truncate_field, side_field }) = params.missing_side
         {
             return Err(Problem::bad_request(truncate_field, format!("say {side_field}, too")));
         }
 
-        let model_in_address = if query.model.is_some() { query.model.clone() } else { self.model_name_in_path()? };
-        let options = self.state.scoring.call_options(model_in_address.as_ref().unwrap_or(&params.model), encoding)?;
-        let options = options.with_missing(query.missing.unwrap_or(self.state.dialects.missing));
-
-        params.read_labels(query.label);
+        params.read_labels(address.label);
         let scorer = &options.model().scorer;
-        let may_miss_rubric = query.label.is_none() && scorer.reads_rubrics() && scorer.columns().is_empty();
+        let may_miss_rubric = address.label.is_none() && scorer.reads_rubrics() && scorer.columns().is_empty();
         let label_warning = if may_miss_rubric { params.warn_of_labels() } else { None };
 
-        let template = self.choose_template(&query, &options, params.policy_prompts.is_some())?;
+        let template = self.choose_template(&chosen, &options, params.policy_prompts.is_some())?;
         let prompts = params.policy_prompts.take().unwrap_or_default();
         let Inputs { list, field, is_list } = &mut params.inputs;
         for (index, input) in list.iter_mut().enumerate() {
@@ -319,7 +294,7 @@ impl DialectRequest {
         }
 
         // an address with `template=given` has decided
-        let warning = if query.template.is_none() { warn_of_foreign_text(options.model(), list) } else { None };
+        let warning = if address.template.is_none() { warn_of_foreign_text(options.model(), list) } else { None };
 
         ScoreInput::check_memory(list.iter().map(Input::conversation_count).fold(0, usize::saturating_add))?;
         for input in list {
@@ -332,30 +307,18 @@ impl DialectRequest {
         Ok(PreparedCall { caller, options, text_parameter, template, warning: warning.or(label_warning) })
     }
 
-    /// Returns the name of the model in the path, if there is one. Clients percent-encode it.
-    fn model_name_in_path(&self) -> Result<Option<String>, Problem> {
-        let path = self.uri.path();
-        let name = match path.split_once("/v1/retrieval/") {
-            Some((_, rest)) => rest.strip_suffix("/reranking"),
-            None => path.split_once("/v2/models/").and_then(|(_, rest)| rest.split('/').next()),
-        };
-
-        let invalid = || Problem::bad_request("model", "the model name in the path is not valid percent-encoded UTF-8");
-        name.map(|name| percent_decode(name).ok_or_else(invalid)).transpose()
-    }
-
     /// Returns the template that the model needs, or that the address or the settings choose.
     fn choose_template(
         &self,
-        query: &QueryParameters,
+        chosen: &RewardOptions,
         options: &CallOptions,
         has_rollouts: bool,
     ) -> Result<Template, Problem> {
         // the gateway's defaults are for policies, and other clients send texts with the model's own template
-        let needs_own = need_own_template(if has_rollouts { options.messages() } else { query.messages() });
+        let needs_own = need_own_template(if has_rollouts { options.messages() } else { chosen.messages });
         let is_own_by_default = self.state.dialects.own_template.iter().any(|name| name == self.dialect);
 
-        match query.template {
+        match self.address()?.template {
             _ if options.model().scorer.needs_messages() => Ok(Template::Own),
             Some(Template::Given) if needs_own => Err(Problem::bad_request(
                 "address",
@@ -428,54 +391,17 @@ impl DialectRequest {
     }
 }
 
-// === impl QueryParameters ===
-
-impl QueryParameters {
-    /// Overrides the options of a body.
-    pub(crate) fn apply_to(&self, body: prompt::Options) -> prompt::Options {
-        prompt::Options {
-            max_length: self.max_length.or(body.max_length),
-            truncate: self.truncation.unwrap_or(body.truncate),
-            messages: self.messages().or(body.messages),
-        }
-    }
-
-    fn messages(&self) -> MessageOptions {
-        let Self {
-            system_message, reasoning, unread, policy_format, strict_special_tokens, guesses, rubric_lines, ..
-        } = *self;
-        MessageOptions {
-            system_message,
-            reasoning,
-            unread,
-            policy_format,
-            strict_special_tokens,
-            guesses,
-            rubric_lines,
-        }
-    }
-
-    /// Refuses the parameters that would change a score, and that only dialects apply.
-    pub(crate) fn check_for_rows(&self) -> Result<(), Problem> {
-        if self.template == Some(Template::Own) || self.label == Some(LabelMeaning::Rubric) {
-            let message = "template=own and label=rubric do not apply to rows: give prompt, response and rubric";
-            return Err(Problem::bad_request("address", message));
-        }
-        Ok(())
-    }
-
-    /// Returns the name of a parameter that changes texts, if there is one.
-    fn text_parameter(&self) -> Option<&'static str> {
-        let parameters = [
-            ("truncation", self.truncation.is_some_and(|side| side != Truncate::None)),
-            ("template", self.template == Some(Template::Own)),
-            ("system_message", self.system_message.is_some()),
-            ("reasoning", self.reasoning.is_some()),
-            ("policy_format", self.policy_format.is_some()),
-            ("strict_special_tokens", self.messages().is_strict()),
-        ];
-        parameters.into_iter().find_map(|(name, changes_texts)| changes_texts.then_some(name))
-    }
+/// Returns the name of an option that changes texts, if there is one.
+fn text_parameter(options: &RewardOptions, template: Option<Template>) -> Option<&'static str> {
+    let parameters = [
+        ("truncation", options.truncates()),
+        ("template", template == Some(Template::Own)),
+        ("system_message", options.messages.system_message.is_some()),
+        ("reasoning", options.messages.reasoning.is_some()),
+        ("policy_format", options.messages.policy_format.is_some()),
+        ("strict_special_tokens", options.messages.is_strict()),
+    ];
+    parameters.into_iter().find_map(|(name, changes_texts)| changes_texts.then_some(name))
 }
 
 /// Returns true if the scores are logits, and the request wants probabilities. Fails if the model does not have the
@@ -521,18 +447,6 @@ fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Resu
 
     let inputs = inputs.list.into_iter().map(ScoreInput::valid);
     Ok(inputs.map(|input| input.with_rubric(rubric.clone()).with_unread(unread)).collect())
-}
-
-/// Decodes a percent-encoded part of a path.
-fn percent_decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (code, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(code, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
 }
 
 /// Returns the failure of a conversation without a score, if there is one. Permanent failures come before temporary

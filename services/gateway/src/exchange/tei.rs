@@ -2,12 +2,13 @@
 //! question with its answer.
 
 use conversation::{Input, ReadOptions, Truncate};
+use reward::RewardOptions;
 use serde::{Deserialize, Serialize};
 
 use super::fields::{Documents, OtherFields, Strings, texts_to_rank};
 use super::inputs::Inputs;
 use super::params::{Activation, MissingSide, ScoreParams};
-use super::request::ScoreBody;
+use super::request::{DialectRequest, ScoreBody};
 use super::scores::{ConversationScore, ScoringResult};
 use crate::problem::Problem;
 
@@ -92,10 +93,10 @@ impl PredictOptions {
         const FIELDS: MissingSide = MissingSide { truncate_field: "truncate", side_field: "truncation_direction" };
 
         let truncates = self.truncate.unwrap_or_default();
-        let truncate = self.truncation_direction.filter(|_| truncates).unwrap_or_default();
+        let truncation = if truncates { self.truncation_direction } else { None };
         Ok(ScoreParams {
             model: self.model.unwrap_or_default(),
-            encoding: prompt::Options { truncate, ..prompt::Options::default() },
+            options: RewardOptions { truncation, ..RewardOptions::default() },
             missing_side: (truncates && self.truncation_direction.is_none()).then_some(FIELDS),
             activation: Activation::from_field("raw_scores", self.raw_scores.map(|raw| !raw)),
             inputs,
@@ -122,7 +123,8 @@ fn to_conversation(texts: &Strings, reading: ReadOptions) -> Result<Input, Probl
 impl ScoreBody for Predict {
     type Response = Predicted;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        let reading = request.reading(self.model.as_deref())?;
         let inputs = match &self.inputs {
             PredictInputs::One(texts) => Inputs::single("inputs", to_conversation(texts, reading)?),
             PredictInputs::Many(entries) => {
@@ -154,7 +156,8 @@ impl ScoreBody for Predict {
 impl ScoreBody for Rerank {
     type Response = Vec<RankedText>;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        let reading = request.reading(self.model.as_deref())?;
         let texts = texts_to_rank(self.texts.clone(), self.documents.clone())?;
         let inputs = Inputs::from_answers("texts", std::mem::take(&mut self.query), texts, reading)?.non_empty()?;
 

@@ -10,7 +10,7 @@ use proto::v1;
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use protocol::ReadoutKind;
-use reward::RewardOptions;
+use reward::{MissingReward, RequestOptions, RewardOptions};
 use serde_json::{Map, Value};
 
 use crate::problem::Problem;
@@ -181,23 +181,11 @@ fn parse_json_field(
 
 /// Converts the options of a call, and checks them against its model.
 pub(super) fn call_options(scoring: &ScoringService, options: Option<&v1::Options>) -> Result<CallOptions, Problem> {
-    let convert = |options: &v1::Options| -> Result<CallOptions, Problem> {
-        let kind = readout_kind(options)?;
-        let RewardOptions { max_length, truncation, messages, missing, .. } = RewardOptions::from_wire(options)?;
-        Ok(scoring
-            .call_options(
-                &options.model,
-                prompt::Options { max_length, truncate: truncation.unwrap_or_default(), messages },
-            )?
-            .with_kind(kind)
-            .with_missing(missing.unwrap_or_default())
-            .with_normalization(options.normalize)?
-            .with_steps(&options.step_token, options.step_positions.clone())?
-            .with_generations(options.min_generation, options.generation))
+    let convert = |options| {
+        scoring.call_options(RequestOptions::from_wire(options)?, readout_kind(options)?, MissingReward::Raise)
     };
-
-    let result = convert(options.unwrap_or(&v1::Options::default()));
-    result.map_err(|problem| if problem.path.is_empty() { problem } else { problem.within("options") })
+    let defaults = v1::Options::default();
+    convert(options.unwrap_or(&defaults)).map_err(Problem::within_options)
 }
 
 fn readout_kind(options: &v1::Options) -> Result<ReadoutKind, Problem> {

@@ -29,7 +29,7 @@ const HTTP_ONLY_PARAMETERS: [&str; 3] = ["binary_data", "binary_data_output", "b
 
 impl InferHandler {
     fn is_ready(&self, model: &str) -> Result<bool, Problem> {
-        let options = self.state.scoring.call_options(model, prompt::Options::default())?;
+        let options = self.state.scoring.default_options(model)?;
         Ok(options.model().listing().replicas_ready > 0)
     }
 
@@ -164,7 +164,7 @@ impl GrpcInferenceService for InferHandler {
         &self,
         request: Request<wire::ModelMetadataRequest>,
     ) -> Result<Response<wire::ModelMetadataResponse>, Status> {
-        let options = self.state.scoring.call_options(&request.into_inner().name, prompt::Options::default())?;
+        let options = self.state.scoring.default_options(&request.into_inner().name)?;
         let tensor = |name: &str, datatype: &str| TensorMetadata {
             name: name.to_owned(),
             datatype: datatype.to_owned(),

@@ -48,7 +48,7 @@ impl TeiHandler {
         mut body: B,
     ) -> Result<TeiResponse<B::Response>, Problem> {
         let work = async {
-            let mut scores = request.score(body.take_params(request.reading()?)?).await?;
+            let mut scores = request.score(body.take_params(&request)?).await?;
 
             let compute_tokens = scores.conversations.iter().map(|score| score.tokens).fold(0, u32::saturating_add);
             let headers = std::mem::take(&mut scores.headers);

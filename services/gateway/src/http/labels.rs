@@ -6,7 +6,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use protocol::{LabelLogits, ReadoutKind};
+use protocol::LabelLogits;
 use runtime::axum::Json;
 use runtime::axum::http::{HeaderMap, HeaderName};
 use runtime::axum::response::{IntoResponse as _, Response};
@@ -53,7 +53,7 @@ pub(super) async fn read_labels<R: Serialize>(
     let LabelParams { inputs: Inputs { list, field, .. }, labels, .. } = params;
     let inputs = list.into_iter().zip(&labels);
     let inputs: Vec<_> = inputs.map(|(input, ids)| ScoreInput::valid(input).with_labels(Arc::clone(ids))).collect();
-    let options = call.options.with_kind(ReadoutKind::Labels);
+    let options = call.options.for_labels();
     if let Some(format) = request.explain {
         return request.state.scoring.tokenize(&call.caller, &options, inputs).await.map(format);
     }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::dialects::{DIALECTS, assay};
 use super::origins::is_origin;
 use super::route::Route;
-use crate::exchange::{DialectRequest, ExplainFormatter, GatewayState, replace_non_finite};
+use crate::exchange::{Address, DialectRequest, ExplainFormatter, GatewayState, replace_non_finite};
 use crate::large_calls;
 use crate::options::Dialects;
 use crate::problem::Problem;
@@ -163,6 +163,7 @@ async fn handle(
         state: Arc::clone(&state),
         dialect,
         clients: route.clients,
+        address: Address::parse(&parts.uri),
         uri: parts.uri,
         headers: parts.headers,
         body: Bytes::new(),
@@ -193,7 +194,7 @@ async fn handle(
 /// Returns the time until which a request waits for memory. Clients that retry after a 429 get it early.
 fn memory_deadline(head: &DialectRequest) -> Instant {
     let early = Instant::now() + RESERVE_TIMEOUT;
-    match head.query().and_then(|query| head.deadline(query.timeout)) {
+    match head.deadline() {
         Ok(deadline) if head.clients.wait_timeout.is_some() => deadline,
         Ok(deadline) => deadline.min(early),
         // the handler reports it

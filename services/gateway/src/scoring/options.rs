@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use conversation::{MessageOptions, Truncate};
+use conversation::MessageOptions;
 use dispatch::TenantId;
 use prompt::{Normalization, Steps};
 use protocol::ReadoutKind;
-use reward::MissingReward;
+use reward::{MissingReward, RequestOptions};
 
 use super::ScoringService;
 use super::input::ScoreInput;
@@ -43,28 +43,44 @@ const MAX_QUOTED_TOKEN_CHARS: usize = 100;
 // === impl ScoringService ===
 
 impl ScoringService {
-    /// Looks up the model, and returns the options of a call for its raw scores.
-    pub(crate) fn call_options(&self, model: &str, encoding: prompt::Options) -> Result<CallOptions, Problem> {
-        let model = self.model(model)?;
-        if let Some(max_length) = encoding.max_length {
+    /// Looks up the model, and checks the options of a call against it. `missing` is the default of the call's protocol.
+    pub(crate) fn call_options(
+        &self,
+        request: RequestOptions,
+        kind: ReadoutKind,
+        missing: MissingReward,
+    ) -> Result<CallOptions, Problem> {
+        let model = self.model(&request.model.unwrap_or_default())?;
+        let reward = request.reward.or(&self.default_messages.into());
+        if let Some(max_length) = reward.max_length {
             check_max_length(&model, max_length)?;
         }
         // scores must not depend on the replicas
-        let shortens = encoding.truncate != Truncate::None || model.encoder.always_shortens();
-        let max_length = encoding.max_length.or(shortens.then_some(model.lengths.default));
+        let shortens = reward.truncates() || model.encoder.always_shortens();
+        let max_length = reward.max_length.or(shortens.then_some(model.lengths.default));
 
-        let steps = model.encoder.pooling().steps();
-        Ok(CallOptions {
+        let options = CallOptions {
+            encoding: prompt::Options {
+                max_length,
+                truncate: reward.truncation.unwrap_or_default(),
+                messages: reward.messages,
+            },
+            kind,
+            normalization: if reward.normalize == Some(true) { Some(normalization(&model, kind)?) } else { None },
+            steps: if kind == ReadoutKind::Features { Steps::None } else { model.encoder.pooling().steps() },
+            min_generation: request.min_generation.unwrap_or_default(),
+            generation: request.generation.filter(|generation| *generation > 0),
+            wants_token_texts: request.token_texts.unwrap_or_default(),
+            missing: reward.missing.unwrap_or(missing),
             model,
-            encoding: prompt::Options { max_length, messages: encoding.messages.or(self.default_messages), ..encoding },
-            kind: ReadoutKind::Score,
-            normalization: None,
-            steps,
-            min_generation: 0,
-            generation: None,
-            wants_token_texts: false,
-            missing: MissingReward::Raise,
-        })
+        };
+        options.with_steps(&reward.step_token.unwrap_or_default(), request.step_positions.unwrap_or_default())
+    }
+
+    /// Returns the options of a call that only names its model.
+    pub(crate) fn default_options(&self, model: &str) -> Result<CallOptions, Problem> {
+        let request = RequestOptions { model: Some(model.to_owned()), ..RequestOptions::default() };
+        self.call_options(request, ReadoutKind::Score, MissingReward::Raise)
     }
 }
 
@@ -141,15 +157,14 @@ impl CallOptions {
         self.replica_kind() == ReadoutKind::Score && self.generation.is_none() && self.model.adapter.is_empty()
     }
 
-    /// Sets the kind of readout.
-    pub(crate) fn with_kind(self, kind: ReadoutKind) -> Self {
-        let steps = if kind == ReadoutKind::Features { Steps::None } else { self.steps };
-        Self { kind, steps, ..self }
+    /// Asks for the logits of labels instead of scores.
+    pub(crate) fn for_labels(self) -> Self {
+        Self { kind: ReadoutKind::Labels, ..self }
     }
 
     /// Adds scores after each `token`, or after these numbers of tokens. If both are empty, only models that score
     /// steps have such scores.
-    pub(crate) fn with_steps(self, token: &str, positions: Vec<u32>) -> Result<Self, Problem> {
+    fn with_steps(self, token: &str, positions: Vec<u32>) -> Result<Self, Problem> {
         if token.is_empty() && positions.is_empty() {
             return Ok(self);
         }
@@ -173,37 +188,14 @@ impl CallOptions {
         };
         Ok(Self { steps: Steps::After(id), ..self })
     }
+}
 
-    /// Asks for weights of `min_generation` or a later one, or for exactly those of `generation`. Zero stands for any.
-    pub(crate) fn with_generations(self, min_generation: u64, generation: u64) -> Self {
-        Self { min_generation, generation: (generation > 0).then_some(generation), ..self }
+fn normalization(model: &Model, kind: ReadoutKind) -> Result<Normalization, Problem> {
+    if kind == ReadoutKind::Features {
+        return Err(Problem::bad_request("normalize", "only scores can be normalized, not features"));
     }
-
-    /// Asks a call for tokens for the text of each, if `wants_token_texts` is true.
-    pub(crate) fn with_token_texts(self, wants_token_texts: bool) -> Self {
-        Self { wants_token_texts, ..self }
-    }
-
-    /// Sets the reward of responses without a score.
-    pub(crate) fn with_missing(self, missing: MissingReward) -> Self {
-        Self { missing, ..self }
-    }
-
-    /// Asks for normalized scores if `normalize` is true, otherwise for raw ones.
-    pub(crate) fn with_normalization(self, normalize: bool) -> Result<Self, Problem> {
-        if !normalize {
-            return Ok(Self { normalization: None, ..self });
-        }
-        if self.kind == ReadoutKind::Features {
-            return Err(Problem::bad_request("normalize", "only scores can be normalized, not features"));
-        }
-
-        let Some(normalization) = self.model.normalization else {
-            let message = "the model's config.json has no mean and std: omit this option to get raw scores";
-            return Err(Problem::bad_request("normalize", message));
-        };
-        Ok(Self { normalization: Some(normalization), ..self })
-    }
+    let message = "the model's config.json has no mean and std: omit this option to get raw scores";
+    model.normalization.ok_or_else(|| Problem::bad_request("normalize", message))
 }
 
 /// Checks the length that a call names.

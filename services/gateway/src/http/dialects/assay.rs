@@ -13,21 +13,20 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use conversation::{
-    ColumnNames, Conversations, JsonRow, MessageOptions, Part, PolicyFormat, ReadOptions, Reasoning, RubricLines,
-    SystemMessage, Truncate, UnreadAction, split_columns, split_elements,
+    ColumnNames, Conversations, JsonRow, Part, PolicyFormat, ReadOptions, split_columns, split_elements,
 };
 use judge::{Question, Verdict};
 use prompt::Bos;
-use reward::MissingReward;
+use reward::RequestOptions;
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::response::{IntoResponse as _, Response};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
-use crate::exchange::{ClientProfile, DialectRequest, QueryParameters, score_headers};
+use crate::exchange::{ClientProfile, DialectRequest, score_headers};
 use crate::http::Route;
 use crate::problem::Problem;
 use crate::scoring::{Answer, CallAnswers, CallOptions, ModelListing, ScoreInput, StageTimes, TokenizedText};
@@ -51,56 +50,8 @@ pub(in crate::http) struct RowsRequest {
     items: Vec<IgnoredAny>,
     /// Options for all items.
     #[serde(default)]
-    options: Options,
-}
-
-/// Options for reading conversations.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-struct Options {
-    /// Name of the model. Not required if only one is served.
-    model: Option<String>,
-    /// Maximum number of tokens of a conversation; by default the model's `max_accepted_length`, or its `max_length`
-    /// with truncation.
-    max_length: Option<usize>,
-    /// Side at which longer conversations are truncated.
-    truncation: Truncate,
-    /// Reads the text of special tokens inside content as plain text.
-    strict_special_tokens: Option<bool>,
-    /// Treatment of a system message that the chat template refuses; by default the gateway's, which is `refuse` unless
-    /// its settings say otherwise.
-    system_message: Option<SystemMessage>,
-    /// Treatment of the assistant's reasoning; by default the gateway's, which is `keep` unless its settings say otherwise.
-    reasoning: Option<Reasoning>,
-    /// Treatment of a conversation with parts that do not reach the model; by default the gateway's, which is `warn`
-    /// unless its settings say otherwise.
-    unread: Option<UnreadAction>,
-    /// Format of the policy's prompts and responses: `literal`, or a template such as `chatml`; by default the gateway's,
-    /// which is `auto` unless its settings say otherwise.
-    #[schemars(with = "Option<String>")]
-    policy_format: Option<PolicyFormat>,
-    /// Treatment of a conversation whose reading is a guess; by default the gateway's, which is `warn` unless its
-    /// settings say otherwise.
-    guesses: Option<UnreadAction>,
-    /// Meaning of the lines of a rubric that is one string; by default the gateway's, or that of the judge's file.
-    rubric_lines: Option<RubricLines>,
-    /// Normalizes scores with the mean and the standard deviation in the model's config.json.
-    normalize: bool,
-    /// Text of a token after which scores are also read, such as the one that ends a turn. They are returned as `steps`.
-    step_token: String,
-    /// Numbers of tokens after which scores are also read.
-    step_positions: Vec<u32>,
-    /// Waits until the served weights have this generation or a later one.
-    min_generation: u64,
-    /// Scores with the weights of this generation, whether or not they are served. With API keys, this needs the
-    /// permission `manages_models`.
-    generation: u64,
-    /// Makes `tokenize` also return the text of each token.
-    token_texts: bool,
-    /// Gives a `substitute` to a response that is itself the reason why it has no score: `lowest` for the lowest reward
-    /// of its rubric or group, or a number. By default the gateway's `dialects.missing`.
-    #[schemars(with = "Option<String>")]
-    missing: Option<MissingReward>,
+    #[schemars(with = "RequestOptions")]
+    options: Map<String, Value>,
 }
 
 /// The results of all items.
@@ -277,7 +228,7 @@ fn rows_schema(_: &mut SchemaGenerator) -> Schema {
         "type": "object", "required": ["role"], "properties": { "role": text, "content": {} }
     } });
 
-    let row = |fields: serde_json::Value| {
+    let row = |fields: Value| {
         let required: Vec<_> = fields.as_object().into_iter().flat_map(|fields| fields.keys().cloned()).collect();
         json!({ "type": "object", "required": required, "properties": fields })
     };
@@ -301,9 +252,8 @@ fn rows_schema(_: &mut SchemaGenerator) -> Schema {
 }
 
 async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
-    let address = request.query()?;
-    let caller = request.caller(address.timeout)?;
-    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request, address)?;
+    let caller = request.caller()?;
+    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
 
     let scoring = &request.state.scoring;
     let CallAnswers { answers, times } = if inputs.is_empty() {
@@ -325,9 +275,8 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
 }
 
 async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
-    let address = request.query()?;
-    let caller = request.caller(address.timeout)?;
-    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request, address)?;
+    let caller = request.caller()?;
+    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
 
     let texts = request.state.scoring.tokenize(&caller, &options, inputs).await?;
     Ok(tokenize_response(merge_failures(failures, texts, TokenizedText::failed)))
@@ -335,7 +284,7 @@ async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
 
 /// Parses the body. The items are parsed like rows of a file, which may have any additional keys. Everything else is
 /// parsed strictly.
-fn parse_request(request: &mut DialectRequest, address: QueryParameters) -> Result<(ParsedRows, CallOptions), Problem> {
+fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOptions), Problem> {
     let body = mem::take(&mut request.body);
     let fields = split_columns(&body).map_err(|error| Problem::bad_request("", error))?;
     let is_item_list = |name: &str, value: &str| name == "items" && value.starts_with('[');
@@ -350,7 +299,8 @@ fn parse_request(request: &mut DialectRequest, address: QueryParameters) -> Resu
     let RowsRequest { options, .. } = request.parse_body()?;
 
     let rows = split_elements(items).map_err(|error| Problem::bad_request("items", error))?;
-    let options = options.into_call_options(request, address)?;
+    request.address()?.check_for_rows()?;
+    let options = call_options(request, options).map_err(Problem::within_options)?;
     Ok((ParsedRows::parse(&rows, &options)?, options))
 }
 
@@ -373,36 +323,13 @@ fn models(request: &DialectRequest) -> Response {
     Json(Models { models, largest_message: scoring.max_message_bytes, waits }).into_response()
 }
 
-// === impl Options ===
-
-impl Options {
-    fn into_call_options(self, request: &DialectRequest, address: QueryParameters) -> Result<CallOptions, Problem> {
-        address.check_for_rows()?;
-        let encoding = address.apply_to(prompt::Options {
-            max_length: self.max_length,
-            truncate: self.truncation,
-            messages: MessageOptions {
-                system_message: self.system_message,
-                reasoning: self.reasoning,
-                unread: self.unread,
-                policy_format: self.policy_format,
-                strict_special_tokens: self.strict_special_tokens,
-                guesses: self.guesses,
-                rubric_lines: self.rubric_lines,
-            },
-        });
-        let missing = address.missing.or(self.missing).unwrap_or(request.state.dialects.missing);
-
-        request
-            .state
-            .scoring
-            .call_options(&address.model.or(self.model).unwrap_or_default(), encoding)
-            .and_then(|options| options.with_normalization(self.normalize))
-            .and_then(|options| options.with_steps(&self.step_token, self.step_positions))
-            .map(|options| options.with_generations(self.min_generation, self.generation))
-            .map(|options| options.with_token_texts(self.token_texts).with_missing(missing))
-            .map_err(|problem| if problem.path.is_empty() { problem } else { problem.within("options") })
+/// Merges the options of the body with those of the URL.
+fn call_options(request: &DialectRequest, fields: Map<String, Value>) -> Result<CallOptions, Problem> {
+    let mut options = RequestOptions::default();
+    for (name, value) in fields {
+        options = RequestOptions::parse(&name, value)?.or(options);
     }
+    request.call_options(options)
 }
 
 // === impl ParsedRows ===

@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
-use conversation::ReadOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::exchange::{
-    ClientProfile, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult, TemplateFields, TokenUsage,
-    openai_error, score,
+    ClientProfile, DialectRequest, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult, TemplateFields,
+    TokenUsage, openai_error, score,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -83,7 +82,7 @@ struct ChatMessage<C> {
 }
 
 impl Body {
-    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: &DialectRequest) -> Result<ScoreParams, Problem> {
         let inputs = Inputs::from_messages("messages", self.messages.take())?.with_variables(&mut self.variables)?;
         Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::new(&self.others) })
     }
@@ -105,8 +104,8 @@ impl<C> Completion<C> {
 impl ScoreBody for NimBody {
     type Response = Completion<String>;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
-        self.0.take_params(reading)
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        self.0.take_params(request)
     }
 
     fn into_response(self, scores: ScoringResult) -> Completion<String> {
@@ -125,8 +124,8 @@ impl ScoreBody for NimBody {
 impl ScoreBody for SwiftBody {
     type Response = Completion<Option<f32>>;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
-        self.0.take_params(reading)
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        self.0.take_params(request)
     }
 
     fn into_response(self, scores: ScoringResult) -> Completion<Option<f32>> {

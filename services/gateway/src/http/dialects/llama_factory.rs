@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use conversation::ReadOptions;
+use reward::RewardOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::{
-    ClientProfile, ConversationScore, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult, Strings,
-    openai_error, score,
+    ClientProfile, ConversationScore, DialectRequest, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult,
+    Strings, openai_error, score,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -44,15 +44,15 @@ struct EvaluationResponse {
 impl ScoreBody for EvaluationRequest {
     type Response = EvaluationResponse;
 
-    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: &DialectRequest) -> Result<ScoreParams, Problem> {
         let model = std::mem::take(&mut self.model);
-        let encoding = prompt::Options { max_length: self.max_length, ..prompt::Options::default() };
+        let options = RewardOptions { max_length: self.max_length, ..RewardOptions::default() };
         let texts = Strings::Many(std::mem::take(&mut self.messages));
         let inputs = Inputs::from_texts("messages", texts).non_empty()?;
 
         Ok(ScoreParams {
             model: if model == ANY_MODEL { String::new() } else { model },
-            encoding,
+            options,
             inputs,
             policy_prompts: Some(Vec::new()),
             ..ScoreParams::new(&self.others)

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use conversation::ReadOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::{
-    ClientProfile, Inputs, OpenAiList, OtherFields, ScoreBody, ScoreParams, ScoringResult, TextInput, openai_error,
-    score,
+    ClientProfile, DialectRequest, Inputs, OpenAiList, OtherFields, ScoreBody, ScoreParams, ScoringResult, TextInput,
+    openai_error, score,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -43,7 +42,7 @@ struct PooledScore {
 impl ScoreBody for PoolingRequest {
     type Response = OpenAiList<PooledScore>;
 
-    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: &DialectRequest) -> Result<ScoreParams, Problem> {
         let input = self.input.take().ok_or_else(|| Problem::bad_request("input", "is missing"))?;
         let inputs = Inputs::from_text_input("input", input)?;
         Ok(ScoreParams { model: self.model.take().unwrap_or_default(), inputs, ..ScoreParams::new(&self.others) })

@@ -4,14 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use conversation::ReadOptions;
 use runtime::axum::Json;
 use runtime::axum::response::IntoResponse as _;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
-use crate::exchange::{ClientProfile, ConversationScore, ScoreBody, ScoreParams, ScoringResult, score};
+use crate::exchange::{ClientProfile, ConversationScore, DialectRequest, ScoreBody, ScoreParams, ScoringResult, score};
 use crate::http::Route;
 use crate::problem::Problem;
 
@@ -64,9 +63,9 @@ const ROLLOUT_INDEX_FIELD: &str = "_ng_rollout_index";
 impl ScoreBody for Rollout {
     type Response = VerifiedRollout;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
         let row = serde_json::to_vec(self).map_err(|_| Problem::internal())?;
-        ScoreParams::from_row("response", &row, reading)
+        ScoreParams::from_row("response", &row, request.reading(None)?)
     }
 
     fn into_response(self, scores: ScoringResult) -> VerifiedRollout {

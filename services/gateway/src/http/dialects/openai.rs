@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use conversation::Input;
+use reward::RequestOptions;
 use runtime::axum::Json;
 use runtime::axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
@@ -68,9 +69,9 @@ async fn tokenize(request: DialectRequest) -> Result<Response, Problem> {
     };
 
     let scoring = &request.state.scoring;
-    let options = scoring.call_options(&model.unwrap_or_default(), prompt::Options::default())?;
+    let options = request.call_options(RequestOptions { model, ..RequestOptions::default() })?;
     let inputs = inputs.with_variables(&mut variables)?.list.into_iter().map(ScoreInput::valid).collect();
-    let texts = scoring.tokenize(&request.caller(None)?, &options, inputs).await?;
+    let texts = scoring.tokenize(&request.caller()?, &options, inputs).await?;
 
     let ids = texts.into_iter().flatten().next().ok_or_else(Problem::internal)?.encoded?.ids;
     let max_length = options.model().lengths.default;

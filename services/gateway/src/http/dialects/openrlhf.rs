@@ -7,13 +7,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use conversation::ReadOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::exchange::{
-    ClientProfile, ConversationScore, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult, Strings, plain_error,
-    score,
+    ClientProfile, ConversationScore, DialectRequest, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult,
+    Strings, plain_error, score,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -48,7 +47,7 @@ struct RewardResponse {
 impl ScoreBody for Queries {
     type Response = RewardResponse;
 
-    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: &DialectRequest) -> Result<ScoreParams, Problem> {
         let texts = std::mem::replace(&mut self.query, Strings::Many(Vec::new()));
         Ok(ScoreParams {
             inputs: Inputs::from_texts("query", texts),

@@ -1,12 +1,13 @@
 //! NVIDIA NIM's ranking of passages. The query is a user message, and each passage is an assistant message, as in
 //! `rerank`.
 
-use conversation::{ReadOptions, Truncate};
+use conversation::Truncate;
+use reward::RewardOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::{
-    ClientProfile, ConversationScore, Document, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult, TokenUsage,
-    plain_error, score,
+    ClientProfile, ConversationScore, DialectRequest, Document, Inputs, OtherFields, ScoreBody, ScoreParams,
+    ScoringResult, TokenUsage, plain_error, score,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -57,21 +58,22 @@ struct PassageRank {
 impl ScoreBody for Ranking {
     type Response = RankedPassages;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        let reading = request.reading(self.model.as_deref())?;
         let unread = self.passages.iter().map(Document::unread).collect();
         let passages = std::mem::take(&mut self.passages).into_iter().map(Into::into).collect();
         let inputs = Inputs::from_answers("passages", self.query.clone().into(), passages, reading)?.non_empty()?;
 
-        let truncate = match self.truncate {
-            None | Some(NimTruncation::None) => Truncate::None,
-            Some(NimTruncation::End) => Truncate::Right,
+        let truncation = match self.truncate {
+            None | Some(NimTruncation::None) => None,
+            Some(NimTruncation::End) => Some(Truncate::Right),
         };
-        let encoding = prompt::Options { truncate, ..prompt::Options::default() };
+        let options = RewardOptions { truncation, ..RewardOptions::default() };
 
         Ok(ScoreParams {
             unread,
             model: self.model.take().unwrap_or_default(),
-            encoding,
+            options,
             inputs,
             ..ScoreParams::new(&self.others)
         })

@@ -3,13 +3,13 @@
 //! The query is a user message, and the document is an assistant message, rendered with the model's template. The query
 //! is computed once for all documents.
 
-use conversation::{ReadOptions, Truncate};
+use conversation::Truncate;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::exchange::{
-    Activation, ClientProfile, Document, Documents, Inputs, OpenAiList, OtherFields, PartLimits, ScoreBody,
-    ScoreParams, ScoringResult, TokenUsage, score, texts_to_rank,
+    Activation, ClientProfile, DialectRequest, Document, Documents, Inputs, OpenAiList, OtherFields, PartLimits,
+    ScoreBody, ScoreParams, ScoringResult, TokenUsage, score, texts_to_rank,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -111,7 +111,8 @@ fn part_limits(query: Option<usize>, document: Option<usize>) -> PartLimits {
 impl ScoreBody for PairsRequest {
     type Response = OpenAiList<PairScore>;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        let reading = request.reading(self.model.as_deref())?;
         let unread = self.text_2.unread();
         let empty = || Documents::Many(Vec::new());
         let queries: Vec<String> = std::mem::replace(&mut self.text_1, empty()).into();
@@ -153,7 +154,8 @@ impl ScoreBody for PairsRequest {
 impl ScoreBody for Ranking {
     type Response = RankedDocuments;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        let reading = request.reading(self.model.as_deref())?;
         let texts = texts_to_rank(self.texts.take(), Some(self.documents.clone()))?;
 
         let params = ScoreParams {

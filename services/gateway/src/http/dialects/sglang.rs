@@ -9,7 +9,6 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use conversation::ReadOptions;
 use runtime::axum::Json;
 use runtime::axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
@@ -190,7 +189,7 @@ impl ScoreItemsRequest {
 impl ScoreBody for ScoreItemsRequest {
     type Response = ItemScores;
 
-    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: &DialectRequest) -> Result<ScoreParams, Problem> {
         if self.apply_softmax {
             return Err(Problem::bad_request("apply_softmax", "the softmax of a single logit is always 1"));
         }
@@ -213,7 +212,7 @@ impl ScoreBody for ScoreItemsRequest {
 impl ScoreBody for ClassifyRequest {
     type Response = ClassifyResponse;
 
-    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: &DialectRequest) -> Result<ScoreParams, Problem> {
         let inputs = match (self.text.take(), self.input_ids.take()) {
             (Some(text), None) => Inputs::from_text_input("text", text)?,
             (None, Some(ids)) => Inputs::from_text_input("input_ids", ids)?,

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use conversation::{Input, ReadOptions, TemplateVariables, find_rubric, is_rendered};
+use conversation::{Input, TemplateVariables, find_rubric, is_rendered};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::exchange::{
-    ClientProfile, ConversationScore, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult, plain_error, score,
+    ClientProfile, ConversationScore, DialectRequest, Inputs, OtherFields, ScoreBody, ScoreParams, ScoringResult,
+    plain_error, score,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -35,14 +36,14 @@ struct Sample {
 impl ScoreBody for Sample {
     type Response = f32;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
         let response = std::mem::take(&mut self.response);
         let input = match &self.prompt {
             Value::String(prompt) if is_rendered(prompt) => Input::text(format!("{prompt}{response}")),
             _ => {
                 let row = json!({ "tools": self.metadata["tools"] });
                 let variables = TemplateVariables::from_fields(|name| Ok(row[name].clone()));
-                let input = Input::from_response(self.prompt.take(), response, reading);
+                let input = Input::from_response(self.prompt.take(), response, request.reading(None)?);
                 input.and_then(|input| Ok(input.with_variables(variables?))).map_err(|error| Problem::from(&error))?
             }
         };

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use conversation::{ReadOptions, Truncate};
+use conversation::Truncate;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::exchange::{
-    Activation, ClientProfile, Inputs, OpenAiList, OtherFields, ScoreBody, ScoreParams, ScoringResult, TemplateFields,
-    TextInput, openai_error, score,
+    Activation, ClientProfile, DialectRequest, Inputs, OpenAiList, OtherFields, ScoreBody, ScoreParams, ScoringResult,
+    TemplateFields, TextInput, openai_error, score,
 };
 use crate::http::Route;
 use crate::problem::Problem;
@@ -130,7 +130,7 @@ struct Embedding {
 // === impl Body ===
 
 impl Body {
-    fn take_params(&mut self, _: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_params(&mut self, _: &DialectRequest) -> Result<ScoreParams, Problem> {
         let inputs = match (self.input.take(), self.messages.take()) {
             (Some(input), None) => Inputs::from_text_input("input", input),
             (None, Some(messages)) => Inputs::from_messages("messages", messages),
@@ -149,12 +149,12 @@ impl Body {
     }
 
     /// Converts the body of a request that can only return one row for each conversation.
-    fn take_single_row_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
+    fn take_single_row_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
         match self.task {
             Some(Task::TokenClassify) => {
                 Err(Problem::bad_request("task", "token_classify is supported only at /pooling"))
             }
-            _ => self.take_params(reading),
+            _ => self.take_params(request),
         }
     }
 
@@ -189,8 +189,8 @@ impl Body {
 impl ScoreBody for Classify {
     type Response = OpenAiList<Classification>;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
-        self.0.take_single_row_params(reading)
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        self.0.take_single_row_params(request)
     }
 
     fn into_response(self, scores: ScoringResult) -> OpenAiList<Classification> {
@@ -206,8 +206,8 @@ impl ScoreBody for Classify {
 impl ScoreBody for Pooling {
     type Response = OpenAiList<Pooled>;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
-        self.0.take_params(reading)
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        self.0.take_params(request)
     }
 
     fn into_response(self, scores: ScoringResult) -> OpenAiList<Pooled> {
@@ -227,8 +227,8 @@ impl ScoreBody for Pooling {
 impl ScoreBody for TokenPooling {
     type Response = OpenAiList<Pooled>;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
-        self.0.take_params(reading)
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        self.0.take_params(request)
     }
 
     fn into_response(self, scores: ScoringResult) -> OpenAiList<Pooled> {
@@ -242,8 +242,8 @@ impl ScoreBody for TokenPooling {
 impl ScoreBody for Embeddings {
     type Response = OpenAiList<Embedding>;
 
-    fn take_params(&mut self, reading: ReadOptions) -> Result<ScoreParams, Problem> {
-        self.0.take_single_row_params(reading)
+    fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
+        self.0.take_single_row_params(request)
     }
 
     fn into_response(self, scores: ScoringResult) -> OpenAiList<Embedding> {

@@ -1,6 +1,7 @@
 //! The error of one conversation. It names the place in the input that caused it.
 
 use crate::Guesses;
+use crate::error_path::ErrorPath;
 use crate::role::Role;
 use crate::unread::Unread;
 
@@ -9,7 +10,7 @@ use crate::unread::Unread;
 #[error("{}{kind}", path_prefix(path))]
 pub struct ItemError {
     /// Place in the input, as in `messages[3].role`, `responses[1]` or `token_ids[7]`; empty for the whole input.
-    pub path: String,
+    pub path: ErrorPath,
     /// The problem at that place.
     pub kind: ItemErrorKind,
 }
@@ -177,7 +178,7 @@ pub enum ItemErrorKind {
 
 impl ItemErrorKind {
     /// Adds the place in the input.
-    pub fn at(self, path: impl Into<String>) -> ItemError {
+    pub fn at(self, path: impl Into<ErrorPath>) -> ItemError {
         ItemError { path: path.into(), kind: self }
     }
 }
@@ -188,6 +189,6 @@ impl From<ItemErrorKind> for ItemError {
     }
 }
 
-fn path_prefix(path: &str) -> String {
+fn path_prefix(path: &ErrorPath) -> String {
     if path.is_empty() { String::new() } else { format!("{path}: ") }
 }

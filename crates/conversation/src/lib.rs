@@ -11,6 +11,7 @@
 //! chooses between a guess and its fallback, by what the template accepts.
 
 mod error;
+mod error_path;
 mod guess;
 mod input;
 mod name_set;
@@ -28,6 +29,7 @@ mod unread;
 mod variables;
 
 pub use error::{ItemError, ItemErrorKind};
+pub use error_path::ErrorPath;
 pub use guess::{Guess, GuessLog, Guesses};
 pub use input::{Content, Input, Message};
 pub use name_set::{NameSet, Named};

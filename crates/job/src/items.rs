@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::mem;
 
 use client::ScoreFailure;
-use conversation::{Content, Guesses, Input, Message, find_column, format_fields, placeholders};
+use conversation::{Content, ErrorPath, Guesses, Input, Message, find_column, format_fields, placeholders};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
@@ -149,12 +149,11 @@ fn to_wire_message(message: Message) -> v1::Message {
 /// Converts a failure of the protocol to one with the field names of a row.
 pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> ConversationFailure {
     let ScoreFailure { status, path, message, tokens, criteria, .. } = failure;
-    let mut problem = match path.strip_prefix("token_ids") {
-        Some("") => "input_ids is empty".to_owned(),
-        Some(index) => format!("input_ids{index}: {message}"),
+    let mut problem = match ErrorPath::from(path).in_row() {
+        path if path == "input_ids".into() => "input_ids is empty".to_owned(),
         // the index of a response would mislead: it counts only the responses that were sent
-        None if path.is_empty() || path.starts_with("responses[") => message,
-        None => format!("{path}: {message}"),
+        path if path.is_empty() || path.is_in_response() => message,
+        path => format!("{path}: {message}"),
     };
 
     if status == v1::Status::TooLong {

@@ -32,7 +32,7 @@ impl Error {
 /// The errors of a file's criteria are those of a rubric.
 impl From<ItemError> for Error {
     fn from(error: ItemError) -> Self {
-        Self::field(error.path, error.kind.to_string())
+        Self::field(error.path.to_string(), error.kind.to_string())
     }
 }
 

@@ -42,7 +42,7 @@
 
 use std::time::Duration;
 
-use conversation::{ItemError, ItemErrorKind};
+use conversation::{ErrorPath, ItemError, ItemErrorKind};
 use dispatch::{AdmissionError, ScoringFailure};
 use proto::MAX_BUDGET_WAIT;
 use proto::v1::{self, ProblemCode as Code};
@@ -62,7 +62,7 @@ use crate::tokenizers::{JobError, MEMORY_LIMIT};
 pub(crate) struct Problem {
     pub(crate) code: Code,
     /// The path of the invalid field, such as `messages[2].role`; empty for the whole input.
-    pub(crate) path: String,
+    pub(crate) path: ErrorPath,
     pub(crate) message: String,
     /// Time after which a retry can succeed.
     pub(crate) retry_after: Option<Duration>,
@@ -79,7 +79,7 @@ struct WireCodes {
 
 impl Problem {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, path: String::new(), message: message.into(), retry_after: None }
+        Self { code, path: ErrorPath::default(), message: message.into(), retry_after: None }
     }
 
     /// Creates an error for an invalid value; `path` names the field.
@@ -131,10 +131,8 @@ impl Problem {
 
     /// Prepends the path of the containing field.
     #[must_use]
-    pub(crate) fn within(mut self, parent: &str) -> Self {
-        let separator = if self.path.is_empty() || self.path.starts_with('[') { "" } else { "." };
-        self.path = format!("{parent}{separator}{}", self.path);
-        self
+    pub(crate) fn within(self, parent: &str) -> Self {
+        Self { path: self.path.within(parent), ..self }
     }
 
     /// Prepends `options` to the name of an option.
@@ -198,7 +196,7 @@ impl Problem {
 impl From<Problem> for Status {
     fn from(problem: Problem) -> Self {
         if problem.code == Code::BadRequest && !problem.path.is_empty() {
-            let details = ErrorDetails::with_bad_request_violation(&problem.path, &problem.message);
+            let details = ErrorDetails::with_bad_request_violation(problem.path.to_string(), &problem.message);
             return Self::with_error_details(problem.grpc_code(), problem.to_string(), details);
         }
 
@@ -214,7 +212,7 @@ impl From<Problem> for Status {
 
 impl From<Problem> for v1::Problem {
     fn from(problem: Problem) -> Self {
-        Self { code: problem.code.into(), path: problem.path, message: problem.message }
+        Self { code: problem.code.into(), path: problem.path.to_string(), message: problem.message }
     }
 }
 

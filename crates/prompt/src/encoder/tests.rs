@@ -538,7 +538,10 @@ fn a_bad_response_leaves_the_others_alone() {
 
     assert!(items[0].is_ok() && items[2].is_ok());
     let error = items[1].as_ref().unwrap_err();
-    assert!(matches!(error.kind, ItemErrorKind::TooLong { limit: 30, .. }) && error.path == "responses[1]", "{error}");
+    assert!(
+        matches!(error.kind, ItemErrorKind::TooLong { limit: 30, .. }) && error.path == "responses[1]".into(),
+        "{error}"
+    );
 
     let refusing = "{% if messages[-1].content == 'x' %}{{ raise_exception('no') }}{% endif %}<bos>{{ messages | map(attribute='content') | join }}";
     let encoder = encoder_with("gemma2", &json!({ "chat_template": refusing }));

@@ -41,7 +41,7 @@ pub(crate) fn plain_error(problem: &Problem, _status: StatusCode) -> Value {
 /// Creates the body of an error as OpenAI's API does.
 pub(crate) fn openai_error(problem: &Problem, status: StatusCode) -> Value {
     let kind = if status.is_client_error() { "BadRequestError" } else { "InternalServerError" };
-    let param = Some(&problem.path).filter(|path| !path.is_empty());
+    let param = Some(problem.path.to_string()).filter(|path| !path.is_empty());
     json!({ "error": { "message": problem.to_string(), "type": kind, "param": param, "code": status.as_u16() } })
 }
 

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use conversation::{Content, Input, Message, Part, RUBRIC_FIELD, ReadOptions};
+use conversation::{Content, ErrorPath, Input, Message, Part, RUBRIC_FIELD, ReadOptions};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
 use reward::{RequestOptions, RewardOptions};
@@ -147,7 +147,7 @@ impl DialectRequest {
         let (answers, mut headers) = if inputs.is_empty() {
             (Vec::new(), score_headers([].iter(), StageTimes::default()))
         } else {
-            let path_in_body = |index, path: &str| error_path(field, is_list.then_some(index), path);
+            let path_in_body = |index, path: &ErrorPath| error_path(field, is_list.then_some(index), path);
             self.score_with_retries(&caller, &options, inputs.into(), path_in_body).await.map_err(advise_truncation)?
         };
         let labels = options.model().class_labels.as_ref();
@@ -289,7 +289,7 @@ impl DialectRequest {
         let Inputs { list, field, is_list } = &mut params.inputs;
         for (index, input) in list.iter_mut().enumerate() {
             let prompt = prompts.get(index).and_then(|prompt| prompt.as_str());
-            let path = || error_path(field, is_list.then_some(index), "");
+            let path = || error_path(field, is_list.then_some(index), &ErrorPath::default());
             template.apply(input, prompt, &options).map_err(|error| Problem::from(&error.kind.at(path())))?;
         }
 
@@ -361,7 +361,7 @@ impl DialectRequest {
         caller: &Caller,
         options: &CallOptions,
         inputs: Arc<[ScoreInput]>,
-        path_in_body: impl Fn(usize, &str) -> String,
+        path_in_body: impl Fn(usize, &ErrorPath) -> ErrorPath,
     ) -> Result<(Vec<Answer>, HeaderMap), Problem> {
         let scoring = &self.state.scoring;
         let waits_for_room = self.clients.wait_timeout.is_some();
@@ -451,7 +451,10 @@ fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Resu
 
 /// Returns the failure of a conversation without a score, if there is one. Permanent failures come before temporary
 /// ones. `path_in_body` converts the index of a conversation, and a path within it, to a path in the body.
-fn require_all_scores(answers: &[Answer], path_in_body: impl Fn(usize, &str) -> String) -> Result<(), Problem> {
+fn require_all_scores(
+    answers: &[Answer],
+    path_in_body: impl Fn(usize, &ErrorPath) -> ErrorPath,
+) -> Result<(), Problem> {
     let without_substitute = answers.iter().enumerate().filter(|(_, answer)| answer.substitute.is_none());
     let failures = without_substitute.filter_map(|(index, answer)| Some((index, answer.result.as_ref().err()?)));
     match failures.min_by_key(|(_, problem)| is_temporary(problem)) {
@@ -475,18 +478,8 @@ fn is_temporary(problem: &Problem) -> bool {
 }
 
 /// Returns the path of an error in the body: the field, the index of the conversation, and the path within it.
-pub(crate) fn error_path(field: &str, index: Option<usize>, path: &str) -> String {
-    if path.starts_with(RUBRIC_FIELD) {
-        return path.to_owned();
-    }
-
-    let index = index.map(|index| format!("[{index}]")).unwrap_or_default();
-    // each response is a conversation, so `index` already identifies it
-    let inner_path = match path.strip_prefix("responses[") {
-        Some(response) => response.split_once(']').map_or("", |(_, rest)| rest),
-        None => path.trim_start_matches(|letter: char| letter.is_ascii_alphabetic() || letter == '_'),
-    };
-    format!("{field}{index}{inner_path}")
+pub(crate) fn error_path(field: &str, index: Option<usize>, path: &ErrorPath) -> ErrorPath {
+    if path.starts_with(RUBRIC_FIELD) { path.clone() } else { path.moved_to(field, index) }
 }
 
 /// Returns the seconds since 1970.

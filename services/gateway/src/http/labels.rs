@@ -58,7 +58,7 @@ pub(super) async fn read_labels<R: Serialize>(
         return request.state.scoring.tokenize(&call.caller, &options, inputs).await.map(format);
     }
 
-    let path_in_body = |index, path: &str| error_path(field, Some(index), path);
+    let path_in_body = |index, path: &_| error_path(field, Some(index), path);
     let (answers, mut headers) =
         request.score_with_retries(&call.caller, &options, inputs.into(), path_in_body).await?;
 

@@ -489,19 +489,16 @@ impl From<Question> for QuestionText {
 
 impl From<Problem> for ErrorBody {
     fn from(Problem { code, path, message, .. }: Problem) -> Self {
-        Self { code: code.word(), path, message }
+        Self { code: code.word(), path: path.to_string(), message }
     }
 }
 
 impl ErrorBody {
     /// Converts the error of a conversation to the field names of a row.
-    fn for_conversation(problem: Problem, index: usize) -> Self {
-        let path = match problem.path.split_once(']') {
-            // the path has the index among the responses that could be read
-            Some((response, within)) if response.starts_with("responses[") => format!("responses[{index}]{within}"),
-            _ => problem.path.replacen("token_ids", "input_ids", 1),
-        };
-        Self::from(Problem { path, ..problem })
+    fn for_conversation(mut problem: Problem, index: usize) -> Self {
+        // the path has the index among the responses that could be read
+        problem.path.renumber_response(index);
+        Self::from(Problem { path: problem.path.in_row(), ..problem })
     }
 }
 

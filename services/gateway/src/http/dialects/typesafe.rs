@@ -8,6 +8,7 @@
 //!
 //! The confidence and `x_label_mass` are those of SGLang's server.
 
+use conversation::{ErrorPath, RUBRIC_FIELD};
 use judge::limits::MAX_CRITERIA;
 use judge::{Criterion, CriterionKind, CriterionOption, Rubric, Verdict};
 use proto::v1::ProblemCode;
@@ -199,10 +200,12 @@ fn models(request: &DialectRequest) -> Response {
 }
 
 /// Returns the place of an error in the body. `names` are those of the questions.
-fn path_in_body(names: &[&str], path: &str) -> String {
-    let Some(rest) = path.strip_prefix(conversation::RUBRIC_FIELD) else { return String::new() };
-    let index = rest.strip_prefix('[').and_then(|rest| rest.split(']').next()?.parse::<usize>().ok());
-    index.and_then(|index| names.get(index)).map_or_else(|| "questions".to_owned(), |name| format!("questions.{name}"))
+fn path_in_body(names: &[&str], path: &ErrorPath) -> ErrorPath {
+    if !path.starts_with(RUBRIC_FIELD) {
+        return ErrorPath::default();
+    }
+    let name = path.index_in(RUBRIC_FIELD).and_then(|index| names.get(index));
+    name.map(ErrorPath::from).unwrap_or_default().within("questions")
 }
 
 /// Returns a text as it is, nothing for null, and other values as compact JSON.

@@ -163,11 +163,8 @@ impl<'a> Portion<'a> {
     fn encode(&self, context: &EncodeContext<'_>) -> Batch {
         let mut batch = context.encoder.encode_while(&self.content, &context.encoding, context.is_wanted);
         for (conversation, result) in self.conversations.clone().zip(&mut batch.items) {
-            if let Err(error) = result
-                && error.path.starts_with("responses[")
-                && self.conversations.start > 0
-            {
-                error.path = format!("responses[{conversation}]");
+            if let Err(error) = result {
+                error.path.renumber_response(conversation);
             }
         }
 

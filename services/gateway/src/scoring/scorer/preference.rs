@@ -9,7 +9,7 @@
 //! The score of a response is the mean of its preferences over the other responses of its input. The score cache holds
 //! the replica's values, which do not depend on these others.
 
-use conversation::{ItemError, ItemErrorKind};
+use conversation::{ErrorPath, ItemError, ItemErrorKind};
 use prompt::Steps;
 use protocol::Outputs;
 
@@ -41,7 +41,7 @@ pub(super) fn combine(group: &mut [Answer]) {
     let failure = group.iter().enumerate().find_map(|(index, answer)| Some((index, answer.result.as_ref().err()?)));
     if let Some((index, cause)) = failure {
         let message = format!("it is compared with responses[{index}], which has no result: {}", cause.message);
-        let problem = Problem { message, path: String::new(), ..cause.clone() };
+        let problem = Problem { message, path: ErrorPath::default(), ..cause.clone() };
         let is_fault_of_response = group[index].is_fault_of_response;
         for answer in group.iter_mut().filter(|answer| answer.result.is_ok()) {
             answer.is_fault_of_response = is_fault_of_response;

@@ -157,6 +157,12 @@ pub enum ItemErrorKind {
          the first text: remove it there and from any chat template, and give a pair as a prompt and a response"
     )]
     SeparatorInFirstText,
+    /// The responses of a row are not one input, and the model compares them.
+    #[error(
+        "the model compares the responses of a row, but they do not form one group: each must be valid and one message \
+         of plain text"
+    )]
+    IncompleteGroup,
     /// A rubric is missing or invalid, or the judge cannot ask it.
     #[error("{0}")]
     Rubric(String),

@@ -28,6 +28,9 @@ mod special_tokens;
 mod unread;
 mod variables;
 
+/// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
+pub const READER_VERSION: u32 = 2;
+
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
 pub use guess::{Guess, GuessLog, Guesses};
@@ -37,9 +40,9 @@ pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMes
 pub use policy_format::PolicyFormat;
 pub use probe::{Omissions, Probe, shows_verbatim};
 pub use reader::{
-    COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, OPTIONAL_COLUMNS, PAIR_ROLES, Placeholder,
-    RUBRIC_FIELD, Record, find_column, find_response, find_rubric, find_rubric_in, format_fields, join_columns,
-    placeholders, row_rubric, split_columns, split_elements, standard_name,
+    COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, ModelNeeds, OPTIONAL_COLUMNS, PAIR_ROLES,
+    Placeholder, RUBRIC_FIELD, Record, RowReader, find_column, find_response, find_rubric, find_rubric_in,
+    format_fields, join_columns, placeholders, row_rubric, split_columns, split_elements, standard_name,
 };
 pub use reasoning::{REASONING_FIELDS, REASONING_TAGS, drop_reasoning};
 pub use rendered::{is_rendered, parse_rendered, template_marker};

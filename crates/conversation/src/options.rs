@@ -224,6 +224,22 @@ fn unless_default<T: Default + PartialEq>(option: Option<T>) -> Option<T> {
     option.filter(|value| *value != T::default())
 }
 
+// === impl ReadOptions ===
+
+impl ReadOptions {
+    /// Returns options under which no guess splits a response.
+    #[must_use]
+    pub fn with_whole_responses(self) -> Self {
+        Self { keeps_responses_whole: true, ..self }
+    }
+}
+
+impl From<PolicyFormat> for ReadOptions {
+    fn from(format: PolicyFormat) -> Self {
+        Self { format, keeps_responses_whole: false }
+    }
+}
+
 // === impl Truncate ===
 
 impl Truncate {

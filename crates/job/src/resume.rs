@@ -23,8 +23,8 @@ pub struct ChangedField {
 // === impl ReaderVersion ===
 
 impl ReaderVersion {
-    /// The rules of this release. Raise it when a row that was accepted gets other tokens.
-    pub const CURRENT: Self = Self(2);
+    /// The rules of this release.
+    pub const CURRENT: Self = Self(conversation::READER_VERSION);
 
     /// Lets a run continue that older rules have begun, with a warning.
     pub fn upgrade(&mut self) {

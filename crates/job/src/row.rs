@@ -1,7 +1,7 @@
 //! The rows of a job, before and after they are scored.
 
 use client::Score;
-use conversation::{Input, ItemError, Part, Unread};
+use conversation::{Conversations, Input, Unread};
 use proto::v1::{Status, Verdict};
 use records::Row;
 
@@ -19,8 +19,8 @@ pub struct JobRow<T> {
     pub inputs: Vec<Input>,
     /// Numbers of tokens after which scores are also read.
     pub step_positions: Vec<u32>,
-    /// The JSON text of the rubric. It is sent only to a judge.
-    pub rubric: Result<Option<String>, ItemError>,
+    /// The JSON text of the rubric; empty if the model reads none.
+    pub rubric: String,
     /// The parts of the row that are in none of its conversations.
     pub unread: Unread,
     /// The row in its file, of which a judge may read other columns.
@@ -55,17 +55,21 @@ pub struct ConversationFailure {
 // === impl JobRow ===
 
 impl<T> JobRow<T> {
+    /// Creates a row of what a [`RowReader`](conversation::RowReader) has read.
+    pub fn new(tag: T, read: Conversations, source: Option<Row>) -> Self {
+        let Conversations { failures, inputs, step_positions, rubric, unread } = read;
+        let conversations = failures.into_iter().map(|failure| match failure {
+            Some(error) => Err(ConversationFailure::invalid(error.to_string())),
+            None => Ok(()),
+        });
+        let rubric = rubric.unwrap_or_default().unwrap_or_default();
+        Self { tag, conversations: conversations.collect(), inputs, step_positions, rubric, unread, source }
+    }
+
     /// Replaces the tag.
     pub fn with_tag<U>(self, tag: U) -> JobRow<U> {
         let Self { conversations, inputs, step_positions, rubric, unread, source, .. } = self;
         JobRow { tag, conversations, inputs, step_positions, rubric, unread, source }
-    }
-
-    /// Replaces the row's rubric, if there is one for all rows.
-    #[must_use]
-    pub fn with_rubric(self, rubric: Option<&str>) -> Self {
-        let Some(json) = rubric else { return self };
-        Self { rubric: Ok(Some(json.to_owned())), unread: self.unread - Part::Rubric.into(), ..self }
     }
 }
 

@@ -4,7 +4,7 @@
 use std::thread::{self, JoinHandle};
 
 use client::{Client, ItemAnswer, Score, ScoreFailure, Scores, WorkItem};
-use conversation::{Guess, GuessLog, Named, Part, Unread};
+use conversation::{Guess, GuessLog, ItemErrorKind, Named, Part, Unread};
 use proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,10 +16,6 @@ use crate::sample::warn_of_other_options;
 
 /// Maximum number of items that are read ahead of the client. It is small, because rows may be large.
 const MAX_READ_AHEAD: usize = 8;
-
-/// The problem of a row whose responses a model must compare, and that cannot be sent as one group.
-const INCOMPLETE_GROUP: &str = "the model compares the responses of a row, but they do not form one group: each must \
-                                be valid and one message of plain text, and together they may have at most 4 MB";
 
 /// A job that scores rows with a connected client.
 pub struct ScoringJob {
@@ -146,18 +142,7 @@ impl ScoringJob {
 
 /// Splits a row into work for the client.
 fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> + use<T> {
-    let JobRow { tag, mut conversations, mut inputs, step_positions, rubric, mut unread, source } = row;
-    if model.judge.is_empty() && rubric != Ok(None) {
-        unread.insert(Part::Rubric);
-    }
-    let rubric = match if model.judge.is_empty() { Ok(None) } else { rubric } {
-        Ok(rubric) => rubric.unwrap_or_default(),
-        Err(error) => {
-            conversations.fill(Err(ConversationFailure::invalid(error.to_string())));
-            inputs.clear();
-            String::new()
-        }
-    };
+    let JobRow { tag, conversations, mut inputs, step_positions, rubric, unread, source } = row;
     let columns = judge_columns(source.as_ref(), &rubric, model);
     drop(source);
 
@@ -256,7 +241,8 @@ impl<T> PendingRow<T> {
         let outcomes = self.conversations.into_iter().map(|validity| {
             validity?;
             if is_incomplete {
-                return Err(ConversationFailure::invalid(INCOMPLETE_GROUP));
+                let problem = format!("{}, and together they may have at most 4 MB", ItemErrorKind::IncompleteGroup);
+                return Err(ConversationFailure::invalid(problem));
             }
             let result = results.next().ok_or_else(|| ConversationFailure::invalid("the group has no responses"))?;
             result.map_err(|failure| to_row_failure(failure, too_long_hint))

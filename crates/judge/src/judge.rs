@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use conversation::{Content, Guesses, Input, ItemError, ItemErrorKind, Message, Role, RubricLines};
+use conversation::{Content, Guesses, Input, ItemError, ItemErrorKind, Message, ModelNeeds, Role, RubricLines};
 use prompt::{Encoder, Options};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -15,6 +15,7 @@ use crate::file::{Formula, JudgeFile, ValueKind};
 use crate::inquiry::Inquiry;
 use crate::judged::Judged;
 use crate::limits::{MAX_COLUMNS, MAX_COMPARED_RESPONSES, MAX_PROBABILITIES, MAX_QUESTIONS, MAX_QUESTIONS_BYTES};
+use crate::pair_rule::PairRule;
 use crate::question::{QuestionStore, SharedQuestion, SharingStore, WholeStore};
 use crate::questionnaire::{QuestionWriter, Questionnaire};
 use crate::rubric::{Criterion, CriterionKind, CriterionOption, ROW_FIELD, Rubric, RubricFormat, RubricReader};
@@ -142,18 +143,10 @@ impl Judge {
         Self::parse(built_in_text(name)?).ok()
     }
 
-    /// Reads the JSON of a row's rubric, which may be inside a JSON string. Returns `None` for null, `""` and `[]`.
-    ///
-    /// # Errors
-    /// If the rubric is invalid, is ambiguous or exceeds a limit.
-    pub fn read_rubric(&self, json: &str) -> Result<Option<Rubric>, ItemError> {
-        Rubric::from_json(json, &self.rubric_reader, None)
-    }
-
     /// Checks a rubric for all rows, without their columns.
     ///
     /// # Errors
-    /// As [`read_rubric`](Self::read_rubric).
+    /// If the rubric is invalid, is ambiguous or exceeds a limit.
     pub fn check_rubric(&self, json: &str, lines: Option<RubricLines>) -> Result<(), ItemError> {
         Rubric::from_json(json, &self.rubric_reader, lines).map(drop)
     }
@@ -161,7 +154,7 @@ impl Judge {
     /// Reads the rubric of a row, and the columns that fill placeholders. `column` returns the value of one.
     ///
     /// # Errors
-    /// As [`read_rubric`](Self::read_rubric), and if a column has no value.
+    /// As [`check_rubric`](Self::check_rubric), and if a column has no value.
     pub fn read_row(
         &self,
         rubric: &str,
@@ -257,6 +250,16 @@ impl Judge {
     /// Returns the rubric of items that bring none.
     pub fn rubric(&self) -> Option<&Rubric> {
         self.rubric.as_ref()
+    }
+
+    /// Returns the rule that tells under which rubrics it compares responses.
+    pub fn pair_rule(&self) -> PairRule {
+        PairRule { reader: self.rubric_reader.clone(), default_kind: self.default_kind }
+    }
+
+    /// Returns the facts that decide how rows are read for it.
+    pub fn needs(&self, lines: Option<RubricLines>) -> ModelNeeds {
+        self.pair_rule().into_needs(self.compares_responses(), lines)
     }
 
     /// True if one of the judge's own criteria is a pair.
@@ -429,8 +432,8 @@ impl Judge {
         // a model with a fixed question has one criterion, whose text only repeats its name
         let may_be_hidden = !rubric.is_of_row() && matches!(rubric.criteria(), [only] if only.text == only.name);
         let resolve = |criterion: &'a Criterion| {
-            let implied = if criterion.options.is_empty() { self.default_kind } else { CriterionKind::Choice };
-            let inquiry = Inquiry::new(criterion, self.wording(criterion.kind.unwrap_or(implied))?, &rubric.columns)?;
+            let inquiry =
+                Inquiry::new(criterion, self.wording(criterion.kind_or(self.default_kind))?, &rubric.columns)?;
             inquiry.check_placeholders()?;
             if may_be_hidden { Ok(inquiry) } else { inquiry.check_is_shown().map(|()| inquiry) }
         };

@@ -119,3 +119,10 @@ fn refusal(judge: &Judge, encoder: &Encoder, input: &Input, rubric: &str) -> Str
 fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in {text:?}");
 }
+
+impl Judge {
+    /// Reads a rubric without filling its placeholders.
+    fn read_rubric(&self, json: &str) -> Result<Option<Rubric>, conversation::ItemError> {
+        Rubric::from_json(json, &self.pair_rule().reader, None)
+    }
+}

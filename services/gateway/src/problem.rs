@@ -244,7 +244,9 @@ impl From<&ItemError> for Problem {
             | ItemErrorKind::Lost(_)
             | ItemErrorKind::Rendered(_) => Code::Template,
             ItemErrorKind::Tokenizer(_) => Code::Tokenizer,
-            ItemErrorKind::Position { .. } | ItemErrorKind::Rubric(_) => Code::BadRequest,
+            ItemErrorKind::Position { .. } | ItemErrorKind::Rubric(_) | ItemErrorKind::IncompleteGroup => {
+                Code::BadRequest
+            }
             ItemErrorKind::Label(_) => Code::Label,
             ItemErrorKind::TooManyQuestions(_) | ItemErrorKind::TooLarge(_) => Code::TooLarge,
             ItemErrorKind::TooLong { .. } | ItemErrorKind::Unsplittable { .. } => Code::TooLong,

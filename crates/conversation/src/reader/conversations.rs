@@ -98,7 +98,16 @@ impl Conversations {
         Some(messages)
     }
 
-    fn new(failures: Vec<Option<ItemError>>, inputs: Vec<Input>) -> Self {
+    /// Fails every conversation that has not failed yet.
+    pub fn refuse(&mut self, error: &ItemError) {
+        self.inputs.clear();
+        for failure in &mut self.failures {
+            failure.get_or_insert_with(|| error.clone());
+        }
+    }
+
+    /// Creates conversations without a rubric, positions or unread parts.
+    pub fn new(failures: Vec<Option<ItemError>>, inputs: Vec<Input>) -> Self {
         Self { failures, inputs, step_positions: Vec::new(), rubric: Ok(None), unread: Unread::default() }
     }
 }

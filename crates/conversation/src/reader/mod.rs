@@ -5,6 +5,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `row_reader` | the rule that turns a row into work for a model; start here |
 //! | `names` | the tables of all names: columns, layouts, roles and blocks |
 //! | `row`, `column` | split a row into its columns, and find the column for each name |
 //! | `conversations`, `comparison` | the kinds of rows |
@@ -29,6 +30,7 @@ mod response;
 mod rollout;
 mod row;
 mod row_prompt;
+mod row_reader;
 mod rubric;
 mod server_tools;
 mod texts;
@@ -41,6 +43,7 @@ pub use self::conversations::Conversations;
 pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PAIR_ROLES, RUBRIC_FIELD, standard_name};
 pub use self::placeholders::{Placeholder, find_column, format_fields, placeholders};
 pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements};
+pub use self::row_reader::{ModelNeeds, RowReader};
 pub use self::rubric::{find_rubric, find_rubric_in, row_rubric};
 pub use self::texts::find_response;
 

@@ -40,7 +40,7 @@ impl Input {
     /// # Errors
     /// Those of [`Self::from_response`], or if a response has the turns that the format declares.
     pub fn from_texts(prompt: String, responses: Vec<String>, options: ReadOptions) -> Result<Self, ItemError> {
-        read_group(prompt.len(), &RowPrompt::parse(PROMPT, prompt.into(), for_group(options))?, responses)
+        read_group(prompt.len(), &RowPrompt::parse(PROMPT, prompt.into(), options.with_whole_responses())?, responses)
     }
 
     /// Reads a query and its documents as a group.
@@ -48,7 +48,11 @@ impl Input {
     /// # Errors
     /// Those of [`Self::from_texts`].
     pub fn from_documents(query: String, documents: Vec<String>, options: ReadOptions) -> Result<Self, ItemError> {
-        read_group(query.len(), &RowPrompt::parse_query(PROMPT, query.into(), for_group(options))?, documents)
+        read_group(
+            query.len(),
+            &RowPrompt::parse_query(PROMPT, query.into(), options.with_whole_responses())?,
+            documents,
+        )
     }
 
     /// Reads the responses to messages as a group.
@@ -60,17 +64,13 @@ impl Input {
         responses: Vec<String>,
         options: ReadOptions,
     ) -> Result<Self, ItemError> {
-        read_group(0, &RowPrompt::new(prompt, for_group(options)), responses)
+        read_group(0, &RowPrompt::new(prompt, options.with_whole_responses()), responses)
     }
 }
 
 /// Returns the response in a text of prompt and response, without its end token; `None` if it cannot be found.
 pub fn find_response<'t>(text: &'t str, prompt: &'t str) -> Option<&'t str> {
     Some(strip_turn_end(split_text(text, Some(prompt), PolicyFormat::default()).ok()?.response))
-}
-
-fn for_group(options: ReadOptions) -> ReadOptions {
-    ReadOptions { keeps_responses_whole: true, ..options }
 }
 
 fn read_group(rendered_bytes: usize, prompt: &RowPrompt, responses: Vec<String>) -> Result<Input, ItemError> {

@@ -1,6 +1,6 @@
 //! Tests that any input gives one line for each row, and a score or an error for each conversation.
 
-use conversation::Input;
+use conversation::{ColumnNames, Input};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proto::v1::Status;
@@ -25,7 +25,7 @@ fn parse(text: &str) -> JobRow<InputRow> {
 fn parse_with_columns(text: &[u8], columns: &[(&str, &str)]) -> JobRow<InputRow> {
     let columns = columns.iter().map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();
     let row = Unparsed::new(RowLocation { file: "rows".into(), number: 1 }, text.to_vec());
-    parse_row(row, &ColumnNames::new(columns), ReadOptions::default())
+    parse_row(row, &RowReader { names: ColumnNames::new(columns), ..RowReader::default() })
 }
 
 /// Returns the JSON text of a row's id.

@@ -1,6 +1,6 @@
 //! The header of a score file: everything that determines its scores. Field names and their order are a file format.
 
-use conversation::MessageOptions;
+use conversation::{MessageOptions, ReadOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
@@ -52,6 +52,15 @@ pub struct ScoreSettings {
     /// The treatment of system messages and of reasoning, without defaults.
     #[serde(flatten)]
     pub messages: MessageOptions,
+}
+
+// === impl ScoreSettings ===
+
+impl ScoreSettings {
+    /// Returns the options with which the rows were read.
+    pub fn reading(&self) -> ReadOptions {
+        MessageOptions { strict_special_tokens: Some(self.strict_special_tokens), ..self.messages }.reading()
+    }
 }
 
 // === impl ScoreHeader ===

@@ -46,6 +46,11 @@ impl Criterion {
         }
     }
 
+    /// Returns its type for a judge with this default.
+    pub(crate) fn kind_or(&self, default: CriterionKind) -> CriterionKind {
+        self.kind.unwrap_or(if self.options.is_empty() { default } else { CriterionKind::Choice })
+    }
+
     /// Returns the size of its texts in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let option_bytes: usize = self.options.iter().map(|option| option.text.len()).sum();

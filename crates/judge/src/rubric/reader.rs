@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use conversation::{Guess, Guesses, ItemError, ItemErrorKind, RubricLines};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::criterion::{Criterion, CriterionOption};
@@ -16,7 +16,7 @@ use crate::error::{check_limit, invalid};
 use crate::limits::MAX_CRITERIA;
 
 /// Reads rubrics for one judge.
-#[derive(Debug)]
+#[derive(Debug, Clone, Deserialize, Serialize)]
 pub(crate) struct RubricReader {
     pub(crate) format: RubricFormat,
     /// The judge's labels for the levels of a rating.

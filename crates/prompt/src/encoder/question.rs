@@ -97,7 +97,7 @@ impl Encoder {
 
 fn parse_for_judge(text: &str, options: &Options) -> Result<Input, ItemError> {
     // the turns of a whole text are the caller's, unless a format says otherwise
-    let reading = ReadOptions { keeps_responses_whole: false, ..options.messages.reading() };
+    let reading = ReadOptions::from(options.messages.reading().format);
     Input::from_rendered(text, None, reading).map_err(|mut error| {
         if let ItemErrorKind::Rendered(reason) = &mut error.kind {
             *reason += "; a judge needs to know the response: give messages, or a prompt and responses";

@@ -12,7 +12,7 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use conversation::ColumnNames;
+use conversation::{ModelNeeds, RowReader};
 use engine::Purpose;
 use prompt::{Encoder, Steps};
 use serde::Serialize;
@@ -45,14 +45,17 @@ pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
     };
 
     let steps = steps_after(args.step_token.as_deref(), &encoder)?;
-    let reader = TokenReader {
-        encoder,
-        judge: model.checked_judge()?,
-        options,
-        names: ColumnNames::new(args.columns.clone()).for_reading(args.limits.messages.reading()),
-        rubric: args.rubric.json(),
-        steps,
+    let judge = model.checked_judge()?;
+    let needs = match &judge {
+        Some(judge) => judge.needs(options.messages.rubric_lines),
+        None if encoder.compares_responses() => ModelNeeds::Group,
+        None => ModelNeeds::Single,
     };
+    let rows = RowReader {
+        rubric: args.rubric.json(),
+        ..RowReader::new(args.columns.clone(), options.messages.reading(), needs)
+    };
+    let reader = TokenReader { encoder, judge, options, rows, steps };
     args.rubric.check_model(reader.judge.is_some())?;
     args.rubric.check(reader.judge.as_deref(), args.limits.messages.rubric_lines)?;
     if args.token_scores {

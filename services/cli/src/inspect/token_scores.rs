@@ -94,7 +94,7 @@ fn to_job_row(tokens: ConversationTokens) -> JobRow<ConversationTokens> {
         conversations: vec![Ok(()); inputs.len()],
         inputs,
         step_positions: positions.map(|position| position as u32).collect(),
-        rubric: Ok(None),
+        rubric: String::new(),
         source: None,
         unread: Unread::default(),
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Result;
-use conversation::{ColumnNames, Content, Conversations, Guesses, Input, ItemError, Part, Unread};
+use conversation::{Content, Conversations, Guesses, Input, ItemError, RowReader, Unread};
 use judge::{Judge, Question, Questionnaire, Rubric, Subject};
 use prompt::{Bos, Encoded, Encoder, Options, Pooling, Steps};
 use records::{Row, Rows, Unparsed};
@@ -61,9 +61,7 @@ pub(super) struct TokenReader {
     pub(super) encoder: Encoder,
     pub(super) judge: Option<Arc<Judge>>,
     pub(super) options: Options,
-    pub(super) names: ColumnNames,
-    /// The JSON of the rubric that replaces those of the rows.
-    pub(super) rubric: Option<String>,
+    pub(super) rows: RowReader,
     /// The rule for the positions to show.
     pub(super) steps: Steps,
 }
@@ -74,9 +72,9 @@ impl TokenReader {
     /// Reads each conversation of a file; `-` is standard input.
     pub(super) fn read_file(self, path: &Path) -> Result<impl Iterator<Item = ConversationTokens> + Send + use<>> {
         let rows = if path == Path::new("-") {
-            Rows::new("-", Box::new(BufReader::new(stdin())), &self.names)?
+            Rows::new("-", Box::new(BufReader::new(stdin())), &self.rows.names)?
         } else {
-            Rows::open_with_names(path, &self.names)?
+            Rows::open_with_names(path, &self.rows.names)?
         };
 
         Ok(Rows::chain_files(iter::once(Ok(rows.with_blank_lines()))).flat_map(move |row| {
@@ -93,15 +91,11 @@ impl TokenReader {
             Ok(row) => row,
             Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
         };
-        let Conversations { failures, inputs, rubric, mut unread, .. } =
-            Conversations::read(&row, &self.names, self.options.messages.reading());
+        let Conversations { failures, inputs, rubric, unread, .. } = self.rows.read(&row);
         if let ([Some(error)], []) = (&failures[..], &inputs[..]) {
             return vec![ConversationTokens::failed(error.to_string())];
         }
 
-        if self.judge.is_none() && rubric != Ok(None) {
-            unread.insert(Part::Rubric);
-        }
         let unread = match self.options.messages.check_unread(self.encoder.unread_of_row(unread, inputs.first())) {
             Ok(unread) => unread,
             Err(error) => return vec![ConversationTokens::failed(error.to_string())],
@@ -132,8 +126,7 @@ impl TokenReader {
         row: &Row,
         of_row: Result<Option<String>, ItemError>,
     ) -> Result<Option<Rubric>, ItemError> {
-        let json = if self.rubric.is_some() { self.rubric.clone() } else { of_row? };
-        judge.read_row(&json.unwrap_or_default(), self.options.messages.rubric_lines, |name| {
+        judge.read_row(&of_row?.unwrap_or_default(), self.options.messages.rubric_lines, |name| {
             conversation::find_column(row.text().as_bytes(), name)
         })
     }

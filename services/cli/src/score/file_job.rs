@@ -20,7 +20,6 @@ use super::STANDARD_STREAM;
 use super::input::{JobInput, ReadProgress, text_bytes};
 use super::progress::Progress;
 use super::scorer::ScorerPlan;
-use crate::args::read_options;
 use crate::screen;
 
 /// The files that a job writes.
@@ -146,7 +145,7 @@ impl FileJob {
         let progress = if writes_to_terminal { Progress::hidden() } else { Progress::new(length, scorer.counters()) };
         let input_name = input.name.clone();
         let read_progress = Arc::new(ReadProgress::default());
-        let rows = input.into_rows(scores.rows(), read_options(&client), Arc::clone(&read_progress));
+        let rows = input.into_rows(scores.rows(), &client, Arc::clone(&read_progress));
         let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0, counts_rows };
         let scoring_start = Instant::now();
         let result = scorer.run(client, rows, &mut sink).await;

@@ -10,11 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
-use conversation::{ColumnNames, ReadOptions};
+use client::Client;
+use conversation::{ColumnNames, RowReader};
 use job::{InputPart, InputRow, JobRow};
 use records::{Rows, Unparsed};
 
 use super::STANDARD_STREAM;
+use super::scorer::row_reader;
 use crate::args::RubricArgs;
 use crate::sources;
 
@@ -125,20 +127,19 @@ impl JobInput {
     pub(super) fn into_rows(
         self,
         skipped_rows: usize,
-        options: ReadOptions,
+        client: &Client,
         progress: Arc<ReadProgress>,
-    ) -> impl Iterator<Item = JobRow<InputRow>> + Send {
-        let rubric = self.rubric.json();
-        let columns = ColumnNames::new(self.columns).for_reading(options);
+    ) -> impl Iterator<Item = JobRow<InputRow>> + Send + use<> {
+        let reader = RowReader { rubric: self.rubric.json(), ..row_reader(client, self.columns) };
         let file_bytes = Arc::new(AtomicU64::new(0));
         let rows: Box<dyn Iterator<Item = Unparsed> + Send> = match self.source {
-            RowSource::Pipe { pipe, name } => Box::new(read_pipe(pipe, name, columns.clone())),
-            RowSource::Files(files) => Box::new(read_files(files, columns.clone(), Arc::clone(&file_bytes))),
+            RowSource::Pipe { pipe, name } => Box::new(read_pipe(pipe, name, reader.names.clone())),
+            RowSource::Files(files) => Box::new(read_files(files, reader.names.clone(), Arc::clone(&file_bytes))),
         };
 
         rows.take(self.rows.end).skip(self.rows.start + skipped_rows).map(move |row| {
             progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
-            job::parse_row(row, &columns, options).with_rubric(rubric.as_deref())
+            job::parse_row(row, &reader)
         })
     }
 }

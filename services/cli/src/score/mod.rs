@@ -34,7 +34,7 @@ pub(crate) use self::progress::Progress;
 pub(crate) use self::progress::show_loading;
 #[cfg(feature = "research")]
 pub(crate) use self::scorer::Scorer;
-pub(crate) use self::scorer::{ScorerPlan, request_options};
+pub(crate) use self::scorer::{ScorerPlan, request_options, row_reader};
 use crate::{connection, sources};
 
 /// The path that stands for standard input or standard output.

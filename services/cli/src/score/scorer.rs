@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use client::{Client, Endpoint, Endpoints, RequestParams};
+use conversation::{ModelNeeds, RowReader};
 use engine::ModelSpec;
 use job::{JobRow, JobSummary, RowSink, ScoreSettings, ScoreStats, ScoringJob};
-use judge::Judge;
+use judge::{Judge, PairRule};
 use model::Output;
 use proto::v1;
 use shard::StepCounters;
@@ -176,6 +177,21 @@ async fn check_step_token(endpoints: Vec<Endpoint>, options: v1::Options) -> Res
 /// Returns the options of a request in the protocol.
 pub(crate) fn request_options(model: &str, limits: &LimitArgs) -> v1::Options {
     limits.reward_options().to_wire(v1::Options { model: model.to_owned(), ..v1::Options::default() })
+}
+
+/// Returns a reader that reads these columns as the client's gateway would.
+pub(crate) fn row_reader(client: &Client, columns: Vec<(String, String)>) -> RowReader {
+    let model = client.model();
+    let messages = client.reward_options().messages;
+    let compares = model.compares_responses;
+    let needs = match serde_json::from_str::<PairRule>(&model.pair_rule) {
+        Ok(rule) => rule.into_needs(compares, messages.rubric_lines),
+        // an older gateway does not send the rule
+        Err(_) if !model.judge.is_empty() => ModelNeeds::Rubric(Arc::new(move |_| compares)),
+        Err(_) if compares => ModelNeeds::Group,
+        Err(_) => ModelNeeds::Single,
+    };
+    RowReader::new(columns, messages.reading(), needs)
 }
 
 // === impl Scorer ===

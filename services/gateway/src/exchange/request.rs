@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use conversation::{Content, ErrorPath, Input, Message, Part, RUBRIC_FIELD, ReadOptions};
+use conversation::{Content, ErrorPath, Input, Message, RUBRIC_FIELD, ReadOptions};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
 use reward::{RequestOptions, RewardOptions};
@@ -431,19 +431,11 @@ fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Resu
         None => rubric,
     };
 
-    let rubric = match rubric {
-        json if scorer.reads_rubrics() => {
-            let column = |name: &str| conversation::find_column(body, name).or_else(|| find_in_labels(&labels, name));
-            let lines = options.messages().rubric_lines;
-            let rubric = json.transpose().and_then(|json| scorer.read_rubric(&json.unwrap_or_default(), lines, column));
-            rubric.map_err(|error| Problem::from(&error))?
-        }
-        Some(_) => {
-            unread.insert(Part::Rubric);
-            None
-        }
-        None => None,
-    };
+    let lines = options.messages().rubric_lines;
+    let column = |name: &str| conversation::find_column(body, name).or_else(|| find_in_labels(&labels, name));
+    let json = scorer.needs(lines).select_rubric(rubric.transpose(), &mut unread);
+    let rubric = json.and_then(|json| scorer.read_rubric(&json.unwrap_or_default(), lines, column));
+    let rubric = rubric.map_err(|error| Problem::from(&error))?;
 
     let inputs = inputs.list.into_iter().map(ScoreInput::valid);
     Ok(inputs.map(|input| input.with_rubric(rubric.clone()).with_unread(unread)).collect())

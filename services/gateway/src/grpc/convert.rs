@@ -333,6 +333,7 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         output: output.into(),
         has_normalization: model.normalization.is_some(),
         base: if model.is_base() { String::new() } else { model.base.clone() },
+        pair_rule: model.scorer.pair_rule().map(|rule| serde_json::json!(rule).to_string()).unwrap_or_default(),
         has_steps: true,
         has_template_variables: true,
         judge: judge.unwrap_or_default(),

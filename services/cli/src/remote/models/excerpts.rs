@@ -1,6 +1,6 @@
 //! Short forms of the prompt and the responses of a row, for a terminal.
 
-use conversation::{ColumnNames, Content, Input, Message, ReadOptions, parse_rendered};
+use conversation::{Content, Input, Message, RowReader, parse_rendered};
 use job::JobRow;
 use records::Unparsed;
 use serde::Deserialize;
@@ -30,7 +30,7 @@ const MAX_EXCERPT_CHARS: usize = 240;
 
 impl RowExcerpts {
     /// Parses a row, and tags it with its excerpts.
-    pub(super) fn parse_row(row: Unparsed, columns: &ColumnNames, options: ReadOptions) -> JobRow<Self> {
+    pub(super) fn parse_row(row: Unparsed, reader: &RowReader) -> JobRow<Self> {
         let sampled = serde_json::from_slice::<SampledRow>(row.text().unwrap_or_default());
         let mut excerpts = Self {
             place: row.place().to_string(),
@@ -39,7 +39,7 @@ impl RowExcerpts {
             responses: Vec::new(),
         };
 
-        let row = job::parse_row(row, columns, options);
+        let row = job::parse_row(row, reader);
         for input in &row.inputs {
             excerpts.add(input);
         }

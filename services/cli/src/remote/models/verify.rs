@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, ensure};
 use checkpoint::HubOptions;
 use client::Client;
-use conversation::ColumnNames;
 use gateway::ScoreDifferences;
 use job::{InputRow, ScoredRow, ScoredRows, ScoringJob};
 use proto::v1::{self, ComparedConversation, VersionComparison};
@@ -15,8 +14,7 @@ use records::{Rows, Unparsed};
 
 use super::args::{ServedModel, VerifyArgs};
 use super::compare;
-use crate::args::read_options;
-use crate::score::{explain_client_error, explain_job_error};
+use crate::score::{explain_client_error, explain_job_error, row_reader};
 use crate::{connection, screen, sources};
 
 /// The column with expected scores.
@@ -99,9 +97,8 @@ async fn start_scoring(
     let options = client::Options { request_options: reading, ..client::Options::default() };
     let client = Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)?;
 
-    let columns = ColumnNames::new(args.columns.clone());
-    let options = read_options(&client);
-    let rows = read_rows(files).map(move |row| job::parse_row(row, &columns, options));
+    let reader = row_reader(&client, args.columns.clone());
+    let rows = read_rows(files).map(move |row| job::parse_row(row, &reader));
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)
 }
 

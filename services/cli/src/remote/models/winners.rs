@@ -10,7 +10,6 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, ensure};
 use checkpoint::HubOptions;
 use client::Client;
-use conversation::ColumnNames;
 use gateway::ScoreDifferences;
 use job::{ScoredRow, ScoredRows, ScoringJob};
 use proto::v1::{self, ComparedConversation, VersionComparison};
@@ -20,8 +19,7 @@ use super::args::{FileComparison, ServedModel};
 use super::compare::format_differences;
 use super::excerpts::RowExcerpts;
 use super::verify::read_rows;
-use crate::args::read_options;
-use crate::score::{explain_client_error, explain_job_error, request_options};
+use crate::score::{explain_client_error, explain_job_error, request_options, row_reader};
 use crate::screen::visible;
 use crate::{connection, screen, sources};
 
@@ -113,9 +111,8 @@ async fn connect(target: &ServedModel, generation: u64, args: &FileComparison) -
 }
 
 fn start_scoring(client: Client, files: &[PathBuf], args: &FileComparison) -> Result<ScoredRows<RowExcerpts>> {
-    let columns = ColumnNames::new(args.columns.clone());
-    let options = read_options(&client);
-    let rows = read_rows(files).map(move |row| RowExcerpts::parse_row(row, &columns, options));
+    let reader = row_reader(&client, args.columns.clone());
+    let rows = read_rows(files).map(move |row| RowExcerpts::parse_row(row, &reader));
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)
 }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::{Client, Score};
+use conversation::{Conversations, RowReader};
 use evaluate::{Benchmark, ComparisonItem, CriterionScores, ScoredComparison};
 use job::{JobRow, RowSink, ScoreStats, ScoredRow};
 use proto::v1::{Item, Model, Tokenized, Verdict};
@@ -14,8 +15,8 @@ use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
 use super::results::Header;
 use super::store::{ComparisonStore, OpenedStore};
-use crate::args::{RubricArgs, ScorerArgs, read_options};
-use crate::score::{Progress, Scorer, ScorerPlan, explain_client_error};
+use crate::args::{RubricArgs, ScorerArgs};
+use crate::score::{Progress, Scorer, ScorerPlan, explain_client_error, row_reader};
 
 /// The scores of a benchmark.
 pub(super) struct BenchmarkScores {
@@ -59,7 +60,8 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     let hub_name = scorer_args.model.clone().filter(|source| !Path::new(source).is_dir());
     let max_length = limits.max_length.map(|length| u32::try_from(length.get()).unwrap_or(u32::MAX));
     store.upgrade_fingerprint(model);
-    let data = &data.with_options(read_options(&client));
+    let reader = row_reader(&client, Vec::new());
+    let data = &data.with_options(reader.options);
     let mut with_rubrics = data.items().flatten().filter(|item| item.rubric != Ok(None)).peekable();
     let header = Header {
         benchmark: data.benchmark.name.to_owned(),
@@ -83,12 +85,12 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
 
     let stored_numbers: BTreeSet<u64> = store.scored.keys().copied().collect();
     // the survey has reported the unreadable rows
-    let missing = data.items_to_score().filter(move |item| !stored_numbers.contains(&item.number));
+    let missing = job_rows(data, reader).filter(move |row| !stored_numbers.contains(&row.tag.number));
     let progress = Progress::new(Some(survey.comparisons), scorer.counters());
     let mut sink = ComparisonSink { store, unscored: BadRows::default(), stats: ScoreStats::default(), progress };
 
     sink.update_progress();
-    let result = scorer.run(client, missing.map(to_job_row), &mut sink).await;
+    let result = scorer.run(client, missing, &mut sink).await;
     sink.progress.finish();
     result.with_context(|| match args.output {
         Some(_) => "stopped; run the same command to resume",
@@ -174,16 +176,27 @@ async fn bos_handling(client: &Client, data: &BenchmarkData) -> Result<String> {
     Ok(first.map(Tokenized::bos).unwrap_or_default().word())
 }
 
-fn to_job_row(mut item: ComparisonItem) -> JobRow<Box<ComparisonItem>> {
-    JobRow {
-        conversations: vec![Ok(()); item.comparison.responses.len()],
-        inputs: item.comparison.inputs(),
-        step_positions: Vec::new(),
-        rubric: item.rubric.clone(),
-        unread: item.unread,
-        source: item.source.take(),
-        tag: Box::new(item),
-    }
+/// Returns the comparisons as rows of a job.
+fn job_rows(data: &BenchmarkData, reader: RowReader) -> impl Iterator<Item = JobRow<Box<ComparisonItem>>> + use<> {
+    // a comparison can span rows, so its second reading comes from a pass of its own, which runs only on demand
+    let mut whole_items = data.with_options(reader.options.with_whole_responses()).items_to_score().peekable();
+
+    data.items_to_score().map(move |mut item| {
+        let read = reader.read_with(|options| {
+            if options == reader.options {
+                return to_conversations(&item);
+            }
+            while whole_items.next_if(|whole| whole.number < item.number).is_some() {}
+            to_conversations(whole_items.peek().filter(|whole| whole.place == item.place).unwrap_or(&item))
+        });
+        let source = item.source.take();
+        JobRow::new(Box::new(item), read, source)
+    })
+}
+
+fn to_conversations(item: &ComparisonItem) -> Conversations {
+    let read = Conversations::new(vec![None; item.comparison.responses.len()], item.comparison.inputs());
+    Conversations { rubric: item.rubric.clone(), unread: item.unread, ..read }
 }
 
 /// Collects the verdicts on the responses of a comparison by criterion. Older gateways do not tell the weights.

@@ -12,9 +12,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use conversation::{
-    ColumnNames, Conversations, JsonRow, Part, PolicyFormat, ReadOptions, split_columns, split_elements,
-};
+use conversation::{Conversations, JsonRow, PolicyFormat, RowReader, split_columns, split_elements};
 use judge::{Question, Verdict};
 use prompt::Bos;
 use reward::RequestOptions;
@@ -340,10 +338,13 @@ impl ParsedRows {
             return Err(Problem::bad_request("items", "the list is empty"));
         }
 
+        let messages = options.messages();
+        let reader =
+            RowReader::new(Vec::new(), messages.reading(), options.model().scorer.needs(messages.rubric_lines));
         let mut parsed = Self { failures: Vec::with_capacity(rows.len()), inputs: Vec::new() };
         let mut conversations = 0;
         for row in rows {
-            let (failures, inputs) = parse_row(row, options, options.messages().reading());
+            let (failures, inputs) = parse_row(row, options, &reader);
             conversations += failures.len();
             ScoreInput::check_memory(conversations)?;
 
@@ -355,41 +356,19 @@ impl ParsedRows {
 }
 
 /// Parses an item. Returns the error of each conversation that has one, and the inputs that hold the others.
-fn parse_row(text: &str, options: &CallOptions, reading: ReadOptions) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
-    let model = options.model();
-    let row = match JsonRow::parse(text.as_bytes()) {
-        Ok(row) => row,
+fn parse_row(text: &str, options: &CallOptions, reader: &RowReader) -> (Vec<Option<Problem>>, Vec<ScoreInput>) {
+    let mut row = match JsonRow::parse(text.as_bytes()) {
+        Ok(row) => reader.read(&row),
         Err(error) => return (vec![Some(Problem::bad_request("", error))], Vec::new()),
     };
 
-    let Conversations { failures, inputs, step_positions, rubric, mut unread } =
-        Conversations::read(&row, &ColumnNames::default(), reading);
-    let failures: Vec<_> = failures.into_iter().map(|error| error.map(|error| Problem::from(&error))).collect();
-    let refuse = |problem: Problem| {
-        (failures.iter().map(|failure| failure.clone().or_else(|| Some(problem.clone()))).collect(), Vec::new())
-    };
-
-    if !model.scorer.reads_rubrics() && rubric != Ok(None) {
-        unread.insert(Part::Rubric);
-    }
-    let json = if model.scorer.reads_rubrics() { rubric } else { Ok(None) };
+    let json = row.rubric.clone().unwrap_or_default().unwrap_or_default();
     let column = |name: &str| conversation::find_column(text.as_bytes(), name);
-    let lines = options.messages().rubric_lines;
-    let rubric = match json.and_then(|json| model.scorer.read_rubric(&json.unwrap_or_default(), lines, column)) {
-        Ok(rubric) => rubric,
-        Err(error) => return refuse(Problem::from(&error)),
-    };
-    let is_one_input = inputs.len() == 1 && failures.iter().all(Option::is_none);
-    if !is_one_input && model.scorer.compares_responses(rubric.as_deref()) {
-        // the guessed turns of a response may have split the group
-        if !reading.keeps_responses_whole {
-            return parse_row(text, options, ReadOptions { keeps_responses_whole: true, ..reading });
-        }
-        let message =
-            "the responses of this item are compared with each other: give one prompt, and each as valid text";
-        return refuse(Problem::bad_request("", message));
-    }
+    let rubric = options.model().scorer.read_rubric(&json, options.messages().rubric_lines, column);
+    let rubric = rubric.inspect_err(|error| row.refuse(error)).unwrap_or_default();
 
+    let Conversations { failures, inputs, step_positions, unread, .. } = row;
+    let failures = failures.iter().map(|error| error.as_ref().map(Problem::from)).collect();
     let score_input = |input| {
         ScoreInput::valid(input)
             .with_step_positions(step_positions.clone())

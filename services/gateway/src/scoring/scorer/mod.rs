@@ -14,8 +14,8 @@ mod preference;
 
 use std::sync::Arc;
 
-use conversation::{ItemError, ItemErrorKind, RubricLines, Unread};
-use judge::{Criterion, Judge, Rubric, Tally};
+use conversation::{ItemError, ItemErrorKind, ModelNeeds, RubricLines, Unread};
+use judge::{Criterion, Judge, PairRule, Rubric, Tally};
 use prompt::{Encoder, Normalization, Steps};
 use protocol::ReadoutKind;
 use serde_json::Value;
@@ -66,6 +66,20 @@ impl Scorer {
     /// Returns true if it scores by the rubric of an input.
     pub(crate) fn reads_rubrics(&self) -> bool {
         matches!(self, Self::Judge(_))
+    }
+
+    /// Returns the facts that decide how rows are read for it.
+    pub(crate) fn needs(&self, lines: Option<RubricLines>) -> ModelNeeds {
+        match self {
+            Self::Head => ModelNeeds::Single,
+            Self::Preference => ModelNeeds::Group,
+            Self::Judge(judge) => judge.needs(lines),
+        }
+    }
+
+    /// Returns the rule from which a client gets those facts, if they depend on rubrics.
+    pub(crate) fn pair_rule(&self) -> Option<PairRule> {
+        if let Self::Judge(judge) = self { Some(judge.pair_rule()) } else { None }
     }
 
     /// Reads the JSON of a rubric, and the columns that a judge needs. Fails if the model would ignore a rubric.

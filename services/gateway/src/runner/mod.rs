@@ -16,12 +16,12 @@ use dispatch::{
     ScoringOutcome, ScoringRequest, Serving, Time,
 };
 use proto::v1;
-use protocol::Piece;
+use protocol::{Piece, PieceId, Tag};
 use runtime::trace::STAGE;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::Span;
+use tracing::{Span, debug};
 
 pub(crate) use self::handle::{Handle, RequestError, Watcher};
 use crate::metrics;
@@ -233,6 +233,7 @@ impl Runner {
     /// Passes an event to the core and carries out the resulting actions.
     fn handle_event(&mut self, event: Event) {
         for action in self.core.handle(self.now(), event) {
+            self.log_action(&action);
             match action {
                 CoreAction::Refuse { request, refusal } => self.refuse(request, refusal),
                 CoreAction::Dial { link, replica, leader } => self.dial(link, replica, leader),
@@ -243,6 +244,28 @@ impl Runner {
                 CoreAction::Withdraw { link, tag } => self.send_to_link(link, Outgoing::Withdraw(tag)),
                 CoreAction::Answer(outcome) => self.answer(outcome),
             }
+        }
+    }
+
+    /// Logs a decision about work. `work` leads to the call, and `piece` to the log of the replica.
+    fn log_action(&self, action: &CoreAction) {
+        let model = &*self.model;
+        let replica = |link| self.links.get(link).map(|link| link.replica.as_str());
+        match action {
+            CoreAction::Refuse { request, refusal } => debug!(model, work = request.0, %refusal, "work refused"),
+            CoreAction::Send { link, request, piece } => {
+                let conversations = piece.tails.len();
+                let Tag { piece: PieceId(piece), attempt } = piece.tag;
+                debug!(model, work = request.0, piece, attempt, conversations, replica = replica(link), "piece sent");
+            }
+            CoreAction::Withdraw { link, tag } => {
+                debug!(model, piece = tag.piece.0, replica = replica(link), "piece withdrawn");
+            }
+            CoreAction::Answer(ScoringOutcome { request, item, tokens, result, .. }) => match result {
+                Ok(score) => debug!(model, work = request.0, item, tokens, step = score.stamp.step, "scored"),
+                Err(failure) => debug!(model, work = request.0, item, tokens, %failure, "not scored"),
+            },
+            _ => {}
         }
     }
 

@@ -68,11 +68,24 @@ impl ScoringService {
         let max_outage = caller.deadline - caller.received;
         let caller = if waits_for_steps { &caller.without_deadline() } else { caller };
 
-        tokio::select! {
+        let request = &*caller.request_id;
+        tracing::debug!(
+            request,
+            tenant = caller.tenant.as_str(),
+            model = model.name,
+            items = inputs.len(),
+            "call received"
+        );
+        let result = tokio::select! {
             biased;
             answers = self.answer_call(caller, options, inputs, lane).instrument(caller.span.clone()) => answers,
             Some(problem) = model.wait_for_outage(max_outage), if waits_for_steps => Err(problem),
+        };
+        match &result {
+            Ok(call) => tracing::debug!(request, results = ?count_results(&call.answers), "call answered"),
+            Err(problem) => tracing::debug!(request, reason = problem.code.word(), "call refused"),
         }
+        result
     }
 
     async fn answer_call(
@@ -233,6 +246,13 @@ impl ScoringService {
         };
         // the task admits requests in the order of the calls to `score`, so later rows need not wait for the outcomes
         let submit = |request: ScoringRequest| {
+            tracing::debug!(
+                request = &*caller.request_id,
+                model = options.model.base,
+                work = request.id.0,
+                tokens = total_cost(&request.items).tokens,
+                "work submitted"
+            );
             let outcomes = runner.score(request);
             lane.release_turn();
             outcomes.inspect_err(|error| {
@@ -272,6 +292,19 @@ impl ScoringService {
         let usage = RequestUsage { scored: &scored, failed: failed as u64 };
         self.accounts.record(&caller.tenant, caller.key.as_ref(), owner, usage);
     }
+}
+
+/// Counts the conversations that were computed, were cached, or have failed with each code.
+fn count_results(answers: &[Vec<Answer>]) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for answer in answers.iter().flatten() {
+        let result = match &answer.result {
+            Ok(_) => if answer.cached { "cached" } else { "computed" }.to_owned(),
+            Err(problem) => problem.code.word(),
+        };
+        *counts.entry(result).or_default() += 1;
+    }
+    counts
 }
 
 /// Sums up the cost of all conversations.

@@ -163,6 +163,10 @@ impl ScoringService {
         let finished = if self.draining.is_cancelled() { None } else { self.aborted.run_until_cancelled(work).await };
         let result = finished.unwrap_or_else(|| Err(Problem::shutting_down()));
 
+        if let Err(problem) = &result {
+            // its message may quote a conversation
+            tracing::debug!(route = name, reason = problem.code.word(), "call failed");
+        }
         counter.finish(result.as_ref().err().map_or(tonic::Code::Ok, Problem::grpc_code));
         result
     }

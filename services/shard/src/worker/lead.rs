@@ -1,6 +1,7 @@
 //! Runs one epoch as its leader. It opens the epoch, waits for the workers, connects the ranks and lets them prove
 //! themselves. Then it serves gateways until an error occurs or a drain is finished.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,10 +10,11 @@ use discovery::Claim;
 use model::{PoolSize, Sharing};
 use proto::Message as _;
 use proto::shard::v1::{CanaryBits, EpochRecord, RankState};
-use protocol::Stamp;
+use protocol::{ReplicaAnswer, Stamp};
 use runtime::net::host;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
+use tracing::debug;
 
 use super::devices::DeviceSlot;
 use super::followers::{FollowerEvent, Followers};
@@ -395,6 +397,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
     /// Carries out the leader's actions. Returns the reason if the epoch has ended.
     fn carry_out(&mut self, actions: Vec<LeaderAction>) -> Result<Option<EpochEnd>, Reason> {
         for action in actions {
+            log_action(&self.epoch.context.options.replica, &action);
             match action {
                 LeaderAction::Compute(step) => {
                     let options = &self.epoch.context.options;
@@ -413,5 +416,26 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
             }
         }
         Ok(None)
+    }
+}
+
+/// Logs a decision of the leader, without any token.
+fn log_action(replica: &str, action: &LeaderAction) {
+    let pieces = |answers: &[ReplicaAnswer]| answers.iter().map(|answer| answer.tag.piece.0).collect::<BTreeSet<_>>();
+    match action {
+        LeaderAction::Compute(ComputeStep { stamp, batch, .. }) => {
+            debug!(replica, step = stamp.step, sequences = batch.ends.len(), tokens = batch.tokens.len(), "step begun");
+        }
+        LeaderAction::Answer(gateway, answers, time) => {
+            debug!(replica, gateway = gateway.0, pieces = ?pieces(answers), ?time, "step answered");
+        }
+        LeaderAction::Reject(gateway, answers) => {
+            debug!(replica, gateway = gateway.0, pieces = ?pieces(answers), "pieces rejected");
+        }
+        LeaderAction::Credit(grant) => debug!(replica, gateway = grant.gateway.0, tokens = grant.tokens, "credits"),
+        LeaderAction::Announce(changes) => {
+            debug!(replica, added = changes.held.len(), evicted = changes.dropped.len(), "prefix cache changed");
+        }
+        LeaderAction::Draining(_) | LeaderAction::Detach(..) | LeaderAction::End(_) => {}
     }
 }

@@ -440,6 +440,11 @@ fn find_model<'a>(served: &'a [v1::Model], name: &str) -> Option<&'a v1::Model> 
         return served.iter().find(|model| model.name == name || is_adapter(name, model));
     }
 
+    if served.iter().any(|model| model.defaults.is_some()) {
+        return served.iter().find(|model| model.is_default);
+    }
+
+    // an older gateway marks none
     let mut bases = served.iter().filter(|model| model.base.is_empty());
     let first = bases.next()?;
     bases.next().is_none().then_some(first)

@@ -19,6 +19,8 @@ use crate::probe::find_scoring_endpoint;
 pub(crate) struct Connector {
     endpoints: Endpoints,
     terms: RequestParams,
+    /// All options, once the first gateway has named its defaults.
+    adopted: Option<RewardOptions>,
     pub(crate) progress: ProgressTimer,
     backoff: Backoff,
     /// Number of failed attempts since a gateway has last answered.
@@ -68,6 +70,7 @@ impl Connector {
         Self {
             endpoints,
             terms,
+            adopted: None,
             progress: ProgressTimer::new(progress_timeout),
             backoff: Backoff::new(MIN_BACKOFF, MAX_BACKOFF),
             failed_attempts: 0,
@@ -82,10 +85,36 @@ impl Connector {
     /// Sets the options that the caller has left to the gateway to the defaults of this one, and returns all. Other
     /// gateways then score in the same way, whatever their settings are.
     pub(crate) fn adopt_defaults(&mut self, model: &v1::Model) -> Result<RewardOptions, OptionError> {
-        let options =
-            RewardOptions::from_wire(&self.terms.options)?.or(&RewardOptions::from_model(model)?).or_built_in();
+        let own = RewardOptions::from_wire(&self.terms.options)?;
+        own.check_keeps(&model.name, &model.fixed_options)?;
+        let mut defaults = RewardOptions::from_model(model)?;
+        if own.truncates() {
+            defaults.max_length = Some(model.max_length as usize);
+        }
+
+        let options = own.clone().or(&defaults).or_built_in();
         self.terms.options = options.to_wire(self.terms.options.clone());
+        if own.max_length.is_none() && self.terms.options.max_length > model.max_length {
+            // below that limit, the replicas decide what they hold
+            self.terms.options.max_length = 0;
+        }
+        self.adopted = Some(options.clone());
         Ok(options)
+    }
+
+    /// Refuses a later gateway that would score with other options than the first.
+    fn check_same_options(&self, gateway: ConnectedGateway) -> Result<ConnectedGateway, Error> {
+        let Some(adopted) = &self.adopted else { return Ok(gateway) };
+
+        let defaults = RewardOptions { max_length: None, ..RewardOptions::from_model(&gateway.model)? };
+        let mut options = adopted.clone().or(&defaults).entries();
+        options.extend(gateway.model.fixed_options.clone());
+
+        let before = adopted.entries();
+        match options.into_iter().find(|(option, value)| before.get(option) != Some(value)) {
+            Some((option, value)) => Err(Error::OtherReward { endpoint: gateway.connection.name, option, value }),
+            None => Ok(gateway),
+        }
     }
 
     /// Sets the limit to the model's `max_length`, unless the caller has set one.
@@ -100,7 +129,7 @@ impl Connector {
         loop {
             let (name, status) = match self.endpoints.dial().await {
                 Ok(gateway) => match self.open_exchange(&gateway).await {
-                    Ok(connected) => return connected,
+                    Ok(connected) => return self.check_same_options(connected?),
                     Err(status) => (gateway.name, status),
                 },
                 Err(failure) => failure,

@@ -45,6 +45,16 @@ pub enum Error {
     /// An option of the caller or of the gateway cannot be used.
     #[error(transparent)]
     Option(#[from] reward::OptionError),
+    /// A later gateway sets an option that the scores before do not have.
+    #[error("{endpoint}: this gateway sets {option} to {value}, so its rewards differ from the earlier ones")]
+    OtherReward {
+        /// Endpoint of the gateway.
+        endpoint: String,
+        /// Name of the option.
+        option: String,
+        /// Its value there.
+        value: String,
+    },
     /// A score was computed by another version of the model than the scores before.
     #[error(
         "{endpoint}: another version of the model is served now, with generation {} and fingerprint {}; the earlier \

@@ -75,6 +75,24 @@ impl RewardOptions {
         })
     }
 
+    /// Checks that these options of a call change none of the [entries](Self::entries) that a reward's file sets.
+    ///
+    /// # Errors
+    /// With the first one that they would change.
+    pub fn check_keeps(&self, reward: &str, fixed: &BTreeMap<String, String>) -> Result<(), OptionError> {
+        for (option, wanted) in self.entries() {
+            if let Some(value) = fixed.get(&option)
+                && *value != wanted
+            {
+                let reason = format!(
+                    "the reward {reward} sets it to {value}, so it cannot be {wanted}: leave it out, or edit the reward's file"
+                );
+                return Err(OptionError { option, reason });
+            }
+        }
+        Ok(())
+    }
+
     /// True if long conversations are truncated.
     pub fn truncates(&self) -> bool {
         self.truncation.unwrap_or_default() != Truncate::None

@@ -66,6 +66,8 @@ impl RewardOptions {
     pub fn to_model(&self) -> v1::Model {
         let wire = self.to_wire(v1::Options::default());
         v1::Model {
+            defaults: Some(wire.clone()),
+            // older clients read these fields, so a new option needs none
             system_message: wire.system_message,
             reasoning: wire.reasoning,
             unread: wire.unread,
@@ -82,6 +84,9 @@ impl RewardOptions {
     /// # Errors
     /// If a value is unknown.
     pub fn from_model(model: &v1::Model) -> Result<Self, OptionError> {
+        if let Some(defaults) = &model.defaults {
+            return Self::from_wire(defaults);
+        }
         Self::from_wire(&v1::Options {
             system_message: model.system_message,
             reasoning: model.reasoning,

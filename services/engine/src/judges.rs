@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use checkpoint::{Checkpoint, CheckpointSource, HubOptions};
-use gateway::ServedJudge;
 use judge::{BUILT_IN, Judge, JudgeFile, built_in_text};
 use prompt::Encoder;
 
@@ -144,11 +143,8 @@ impl Judges {
         self.0.iter().find(|loaded| loaded.spec.name.is_none()).map(|loaded| &loaded.judge)
     }
 
-    /// Returns the judges with names of their own.
-    pub(crate) fn named(&self) -> Vec<ServedJudge> {
-        let to_served = |loaded: &LoadedJudge| {
-            Some(ServedJudge { name: loaded.spec.name.clone()?, judge: Arc::clone(&loaded.judge) })
-        };
-        self.0.iter().filter_map(to_served).collect()
+    /// Returns the judge of the reward with this name.
+    pub(crate) fn named(&self, name: &str) -> Option<&Arc<Judge>> {
+        self.0.iter().find(|loaded| loaded.spec.name.as_deref() == Some(name)).map(|loaded| &loaded.judge)
     }
 }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use architecture::{Output, heads};
-use gateway::{ClassLabels, LengthLimits, ServedAdapter, ServedModel};
+use gateway::{ClassLabels, LengthLimits, ServedAdapter, ServedModel, ServedReward};
 use judge::Judge;
 use model::AdapterMode;
 use prompt::Encoder;
+use reward::Reward;
 
 use crate::error::{Error, Result};
 use crate::open::OpenModel;
@@ -28,6 +29,10 @@ pub struct ServedSpec {
     pub max_length: Option<usize>,
     /// Maximum number of tokens in a step of its replicas. Without `max_length`, conversations are truncated to it.
     pub step_tokens: usize,
+    /// Its named rewards. The model was opened with their adapters and judges.
+    pub rewards: Vec<Reward>,
+    /// True if it is served only because these name it.
+    pub is_only_for_rewards: bool,
 }
 
 /// Returns the limits on the tokens of a conversation, for steps of `step_tokens`.
@@ -73,21 +78,26 @@ impl OpenModel {
     /// Returns the model as a gateway serves it. Reads the tokenizers.
     ///
     /// # Errors
-    /// If a tokenizer or a judge cannot be used, or the limit exceeds that of the model.
+    /// If a tokenizer, a judge or a reward cannot be used, or the limit exceeds that of the model.
     pub fn serve(&self, served: ServedSpec) -> Result<ServedModel> {
-        let ServedSpec { name, aliases, path, max_length, step_tokens } = served;
+        let ServedSpec { name, aliases, path, max_length, step_tokens, rewards, is_only_for_rewards } = served;
         let config = &self.main.config;
         let encoder = self.main.encoder()?;
         self.judges.check(&encoder)?;
         let lengths = resolve_lengths(&format!("{name}: max_length"), max_length, &self.main, step_tokens)?;
 
-        Ok(ServedModel {
+        let with_judge = |reward: Reward| ServedReward {
+            judge: self.judges.named(&reward.name).cloned(),
+            definition: Arc::new(reward),
+        };
+        let model = ServedModel {
             name,
             aliases,
             path,
             adapters: self.served_adapters()?,
             judge: self.judges.own().cloned(),
-            judges: self.judges.named(),
+            rewards: rewards.into_iter().map(with_judge).collect(),
+            is_only_for_rewards,
             encoder,
             class_labels: class_labels(&self.main),
             pools_tokens: self.pools_tokens(),
@@ -98,7 +108,13 @@ impl OpenModel {
             text_digest: self.text_digest()?,
             equivalent_text_digest: String::new(),
             tool_template_digest: self.tool_template_digest(),
-        })
+        };
+
+        let limit = max_length.unwrap_or(self.main.max_limit());
+        for reward in &model.rewards {
+            model.check_reward(reward, limit).map_err(|error| Error::Settings(reward.definition.locate(&error)))?;
+        }
+        Ok(model)
     }
 
     /// Returns the judge of the model's own name, after a check of all judges against the tokenizer.

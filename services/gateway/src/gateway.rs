@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conversation::MessageOptions;
 use discovery::Registry;
 use dispatch::{Core, Event, QueueLimits, RegistryChange, ReplicaRequirements, Routing, Settings};
 use futures_util::future::join;
@@ -30,7 +31,7 @@ use crate::rebalance;
 use crate::registry_monitor;
 use crate::replicas::{self, Aliases, Dialer};
 use crate::runner::Runner;
-use crate::scoring::{Model, Scorer, ScoringService};
+use crate::scoring::{Model, ScoringService, SharedParts};
 use crate::tenants::{Accounts, guard};
 use crate::tokenizers::Tokenizers;
 use crate::versions::Versions;
@@ -54,6 +55,7 @@ struct ModelStarter<'a> {
     limits: ServiceLimits,
     routing: Routing,
     protocol: protocol::Versions,
+    messages: MessageOptions,
     /// Size of each model's cache of prompts.
     prompt_cache_bytes: usize,
     accounts: &'a Arc<Accounts>,
@@ -97,6 +99,7 @@ impl Gateway {
             limits,
             routing,
             protocol: options.protocol,
+            messages: options.messages,
             prompt_cache_bytes: limits.prompt_cache / options.models.len().max(1),
             accounts: &accounts,
             network: &network,
@@ -315,7 +318,7 @@ impl ModelStarter<'_> {
     fn start_all(&self, served_models: Vec<ServedModel>) -> Result<BTreeMap<String, Arc<Model>>, StartError> {
         let mut models = BTreeMap::new();
         for served in served_models {
-            for model in self.start(served)? {
+            for model in self.start(&served)? {
                 if let Some(duplicate) = models.insert(model.name.clone(), Arc::new(model)) {
                     return Err(StartError::SameName(duplicate.name.clone()));
                 }
@@ -328,10 +331,10 @@ impl ModelStarter<'_> {
         Ok(models)
     }
 
-    /// Starts the task of a model. Returns the model, its adapters and its judges, as clients name them.
-    fn start(&self, served: ServedModel) -> Result<impl Iterator<Item = Model>, StartError> {
+    /// Starts the task of a model. Returns the model, its adapters and its rewards, as clients name them.
+    fn start(&self, served: &ServedModel) -> Result<Vec<Model>, StartError> {
         if served.name.is_empty() || served.lengths.required == 0 {
-            return Err(StartError::Model(served.name));
+            return Err(StartError::Model(served.name.clone()));
         }
 
         let Self { gateway_name: gateway, limits, routing, protocol, .. } = *self;
@@ -339,7 +342,7 @@ impl ModelStarter<'_> {
         let limits = QueueLimits {
             tokens: limits.queue_tokens,
             conversations: limits.queue_conversations,
-            max_conversation_tokens: served.lengths.max as u64,
+            max_conversation_tokens: served.lengths.max.max(served.longest_reward()) as u64,
         };
         let terms = ReplicaRequirements {
             gateway: Arc::clone(gateway),
@@ -354,35 +357,21 @@ impl ModelStarter<'_> {
             gateway: Arc::clone(gateway),
             protocol,
             adapter_rules: served.adapter_rules(),
-            text_digest: served.text_digest,
-            equivalent_text_digest: served.equivalent_text_digest,
-            tool_template_digest: served.tool_template_digest,
+            text_digest: served.text_digest.clone(),
+            equivalent_text_digest: served.equivalent_text_digest.clone(),
+            tool_template_digest: served.tool_template_digest.clone(),
             network: self.network.clone(),
             trust: self.accounts.trust.clone(),
         };
         let (runner, handle) = Runner::new(name, core, Arc::clone(self.accounts), dialer);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(runner.run()));
 
-        let scorer = Scorer::new(&served.encoder, served.judge);
-        let model = Model {
-            base: served.name.clone(),
-            name: served.name,
-            aliases: served.aliases,
-            path: served.path,
-            adapter: Arc::default(),
-            normalization: scorer.normalization(&served.encoder),
-            scorer,
-            vocab: served.vocab,
-            features: served.features,
-            encoder: Arc::new(served.encoder.with_cache(self.prompt_cache_bytes)),
-            architecture: served.architecture,
-            pools_tokens: served.pools_tokens,
-            class_labels: served.class_labels,
-            lengths: served.lengths,
+        let shared = SharedParts {
+            encoder: Arc::new(served.encoder.clone().with_cache(self.prompt_cache_bytes)),
             max_call_tokens: limits.max_request_tokens(),
             runner: handle,
             sampler: Arc::default(),
         };
-        Ok(model.with_variants(served.adapters, served.judges))
+        Ok(served.all_rewards().iter().map(|reward| Model::new(served, reward, &shared, self.messages)).collect())
     }
 }

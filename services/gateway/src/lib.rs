@@ -19,6 +19,7 @@
 //! | `problem` | errors as values, and the one table that maps them to gRPC and HTTP |
 //! | `headers` | the headers of gRPC that HTTP handlers and middleware read too |
 //! | `options`, `error` | the options of a gateway, and the errors of its start |
+//! | `rewards` | the rewards of each model |
 //! | `observer` | the status service of the public protocol |
 //! | `waits`, `outages` | the reasons why calls wait, and the task that finds those of a model without replicas |
 //! | `metrics` | the metrics of the gateway |
@@ -40,6 +41,7 @@ mod problem;
 mod rebalance;
 mod registry_monitor;
 mod replicas;
+mod rewards;
 mod runner;
 mod scoring;
 pub mod tenants;
@@ -55,7 +57,9 @@ pub use self::http::{check_dialects, endpoints};
 pub use self::lengths::LengthLimits;
 pub use self::metrics::METRICS;
 pub use self::observer::{Observer, Readiness};
-pub use self::options::{Dialects, ServedAdapter, ServedJudge, ServedModel, ServiceLimits, ServiceOptions, TENANT_KEY};
+pub use self::options::{
+    Dialects, ServedAdapter, ServedModel, ServedReward, ServiceLimits, ServiceOptions, TENANT_KEY,
+};
 pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;
 

@@ -62,8 +62,8 @@ impl Observer {
         accounts: Arc<Accounts>,
     ) -> Self {
         let mut bases = BTreeMap::new();
-        // further judges have no numbers of their own
-        for model in models.filter(|model| model.is_base() || !model.adapter.is_empty()) {
+        // other rewards have no numbers of their own
+        for model in models.filter(|model| model.is_base() || *model.adapter == model.name) {
             let base = bases.entry(model.base.clone()).or_insert_with(|| ObservedModel {
                 watcher: model.runner.watcher(),
                 lengths: model.lengths,

@@ -11,7 +11,7 @@ use judge::Judge;
 use prompt::Encoder;
 pub use proto::TENANT_KEY;
 use protocol::Versions;
-use reward::MissingReward;
+use reward::{MissingReward, Reward};
 use runtime::config::{BytesText, DurationText, Unusable, ensure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -118,8 +118,10 @@ pub struct ServedModel {
     pub adapters: Vec<ServedAdapter>,
     /// The judge that answers under its name, if it is a language model.
     pub judge: Option<Arc<Judge>>,
-    /// Further judges of such a model, each under a name of its own.
-    pub judges: Vec<ServedJudge>,
+    /// The named rewards that its replicas compute.
+    pub rewards: Vec<ServedReward>,
+    /// True if it is served only because its rewards name it. They then answer the calls that name no model.
+    pub is_only_for_rewards: bool,
     /// Converts conversations to token ids.
     pub encoder: Encoder,
     /// The name of its architecture in transformers, such as `Gemma2ForSequenceClassification`.
@@ -152,12 +154,13 @@ pub struct ServedAdapter {
     pub rules: Option<String>,
 }
 
-/// A further judge to serve with a language model.
-pub struct ServedJudge {
-    /// The name that clients use like that of a model.
-    pub name: String,
-    /// Its wording, labels and formula.
-    pub judge: Arc<Judge>,
+/// A reward to serve with a model.
+#[derive(Clone)]
+pub struct ServedReward {
+    /// Its name, its adapter and its options.
+    pub definition: Arc<Reward>,
+    /// The contents of its judge.
+    pub judge: Option<Arc<Judge>>,
 }
 
 /// Maximum number of tokenizer threads. No machine has more cores.

@@ -68,7 +68,7 @@ const MAP: &[SourcePlace] = &[
         "services/engine",
         &[
             "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "conversation",
-            "prompt", "proto", "protocol", "runtime", "shard",
+            "prompt", "proto", "protocol", "reward", "runtime", "shard",
         ],
     ),
     (

@@ -21,7 +21,7 @@ const CONVERSATIONS: &str = "Conversations";
 
 /// The flags of long lists, by heading. All others stay under "Options".
 const FLAG_GROUPS: [(&str, &str); 8] = [
-    ("Model", "model name judge adapter adapters chat-template reward-head score-label bos known-answers"),
+    ("Model", "model reward name judge adapter adapters chat-template reward-head score-label bos known-answers"),
     (CONVERSATIONS, "missing"),
     (
         "Compute",
@@ -39,7 +39,7 @@ const FLAG_GROUPS: [(&str, &str); 8] = [
 ];
 
 /// The flags under a heading that `-h` shows too.
-const COMMON_FLAGS: &str = "model judge truncate device replicas tensor-parallel listen port cluster etcd keys endpoint \
+const COMMON_FLAGS: &str = "model reward judge truncate device replicas tensor-parallel listen port cluster etcd keys endpoint \
                             max-length dtype loss epochs learning-rate";
 
 /// Maximum number of arguments in a list without headings.

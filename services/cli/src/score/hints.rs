@@ -25,6 +25,7 @@ pub(crate) fn explain_client_error(error: Error) -> anyhow::Error {
             let endpoints = endpoints.join(",");
             format!(": run `assay status --endpoint {endpoints}` for the cause, or raise --retry-for to wait longer")
         }
+        Error::OtherReward { .. } => ": give all gateways the same settings, which `assay check` compares".to_owned(),
         Error::Output { .. } => "; set --output-kind to the output that is served".to_owned(),
         Error::Version { .. } => {
             ": score the rest separately, score everything again, or pass --mixed-versions to continue".to_owned()

@@ -5,15 +5,17 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use clap::builder::ArgPredicate;
 use clap::{Subcommand, ValueEnum};
 use conversation::MessageOptions;
-use reward::MissingReward;
+use reward::{MissingReward, RewardOptions};
 
 use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs};
 use crate::launch::ClusterArgs;
-use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardSettings, parse_threads};
+use crate::settings::{
+    Flags, GatewaySettings, OutputKind, ServedSettings, Settings as _, ShardSettings, parse_threads,
+};
 
 /// Serve models from a single process
 ///
@@ -27,6 +29,10 @@ use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardS
 ///     assay up Skywork/Skywork-Reward-Gemma-2-27B-v0.2 \
 ///         --device cuda --tensor-parallel 2 --replicas 2
 ///
+/// A reward for training, which a file defines; its URL is /get_reward?model=helpful:
+///
+///     assay up --reward helpful.toml --device cuda
+///
 /// A language model as a judge, for rows with a rubric:
 ///
 ///     assay up Qwen/Qwen3-4B --judge default
@@ -39,14 +45,15 @@ use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, ShardS
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, visible_alias = "serve")]
 pub(crate) struct Up {
-    #[command(flatten)]
-    served: ServedSettings,
+    /// Reward file to serve: a model with its options, under the file's name without .toml. May be repeated
+    ///
+    /// Rewards of one model share its replicas. A call cannot change what the file sets. docs/guide/rewards.md lists the
+    /// keys.
+    #[arg(long = "reward", value_name = "FILE")]
+    pub(super) rewards: Vec<PathBuf>,
 
     #[command(flatten)]
-    pub(crate) judges: JudgeArgs,
-
-    #[command(flatten)]
-    pub(crate) missing: MissingArgs,
+    pub(super) gateway: GatewayArgs,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -83,6 +90,7 @@ pub(crate) struct Up {
     /// holds them. Also the length that truncation keeps by default
     #[arg(long, default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_name = "N")]
     #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
+    #[arg(default_value_if("rewards", ArgPredicate::IsPresent, None))]
     #[arg(default_value_if("config", ArgPredicate::IsPresent, None))]
     pub(crate) max_batch_tokens: Option<NonZeroUsize>,
 
@@ -103,17 +111,6 @@ pub(crate) struct Up {
     /// clients have another address than the default, and --port or --ready-file is set]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) http: Option<String>,
-
-    /// File with the API keys that are accepted, as `assay keys` writes it [default: that of --config, or no key is
-    /// needed]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) keys: Option<PathBuf>,
-
-    #[command(flatten)]
-    pub(crate) messages: MessageOptions,
-
-    #[command(flatten)]
-    pub(crate) samples: SampleArgs,
 
     /// Settings of a gateway in a TOML file: limits, tenants, keys, tls, telemetry, a model and others. [registry] is
     /// ignored without --cluster, and [shards] is refused
@@ -146,24 +143,7 @@ pub(crate) struct Gateway {
     pub(crate) config: Option<PathBuf>,
 
     #[command(flatten)]
-    pub(crate) served: ServedSettings,
-
-    #[command(flatten)]
-    pub(crate) judges: JudgeArgs,
-
-    #[command(flatten)]
-    pub(crate) missing: MissingArgs,
-
-    /// File with the API keys that are accepted, as `assay keys` writes it [default: that of --config, or no key is
-    /// needed]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) keys: Option<PathBuf>,
-
-    #[command(flatten)]
-    pub(crate) messages: MessageOptions,
-
-    #[command(flatten)]
-    pub(crate) samples: SampleArgs,
+    pub(super) gateway: GatewayArgs,
 
     #[command(flatten)]
     pub(crate) settings: Flags<GatewaySettings>,
@@ -206,36 +186,39 @@ pub(crate) struct Shard {
     pub(crate) hub: HubArgs,
 }
 
-/// The text that the status page shows.
+/// The flags that `assay up` and `assay gateway` share.
 #[derive(Debug, clap::Args)]
-pub(crate) struct SampleArgs {
-    /// Keep samples of prompts and responses in memory, and show them on the status page
-    ///
-    /// They take at most 32MiB, or samples.memory of --config. With API keys, only the keys of their tenant can read
-    /// them. Without keys, everyone who can reach the gateway can.
-    #[arg(long)]
-    pub(crate) keep_samples: bool,
-}
+pub(super) struct GatewayArgs {
+    #[command(flatten)]
+    served: ServedSettings,
 
-/// The judges of the model that the flags name.
-#[derive(Debug, clap::Args)]
-pub(crate) struct JudgeArgs {
     /// Serve a language model as a judge: a file, or a built-in judge, which `assay judges` lists. With NAME= it is a
     /// further judge on the same replicas, and clients use NAME like the name of a model. May be repeated
     #[arg(long, value_name = "[NAME=]FILE|BUILT-IN", requires = "source")]
     judge: Vec<String>,
-}
 
-/// The reward of responses without a score.
-#[derive(Debug, clap::Args)]
-pub(crate) struct MissingArgs {
     /// Reward that HTTP dialects give to a response without a score [default: that of --config, or raise]
     ///
     /// raise fails the request. lowest is the lowest reward of the rubric, or else the lowest score of the group in
     /// the same request. This covers a low label mass and a conversation that is too long, but no outage and no
     /// invalid rubric. `missing=` in an address takes precedence.
-    #[arg(id = "missing", long, value_name = "raise|lowest|NUMBER", allow_negative_numbers = true)]
-    pub(crate) reward: Option<MissingReward>,
+    #[arg(long, value_name = "raise|lowest|NUMBER", allow_negative_numbers = true)]
+    missing: Option<MissingReward>,
+
+    /// File with the API keys that are accepted, as `assay keys` writes it [default: that of --config, or no key is
+    /// needed]
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
+
+    #[command(flatten)]
+    messages: MessageOptions,
+
+    /// Keep samples of prompts and responses in memory, and show them on the status page
+    ///
+    /// They take at most 32MiB, or samples.memory of --config. With API keys, only the keys of their tenant can read
+    /// them. Without keys, everyone who can reach the gateway can.
+    #[arg(long)]
+    keep_samples: bool,
 }
 
 /// Check a settings file, or print all settings with their defaults
@@ -271,20 +254,33 @@ pub(crate) enum ServiceKind {
     Shard,
 }
 
-// === impl Up ===
+// === impl GatewayArgs ===
 
-impl Up {
-    /// Returns the model that the command line names, with its flags.
-    pub(super) fn served(&self) -> ServedSettings {
-        self.served.clone()
+impl GatewayArgs {
+    /// Applies these flags and `--log` to the settings, reads the reward files, and checks the result.
+    pub(super) fn apply_to(&self, settings: &mut GatewaySettings, log: Option<&str>) -> Result<()> {
+        if !self.served.model.source.is_empty() {
+            settings.models = vec![self.with_judges(self.served.clone())?];
+        }
+        if let Some(file) = &self.keys {
+            settings.keys.file = Some(file.clone());
+            settings.keys.registry = false;
+        }
+        super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
+        super::apply_flag(&mut settings.dialects.missing, self.missing);
+        settings.messages = self.messages.or(settings.messages);
+        settings.samples.keep |= self.keep_samples;
+
+        settings.read_rewards()?;
+        let flags = RewardOptions { missing: self.missing, ..self.messages.into() };
+        for reward in settings.models.iter().flat_map(|model| &model.file_rewards) {
+            reward.check_call(&flags).map_err(|error| anyhow!(reward.locate(&error)))?;
+        }
+        settings.check()
     }
-}
 
-// === impl JudgeArgs ===
-
-impl JudgeArgs {
-    /// Returns the model with these judges.
-    pub(super) fn add_to(&self, mut served: ServedSettings) -> Result<ServedSettings> {
+    /// Returns the model with the judges of the flags.
+    fn with_judges(&self, mut served: ServedSettings) -> Result<ServedSettings> {
         for flag in &self.judge {
             // a path may contain `=`
             let is_path = flag.starts_with(['.', '/']);

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 
 use super::args::{Config, ConfigCommand, ServiceKind};
 use crate::screen;
-use crate::settings::{GatewaySettings, Settings, ShardSettings, format_settings, load_file};
+use crate::settings::{GatewaySettings, Settings, ShardSettings, format_settings};
 
 /// Runs the command.
 pub(crate) fn run(args: &Config) -> Result<ExitCode> {
@@ -23,8 +23,8 @@ pub(crate) fn run(args: &Config) -> Result<ExitCode> {
 }
 
 fn check<T: Settings>(file: &Path) -> Result<String> {
-    let mut settings: T = load_file(file)?;
-    settings.resolve_paths(file);
+    let mut settings = T::load(Some(file))?;
+    settings.read_rewards()?;
     let hint =
         if settings.fill_missing_model() { "; it names no model, so start the service with --model" } else { "" };
 

@@ -14,7 +14,7 @@ use tonic::service::Routes;
 
 use super::ServiceProcess;
 use super::args;
-use crate::settings::{GatewaySettings, Settings as _};
+use crate::settings::GatewaySettings;
 
 /// Interval at which the readiness is checked while no replica starts or stops to accept work.
 const READINESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -51,14 +51,7 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
 /// Merges the settings file and the flags, which take precedence.
 pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<GatewaySettings> {
     let mut settings = args.settings.apply_to(args.config.as_deref())?;
-    super::apply_model_flags(&mut settings, args.config.as_deref(), args.served.clone(), &args.judges)?;
-    super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
-    super::apply_flag(&mut settings.dialects.missing, args.missing.reward);
-    super::apply_keys_flag(&mut settings, args.keys.as_ref());
-    settings.messages = args.messages.or(settings.messages);
-    settings.samples.keep |= args.samples.keep_samples;
-
-    settings.check()?;
+    args.gateway.apply_to(&mut settings, log)?;
     Ok(settings)
 }
 

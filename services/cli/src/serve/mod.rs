@@ -9,7 +9,6 @@ mod up;
 
 use std::cell::Cell;
 use std::io::IsTerminal as _;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -22,13 +21,11 @@ use runtime::{Ended, Health, Metrics, Network, Shutdown, descriptors, http};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use self::args::JudgeArgs;
 pub(crate) use self::config::run as config;
 pub(crate) use self::gateway::{load_settings as gateway_settings, run as gateway};
 pub(crate) use self::shard::{load_settings as shard_settings, run as shard};
 pub(crate) use self::up::run as up;
 use crate::EXIT_SOME_FAILED;
-use crate::settings::{GatewaySettings, ServedSettings, Settings as _};
 
 /// The common parts of every service process.
 struct ServiceProcess {
@@ -116,29 +113,6 @@ impl ServiceProcess {
 fn warn_of_exposures(exposures: impl IntoIterator<Item = String>) {
     for exposure in exposures {
         tracing::warn!("{exposure}");
-    }
-}
-
-/// Uses the model of the flags instead of those in the settings `file`.
-fn apply_model_flags(
-    settings: &mut GatewaySettings,
-    file: Option<&Path>,
-    served: ServedSettings,
-    judges: &JudgeArgs,
-) -> Result<()> {
-    if !served.model.source.is_empty() {
-        settings.models = vec![judges.add_to(served)?];
-    } else if let Some(file) = file {
-        settings.resolve_paths(file);
-    }
-    Ok(())
-}
-
-/// Uses the key file of a flag instead of the keys in the settings.
-fn apply_keys_flag(settings: &mut GatewaySettings, file: Option<&PathBuf>) {
-    if let Some(file) = file {
-        settings.keys.file = Some(file.clone());
-        settings.keys.registry = false;
     }
 }
 

@@ -32,9 +32,9 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
         let registry = settings.registry.connect().await?;
 
         let mut models = Vec::new();
-        for (model, replica) in per_model.iter().zip(&replicas) {
+        for ((model, replica), served) in per_model.iter().zip(&replicas).zip(&settings.served) {
             let record = shard::read_record(&registry, &replica.model).await;
-            models.push(engine::host_in_cluster(&model.spec(), &hub, replica, &record)?);
+            models.push(served.locate_error(engine::host_in_cluster(&model.spec(), &hub, replica, &record))?);
         }
         settings.weights_options().place(models.iter_mut().filter_map(|model| model.configured.as_mut()))?;
         process.adapt_to(&models);
@@ -77,6 +77,7 @@ fn registered_address(settings: &ShardSettings, bound: SocketAddr) -> String {
 pub(crate) fn load_settings(args: &args::Shard, log: Option<&str>) -> Result<ShardSettings> {
     let mut settings = args.settings.apply_to(args.config.as_deref())?;
     super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
+    settings.read_rewards()?;
     settings.check()?;
 
     // The position of a pod sets the ranks, so they are checked again.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use reward::KeyLines;
 use runtime::config::{self, Error};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -42,6 +43,27 @@ pub(crate) fn load_file<T: DeserializeOwned + JsonSchema>(path: &Path) -> Result
     config::parse(path, &text)
 }
 
+/// Reads a file without tables into a struct with flattened fields, and returns the line of each key too.
+pub(super) fn load_flat_file<T: DeserializeOwned + JsonSchema>(path: &Path) -> Result<(T, KeyLines), Error> {
+    let text = config::read(path)?;
+    check_keys(path, &text, "", &config::parse(path, &text)?, schema_of::<T>().as_value())?;
+
+    let mut lines = BTreeMap::new();
+    for (key, value) in config::parse::<BTreeMap<Spanned<String>, toml::Value>>(path, &text)? {
+        let line = line_of(&text, &key);
+        let key = key.into_inner();
+        if let Err(error) = T::deserialize(toml::Table::from_iter([(key.clone(), value)])) {
+            return Err(Error::Content { path: path.to_owned(), line, key, reason: error.message().to_owned() });
+        }
+        lines.insert(key, line);
+    }
+    Ok((config::parse(path, &text)?, KeyLines { path: path.to_owned(), lines }))
+}
+
+fn line_of(text: &str, key: &Spanned<String>) -> usize {
+    text[..key.span().start].split('\n').count()
+}
+
 /// Refuses a key that the schema of its table does not have.
 fn check_keys(path: &Path, text: &str, prefix: &str, keys: &TableKeys, schema: &Value) -> Result<(), Error> {
     let known = schema["properties"].as_object().cloned().unwrap_or_default();
@@ -51,7 +73,7 @@ fn check_keys(path: &Path, text: &str, prefix: &str, keys: &TableKeys, schema: &
     let expected: Vec<_> = known.keys().map(|key| format!("`{key}`")).collect();
     Err(Error::Content {
         path: path.to_owned(),
-        line: text[..unknown.span().start].split('\n').count(),
+        line: line_of(text, unknown),
         key: format!("{prefix}{name}"),
         reason: format!("unknown field `{name}`, expected one of {}", expected.join(", ")),
     })

@@ -6,10 +6,8 @@ use std::path::Path;
 
 use anyhow::Result;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use schemars::JsonSchema;
-use serde::de::DeserializeOwned;
 
-use super::file::load_file;
+use super::Settings;
 
 /// The flags for the settings `T`.
 #[derive(Debug)]
@@ -20,10 +18,10 @@ pub(crate) struct Flags<T> {
 
 // === impl Flags ===
 
-impl<T: Default + DeserializeOwned + JsonSchema + FromArgMatches> Flags<T> {
+impl<T: Settings + FromArgMatches> Flags<T> {
     /// Reads the settings file, or takes the defaults, and applies the flags.
     pub(crate) fn apply_to(&self, file: Option<&Path>) -> Result<T> {
-        let mut settings = file.map(load_file).transpose()?.unwrap_or_default();
+        let mut settings = T::load(file)?;
         T::update_from_arg_matches(&mut settings, &self.matches)?;
         Ok(settings)
     }

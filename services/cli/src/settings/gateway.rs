@@ -1,35 +1,30 @@
 //! The settings of `assay gateway`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroUsize;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use checkpoint::HubOptions;
-use clap::ArgGroup;
 use conversation::MessageOptions;
 use discovery::Registry;
 use dispatch::Routing;
-use engine::{JudgeSpec, ModelSpec, Purpose, ServedSpec};
 use gateway::tenants::{KeyFile, KeyOptions, SampleOptions};
 use gateway::{Dialects, ServedModel, ServiceLimits, ServiceOptions, Tenants};
-use model::Output;
 use runtime::net::Pings;
 use runtime::telemetry::Telemetry;
 use runtime::tls::{ClientTls, ServerTls};
 use runtime::{Network, server};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-use tokio::time::timeout;
 
-use super::{DEFAULT_STEP_TOKENS, ModelSettings, OutputKind, RegistrySettings, Settings, ShardModel, ports};
+use super::reward_file::locate_judge;
+use super::rewards::add_rewards;
+use super::served::ServedSettings;
+use super::{ModelSettings, RegistrySettings, Settings, ports};
 
 /// The timing of pings to clients. A busy client may need seconds to respond.
 const CLIENT_PINGS: Pings = Pings { interval: Duration::from_secs(10), timeout: Duration::from_secs(20) };
-/// Time to wait for the record of a model that has its files. The gateway starts without it then.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings of a gateway.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema, clap::Args)]
@@ -52,6 +47,10 @@ pub(crate) struct GatewaySettings {
     #[arg(skip)]
     #[schemars(extend("deprecated" = true))]
     pub(crate) refuse_protocol_1: bool,
+    /// Reward files to serve, each under its name without .toml; in a settings file relative to it. The shards need the
+    /// same files.
+    #[arg(long = "reward", value_name = "FILE")]
+    pub(crate) rewards: Vec<PathBuf>,
     /// TLS for connections from clients.
     #[arg(skip)]
     pub(crate) tls: Option<ServerTls>,
@@ -102,39 +101,6 @@ pub(crate) struct ShardConnections {
     pub(crate) client: Option<ClientTls>,
 }
 
-/// A model that a gateway serves.
-#[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize, JsonSchema, clap::Args)]
-#[serde(default)]
-#[command(
-    mut_arg("model", |model| model.required(false).default_value("").hide_default_value(true).group("source").help(
-        "Model to serve instead of those in the settings file: a folder, or owner/name on the hub"
-    )),
-    group(ArgGroup::new("of_model").multiple(true).requires("source")
-        .args(["name", "adapters", "adapter", "chat_template", "reward_head", "score_label", "bos"]))
-)]
-pub(crate) struct ServedSettings {
-    #[command(flatten)]
-    #[serde(flatten)]
-    pub(crate) model: ModelSettings,
-    /// Other names of the model for clients. Many trainers send the path of their own copy of the model.
-    #[arg(skip)]
-    pub(crate) aliases: Vec<String>,
-    /// Maximum tokens in a conversation; by default the model's limit, as far as a replica holds it. Without it,
-    /// requests that truncate and name no length keep at most 8192 (the default size of a step).
-    #[arg(long, value_name = "N", requires = "source")]
-    #[schemars(example = 4096)]
-    pub(crate) max_length: Option<NonZeroUsize>,
-    /// Judge with which a language model is served: a file, relative to this one, or a built-in judge, which `assay
-    /// judges` lists. The shards need output_kind = "labels".
-    #[arg(skip)]
-    #[schemars(example = &"default")]
-    pub(crate) judge: Option<String>,
-    /// Further judges on the same replicas, by name. Clients use such a name like that of a model.
-    #[arg(skip)]
-    #[schemars(example = json!({ "tone": "tone.toml" }))]
-    pub(crate) judges: Option<BTreeMap<String, String>>,
-}
-
 // === impl GatewaySettings ===
 
 impl Default for GatewaySettings {
@@ -145,6 +111,7 @@ impl Default for GatewaySettings {
             http: ports::GATEWAY_ADMIN.to_owned(),
             hosts: Vec::new(),
             refuse_protocol_1: false,
+            rewards: Vec::new(),
             tls: None,
             connections: server::ConnectionLimits::default(),
             shards: ShardConnections::default(),
@@ -178,17 +145,20 @@ impl Settings for GatewaySettings {
 
     fn resolve_paths(&mut self, file: &Path) {
         let folder = file.parent().unwrap_or(file);
+        self.rewards = self.rewards.iter().map(|reward| folder.join(reward)).collect();
         for served in &mut self.models {
             for source in served.judge.iter_mut().chain(served.judges.iter_mut().flat_map(BTreeMap::values_mut)) {
-                if !judge::BUILT_IN.contains(&source.as_str()) {
-                    *source = folder.join(&source).display().to_string();
-                }
+                *source = locate_judge(folder, source);
             }
         }
     }
 
+    fn read_rewards(&mut self) -> Result<()> {
+        add_rewards(&mut self.models, &self.rewards)
+    }
+
     fn check(&self) -> Result<()> {
-        ensure!(!self.models.is_empty(), "no model is served: give --model, or [[models]] in the file");
+        ensure!(!self.models.is_empty(), "no model is served: give --model, or [[models]] in the file, or --reward");
 
         let mut names = BTreeSet::new();
         for (number, served) in self.models.iter().enumerate() {
@@ -216,8 +186,8 @@ impl Settings for GatewaySettings {
     fn check_files(&self) -> Result<()> {
         self.client_network()?;
         self.shard_network()?;
-        for judge in self.models.iter().flat_map(ServedSettings::judge_specs) {
-            judge.check()?;
+        for served in &self.models {
+            served.locate_error(served.judge_specs().iter().try_for_each(|judge| judge.check()))?;
         }
         self.keys.file.as_deref().map(runtime::config::load::<KeyFile>).transpose()?;
         self.registry.options().map(drop)
@@ -242,7 +212,8 @@ impl GatewaySettings {
     pub(crate) async fn options(&self, hub: &HubOptions, registry: &Registry) -> Result<ServiceOptions> {
         let mut models = Vec::new();
         for served in &self.models {
-            models.push(served.open(hub, registry).await.with_context(|| served.model.source.clone())?);
+            let opened = served.open(hub, registry).await.with_context(|| served.model.source.clone());
+            models.push(served.locate_error(opened)?);
         }
         Ok(self.options_for(models))
     }
@@ -261,90 +232,5 @@ impl GatewaySettings {
             dialects: self.dialects.clone(),
             ..ServiceOptions::new(models)
         }
-    }
-}
-
-// === impl ServedSettings ===
-
-impl ServedSettings {
-    /// Opens the model. If its files are gone, those of a later generation may take their place.
-    async fn open(&self, hub: &HubOptions, registry: &Registry) -> Result<ServedModel> {
-        let spec = self.spec();
-        let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
-        let error = match engine::open(&spec, hub, Purpose::Encode) {
-            Ok(model) => {
-                let record = timeout(RECORD_TIMEOUT, shard::read_record(registry, &served.name)).await;
-                return Ok(engine::serve_in_cluster(&model, hub, &served, &record.unwrap_or_default())?);
-            }
-            Err(error) => error,
-        };
-
-        let record = shard::read_record(registry, &served.name).await;
-        match engine::serve_from_record(&spec, hub, &served, &record) {
-            Ok(model) => Ok(model.ok_or(error)?),
-            Err(problem) => bail!("{error}; {problem}; put its config and tokenizer back"),
-        }
-    }
-
-    /// Returns the model. A gateway does not need the formula of the reward head: the shards decide what the model
-    /// outputs.
-    pub(crate) fn spec(&self) -> ModelSpec {
-        self.model.spec(Output::Features, self.judge_specs())
-    }
-
-    /// Returns true for a language model that is served as a judge.
-    pub(crate) fn has_judge(&self) -> bool {
-        !self.judge_specs().is_empty()
-    }
-
-    fn judge_specs(&self) -> Vec<JudgeSpec> {
-        let own = self.judge.iter().map(|source| JudgeSpec { name: None, source: source.clone() });
-        let named = self.judges.iter().flatten();
-        own.chain(named.map(|(name, source)| JudgeSpec { name: Some(name.clone()), source: source.clone() })).collect()
-    }
-
-    /// Returns the model as a shard serves it.
-    pub(crate) fn to_shard_model(&self, output_kind: OutputKind) -> ShardModel {
-        ShardModel { model: self.model.clone(), output_kind, ..ShardModel::default() }
-    }
-
-    /// Returns the name of the model for clients.
-    pub(crate) fn name(&self) -> String {
-        self.model.name()
-    }
-
-    /// Returns the names and the limit of the model, for replicas with steps of `step_tokens`.
-    pub(crate) fn served_spec(&self, step_tokens: usize) -> ServedSpec {
-        let name = self.name();
-        let mut aliases = self.aliases(&name);
-
-        // Clients of vLLM send the name that the server was started with, unless the model was given another one.
-        let source = &self.model.source;
-        let mut path = None;
-        if self.model.name.is_none() {
-            let repository = source.trim_start_matches(checkpoint::HUB_PREFIX).to_owned();
-            if Path::new(source).is_absolute() || Path::new(source).exists() {
-                path = Some(source.clone());
-            } else if repository != name && !aliases.contains(&repository) {
-                aliases.push(repository);
-            }
-        }
-        ServedSpec { name, aliases, path, max_length: self.max_length.map(usize::from), step_tokens }
-    }
-
-    /// Returns the aliases in the settings. If the model is a symbolic link without a name in the settings, its target
-    /// is an alias too, because versions before 0.3 used that name.
-    pub(super) fn aliases(&self, name: &str) -> Vec<String> {
-        let mut aliases = self.aliases.clone();
-        if self.model.name.is_none()
-            && let Ok(target) = Path::new(&self.model.source).canonicalize()
-            && let Some(target_name) = target.file_name()
-        {
-            let target_name = target_name.to_string_lossy().into_owned();
-            if target_name != name && !aliases.contains(&target_name) {
-                aliases.push(target_name);
-            }
-        }
-        aliases
     }
 }

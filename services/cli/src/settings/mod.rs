@@ -14,6 +14,9 @@ mod model;
 mod nccl;
 mod readout;
 mod registry;
+mod reward_file;
+mod rewards;
+mod served;
 mod shard;
 mod show;
 mod threads;
@@ -29,13 +32,15 @@ pub(crate) use self::adapters::Adapters;
 pub(crate) use self::device::{Devices, DtypeName};
 pub(crate) use self::file::load_file;
 pub(crate) use self::flags::Flags;
-pub(crate) use self::gateway::{GatewaySettings, ServedSettings, ShardConnections};
+pub(crate) use self::gateway::{GatewaySettings, ShardConnections};
 pub(crate) use self::gpu::GpuSettings;
-pub(crate) use self::model::{ModelChoices, ModelSettings};
+pub(crate) use self::model::{DEFAULT_STEP_TOKENS, ModelChoices, ModelSettings};
 pub(crate) use self::nccl::{check_nccl, nccl_defaults};
 pub(crate) use self::readout::OutputKind;
 pub(crate) use self::registry::RegistrySettings;
-pub(crate) use self::shard::{DEFAULT_STEP_TOKENS, ShardModel, ShardSettings};
+pub(crate) use self::rewards::add_rewards;
+pub(crate) use self::served::ServedSettings;
+pub(crate) use self::shard::{ShardModel, ShardSettings};
 pub(crate) use self::show::format_settings;
 pub(crate) use self::threads::{parse_threads, threads_or_cores};
 
@@ -48,15 +53,26 @@ mod ports {
 }
 
 /// The settings of a service.
-pub(crate) trait Settings: DeserializeOwned + JsonSchema + Serialize {
+pub(crate) trait Settings: Default + DeserializeOwned + JsonSchema + Serialize {
     /// Returns the defaults with an example model, because a service needs one.
     fn example() -> Self;
 
     /// Sets the example model if none is set, and returns true in that case. A flag may still name the model.
     fn fill_missing_model(&mut self) -> bool;
 
+    /// Reads a settings file, or takes the defaults.
+    fn load(file: Option<&Path>) -> Result<Self> {
+        let Some(file) = file else { return Ok(Self::default()) };
+        let mut settings: Self = load_file(file)?;
+        settings.resolve_paths(file);
+        Ok(settings)
+    }
+
     /// Completes the paths that are relative to the settings file, which has just been read.
-    fn resolve_paths(&mut self, _file: &Path) {}
+    fn resolve_paths(&mut self, file: &Path);
+
+    /// Reads the reward files, and adds their models. Call it once, after the flags are applied.
+    fn read_rewards(&mut self) -> Result<()>;
 
     /// Checks the values without reading other files.
     fn check(&self) -> Result<()>;

@@ -1,5 +1,6 @@
 //! The description of a model, which all flags and settings share.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use engine::{JudgeSpec, ModelSpec, ReadoutSpec};
@@ -10,6 +11,9 @@ use serde_json::json;
 
 use super::adapters::{Adapters, adapter_specs};
 use super::readout::{BosName, head_names};
+
+/// Default maximum of tokens in a step.
+pub(crate) const DEFAULT_STEP_TOKENS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(8191);
 
 /// A model. Its gateways and its shards need the same settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema, clap::Args)]
@@ -43,11 +47,11 @@ pub(crate) struct ModelChoices {
     /// model's.
     #[arg(long, value_name = "DIR|OWNER/NAME")]
     #[schemars(example = "/models/helpful-v3")]
-    adapter: Option<String>,
+    pub(super) adapter: Option<String>,
     /// File with a chat template to use instead of the model's own; it changes the fingerprint.
     #[arg(long, value_name = "FILE")]
     #[schemars(example = "/models/27b.jinja")]
-    chat_template: Option<PathBuf>,
+    pub(super) chat_template: Option<PathBuf>,
     /// Reward head, with the rule of the trainer that made it: how a conversation ends, and at which token it is read.
     /// By default the files decide, and `assay inspect` shows how.
     #[arg(long, value_name = "HEAD", value_parser = head_names())]

@@ -271,7 +271,8 @@ impl DialectRequest {
         let model = Some(mem::take(&mut params.model));
         let options =
             self.call_options(RequestOptions { model, reward: params.options.clone(), ..RequestOptions::default() })?;
-        let chosen = address.options.reward.clone();
+        // a reward's file counts like the address
+        let chosen = options.model().reward.complete(&address.options.reward);
         let text_parameter = text_parameter(&chosen, address.template);
         if chosen.truncation.is_none()
             && let Some(MissingSide { truncate_field, side_field }) = params.missing_side
@@ -322,7 +323,7 @@ impl DialectRequest {
             _ if options.model().scorer.needs_messages() => Ok(Template::Own),
             Some(Template::Given) if needs_own => Err(Problem::bad_request(
                 "address",
-                "template=given would bypass policy_format or strict_special_tokens, also the server's: remove it",
+                "template=given would bypass policy_format or strict_special_tokens, also the server's or the reward's: remove it",
             )),
             Some(template) => Ok(template),
             None if needs_own || is_own_by_default => Ok(Template::Own),

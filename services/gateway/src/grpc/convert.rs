@@ -10,7 +10,7 @@ use proto::v1;
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use protocol::ReadoutKind;
-use reward::{MissingReward, RequestOptions, RewardOptions};
+use reward::{MissingReward, RequestOptions};
 use serde_json::{Map, Value};
 
 use crate::problem::Problem;
@@ -303,7 +303,7 @@ fn question(question: Question) -> v1::Question {
 }
 
 /// Describes a model as it is served now.
-pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
+pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
     let ModelListing {
         name,
         generation,
@@ -339,7 +339,9 @@ pub(super) fn model(model: &Model, defaults: MessageOptions) -> v1::Model {
         judge: judge.unwrap_or_default(),
         compares_responses,
         columns,
-        ..RewardOptions::from(defaults).or_built_in().to_model()
+        fixed_options: model.reward.options.entries(),
+        is_default,
+        ..model.defaults.to_model()
     }
 }
 

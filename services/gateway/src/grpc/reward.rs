@@ -56,7 +56,7 @@ impl RewardService for RewardHandler {
         request: Request<v1::ListModelsRequest>,
     ) -> Result<Response<v1::ListModelsResponse>, Status> {
         let models =
-            self.scoring.models.values().map(|model| convert::model(model, self.scoring.default_messages)).collect();
+            self.scoring.models.values().map(|model| convert::model(model, self.scoring.is_default(model))).collect();
         let waits = self.scoring.waits_for(request.metadata().as_ref());
         CallCounter::new("ListModels").finish(tonic::Code::Ok);
         Ok(Response::new(v1::ListModelsResponse {

@@ -73,7 +73,7 @@ pub(crate) use self::caller::Caller;
 pub(crate) use self::counter::CallCounter;
 pub(crate) use self::input::ScoreInput;
 pub(crate) use self::lane::{CallLane, StreamLane};
-pub(crate) use self::model::{Model, ModelListing};
+pub(crate) use self::model::{Model, ModelListing, SharedParts};
 pub(crate) use self::options::CallOptions;
 pub(crate) use self::readout::check_offered;
 pub(crate) use self::samples::{ServedScore, TrafficSample, TrafficSamples};
@@ -101,7 +101,7 @@ pub(crate) struct ScoringService {
     sequences: Mutex<Sequences>,
 
     /// The treatment of system messages and of reasoning in calls that do not choose one.
-    pub(crate) default_messages: MessageOptions,
+    default_messages: MessageOptions,
     /// Timeout of calls that do not set one.
     pub(crate) default_timeout: Duration,
     /// True if the settings have chosen that timeout.
@@ -171,7 +171,7 @@ impl ScoringService {
         result
     }
 
-    /// Returns the models that are neither adapters nor further judges.
+    /// Returns the models that are neither adapters nor rewards of another.
     pub(crate) fn bases(&self) -> impl Iterator<Item = &Arc<Model>> + Clone {
         self.models.values().filter(|model| model.is_base())
     }
@@ -188,7 +188,7 @@ impl ScoringService {
         self.models.values().filter_map(main_wait).collect()
     }
 
-    /// Looks up a model by its name, an alias or its path. An empty name and `default` stand for the only model.
+    /// Looks up a model by its name, an alias or its path. An empty name and `default` stand for the only model or reward.
     pub(crate) fn model(&self, name: &str) -> Result<Arc<Model>, Problem> {
         if let Some(model) = self.find_model(name) {
             return Ok(Arc::clone(model));
@@ -199,11 +199,26 @@ impl ScoringService {
             return Err(Problem::new(ProblemCode::UnknownModel, message));
         }
 
-        let mut bases = self.bases();
-        match (bases.next(), bases.next()) {
-            (Some(only), None) => Ok(Arc::clone(only)),
-            _ => Err(Problem::bad_request("model", format!("name one of {}", self.model_names()))),
+        self.default_model()
+            .cloned()
+            .ok_or_else(|| Problem::bad_request("model", format!("name one of {}", self.model_names())))
+    }
+
+    /// Looks up the model whose weights a call manages. An empty name stands for the only one, whatever rewards it has.
+    pub(crate) fn managed_model(&self, name: &str) -> Result<Arc<Model>, Problem> {
+        match only(self.bases()) {
+            Some(base) if name.is_empty() => Ok(Arc::clone(base)),
+            _ => self.model(name),
         }
+    }
+
+    /// Returns true for the model that answers the calls that name none.
+    pub(crate) fn is_default(&self, model: &Model) -> bool {
+        model.may_be_default && self.default_model().is_some()
+    }
+
+    fn default_model(&self) -> Option<&Arc<Model>> {
+        only(self.models.values().filter(|model| model.may_be_default))
     }
 
     fn find_model(&self, name: &str) -> Option<&Arc<Model>> {
@@ -218,6 +233,12 @@ impl ScoringService {
     fn model_names(&self) -> String {
         self.models.keys().cloned().collect::<Vec<_>>().join(", ")
     }
+}
+
+/// Returns the element of an iterator that has exactly one.
+fn only<T>(mut elements: impl Iterator<Item = T>) -> Option<T> {
+    let first = elements.next()?;
+    elements.next().is_none().then_some(first)
 }
 
 /// Converts a count to the 32 bits that answers have for it.

@@ -4,10 +4,12 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conversation::MessageOptions;
 use dispatch::{Serving, Version};
 use prompt::{Encoder, Normalization};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
+use reward::{Reward, RewardOptions};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -16,12 +18,11 @@ use super::samples::Sampler;
 use super::scorer::Scorer;
 use crate::class_labels::ClassLabels;
 use crate::lengths::LengthLimits;
-use crate::options::{ServedAdapter, ServedJudge};
+use crate::options::{ServedModel, ServedReward};
 use crate::problem::Problem;
 use crate::runner;
 
-/// A served model, or an adapter or a further judge of one.
-#[derive(Clone)]
+/// A served model, or one of its adapters or rewards.
 pub(crate) struct Model {
     pub(crate) name: String,
     /// Other names that clients may use.
@@ -32,6 +33,12 @@ pub(crate) struct Model {
     pub(crate) base: String,
     /// The name of the adapter among those of the base; empty if it is none.
     pub(crate) adapter: Arc<str>,
+    /// Its definition, with the options that no call can change.
+    pub(crate) reward: Arc<Reward>,
+    /// All options of a call that sets none.
+    pub(crate) defaults: RewardOptions,
+    /// True if it answers the calls that name no model, unless another one does too.
+    pub(super) may_be_default: bool,
     pub(crate) encoder: Arc<Encoder>,
     pub(crate) scorer: Scorer,
     /// Size of the vocabulary. Token ids are below this.
@@ -51,6 +58,15 @@ pub(crate) struct Model {
     pub(crate) max_call_tokens: u64,
     pub(crate) runner: runner::Handle,
     /// The samples of its traffic, without that of its adapters.
+    pub(crate) sampler: Arc<Sampler>,
+}
+
+/// The parts of a model that all its rewards share.
+pub(crate) struct SharedParts {
+    /// The model's encoder, with the cache of prompts.
+    pub(crate) encoder: Arc<Encoder>,
+    pub(crate) max_call_tokens: u64,
+    pub(crate) runner: runner::Handle,
     pub(crate) sampler: Arc<Sampler>,
 }
 
@@ -88,40 +104,49 @@ pub(crate) struct ModelListing {
 // === impl Model ===
 
 impl Model {
-    /// Returns the model, and each of its adapters and further judges as a model of its own.
-    pub(crate) fn with_variants(
-        self,
-        adapters: Vec<ServedAdapter>,
-        judges: Vec<ServedJudge>,
-    ) -> impl Iterator<Item = Self> {
-        let adapted: Vec<_> = adapters.into_iter().map(|adapter| self.adapted_by(adapter)).collect();
-        let judged: Vec<_> = judges.into_iter().map(|judge| self.judged_by(judge)).collect();
-        iter::once(self).chain(adapted).chain(judged)
-    }
-
-    /// Returns a further judge of this model as a model.
-    fn judged_by(&self, judge: ServedJudge) -> Self {
-        let ServedJudge { name, judge } = judge;
-        Self { name, aliases: Vec::new(), scorer: Scorer::Judge(judge), ..self.clone() }
-    }
-
-    /// Returns an adapter of this model as a model. It is also known as `model:adapter`.
-    fn adapted_by(&self, adapter: ServedAdapter) -> Self {
-        let ServedAdapter { name, encoder, .. } = adapter;
-        let base_names = iter::once(&self.name).chain(&self.aliases);
+    /// Creates the model that clients get by the name of a reward. `messages` are the gateway's defaults.
+    pub(crate) fn new(
+        served: &ServedModel,
+        reward: &ServedReward,
+        shared: &SharedParts,
+        messages: MessageOptions,
+    ) -> Self {
+        let definition = &reward.definition;
+        let name = definition.name.clone();
+        let aliases = if name == served.name {
+            served.aliases.clone()
+        } else if definition.adapter.as_ref() == Some(&name) {
+            iter::once(&served.name).chain(&served.aliases).map(|base| format!("{base}:{name}")).collect()
+        } else {
+            Vec::new()
+        };
+        let encoder = served.adapter_encoder(definition).cloned().map_or_else(|| Arc::clone(&shared.encoder), Arc::new);
 
         Self {
-            aliases: base_names.map(|base| format!("{base}:{name}")).collect(),
-            adapter: name.as_str().into(),
+            may_be_default: if served.is_only_for_rewards { definition.file.is_some() } else { name == served.name },
             name,
-            scorer: self.scorer.for_adapter(encoder.as_ref().unwrap_or(&self.encoder)),
-            normalization: encoder.as_ref().and_then(Encoder::normalization),
-            encoder: encoder.map_or_else(|| Arc::clone(&self.encoder), Arc::new),
-            ..self.clone()
+            aliases,
+            path: served.path.clone(),
+            base: served.name.clone(),
+            adapter: definition.adapter.as_deref().unwrap_or_default().into(),
+            reward: Arc::clone(definition),
+            defaults: served.defaults_of(definition, messages),
+            scorer: Scorer::new(&encoder, reward.judge.clone()),
+            encoder,
+            vocab: served.vocab,
+            features: served.features,
+            normalization: served.normalization_of(reward),
+            architecture: served.architecture.clone(),
+            pools_tokens: served.pools_tokens,
+            class_labels: served.class_labels.clone(),
+            lengths: served.lengths_of(definition),
+            max_call_tokens: shared.max_call_tokens,
+            runner: shared.runner.clone(),
+            sampler: Arc::clone(&shared.sampler),
         }
     }
 
-    /// Returns true unless it is an adapter or a further judge of another model.
+    /// Returns true unless it is an adapter or a reward of another model.
     pub(crate) fn is_base(&self) -> bool {
         self.name == self.base
     }

@@ -51,7 +51,8 @@ impl ScoringService {
         missing: MissingReward,
     ) -> Result<CallOptions, Problem> {
         let model = self.model(&request.model.unwrap_or_default())?;
-        let reward = request.reward.or(&self.default_messages.into());
+        model.reward.check_call(&request.reward)?;
+        let reward = model.reward.complete(&request.reward.or(&self.default_messages.into()));
         if let Some(max_length) = reward.max_length {
             check_max_length(&model, max_length)?;
         }

@@ -82,7 +82,13 @@ impl Versions {
         let action = request.action();
         if !model.is_base() && !matches!(action, VersionAction::Sleep | VersionAction::Wake) {
             let Model { name, base, .. } = &*model;
-            let kind = if model.adapter.is_empty() { "judge" } else { "adapter" };
+            let kind = if model.reward.file.is_some() {
+                "reward"
+            } else if model.adapter.is_empty() {
+                "judge"
+            } else {
+                "adapter"
+            };
             let message = format!("{name} is a named {kind}: change it in the settings, or name its base {base}");
             return Err(Problem::bad_request("model", message));
         }
@@ -169,7 +175,7 @@ impl Versions {
     ) -> Result<(Account, Arc<Model>), Problem> {
         self.authorize(headers, &request.model).inspect_err(|problem| {
             if problem.code == Code::Forbidden
-                && let Ok(model) = self.scoring.model(&request.model)
+                && let Ok(model) = self.scoring.managed_model(&request.model)
             {
                 let action = action_name(request.action());
                 self.scoring.accounts.record_refusal(headers, &model.base, &action, &problem.message);
@@ -180,7 +186,7 @@ impl Versions {
     /// Returns the caller's account and the model, or an error if the caller may not change its versions.
     fn authorize(&self, headers: &HeaderMap, model: &str) -> Result<(Account, Arc<Model>), Problem> {
         let account = self.scoring.accounts.identify(headers)?;
-        let model = self.scoring.model(model)?;
+        let model = self.scoring.managed_model(model)?;
         match &account.key {
             Some(proven) => proven.key.check_manages(&model.base)?,
             // a browser on this machine could send it for a page of another site

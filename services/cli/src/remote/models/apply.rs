@@ -85,7 +85,7 @@ async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: boo
 async fn refuse_named_adapter(client: &ModelClient) -> Result<()> {
     let models = client.gateway().models().await.map_err(|status| client.error(&status))?;
     let is_adapter = models.iter().any(|model| model.name == client.model && !model.base.is_empty());
-    ensure!(!is_adapter, Incurable("it is a named adapter: change it in the settings".to_owned()));
+    ensure!(!is_adapter, Incurable("it is a named adapter or reward: change it in the settings".to_owned()));
     Ok(())
 }
 

@@ -25,14 +25,20 @@ pub(super) struct Greeting {
 impl Greeting {
     /// Describes a server that listens on `address`.
     pub(super) fn new(settings: &GatewaySettings, address: &str, output_kind: OutputKind) -> Self {
-        let names: Vec<_> = settings.models.iter().map(ServedSettings::name).collect();
+        let mut names = Vec::new();
+        for model in &settings.models {
+            if !model.is_only_for_rewards {
+                names.push(model.name());
+            }
+            names.extend(model.rewards().into_iter().map(|reward| reward.name));
+        }
+        names.dedup();
+
         let scheme = if settings.tls.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}", reachable_address(address));
 
         let mut command = format!("assay score --endpoint {}", shell_word(&url));
-        if let [first, others @ ..] = names.as_slice()
-            && (!others.is_empty() || settings.models[0].judges.is_some())
-        {
+        if let [first, _, ..] = names.as_slice() {
             command += &format!(" --model {}", shell_word(first));
         }
         if output_kind == OutputKind::Features {
@@ -43,10 +49,7 @@ impl Greeting {
         }
 
         let row = if settings.models.first().is_some_and(ServedSettings::has_judge) { RUBRIC_ROW } else { EXAMPLE_ROW };
-        let judges =
-            settings.models.iter().flat_map(|model| model.judges.iter().flatten()).map(|(name, _)| name.clone());
-        let models = names.into_iter().chain(judges).collect::<Vec<_>>().join(", ");
-        Self { models, url, row, command }
+        Self { models: names.join(", "), url, row, command }
     }
 
     /// Prints the greeting for a person at a terminal.

@@ -21,7 +21,7 @@ use super::ServiceProcess;
 use super::args::Up;
 use super::gateway::{announce, serve};
 use crate::score::show_loading;
-use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardConnections, load_file};
+use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardConnections};
 
 /// The address of the admin port for a server that may run beside others.
 const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
@@ -113,16 +113,13 @@ async fn load_and_serve(
 
 /// Merges the settings file and the flags, which take precedence.
 fn load_settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
-    let mut settings: GatewaySettings = args.config.as_deref().map(load_file).transpose()?.unwrap_or_default();
+    let mut settings = GatewaySettings::load(args.config.as_deref())?;
     apply_addresses(&mut settings, args);
-    super::apply_model_flags(&mut settings, args.config.as_deref(), args.served(), &args.judges)?;
-    super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
-    super::apply_flag(&mut settings.dialects.missing, args.missing.reward);
-    super::apply_keys_flag(&mut settings, args.keys.as_ref());
-    settings.messages = args.messages.or(settings.messages);
-    settings.samples.keep |= args.samples.keep_samples;
+    if !args.rewards.is_empty() {
+        settings.rewards.clone_from(&args.rewards);
+    }
+    args.gateway.apply_to(&mut settings, log)?;
 
-    settings.check()?;
     ensure!(!settings.keys.registry, "keys.registry: assay up keeps its registry in memory, use keys.file instead");
     ensure!(
         settings.shards == ShardConnections::default(),

@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use crate::args::{check_holds, plan_with_steps, step_tokens};
 use crate::serve::args::Up;
-use crate::settings::{ServedSettings, ShardSettings};
+use crate::settings::{ServedSettings, ShardModel, ShardSettings};
 
 /// The models of the cluster, opened but without their weights.
 pub(super) struct ClusterModels {
@@ -26,6 +26,8 @@ pub(super) async fn open_models(args: Arc<Up>, models: Vec<ServedSettings>, pref
     let longest = models.iter().filter_map(|model| model.max_length).max();
     // scores depend on the length of truncation, so it does not follow the steps that are chosen
     let default_length = step_tokens(args.max_batch_tokens, longest).get();
+    let rewards = models.iter().flat_map(|model| &model.file_rewards);
+    let longest = rewards.filter_map(|reward| NonZeroUsize::new(reward.options.max_length?)).chain(longest).max();
 
     // A download blocks its thread, and must not delay a shutdown.
     spawn_blocking(move || {
@@ -48,13 +50,13 @@ fn open_with_steps(
     let hub = args.hub.options();
     let open = |(index, model): (usize, &ServedSettings)| {
         let spec = model.spec().with_output(args.output_kind.for_judge(model.has_judge())?.into());
-        Ok(engine::open_for_replicas(&spec, &hub, replicas.iter().map(|worker| &worker[index]))?)
+        model.locate_error(engine::open_for_replicas(&spec, &hub, replicas.iter().map(|worker| &worker[index])))
     };
     let opened = models.iter().enumerate().map(open).collect::<Result<Vec<_>>>()?;
 
     let mut served = Vec::new();
     for (settings, model) in models.iter().zip(&opened) {
-        let mut model = model.serve(settings.served_spec(default_length))?;
+        let mut model = settings.locate_error(model.serve(settings.served_spec(default_length)))?;
         model.lengths.required = model.lengths.required.min(step_tokens.get());
         served.push(model);
     }
@@ -75,7 +77,7 @@ fn open_with_steps(
     memory::check_prefix_caches_fit(all.iter().copied())?;
     for worker in &all {
         let model = served.iter().find(|model| model.name == worker.model);
-        check_holds(model.map_or(0, |model| model.lengths.default), worker, &all)?;
+        check_holds(model.map_or(0, |model| model.lengths.default.max(model.longest_reward())), worker, &all)?;
     }
 
     Ok(ClusterModels { workers, served })
@@ -89,8 +91,10 @@ fn replica_specs(
     prefix: &str,
     step_tokens: NonZeroUsize,
 ) -> Result<Vec<Vec<ReplicaSpec>>> {
-    let to_shard_model =
-        |model: &ServedSettings| Ok(model.to_shard_model(args.output_kind.for_judge(model.has_judge())?));
+    let to_shard_model = |served: &ServedSettings| {
+        let output_kind = args.output_kind.for_judge(served.has_judge())?;
+        Ok(ShardModel { model: served.model.clone(), output_kind, ..ShardModel::default() })
+    };
     let mut models = models.iter().map(to_shard_model).collect::<Result<Vec<_>>>()?;
     if let Some(file) = &args.known_answers {
         let [model] = &mut models[..] else {

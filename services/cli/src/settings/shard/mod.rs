@@ -7,7 +7,7 @@ mod tls;
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use checkpoint::HubOptions;
@@ -27,7 +27,8 @@ use self::ranks::RankRange;
 use self::tls::InnerTls;
 use super::threads::{MAX_THREADS, parse_threads, threads_or_cores};
 use super::{
-    Devices, DtypeName, GpuSettings, ModelSettings, OutputKind, RegistrySettings, Settings, check_nccl, ports,
+    DEFAULT_STEP_TOKENS, Devices, DtypeName, GpuSettings, ModelSettings, OutputKind, RegistrySettings, ServedSettings,
+    Settings, check_nccl, ports,
 };
 
 /// The settings of a shard worker.
@@ -37,6 +38,9 @@ pub(crate) struct ShardSettings {
     #[command(flatten)]
     #[serde(flatten)]
     pub(crate) model: ModelSettings,
+    /// Reward files whose models and adapters are served too; in a settings file relative to it.
+    #[arg(long = "reward", value_name = "FILE")]
+    pub(crate) rewards: Vec<PathBuf>,
     /// File with conversations and their expected scores, in JSON Lines. A replica with other scores does not serve. By
     /// default known_answers.jsonl in the model's folder, if there is one.
     #[arg(long, value_name = "FILE")]
@@ -144,10 +148,11 @@ pub(crate) struct ShardSettings {
     /// and tenant.
     #[arg(skip)]
     pub(crate) models: Vec<ShardModel>,
+    /// All models with their rewards, once those are read.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) served: Vec<ServedSettings>,
 }
-
-/// Default maximum of tokens in a step.
-pub(crate) const DEFAULT_STEP_TOKENS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(8191);
 
 // === impl ShardSettings ===
 
@@ -155,6 +160,7 @@ impl Default for ShardSettings {
     fn default() -> Self {
         Self {
             model: ModelSettings::default(),
+            rewards: Vec::new(),
             known_answers: None,
             permitted_sources: Vec::new(),
             replica: "replica-0".to_owned(),
@@ -182,6 +188,7 @@ impl Default for ShardSettings {
             telemetry: Telemetry::default(),
             patience: Patience::default(),
             models: Vec::new(),
+            served: Vec::new(),
         }
     }
 }
@@ -199,9 +206,17 @@ impl Settings for ShardSettings {
         is_missing
     }
 
+    fn resolve_paths(&mut self, file: &Path) {
+        self.rewards = self.rewards.iter().map(|reward| file.with_file_name(reward)).collect();
+    }
+
+    fn read_rewards(&mut self) -> Result<()> {
+        self.add_models_of_rewards()
+    }
+
     fn check(&self) -> Result<()> {
         let has_model = !self.model.source.is_empty() || !self.models.is_empty();
-        ensure!(has_model, "no model is served: give --model, or model or [[models]] in the file");
+        ensure!(has_model, "no model is served: give --model, or model or [[models]] in the file, or --reward");
         self.check_models()?;
         self.per_model().iter().try_for_each(|model| model.spec().readout.named_head().map(drop))?;
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use protocol::registry::replica_of_model;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::ShardSettings;
-use crate::settings::{ModelSettings, OutputKind};
+use crate::settings::{ModelSettings, OutputKind, ServedSettings, add_rewards};
 
 /// An additional model of a shard.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -75,6 +75,26 @@ impl ShardSettings {
             });
         }
         settings
+    }
+
+    /// Adds the models and the adapters that the reward files name, under the names that a gateway gives them.
+    pub(super) fn add_models_of_rewards(&mut self) -> Result<()> {
+        let to_served = |shard: Self| ServedSettings { model: shard.model, ..ServedSettings::default() };
+        let mut models: Vec<_> = self.per_model().into_iter().map(to_served).collect();
+        add_rewards(&mut models, &self.rewards)?;
+
+        let has_main = !self.model.source.is_empty();
+        self.models.resize_with(models.len() - usize::from(has_main), ShardModel::default);
+        let main = has_main.then_some((&mut self.model, &mut self.output_kind));
+        let others = self.models.iter_mut().map(|entry| (&mut entry.model, &mut entry.output_kind));
+        for ((model, output_kind), served) in main.into_iter().chain(others).zip(&models) {
+            model.clone_from(&served.model);
+            if let Some(reward) = served.file_rewards.first() {
+                *output_kind = output_kind.for_judge(served.has_judge()).with_context(|| reward.place("model"))?;
+            }
+        }
+        self.served = models;
+        Ok(())
     }
 
     /// Checks that each model has a name of its own.

@@ -15,7 +15,7 @@ use std::mem;
 use conversation::{Conversations, JsonRow, PolicyFormat, RowReader, split_columns, split_elements};
 use judge::{Question, Verdict};
 use prompt::Bos;
-use reward::RequestOptions;
+use reward::{RequestOptions, RewardOptions};
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::response::{IntoResponse as _, Response};
@@ -211,6 +211,12 @@ struct ListedModel {
     /// The default of the option `policy_format`.
     #[schemars(with = "String")]
     policy_format: PolicyFormat,
+    /// The options that a reward's file sets. A call cannot change them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    options: Option<RewardOptions>,
+    /// True if it answers the calls that name no model.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_default: bool,
 }
 
 /// The items that can be read, and the errors of all other conversations.
@@ -315,10 +321,14 @@ fn row_results<T, R>(items: Vec<Vec<T>>, convert: fn(usize, T) -> R) -> Vec<RowR
 
 fn models(request: &DialectRequest) -> Response {
     let scoring = &request.state.scoring;
-    let policy_format = scoring.default_messages.reading().format;
-    let models = scoring.models.values().map(|model| ListedModel { listing: model.listing(), policy_format }).collect();
+    let models = scoring.models.values().map(|model| ListedModel {
+        listing: model.listing(),
+        policy_format: model.defaults.messages.reading().format,
+        options: model.reward.file.is_some().then(|| model.reward.options.clone()),
+        is_default: scoring.is_default(model),
+    });
     let waits = scoring.waits_for(&request.headers);
-    Json(Models { models, largest_message: scoring.max_message_bytes, waits }).into_response()
+    Json(Models { models: models.collect(), largest_message: scoring.max_message_bytes, waits }).into_response()
 }
 
 /// Merges the options of the body with those of the URL.

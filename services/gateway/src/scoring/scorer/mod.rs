@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use conversation::{ItemError, ItemErrorKind, ModelNeeds, RubricLines, Unread};
 use judge::{Criterion, Judge, PairRule, Rubric, Tally};
-use prompt::{Encoder, Normalization, Steps};
+use prompt::{Encoder, Steps};
 use protocol::ReadoutKind;
 use serde_json::Value;
 
@@ -50,14 +50,6 @@ impl Scorer {
             Some(judge) => Self::Judge(judge),
             None if encoder.compares_responses() => Self::Preference,
             None => Self::Head,
-        }
-    }
-
-    /// Returns the scorer of an adapter that has this encoder.
-    pub(super) fn for_adapter(&self, encoder: &Encoder) -> Self {
-        match self {
-            Self::Head | Self::Preference => Self::new(encoder, None),
-            Self::Judge(_) => self.clone(),
         }
     }
 
@@ -163,14 +155,6 @@ impl Scorer {
         match self {
             Self::Head | Self::Preference => weights.to_owned(),
             Self::Judge(judge) => judge.fingerprint(weights),
-        }
-    }
-
-    /// Returns the mean and the deviation of its scores, if the model's files have them.
-    pub(crate) fn normalization(&self, encoder: &Encoder) -> Option<Normalization> {
-        match self {
-            Self::Head | Self::Preference => encoder.normalization(),
-            Self::Judge(_) => None,
         }
     }
 

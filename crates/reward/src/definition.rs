@@ -1,0 +1,72 @@
+//! A named reward on the replicas of a model. A reward file, a named judge and a named adapter all become one.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use crate::options::{OptionError, RewardOptions};
+
+/// A reward, apart from its model.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reward {
+    /// The name that clients use like that of a model.
+    pub name: String,
+    /// The name of its adapter among those of the model.
+    pub adapter: Option<String>,
+    /// Its judge: a file, or the name of a built-in one.
+    pub judge: Option<String>,
+    /// The options that no call can change.
+    pub options: RewardOptions,
+    /// The file that defines it, if one does.
+    pub file: Option<KeyLines>,
+}
+
+/// The lines of the keys of a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyLines {
+    /// The file.
+    pub path: PathBuf,
+    /// The line of each key, from 1.
+    pub lines: BTreeMap<String, usize>,
+}
+
+impl Reward {
+    /// Returns a reward that only has a name.
+    pub fn named(name: &str) -> Self {
+        Self { name: name.to_owned(), ..Self::default() }
+    }
+
+    /// Returns the place of a key for an error, such as `helpful.toml:3: truncation`.
+    pub fn place(&self, key: &str) -> String {
+        match &self.file {
+            Some(KeyLines { path, lines }) => format!("{}:{}: {key}", path.display(), lines.get(key).unwrap_or(&1)),
+            None => format!("{}: {key}", self.name),
+        }
+    }
+
+    /// Returns the message of an error in one of its options, with the place.
+    pub fn locate(&self, error: &OptionError) -> String {
+        format!("{}: {}", self.place(&error.option), error.reason)
+    }
+
+    /// Returns its options, and `others` where it sets none.
+    pub fn complete(&self, others: &RewardOptions) -> RewardOptions {
+        let mut options = self.options.clone().or(others);
+        // unlike a call, a reward may turn them off
+        if self.options.messages.strict_special_tokens == Some(false) {
+            options.messages.strict_special_tokens = Some(false);
+        }
+        options
+    }
+
+    /// Checks that the options of a call change none of its own.
+    ///
+    /// # Errors
+    /// With the first one that they would change.
+    pub fn check_call(&self, call: &RewardOptions) -> Result<(), OptionError> {
+        // most calls need no comparison of texts
+        if self.file.is_none() || *call == RewardOptions::default() {
+            return Ok(());
+        }
+        call.check_keeps(&self.name, &self.options.entries())
+    }
+}

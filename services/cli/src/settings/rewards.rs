@@ -1,0 +1,93 @@
+//! Adds reward files to the served models. Rewards of one model share its entry, and so its replicas.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Result, bail, ensure};
+use checkpoint::HUB_PREFIX;
+
+use super::model::{ModelChoices, ModelSettings};
+use super::reward_file::RewardFile;
+use super::served::ServedSettings;
+
+/// Adds the reward of each file to its model. Appends the models that are not served yet.
+pub(crate) fn add_rewards(models: &mut Vec<ServedSettings>, files: &[PathBuf]) -> Result<()> {
+    for path in files {
+        let file = RewardFile::load(path)?;
+        let index = find_or_add_model(models, &file)?;
+
+        // a reward without an adapter may take the name of its model
+        let name = &file.reward.name;
+        let own_uses = usize::from(models[index].name() == *name && file.adapter.is_none());
+        ensure!(
+            count_uses(models, name) == own_uses,
+            "{}: the name {name} is already in use by a model, an adapter or a reward: rename the file",
+            path.display()
+        );
+        add_reward(&mut models[index], file);
+    }
+    models.iter().try_for_each(check_judges)
+}
+
+/// Returns the index of a file's model.
+fn find_or_add_model(models: &mut Vec<ServedSettings>, file: &RewardFile) -> Result<usize> {
+    let is_named = |served: &ServedSettings| {
+        let has_name = served.name() == file.model_name || served.aliases.contains(&file.model_name);
+        let has_choices = file.model.choices == served.model.choices || file.model.choices == ModelChoices::default();
+        !served.is_only_for_rewards && has_name && has_choices
+    };
+    let by_source = models.iter().position(|served| is_same_model(&served.model, &file.model));
+    if let Some(index) = by_source.or_else(|| models.iter().position(is_named)) {
+        return Ok(index);
+    }
+
+    let name = file.model.name();
+    ensure!(
+        count_uses(models, &name) == 0,
+        "{}: the name {name} is already in use for other weights, or for another template, head or BOS rule: list \
+         both models under [[models]] in the settings, each with a name of its own",
+        file.reward.place("model")
+    );
+    models.push(ServedSettings { model: file.model.clone(), is_only_for_rewards: true, ..ServedSettings::default() });
+    Ok(models.len() - 1)
+}
+
+fn is_same_model(a: &ModelSettings, b: &ModelSettings) -> bool {
+    let canonical =
+        |source: &str| fs::canonicalize(source).unwrap_or_else(|_| source.trim_start_matches(HUB_PREFIX).into());
+    a.choices == b.choices && canonical(&a.source) == canonical(&b.source)
+}
+
+/// Counts the models, aliases, adapters and rewards with this name.
+fn count_uses(models: &[ServedSettings], name: &str) -> usize {
+    let mut names = Vec::new();
+    for served in models {
+        names.push(served.name());
+        names.extend(served.aliases.clone());
+        names.extend(served.model.adapters.iter().flat_map(|adapters| adapters.0.keys().cloned()));
+        names.extend(served.rewards().into_iter().map(|reward| reward.name));
+    }
+    names.iter().filter(|used| *used == name).count()
+}
+
+fn add_reward(served: &mut ServedSettings, file: RewardFile) {
+    let RewardFile { adapter, reward, .. } = file;
+    if let Some(source) = adapter {
+        served.model.adapters.get_or_insert_default().0.insert(reward.name.clone(), source);
+    }
+    // the model's own name needs a judge too, and the default one does not suit every model
+    if !served.has_judge() {
+        served.judge.clone_from(&reward.judge);
+    }
+    served.file_rewards.push(reward);
+}
+
+/// Checks that all rewards of a model have a judge, or none. Replicas compute either labels or scores.
+fn check_judges(served: &ServedSettings) -> Result<()> {
+    if served.has_judge()
+        && let Some(reward) = served.file_rewards.iter().find(|reward| reward.judge.is_none())
+    {
+        bail!("{}: {} is served as a judge, so this reward needs a judge too", reward.place("model"), served.name());
+    }
+    Ok(())
+}

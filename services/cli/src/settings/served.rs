@@ -1,0 +1,187 @@
+//! A model in the settings of a gateway, with its names and its rewards.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Error, Result, bail};
+use checkpoint::HubOptions;
+use clap::ArgGroup;
+use discovery::Registry;
+use engine::{JudgeSpec, ModelSpec, Purpose, ServedSpec};
+use gateway::ServedModel;
+use model::Output;
+use reward::Reward;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::model::{DEFAULT_STEP_TOKENS, ModelSettings};
+
+/// Time to wait for the record of a model that has its files. The gateway starts without it then.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A model that a gateway serves.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize, JsonSchema, clap::Args)]
+#[serde(default)]
+#[command(
+    mut_arg("model", |model| model.required(false).default_value("").hide_default_value(true).group("source").help(
+        "Model to serve instead of those in the settings file: a folder, or owner/name on the hub"
+    )),
+    group(ArgGroup::new("of_model").multiple(true).requires("source")
+        .args(["name", "adapters", "adapter", "chat_template", "reward_head", "score_label", "bos"]))
+)]
+pub(crate) struct ServedSettings {
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) model: ModelSettings,
+    /// Other names of the model for clients. Many trainers send the path of their own copy of the model.
+    #[arg(skip)]
+    pub(crate) aliases: Vec<String>,
+    /// Maximum tokens in a conversation; by default the model's limit, as far as a replica holds it. Without it,
+    /// requests that truncate and name no length keep at most 8192 (the default size of a step).
+    #[arg(long, value_name = "N", requires = "source")]
+    #[schemars(example = 4096)]
+    pub(crate) max_length: Option<NonZeroUsize>,
+    /// Judge with which a language model is served: a file, relative to this one, or a built-in judge, which `assay
+    /// judges` lists. The shards need output_kind = "labels".
+    #[arg(skip)]
+    #[schemars(example = &"default")]
+    pub(crate) judge: Option<String>,
+    /// Further judges on the same replicas, by name. Clients use such a name like that of a model.
+    #[arg(skip)]
+    #[schemars(example = json!({ "tone": "tone.toml" }))]
+    pub(crate) judges: Option<BTreeMap<String, String>>,
+    /// The rewards of the files that name this model.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) file_rewards: Vec<Reward>,
+    /// True if only these name it.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) is_only_for_rewards: bool,
+}
+
+impl ServedSettings {
+    /// Opens the model. If its files are gone, those of a later generation may take their place.
+    pub(super) async fn open(&self, hub: &HubOptions, registry: &Registry) -> Result<ServedModel> {
+        let spec = self.spec();
+        let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
+        let error = match engine::open(&spec, hub, Purpose::Encode) {
+            Ok(model) => {
+                let record = timeout(RECORD_TIMEOUT, shard::read_record(registry, &served.name)).await;
+                return Ok(engine::serve_in_cluster(&model, hub, &served, &record.unwrap_or_default())?);
+            }
+            Err(error) => error,
+        };
+
+        let record = shard::read_record(registry, &served.name).await;
+        match engine::serve_from_record(&spec, hub, &served, &record) {
+            Ok(model) => Ok(model.ok_or(error)?),
+            Err(problem) => bail!("{error}; {problem}; put its config and tokenizer back"),
+        }
+    }
+
+    /// Returns the model. A gateway does not need the formula of the reward head: the shards decide what the model
+    /// outputs.
+    pub(crate) fn spec(&self) -> ModelSpec {
+        self.model.spec(Output::Features, self.judge_specs())
+    }
+
+    /// Returns true for a language model that is served as a judge.
+    pub(crate) fn has_judge(&self) -> bool {
+        !self.judge_specs().is_empty()
+    }
+
+    /// Returns its named rewards: those of files, and one for each named judge.
+    pub(crate) fn rewards(&self) -> Vec<Reward> {
+        let judges = self.judges.iter().flatten();
+        let judged = judges.map(|(name, source)| Reward { judge: Some(source.clone()), ..Reward::named(name) });
+        self.file_rewards.iter().cloned().chain(judged).collect()
+    }
+
+    pub(super) fn judge_specs(&self) -> Vec<JudgeSpec> {
+        let own = self.judge.iter().map(|source| JudgeSpec { name: None, source: source.clone() });
+        let to_spec = |reward: Reward| Some(JudgeSpec { name: Some(reward.name), source: reward.judge? });
+        own.chain(self.rewards().into_iter().filter_map(to_spec)).collect()
+    }
+
+    /// Adds the line of a reward file to an error about the model, the adapter or the judge that it names.
+    pub(crate) fn locate_error<T>(&self, result: Result<T, impl Into<Error>>) -> Result<T> {
+        result.map_err(|error| {
+            let error = error.into();
+            match self.place_of(&format!("{error:#}")) {
+                Some(place) => error.context(place),
+                None => error,
+            }
+        })
+    }
+
+    fn place_of(&self, message: &str) -> Option<String> {
+        let mut files = self.file_rewards.iter().flat_map(|reward| &reward.file);
+        if files.any(|file| message.contains(&format!("{}:", file.path.display()))) {
+            return None;
+        }
+
+        for reward in &self.file_rewards {
+            if reward.judge.as_ref().is_some_and(|source| message.contains(&format!("judge {source}"))) {
+                return Some(reward.place("judge"));
+            }
+            let adapter = self.model.adapters.as_ref().and_then(|adapters| adapters.0.get(&reward.name));
+            if adapter.is_some_and(|source| message.contains(source)) {
+                return Some(reward.place("adapter"));
+            }
+        }
+        if self.is_only_for_rewards { Some(self.file_rewards.first()?.place("model")) } else { None }
+    }
+
+    /// Returns the name of the model for clients.
+    pub(crate) fn name(&self) -> String {
+        self.model.name()
+    }
+
+    /// Returns the names and the limit of the model, for replicas with steps of `step_tokens`.
+    pub(crate) fn served_spec(&self, step_tokens: usize) -> ServedSpec {
+        let name = self.name();
+        let mut aliases = self.aliases(&name);
+
+        // Clients of vLLM send the name that the server was started with, unless the model was given another one.
+        let source = &self.model.source;
+        let mut path = None;
+        if self.model.name.is_none() {
+            let repository = source.trim_start_matches(checkpoint::HUB_PREFIX).to_owned();
+            if Path::new(source).is_absolute() || Path::new(source).exists() {
+                path = Some(source.clone());
+            } else if repository != name && !aliases.contains(&repository) {
+                aliases.push(repository);
+            }
+        }
+        ServedSpec {
+            name,
+            aliases,
+            path,
+            max_length: self.max_length.map(usize::from),
+            step_tokens,
+            rewards: self.rewards(),
+            is_only_for_rewards: self.is_only_for_rewards,
+        }
+    }
+
+    /// Returns the aliases in the settings. If the model is a symbolic link without a name in the settings, its target
+    /// is an alias too, because versions before 0.3 used that name.
+    pub(super) fn aliases(&self, name: &str) -> Vec<String> {
+        let mut aliases = self.aliases.clone();
+        if self.model.name.is_none()
+            && let Ok(target) = Path::new(&self.model.source).canonicalize()
+            && let Some(target_name) = target.file_name()
+        {
+            let target_name = target_name.to_string_lossy().into_owned();
+            if target_name != name && !aliases.contains(&target_name) {
+                aliases.push(target_name);
+            }
+        }
+        aliases
+    }
+}

@@ -71,6 +71,8 @@ pub struct ScoreFailure {
     pub tokens: u32,
     /// The verdicts of a judge whose label mass is too low.
     pub criteria: Vec<v1::Verdict>,
+    /// The reward in place of a score, with the option `missing`.
+    pub substitute: Option<f32>,
 }
 
 // === impl WorkItem ===
@@ -98,6 +100,7 @@ impl ScoreFailure {
             message: message.into(),
             tokens: 0,
             criteria: Vec::new(),
+            substitute: None,
         }
     }
 }
@@ -186,6 +189,7 @@ fn convert_failure(status: v1::Status, result: v1::Result) -> ScoreFailure {
         message: problem.message,
         tokens: result.tokens,
         criteria: result.criteria,
+        substitute: result.substitute,
     }
 }
 

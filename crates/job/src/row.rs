@@ -50,6 +50,8 @@ pub struct ConversationFailure {
     pub tokens: u32,
     /// The verdicts of a judge whose label mass is too low.
     pub criteria: Vec<Verdict>,
+    /// The reward in place of a score, with the option `missing`.
+    pub substitute: Option<f32>,
 }
 
 // === impl JobRow ===
@@ -77,6 +79,6 @@ impl<T> JobRow<T> {
 
 impl ConversationFailure {
     pub(crate) fn invalid(problem: impl Into<String>) -> Self {
-        Self { problem: problem.into(), status: Status::Invalid, tokens: 0, criteria: Vec::new() }
+        Self { problem: problem.into(), status: Status::Invalid, tokens: 0, criteria: Vec::new(), substitute: None }
     }
 }

@@ -91,7 +91,7 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         Command::Status(status) => with_log(log, || remote::status::run(&status)),
         Command::Models(models) => with_log(log, || remote::models::run(&models)),
         Command::Usage(usage) => with_log(log, || remote::usage::run(&usage)),
-        Command::Inspect(inspect) => with_log(log, || inspect::run(&inspect)),
+        Command::Inspect(inspect) => with_log(log, || inspect::run(inspect)),
         Command::Judges(judges) => judges::run(&judges),
         Command::Check(check) => with_log(log, || check::run(&check, commands::tree())),
         Command::Plan(plan) => with_log(log, || plan::run(&plan)),

@@ -1,6 +1,7 @@
 //! The header of a score file: everything that determines its scores. Field names and their order are a file format.
 
 use conversation::{MessageOptions, ReadOptions};
+use reward::RewardOptions;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
@@ -57,6 +58,18 @@ pub struct ScoreSettings {
 // === impl ScoreSettings ===
 
 impl ScoreSettings {
+    /// Returns the settings of a job with these options, whose user has named this length.
+    pub fn new(options: &RewardOptions, max_length: Option<usize>) -> Self {
+        Self {
+            max_length,
+            truncate: options.truncation.unwrap_or_default().name().to_owned(),
+            strict_special_tokens: options.messages.is_strict(),
+            normalize: options.normalize.unwrap_or_default(),
+            step_token: options.step_token.clone(),
+            messages: options.messages.stored(),
+        }
+    }
+
     /// Returns the options with which the rows were read.
     pub fn reading(&self) -> ReadOptions {
         MessageOptions { strict_special_tokens: Some(self.strict_special_tokens), ..self.messages }.reading()

@@ -15,6 +15,9 @@ pub(super) struct OutputLine<'a> {
     id: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     scores: Vec<Option<f32>>,
+    /// The rewards in place of scores, if the reward's file sets `missing`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    substitutes: Vec<Option<f32>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     features: Vec<Option<&'a [f32]>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -66,6 +69,7 @@ impl<'a> OutputLine<'a> {
         let mut line = Self {
             id: tag.id.as_deref(),
             scores: Vec::new(),
+            substitutes: Vec::new(),
             features: Vec::new(),
             steps: Vec::new(),
             score_name: "",
@@ -95,6 +99,10 @@ impl<'a> OutputLine<'a> {
                 Err(failure) => {
                     line.errors.resize(outcomes.len(), None);
                     line.errors[index] = Some(format!("{}: {}", tag.place, failure.problem));
+                    if failure.substitute.is_some() {
+                        line.substitutes.resize(outcomes.len(), None);
+                        line.substitutes[index] = failure.substitute;
+                    }
                 }
             }
         }

@@ -68,6 +68,7 @@ impl LimitArgs {
     }
 
     /// Returns the side in lower case, as files store it.
+    #[cfg(feature = "train")]
     pub(crate) fn truncate_name(&self) -> String {
         self.truncate.unwrap_or_default().name().to_owned()
     }

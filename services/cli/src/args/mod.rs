@@ -6,6 +6,7 @@ mod endpoints;
 mod hub;
 mod limits;
 mod model;
+mod reward;
 mod rubric;
 mod scorer;
 mod shorthand;
@@ -16,6 +17,7 @@ pub(crate) use self::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs
 pub(crate) use self::hub::HubArgs;
 pub(crate) use self::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, check_holds, plan_with_steps, step_tokens};
 pub(crate) use self::model::ModelArgs;
+pub(crate) use self::reward::{REWARD_FLAG, RewardArg};
 pub(crate) use self::rubric::RubricArgs;
 pub(crate) use self::scorer::ScorerArgs;
 pub(crate) use self::shorthand::{MODEL_ARGUMENT, add_model_argument, has_flag, parse_words};

@@ -4,7 +4,7 @@ use engine::{JudgeSpec, ModelSpec};
 use model::Output;
 
 use super::hub::HubArgs;
-use crate::settings::{Adapters, ModelChoices, ModelSettings};
+use crate::settings::{Adapters, ModelChoices, ModelSettings, ServedSettings};
 
 /// Selects a model.
 #[derive(Debug, clap::Args)]
@@ -16,6 +16,10 @@ pub(crate) struct ModelArgs {
     /// LoRA adapters to compute beside the model, by name
     #[arg(long, value_name = "NAME=DIR,...")]
     adapters: Option<Adapters>,
+
+    /// The model of `--reward`, which replaces the other flags for the model.
+    #[arg(skip)]
+    pub(crate) served: Option<ServedSettings>,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -40,7 +44,10 @@ pub(crate) struct ReadoutArgs {
 impl ModelArgs {
     /// Returns the model to read.
     pub(crate) fn spec(&self) -> ModelSpec {
-        self.readout.spec(self.model.clone(), self.adapters.clone())
+        match &self.served {
+            Some(served) => served.scoring_spec(),
+            None => self.readout.spec(self.model.clone(), self.adapters.clone()),
+        }
     }
 }
 

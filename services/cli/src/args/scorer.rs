@@ -3,6 +3,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use anyhow::{Result, ensure};
 use clap::ArgGroup;
 use clap::builder::ArgPredicate;
 use engine::ModelSpec;
@@ -13,8 +14,9 @@ use super::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 use super::hub::HubArgs;
 use super::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs};
 use super::model::{ModelArgs, ReadoutArgs};
+use super::reward::RewardArg;
 use super::values::{parse_duration, parse_tenant};
-use crate::settings::parse_threads;
+use crate::settings::{ServedSettings, parse_threads};
 
 /// Selects what computes the scores: a model loaded in this process, or a gateway. Flatten it last, because it ends
 /// with help headings.
@@ -25,9 +27,13 @@ use crate::settings::parse_threads;
 )]
 pub(crate) struct ScorerArgs {
     /// Folder with a checkpoint, or owner/name on the Hugging Face hub; with --endpoint, the gateway's name of the
-    /// model
+    /// model or the reward
     #[arg(long, value_name = "DIR|OWNER/NAME", required_unless_present = "endpoint")]
     pub(crate) model: Option<String>,
+
+    /// The model of `--reward`, which replaces the other flags for the model.
+    #[arg(skip)]
+    pub(crate) served: Option<ServedSettings>,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -122,6 +128,7 @@ impl ScorerArgs {
     ) -> Self {
         Self {
             model: Some(model.model.clone()),
+            served: model.served.clone(),
             hub: model.hub.clone(),
             readout: model.readout.clone(),
             replicas: NonZeroUsize::MIN,
@@ -134,9 +141,24 @@ impl ScorerArgs {
         }
     }
 
+    /// Returns these flags with the model and the options of a reward file, if there is one.
+    pub(crate) fn with_reward(&self, reward: &RewardArg) -> Result<Self> {
+        let mut limits = self.limits.clone();
+        let served = reward.load(&mut limits)?;
+        ensure!(
+            served.is_none() || !self.remote.has_endpoint(),
+            "--reward cannot be used with --endpoint: pass it where the model is served, and name the served reward \
+             with --model"
+        );
+        Ok(Self { served, limits, ..self.clone() })
+    }
+
     /// Returns the model to load.
     pub(crate) fn spec(&self) -> ModelSpec {
-        self.readout.spec(self.model.clone().unwrap_or_default(), None)
+        match &self.served {
+            Some(served) => served.scoring_spec(),
+            None => self.readout.spec(self.model.clone().unwrap_or_default(), None),
+        }
     }
 }
 

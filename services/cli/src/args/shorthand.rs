@@ -16,8 +16,11 @@ const MODEL_COMMANDS: [&str; 9] = ["up", "score", "inspect", "plan", "gateway", 
 
 /// The commands that also work without a gateway, each with the flags that select other work. Only without those do
 /// they read `ASSAY_URL`.
-const URL_COMMANDS: [(&str, &[&str]); 3] =
-    [("score", &["model"]), ("eval", &["model", "offline_scores", "compare"]), ("check", &["pid", "device"])];
+const URL_COMMANDS: [(&str, &[&str]); 3] = [
+    ("score", &["model", "reward"]),
+    ("eval", &["model", "reward", "offline_scores", "compare"]),
+    ("check", &["pid", "device"]),
+];
 
 /// Adds `MODEL` to the commands of a tree.
 pub(crate) fn add_model_argument(mut command: Command) -> Command {
@@ -75,7 +78,8 @@ fn implied_flag(command: &str, matches: &ArgMatches) -> Option<String> {
 
 fn refuse_file(model: &str) -> Result<String, String> {
     if Path::new(model).is_file() {
-        return Err(format!("a file is no model: use --input {model}"));
+        let flag = if model.ends_with(".toml") { "--reward" } else { "--input" };
+        return Err(format!("a file is no model: use {flag} {model}"));
     }
     Ok(model.to_owned())
 }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command};
 
-use crate::args::{LimitArgs, MODEL_ARGUMENT};
+use crate::args::{LimitArgs, MODEL_ARGUMENT, REWARD_FLAG};
 
 /// The commands of `assay --help`, by heading.
 const COMMAND_GROUPS: [(&str, &str); 4] = [
@@ -82,15 +82,19 @@ fn arrange_flags(mut command: Command) -> Command {
         command = command.mut_args(add_heading);
     }
     if command.get_positionals().any(|argument| argument.get_id() == MODEL_ARGUMENT) {
-        command = command.mut_args(offer_model_argument);
+        let takes_reward = command.get_arguments().any(|argument| argument.get_id() == REWARD_FLAG);
+        command = command.mut_args(|flag| offer_model_argument(flag, takes_reward));
     }
     command.mut_args(summarize).mut_subcommands(arrange_flags)
 }
 
 /// Keeps a required `--model` out of the line of usage, which has `MODEL`.
-fn offer_model_argument(flag: Arg) -> Arg {
+fn offer_model_argument(flag: Arg, takes_reward: bool) -> Arg {
     if is_among(&flag, "model") && flag.is_required_set() {
-        return flag.required(false).required_unless_present(MODEL_ARGUMENT);
+        return flag
+            .required(false)
+            .required_unless_present(MODEL_ARGUMENT)
+            .required_unless_present_any(takes_reward.then_some(REWARD_FLAG));
     }
     flag
 }

@@ -4,8 +4,9 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::ColorChoice;
+use clap::builder::ArgPredicate;
 
-use crate::args::{ComputeArgs, LimitArgs, ModelArgs, RubricArgs, parse_column};
+use crate::args::{ComputeArgs, LimitArgs, ModelArgs, REWARD_FLAG, RewardArg, RubricArgs, parse_column};
 
 /// Show a model's properties, the tokens that it reads, or the score after each token
 ///
@@ -14,6 +15,10 @@ use crate::args::{ComputeArgs, LimitArgs, ModelArgs, RubricArgs, parse_column};
 /// removed, and how many tokens were cut; with --judge, those of each question. No weights are downloaded, except for
 /// --token-scores.
 #[derive(Debug, clap::Args)]
+#[command(
+    mut_arg("model", |model| model.default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, "")),
+    mut_arg("adapters", |adapters| adapters.conflicts_with(REWARD_FLAG))
+)]
 pub(crate) struct Inspect {
     #[command(flatten)]
     pub(crate) model: ModelArgs,
@@ -25,6 +30,9 @@ pub(crate) struct Inspect {
     /// Column to read instead of the default one, such as prompt=question
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column, requires = "input")]
     pub(crate) columns: Vec<(String, String)>,
+
+    #[command(flatten)]
+    pub(crate) reward: RewardArg,
 
     #[command(flatten)]
     pub(crate) rubric: RubricArgs,

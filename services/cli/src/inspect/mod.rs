@@ -22,13 +22,29 @@ use self::description::Description;
 use self::tokens::TokenReader;
 use crate::args::step_tokens;
 use crate::screen;
+use crate::settings::DEFAULT_STEP_TOKENS;
 
 /// Runs the command.
-pub(crate) fn run(args: &Inspect) -> Result<ExitCode> {
-    let model = engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe)?;
+pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
+    args.model.served = args.reward.load(&mut args.limits)?;
+    let args = &args;
+    let settings = args.model.served.clone().unwrap_or_default();
+    let model =
+        settings.locate_error(engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe))?;
     let config = &model.main.config;
-    let encoder = model.main.encoder()?;
+
+    let mut served = None;
+    if !settings.file_rewards.is_empty() {
+        served = Some(settings.locate_error(model.serve(settings.served_spec(DEFAULT_STEP_TOKENS.get())))?);
+    }
     let mut options = args.limits.options(&model.main)?;
+    let encoder = match served.as_ref().zip(settings.file_rewards.first()) {
+        Some((served, reward)) => {
+            options.max_length = served.defaults_of(reward, options.messages).max_length;
+            served.encoder_of(reward).clone()
+        }
+        None => model.main.encoder()?,
+    };
     if args.token_scores {
         // Conversations are truncated here, and must then fit into a step.
         options.max_length =

@@ -6,7 +6,7 @@ use records::Columns;
 const PAIR_NAMES: [&str; 3] = ["prompt", "chosen", "rejected"];
 
 /// The columns of pairs that have other names.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(super) struct PairColumnArgs {
     /// Column to read as prompt, chosen or rejected. Example: chosen=better; a dot selects a field of an object
     #[arg(long, value_name = "NAME=COLUMN", value_parser = |text: &str| parse_pair_column(text, &[]))]

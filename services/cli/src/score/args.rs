@@ -4,9 +4,10 @@
 
 use std::path::PathBuf;
 
+use clap::builder::ArgPredicate;
 use job::InputPart;
 
-use crate::args::{RubricArgs, ScorerArgs, parse_column};
+use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScorerArgs, parse_column};
 use crate::settings::OutputKind;
 
 /// Score conversations from JSON Lines, JSON, CSV or Parquet
@@ -37,7 +38,11 @@ use crate::settings::OutputKind;
 ///
 /// With --endpoint a gateway computes the scores. They are the same, and no model is loaded here.
 #[derive(Debug, clap::Args)]
-#[command(verbatim_doc_comment)]
+#[command(
+    verbatim_doc_comment,
+    mut_arg("model", |model| model.required_unless_present(REWARD_FLAG)),
+    mut_arg("max_batch_tokens", |tokens| tokens.default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, None))
+)]
 pub(crate) struct Score {
     /// Conversations: files, folders, patterns such as 'data/train-*.parquet', or owner/name for a dataset on the
     /// Hugging Face hub; - is standard input
@@ -89,6 +94,9 @@ pub(crate) struct Score {
     /// as in prompt=data.question. Columns that are not named are then not read
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column)]
     pub(crate) columns: Vec<(String, String)>,
+
+    #[command(flatten)]
+    pub(crate) reward: RewardArg,
 
     #[command(flatten)]
     pub(crate) rubric: RubricArgs,

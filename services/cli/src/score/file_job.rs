@@ -118,7 +118,7 @@ impl FileJob {
     pub(super) async fn run(self) -> Result<ScoreStats> {
         let Self { plan, input, mut scores, stats_file, manifest, writes_to_terminal } = self;
         let load_start = plan.created;
-        let settings = plan.settings.clone();
+        let max_length = plan.max_length;
         let accepts_mixed_versions = plan.accepts_mixed_versions();
         let (client, mut scorer) = plan.connect().await?;
         let model = client.model().clone();
@@ -126,7 +126,7 @@ impl FileJob {
 
         stats_file.as_ref().map(clear_stats).transpose()?;
         let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
-        let header = if scores.is_resumable() { Some(header(&input, &client, fingerprint, settings)?) } else { None };
+        let header = if scores.is_resumable() { Some(header(&input, &client, fingerprint, max_length)?) } else { None };
         if let Some(header) = &header {
             if manifest == ManifestUse::SkipFinished
                 && let Some(finished) = scores.finished_manifest(header)?
@@ -199,7 +199,7 @@ fn check_distinct(plan: &ScorerPlan, input: &JobInput, scores: Option<&Path>, st
         let is_input = input.metadata.iter().any(|input| is_same_file(output, input));
         ensure!(!is_input, "{flag} is the input file: it would be overwritten");
         let is_judge = plan.judge_files.iter().any(|judge| is_same_file(output, judge));
-        ensure!(!is_judge, "{flag} is the file of the judge: it would be overwritten");
+        ensure!(!is_judge, "{flag} is the file of the judge or the reward: it would be overwritten");
     }
     if let (Some(scores), Some(stats)) = (&scores, &stats) {
         ensure!(!is_same_file(scores, stats), "--output and --stats are the same file");
@@ -213,7 +213,7 @@ fn is_same_file(a: &Metadata, b: &Metadata) -> bool {
 }
 
 /// Returns the header of the score file. The client completes the settings with the defaults of its gateway.
-fn header(input: &JobInput, client: &Client, fingerprint: &str, settings: ScoreSettings) -> Result<ScoreHeader> {
+fn header(input: &JobInput, client: &Client, fingerprint: &str, max_length: Option<usize>) -> Result<ScoreHeader> {
     let files = input.files().unwrap_or_default();
 
     Ok(ScoreHeader {
@@ -223,11 +223,7 @@ fn header(input: &JobInput, client: &Client, fingerprint: &str, settings: ScoreS
         judge: client.model().judge.clone(),
         rubric: input.rubric.json(),
         fingerprint: fingerprint.to_owned(),
-        settings: ScoreSettings {
-            strict_special_tokens: client.reward_options().messages.is_strict(),
-            messages: client.reward_options().messages.stored(),
-            ..settings
-        },
+        settings: ScoreSettings::new(client.reward_options(), max_length),
         reader: job::ReaderVersion::CURRENT,
     })
 }

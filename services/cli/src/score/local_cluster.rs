@@ -80,15 +80,18 @@ impl ClusterPlan {
         let replicas = replica_specs(args, step_tokens)?;
         let step_tokens = step_tokens.get();
         let hub = args.hub.options();
-        let model = engine::open_for_replicas(spec, &hub, &replicas)?;
-
-        let max_length = args.limits.max_length_for(&model.main, step_tokens)?;
-        let too_long_hint = if max_length < model.main.max_limit() { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
-        let served = ServedSettings {
+        let settings = args.served.clone().unwrap_or_else(|| ServedSettings {
             model: ModelSettings::new(&spec.source),
             max_length: args.limits.max_length,
             ..ServedSettings::default()
-        };
+        });
+        let model = settings.locate_error(engine::open_for_replicas(spec, &hub, &replicas))?;
+
+        // an error names the flag or the line of the file, whichever has set the length
+        engine::resolve_lengths("--max-length", settings.max_length.map(usize::from), &model.main, step_tokens)?;
+        let served = settings.locate_error(model.serve(settings.served_spec(step_tokens)))?;
+        let max_length = args.limits.max_length_for(&model.main, step_tokens)?;
+        let too_long_hint = if max_length < model.main.max_limit() { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
 
         let mut workers = replicas.iter().map(|replica| model.host(replica, &hub)).collect::<Result<Vec<_>, _>>()?;
         replicas[0].weights.place(workers.iter_mut().flat_map(|worker| &mut worker.configured))?;
@@ -103,7 +106,7 @@ impl ClusterPlan {
             check_holds(max_length, options, &configured)?;
         }
 
-        let gateway = gateway_options(model.serve(served.served_spec(step_tokens))?, step_tokens, args.replicas);
+        let gateway = gateway_options(served, step_tokens, args.replicas);
         Ok(Self { workers, gateway, too_long_hint })
     }
 

@@ -54,8 +54,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 async fn score(args: &Args) -> Result<job::ScoreStats> {
     // find all errors of the call before anything is loaded, connected or overwritten
-    let scorer = &args.scorer;
-    let output = args.output_kind.for_judge(scorer.readout.judge.is_some())?;
+    let scorer = &args.scorer.with_reward(&args.reward)?;
+    let output = args.output_kind.for_judge(!scorer.spec().judges.is_empty())?;
     let spec = scorer.spec().with_output(output.into());
     let plan = ScorerPlan::new(scorer, &spec)?.with_long_conversations();
     let plan = plan.with_options(args.normalize, args.step_token.as_deref());

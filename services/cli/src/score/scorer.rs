@@ -8,7 +8,7 @@ use anyhow::{Result, bail, ensure};
 use client::{Client, Endpoint, Endpoints, RequestParams};
 use conversation::{ModelNeeds, RowReader};
 use engine::ModelSpec;
-use job::{JobRow, JobSummary, RowSink, ScoreSettings, ScoreStats, ScoringJob};
+use job::{JobRow, JobSummary, RowSink, ScoreStats, ScoringJob};
 use judge::{Judge, PairRule};
 use model::Output;
 use proto::v1;
@@ -26,9 +26,9 @@ const STEP_TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct ScorerPlan {
     /// The time at which work on the model began, downloads included.
     pub(super) created: Instant,
-    /// The settings that a score file records.
-    pub(super) settings: ScoreSettings,
-    /// The files of the judges, which no output may overwrite.
+    /// The length that a flag or a reward file names.
+    pub(super) max_length: Option<usize>,
+    /// The files of the judges and of the reward, which no output may overwrite.
     pub(super) judge_files: Vec<Metadata>,
     options: client::Options,
     source: PlannedSource,
@@ -51,15 +51,6 @@ impl ScorerPlan {
     /// Checks the flags, and reads the files that they name. A gateway is asked for the model `spec.source`.
     pub(crate) fn new(args: &ScorerArgs, spec: &ModelSpec) -> Result<Self> {
         let created = Instant::now();
-        let settings = ScoreSettings {
-            max_length: args.limits.max_length.map(usize::from),
-            truncate: args.limits.truncate_name(),
-            strict_special_tokens: args.limits.messages.is_strict(),
-            normalize: false,
-            step_token: None,
-            // known once a gateway has named its defaults
-            messages: conversation::MessageOptions::default(),
-        };
         let mut options = client::Options {
             request_options: request_options(&spec.source, &args.limits),
             tenant: args.remote.tenant.clone(),
@@ -89,14 +80,14 @@ impl ScorerPlan {
             PlannedSource::Local(Box::new(cluster))
         };
 
-        let judge_files = spec.judges.iter().filter_map(|judge| fs::metadata(&judge.source).ok()).collect();
-        Ok(Self { created, settings, judge_files, options, source })
+        let rewards = args.served.iter().flat_map(|served| &served.file_rewards).flat_map(|reward| &reward.file);
+        let judges = spec.judges.iter().map(|judge| fs::metadata(&judge.source));
+        let judge_files = judges.chain(rewards.map(|file| fs::metadata(&file.path))).flatten().collect();
+        Ok(Self { created, max_length: args.limits.max_length.map(usize::from), judge_files, options, source })
     }
 
     /// Normalizes scores if `normalize` is true, and reads scores after each `step_token`.
     pub(super) fn with_options(mut self, normalize: bool, step_token: Option<&str>) -> Self {
-        self.settings.normalize = normalize;
-        self.settings.step_token = step_token.map(str::to_owned);
         self.options.request_options.normalize = normalize;
         self.options.request_options.step_token = step_token.unwrap_or_default().to_owned();
         self

@@ -90,6 +90,11 @@ impl ServedSettings {
         self.model.spec(Output::Features, self.judge_specs())
     }
 
+    /// Returns the model as a command opens it that computes scores itself.
+    pub(crate) fn scoring_spec(&self) -> ModelSpec {
+        self.model.spec(Output::Score, self.judge_specs())
+    }
+
     /// Returns true for a language model that is served as a judge.
     pub(crate) fn has_judge(&self) -> bool {
         !self.judge_specs().is_empty()

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use clap::builder::PossibleValuesParser;
+use clap::builder::{ArgPredicate, PossibleValuesParser};
 use conversation::RUBRIC_FIELD;
 use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, find_benchmark};
 use records::Columns;
 
-use crate::args::{RubricArgs, ScorerArgs};
+use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScorerArgs};
 use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 
 /// Evaluate a reward model on a benchmark, or on your own pairs
@@ -24,9 +24,10 @@ use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 ///
 /// The exit status is 1 if a row could not be used or scored, or was scored although it is suspect, such as a pair of
 /// equal responses. It is 2 for a wrong call or a model that cannot be used.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(
-    mut_arg("model", |model| model.required_unless_present_any(["offline_scores", "compare"])),
+    mut_arg("model", |model| model.required_unless_present_any(["offline_scores", "compare", REWARD_FLAG])),
+    mut_arg("max_batch_tokens", |tokens| tokens.default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, None)),
     mut_arg("column", |column| column.value_parser(|text: &str| parse_pair_column(text, &[RUBRIC_FIELD])).help(
         "Column to read as prompt, chosen, rejected or rubric. The first three are only for `pairs`. Example: \
          chosen=better; a dot selects a field of an object, and rubric= reads no rubric"
@@ -54,12 +55,12 @@ pub(crate) struct Eval {
 
     /// Compute nothing, and make the tables from a file of scores, written by this command or by the benchmark's own
     /// tools
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["files", "model", "endpoint", "compare"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["files", "model", REWARD_FLAG, "endpoint", "compare"])]
     pub(crate) offline_scores: Option<PathBuf>,
 
     /// Compare models, best first: folders of --output, files of scores, or results of the official tools. The best
     /// model with scores is compared with each of the others. --output writes the comparison as Markdown and HTML
-    #[arg(long, value_name = "DIR|FILE", num_args = 1.., conflicts_with_all = ["files", "model", "endpoint"])]
+    #[arg(long, value_name = "DIR|FILE", num_args = 1.., conflicts_with_all = ["files", "model", REWARD_FLAG, "endpoint"])]
     pub(crate) compare: Vec<PathBuf>,
 
     #[command(flatten)]
@@ -82,6 +83,9 @@ pub(crate) struct Eval {
     rubric_column: Option<String>,
 
     #[command(flatten)]
+    pub(crate) reward: RewardArg,
+
+    #[command(flatten)]
     pub(crate) rubric: RubricArgs,
 
     #[command(flatten)]
@@ -95,6 +99,11 @@ fn benchmark_names() -> PossibleValuesParser {
 // === impl Eval ===
 
 impl Eval {
+    /// Returns these flags with the model and the options of `--reward`.
+    pub(super) fn with_reward(&self) -> anyhow::Result<Self> {
+        Ok(Self { scorer: self.scorer.with_reward(&self.reward)?, ..self.clone() })
+    }
+
     /// Returns the benchmark of comparisons.
     pub(crate) fn benchmark(&self) -> Option<&'static Benchmark> {
         self.benchmark.as_deref().and_then(find_benchmark)

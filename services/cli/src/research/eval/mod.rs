@@ -29,6 +29,7 @@ const MAX_LOGGED_ROWS: usize = 10;
 
 /// Runs the command.
 pub(crate) fn run(args: &Eval) -> Result<ExitCode> {
+    let args = &args.with_reward()?;
     if !args.compare.is_empty() {
         compare::run(args)
     } else if let Some(file) = &args.offline_scores {

@@ -1,6 +1,6 @@
 //! Scores the comparisons of a benchmark that have no scores yet.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -75,7 +75,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         dtype,
         bos: bos_handling(&client, data).await?,
         max_length: max_length.unwrap_or(model.max_length),
-        truncate: limits.truncate_name(),
+        truncate: client.reward_options().truncation.unwrap_or_default().name().to_owned(),
         strict_special_tokens: client.reward_options().messages.is_strict(),
         reader: job::ReaderVersion::CURRENT,
         reads_row_rubrics: !model.judge.is_empty() && with_rubrics.peek().is_some(),
@@ -107,15 +107,25 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     })
 }
 
-/// Loads the model or connects to it, with the benchmark's limits unless flags set others.
+/// Loads the model or connects to it, with the benchmark's limits unless flags or a reward's file set others.
 async fn connect(args: &ScorerArgs, rubric: &RubricArgs, benchmark: &Benchmark) -> Result<ConnectedScorer> {
     ensure!(!args.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
 
     let mut args = args.clone();
-    args.limits.truncate = args.limits.truncate.or(Some(benchmark.truncate));
+    let mut is_judge = !args.spec().judges.is_empty();
+    let mut fixed_options = BTreeMap::new();
+    if args.remote.has_endpoint() {
+        let (client, _) = ScorerPlan::new(&args, &args.spec())?.connect().await?;
+        is_judge = !client.model().judge.is_empty();
+        fixed_options.clone_from(&client.model().fixed_options);
+    }
+
+    if !fixed_options.contains_key("truncation") {
+        args.limits.truncate.get_or_insert(benchmark.truncate);
+    }
     // the benchmark's length is that of one conversation, and the question of a judge is longer
-    if args.limits.max_length.is_none() && benchmark.max_length.is_some() && !is_judge(&args).await? {
-        args.limits.max_length = benchmark.max_length;
+    if !fixed_options.contains_key("max_length") && !is_judge {
+        args.limits.max_length = args.limits.max_length.or(benchmark.max_length);
     }
 
     let plan = ScorerPlan::new(&args, &args.spec())?;
@@ -123,17 +133,6 @@ async fn connect(args: &ScorerArgs, rubric: &RubricArgs, benchmark: &Benchmark) 
     let dtype = plan.dtype();
     let (client, scorer) = plan.connect().await?;
     Ok(ConnectedScorer { args, dtype, client, scorer })
-}
-
-/// Returns true if the flags select a judge. Asks the gateway if there is one.
-async fn is_judge(args: &ScorerArgs) -> Result<bool> {
-    let spec = args.spec();
-    if !args.remote.has_endpoint() {
-        return Ok(spec.readout.output == model::Output::Labels);
-    }
-
-    let (client, _) = ScorerPlan::new(args, &spec)?.connect().await?;
-    Ok(!client.model().judge.is_empty())
 }
 
 /// Refuses a model that compares responses if the benchmark's rule needs scores that stand alone. A user's own groups

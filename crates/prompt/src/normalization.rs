@@ -1,6 +1,8 @@
 //! The mean and the standard deviation of a reward model's scores. OpenRLHF measures them during training and writes
 //! them to config.json as `mean` and `std`.
 
+use std::fmt;
+
 /// The mean and the standard deviation of a model's scores.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Normalization {
@@ -19,6 +21,13 @@ impl Normalization {
     /// Returns (score - mean) / deviation.
     pub fn apply(&self, score: f32) -> f32 {
         ((f64::from(score) - self.mean) / self.deviation) as f32
+    }
+}
+
+/// Writes the text that the digest of a reward covers.
+impl fmt::Display for Normalization {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "mean {}, std {}", self.mean, self.deviation)
     }
 }
 

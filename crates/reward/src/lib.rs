@@ -3,17 +3,20 @@
 //! | module | job |
 //! |---|---|
 //! | `definition` | a named reward |
+//! | `identity` | the digest of everything that can change its scores |
 //! | `options`, `missing` | the options of a reward |
 //! | `request` | those of a call, which also name the model and its version |
 //! | `wire` | both in gRPC |
 
 mod definition;
+mod identity;
 mod missing;
 mod options;
 mod request;
 mod wire;
 
 pub use self::definition::{KeyLines, Reward};
+pub use self::identity::{Difference, RewardIdentity};
 pub use self::missing::MissingReward;
 pub use self::options::{OptionError, RewardOptions};
 pub use self::request::RequestOptions;

@@ -40,3 +40,12 @@ fn values_have_their_names_in_the_protocol() {
     check("guesses", &["warn", "refuse"], |wire| wire.guesses().as_str_name());
     check("rubric_lines", &["criteria", "text"], |wire| wire.rubric_lines().as_str_name());
 }
+
+#[test]
+fn a_digest_keeps_its_formula() {
+    let inputs =
+        [("fingerprint", "f"), ("truncation", "left")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+
+    // the start of the SHA-256 of {"fingerprint":"f","truncation":"left"}
+    assert_eq!(RewardIdentity::from(std::collections::BTreeMap::from(inputs)).digest(), "614359a4507183d1");
+}

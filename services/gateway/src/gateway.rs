@@ -56,6 +56,7 @@ struct ModelStarter<'a> {
     routing: Routing,
     protocol: protocol::Versions,
     messages: MessageOptions,
+    dialects: &'a Dialects,
     /// Size of each model's cache of prompts.
     prompt_cache_bytes: usize,
     accounts: &'a Arc<Accounts>,
@@ -100,6 +101,7 @@ impl Gateway {
             routing,
             protocol: options.protocol,
             messages: options.messages,
+            dialects: &options.dialects,
             prompt_cache_bytes: limits.prompt_cache / options.models.len().max(1),
             accounts: &accounts,
             network: &network,
@@ -319,7 +321,9 @@ impl ModelStarter<'_> {
         let mut models = BTreeMap::new();
         for served in served_models {
             for model in self.start(&served)? {
-                if let Some(duplicate) = models.insert(model.name.clone(), Arc::new(model)) {
+                let model = Arc::new(model);
+                tokio::spawn(self.stop.clone().run_until_cancelled_owned(Arc::clone(&model).report_identity()));
+                if let Some(duplicate) = models.insert(model.name.clone(), model) {
                     return Err(StartError::SameName(duplicate.name.clone()));
                 }
             }
@@ -372,6 +376,10 @@ impl ModelStarter<'_> {
             runner: handle,
             sampler: Arc::default(),
         };
-        Ok(served.all_rewards().iter().map(|reward| Model::new(served, reward, &shared, self.messages)).collect())
+        Ok(served
+            .all_rewards()
+            .iter()
+            .map(|reward| Model::new(served, reward, &shared, self.messages, self.dialects))
+            .collect())
     }
 }

@@ -56,6 +56,7 @@ pub const METRICS: &[Metric] = &[
     ),
     Metric::gauge("assay_gateway_wait_reason", "1 while calls for a model have to wait for this reason"),
     Metric::gauge("assay_gateway_promoted_generation", "The generation of the weights that was promoted; 0 for none"),
+    Metric::gauge("assay_gateway_reward_digest", "1 for the digest with which a model or a reward is served"),
     Metric::gauge("assay_gateway_held_requests", "Requests that came in and are not answered"),
     Metric::gauge("assay_gateway_held_conversations", "Conversations that came in and are not answered"),
     Metric::gauge("assay_gateway_held_tokens", "Tokens of the conversations that are not answered"),
@@ -304,6 +305,14 @@ pub(crate) fn set_wait_reason(model: &str, reason: v1::WaitReason, applies: bool
 /// Sets the generation that operators have promoted; 0 if there is none.
 pub(crate) fn set_promoted(model: &str, generation: Option<u64>) {
     gauge!("assay_gateway_promoted_generation", "model" => model.to_owned()).set(generation.unwrap_or_default() as f64);
+}
+
+/// Sets the digest with which a reward is served, in place of the previous one.
+pub(crate) fn set_reward_digest(model: &str, digest: &str, previous: Option<&str>) {
+    for each in previous.into_iter().chain([digest]) {
+        gauge!("assay_gateway_reward_digest", "model" => model.to_owned(), "digest" => each.to_owned())
+            .set(f64::from(each == digest));
+    }
 }
 
 /// Sets the gauges of a model's core.

@@ -4,11 +4,12 @@ use std::iter;
 use std::sync::Arc;
 
 use conversation::MessageOptions;
+use judge::Judge;
 use prompt::Encoder;
-use reward::{OptionError, Reward, RewardOptions};
+use reward::{OptionError, Reward, RewardIdentity, RewardOptions};
 
 use crate::lengths::LengthLimits;
-use crate::options::{ServedModel, ServedReward};
+use crate::options::{Dialects, ServedModel, ServedReward};
 
 impl ServedModel {
     /// Returns a reward for each name that clients can use.
@@ -69,6 +70,15 @@ impl ServedModel {
         let lengths = self.lengths_of(reward);
         let shortens = options.truncates() || self.encoder_of(reward).always_shortens();
         RewardOptions { max_length: Some(if shortens { lengths.default } else { lengths.max }), ..options }
+    }
+
+    /// Returns the identity of a reward at a gateway with these defaults, without the weights.
+    pub fn identity_of(&self, reward: &ServedReward, messages: MessageOptions, dialects: &Dialects) -> RewardIdentity {
+        let missing = reward.definition.options.missing.or(Some(dialects.missing));
+        let options = RewardOptions { missing, ..self.defaults_of(&reward.definition, messages) };
+        let normalization = self.normalization_of(reward).map(|normalization| normalization.to_string());
+        RewardIdentity::new(&options, reward.judge.as_deref().map(Judge::digest), normalization)
+            .with_own_template(&dialects.own_template)
     }
 
     /// Checks the options of a reward against the model, whose conversations may have `limit` tokens.

@@ -9,6 +9,7 @@ use indicatif::DecimalBytes;
 use model::{AdapterRanks, Compute, Device};
 use prompt::Encoder;
 use protocol::Fingerprints;
+use reward::{Reward, RewardIdentity};
 use serde::Serialize;
 use shard::pool::PrefixCacheSize;
 
@@ -68,6 +69,9 @@ pub(super) struct Description {
     #[serde(skip_serializing_if = "Option::is_none")]
     judge: Option<String>,
     fingerprint: Option<String>,
+    /// The identity of the reward of `--reward`, if the fingerprint is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reward: Option<RewardIdentity>,
     /// The reason why `numerics` and `fingerprint` are not known on this machine.
     unknown: Option<String>,
 }
@@ -121,6 +125,7 @@ impl Description {
         encoder: &Encoder,
         computes: &[Compute],
         cache_size: PrefixCacheSize,
+        reward: Option<(&Reward, RewardIdentity)>,
     ) -> Result<Self> {
         let Variant { checkpoint, config, .. } = &model.main;
         let ranks = computes.len();
@@ -143,6 +148,11 @@ impl Description {
             let bytes = model::weight_bytes(config, &model.weights(), compute, ranks);
             bytes.unwrap_or_else(|_| config.parameters_of_rank(ranks) * compute.dtype.size())
         };
+
+        let reward = reward.and_then(|(reward, identity)| {
+            let weights = fingerprints.as_ref()?.get(reward.adapter.as_deref().unwrap_or_default())?;
+            Some(identity.with_weights(weights))
+        });
 
         let rope = config.ropes.first();
         Ok(Self {
@@ -176,6 +186,7 @@ impl Description {
             numerics,
             judge: judge.as_ref().map(|judge| judge.digest().to_owned()),
             fingerprint: fingerprint(""),
+            reward,
             unknown,
         })
     }
@@ -260,6 +271,13 @@ impl fmt::Display for Description {
             let differing = readout.rows().into_iter().filter(|row| !self.readout.rows().contains(row));
             for (name, value) in std::iter::once(head).chain(differing) {
                 writeln!(f, "  {name:<14} {value}")?;
+            }
+        }
+
+        if let Some(reward) = &self.reward {
+            writeln!(f, "reward           {}", reward.digest())?;
+            for (name, value) in reward.inputs() {
+                writeln!(f, "  {name:<22} {value}")?;
             }
         }
         Ok(())

@@ -14,6 +14,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use conversation::{ModelNeeds, RowReader};
 use engine::Purpose;
+use gateway::Dialects;
 use prompt::{Encoder, Steps};
 use serde::Serialize;
 
@@ -28,7 +29,12 @@ use crate::settings::DEFAULT_STEP_TOKENS;
 pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
     args.model.served = args.reward.load(&mut args.limits)?;
     let args = &args;
-    let settings = args.model.served.clone().unwrap_or_default();
+    let mut settings = args.model.served.clone().unwrap_or_default();
+    // the digest covers the flags too
+    for reward in &mut settings.file_rewards {
+        reward.options = reward.complete(&args.limits.reward_options());
+    }
+
     let model =
         settings.locate_error(engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe))?;
     let config = &model.main.config;
@@ -55,7 +61,12 @@ pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
         let computes = args.compute.computes(args.tensor_parallel, step_tokens(None, args.limits.max_length).get())?;
         config.check_world_size(computes.len())?;
         computes.iter().try_for_each(|compute| compute.check(config))?;
-        let description = Description::new(&model, &encoder, &computes, args.compute.prefix_cache.unwrap_or_default())?;
+        let reward = served.as_ref().and_then(|served| {
+            let reward = served.rewards.first()?;
+            Some((&*reward.definition, served.identity_of(reward, args.limits.messages, &Dialects::default())))
+        });
+        let description =
+            Description::new(&model, &encoder, &computes, args.compute.prefix_cache.unwrap_or_default(), reward)?;
         screen::print(&render(&description, args.json)?)?;
         return Ok(ExitCode::SUCCESS);
     };

@@ -10,7 +10,7 @@ use proto::v1;
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use protocol::ReadoutKind;
-use reward::{MissingReward, RequestOptions};
+use reward::{MissingReward, RequestOptions, RewardIdentity};
 use serde_json::{Map, Value};
 
 use crate::problem::Problem;
@@ -322,8 +322,11 @@ pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
         Some(ReadoutKind::Features) => v1::Output::Features,
     };
 
+    let identity = model.identity();
     v1::Model {
         name,
+        reward_digest: identity.iter().map(RewardIdentity::digest).collect(),
+        reward_inputs: identity.map(|identity| identity.inputs().clone()).unwrap_or_default(),
         generation,
         earlier_fingerprints: model.earlier_fingerprints(&fingerprint),
         fingerprint,

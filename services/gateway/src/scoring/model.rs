@@ -9,7 +9,7 @@ use dispatch::{Serving, Version};
 use prompt::{Encoder, Normalization};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
-use reward::{Reward, RewardOptions};
+use reward::{Reward, RewardIdentity, RewardOptions};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -18,7 +18,8 @@ use super::samples::Sampler;
 use super::scorer::Scorer;
 use crate::class_labels::ClassLabels;
 use crate::lengths::LengthLimits;
-use crate::options::{ServedModel, ServedReward};
+use crate::metrics;
+use crate::options::{Dialects, ServedModel, ServedReward};
 use crate::problem::Problem;
 use crate::runner;
 
@@ -37,6 +38,8 @@ pub(crate) struct Model {
     pub(crate) reward: Arc<Reward>,
     /// All options of a call that sets none.
     pub(crate) defaults: RewardOptions,
+    /// Its identity without the weights, which promotions change.
+    identity: RewardIdentity,
     /// True if it answers the calls that name no model, unless another one does too.
     pub(super) may_be_default: bool,
     pub(crate) encoder: Arc<Encoder>,
@@ -104,12 +107,13 @@ pub(crate) struct ModelListing {
 // === impl Model ===
 
 impl Model {
-    /// Creates the model that clients get by the name of a reward. `messages` are the gateway's defaults.
+    /// Creates the model that clients get by the name of a reward. The last two are the gateway's defaults.
     pub(crate) fn new(
         served: &ServedModel,
         reward: &ServedReward,
         shared: &SharedParts,
         messages: MessageOptions,
+        dialects: &Dialects,
     ) -> Self {
         let definition = &reward.definition;
         let name = definition.name.clone();
@@ -131,6 +135,7 @@ impl Model {
             adapter: definition.adapter.as_deref().unwrap_or_default().into(),
             reward: Arc::clone(definition),
             defaults: served.defaults_of(definition, messages),
+            identity: served.identity_of(reward, messages, dialects),
             scorer: Scorer::new(&encoder, reward.judge.clone()),
             encoder,
             vocab: served.vocab,
@@ -182,6 +187,35 @@ impl Model {
             needs_rubric: self.scorer.reads_rubrics() && self.scorer.criteria(None).is_empty(),
             compares_responses: self.scorer.compares_responses(None),
             columns: self.scorer.columns(),
+        }
+    }
+
+    /// Returns its identity with the weights that are served now; None until a replica was ready.
+    pub(crate) fn identity(&self) -> Option<RewardIdentity> {
+        Some(self.identity.clone().with_weights(&self.served_version()?.fingerprint))
+    }
+
+    /// Keeps the metric of its digest up to date, and logs each digest of a reward file.
+    pub(crate) async fn report_identity(self: Arc<Self>) {
+        let mut changes = self.runner.watcher().changes();
+        let mut reported: Option<RewardIdentity> = None;
+        loop {
+            if let Some(identity) = self.identity()
+                && reported.as_ref() != Some(&identity)
+            {
+                metrics::set_reward_digest(
+                    &self.name,
+                    identity.digest(),
+                    reported.as_ref().map(RewardIdentity::digest),
+                );
+                if self.reward.file.is_some() {
+                    tracing::info!(reward = self.name, digest = identity.digest(), "serving a reward");
+                }
+                reported = Some(identity);
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
         }
     }
 

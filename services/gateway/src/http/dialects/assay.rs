@@ -15,7 +15,7 @@ use std::mem;
 use conversation::{Conversations, JsonRow, PolicyFormat, RowReader, split_columns, split_elements};
 use judge::{Question, Verdict};
 use prompt::Bos;
-use reward::{RequestOptions, RewardOptions};
+use reward::{RequestOptions, RewardIdentity, RewardOptions};
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
 use runtime::axum::response::{IntoResponse as _, Response};
@@ -217,6 +217,9 @@ struct ListedModel {
     /// True if it answers the calls that name no model.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_default: bool,
+    /// The identity of the reward of a call without options; absent until a replica was ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reward: Option<RewardIdentity>,
 }
 
 /// The items that can be read, and the errors of all other conversations.
@@ -326,6 +329,7 @@ fn models(request: &DialectRequest) -> Response {
         policy_format: model.defaults.messages.reading().format,
         options: model.reward.file.is_some().then(|| model.reward.options.clone()),
         is_default: scoring.is_default(model),
+        reward: model.identity(),
     });
     let waits = scoring.waits_for(&request.headers);
     Json(Models { models: models.collect(), largest_message: scoring.max_message_bytes, waits }).into_response()

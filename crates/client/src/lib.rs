@@ -53,7 +53,7 @@ mod window;
 use std::time::Duration;
 
 use proto::v1::Output;
-use reward::RewardOptions;
+use reward::{RewardIdentity, RewardOptions};
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub use self::answer::{ItemAnswer, Score, ScoreFailure, WorkItem};
@@ -168,6 +168,16 @@ impl Client {
     /// Returns the options of its requests, with the defaults of the first gateway.
     pub fn reward_options(&self) -> &RewardOptions {
         &self.reward_options
+    }
+
+    /// Returns the identity of its scores; None if the gateway is too old, or has not seen a replica yet.
+    pub fn reward_identity(&self) -> Option<RewardIdentity> {
+        let inputs = &self.model().reward_inputs;
+        if inputs.is_empty() {
+            return None;
+        }
+        let identity = RewardIdentity::from(inputs.clone()).for_client(&self.reward_options);
+        Some(if self.options.mixed_versions { identity.with_weights("") } else { identity })
     }
 
     /// Returns what the model reads of items: text, token ids, and what was done about BOS and length.

@@ -2,6 +2,7 @@
 
 use std::sync::Once;
 
+use reward::RewardIdentity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -48,20 +49,41 @@ fn warn_of_older_reader() {
 
 /// Returns the first field that has different values in the two headers. A missing field is null.
 ///
+/// Their field `reward` is compared input by input, unless one of them is of a release that lacks it.
+///
 /// # Errors
 /// If a header cannot be converted to JSON.
 pub fn first_changed_field<T: Serialize>(current: &T, stored: &T) -> serde_json::Result<Option<ChangedField>> {
-    let current = serde_json::to_value(current)?;
-    let stored = serde_json::to_value(stored)?;
+    let mut current = serde_json::to_value(current)?;
+    let mut stored = serde_json::to_value(stored)?;
+    let rewards = take_reward(&mut current)?.zip(take_reward(&mut stored)?);
+    if rewards.is_some() {
+        // they have the effective length, whether or not it was named
+        stored["max_length"] = current["max_length"].clone();
+    }
 
     // a field with its default may be left out of either header
     let mut names = [&stored, &current].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
-    let changed = names.find(|name| current[name] != stored[name]);
-    Ok(changed.map(|name| ChangedField {
-        name: name.clone(),
-        current: current[name].clone(),
-        stored: stored[name].clone(),
+    if let Some(name) = names.find(|name| current[name] != stored[name]) {
+        return Ok(Some(ChangedField {
+            name: name.clone(),
+            current: current[name].clone(),
+            stored: stored[name].clone(),
+        }));
+    }
+
+    let Some((current, stored)) = rewards else { return Ok(None) };
+    let to_value = |text: &str| text.parse().unwrap_or_else(|_| text.into());
+    // the field `fingerprint` has shown that the weights are the same
+    Ok(current.change_since(&stored, |_| true).map(|input| ChangedField {
+        name: input.name.to_owned(),
+        current: to_value(input.own),
+        stored: to_value(input.other),
     }))
+}
+
+fn take_reward(header: &mut Value) -> serde_json::Result<Option<RewardIdentity>> {
+    serde_json::from_value(header.get_mut("reward").map(Value::take).unwrap_or_default())
 }
 
 /// Replaces a stored fingerprint with the `current` one, if it is among those that `earlier` releases gave to the same

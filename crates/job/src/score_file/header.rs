@@ -1,7 +1,7 @@
 //! The header of a score file: everything that determines its scores. Field names and their order are a file format.
 
 use conversation::{MessageOptions, ReadOptions};
-use reward::RewardOptions;
+use reward::{RewardIdentity, RewardOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
@@ -33,6 +33,9 @@ pub struct ScoreHeader {
     /// The rules by which the rows are read.
     #[serde(default)]
     pub reader: ReaderVersion,
+    /// The identity of the reward. Older releases and gateways give none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reward: Option<RewardIdentity>,
 }
 
 /// The settings of a job that change its scores.
@@ -81,12 +84,16 @@ impl ScoreSettings {
 impl ScoreHeader {
     /// Returns the first field that makes the scores of two files incomparable. Their rows may differ.
     pub(super) fn changed_scoring(&self, other: &Self) -> Result<Option<ChangedField>> {
-        let [own, other] = [self, other].map(|header| Self {
+        let [mut own, mut other] = [self, other].map(|header| Self {
             input_hashes: Vec::new(),
             part: None,
             columns: Vec::new(),
             ..header.clone()
         });
+        if own.reader != other.reader {
+            own.reader.upgrade();
+            other.reader.upgrade();
+        }
         Ok(first_changed_field(&own, &other)?)
     }
 

@@ -22,6 +22,9 @@ pub struct ScoreManifest {
     /// The error of the first conversation without a score.
     pub first_failure: Option<String>,
     pub(super) has_temporary_failure: bool,
+    /// The number of tokens that the replicas held, if a conversation had more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) exceeded_length: Option<u32>,
     pub(super) with_input: bool,
     /// SHA-256 of the score file, which any program may have replaced since.
     pub(super) sha256: String,

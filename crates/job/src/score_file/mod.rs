@@ -116,7 +116,8 @@ impl ScoreFile {
         if let Some(stored_header) = self.store.read_sidecar::<ScoreHeader>()
             && !self.store.is_empty()?
         {
-            let is_upgraded = stored_header.fingerprint != header.fingerprint;
+            let is_upgraded = stored_header.fingerprint != header.fingerprint
+                || (stored_header.reward.is_none() && header.reward.is_some());
             if let Some(setting) = header.changed_setting(stored_header, earlier_fingerprints)? {
                 return Err(Error::OtherSettings { path: self.store.path().to_owned(), setting });
             }
@@ -198,12 +199,13 @@ impl ScoreFile {
     ///
     /// # Errors
     /// If the output cannot be read, or the manifest cannot be written.
-    pub fn write_manifest(&self, header: ScoreHeader, stats: ScoreStats) -> Result<()> {
+    pub fn write_manifest(&self, header: ScoreHeader, stats: ScoreStats, accepted_length: u32) -> Result<()> {
         let manifest = ScoreManifest {
             header,
             stats,
             first_failure: self.first_failure().map(str::to_owned),
             has_temporary_failure: self.resumed.has_temporary_failure || self.written.has_temporary_failure,
+            exceeded_length: (self.resumed.has_too_long || self.written.has_too_long).then_some(accepted_length),
             with_input: self.has_input_columns(),
             sha256: records::sha256(&self.path)?,
         };
@@ -211,11 +213,13 @@ impl ScoreFile {
     }
 
     /// Returns the manifest of the existing output, if a run with this header would write the same again.
+    /// `accepted_length` is the number of tokens that its replicas hold.
     ///
     /// # Errors
     /// If a header cannot be converted to JSON.
-    pub fn finished_manifest(&self, header: &ScoreHeader) -> Result<Option<ScoreManifest>> {
-        let Some(manifest) = ScoreManifest::read(&self.path) else { return Ok(None) };
+    pub fn finished_manifest(&self, header: &ScoreHeader, accepted_length: u32) -> Result<Option<ScoreManifest>> {
+        let Some(mut manifest) = ScoreManifest::read(&self.path) else { return Ok(None) };
+        manifest.header.reader.upgrade();
         let path = self.path.display();
 
         let reason = if let Some(field) = first_changed_field(header, &manifest.header)? {
@@ -224,6 +228,8 @@ impl ScoreFile {
             "has other columns".to_owned()
         } else if manifest.has_temporary_failure {
             "lacks scores because of an outage or a timeout".to_owned()
+        } else if manifest.exceeded_length.is_some_and(|length| length < accepted_length) {
+            "lacks the scores of long conversations, which the replicas may hold now".to_owned()
         } else {
             tracing::warn!("{path} is finished: skipping it");
             return Ok(Some(manifest));

@@ -18,6 +18,7 @@ const STORED_LINES: &str = concat!(
 
 fn header() -> ScoreHeader {
     ScoreHeader {
+        reward: None,
         reader: crate::ReaderVersion::CURRENT,
         rubric: None,
         part: None,

@@ -20,6 +20,7 @@ pub(super) struct RunTotals {
     /// The error of the first conversation without a score.
     pub(super) first_failure: Option<String>,
     pub(super) has_temporary_failure: bool,
+    pub(super) has_too_long: bool,
     fingerprints: BTreeSet<String>,
 }
 
@@ -41,7 +42,10 @@ impl RunTotals {
             self.stats.count(outcome);
             match outcome {
                 Ok(score) => self.record_fingerprint(&score.fingerprint),
-                Err(failure) => self.has_temporary_failure |= TEMPORARY_STATUSES.contains(&failure.status),
+                Err(failure) => {
+                    self.has_temporary_failure |= TEMPORARY_STATUSES.contains(&failure.status);
+                    self.has_too_long |= failure.status == Status::TooLong;
+                }
             }
         }
 
@@ -64,6 +68,7 @@ impl RunTotals {
             } else {
                 self.stats.failed += 1;
                 self.has_temporary_failure |= TEMPORARY_STATUSES.map(Status::word).contains(status);
+                self.has_too_long |= *status == Status::TooLong.word();
                 self.stats.low_mass += u64::from(*status == Status::LowMass.word());
             }
         }

@@ -129,7 +129,7 @@ impl FileJob {
         let header = if scores.is_resumable() { Some(header(&input, &client, fingerprint, max_length)?) } else { None };
         if let Some(header) = &header {
             if manifest == ManifestUse::SkipFinished
-                && let Some(finished) = scores.finished_manifest(header)?
+                && let Some(finished) = scores.finished_manifest(header, model.max_accepted_length)?
             {
                 scorer.shut_down().await;
                 report(&finished.stats, stats_file, finished.first_failure.as_deref())?;
@@ -165,7 +165,7 @@ impl FileJob {
         // the scores are complete, also in a folder that takes no further file
         if manifest != ManifestUse::None
             && let Some(header) = header
-            && let Err(error) = scores.write_manifest(header, stats.clone())
+            && let Err(error) = scores.write_manifest(header, stats.clone(), model.max_accepted_length)
         {
             tracing::warn!("the fingerprint is not recorded: {:#}", anyhow::Error::from(error));
         }
@@ -225,6 +225,7 @@ fn header(input: &JobInput, client: &Client, fingerprint: &str, max_length: Opti
         fingerprint: fingerprint.to_owned(),
         settings: ScoreSettings::new(client.reward_options(), max_length),
         reader: job::ReaderVersion::CURRENT,
+        reward: client.reward_identity(),
     })
 }
 

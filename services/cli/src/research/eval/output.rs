@@ -219,6 +219,7 @@ impl Evaluation<'_> {
                 ("BOS token", describe_bos(&header.bos).to_owned()),
                 ("Maximum length", format!("{max_length} tokens; {truncation}")),
             ]);
+            facts.extend(header.reward.iter().map(|reward| ("Digest of the reward", reward.digest().to_owned())));
             for input in &header.data {
                 facts.push(("Data", input.to_string()));
             }

@@ -51,6 +51,9 @@ pub(super) struct Header {
     pub(super) messages: conversation::MessageOptions,
     #[serde(default)]
     pub(super) reader: job::ReaderVersion,
+    /// The identity of the reward. Older releases and gateways give none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) reward: Option<reward::RewardIdentity>,
 }
 
 /// The contents of a file of scores or results.

@@ -78,6 +78,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         truncate: client.reward_options().truncation.unwrap_or_default().name().to_owned(),
         strict_special_tokens: client.reward_options().messages.is_strict(),
         reader: job::ReaderVersion::CURRENT,
+        reward: client.reward_identity(),
         reads_row_rubrics: !model.judge.is_empty() && with_rubrics.peek().is_some(),
         messages: client.reward_options().messages.stored(),
     };

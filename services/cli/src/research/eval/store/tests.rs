@@ -27,6 +27,7 @@ fn header(fingerprint: &str) -> Header {
         max_length: 2048,
         truncate: "left".to_owned(),
         strict_special_tokens: false,
+        reward: None,
         reader: job::ReaderVersion::CURRENT,
         reads_row_rubrics: false,
         messages: conversation::MessageOptions::default(),

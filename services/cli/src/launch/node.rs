@@ -7,6 +7,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use engine::ClusterPeers;
 use runtime::Network;
 use runtime::net::Listener;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::args::ClusterArgs;
@@ -80,6 +82,11 @@ impl Node {
             peers: ClusterPeers { registry, network, ip: Some(self.record.gateway.ip()) },
             local_port: local_listener.map(|listener| (listener, job.local_key)),
         })
+    }
+
+    /// Stores a record in the job's folder, unless another node was first. Returns the one that holds.
+    pub(crate) fn propose<T: Serialize + DeserializeOwned>(&self, name: &str, record: &T) -> Result<T> {
+        self.folder.propose(name, record)
     }
 
     /// Checks that the nodes before this one had the same facts about their models.

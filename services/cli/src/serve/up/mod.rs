@@ -1,6 +1,7 @@
 //! `assay up`: runs a gateway and replicas in one process, and serves clients over the network.
 
 mod greeting;
+mod job_rewards;
 mod models;
 mod node;
 mod parent;

@@ -7,9 +7,9 @@ use anyhow::Result;
 use engine::InProcessCluster;
 use runtime::net::Listener;
 use runtime::{Ended, Health, http};
-use serde_json::{Map, Value, json};
 
-use super::models::{ClusterModels, open_models};
+use super::job_rewards::check_same_rewards;
+use super::models::open_models;
 use super::parent::ReadyFile;
 use crate::launch::Node;
 use crate::serve::ServiceProcess;
@@ -42,7 +42,7 @@ async fn join_and_serve(
         never = node.supervise_etcd() => match never {},
         () = process.shutdown.begun() => return Ok(Ended::Finished),
     };
-    node.check_same_models(&describe(&args, &settings, &models))?;
+    check_same_rewards(node, &args, &settings, &models)?;
 
     process.adapt_to(models.workers.iter().flatten());
     let options = settings.options_for(models.served);
@@ -78,27 +78,4 @@ async fn join_and_serve(
         Some(never) = shutdown.run_until_cancelled(node.supervise_etcd()) => match never {},
     };
     Ok(ended.and(cluster.leave().await?))
-}
-
-/// Returns the facts that rewards depend on, by name. A client must get the same reward from every gateway.
-fn describe(args: &Up, settings: &GatewaySettings, models: &ClusterModels) -> Map<String, Value> {
-    let mut facts = Map::new();
-    let workers = models.workers.iter().take(1).flatten().filter_map(|model| model.configured.as_ref());
-    facts.insert("its models".into(), models.served.iter().map(|model| model.name.clone()).collect());
-    facts.insert("the digests of the weights".into(), workers.map(|worker| worker.files.digest.clone()).collect());
-    facts.insert("the text digests".into(), models.served.iter().map(|model| model.text_digest.clone()).collect());
-    facts.insert("max_length".into(), models.served.iter().map(|model| model.lengths.default).collect());
-    facts.insert("dtype".into(), json!(args.compute.dtype));
-    facts.insert("output_kind".into(), json!(args.output_kind));
-
-    let mut tables =
-        vec![("messages".to_owned(), json!(settings.messages)), ("dialects".to_owned(), json!(settings.dialects))];
-    tables.extend(settings.models.iter().map(|model| (model.name(), json!(model))));
-    for (table, fields) in tables {
-        // nodes may have the same weights under different paths
-        for (field, value) in fields.as_object().into_iter().flatten().filter(|(field, _)| *field != "model") {
-            facts.insert(format!("{field} of {table}"), value.clone());
-        }
-    }
-    facts
 }

@@ -74,6 +74,22 @@ tests:
           - exp_labels: {severity: warning, namespace: lab}
             exp_annotations: {summary: Workers are idle because others have their replica name, runbook: docs/runbook.md#assayreplicanameistaken}
       - {eval_time: 40m, alertname: AssayGatewayIsCutOff}
+  - name: one gateway follows a change of the reward only after half an hour
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_reward_digest{namespace="lab",instance="a",model="m",digest="new"}', values: "1x60"}
+      - {series: 'assay_gateway_reward_digest{namespace="lab",instance="b",model="m",digest="old"}', values: "1x30 0x30"}
+      - {series: 'assay_gateway_reward_digest{namespace="lab",instance="b",model="m",digest="new"}', values: "_x31 1x30"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: AssayRewardsDiffer}
+      - eval_time: 20m
+        alertname: AssayRewardsDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, model: m, instance: a, digest: new}
+            exp_annotations: {summary: "Gateways disagree on the reward m: a has the digest new", runbook: docs/runbook.md#assayrewardsdiffer}
+          - exp_labels: {severity: warning, namespace: lab, model: m, instance: b, digest: old}
+            exp_annotations: {summary: "Gateways disagree on the reward m: b has the digest old", runbook: docs/runbook.md#assayrewardsdiffer}
+      - {eval_time: 40m, alertname: AssayRewardsDiffer}
   - name: a version is loaded on purpose, and one replica cannot load it
     interval: 1m
     input_series:

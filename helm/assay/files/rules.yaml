@@ -131,6 +131,16 @@ groups:
         annotations:
           summary: '{{ $value }} replicas of {{ $labels.model }} have another version than the one that is served'
           runbook: docs/runbook.md#assayreplicasstandby
+      - alert: AssayRewardsDiffer
+        # fires for each gateway, and outlasts a rolling change
+        expr: >-
+          assay_gateway_reward_digest == 1 and on (namespace, model)
+          count by (namespace, model) (count by (namespace, model, digest) (assay_gateway_reward_digest == 1)) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Gateways disagree on the reward {{ $labels.model }}: {{ $labels.instance }} has the digest {{ $labels.digest }}'
+          runbook: docs/runbook.md#assayrewardsdiffer
       - alert: AssayWeightsFail
         expr: max by (namespace, model) (assay_gateway_replicas{state="failed"}) > 0
         for: 2m

@@ -4,29 +4,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use client::{Endpoint, Endpoints, status_text};
-use proto::v1::{GetStatusResponse, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
+use proto::v1::{GetStatusResponse, Model, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
 use runtime::health::HealthReport;
 use tonic::{Code, Status};
 
 use super::deployment::Deployment;
 use super::finding::Finding;
 use super::peer::{check_peer_certificate, judge_clock, speaks_tls};
+use super::rewards::judge_rewards;
 
-/// A gateway's status and its health response.
-type GatewayHealth = (GetStatusResponse, HealthReport);
+/// A gateway's status, its models and its health response.
+type GatewayHealth = (GetStatusResponse, Vec<Model>, HealthReport);
 
 pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut statuses = Vec::new();
+    let mut listings = Vec::new();
     for endpoint in &deployment.gateways {
         let name = endpoint.name();
         match query_gateway(endpoint.clone()).await {
-            Ok((status, sign)) => {
+            Ok((status, models, sign)) => {
                 findings.extend(judge_models(name, &status));
                 findings.extend(status.replicas.iter().flat_map(|replica| judge_replica(name, replica)));
                 findings.extend(sign.clock.and_then(|remote_time| judge_clock(name, remote_time, SystemTime::now())));
                 findings.extend(judge_registry(name, &status));
                 statuses.push(status);
+                listings.push((name, models));
             }
             Err(status) => findings.push(match name.strip_prefix("http://") {
                 Some(address) if speaks_tls(address).await => {
@@ -42,13 +45,14 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     }
 
     findings.extend(judge_versions(&statuses));
+    findings.extend(judge_rewards(&listings));
     findings
 }
 
 async fn query_gateway(endpoint: Endpoint) -> Result<GatewayHealth, Status> {
     let mut endpoints = Endpoints::new(vec![endpoint]).map_err(|error| Status::internal(error.to_string()))?;
     let gateway = endpoints.dial().await.map_err(|(_, status)| status)?;
-    Ok((gateway.status().await?, gateway.health().await?))
+    Ok((gateway.status().await?, gateway.models().await?, gateway.health().await?))
 }
 
 fn judge_failure(name: &str, status: &Status) -> Finding {

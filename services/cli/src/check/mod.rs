@@ -19,6 +19,7 @@ mod machine;
 mod model;
 mod peer;
 mod replicas;
+mod rewards;
 mod service;
 mod settings;
 mod workers;

@@ -83,7 +83,7 @@ pub(crate) struct RemoteArgs {
     ///
     /// If one fails, the next of the list takes over. Example: --endpoint http://gw-0:7600,http://gw-1:7600
     ///
-    /// Without this flag and without a model, `assay score` and `assay eval` use ASSAY_URL.
+    /// Without this flag, `assay score` and `assay eval` use ASSAY_URL, unless --model is a path or owner/name.
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     endpoint: Vec<EndpointAddress>,
 

@@ -14,13 +14,10 @@ pub(crate) const MODEL_ARGUMENT: &str = "model_argument";
 /// The commands that take it.
 const MODEL_COMMANDS: [&str; 9] = ["up", "score", "inspect", "plan", "gateway", "shard", "fit", "train", "export"];
 
-/// The commands that also work without a gateway, each with the flags that select other work. Only without those do
-/// they read `ASSAY_URL`.
-const URL_COMMANDS: [(&str, &[&str]); 3] = [
-    ("score", &["model", "reward"]),
-    ("eval", &["model", "reward", "offline_scores", "compare"]),
-    ("check", &["pid", "device"]),
-];
+/// The commands that also work without a gateway, each with the flags that select other work. Only without those, and
+/// without a model to load, do they read `ASSAY_URL`.
+const URL_COMMANDS: [(&str, &[&str]); 3] =
+    [("score", &["reward"]), ("eval", &["reward", "offline_scores", "compare"]), ("check", &["pid", "device"])];
 
 /// Adds `MODEL` to the commands of a tree.
 pub(crate) fn add_model_argument(mut command: Command) -> Command {
@@ -42,12 +39,13 @@ pub(crate) fn has_flag(command: &Command, name: &str) -> bool {
 /// Parses a command line with its shorthands.
 pub(crate) fn parse_words(assay: Command, mut words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
     let typed = assay.clone().ignore_errors(true).try_get_matches_from(&words).ok();
-    let Some(flag) = typed.and_then(|matches| implied_flag(assay.get_name(), &matches)) else {
+    let flags = typed.map(|matches| implied_flags(assay.get_name(), &matches)).unwrap_or_default();
+    if flags.is_empty() {
         return assay.try_get_matches_from(words);
-    };
+    }
 
     let end_of_flags = words.iter().position(|word| word == "--").unwrap_or(words.len());
-    words.insert(end_of_flags, flag.into());
+    words.splice(end_of_flags..end_of_flags, flags.into_iter().map(OsString::from));
     assay.try_get_matches_from(words).map_err(|mut error| {
         // the line of usage would show the flag beside its shorthand
         error.remove(ContextKind::Usage);
@@ -55,14 +53,21 @@ pub(crate) fn parse_words(assay: Command, mut words: Vec<OsString>) -> Result<Ar
     })
 }
 
-fn implied_flag(command: &str, matches: &ArgMatches) -> Option<String> {
+fn implied_flags(command: &str, matches: &ArgMatches) -> Vec<String> {
     if let Some((name, matches)) = matches.subcommand() {
-        return implied_flag(name, matches);
-    }
-    if let Ok(Some(model)) = matches.try_get_one::<String>(MODEL_ARGUMENT) {
-        return Some(format!("--model={model}"));
+        return implied_flags(name, matches);
     }
 
+    let [argument, flag] = [MODEL_ARGUMENT, "model"].map(|id| matches.try_get_one::<String>(id).ok().flatten());
+    let mut flags = Vec::from_iter(argument.map(|model| format!("--model={model}")));
+    // a name that is neither a path nor of the form owner/name can only be a served one
+    if argument.or(flag).is_none_or(|model| !model.contains('/') && !Path::new(model).exists()) {
+        flags.extend(implied_endpoint(command, matches));
+    }
+    flags
+}
+
+fn implied_endpoint(command: &str, matches: &ArgMatches) -> Option<String> {
     let (_, other_work) = URL_COMMANDS.into_iter().find(|(name, _)| *name == command)?;
     for id in matches.ids().map(clap::Id::as_str) {
         if (id == "endpoint" || other_work.contains(&id)) && matches.value_source(id) == Some(ValueSource::CommandLine)

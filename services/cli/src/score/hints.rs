@@ -1,5 +1,7 @@
 //! Adds advice to the errors of the client, which knows no flags.
 
+use std::path::Path;
+
 use anyhow::anyhow;
 use client::Error;
 
@@ -16,6 +18,10 @@ pub(crate) fn explain_job_error(error: job::Error) -> anyhow::Error {
 /// Converts an error of the client, and adds a hint for the command line.
 pub(crate) fn explain_client_error(error: Error) -> anyhow::Error {
     let hint = match &error {
+        // beside ASSAY_URL alone, --model would load such a name in this process
+        Error::Model { served, .. } if served.iter().any(|name| name.contains('/') || Path::new(name).exists()) => {
+            "; --model names it, together with --endpoint".to_owned()
+        }
         Error::Model { .. } => "; --model names it".to_owned(),
         Error::Length { .. } => "; lower --max-length".to_owned(),
         Error::Unreachable { endpoint, .. } => {

@@ -41,7 +41,7 @@ def test_a_conversation_has_a_result(gateway: Gateway, connect: Connect, row: di
     result = connect(gateway.url).score(**row)
     assert [result.score] == expected(row)
     assert (result.status, result.ok, result.fingerprint) == ("ok", True, "f1")
-    assert gateway.calls == [{"items": [row], "options": {"truncation": "none"}}]
+    assert gateway.calls == [{"items": [row], "options": {}}]
 
 
 def test_a_prompt_has_a_result_for_each_response(gateway: Gateway, connect: Connect) -> None:

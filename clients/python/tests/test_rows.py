@@ -205,7 +205,7 @@ def test_each_argument_of_the_client_is_an_option_of_a_call_or_names_its_place(
     }
     client.score(**GROUP, **options)
     list(client.score_many([GROUP], **options))
-    assert gateway.calls == [{"items": [GROUP], "options": {"truncation": "none", **options}}] * 2
+    assert gateway.calls == [{"items": [GROUP], "options": options}] * 2
 
     with pytest.raises(TypeError, match="timeout is not an option of a call: pass it to Client"):
         client.score(**GROUP, timeout=3)

@@ -85,10 +85,11 @@ class _Settings:
             url: the gateway's address, such as `http://127.0.0.1:7600`, or several, of which each copy picks one.
                 By default `ASSAY_URL`, separated by commas.
             key: the API key; by default `ASSAY_API_KEY`.
-            model: the model to use; optional if only one is served.
+            model: the model or the reward to use; optional if only one is served.
             max_length: maximum tokens of a conversation; by default the model's `max_accepted_length`, or its
                 `max_length` with truncation.
-            truncation: the side from which to truncate long conversations; by default they have no score (`too_long`).
+            truncation: the side from which to truncate long conversations; by default that of the reward's file.
+                Without one, they have no score (`too_long`).
             strict_special_tokens: treat the text of special tokens in the content as plain text.
             normalize: normalize scores with the mean and the standard deviation in the model's config.json, which
                 OpenRLHF writes; by default scores are raw.
@@ -119,8 +120,8 @@ class _Settings:
         if timeout <= 0:
             raise ValueError(f"timeout is {timeout}, but must be more than 0 seconds")
         reading = {
-            "truncation": truncation,
-            # False leaves the choice to the server
+            # these two defaults leave the choice to the server and the reward's file
+            "truncation": None if truncation == "none" else truncation,
             "strict_special_tokens": strict_special_tokens or None,
             "system_message": system_message,
             "reasoning": reasoning,

@@ -23,7 +23,7 @@ def serve(
     Copies of the client work in any task or actor. The cluster ends when the original is closed, or with this process.
 
     Args:
-        model: owner/name on the hub, or a folder that every node has.
+        model: owner/name on the hub, or a folder or a reward file that every node has.
         replicas: the number of copies of the model; by default one, or as many as `placement_group` holds.
         tensor_parallel: the ranks of each replica. They stay on one node.
         placement_group: the group whose GPUs are used; on CPUs, each bundle holds a replica. Ray may place other actors

@@ -41,7 +41,7 @@ class Cluster(ServerHandle):
         if flags.get("device") != "cuda" and not flags.get("threads"):
             flags["threads"] = flags["tensor_parallel"]
         start_timeout = flags.pop("start_timeout", MAX_START_SECONDS)
-        self._job = Job(f"assay-{uuid.uuid4().hex[:12]}", {"log": "warn", **flags, "model": model}, start_timeout)
+        self._job = Job(f"assay-{uuid.uuid4().hex[:12]}", {"log": "warn", **flags}, start_timeout)
         self._nodes: list[Any] = []
         self._own_group: Any = None
         self._owner = _current_owner()

@@ -30,6 +30,8 @@ LAUNCH_VARIABLES = ("MASTER_ADDR", "MASTER_PORT", "TORCHELASTIC_RUN_ID", "SLURM_
 # the starts of the variables that change what a server loads, or where
 SERVER_VARIABLES = ("ASSAY_", "CUDA_VISIBLE_DEVICES", "HF_HOME", "HF_ENDPOINT")
 MODEL_SUFFIXES = (".safetensors", ".bin", ".pt", ".json", ".jinja", ".model")
+REWARD_SUFFIX = ".toml"
+QUOTED_VALUE = re.compile(r"""=\s*["']([^"'\n]+)""")
 MAX_HASHED_BYTES = 1 << 20
 # the id of a process is used again after its end
 PROCESS_TOKEN = uuid.uuid4().hex
@@ -56,7 +58,7 @@ def serve(
     The command is `ASSAY_BINARY`, or `assay` of the Python environment or on the `PATH`. This needs Linux or macOS.
 
     Args:
-        model: a folder, or owner/name on the hub.
+        model: a folder, owner/name on the hub, or a reward file, whose name ends in `.toml`.
         judge: serve a language model as a judge: "default", another built-in judge, or a file. A mapping serves each
             judge under its name, for `Client(client.url, model=NAME)`.
         shared: use one server with the other processes of this machine that ask for the same model and flags. It ends
@@ -83,7 +85,7 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
 
     if flags.get("port") is not None:
         flags.setdefault("listen", None)
-    command = [find_binary(), "up", f"--model={model}", *command_flags({**DEFAULT_FLAGS, **flags})]
+    command = [find_binary(), "up", *command_flags({**DEFAULT_FLAGS, **flags})]
     key = server_key(command, shared)
     while True:
         lease = Lease.acquire(key, command, display)
@@ -98,11 +100,17 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
 
 
 def split_options(model: str, options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Divides options into those of the server and those of its client."""
+    """Returns the flags of the server, with its model, and the options of its client."""
     flags = {name: value for name, value in options.items() if name not in CLIENT_OPTIONS}
     client_options = {name: value for name, value in options.items() if name in CLIENT_OPTIONS}
-    # a client can only lower the server's limit
-    flags["max_length"] = client_options.pop("max_length", None)
+    if model.endswith(REWARD_SUFFIX):
+        further = flags.get("reward") or []
+        flags["reward"] = [model, *([further] if isinstance(further, (str, os.PathLike)) else further)]
+        client_options["model"] = client_options.get("model") or model_name(model)
+    else:
+        flags["model"] = model
+        # a client can only lower the server's limit
+        flags["max_length"] = client_options.pop("max_length", None)
     has_several_names = flags.get("adapters") or not isinstance(flags.get("judge") or "", (str, os.PathLike))
     if has_several_names and not client_options.get("model"):
         client_options["model"] = flags["name"] = flags.get("name") or model_name(model)
@@ -125,17 +133,19 @@ def _digest(value: object) -> str:
 
 
 def is_model(target: object) -> bool:
-    """True for a folder or a name on the hub, false for the address of a gateway."""
+    """True for a folder, a name on the hub or a reward file, false for the address of a gateway."""
     if not isinstance(target, str):
         return isinstance(target, os.PathLike)
     if target.startswith(("http://", "https://")):
         return False
+    if target.endswith(REWARD_SUFFIX):
+        return True
     return bool(MODEL_PATTERN.match(target)) or os.path.isfile(os.path.join(target, "config.json"))
 
 
 def model_name(model: str | os.PathLike[str]) -> str:
-    """Returns the last part of a model's path."""
-    return os.path.basename(os.path.abspath(model))
+    """Returns the last part of a model's path, or the name of a reward."""
+    return os.path.basename(os.path.abspath(model)).removesuffix(REWARD_SUFFIX)
 
 
 def find_binary() -> str:
@@ -191,7 +201,17 @@ def server_key(command: list[str], shared: bool | None) -> str:
     inputs = [flag for flag in command[2:] if not flag.startswith("--ready-file")]
     # new weights or an edited judge need another server; a flag is --flag=PATH or --flag=NAME=PATH
     files = [_file_states(flag.split("=", parts)[-1]) for flag in inputs for parts in (1, 2)]
+    rewards = [Path(flag.removeprefix("--reward=")) for flag in inputs if flag.startswith("--reward=")]
+    files += [_file_states(path) for reward in rewards for path in _named_paths(reward)]
     return _digest([socket.gethostname(), users, os.getcwd(), command, files])
+
+
+def _named_paths(reward: Path) -> list[str]:
+    """Returns each text in a reward file as a path. Only the server reads the file, and reports its errors."""
+    try:
+        return [str(reward.parent / value) for value in QUOTED_VALUE.findall(reward.read_text("utf-8"))]
+    except (OSError, ValueError):
+        return []
 
 
 def _file_states(path: str) -> list[str]:

@@ -1,0 +1,55 @@
+"""Tests reward files in `serve` and in the trainers' functions, with the real `assay`."""
+
+from __future__ import annotations
+
+import inspect
+from pathlib import Path
+from typing import Literal, get_args, get_origin
+
+import httpx2
+import pytest
+
+from assay_reward import Client, RefusedError, ServerError, serve
+from assay_reward.options import OPTION_TYPES
+from served import LANGUAGE_MODEL, MODEL, Assay
+
+pytestmark = pytest.mark.usefixtures("command")
+
+ROW = {"prompt": "What is 12 - 4? " * 9, "response": "It is 8."}
+
+
+def test_the_client_has_the_options_and_values_of_the_gateway(assay: Assay) -> None:
+    route = httpx2.get(f"{assay.url}/openapi.json", trust_env=False).json()["paths"]["/assay/v1/score"]["post"]
+    declared = route["requestBody"]["content"]["application/json"]["schema"]["properties"]["options"]["properties"]
+
+    # positions are a column of a row, and only the status page shows the texts of tokens
+    assert set(OPTION_TYPES) == set(declared) - {"step_positions", "token_texts"}
+    assert set(OPTION_TYPES) <= set(inspect.signature(Client).parameters)
+    for name, kind in OPTION_TYPES.items():
+        if get_origin(kind) is Literal:
+            assert set(get_args(kind)) == {value["const"] for value in declared[name]["anyOf"][0]["oneOf"]}, name
+
+
+def test_serve_takes_a_reward_file_whose_options_stay(tmp_path: Path, assay: Assay) -> None:
+    file = tmp_path / "short.toml"
+    file.write_text(f'model = "{MODEL}"\ntruncation = "left"\nmax_length = 24\n')
+
+    with serve(file) as client, Client(assay.url, truncation="left", max_length=24) as plain:
+        assert client.score(**ROW).score == plain.score(**ROW).score
+        with pytest.raises(RefusedError, match="truncation: the reward short sets it to left"):
+            client.score(**ROW, truncation="none")
+
+    file.write_text(f'model = "{MODEL}"\ntruncate = "left"\n')
+    with pytest.raises(ServerError, match=r"short\.toml:2: truncate: unknown field"):
+        serve(file)
+
+
+def test_an_edited_judge_of_a_reward_gets_a_new_server(tmp_path: Path) -> None:
+    def serve_with_weight(weight: int) -> Client:
+        criteria = f'[{{ text = "It is right.", weight = {weight} }}]'
+        (tmp_path / "judge.toml").write_text(f'extends="default"\nmin_mass=0\nformula="sum"\ncriteria={criteria}')
+        return serve(tmp_path / "right.toml")
+
+    (tmp_path / "right.toml").write_text(f'model = "{LANGUAGE_MODEL}"\njudge = "judge.toml"\n')
+    with serve_with_weight(1) as first, serve_with_weight(2) as second:
+        assert second.score(prompt="2?", response="2").score == 2 * first.score(prompt="2?", response="2").score

@@ -54,6 +54,10 @@ shards:
   judge: ""
   # Further judges on the same replicas, in the same form, by the name that clients use.
   judges: {}
+  # The texts of reward files for this model, by the name that clients use. Only a changed adapter replaces the shards.
+  rewards: {}
+  # The texts of the judges' files that these rewards name, by file name, such as style.toml.
+  rewardFiles: {}
   # Additional flags of `assay shard`.
   args: []
   # Environment variables, as in a container's env.

@@ -63,6 +63,33 @@ def test_gateways_get_the_files_of_judges_and_shards_do_not(tmp_path):
     assert changed["StatefulSet", "assay-m"] == objects["StatefulSet", "assay-m"]
 
 
+def test_gateways_get_reward_files_and_shards_only_their_adapters(tmp_path):
+    def rewarded(side):
+        text = f'model = "m"  # as served\nadapter = "/models/m/v3"\njudge = "style.toml"\ntruncation = "{side}"\n'
+        model = {"rewards": {"helpful": text}, "rewardFiles": {"style.toml": 'extends = "default"'}}
+        return render(merged(LEAST, {"models": {"m": model}}))
+
+    objects = rewarded("left")
+    shard = 'model = "/models/m"\nname = "m"\noutput_kind = "labels"'
+    for service, key in [("gateway", ("Deployment", "assay-gateway")), ("shard", ("StatefulSet", "assay-m"))]:
+        pod = pod_template(objects[key])
+        for name, text in files(pod).items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(text)
+        flags = pod["spec"]["containers"][0]["args"]
+        [reward] = [flag.removeprefix("--reward=/etc/assay/config/") for flag in flags if flag.startswith("--reward=")]
+        assert tomllib.loads(files(pod)[reward])["adapter"] == "/models/m/v3"
+
+        settings = tmp_path / "settings.toml"
+        settings.write_text(f'rewards = ["{reward}"]\n' + files(pod).get("gateway.toml", shard))
+        subprocess.run([os.environ["ASSAY"], "config", "check", service, settings], check=True)
+    assert "--output-kind=labels" in flags
+
+    changed = rewarded("right")
+    assert changed["Deployment", "assay-gateway"] != objects["Deployment", "assay-gateway"]
+    assert changed["StatefulSet", "assay-m"] == objects["StatefulSet", "assay-m"]
+
+
 def gateway_limits(config):
     pod = pod_template(render(merged(LEAST, {"gateway": {"config": config}}))["Deployment", "assay-gateway"])
     return tomllib.loads(files(pod)["gateway.toml"])["limits"]

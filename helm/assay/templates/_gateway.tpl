@@ -1,5 +1,5 @@
 {{- define "assay.gateway.spec" -}}
-{{- $common := dict "root" . "settings" .Values.gateway "file" "gateway.toml" "files" (fromJson (include "assay.judge.files" .)) -}}
+{{- $common := dict "root" . "settings" .Values.gateway "file" "gateway.toml" "files" (fromJson (include "assay.gateway.files" .)) -}}
 {{- $models := fromYaml (include "assay.gateway.models" .) -}}
 {{ include "assay.pod" . }}
 terminationGracePeriodSeconds: {{ .Values.gateway.terminationGracePeriodSeconds }}
@@ -19,6 +19,11 @@ containers:
       - --listen={{ .Values.listen }}:7600
       - --http={{ .Values.listen }}:7601
       - --etcd={{ include "assay.etcd" . }}
+      {{- range $modelName, $model := fromYaml (include "assay.models" .) }}
+      {{- range $name, $_ := $model.rewards }}
+      - --reward=/etc/assay/config/rewards/{{ $modelName }}/{{ $name }}.toml
+      {{- end }}
+      {{- end }}
       {{- range .Values.gateway.args }}
       - {{ . | quote }}
       {{- end }}

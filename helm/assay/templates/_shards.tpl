@@ -4,11 +4,14 @@ metadata:
   labels: {{- include "assay.podLabels" (dict "root" .root "part" "shards" "model" .name "labels" .model.podLabels) | nindent 4 }}
   annotations:
     {{- include "assay.annotations" (dict "text" (include "assay.shard.toml" .) "settings" .model) | nindent 4 }}
+    {{- with fromJson (include "assay.shards.files" .) }}
+    {{- include "assay.hook.annotations" (dict "files" .) | trim | nindent 4 }}
+    {{- end }}
 spec: {{- include "assay.over" (dict "spec" (include "assay.shards.spec" .) "pod" .model.podSpec) | nindent 2 }}
 {{- end }}
 
 {{- define "assay.shards.spec" -}}
-{{- $common := dict "root" .root "settings" .model "file" (printf "shard-%s.toml" .name) -}}
+{{- $common := dict "root" .root "settings" .model "file" (printf "shard-%s.toml" .name) "files" (fromJson (include "assay.shards.files" .)) -}}
 {{- $isFolder := hasPrefix "/" .model.model -}}
 {{- $onGpus := eq .model.device "cuda" -}}
 {{ include "assay.pod" .root }}
@@ -75,7 +78,10 @@ volumes:
 {{- end }}
 - --tensor-parallel={{ .model.tensorParallel }}
 - --device={{ .model.device }}
-{{- if or .model.judge .model.judges }}
+{{- range $file, $_ := fromJson (include "assay.shards.files" .) }}
+- --reward=/etc/assay/config/{{ $file }}
+{{- end }}
+{{- if include "assay.isJudge" .model }}
 - --output-kind=labels
 {{- end }}
 - --listen={{ .root.Values.listen }}:7610

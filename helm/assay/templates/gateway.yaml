@@ -16,7 +16,7 @@ spec:
       labels: {{- include "assay.podLabels" (merge (dict "labels" .Values.gateway.podLabels) $part) | nindent 8 }}
       annotations:
         {{- include "assay.annotations" (dict "text" (include "assay.gateway.toml" .) "settings" .Values.gateway) | nindent 8 }}
-        {{- with fromJson (include "assay.judge.files" .) }}
+        {{- with fromJson (include "assay.gateway.files" .) }}
         {{- include "assay.hook.annotations" (dict "files" .) | trim | nindent 8 }}
         {{- end }}
     spec: {{- include "assay.over" (dict "spec" (include "assay.gateway.spec" .) "pod" .Values.gateway.podSpec) | nindent 6 }}

@@ -2,7 +2,7 @@
 {{- range $name, $model := fromYaml (include "assay.models" .) }}
 {{- $args := list (printf "--model=%s" $name) "--input=/etc/assay/config/test.jsonl" }}
 {{- $containers := list (dict "name" "score" "command" (list "assay" "score") "args" $args) }}
-{{- $rows := empty (or $model.judge $model.judges) | ternary "files/test.jsonl" "files/test-judge.jsonl" }}
+{{- $rows := empty (include "assay.isJudge" $model) | ternary "files/test.jsonl" "files/test-judge.jsonl" }}
 {{- $files := dict "test.jsonl" ($.Files.Get $rows) }}
 {{- $pod := dict "root" $ "settings" $.Values.test "containers" $containers "files" $files "isClient" true }}
 ---

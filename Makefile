@@ -27,11 +27,11 @@ demo: deps ## start a gateway and two shards, and score the model card's convers
 	scripts/stage.sh demo scripts/demo.sh "$$binary" $(DEMO_MODEL) $(DEMO_INPUT); \
 	echo "The binary is $$binary; a real model is --model owner/name, or its folder."
 
-demo-cluster: deps ## score a file through etcd, a gateway and two replicas, and kill a shard meanwhile; takes MODEL, INPUT, DEVICE, and FLAGS of assay score
+demo-cluster: deps ## score a file through etcd, a gateway and two replicas, and kill a shard meanwhile; takes MODEL or REWARD, INPUT, DEVICE, and FLAGS of assay score
 	@scripts/deps.sh test; features=; \
 	if [[ "$(DEVICE)" == cuda* ]]; then NVCC=$$(deploy/cuda/tree.sh target/cuda); export NVCC; features=--features=cuda; fi; \
 	binary=$$($(DEMO_BINARY) $$features); \
-	scripts/demo-cluster.sh "$$binary" "$(or $(MODEL),$(DEMO_MODEL))" "$(INPUT)" "$(DEVICE)" $(FLAGS)
+	scripts/demo-cluster.sh "$$binary" "$(or $(REWARD),$(MODEL),$(DEMO_MODEL))" "$(INPUT)" "$(DEVICE)" $(FLAGS)
 
 test: ## unit tests, golden scores and bits, commands, dialects, and a cluster with a killed rank; ONLY selects by name
 	@scripts/deps.sh build test

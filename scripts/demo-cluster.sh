@@ -4,13 +4,15 @@
 #
 #     scripts/demo-cluster.sh BINARY MODEL [INPUT] [DEVICE] [FLAGS OF ASSAY SCORE]
 #
-# INPUT is by default a file of generated word problems. DEVICE is as for `assay up --device`.
+# MODEL may be a reward file. INPUT is by default a file of generated word problems. DEVICE is as for `assay up --device`.
 set -euo pipefail
 
 # small steps, so that even a short file takes many of them
 STEP_TOKENS=512
 
 binary=$1 model=$2 input=${3:-} device=${4:-cpu}
+model_flag=--model=$model
+[[ $model != *.toml ]] || model_flag=--reward=$model
 source scripts/cluster.sh
 
 step() { printf '\n==> %s\n' "$*"; }
@@ -19,7 +21,7 @@ rows() { awk 'END { print NR }' "$folder/$1.jsonl"; }
 # Prints 2, or the next number that divides the model's heads, or 1 for a model that cannot be split.
 choose_ranks() {
     local description
-    description=$("$binary" inspect --model "$model" --json) || exit
+    description=$("$binary" inspect "$model_flag" --json) || exit
     python3 -c 'import json, sys; print(json.load(sys.stdin)["tensor_parallel"][:2][-1])' <<<"$description"
 }
 
@@ -40,7 +42,7 @@ device_of() { # number of the shard
 start_gateway() {
     # without the cache of scores, the second run is computed too
     printf '[limits]\nscore_cache = "0B"\n' >"$folder/gateway.toml"
-    start gateway "$binary" gateway --config "$folder/gateway.toml" --model "$model" --etcd "$etcd" \
+    start gateway "$binary" gateway --config "$folder/gateway.toml" "$model_flag" --etcd "$etcd" \
         --listen "$gateway" --http none
 }
 
@@ -50,7 +52,7 @@ start_shards() {
     for replica in a b; do
         for ((rank = 0; rank < ranks; rank++, shard++)); do
             shard_device=$(device_of $shard)
-            start "shard-$replica-$rank" "$binary" shard --model "$model" --etcd "$etcd" --listen 127.0.0.1:0 \
+            start "shard-$replica-$rank" "$binary" shard "$model_flag" --etcd "$etcd" --listen 127.0.0.1:0 \
                 --replica $replica --tensor-parallel "$ranks" --ranks "$rank..$((rank + 1))" \
                 --device "$shard_device" --threads $threads --max-batch-tokens $STEP_TOKENS
         done

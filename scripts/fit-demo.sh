@@ -25,3 +25,6 @@ scripts/stage.sh "the model, features of 600 responses, and the head" \
     --max-length 256 --truncate left --l2 1
 echo "The model card's question, with the right answer and with a wrong one:"
 "$binary" score --model "$folder/reward" --input docs/model-card.jsonl
+
+printf 'model = "reward"\nmax_length = 256\ntruncation = "left"\n' >"$folder/fitted.toml"
+echo "In a cluster: make demo-cluster REWARD=target/fit-demo/fitted.toml INPUT=target/fit-demo/pairs.jsonl"

@@ -18,6 +18,7 @@ mod gpu;
 mod inputs;
 mod judging;
 mod numerics;
+mod rewards;
 mod serving;
 mod slow;
 mod support;

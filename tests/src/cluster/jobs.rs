@@ -143,6 +143,33 @@ async fn two_jobs_in_one_etcd_do_not_mix() {
 }
 
 #[test]
+fn a_node_with_another_reward_is_refused_also_in_the_folder_of_an_earlier_release() {
+    let job = Job::new();
+    let write = |name: &str, text: &str| fs::write(job.0.path().join(name), text).unwrap();
+    let node = |name| job.node(name, &golden("language-model"), &format!("--reward {}/r.toml", job.0.path().display()));
+    let reward = "model = 'final'\njudge = 'j.toml'\n";
+    write("r.toml", reward);
+    write("j.toml", "extends = 'default'");
+    let _first = node("a");
+    job.wait(1);
+
+    let record = job.folder().join("rewards.json");
+    fs::remove_file(&record).unwrap();
+    let _second = node("b");
+    job.wait(2);
+
+    write("r.toml", &format!("{reward}missing = -50"));
+    assert_fails(node("option"), "for r, missing is -50 instead of raise");
+    write("j.toml", "extends = 'default'\nmin_mass = 0");
+    assert_fails(node("judge"), "the digest of the judge is");
+
+    let mut of_gpus: Value = serde_json::from_slice(&fs::read(&record).unwrap()).unwrap();
+    of_gpus["numerics"] = json!(["a GPU"]);
+    fs::write(record, of_gpus.to_string()).unwrap();
+    assert_fails(node("numerics"), r#"instead of ["a GPU"]"#);
+}
+
+#[test]
 fn a_missing_etcd_is_named_before_the_model_is_opened_and_ends_the_wait() {
     let job = Job::new();
     assert_fails(job.node("a", Path::new("/no/model"), "--etcd-program /no/etcd"), "without root");

@@ -16,7 +16,8 @@ pub(crate) struct UpServer {
     pub(crate) endpoint: String,
     /// The address of the admin port.
     http: String,
-    _log: Receiver<String>,
+    /// The lines of its log after the start.
+    pub(crate) log: Receiver<String>,
 }
 
 impl UpServer {
@@ -47,7 +48,7 @@ impl UpServer {
         let log = read_lines(child.stderr.take().unwrap());
         let http = wait_for_address(&log, "http address=");
         let endpoint = wait_for_address(&log, "the gateway serves address=");
-        Self { child, endpoint, http, _log: log }
+        Self { child, endpoint, http, log }
     }
 
     /// Returns the address of the admin port.

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use tests::golden;
 
 use crate::support::assay::{command, jsonl};
+use crate::support::up::UpServer;
 
 /// A folder with the links `model` and `other` to two reward models, and `judge` to a language model.
 pub(crate) struct Workdir {
@@ -43,16 +44,28 @@ impl Workdir {
         rows.map(|row| serde_json::from_str(row.unwrap().unwrap().text()).unwrap()).collect()
     }
 
-    /// Runs a command that must end with this status and print this text. Returns both of its outputs.
-    #[track_caller]
-    pub(crate) fn check(&self, line: &str, status: i32, text: &str) -> String {
+    /// Runs a command, and returns its status and both of its outputs.
+    pub(crate) fn output(&self, line: &str) -> (Option<i32>, String) {
         let mut command = command(&Vec::from_iter(line.split_whitespace()));
         command.current_dir(&self.folder).envs(self.url.iter().map(|url| ("ASSAY_URL", url)));
         let output = command.output().unwrap();
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    }
 
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.code() == Some(status) && printed.contains(text), "{line}: {}\n{printed}", output.status);
+    /// Runs a command that must end with this status and print this text. Returns both of its outputs.
+    #[track_caller]
+    pub(crate) fn check(&self, line: &str, status: i32, text: &str) -> String {
+        let (found, printed) = self.output(line);
+        assert!(found == Some(status) && printed.contains(text), "{line}: {found:?}\n{printed}");
         printed
+    }
+
+    /// Starts `assay up` with these flags.
+    pub(crate) fn serve(&self, flags: &str) -> UpServer {
+        let line = format!("up --listen 127.0.0.1:0 --http 127.0.0.1:0 --threads 1 --prefix-cache 16MiB {flags}");
+        let mut command = command(&Vec::from_iter(line.split_whitespace()));
+        command.current_dir(&self.folder);
+        UpServer::from_command(command)
     }
 
     /// Runs a command that must succeed.

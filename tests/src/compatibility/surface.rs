@@ -139,9 +139,22 @@ fn rest_api() -> Vec<String> {
     entries
 }
 
+/// Returns the parameters of URLs, and the sides of truncation that bodies name.
+fn shared_options() -> Vec<String> {
+    let address = read("services/gateway/src/exchange/address.rs");
+    let own = address.lines().find(|line| line.starts_with("const OWN_PARAMETERS")).unwrap();
+    let parameters =
+        reward::RequestOptions::names().iter().map(String::as_str).chain(own.split('"').skip(1).step_by(2));
+
+    let is_side = |name: &&str| reward::RequestOptions::parse_text("truncation", name).is_ok();
+    let sides = ["none", "left", "right", "Left", "Right"].into_iter().filter(is_side);
+    let parameters = parameters.map(|name| format!("request exchange {name}"));
+    parameters.chain(sides.map(|side| format!("request fields {side}"))).collect()
+}
+
 #[test]
 fn http() {
-    let mut entries = [gateway::endpoints(), rest_api()].concat();
+    let mut entries = [gateway::endpoints(), rest_api(), shared_options()].concat();
     entries.extend(source::common_fields(&read("services/gateway/src/exchange/fields.rs")));
     for (name, text) in
         ["services/gateway/src/exchange", "services/gateway/src/http"].into_iter().flat_map(source::files)

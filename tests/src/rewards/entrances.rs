@@ -197,8 +197,9 @@ async fn every_option_gives_one_result_at_every_entrance() {
         files.push(format!("reward-{index}.toml"));
         work.write(&files[index], &format!("{lines}{}", to_toml(options)));
     }
-    let settings =
-        format!("rewards = {files:?}\ndialects.own_template = ['openrlhf']\n[[models]]\nname = 'head'\n{head}");
+    let settings = format!(
+        "rewards = {files:?}\ndialects.own_template = ['openrlhf', 'slime']\n[[models]]\nname = 'head'\n{head}"
+    );
     work.write("up.toml", &settings);
     let server = work.serve("--config up.toml");
 

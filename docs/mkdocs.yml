@@ -50,6 +50,7 @@ nav:
       - docs/guide/slurm.md
       - docs/guide/cluster.md
       - docs/guide/kubernetes.md
+      - docs/guide/rewards.md
       - docs/guide/trainers.md
       - docs/guide/first-run.md
       - docs/guide/watch.md

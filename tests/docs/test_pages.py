@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = os.environ["ASSAY_BINARY"]
 WRITTEN_PAGES = [*ROOT.glob("docs/*.md"), *ROOT.glob("docs/*/*.md")]
-MAX_MANUAL_WORDS = 40_000
+MAX_MANUAL_WORDS = 41_000
 MAX_ARCHITECTURE_WORDS = 2_100
 # links in the messages of 0.4.0; tests/deploy/test_names.py checks those of alerts
 RELEASED_LINKS = """

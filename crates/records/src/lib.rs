@@ -59,4 +59,5 @@ pub use self::files::{choose, files, is_data};
 pub use self::lines::MAX_LINE_BYTES;
 pub use self::row::Row;
 pub use self::rows::{Rows, Unparsed, sha256};
+pub use self::table::read_as_cells;
 pub use self::writer::{Writer, is_table_name};

@@ -4,6 +4,7 @@ mod cell;
 mod cells;
 mod formula;
 mod layout;
+mod types;
 mod write;
 
 use std::collections::HashSet;
@@ -15,6 +16,8 @@ use self::cell::Column;
 use self::cells::{Cells, RowEnd};
 use self::layout::MAX_COLUMNS;
 pub(crate) use self::layout::TableLayout;
+pub use self::types::read_as_cells;
+pub(crate) use self::types::state_types;
 pub(crate) use self::write::TableColumns;
 use crate::lines::{MAX_LINE_BYTES, NumberedLine};
 
@@ -111,7 +114,8 @@ impl<R: BufRead> Table<R> {
             self.columns.push(column);
         }
 
-        let has_result = |name: &&str| seen.contains(*name) || seen.contains(&format!("{name}_1"));
+        let names: HashSet<_> = seen.iter().map(|name| name.to_ascii_lowercase()).collect();
+        let has_result = |name: &&str| names.contains(*name) || names.contains(&format!("{name}_1"));
         self.has_escaped_formulas = ["tokens", "status"].iter().all(has_result);
         self.skips_spaces = header.count() > 1 && header.texts().skip(1).all(|cell| cell.starts_with(b" "));
         // spreadsheets leave empty columns after the last one

@@ -11,7 +11,7 @@ use flate2::write::GzEncoder;
 use crate::Error;
 #[cfg(feature = "parquet")]
 use crate::parquet::{ColumnTypes, write};
-use crate::table::TableColumns;
+use crate::table::{TableColumns, state_types};
 
 /// Writes lines to a file in the format of its extension: compressed for `.gz` and `.zst`, Parquet for `.parquet`, a
 /// table for `.csv` and `.tsv`. The columns of Parquet and of tables depend on all rows, so these are first collected
@@ -20,6 +20,8 @@ pub struct Writer {
     path: PathBuf,
     temporary: PathBuf,
     output: OutputFile,
+    /// The names with which a table will be read, if it states the types of ambiguous cells.
+    typed_for: Option<ColumnNames>,
 }
 
 enum OutputFile {
@@ -81,7 +83,13 @@ impl Writer {
         };
 
         let output = create().map_err(|problem| file_error(&temporary, problem))?;
-        Ok(Self { path: path.to_owned(), temporary, output })
+        Ok(Self { path: path.to_owned(), temporary, output, typed_for: None })
+    }
+
+    /// Makes a table state the types of ids and conversations that would be misread with these names.
+    #[must_use]
+    pub fn with_cell_types(self, names: ColumnNames) -> Self {
+        Self { typed_for: is_table_name(&self.path).then_some(names), ..self }
     }
 
     /// True if a file with this name contains the lines as plain text.
@@ -94,6 +102,10 @@ impl Writer {
     /// # Errors
     /// If the file cannot be written.
     pub fn write_line(&mut self, text: &str) -> Result<(), Error> {
+        let typed = self.typed_for.as_ref().map(|names| state_types(text, names)).transpose();
+        let typed = typed.map_err(|problem| file_error(&self.path, io::Error::other(problem)))?;
+        let text = typed.as_deref().unwrap_or(text);
+
         let output: &mut dyn Write = match &mut self.output {
             OutputFile::Lines(file) => file.writer(),
             OutputFile::Table { rows, columns } => {
@@ -121,7 +133,7 @@ impl Writer {
     /// # Errors
     /// If the file cannot be written.
     pub fn finish(self) -> Result<(), Error> {
-        let Self { path, temporary, output } = self;
+        let Self { path, temporary, output, .. } = self;
         let rows_path = path.with_added_extension("rows");
         let reopen = |rows: BufWriter<File>| -> io::Result<_> {
             drop(flush(rows)?);

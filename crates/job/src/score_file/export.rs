@@ -28,6 +28,9 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
     let mut input_rows = Rows::chain_files(input.files.iter().map(open)).skip(input.first_row);
     let table_conversations = records::is_table_name(output).then(|| max_conversations(scores)).transpose()?;
     let mut writer = Writer::create_with_names(output, &input.names)?;
+    if !input.files.is_empty() {
+        writer = writer.with_cell_types(input.names.clone());
+    }
     let mut replaced = BTreeSet::new();
 
     for score_line in Rows::open(scores)? {

@@ -1,7 +1,10 @@
 //! Converts cells to JSON values. Tables have no types, so the type follows from the column's name and the cell's text.
 
+use std::collections::BTreeMap;
+
 use conversation::{COLUMN_NAMES, ColumnNames, Message, RUBRIC_FIELD, join_columns, standard_name};
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// A column of a table.
@@ -30,21 +33,43 @@ enum Kind {
     Custom,
 }
 
+/// The type that a row states for one of its cells.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum CellType {
+    Text,
+    Json,
+}
+
+/// The column in which a row states such types, as a JSON object. It is no part of the row.
+pub(super) const CELL_TYPES: &str = "assay_cell_types";
+
 pub(super) const NOT_UTF8: &str = "is not UTF-8: save the file as \"CSV UTF-8\", or convert it with iconv";
 const PYTHON_LIST: &str =
     "holds a Python list instead of JSON: write the column with json.dumps, or the file as JSON Lines";
 
 /// Other columns than those of conversations that commands read.
-const ANNOTATION_COLUMNS: [&str; 3] = ["id", "margin", "subset"];
+const ANNOTATION_COLUMNS: [&str; 4] = ["id", "margin", "subset", CELL_TYPES];
 /// The columns that hold the responses to a prompt as one text each, for each form of row.
 const RESPONSE_FORMS: [&[&str]; 3] = [&["response"], &["completion"], &["chosen", "rejected"]];
 
 /// Converts the cells of a row to a JSON object.
 pub(super) fn to_json(columns: &[Column], cells: &[&str]) -> Result<Vec<u8>, String> {
     let responses = response_columns(columns, cells);
+    let types = stated_types(columns, cells)?;
 
     let mut fields = Vec::new();
-    for (column, cell) in columns.iter().zip(cells) {
+    for (column, cell) in columns.iter().zip(cells).filter(|(column, _)| column.name != CELL_TYPES) {
+        if let Some((_, cell_type)) = types.iter().find(|(name, _)| name.eq_ignore_ascii_case(&column.name)) {
+            let json = match cell_type {
+                CellType::Text => Value::from(*cell).to_string(),
+                CellType::Json => one_line_json(cell)
+                    .ok_or_else(|| format!("the column {} is not the JSON that {CELL_TYPES} states", column.name))?,
+            };
+            fields.push((&column.name, json));
+            continue;
+        }
+
         let is_response = column.read_as.as_deref().is_some_and(|name| responses.contains(&name));
         // the reader names an empty rubric, because a judge uses its own criteria in its place
         let is_rubric = matches!(column.kind, Kind::Rubric);
@@ -53,6 +78,13 @@ pub(super) fn to_json(columns: &[Column], cells: &[&str]) -> Result<Vec<u8>, Str
         }
     }
     Ok(join_columns(fields).into_bytes())
+}
+
+fn stated_types(columns: &[Column], cells: &[&str]) -> Result<BTreeMap<String, CellType>, String> {
+    match columns.iter().zip(cells).find(|(column, cell)| column.name == CELL_TYPES && !cell.is_empty()) {
+        Some((_, cell)) => serde_json::from_str(cell).map_err(|error| format!("the column {CELL_TYPES}: {error}")),
+        None => Ok(BTreeMap::new()),
+    }
 }
 
 /// Returns the columns in which an empty cell is an empty response. Other empty cells are absent, because a table can
@@ -115,6 +147,27 @@ impl Column {
     /// True if the column is a part of the conversations.
     pub(super) fn is_read(&self) -> bool {
         self.read_as.is_some()
+    }
+
+    /// Returns the type of an id or of a part of a conversation, if its cell would be read as another one.
+    pub(super) fn lost_type(&self, json: &str) -> Option<CellType> {
+        let standard = standard_name(&self.name);
+        match self.kind {
+            Kind::Id | Kind::Text | Kind::Messages => {}
+            Kind::Custom if self.is_read() || standard.is_some() => {}
+            // the others have one meaning as JSON and as its text, or are not read
+            _ => return None,
+        }
+
+        match serde_json::from_str::<String>(json) {
+            // only the usual columns of responses keep an empty text
+            Ok(text) if text.is_empty() && standard == Some("output") => Some(CellType::Text),
+            Ok(text) if self.kind.value(&text) != Ok(None) => Some(CellType::Text),
+            Err(_) if json.starts_with(['[', '{']) && self.kind.value(json) == Ok(None) => {
+                one_line_json(json).map(|_| CellType::Json)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the JSON text of a cell's value.

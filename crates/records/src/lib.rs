@@ -34,6 +34,7 @@
 //! | `parquet` | converts Parquet files to lines and back; requires the feature `parquet` |
 //! | `row` | one row: its columns and its text |
 //! | `comparison` | reads conversations and comparisons from a row |
+//! | `spool` | keeps rows on disk, to read them again in any order |
 //! | `writer` | writes files of rows atomically |
 
 mod comparison;
@@ -49,6 +50,7 @@ mod parquet;
 mod probe;
 mod row;
 mod rows;
+mod spool;
 mod table;
 mod utf16;
 mod writer;
@@ -59,5 +61,6 @@ pub use self::files::{choose, files, is_data};
 pub use self::lines::MAX_LINE_BYTES;
 pub use self::row::Row;
 pub use self::rows::{Rows, Unparsed, sha256};
+pub use self::spool::RowSpool;
 pub use self::table::read_as_cells;
 pub use self::writer::{Writer, is_table_name};

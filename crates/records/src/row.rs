@@ -76,6 +76,17 @@ impl Row {
         (value != "null").then_some(value)
     }
 
+    /// Works like [`json_text`](Self::json_text), but NaN is a missing value too, as in pandas.
+    pub fn present_json(&self, column: &str) -> Option<&str> {
+        self.json_text(column).filter(|json| *json != "NaN")
+    }
+
+    /// Returns the column with this name, or else one that differs only in letter case.
+    pub fn find_column(&self, name: &str) -> Option<&str> {
+        let exact = self.columns().find(|column| *column == name);
+        exact.or_else(|| self.columns().find(|column| column.eq_ignore_ascii_case(name)))
+    }
+
     /// Parses the value of a column; `None` if it is missing or null.
     ///
     /// # Errors
@@ -97,10 +108,13 @@ impl Row {
     /// # Errors
     /// If the value is missing or has another type.
     pub fn require<T: DeserializeOwned>(&self, column: &str) -> Result<T, BadRow> {
-        self.get(column)?.ok_or_else(|| {
-            let columns: Vec<_> = self.columns().take(20).collect();
-            self.error(format!("no column {column}, it has {}", columns.join(", ")))
-        })
+        self.get(column)?.ok_or_else(|| self.missing(column))
+    }
+
+    /// Creates the error for a column without a value.
+    pub fn missing(&self, column: &str) -> BadRow {
+        let columns: Vec<_> = self.columns().take(20).collect();
+        self.error(format!("no column {column}, it has {}", columns.join(", ")))
     }
 
     /// Returns the row as a line, with columns added or replaced.

@@ -40,9 +40,10 @@ pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMes
 pub use policy_format::PolicyFormat;
 pub use probe::{Omissions, Probe, shows_verbatim};
 pub use reader::{
-    COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, ModelNeeds, OPTIONAL_COLUMNS, PAIR_ROLES,
-    Placeholder, RUBRIC_FIELD, Record, RowReader, find_column, find_response, find_rubric, find_rubric_in,
-    format_fields, join_columns, placeholders, row_rubric, split_columns, split_elements, standard_name,
+    COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, ModelNeeds, OPTIONAL_COLUMNS, OtherColumn,
+    PAIR_ROLES, Placeholder, RUBRIC_FIELD, Record, RowReader, ScoredReading, StoredResult, find_column, find_response,
+    find_rubric, find_rubric_in, format_fields, join_columns, placeholders, row_rubric, split_columns, split_elements,
+    standard_name,
 };
 pub use reasoning::{REASONING_FIELDS, REASONING_TAGS, drop_reasoning};
 pub use rendered::{is_rendered, parse_rendered, template_marker};

@@ -227,7 +227,7 @@ fn unknown_kind_error(found: impl Into<String>) -> ItemError {
 // === the conversations of each kind ===
 
 impl<R: Record> RowColumns<'_, R> {
-    fn read(&self) -> Result<Conversations, ItemError> {
+    pub(super) fn read(&self) -> Result<Conversations, ItemError> {
         match self.kind()? {
             RowKind::Pair => {
                 let comparison = Comparison::read(self, |_, _| Ok(()))?;

@@ -13,6 +13,7 @@
 //! | `messages`, `block`, `tools`, `server_tools`, `variables` | messages, their blocks, and other values for the template |
 //! | `rubric`, `placeholders` | find the criteria for a judge, and the other columns that it reads |
 //! | `texts` | reads the texts of requests that have no rows |
+//! | `scored` | finds the reading behind stored scores |
 //! | `copies` | bounds the copies of a prompt |
 //! | `leftovers` | names the columns that did not become a part of the conversations |
 
@@ -32,6 +33,7 @@ mod row;
 mod row_prompt;
 mod row_reader;
 mod rubric;
+mod scored;
 mod server_tools;
 mod texts;
 mod tools;
@@ -45,6 +47,7 @@ pub use self::placeholders::{Placeholder, find_column, format_fields, placeholde
 pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements};
 pub use self::row_reader::{ModelNeeds, RowReader};
 pub use self::rubric::{find_rubric, find_rubric_in, row_rubric};
+pub use self::scored::{OtherColumn, ScoredReading, StoredResult};
 pub use self::texts::find_response;
 
 #[cfg(test)]

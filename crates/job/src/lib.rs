@@ -34,11 +34,12 @@ mod store;
 pub use self::error::{Error, Result};
 pub use self::input::{InputRow, parse_row};
 pub use self::items::{judge_columns, to_items};
-pub use self::part::InputPart;
+pub use self::part::{InputPart, RowRange};
 pub use self::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
 pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow};
 pub use self::score_file::{
-    FinishedFile, JoinedInput, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreManifest, ScoreSet, ScoreSettings,
+    FinishedFile, FinishedRun, JoinedInput, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreManifest,
+    ScoreSet, ScoreSettings,
 };
 pub use self::scoring::{JobSummary, RowSink, ScoredRows, ScoringJob};
 pub use self::stats::ScoreStats;

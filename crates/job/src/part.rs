@@ -1,7 +1,6 @@
 //! Divides the rows of an input between independent jobs.
 
 use std::fmt;
-use std::ops::Range;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -14,15 +13,26 @@ pub struct InputPart {
     pub(crate) count: u32,
 }
 
+/// The rows of a part, counted from 0. Field names are a file format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowRange {
+    /// The first row.
+    pub start: usize,
+    /// The row after the last one.
+    pub end: usize,
+    /// The number of rows in the whole input.
+    pub total: usize,
+}
+
 impl InputPart {
     /// The only part of an input that is not divided.
     pub(crate) const WHOLE: Self = Self { index: 0, count: 1 };
 
-    /// Returns the indices of its rows. The sizes of parts differ by at most one row.
-    pub fn rows(self, total_rows: usize) -> Range<usize> {
+    /// Returns its rows. The sizes of parts differ by at most one row.
+    pub fn rows(self, total_rows: usize) -> RowRange {
         let count = self.count as usize;
         let start = |index: usize| index * (total_rows / count) + index.min(total_rows % count);
-        start(self.index as usize)..start(self.index as usize + 1)
+        RowRange { start: start(self.index as usize), end: start(self.index as usize + 1), total: total_rows }
     }
 }
 
@@ -38,6 +48,12 @@ impl FromStr for InputPart {
             return Ok(Self { index, count });
         }
         Err("expected I/N with I from 0 to N-1: four parts are 0/4 to 3/4, as with sbatch --array=0-3")
+    }
+}
+
+impl fmt::Display for RowRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "rows {} to {} of {}", self.start + 1, self.end, self.total)
     }
 }
 

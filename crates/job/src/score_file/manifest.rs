@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::header::ScoreHeader;
 use crate::error::{Error, Result};
+use crate::part::RowRange;
 use crate::stats::ScoreStats;
 
 /// The origin and the totals of a finished score file.
@@ -17,6 +18,8 @@ pub struct ScoreManifest {
     /// Everything that has determined the scores.
     #[serde(flatten)]
     pub header: ScoreHeader,
+    #[serde(flatten)]
+    pub(super) run: FinishedRun,
     /// The counts and times of the job.
     pub stats: ScoreStats,
     /// The error of the first conversation without a score.
@@ -30,11 +33,44 @@ pub struct ScoreManifest {
     pub(super) sha256: String,
 }
 
+/// The facts of a run that follow from its header, but need its input or its model. Earlier releases record none.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FinishedRun {
+    /// The rows of the input that the file has, if it is a part.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rows: Option<RowRange>,
+    /// True if every score only compares a response with the others of its row.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_relative_scores: bool,
+}
+
+const EXTENSION: &str = "done";
+
 impl ScoreManifest {
     /// Reads the manifest of a score file; `None` if it is missing, damaged, or describes other contents.
     pub(super) fn read(scores: &Path) -> Option<Self> {
-        let manifest: Self = serde_json::from_slice(&fs::read(manifest_path(scores)).ok()?).ok()?;
+        let manifest = Self::read_file(&manifest_path(scores))?;
         (records::sha256(scores).ok()? == manifest.sha256).then_some(manifest)
+    }
+
+    /// Finds the manifest of a score file with this hash, which may have had another name in its folder. Without one,
+    /// returns that of earlier contents under its name.
+    pub(super) fn find(scores: &Path, sha256: &str) -> Option<Self> {
+        let path = manifest_path(scores);
+        let own = Self::read_file(&path);
+        if own.as_ref().is_some_and(|manifest| manifest.sha256 == sha256) {
+            return own;
+        }
+
+        let neighbors = path.with_file_name("").read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+        let mut paths = Vec::from_iter(neighbors.filter(|path| is_manifest(path)));
+        paths.sort();
+        paths.iter().filter_map(|path| Self::read_file(path)).find(|manifest| manifest.sha256 == sha256).or(own)
+    }
+
+    fn read_file(path: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 
     pub(super) fn write(&self, scores: &Path) -> Result<()> {
@@ -48,5 +84,10 @@ pub(super) fn manifest_path(scores: &Path) -> PathBuf {
     let scores = scores.canonicalize().unwrap_or_else(|_| scores.to_owned());
     let mut name = OsString::from(".");
     name.push(scores.file_name().unwrap_or_default());
-    scores.with_file_name(name).with_added_extension("done")
+    scores.with_file_name(name).with_added_extension(EXTENSION)
+}
+
+fn is_manifest(path: &Path) -> bool {
+    let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+    is_hidden && path.extension().is_some_and(|extension| extension == EXTENSION) && path.is_file()
 }

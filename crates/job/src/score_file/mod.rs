@@ -22,12 +22,13 @@ use records::Writer;
 pub use self::export::JoinedInput;
 pub use self::header::{ScoreHeader, ScoreSettings};
 use self::line::OutputLine;
-pub use self::manifest::ScoreManifest;
+pub use self::manifest::{FinishedRun, ScoreManifest};
 pub use self::reader::{ScoreLine, ScoreLines};
 pub use self::set::{FinishedFile, ScoreSet};
 use self::totals::RunTotals;
 use crate::error::{Error, Result};
 use crate::input::InputRow;
+use crate::part::RowRange;
 use crate::resume::first_changed_field;
 use crate::row::ScoredRow;
 use crate::scoring::RowSink;
@@ -40,7 +41,7 @@ pub struct ScoreFile {
     path: PathBuf,
     /// The lines so far: the output itself, or a temporary file beside it.
     store: ResultStore,
-    joined_input: JoinedInput,
+    with_input: bool,
     kind: Output,
     /// The lines that an interrupted run has left.
     resumed: RunTotals,
@@ -55,32 +56,31 @@ const MAX_LOCK_ATTEMPTS: usize = 3;
 
 impl ScoreFile {
     /// Opens a file, whose extension sets its format. Existing contents are not changed before [`begin`](Self::begin).
-    /// Each line will also have the columns of its row in `joined_input`.
+    /// `with_input` tells if [`finish`](Self::finish) will get the files of the input.
     ///
     /// # Errors
     /// If the file cannot be opened for writing.
-    pub fn open(path: &Path, kind: Output, joined_input: JoinedInput) -> Result<Self> {
+    pub fn open(path: &Path, kind: Output, with_input: bool) -> Result<Self> {
         let is_pipe_or_device = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
         // earlier releases write lines under the name of a table: their run is continued there, and then converted
         let has_interrupted_lines = records::is_table_name(path) && path.is_file() && sidecar_path(path).exists();
-        let writes_directly =
-            is_pipe_or_device || has_interrupted_lines || (Writer::is_plain(path) && joined_input.files.is_empty());
+        let writes_directly = is_pipe_or_device || has_interrupted_lines || (Writer::is_plain(path) && !with_input);
         let store_path = if writes_directly { path.to_owned() } else { path.with_added_extension("answers") };
         let store = ResultStore::open(&store_path).map_err(Error::writing(&store_path))?;
 
-        Ok(Self::new(path, store, kind, joined_input))
+        Ok(Self::new(path, store, kind, with_input))
     }
 
     /// Creates an output that only appends to an open file, such as standard output.
     pub fn from_stream(name: &Path, stream: File, kind: Output) -> Self {
-        Self::new(name, ResultStore::from_stream(name, stream), kind, JoinedInput::default())
+        Self::new(name, ResultStore::from_stream(name, stream), kind, false)
     }
 
-    fn new(path: &Path, store: ResultStore, kind: Output, joined_input: JoinedInput) -> Self {
+    fn new(path: &Path, store: ResultStore, kind: Output, with_input: bool) -> Self {
         Self {
             path: path.to_owned(),
             store,
-            joined_input,
+            with_input,
             kind,
             resumed: RunTotals::default(),
             written: RunTotals::default(),
@@ -179,16 +179,17 @@ impl ScoreFile {
     }
 
     /// Completes the output after the job has ended, and removes the files that a later run would resume from.
+    /// Each line also gets the columns of its row in `joined_input`.
     ///
     /// # Errors
     /// If the output cannot be written, or the joined input has changed.
-    pub fn finish(&self) -> Result<()> {
+    pub fn finish(&self, joined_input: &JoinedInput) -> Result<()> {
         let store_path = self.store.path();
         if store_path != self.path {
-            export::write_output(store_path, &self.joined_input, &self.path)?;
+            export::write_output(store_path, joined_input, &self.path)?;
             fs::remove_file(store_path).map_err(|source| Error::Remove { path: store_path.to_owned(), source })?;
         } else if self.store.is_resumable() && records::is_table_name(&self.path) {
-            export::write_output(store_path, &self.joined_input, &self.path)?;
+            export::write_output(store_path, joined_input, &self.path)?;
         }
 
         self.store.remove_sidecar();
@@ -199,32 +200,46 @@ impl ScoreFile {
     ///
     /// # Errors
     /// If the output cannot be read, or the manifest cannot be written.
-    pub fn write_manifest(&self, header: ScoreHeader, stats: ScoreStats, accepted_length: u32) -> Result<()> {
+    pub fn write_manifest(
+        &self,
+        header: ScoreHeader,
+        run: FinishedRun,
+        stats: ScoreStats,
+        accepted_length: u32,
+    ) -> Result<()> {
         let manifest = ScoreManifest {
             header,
+            run,
             stats,
             first_failure: self.first_failure().map(str::to_owned),
             has_temporary_failure: self.resumed.has_temporary_failure || self.written.has_temporary_failure,
             exceeded_length: (self.resumed.has_too_long || self.written.has_too_long).then_some(accepted_length),
-            with_input: self.has_input_columns(),
+            with_input: self.with_input,
             sha256: records::sha256(&self.path)?,
         };
         manifest.write(&self.path)
     }
 
-    /// Returns the manifest of the existing output, if a run with this header would write the same again.
+    /// Returns the manifest of the existing output, if a run with this header and these rows would write the same again.
     /// `accepted_length` is the number of tokens that its replicas hold.
     ///
     /// # Errors
     /// If a header cannot be converted to JSON.
-    pub fn finished_manifest(&self, header: &ScoreHeader, accepted_length: u32) -> Result<Option<ScoreManifest>> {
+    pub fn finished_manifest(
+        &self,
+        header: &ScoreHeader,
+        rows: Option<RowRange>,
+        accepted_length: u32,
+    ) -> Result<Option<ScoreManifest>> {
         let Some(mut manifest) = ScoreManifest::read(&self.path) else { return Ok(None) };
         manifest.header.reader.upgrade();
         let path = self.path.display();
 
         let reason = if let Some(field) = first_changed_field(header, &manifest.header)? {
             format!("was scored with a different {}", field.name)
-        } else if manifest.with_input != self.has_input_columns() {
+        } else if manifest.run.rows.is_some() && manifest.run.rows != rows {
+            "has other rows".to_owned()
+        } else if manifest.with_input != self.with_input {
             "has other columns".to_owned()
         } else if manifest.has_temporary_failure {
             "lacks scores because of an outage or a timeout".to_owned()
@@ -236,10 +251,6 @@ impl ScoreFile {
         };
         tracing::warn!("{path} {reason}: scoring it again");
         Ok(None)
-    }
-
-    fn has_input_columns(&self) -> bool {
-        !self.joined_input.files.is_empty()
     }
 }
 

@@ -43,7 +43,7 @@ fn failed_row(number: u64) -> ScoredRow<InputRow> {
 }
 
 fn open(folder: &TempDir) -> ScoreFile {
-    ScoreFile::open(&folder.path().join("scores.jsonl"), Output::Score, JoinedInput::default()).unwrap()
+    ScoreFile::open(&folder.path().join("scores.jsonl"), Output::Score, false).unwrap()
 }
 
 /// Creates a folder with the files of a run that was killed in its third line.
@@ -63,7 +63,7 @@ fn the_header_is_stored_until_the_file_is_complete() {
     file.begin(Some(&header()), &[]).unwrap();
     assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER.replace('}', r#","reader":2}"#));
 
-    file.finish().unwrap();
+    file.finish(&JoinedInput::default()).unwrap();
     assert!(!sidecar.exists());
 }
 
@@ -125,17 +125,17 @@ fn lines_that_a_released_version_left_under_the_name_of_a_table_are_continued() 
     let path = folder.path().join("scores.csv");
     fs::write(&path, STORED_LINES).unwrap();
     fs::write(sidecar_path(&path), STORED_HEADER).unwrap();
-    let mut file = ScoreFile::open(&path, Output::Score, JoinedInput::default()).unwrap();
+    let mut file = ScoreFile::open(&path, Output::Score, false).unwrap();
 
     file.begin(Some(&ScoreHeader { fingerprint: "g".to_owned(), ..header() }), &[]).unwrap_err();
     assert_eq!(fs::read_to_string(&path).unwrap(), STORED_LINES);
 
     drop(file);
-    file = ScoreFile::open(&path, Output::Score, JoinedInput::default()).unwrap();
+    file = ScoreFile::open(&path, Output::Score, false).unwrap();
     file.begin(Some(&header()), &[]).unwrap();
     file.accept(failed_row(3)).unwrap();
     file.flush().unwrap();
-    file.finish().unwrap();
+    file.finish(&JoinedInput::default()).unwrap();
 
     let table =
         "scores,tokens,status,errors\n0.5,7,\"ok\",\n,0,\"invalid\",\"rows:2: bad\"\n,0,\"invalid\",\"rows:3: bad\"\n";
@@ -146,7 +146,7 @@ fn lines_that_a_released_version_left_under_the_name_of_a_table_are_continued() 
 #[test]
 fn a_run_without_lines_leaves_no_temporary_file_and_spares_that_of_another_run() {
     let folder = tempfile::tempdir().unwrap();
-    let open = || ScoreFile::open(&folder.path().join("scores.csv"), Output::Score, JoinedInput::default()).unwrap();
+    let open = || ScoreFile::open(&folder.path().join("scores.csv"), Output::Score, false).unwrap();
     let file_count = || fs::read_dir(folder.path()).unwrap().count();
 
     drop(open());
@@ -170,7 +170,7 @@ fn a_run_without_lines_leaves_no_temporary_file_and_spares_that_of_another_run()
 #[test]
 fn a_run_whose_file_was_removed_neither_takes_nor_removes_that_of_a_later_run() {
     let folder = tempfile::tempdir().unwrap();
-    let open = || ScoreFile::open(&folder.path().join("scores.csv"), Output::Score, JoinedInput::default()).unwrap();
+    let open = || ScoreFile::open(&folder.path().join("scores.csv"), Output::Score, false).unwrap();
     let mut waiting = open();
     let leaving = open();
     drop(open());
@@ -183,7 +183,7 @@ fn a_run_whose_file_was_removed_neither_takes_nor_removes_that_of_a_later_run() 
     drop(leaving);
     assert!(matches!(waiting.begin(Some(&header()), &[]), Err(Error::Locked(_))));
     drop(waiting);
-    later.finish().unwrap();
+    later.finish(&JoinedInput::default()).unwrap();
     assert!(fs::read_to_string(folder.path().join("scores.csv")).unwrap().contains("bad"));
 }
 
@@ -194,9 +194,9 @@ fn an_output_with_a_temporary_failure_is_not_finished() {
         fs::write(folder.path().join("scores.jsonl"), STORED_LINES.replace("invalid", status)).unwrap();
         let mut file = open(&folder);
         file.begin(Some(&header()), &[]).unwrap();
-        file.finish().unwrap();
-        file.write_manifest(header(), ScoreStats::default()).unwrap();
+        file.finish(&JoinedInput::default()).unwrap();
+        file.write_manifest(header(), FinishedRun::default(), ScoreStats::default(), 512).unwrap();
 
-        assert_eq!(file.finished_manifest(&header()).unwrap().is_some(), is_finished, "{status}");
+        assert_eq!(file.finished_manifest(&header(), None, 512).unwrap().is_some(), is_finished, "{status}");
     }
 }

@@ -13,8 +13,9 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
-use conversation::ColumnNames;
-use job::{InputRow, JoinedInput, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow};
+use job::{
+    FinishedRun, InputRow, JoinedInput, RowRange, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow,
+};
 
 use super::STANDARD_STREAM;
 use super::input::{JobInput, ReadProgress, text_bytes};
@@ -48,6 +49,7 @@ pub(super) struct FileJob {
     input: JobInput,
     scores: ScoreFile,
     stats_file: Option<File>,
+    with_input: bool,
     manifest: ManifestUse,
     /// True if the scores go to the terminal, where a progress bar would mix with them.
     writes_to_terminal: bool,
@@ -84,20 +86,17 @@ impl FileJob {
     /// Opens the outputs. Refuses to overwrite the input, and to write scores and stats to the same file.
     pub(super) fn open(plan: ScorerPlan, input: JobInput, outputs: JobOutputs<'_>) -> Result<Self> {
         let is_stdout = outputs.scores == Path::new(STANDARD_STREAM);
-        let mut joined_input = JoinedInput::default();
-        if outputs.with_input {
-            let files = input.files().filter(|_| !is_stdout);
-            let files =
-                files.context("--with-input reads the rows again at the end: --input and --output must be files")?;
-            let names = ColumnNames::new(input.columns.clone());
-            joined_input = JoinedInput { files: files.to_vec(), names, first_row: input.rows.start };
+        let JobOutputs { with_input, manifest, .. } = outputs;
+        if with_input {
+            let has_files = !is_stdout && input.files().is_some();
+            ensure!(has_files, "--with-input reads the rows again at the end: --input and --output must be files");
         }
 
         let mut scores = if is_stdout {
             let stdout = io::stdout().as_fd().try_clone_to_owned().context("standard output")?;
             ScoreFile::from_stream(outputs.scores, stdout.into(), plan.output())
         } else {
-            ScoreFile::open(outputs.scores, plan.output(), joined_input)?
+            ScoreFile::open(outputs.scores, plan.output(), with_input)?
         };
         scores.escape_on_terminal(screen::visible);
         let stats_file = outputs.stats.map(open_stats).transpose()?;
@@ -105,18 +104,20 @@ impl FileJob {
         let scores_path = (!is_stdout).then_some(outputs.scores);
         check_distinct(&plan, &input, scores_path, outputs.stats)?;
 
-        if outputs.manifest == ManifestUse::SkipFinished {
+        if manifest == ManifestUse::SkipFinished {
             let has_files = scores.is_resumable() && input.files().is_some();
             ensure!(has_files, "--skip-finished compares with an earlier run: --input and --output must be files");
         }
 
+        input.warn_of_empty_files();
+
         let writes_to_terminal = is_stdout && io::stdout().is_terminal();
-        Ok(Self { plan, input, scores, stats_file, manifest: outputs.manifest, writes_to_terminal })
+        Ok(Self { plan, input, scores, stats_file, with_input, manifest, writes_to_terminal })
     }
 
     /// Scores the rows that an interrupted run has not. Returns the stats of all rows.
     pub(super) async fn run(self) -> Result<ScoreStats> {
-        let Self { plan, input, mut scores, stats_file, manifest, writes_to_terminal } = self;
+        let Self { plan, mut input, mut scores, stats_file, with_input, manifest, writes_to_terminal } = self;
         let load_start = plan.created;
         let max_length = plan.max_length;
         let accepts_mixed_versions = plan.accepts_mixed_versions();
@@ -127,9 +128,11 @@ impl FileJob {
         stats_file.as_ref().map(clear_stats).transpose()?;
         let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
         let header = if scores.is_resumable() { Some(header(&input, &client, fingerprint, max_length)?) } else { None };
+        // after the hash, so that a file which changes in between no longer fits the header
+        input.count_rows();
         if let Some(header) = &header {
             if manifest == ManifestUse::SkipFinished
-                && let Some(finished) = scores.finished_manifest(header, model.max_accepted_length)?
+                && let Some(finished) = scores.finished_manifest(header, input.rows, model.max_accepted_length)?
             {
                 scorer.shut_down().await;
                 report(&finished.stats, stats_file, finished.first_failure.as_deref())?;
@@ -141,16 +144,17 @@ impl FileJob {
         let load_time = load_start.elapsed();
 
         let counts_rows = input.part.is_some();
-        let length = if counts_rows { Some(input.rows.len() as u64) } else { input.size() };
+        let length = input.rows.map(|rows| (rows.end - rows.start) as u64).or(input.size());
         let progress = if writes_to_terminal { Progress::hidden() } else { Progress::new(length, scorer.counters()) };
-        let input_name = input.name.clone();
+        let reader = input.reader(&client);
+        let joined_input = if with_input { input.joined(&reader) } else { JoinedInput::default() };
         let read_progress = Arc::new(ReadProgress::default());
-        let rows = input.into_rows(scores.rows(), &client, Arc::clone(&read_progress));
+        let rows = input.read_rows(scores.rows(), reader, Arc::clone(&read_progress))?;
         let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0, counts_rows };
         let scoring_start = Instant::now();
         let result = scorer.run(client, rows, &mut sink).await;
-        let SinkWithProgress { scores, progress, .. } = sink;
-        let summary = result.inspect_err(|_| progress.finish()).map_err(|error| name_input(error, &input_name))?;
+        let SinkWithProgress { scores, progress, read_progress, .. } = sink;
+        let summary = result.inspect_err(|_| progress.finish()).map_err(|error| name_input(error, &input.name))?;
 
         let mut stats = scores.total_stats(scoring_start.elapsed());
         stats.load_seconds = load_time.as_secs_f64();
@@ -161,17 +165,38 @@ impl FileJob {
         progress.finish_with_summary(scores.rows(), &stats);
 
         scorer.shut_down().await;
-        scores.finish()?;
+        scores.finish(&joined_input)?;
+        let changed_file = header.as_ref().and_then(|header| input.changed_file(&header.input_hashes));
+        let run = FinishedRun {
+            rows: input.rows.map(|rows| RowRange { end: rows.start + scores.rows(), ..rows }),
+            // a judge's verdicts tell this for each row
+            has_relative_scores: model.compares_responses && model.judge.is_empty(),
+        };
         // the scores are complete, also in a folder that takes no further file
         if manifest != ManifestUse::None
             && let Some(header) = header
-            && let Err(error) = scores.write_manifest(header, stats.clone(), model.max_accepted_length)
+            && let Err(error) = scores.write_manifest(header, run, stats.clone(), model.max_accepted_length)
         {
             tracing::warn!("the fingerprint is not recorded: {:#}", anyhow::Error::from(error));
         }
         report(&stats, stats_file, scores.first_failure())?;
+        read_progress.empty_responses().warn();
+        check_input(&input, scores.rows(), changed_file)?;
         Ok(stats)
     }
+}
+
+/// Reports a pipe without rows, and a file that has changed during the run. A part then does not fit the others.
+fn check_input(input: &JobInput, scored_rows: usize, changed_file: Option<&Path>) -> Result<()> {
+    if scored_rows == 0 && input.files().is_none() {
+        tracing::warn!("the input has no rows");
+    }
+    if let Some(file) = changed_file {
+        let problem = format!("{} has changed while it was scored", file.display());
+        ensure!(input.part.is_none(), "{problem}: score all parts again");
+        tracing::warn!("{problem}: unless it has only grown, score it again");
+    }
+    Ok(())
 }
 
 fn open_stats(path: &Path) -> Result<File> {

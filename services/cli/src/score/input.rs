@@ -3,19 +3,19 @@
 use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal as _};
 use std::iter;
-use std::ops::Range;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use conversation::{ColumnNames, RowReader};
-use job::{InputPart, InputRow, JobRow};
+use job::{InputPart, InputRow, JobRow, JoinedInput, RowRange};
 use records::{Rows, Unparsed};
 
 use super::STANDARD_STREAM;
+use super::empty::EmptyResponses;
 use super::scorer::row_reader;
 use crate::args::RubricArgs;
 use crate::sources;
@@ -30,8 +30,8 @@ pub(super) struct JobInput {
     /// The metadata of each file, or of the pipe.
     pub(super) metadata: Vec<Metadata>,
     pub(super) part: Option<InputPart>,
-    /// The indices of the rows to score.
-    pub(super) rows: Range<usize>,
+    /// The rows of that part, once they are counted.
+    pub(super) rows: Option<RowRange>,
     source: RowSource,
 }
 
@@ -47,6 +47,7 @@ pub(super) struct ReadProgress {
     file_bytes: AtomicU64,
     /// Bytes of text in all rows so far.
     text_bytes: AtomicU64,
+    empty_responses: Mutex<EmptyResponses>,
 }
 
 // === impl JobInput ===
@@ -88,7 +89,7 @@ impl JobInput {
 
     fn new(name: PathBuf, metadata: Vec<Metadata>, source: RowSource) -> Self {
         let rubric = RubricArgs::default();
-        Self { name, columns: Vec::new(), rubric, metadata, part: None, rows: 0..usize::MAX, source }
+        Self { name, columns: Vec::new(), rubric, metadata, part: None, rows: None, source }
     }
 
     pub(super) fn named(self, name: &Path) -> Self {
@@ -103,11 +104,54 @@ impl JobInput {
         Self { rubric, ..self }
     }
 
-    /// Keeps only one part of the rows. This reads the files once, to count them.
+    /// Keeps only one part of the rows.
     pub(super) fn with_part(self, part: InputPart) -> Result<Self> {
-        let files = self.files().context("--part counts the rows first: --input must be files")?;
-        let total_rows = read_files(files.to_vec(), ColumnNames::new(self.columns.clone()), Arc::default()).count();
-        Ok(Self { part: Some(part), rows: part.rows(total_rows), ..self })
+        ensure!(self.files().is_some(), "--part counts the rows first: --input must be files");
+        Ok(Self { part: Some(part), ..self })
+    }
+
+    /// Finds the rows of the part, if there is one. This reads the files once.
+    pub(super) fn count_rows(&mut self) {
+        if let (Some(part), Some(files)) = (self.part, self.files()) {
+            let total_rows = read_files(files.to_vec(), ColumnNames::new(self.columns.clone()), Arc::default()).count();
+            self.rows = Some(part.rows(total_rows));
+        }
+    }
+
+    /// Warns of each file without rows.
+    pub(super) fn warn_of_empty_files(&self) {
+        let names = ColumnNames::new(self.columns.clone());
+        for file in self.files().unwrap_or_default() {
+            if Rows::open_with_names(file, &names).is_ok_and(|mut rows| rows.next_unparsed().is_none()) {
+                tracing::warn!("{} has no rows", file.display());
+            }
+        }
+    }
+
+    /// Returns the first file that no longer has its hash. Only those that were written since their opening are read.
+    pub(super) fn changed_file(&self, hashes: &[String]) -> Option<&Path> {
+        for ((file, opened), hash) in self.files()?.iter().zip(&self.metadata).zip(hashes) {
+            let Ok(now) = file.metadata() else { continue };
+            let is_written = now.len() != opened.len() || now.modified().ok() != opened.modified().ok();
+            if is_written && records::sha256(file).is_ok_and(|now| now != *hash) {
+                return Some(file);
+            }
+        }
+        None
+    }
+
+    /// Returns the reader of its rows for the client's model.
+    pub(super) fn reader(&self, client: &Client) -> RowReader {
+        RowReader { rubric: self.rubric.json(), ..row_reader(client, self.columns.clone()) }
+    }
+
+    /// Returns the rows to copy to the output, with the cells of tables as they are scored.
+    pub(super) fn joined(&self, reader: &RowReader) -> JoinedInput {
+        JoinedInput {
+            files: self.files().unwrap_or_default().to_vec(),
+            names: reader.names.clone(),
+            first_row: self.rows.map_or(0, |rows| rows.start),
+        }
     }
 
     /// Returns the files; `None` for a pipe.
@@ -124,23 +168,26 @@ impl JobInput {
     }
 
     /// Returns the rows after the first `skipped_rows`. Reading them updates `progress`.
-    pub(super) fn into_rows(
-        self,
+    pub(super) fn read_rows(
+        &self,
         skipped_rows: usize,
-        client: &Client,
+        reader: RowReader,
         progress: Arc<ReadProgress>,
-    ) -> impl Iterator<Item = JobRow<InputRow>> + Send + use<> {
-        let reader = RowReader { rubric: self.rubric.json(), ..row_reader(client, self.columns) };
+    ) -> io::Result<impl Iterator<Item = JobRow<InputRow>> + Send + use<>> {
+        let names = reader.names.clone();
         let file_bytes = Arc::new(AtomicU64::new(0));
-        let rows: Box<dyn Iterator<Item = Unparsed> + Send> = match self.source {
-            RowSource::Pipe { pipe, name } => Box::new(read_pipe(pipe, name, reader.names.clone())),
-            RowSource::Files(files) => Box::new(read_files(files, reader.names.clone(), Arc::clone(&file_bytes))),
+        let rows: Box<dyn Iterator<Item = Unparsed> + Send> = match &self.source {
+            RowSource::Pipe { pipe, name } => Box::new(read_pipe(pipe.try_clone()?, name.clone(), names)),
+            RowSource::Files(files) => Box::new(read_files(files.clone(), names, Arc::clone(&file_bytes))),
         };
 
-        rows.take(self.rows.end).skip(self.rows.start + skipped_rows).map(move |row| {
+        let range = self.rows.map_or(0..usize::MAX, |rows| rows.start..rows.end);
+        Ok(rows.take(range.end).skip(range.start + skipped_rows).map(move |row| {
             progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
-            job::parse_row(row, &reader)
-        })
+            let row = job::parse_row(row, &reader);
+            progress.empty_responses().count(&row.inputs);
+            row
+        }))
     }
 }
 
@@ -182,6 +229,10 @@ pub(super) fn text_bytes(row_bytes: usize) -> u64 {
 // === impl ReadProgress ===
 
 impl ReadProgress {
+    pub(super) fn empty_responses(&self) -> MutexGuard<'_, EmptyResponses> {
+        self.empty_responses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Records a row of `row_bytes`, after `file_bytes` of the input have been read.
     fn record_row(&self, file_bytes: u64, row_bytes: usize) {
         self.file_bytes.store(file_bytes, Ordering::Relaxed);

@@ -7,10 +7,12 @@
 //! | `scorer`, `local_cluster` | the source of scores: remote gateways, or a gateway with replicas in this process |
 //! | `input` | the input files or pipe, and how much of them has been read |
 //! | `file_job` | runs a job from an input to a score file |
+//! | `empty` | notices responses that are always empty |
 //! | `progress` | the progress bar |
 //! | `hints` | adds advice about flags to errors |
 
 pub(crate) mod args;
+mod empty;
 mod file_job;
 mod hints;
 mod input;
@@ -38,7 +40,7 @@ pub(crate) use self::scorer::{ScorerPlan, request_options, row_reader};
 use crate::{connection, sources};
 
 /// The path that stands for standard input or standard output.
-const STANDARD_STREAM: &str = "-";
+pub(crate) const STANDARD_STREAM: &str = "-";
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {

@@ -9,7 +9,7 @@ use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::group::best_and_worst;
+use crate::ranking::best_and_worst;
 use crate::{PairMessage, PairResponse, PairRewards, PreferencePair};
 
 /// The format of a data set.
@@ -199,7 +199,7 @@ impl PairReader {
         rewards: &[f64],
         category: Option<String>,
     ) -> Option<PreferencePair> {
-        let [best, worst] = best_and_worst(rewards.iter().copied().enumerate())?.map(|(index, _)| index);
+        let [best, worst] = best_and_worst(rewards.iter().copied().enumerate())?;
         if rewards[best] <= rewards[worst] {
             return None;
         }

@@ -15,7 +15,8 @@
 //! |---|---|
 //! | `recipe` | the definition of a data set: sources and steps |
 //! | `form` | reads pairs from the formats of data sets |
-//! | `group` | the best response, or a pair, from the scored responses to a prompt |
+//! | `ranking` | joins scored responses into groups, and ranks them |
+//! | `responses` | the scored responses of a row, and their rows for SFT or DPO |
 //! | `pair` | a preference pair, and its output formats |
 //! | `select` | selects pairs: by reward, by number in each domain, or without duplicates |
 //! | `decontaminate` | finds n-grams that a text shares with evaluation prompts |
@@ -26,17 +27,19 @@
 mod bloom;
 mod decontaminate;
 mod form;
-mod group;
 mod pair;
+mod ranking;
 mod recipe;
+mod responses;
 mod select;
 mod turn;
 mod words;
 
 pub use self::decontaminate::{Contamination, ContaminationRule, Match, Prompts, Searcher};
 pub use self::form::{Form, PairReader};
-pub use self::group::{NoPair, ScoredGroup};
 pub use self::pair::{PairMessage, PairResponse, PairRewards, PairSummary, PreferencePair};
+pub use self::ranking::{Candidate, GroupKey, RankedGroup, Ranking};
 pub use self::recipe::{Decontaminate, PairSource, Prefer, Recipe, RecipeStep, StepAction};
+pub use self::responses::{NoSelection, RowResponses, ScoredResponse};
 pub use self::select::{Balance, Competition, Domain, Duplicates, RewardKind, Select};
 pub use self::turn::first_turn;

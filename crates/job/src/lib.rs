@@ -38,7 +38,7 @@ pub use self::part::{InputPart, RowRange};
 pub use self::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
 pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow};
 pub use self::score_file::{
-    FinishedFile, FinishedRun, JoinedInput, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreManifest,
+    FinishedFile, FinishedRun, JoinedInput, RowResults, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreManifest,
     ScoreSet, ScoreSettings,
 };
 pub use self::scoring::{JobSummary, RowSink, ScoredRows, ScoringJob};

@@ -1,9 +1,12 @@
 //! Tests `assay score` for large files: replicas, parts, and finished outputs.
 
-use std::fs;
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, thread};
 
 use serde_json::{Value, json};
 
+use crate::support::assay::jsonl;
 use crate::support::workdir::Workdir;
 
 const SCORE: &str = "score model --input rows.jsonl";
@@ -88,4 +91,67 @@ fn an_output_is_skipped_only_if_it_would_be_the_same() {
 fn a_model_after_the_input_is_not_read_as_rows() {
     let folder = Workdir::with_rows(samples(1));
     folder.check("score model --input rows.jsonl other", 2, "other is a model, but follows --input");
+}
+
+#[test]
+fn a_part_with_other_rows_is_refused_and_scored_again() {
+    let folder = Workdir::with_rows(samples(12));
+    let score = |part: usize| format!("{SCORE} --with-input --skip-finished --part {part}/2 --output {part}.jsonl");
+    let select = "select best 0.jsonl 1.jsonl --output best.jsonl";
+    folder.run(&score(0));
+    folder.run(&score(1));
+
+    let mut manifest = folder.rows(".0.jsonl.done").remove(0);
+    assert_eq!(manifest["rows"], json!({"start": 0, "end": 6, "total": 12}));
+    manifest["rows"] = json!({"start": 0, "end": 4, "total": 8});
+    folder.write(".0.jsonl.done", &manifest.to_string());
+    folder.check(select, 2, "0.jsonl has rows 1 to 4 of 8, but part 0/2 is rows 1 to 6 of 12");
+    folder.check(&score(0), 0, "has other rows");
+
+    // earlier releases record no rows
+    manifest.as_object_mut().unwrap().remove("rows");
+    folder.write(".0.jsonl.done", &manifest.to_string());
+    folder.check(&score(0), 0, "skipping");
+    folder.run(select);
+
+    folder.write("1.jsonl", &jsonl(folder.rows("1.jsonl").split_off(1)));
+    folder.check(select, 2, "rows may be missing or repeated");
+}
+
+#[test]
+fn a_part_has_the_rows_that_were_added_while_it_started() {
+    let folder = Workdir::with_rows(samples(8));
+    // the command waits at this pipe, after it has opened its input and before it loads the model
+    assert!(Command::new("mkfifo").arg(folder.path("stats")).status().unwrap().success());
+
+    thread::scope(|scope| {
+        let run = scope.spawn(|| folder.run(&format!("{SCORE} --part 0/2 --stats stats --output part.jsonl")));
+        while !folder.path("part.jsonl").exists() {
+            assert!(!run.is_finished());
+            thread::sleep(Duration::from_millis(10));
+        }
+        folder.write("rows.jsonl", &jsonl(samples(12)));
+        fs::read(folder.path("stats")).unwrap();
+    });
+    assert_eq!(folder.rows("part.jsonl").len(), 6);
+}
+
+#[test]
+fn empty_inputs_and_columns_are_named_but_empty_parts_are_not() {
+    let folder = Workdir::with_rows([]);
+    folder.check("score model", 0, "the input has no rows");
+    for (text, warning) in [
+        ("", "rows.csv has no rows"),
+        ("prompt,response\n", "rows.csv has no rows"),
+        ("prompt,response\nq,\nr,\n", "every response is empty"),
+        ("prompt,chosen,rejected\nq,a,\nr,b,\n", "rejected response of every row is empty"),
+    ] {
+        folder.write("rows.csv", text);
+        folder.check("score model --input rows.csv", 0, warning);
+    }
+
+    folder.write("rows.csv", "prompt,response\nq,\nr,a\n");
+    for part in ["0/1", "2/3"] {
+        assert_eq!(folder.run(&format!("score model --input rows.csv --part {part} --output out.jsonl")), "");
+    }
 }

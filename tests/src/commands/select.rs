@@ -5,6 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::parts::samples;
+use crate::support::assay::jsonl;
 use crate::support::workdir::Workdir;
 
 const RECIPE: &str = "[[sources]]\nname = 'a'\nform = 'pairs'\nfiles = ['pairs.jsonl']\n";
@@ -15,7 +16,7 @@ fn texts<'a>(rows: &'a [Value], column: &str) -> Vec<&'a str> {
 
 #[test]
 fn ties_equal_responses_and_missing_scores_give_no_pair() {
-    let group = |responses: Value, scores: Value| json!({"prompt": "q", "responses": responses, "scores": scores});
+    let group = |responses: Value, scores: Value| json!({"prompt": scores.to_string(), "responses": responses, "scores": scores});
     let folder = Workdir::with_rows([
         group(json!([7, "a", "b", "c", "d", "e"]), json!([null, null, -1, -1, -2, -2])),
         group(json!(["f", "g"]), json!([1, 1])),
@@ -26,7 +27,9 @@ fn ties_equal_responses_and_missing_scores_give_no_pair() {
     ]);
 
     let summary = "responses: 11 scored, 5 without a score\n\
-        groups: 1 of 5 written, 1 with one score, 1 with equal responses, 1 tied, 1 below the margin\n";
+        groups: 1 of 5 written, 1 with one score, 1 with equal responses, 1 tied, 1 below the margin\n\
+        scored responses: 2 kept, 2 between best and worst, 7 in groups without a pair\n\
+        rows: 6 read, 1 written, 1 without a score\n";
     assert_eq!(folder.run("select pairs rows.jsonl --unchecked --min-margin 1 --output pairs.jsonl"), summary);
     let pairs = folder.rows("pairs.jsonl");
     assert_eq!([texts(&pairs, "chosen"), texts(&pairs, "rejected")], [["b"], ["d"]]);
@@ -91,7 +94,8 @@ fn parts_are_read_in_order_and_must_fit_together() {
     score("model --part 0/2 --output 0.csv");
     score("model --part 1/2 --output 1.csv");
     score("other --part 1/2 --output other.csv");
-    fs::copy(folder.path("1.csv"), folder.path("copy.csv")).unwrap();
+    fs::create_dir(folder.path("moved")).unwrap();
+    fs::copy(folder.path("1.csv"), folder.path("moved/1.csv")).unwrap();
 
     // the second group lies in both parts
     folder.run("select pairs whole.csv --output whole.jsonl");
@@ -100,8 +104,7 @@ fn parts_are_read_in_order_and_must_fit_together() {
 
     for (files, problem) in [
         ("0.csv other.csv", "other.csv has fingerprint"),
-        ("0.csv copy.csv", "unknown weights"),
-        ("copy.csv", "unknown weights"),
+        ("0.csv moved/1.csv", "unknown weights"),
         ("0.csv", "part 1/2 is missing"),
         ("0.csv 1.csv 1.csv", "and 1.csv is 1/2"),
         ("0.csv 1.csv whole.csv", "and whole.csv is 0/1"),
@@ -143,4 +146,151 @@ fn scores_of_an_earlier_run_in_numbered_columns_are_not_selected() {
     folder.run("score model --input rows.jsonl --with-input --output scored.csv");
     folder.run("select best scored.csv --output best.jsonl");
     assert_ne!(folder.rows("best.jsonl")[0]["score"], 99.0);
+}
+
+#[test]
+fn groups_do_not_depend_on_the_order_or_the_layout_of_rows() {
+    let score = |prompt: usize, sample: usize| (prompt + 5 * sample) % 6;
+    let mut rows = Vec::new();
+    for prompt in 0..40 {
+        let question = json!({"content": prompt.to_string(), "role": "user"});
+        let text = |sample| format!("{prompt}: {}", score(prompt, sample));
+        let answer = json!({"role": "assistant", "content": text(1)});
+        rows.extend([
+            json!({"prompt": prompt.to_string(), "response": text(0), "scores": score(prompt, 0)}),
+            json!({"messages": [question, answer], "scores": [score(prompt, 1)]}),
+            json!({"prompt": [question], "responses": [text(2), text(3)], "scores": [score(prompt, 2), score(prompt, 3)]}),
+            json!({"Prompt": [question], "chosen": text(4), "rejected": text(5), "SCORES": [score(prompt, 4), score(prompt, 5)]}),
+        ]);
+    }
+    fastrand::Rng::with_seed(1).shuffle(&mut rows);
+    let folder = Workdir::with_rows(rows.split_off(70));
+    folder.write("more.jsonl", &jsonl(rows));
+
+    folder.check("select pairs --input rows.jsonl more.jsonl --unchecked --output pairs.jsonl", 0, "40 of 40 written");
+    let pairs = folder.rows("pairs.jsonl");
+    let expected = |score| Vec::from_iter(texts(&pairs, "prompt").iter().map(|prompt| format!("{prompt}: {score}")));
+    assert_eq!(texts(&pairs, "chosen"), expected(5));
+    assert_eq!(texts(&pairs, "rejected"), expected(0));
+}
+
+#[test]
+fn the_top_responses_above_a_minimum_are_kept() {
+    let folder = Workdir::with_rows([
+        json!({"prompt": "q", "responses": ["a", "b", "c"], "scores": [-1, 2, -3], "Own": [9, null, 8]}),
+        json!({"prompt": "r", "responses": ["d", "e"], "scores": [-2, null], "Own": [0, 9]}),
+        json!({"prompt": "q", "response": "f", "scores": [-1], "Own": 1, "named_outputs": [{"style": 1}]}),
+    ]);
+    let best = "select best rows.jsonl --unchecked --output best.jsonl";
+
+    let summary = "responses: 5 scored, 1 without a score\n\
+        groups: 1 of 2 written, 1 below the minimum score\n\
+        scored responses: 2 kept, 2 below the minimum score, 1 outranked\n\
+        rows: 3 read, 2 written\n";
+    assert_eq!(folder.run(&format!("{best} --top-k 2 --min-score -1")), summary);
+    assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["b", "a"]);
+
+    folder.check(&format!("{best} --top-k 9 --min-score 1 --rank-by own"), 0, "1 without a value to rank by");
+    assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["a", "c", "f"]);
+    assert_eq!(folder.rows("best.jsonl")[0]["score"], -1.0);
+    folder.run(&format!("{best} --rank-by named_outputs.style"));
+    assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["f"]);
+
+    folder.run("select pairs rows.jsonl --rank-by own --min-score 9 --min-margin 8 --output pairs.jsonl");
+    let pairs = folder.rows("pairs.jsonl");
+    assert_eq!([texts(&pairs, "chosen"), texts(&pairs, "rejected")], [["a"], ["f"]]);
+
+    folder.check(&format!("{best} --min-score 3"), 2, "no response reaches --min-score");
+    folder.check(&format!("{best} --rank-by onw"), 2, "a number in the column onw");
+    folder.check(&format!("{best} --rank-by prompt"), 2, "rows.jsonl:1: prompt is not a finite number");
+    folder.check(&format!("{best} --group-by task"), 2, "rows.jsonl:1: no value for --group-by");
+}
+
+#[test]
+fn a_column_joins_episodes_whose_environment_speaks_as_the_user() {
+    let episode = |task: Value, texts: [&str; 4], score: i32| {
+        let roles = ["user", "assistant"].iter().cycle();
+        let messages = Value::from_iter(roles.zip(texts).map(|(role, text)| json!({"role": role, "content": text})));
+        json!({"task": task, "messages": messages, "scores": [score]})
+    };
+    let folder = Workdir::with_rows([
+        episode(json!(7), ["q", "a", "wrong", "b"], 1),
+        episode(json!(8), ["r", "c", "wrong", "d"], 1),
+        episode(json!("7"), ["q", "e", "right", "f"], 2),
+        episode(json!(8.0), ["s", "g", "right", "h"], 2),
+    ]);
+
+    folder.check("select best rows.jsonl --output best.jsonl", 0, "--group-by");
+    folder.run("select best rows.jsonl --group-by task --output best.jsonl");
+    assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["e", "h"]);
+
+    folder.check("select pairs rows.jsonl --group-by task --output pairs.jsonl", 0, "1 without a common prompt");
+    assert_eq!(texts(&folder.rows("pairs.jsonl"), "rejected"), ["a"]);
+}
+
+#[test]
+fn ids_and_other_columns_are_kept_in_all_formats() {
+    let folder = Workdir::with_rows([json!({
+        "id": "-5", "system": "s", "question": "q", "sample": "a", "answer": "=4", "steps": ["add"], "tags": {"a": 1},
+        "score": "high", "text": "t"
+    })]);
+    let flags = "--input rows.jsonl --column prompt=question --column response=sample --with-input";
+
+    for format in ["jsonl", "csv", "parquet"] {
+        folder.run(&format!("score model {flags} --output scored.{format}"));
+        folder.run(&format!("select best scored.{format} --output best.jsonl"));
+        let expected = json!({
+            "id": "-5",
+            "prompt": [{"role": "system", "content": "s"}, {"role": "user", "content": "q"}],
+            "completion": [{"role": "assistant", "content": "a"}],
+            "score": folder.rows("scored.jsonl")[0]["scores"][0],
+            "answer": "=4", "steps": ["add"], "tags": {"a": 1}, "original_score": "high", "original_text": "t"
+        });
+        assert_eq!(folder.rows("best.jsonl"), [expected], "{format}");
+    }
+}
+
+#[test]
+fn a_single_file_may_be_renamed_edited_or_moved() {
+    let folder = Workdir::with_rows([json!({"prompt": "q", "response": "draft", "revised": "a<end>"})]);
+    let flags = "--column prompt=prompt --column response=revised --policy-format literal,end=<end>";
+    folder.run(&format!("score model --input rows.jsonl {flags} --with-input --output scored.jsonl"));
+    let check = |arguments: &str, message: &str| {
+        folder.check(&format!("select best {arguments} --output best.jsonl"), 0, message);
+        assert_eq!(texts(&folder.rows("best.jsonl"), "completion"), ["a"], "{arguments}");
+    };
+
+    fs::rename(folder.path("scored.jsonl"), folder.path("renamed.jsonl")).unwrap();
+    check("renamed.jsonl", "");
+
+    let mut rows = folder.rows("renamed.jsonl");
+    rows[0]["length"] = 1.into();
+    folder.write("scored.jsonl", &jsonl(rows));
+    check("scored.jsonl", "has changed since it was scored");
+
+    fs::rename(folder.path("scored.jsonl"), folder.path("edited.jsonl")).unwrap();
+    check(&format!("edited.jsonl {flags}"), "");
+    folder.check("select best edited.jsonl --output best.jsonl", 0, "pass them here too");
+}
+
+#[test]
+fn results_are_found_as_other_programs_save_them() {
+    let folder = Workdir::with_rows([]);
+    for text in [
+        "PROMPT;RESPONSE;SCORES;TOKENS;STATUS\r\nq;'=a;1,5;3;ok\r\nq;b;-0,125;3;ok\r\nq;c;;0;invalid\r\n",
+        ",prompt,response,scores,status,guesses\n0,q,=a<|im_end|>,[1.5],['ok'],[['end_token']]\n1,q,c,[None],['invalid'],\n",
+        r#"{"prompt": "q", "responses": ["b", "=a"], "scores_1": 1, "scores_2": 1.5, "scores_3": NaN}"#,
+        r#"{"prompt": "q", "response": "'=a", "scores": 1.5, "tokens": 3, "status": "ok", "assay_cell_types": null}"#,
+        r#"{"prompt": "q", "responses": "[\"=a\"]", "scores_1": 1.5, "tokens_1": 3, "status_1": "ok"}"#,
+        r#"{"prompt": "q", "response": "=a", "messages": null, "scores": 1.5, "status": ["ok"], "guesses": NaN}"#,
+    ] {
+        folder.write("saved", text);
+        folder.run("select best saved --output best.jsonl");
+        let expected = json!({
+            "prompt": [{"role": "user", "content": "q"}],
+            "completion": [{"role": "assistant", "content": "=a"}],
+            "score": 1.5
+        });
+        assert_eq!(folder.rows("best.jsonl"), [expected], "{text}");
+    }
 }

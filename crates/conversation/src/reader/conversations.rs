@@ -91,7 +91,7 @@ impl Conversations {
     }
 
     /// Reads the messages of a row's prompt alone; `None` if it has no valid column for them.
-    pub fn read_prompt(row: &impl Record, names: &ColumnNames, options: ReadOptions) -> Option<Vec<Message>> {
+    pub(super) fn read_prompt(row: &impl Record, names: &ColumnNames, options: ReadOptions) -> Option<Vec<Message>> {
         let columns = RowColumns::new(row, names).with_options(options);
         let mut messages = RowPrompt::read(&columns).ok()?.messages;
         Preamble::read(&columns).ok()?.prepend_to(&mut messages);

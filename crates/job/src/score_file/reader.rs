@@ -18,7 +18,6 @@ pub struct ScoreLines {
 #[derive(Debug)]
 pub struct ScoreLine {
     row: Row,
-    is_in_table: bool,
 }
 
 // === impl ScoreLines ===
@@ -34,7 +33,7 @@ impl ScoreLines {
 
     fn read_line(&mut self) -> Result<Option<ScoreLine>> {
         let Some(row) = self.rows.next().transpose()? else { return Ok(None) };
-        Ok(Some(ScoreLine::new(row?, self.rows.is_table())))
+        Ok(Some(ScoreLine { row: row? }))
     }
 }
 
@@ -49,11 +48,6 @@ impl Iterator for ScoreLines {
 // === impl ScoreLine ===
 
 impl ScoreLine {
-    /// Takes a row of a score file.
-    pub fn new(row: Row, is_in_table: bool) -> Self {
-        Self { row, is_in_table }
-    }
-
     /// Returns the line as it is stored.
     pub fn row(&self) -> &Row {
         &self.row
@@ -65,40 +59,6 @@ impl ScoreLine {
     /// If the line has no id of this type.
     pub fn id<T: DeserializeOwned>(&self) -> Result<T, BadRow> {
         self.row.require("id")
-    }
-
-    /// Returns the score of each conversation; `None` for one without a score.
-    ///
-    /// # Errors
-    /// If the line has no results, or a score is not a finite number.
-    pub fn scores(&self) -> Result<Vec<Option<f64>>, BadRow> {
-        // a table has a column for each conversation, and only its status is never empty
-        let mut numbered = Vec::new();
-        while self.is_in_table && self.row.json_text(&format!("status_{}", numbered.len() + 1)).is_some() {
-            numbered.push(self.number(&format!("scores_{}", numbered.len() + 1))?);
-        }
-
-        match self.row.json_text("scores") {
-            _ if !numbered.is_empty() => Ok(numbered),
-            Some(json) if !json.starts_with('[') => Ok(vec![self.number("scores")?]),
-            None if self.is_in_table && self.row.json_text("status").is_some() => Ok(vec![None]),
-            _ => self.row.require("scores"),
-        }
-    }
-
-    /// Returns true if one of its conversations was truncated.
-    pub fn has_truncation(&self) -> bool {
-        let columns = self.row.columns().filter(|column| column.starts_with("status"));
-        columns.filter_map(|column| self.row.json_text(column)).any(|json| json.contains(&Status::Truncated.word()))
-    }
-
-    /// Reads a number, which a table has as text.
-    fn number(&self, column: &str) -> Result<Option<f64>, BadRow> {
-        let Some(json) = self.row.json_text(column) else { return Ok(None) };
-        match json.trim_matches('"').parse::<f64>() {
-            Ok(number) if number.is_finite() => Ok(Some(number)),
-            _ => Err(self.row.error(format!("{column} is not a finite number"))),
-        }
     }
 
     /// Returns the scores of a row with two conversations; `None` for one without a score.

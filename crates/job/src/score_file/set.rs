@@ -6,14 +6,16 @@ use std::path::PathBuf;
 use super::header::ScoreHeader;
 use super::manifest::{ScoreManifest, manifest_path};
 use crate::error::{Error, Result};
-use crate::part::InputPart;
+use crate::part::{InputPart, RowRange};
 
-/// A score file, with its header if a manifest has recorded it.
+/// A score file, with its manifest if that can be found.
 pub struct FinishedFile {
     /// The file.
     pub path: PathBuf,
     /// The origin of its scores.
-    pub header: Option<ScoreHeader>,
+    pub manifest: Option<ScoreManifest>,
+    /// True if the file has changed since the manifest was written.
+    pub is_edited: bool,
 }
 
 /// Score files, with the parts of each input in the order of their rows.
@@ -25,16 +27,42 @@ pub struct ScoreSet {
 // === impl FinishedFile ===
 
 impl FinishedFile {
+    fn open(path: PathBuf) -> Self {
+        // hashing would consume a pipe
+        if path.is_file()
+            && let Ok(sha256) = records::sha256(&path)
+            && let Some(manifest) = ScoreManifest::find(&path, &sha256)
+        {
+            return Self { path, is_edited: manifest.sha256 != sha256, manifest: Some(manifest) };
+        }
+        Self { path, manifest: None, is_edited: false }
+    }
+
+    /// Returns true if every score is known to compare a response only with the others of its row.
+    pub fn has_relative_scores(&self) -> bool {
+        self.manifest.as_ref().is_some_and(|manifest| manifest.run.has_relative_scores)
+    }
+
+    /// Returns the header, if it describes the present contents.
+    fn header(&self) -> Option<&ScoreHeader> {
+        if self.is_edited { None } else { Some(&self.manifest.as_ref()?.header) }
+    }
+
     fn part(&self) -> InputPart {
-        self.header.as_ref().and_then(|header| header.part).unwrap_or(InputPart::WHOLE)
+        self.header().and_then(|header| header.part).unwrap_or(InputPart::WHOLE)
+    }
+
+    fn rows(&self) -> Option<RowRange> {
+        self.manifest.as_ref()?.run.rows
     }
 
     fn required_header(&self) -> Result<&ScoreHeader> {
-        let Some(header) = &self.header else {
+        if self.is_edited {
+            return Err(self.error("has changed since it was scored, so rows may be missing or repeated".to_owned()));
+        }
+        let Some(header) = self.header() else {
             let manifest = manifest_path(&self.path);
-            return Err(
-                self.error(format!("is of unknown weights and columns: {} is missing or outdated", manifest.display()))
-            );
+            return Err(self.error(format!("is of unknown weights and columns: {} is missing", manifest.display())));
         };
         if header.fingerprint.is_empty() {
             return Err(self.error("may have scores of several versions of a model".to_owned()));
@@ -55,8 +83,8 @@ impl ScoreSet {
         let mut inputs: Vec<Vec<FinishedFile>> = Vec::new();
         let mut positions = HashMap::new();
         for path in paths {
-            let header = ScoreManifest::read(&path).map(|manifest| manifest.header);
-            let position = match &header {
+            let file = FinishedFile::open(path);
+            let position = match file.header() {
                 Some(header) if !header.input_hashes.is_empty() => {
                     *positions.entry((header.input_hashes.clone(), header.columns.clone())).or_insert(inputs.len())
                 }
@@ -65,7 +93,7 @@ impl ScoreSet {
             if position == inputs.len() {
                 inputs.push(Vec::new());
             }
-            inputs[position].push(FinishedFile { path, header });
+            inputs[position].push(file);
         }
 
         for parts in &mut inputs {
@@ -85,6 +113,11 @@ impl ScoreSet {
     /// With the first file that does not fit.
     pub fn check(&self) -> Result<()> {
         let Some(first) = self.files().next() else { return Ok(()) };
+        // a single file has no others to agree with
+        if first.header().is_none() && self.files().count() == 1 {
+            return Ok(());
+        }
+
         let expected = first.required_header()?;
         for file in self.files().skip(1) {
             if let Some(field) = file.required_header()?.changed_scoring(expected)? {
@@ -112,6 +145,20 @@ fn check_parts(files: &[FinishedFile]) -> Result<()> {
         let expected = InputPart { index, ..first.part() };
         if files.get(index as usize).map(FinishedFile::part) != Some(expected) {
             return Err(first.error(format!("is part {} of an input whose part {expected} is missing", first.part())));
+        }
+    }
+    check_rows(files)
+}
+
+/// Checks that each part has its share of the same number of rows.
+fn check_rows(files: &[FinishedFile]) -> Result<()> {
+    let Some(total) = files.iter().filter_map(FinishedFile::rows).map(|rows| rows.total).max() else { return Ok(()) };
+    for file in files {
+        let expected = file.part().rows(total);
+        if let Some(rows) = file.rows()
+            && rows != expected
+        {
+            return Err(file.error(format!("has {rows}, but part {} is {expected}: score it again", file.part())));
         }
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! Flags of `assay select`.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
@@ -12,10 +13,16 @@ use crate::args::parse_column;
 ///     assay score MODEL --input samples.jsonl --with-input --output scored.jsonl
 ///     assay select pairs scored.jsonl --min-margin 1 --output pairs.jsonl
 ///
-/// A group is a row with several responses, or consecutive rows with the same prompt and one
-/// response each. Responses without a score are left out, and the first of equal scores is taken.
-/// Prompts and responses are written as lists of messages. The id, the rubric and the columns for
-/// the chat template are kept.
+/// A group is all rows with the same prompt, tools and rubric, in any order and over all files.
+/// A row whose responses the model has compared with each other is a group of its own.
+/// Responses without a score are left out, and the first of equal scores is taken.
+///
+/// Prompts and responses are written as the lists of messages that were scored. The input's other
+/// columns are kept; a pair has those of its chosen response. One whose name has a meaning in
+/// the new row, such as score, margin or text, gets the prefix original_.
+///
+/// A response takes 40 bytes of memory. The folder of --output needs room for a temporary,
+/// uncompressed copy of the rows.
 ///
 /// The exit status is 0 if all rows could be read, 1 if some could not, and 2 if nothing was written.
 #[derive(Debug, clap::Args)]
@@ -24,13 +31,36 @@ pub(crate) struct Select {
     /// Row to write for each group
     pub(super) kind: SelectionKind,
 
-    /// Outputs of `assay score --with-input`: files, folders or patterns
-    #[arg(value_name = "FILE", required = true)]
+    /// Outputs of `assay score --with-input`: files, folders or patterns; - is standard input
+    #[arg(value_name = "FILE", required = true, conflicts_with = "input")]
     pub(super) files: Vec<PathBuf>,
+
+    /// The same files, named as for `assay score`
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    pub(super) input: Vec<PathBuf>,
 
     /// File for the rows; its extension sets the format, as for `assay score`
     #[arg(long, value_name = "FILE")]
     pub(super) output: PathBuf,
+
+    /// Column whose value the rows of a group share, such as the task of episodes [default: the prompt]
+    #[arg(long, value_name = "COLUMN")]
+    pub(super) group_by: Option<String>,
+
+    /// Column with a number for each response, of which the highest is best [default: scores]
+    ///
+    /// --min-score and --min-margin then apply to it, and the written scores remain the model's. A dot selects a field,
+    /// as in named_outputs.helpfulness.
+    #[arg(long, value_name = "COLUMN")]
+    pub(super) rank_by: Option<String>,
+
+    /// Number of responses to write for each group, the best first [default: 1]
+    #[arg(long, value_name = "K")]
+    pub(super) top_k: Option<NonZeroUsize>,
+
+    /// Minimum score of a written response, or of the chosen one of a pair
+    #[arg(long, value_name = "SCORE", value_parser = parse_score, allow_negative_numbers = true)]
+    pub(super) min_score: Option<f64>,
 
     /// Minimum difference between the scores of a pair [default: any above 0]
     #[arg(long, value_name = "M", value_parser = parse_margin, allow_negative_numbers = true)]
@@ -56,6 +86,13 @@ pub(super) enum SelectionKind {
     Best,
     /// prompt, chosen, rejected, score_chosen and score_rejected, for DPO and reward models
     Pairs,
+}
+
+fn parse_score(text: &str) -> Result<f64, &'static str> {
+    match text.parse::<f64>() {
+        Ok(score) if score.is_finite() => Ok(score),
+        _ => Err("expected a number"),
+    }
 }
 
 fn parse_margin(text: &str) -> Result<f64, &'static str> {

@@ -1,70 +1,77 @@
-//! `assay select`: streams scored rows, and writes the best response or a pair for each group.
+//! `assay select`: writes the best responses or a pair for each group of scored rows.
+//!
+//! The files are read once. Their rows go to a temporary file, and only a [`curate::Candidate`] for each response stays
+//! in memory. After the ranking, the rows of the selected responses are read again.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `source` | one file, and the way in which it was scored |
+//! | `store` | reads the rows of all files, and returns single ones again |
+//! | `selection` | writes the rows for each group |
+//! | `summary` | counts what is kept and dropped |
 
 pub(super) mod args;
+mod selection;
+mod source;
+mod store;
+mod summary;
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use conversation::{ColumnNames, ReadOptions};
-use curate::{NoPair, ScoredGroup};
-use job::{FinishedFile, ScoreLine, ScoreSet};
-use records::{BadRow, BadRows, Rows, Writer};
+use conversation::ColumnNames;
+use curate::Ranking;
+use job::ScoreSet;
+use records::Writer;
 
 use self::args::{Select as Args, SelectionKind};
+use self::selection::Selection;
+use self::source::Source;
+use self::store::RowStore;
+use self::summary::Summary;
 use super::{exit_code, first_problem};
-use crate::screen;
-
-/// A selection that is being written.
-struct Selection<'a> {
-    args: &'a Args,
-    writer: Writer,
-    /// The last group. The next row may continue it, also from the next part.
-    group: Option<ScoredGroup>,
-    counts: SelectionCounts,
-}
-
-#[derive(Default)]
-struct SelectionCounts {
-    groups: u64,
-    scored_responses: usize,
-    unscored_responses: usize,
-    truncated_rows: usize,
-    without_pair: BTreeMap<NoPair, u64>,
-    bad_rows: BadRows,
-}
+use crate::args::HubArgs;
+use crate::score::STANDARD_STREAM;
+use crate::sources;
 
 /// Runs the command.
 pub(super) fn run(args: &Args) -> Result<ExitCode> {
     ensure!(args.kind == SelectionKind::Pairs || args.min_margin.is_none(), "--min-margin is only for pairs");
-    let files = args.files.iter().map(|name| records::files(name)).collect::<Result<Vec<_>, _>>()?.concat();
+    ensure!(args.kind == SelectionKind::Best || args.top_k.is_none(), "--top-k is only for best");
+    let mut files = [&args.files[..], &args.input].concat();
+    if files != [Path::new(STANDARD_STREAM)] {
+        files = sources::files(&files, &HubArgs::default().options())?;
+    }
     check_output(&args.output, &files)?;
 
     let set = ScoreSet::open(files);
     if !args.unchecked {
-        set.check().map_err(|error| {
-            anyhow!("{error}; score each part once and alike, or pass --unchecked and its --column flags")
-        })?;
+        set.check().map_err(|error| anyhow!("{error}; --unchecked accepts the files as they are"))?;
     }
+    let sources = Vec::from_iter(set.files().map(|file| Source::new(file, args)));
 
-    let writer = Writer::create(&args.output)?;
-    let mut selection = Selection { args, writer, group: None, counts: SelectionCounts::default() };
-    if let Err(error) = selection.add_files(&set) {
-        selection.writer.discard();
-        return Err(error);
+    // the output may be scored again with the same format
+    let has_text_cells = sources.iter().any(Source::has_declared_format);
+    let names = ColumnNames { has_text_cells, ..ColumnNames::default() };
+    let mut writer = Writer::create(&args.output)?.with_cell_types(names);
+    match select(args, sources, &mut writer) {
+        Ok(summary) => {
+            writer.finish()?;
+            summary.report()?;
+            Ok(exit_code(summary.bad_rows.count()))
+        }
+        Err(error) => {
+            writer.discard();
+            Err(error)
+        }
     }
-    selection.writer.finish()?;
-
-    selection.counts.report()?;
-    Ok(exit_code(selection.counts.bad_rows.count()))
 }
 
 /// Checks that the output may be replaced.
 fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<()> {
-    let is_special = output == Path::new("-") || output.symlink_metadata().is_ok_and(|metadata| !metadata.is_file());
-    ensure!(!is_special, "--output must be a regular file");
+    let is_special = output.symlink_metadata().is_ok_and(|metadata| !metadata.is_file());
+    ensure!(!is_special && output != Path::new(STANDARD_STREAM), "--output must be a regular file");
 
     if let Ok(output) = output.canonicalize() {
         let is_input = inputs.iter().any(|input| input.canonicalize().is_ok_and(|input| input == output));
@@ -73,125 +80,40 @@ fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<()> {
     Ok(())
 }
 
-// === impl Selection ===
-
-impl Selection<'_> {
-    fn add_files(&mut self, set: &ScoreSet) -> Result<()> {
-        for file in set.files() {
-            self.add_file(file)?;
-        }
-        if self.group.is_none() {
-            let problem = first_problem(&self.counts.bad_rows);
-            bail!("no row has a response with its score, as `assay score --with-input` writes them{problem}");
-        }
-        self.write_group()?;
-
-        if self.counts.written() == 0 {
-            self.counts.report()?;
-            bail!("no group gives a pair, so {} is not written", self.args.output.display());
-        }
-        Ok(())
+/// Writes the selected rows. Fails if there are none.
+fn select(args: &Args, sources: Vec<Source<'_>>, writer: &mut Writer) -> Result<Summary> {
+    let mut summary = Summary::default();
+    let mut store = RowStore::beside(&args.output)?;
+    let mut candidates = Vec::new();
+    for source in sources {
+        store.add(source, &mut candidates, &mut summary)?;
     }
 
-    fn add_file(&mut self, file: &FinishedFile) -> Result<()> {
-        let mut columns = self.args.columns.clone();
-        let mut options = ReadOptions { format: self.args.policy_format.unwrap_or_default(), ..ReadOptions::default() };
-        if let Some(header) = &file.header {
-            if columns.is_empty() {
-                columns.clone_from(&header.columns);
-            }
-            options.format = self.args.policy_format.or(header.settings.messages.policy_format).unwrap_or_default();
-            options.keeps_responses_whole = header.settings.strict_special_tokens;
-        }
-        let names = ColumnNames::new(columns).for_reading(options);
-
-        let rows = Rows::open_with_names(&file.path, &names)?;
-        let is_table = rows.is_table();
-        for row in rows {
-            match row?.and_then(|row| self.read_group(&ScoreLine::new(row, is_table), &names, options)) {
-                Ok(Some(group)) => self.add_group(group)?,
-                Ok(None) => {}
-                Err(bad_row) => self.counts.bad_rows.add(bad_row),
-            }
-        }
-        Ok(())
-    }
-
-    fn read_group(
-        &mut self,
-        line: &ScoreLine,
-        names: &ColumnNames,
-        options: ReadOptions,
-    ) -> Result<Option<ScoredGroup>, BadRow> {
-        let scores = line.scores()?;
-        self.counts.unscored_responses += scores.iter().filter(|score| score.is_none()).count();
-        self.counts.truncated_rows += usize::from(line.has_truncation());
-        ScoredGroup::read(line.row(), &scores, names, options)
-    }
-
-    fn add_group(&mut self, next: ScoredGroup) -> Result<()> {
-        if let Some(group) = &mut self.group
-            && group.is_continued_by(&next)
+    ensure!(summary.rows > 0, "the input has no rows");
+    ensure!(summary.unscored_rows < summary.rows, "no response has a score: see the column errors");
+    if candidates.is_empty() {
+        if let Some(column) = &args.rank_by
+            && summary.scored_responses > 0
         {
-            group.merge(next);
-        } else {
-            self.write_group()?;
-            self.group = Some(next);
+            bail!("no scored response has a number in the column {column}: check --rank-by");
         }
-        Ok(())
+        bail!("no row can be used as an output of `assay score --with-input`{}", first_problem(&summary.bad_rows));
     }
 
-    fn write_group(&mut self) -> Result<()> {
-        let Some(group) = self.group.take() else { return Ok(()) };
-        self.counts.groups += 1;
-        self.counts.scored_responses += group.scored_responses();
+    let ranking = Ranking::new(candidates);
+    summary.split_groups = ranking.split_groups();
+    let mut selection = Selection { args, store, writer, summary: &mut summary };
+    for group in ranking.groups() {
+        selection.write_group(group)?;
+    }
 
-        let line = match self.args.kind {
-            SelectionKind::Best => Ok(group.best_line()),
-            SelectionKind::Pairs => group.pair_line(self.args.min_margin.unwrap_or_default()),
+    if summary.written_rows == 0 {
+        summary.report()?;
+        let problem = match args.kind {
+            SelectionKind::Best => "no response reaches --min-score",
+            SelectionKind::Pairs => "no group gives a pair",
         };
-        match line {
-            Ok(line) => self.writer.write_line(&line)?,
-            Err(reason) => *self.counts.without_pair.entry(reason).or_default() += 1,
-        }
-        Ok(())
+        bail!("{problem}, so {} is not written", args.output.display());
     }
-}
-
-// === impl SelectionCounts ===
-
-impl SelectionCounts {
-    fn written(&self) -> u64 {
-        self.groups - self.without_pair.values().sum::<u64>()
-    }
-
-    fn report(&self) -> Result<()> {
-        let Self { groups, scored_responses, unscored_responses, truncated_rows, without_pair, bad_rows } = self;
-        let written = self.written();
-        let mut text = format!("responses: {scored_responses} scored, {unscored_responses} without a score\n");
-        write!(text, "groups: {written} of {groups} written")?;
-        for (reason, count) in without_pair {
-            let reason = match reason {
-                NoPair::OneResponse => "with one score",
-                NoPair::EqualResponses => "with equal responses",
-                NoPair::Tie => "tied",
-                NoPair::SmallMargin => "below the margin",
-            };
-            write!(text, ", {count} {reason}")?;
-        }
-        screen::print(&(text + "\n"))?;
-
-        if ((scored_responses + unscored_responses) as u64) < 2 * groups {
-            tracing::warn!(
-                "groups have under two responses on average: sort the rows by prompt, because only neighbors are compared"
-            );
-        }
-        if *truncated_rows > 0 {
-            tracing::warn!("{truncated_rows} rows were truncated for scoring, but their responses are written in full");
-        }
-        if bad_rows.count() > 0 {
-            tracing::warn!("{} rows cannot be used; the first{}", bad_rows.count(), first_problem(bad_rows));
-        }
-        Ok(())
-    }
+    Ok(summary)
 }

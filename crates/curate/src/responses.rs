@@ -1,0 +1,222 @@
+//! The scored responses of a row, and the rows for training that they give.
+
+use conversation::{
+    ColumnNames, Content, Message, OtherColumn, RUBRIC_FIELD, ReadOptions, Role, ScoredReading, StoredResult, TOOLS,
+    join_columns,
+};
+use records::{BadRow, Row};
+use serde_json::{Map, Value, json};
+
+use crate::PairMessage;
+use crate::ranking::{GroupKey, best_and_worst};
+
+/// The responses of a row, as they were scored.
+#[derive(Debug)]
+pub struct RowResponses {
+    reading: ScoredReading,
+    results: Vec<StoredResult>,
+    prompt: Vec<Message>,
+    /// The variables of the chat template, and the rubric.
+    context: Map<String, Value>,
+    /// The caller's own columns, each with the JSON text of its value.
+    kept_columns: Vec<(String, String)>,
+}
+
+/// One of those responses.
+#[derive(Debug)]
+pub struct ScoredResponse<'a> {
+    row: &'a RowResponses,
+    /// The whole conversation.
+    messages: Vec<Message>,
+    score: f64,
+}
+
+/// The reason why a group gives no row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NoSelection {
+    /// No response reaches the minimum score.
+    LowScore,
+    /// Only one response has a score.
+    OneResponse,
+    /// The conversations have no common prompt, or differ in their tools or rubrics.
+    NoCommonPrompt,
+    /// The best and the worst response are equal, or first differ in a turn that the assistant has not written.
+    EqualResponses,
+    /// All scores are equal.
+    Tie,
+    /// The scores are closer than the minimum margin.
+    SmallMargin,
+}
+
+const ID: &str = "id";
+/// Columns with a meaning in rows for training, beside those of the reader. Trainers add `margin` to their loss.
+const TRAINING_COLUMNS: [&str; 4] = ["score", "score_chosen", "score_rejected", "margin"];
+/// The prefix for a kept column whose name has a meaning.
+const KEPT_PREFIX: &str = "original_";
+
+// === impl RowResponses ===
+
+impl RowResponses {
+    /// Reads a row, given the result of each of its conversations.
+    ///
+    /// # Errors
+    /// If the results have no score or do not fit the conversations, or those are not responses to one prompt.
+    pub fn read(
+        row: &Row,
+        names: &ColumnNames,
+        options: ReadOptions,
+        results: &[StoredResult],
+    ) -> Result<Self, BadRow> {
+        let scores = results.iter().enumerate().filter_map(|(index, result)| Some((index, result.score?)));
+        let extremes = best_and_worst(scores).ok_or_else(|| row.error("no response has a score"))?;
+
+        let reading =
+            ScoredReading::find(row, names, options, results).map_err(|error| row.error(error.to_string()))?;
+        let [Some((input, mut best)), Some((_, worst))] = extremes.map(|index| reading.conversation(index)) else {
+            return Err(row.error("a rendered text or token ids cannot be split into a prompt and a response"));
+        };
+
+        let length = match &input.content {
+            Content::Group { prompt, .. } => prompt_length(&best, &worst, prompt),
+            _ => prompt_length(&best, &worst, &reading.stated_prompt(row, names).unwrap_or_default()),
+        };
+        best.truncate(length.ok_or_else(|| row.error("the responses have no common prompt"))?);
+
+        let mut context = input.variables.to_columns();
+        if let Some(tools) = context.get_mut(TOOLS) {
+            // as text, because a table of `datasets` gives each tool the parameters of all others
+            *tools = tools.to_string().into();
+        }
+        if let Some(json) = reading.rubric()
+            && let Ok(rubric) = serde_json::from_str(json)
+        {
+            context.insert(RUBRIC_FIELD.to_owned(), rubric);
+        }
+
+        Ok(Self { reading, results: results.to_vec(), prompt: best, context, kept_columns: Vec::new() })
+    }
+
+    /// Keeps the columns of the row that are neither a part of its conversations nor among `results`.
+    #[must_use]
+    pub fn with_other_columns(mut self, row: &Row, names: &ColumnNames, results: &[&str]) -> Self {
+        for OtherColumn { name, is_reserved } in self.reading.other_columns(row, names) {
+            if results.contains(&name) {
+                continue;
+            }
+
+            let mut kept_name = name.to_owned();
+            if is_reserved || TRAINING_COLUMNS.contains(&name) {
+                while row.columns().any(|column| column == kept_name) {
+                    kept_name.insert_str(0, KEPT_PREFIX);
+                }
+            }
+            self.kept_columns.push((kept_name, row.present_json(name).unwrap_or("null").to_owned()));
+        }
+        self
+    }
+
+    /// Returns the key of the rows with the same prompt, variables and rubric.
+    pub fn prompt_key(&self) -> GroupKey {
+        GroupKey::of((Vec::from_iter(self.prompt.iter().map(identity)), &self.context))
+    }
+
+    /// Returns a response; `None` if it has no score.
+    pub fn get(&self, index: usize) -> Option<ScoredResponse<'_>> {
+        let (_, messages) = self.reading.conversation(index)?;
+        Some(ScoredResponse { row: self, messages, score: self.results[index].score? })
+    }
+}
+
+// === impl ScoredResponse ===
+
+impl ScoredResponse<'_> {
+    /// Returns the prompt that both responses answer.
+    pub fn common_prompt(&self, other: &Self) -> Option<&[Message]> {
+        let length = prompt_length(&self.messages, &other.messages, &self.row.prompt)?;
+        (self.row.context == other.row.context).then(|| &self.messages[..length])
+    }
+
+    /// Returns a line in TRL's conversational prompt-completion format. The completion starts after the prompt of the
+    /// group, or else after that of the row.
+    pub fn best_line(&self, group_prompt: Option<&[Message]>) -> String {
+        let length = prompt_length(&self.messages, &self.messages, group_prompt.unwrap_or(&self.row.prompt));
+        let (prompt, completion) = self.messages.split_at(length.unwrap_or(self.messages.len() - 1));
+        self.line(&[("prompt", to_json(prompt)), ("completion", to_json(completion)), ("score", self.score.into())])
+    }
+
+    /// Returns a line in TRL's conversational preference format, in which this response is chosen.
+    ///
+    /// # Errors
+    /// If the two are not different responses to one prompt.
+    pub fn pair_line(&self, rejected: &Self) -> Result<String, NoSelection> {
+        let prompt = self.common_prompt(rejected).ok_or(NoSelection::NoCommonPrompt)?;
+        let shared = shared_length(&self.messages, &rejected.messages);
+        if !is_assistant(&self.messages, shared) || !is_assistant(&rejected.messages, shared) {
+            return Err(NoSelection::EqualResponses);
+        }
+
+        Ok(self.line(&[
+            ("prompt", to_json(prompt)),
+            ("chosen", to_json(&self.messages[prompt.len()..])),
+            ("rejected", to_json(&rejected.messages[prompt.len()..])),
+            ("score_chosen", self.score.into()),
+            ("score_rejected", rejected.score.into()),
+        ]))
+    }
+
+    fn line(&self, selected: &[(&str, Value)]) -> String {
+        let mut columns = Vec::from_iter(selected.iter().map(|(name, value)| (*name, value.to_string())));
+        columns.extend(self.row.context.iter().map(|(name, value)| (name.as_str(), value.to_string())));
+        for (name, json) in &self.row.kept_columns {
+            if name != ID {
+                columns.push((name, json.clone()));
+            } else if json != "null" {
+                columns.insert(0, (name, json.clone()));
+            }
+        }
+        join_columns(columns)
+    }
+}
+
+/// Returns the number of messages before two responses. Unless they answer the stated prompt, theirs ends with the last
+/// common turn of the user, so that an agent's tool calls belong to its response.
+fn prompt_length(best: &[Message], worst: &[Message], stated: &[Message]) -> Option<usize> {
+    let shared = &best[..shared_length(best, worst)];
+    let starts_responses = |index| index > 0 && is_assistant(best, index) && is_assistant(worst, index);
+
+    if shared.starts_with(stated) && starts_responses(stated.len()) {
+        return Some(stated.len());
+    }
+    let last_question = shared.iter().rposition(|message| message.role() == Role::User).unwrap_or_default();
+    (last_question..=shared.len()).find(|index| starts_responses(*index))
+}
+
+fn shared_length(a: &[Message], b: &[Message]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| identity(a) == identity(b)).count()
+}
+
+fn is_assistant(messages: &[Message], index: usize) -> bool {
+    messages.get(index).is_some_and(|message| message.role() == Role::Assistant)
+}
+
+/// Returns all that a template can read of a message.
+fn identity(message: &Message) -> (&Map<String, Value>, Option<&[Value]>) {
+    (message.fields(), separate_parts(message))
+}
+
+/// Returns the parts of a content that has several. Templates join them in different ways.
+fn separate_parts(message: &Message) -> Option<&[Value]> {
+    message.parts().filter(|parts| parts.len() > 1)
+}
+
+fn to_json(messages: &[Message]) -> Value {
+    let mut list = Vec::new();
+    for message in messages {
+        let mut fields = json!(PairMessage::from(message));
+        if let Some(parts) = separate_parts(message) {
+            fields["content"] = parts.into();
+        }
+        list.push(fields);
+    }
+    list.into()
+}

@@ -1,0 +1,190 @@
+//! Finds the results in a row that also has the columns of its input, and that other programs may have saved again.
+//!
+//! A result has an entry for each conversation: in a list, in numbered columns, or alone. The letter case of its name
+//! does not count. A table has numbers as text, and pandas writes lists into it in Python's notation.
+
+use conversation::{Guess, Guesses, JsonRow, Named as _, Record as _, StoredResult, split_elements};
+use proto::v1::Status;
+use records::{BadRow, Row};
+
+/// The results in a row.
+#[derive(Debug, Clone, Copy)]
+pub struct RowResults<'a> {
+    row: &'a Row,
+    /// The number of conversations, if each has its own columns: `scores_1`, `scores_2`.
+    numbered: Option<usize>,
+}
+
+/// The spellings of a missing entry.
+const MISSING: [&str; 5] = ["", "null", "None", "NaN", "nan"];
+
+impl<'a> RowResults<'a> {
+    /// Finds the results.
+    pub fn new(row: &'a Row) -> Self {
+        let plain = Self { row, numbered: None };
+        let is_numbered = if plain.has("scores") || plain.has("status") {
+            // beside complete numbered results, these columns are the input's
+            plain.has("status_1") && plain.has("tokens_1")
+        } else {
+            true
+        };
+        if !is_numbered {
+            return plain;
+        }
+
+        let exists = |number: &usize| plain.has(&format!("status_{number}")) || plain.has(&format!("scores_{number}"));
+        Self { row, numbered: (1..).take_while(exists).last() }
+    }
+
+    /// Returns the result of each conversation.
+    ///
+    /// # Errors
+    /// If the row has no results, or they are damaged.
+    pub fn read(self) -> Result<Vec<StoredResult>, BadRow> {
+        let has_status = self.has("status") || self.has("status_1");
+        let mut scores = self.numbers("scores")?;
+        if scores.is_empty() {
+            if !has_status && self.row.find_column("scores").is_none() {
+                return Err(self.row.missing("scores"));
+            }
+            scores.push(None);
+        }
+
+        // a row without guesses has no such column, but neither has one from which the other results were removed
+        let guesses = self.guesses(scores.len())?;
+        let absent = if has_status { Some(Guesses::default()) } else { None };
+        let mut results = Vec::with_capacity(scores.len());
+        for (index, score) in scores.into_iter().enumerate() {
+            results.push(StoredResult { score, guesses: guesses.get(index).copied().or(absent) });
+        }
+        Ok(results)
+    }
+
+    /// Returns the entries of any column as numbers. A dot selects a field, as in `named_outputs.helpfulness`.
+    ///
+    /// # Errors
+    /// If an entry is neither missing nor a finite number.
+    pub fn numbers(self, column: &str) -> Result<Vec<Option<f64>>, BadRow> {
+        let entries = match column.split_once('.') {
+            Some((outer, field)) if !self.has(column) => {
+                self.entries(outer).iter().map(|entry| field_of(entry, field).unwrap_or_default()).collect()
+            }
+            _ => self.entries(column),
+        };
+
+        let mut numbers = Vec::with_capacity(entries.len());
+        for entry in &entries {
+            let text = entry.trim_matches('"').trim();
+            let number = parse_number(text);
+            if number.is_none() && !MISSING.contains(&text) {
+                return Err(self.row.error(format!("{column} is not a finite number such as -1.5, but {text:.40}")));
+            }
+            numbers.push(number);
+        }
+        Ok(numbers)
+    }
+
+    /// Returns the guesses of each conversation; an empty list if none has any.
+    fn guesses(self, conversations: usize) -> Result<Vec<Guesses>, BadRow> {
+        let entries = self.entries("guesses");
+        let lists = entries.iter().map(|entry| entry.split(['"', '\'']).filter_map(Guess::from_name).collect());
+        let guesses: Vec<Guesses> = lists.collect();
+
+        if guesses.iter().all(Guesses::is_empty) {
+            Ok(Vec::new())
+        } else if guesses.len() == conversations {
+            Ok(guesses)
+        } else if conversations == 1 && entries.iter().all(|entry| !entry.starts_with('[')) {
+            // a table has the names of its only conversation without a list around them
+            Ok(vec![guesses.into_iter().collect()])
+        } else {
+            Err(self.row.error(format!("there are {conversations} scores but {} lists of guesses", guesses.len())))
+        }
+    }
+
+    /// Returns true if a conversation was truncated.
+    pub fn has_truncation(self) -> bool {
+        let truncated = Status::Truncated.word();
+        self.entries("status").iter().any(|status| status.contains(&truncated))
+    }
+
+    /// Returns true if the results are single values, as `assay score` writes them only into a table.
+    pub fn are_cells(self) -> bool {
+        let columns = if self.numbered.is_some() { ["status_1", "tokens_1"] } else { ["status", "tokens"] };
+        columns.into_iter().all(|column| self.json(column).is_some_and(|json| !json.starts_with('[')))
+    }
+
+    /// Returns true if a judge has compared the responses with each other.
+    pub fn has_pair_verdict(self) -> bool {
+        self.entries("criteria").iter().any(|entry| entry.contains("label_mass") && has_disagreement(entry))
+    }
+
+    /// Returns the names of the columns with results.
+    pub fn columns(self) -> Vec<&'a str> {
+        self.row.columns().filter(|column| self.is_result(column)).collect()
+    }
+
+    fn is_result(self, column: &str) -> bool {
+        let lower = column.to_ascii_lowercase();
+        let (name, has_number) = match lower.rsplit_once('_') {
+            Some((name, number)) if number.parse::<usize>().is_ok() => (name, true),
+            _ => (lower.as_str(), false),
+        };
+        let json = self.row.present_json(column);
+        let has_form_of_results = json.is_none() || has_number == self.numbered.is_some();
+
+        let is_result = match name {
+            "score_name" => true,
+            _ if !has_form_of_results => false,
+            "scores" | "tokens" | "status" | "errors" | "unread" | "guesses" | "named_outputs" => true,
+            // only some models write these, and data sets have columns with the same names
+            "criteria" => json.is_none_or(|json| json.contains("label_mass")),
+            "steps" => json.is_none_or(|json| json.starts_with('[') && !json.contains('"')),
+            _ => false,
+        };
+        is_result && self.row.find_column(&lower) == Some(column)
+    }
+
+    /// Returns the text of each entry of a column; none if it is missing.
+    fn entries(self, column: &str) -> Vec<String> {
+        if let Some(count) = self.numbered {
+            let cells = Vec::from_iter((1..=count).map(|number| self.json(&format!("{column}_{number}"))));
+            if column == "scores" || cells.iter().any(Option::is_some) {
+                return cells.into_iter().map(|cell| cell.unwrap_or_default().to_owned()).collect();
+            }
+        }
+
+        let Some(json) = self.json(column) else { return Vec::new() };
+        let entries = split_elements(json.trim_matches('"')).unwrap_or_else(|_| vec![json]);
+        entries.into_iter().map(str::to_owned).collect()
+    }
+
+    fn has(self, column: &str) -> bool {
+        self.json(column).is_some()
+    }
+
+    fn json(self, column: &str) -> Option<&'a str> {
+        self.row.present_json(self.row.find_column(column).unwrap_or(column))
+    }
+}
+
+fn field_of(object: &str, field: &str) -> Option<String> {
+    JsonRow::parse(object.as_bytes()).ok()?.json_text(field).map(str::to_owned)
+}
+
+/// Returns true if a verdict has a number for `disagreement`. Parquet gives the other verdicts a null there.
+fn has_disagreement(verdicts: &str) -> bool {
+    let mut values = verdicts.split("disagreement").skip(1).map(|rest| rest.trim_start_matches(['"', '\'', ':', ' ']));
+    values.any(|value| value.starts_with(|first: char| first.is_ascii_digit()))
+}
+
+/// Parses a finite number. It may have a decimal comma, unless that could also separate thousands.
+fn parse_number(text: &str) -> Option<f64> {
+    let number: f64 = match text.split_once(',') {
+        Some((whole, fraction)) if fraction.len() != 3 || matches!(whole, "0" | "-0") => {
+            format!("{whole}.{fraction}").parse().ok()?
+        }
+        _ => text.parse().ok()?,
+    };
+    number.is_finite().then_some(number)
+}

@@ -1,0 +1,159 @@
+//! One file of scored rows, and the way in which it was scored.
+
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use conversation::{ColumnNames, ReadOptions, StoredResult};
+use curate::{Candidate, GroupKey, RowResponses};
+use job::{FinishedFile, RowResults};
+use records::{BadRow, Row, Rows};
+use serde_json::Value;
+
+use super::args::Select as Args;
+use super::summary::{Dropped, Summary};
+use crate::score::STANDARD_STREAM;
+
+/// A file with the columns and the format of its rows.
+pub(super) struct Source<'a> {
+    /// The name of the file in errors.
+    pub(super) name: Arc<str>,
+    file: &'a FinishedFile,
+    args: &'a Args,
+    names: ColumnNames,
+    options: ReadOptions,
+}
+
+impl<'a> Source<'a> {
+    /// Takes the columns and the format from the flags, or else from the manifest. Warns if they may be wrong.
+    pub(super) fn new(file: &'a FinishedFile, args: &'a Args) -> Self {
+        let name: Arc<str> = file.path.display().to_string().into();
+        let header = file.manifest.as_ref().map(|manifest| &manifest.header);
+        let recorded = header.map(|header| header.settings.reading());
+        let mut options = recorded.unwrap_or_default();
+        options.format = args.policy_format.unwrap_or(options.format);
+        let pairs = match header {
+            Some(header) if args.columns.is_empty() => header.columns.clone(),
+            _ => args.columns.clone(),
+        };
+
+        match recorded.map(|recorded| recorded.format) {
+            Some(scored) if scored != options.format => {
+                tracing::warn!("{name} was scored with --policy-format {scored}: another one may give other messages");
+            }
+            _ if args.unchecked => {}
+            Some(_) if file.is_edited => {
+                tracing::warn!("{name} has changed since it was scored: edited texts keep their earlier scores");
+            }
+            None if args.policy_format.is_none() && args.columns.is_empty() => tracing::warn!(
+                "{name} has no record of its scoring: if that had --column or --policy-format, pass them here too"
+            ),
+            _ => {}
+        }
+
+        Self { name, file, args, names: ColumnNames::new(pairs).for_reading(options), options }
+    }
+
+    pub(super) fn has_declared_format(&self) -> bool {
+        self.options.format.is_declared()
+    }
+
+    /// Returns the rows. Those of a table that was converted to another format get their types and formulas back.
+    pub(super) fn rows(&self) -> Result<impl Iterator<Item = Result<Result<Row, BadRow>, records::Error>>> {
+        let rows = self.open()?;
+        let is_table = rows.is_table();
+        Ok(rows.map(move |row| match row {
+            Ok(Ok(row)) if !is_table && RowResults::new(&row).are_cells() => {
+                Ok(records::read_as_cells(&row, &self.names))
+            }
+            other => other,
+        }))
+    }
+
+    fn open(&self) -> Result<Rows> {
+        if self.file.path == Path::new(STANDARD_STREAM) {
+            let pipe = io::stdin().as_fd().try_clone_to_owned().context("standard input")?;
+            return Ok(Rows::from_file(&self.name, pipe.into(), &self.names, |_| ())?);
+        }
+        Ok(Rows::open_with_names(&self.file.path, &self.names)?)
+    }
+
+    /// Returns the responses of a row that can be ranked, and counts all of them.
+    pub(super) fn candidates(&self, row: &Row, position: u64, summary: &mut Summary) -> Result<Vec<Candidate>, BadRow> {
+        let columns = RowResults::new(row);
+        let results = self.results(columns)?;
+        let scored = results.iter().filter(|result| result.score.is_some()).count();
+        summary.unscored_responses += results.len() - scored;
+        if scored == 0 {
+            summary.unscored_rows += 1;
+            return Ok(Vec::new());
+        }
+
+        let responses = RowResponses::read(row, &self.names, self.options, &results)?;
+        let (group, is_relative) = match &self.args.group_by {
+            Some(column) => (column_key(row, column)?, false),
+            None => (responses.prompt_key(), self.file.has_relative_scores() || columns.has_pair_verdict()),
+        };
+        let values = match &self.args.rank_by {
+            Some(column) => ranking_values(row, column, results.len())?,
+            None => results.iter().map(|result| result.score).collect(),
+        };
+
+        let mut candidates = Vec::with_capacity(scored);
+        for (response, (result, value)) in (0..).zip(results.iter().zip(values)) {
+            if let (Some(_), Some(value)) = (result.score, value) {
+                candidates.push(Candidate { group, row: position, response, value, is_relative });
+            }
+        }
+
+        summary.scored_responses += scored;
+        summary.truncated_rows += usize::from(columns.has_truncation());
+        summary.drop_responses(Dropped::Unranked, scored - candidates.len());
+        Ok(candidates)
+    }
+
+    /// Returns the responses of a row, with the columns that are written beside them.
+    pub(super) fn responses(&self, row: &Row) -> Result<RowResponses, BadRow> {
+        let columns = RowResults::new(row);
+        let responses = RowResponses::read(row, &self.names, self.options, &self.results(columns)?)?;
+        Ok(responses.with_other_columns(row, &self.names, &columns.columns()))
+    }
+
+    fn results(&self, columns: RowResults<'_>) -> Result<Vec<StoredResult>, BadRow> {
+        let mut results = columns.read()?;
+        // a result without guesses points to a declared format, unless the caller knows that they were removed
+        if self.args.policy_format.is_some() && !self.has_declared_format() {
+            for result in &mut results {
+                result.guesses.take_if(|guesses| guesses.is_empty());
+            }
+        }
+        Ok(results)
+    }
+}
+
+/// Returns the key of the rows with the same value in a column.
+fn column_key(row: &Row, column: &str) -> Result<GroupKey, BadRow> {
+    let json = row.present_json(row.find_column(column).unwrap_or(column)).filter(|json| *json != r#""""#);
+    let json = json.ok_or_else(|| row.error(format!("no value for --group-by: {}", row.missing(column).problem)))?;
+
+    Ok(match serde_json::from_str(json) {
+        Ok(Value::String(text)) => GroupKey::of(text),
+        Ok(value @ (Value::Array(_) | Value::Object(_))) => GroupKey::of(value),
+        // a table has the number 7 as a text, and pandas may write it as 7.0
+        _ => GroupKey::of(json.strip_suffix(".0").unwrap_or(json)),
+    })
+}
+
+/// Returns the value of each response in a column; none if the row lacks it.
+fn ranking_values(row: &Row, column: &str, responses: usize) -> Result<Vec<Option<f64>>, BadRow> {
+    let values = RowResults::new(row).numbers(column)?;
+    if !values.is_empty() && values.len() != responses {
+        let count = values.len();
+        return Err(
+            row.error(format!("--rank-by needs a number for each of {responses} responses, but {column} has {count}"))
+        );
+    }
+    Ok(values)
+}

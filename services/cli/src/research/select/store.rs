@@ -1,0 +1,69 @@
+//! Reads the rows of all files into a temporary one, and returns single rows again.
+
+use std::path::{self, Path};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use curate::{Candidate, RowResponses};
+use records::RowSpool;
+
+use super::source::Source;
+use super::summary::Summary;
+
+/// The rows that have a candidate.
+pub(super) struct RowStore<'a> {
+    spool: RowSpool,
+    /// Each source, after the position at which its rows end.
+    sources: Vec<(u64, Source<'a>)>,
+    /// The last row that was returned, because it often has the next response too.
+    last_row: Option<(u64, Rc<RowResponses>)>,
+}
+
+const SPOOL_ERROR: &str = "cannot keep a temporary copy of the rows in the folder of --output";
+
+impl<'a> RowStore<'a> {
+    /// Creates a store in the folder of a file. The system's folder for temporary files is often small, or in memory.
+    pub(super) fn beside(output: &Path) -> Result<Self> {
+        let file = tempfile::tempfile_in(path::absolute(output)?.with_file_name("")).context(SPOOL_ERROR)?;
+        Ok(Self { spool: RowSpool::new(file), sources: Vec::new(), last_row: None })
+    }
+
+    /// Reads a file, and adds its responses to `candidates`.
+    pub(super) fn add(
+        &mut self,
+        source: Source<'a>,
+        candidates: &mut Vec<Candidate>,
+        summary: &mut Summary,
+    ) -> Result<()> {
+        for row in source.rows()? {
+            summary.rows += 1;
+            match row?.and_then(|row| Ok((source.candidates(&row, self.spool.end(), summary)?, row))) {
+                Ok((found, _)) if found.is_empty() => {}
+                Ok((found, row)) => {
+                    self.spool.push(&row).context(SPOOL_ERROR)?;
+                    candidates.extend(found);
+                }
+                Err(bad_row) => summary.bad_rows.add(bad_row),
+            }
+        }
+
+        self.sources.push((self.spool.end(), source));
+        Ok(())
+    }
+
+    /// Returns the row of a candidate.
+    pub(super) fn row_of(&mut self, candidate: Candidate) -> Result<Rc<RowResponses>> {
+        if let Some((position, responses)) = &self.last_row
+            && *position == candidate.row
+        {
+            return Ok(Rc::clone(responses));
+        }
+
+        let (_, source) = &self.sources[self.sources.partition_point(|(end, _)| *end <= candidate.row)];
+        let row = self.spool.read(candidate.row, Arc::clone(&source.name)).context(SPOOL_ERROR)?;
+        let responses = Rc::new(source.responses(&row)?);
+        self.last_row = Some((candidate.row, Rc::clone(&responses)));
+        Ok(responses)
+    }
+}

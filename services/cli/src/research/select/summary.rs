@@ -1,0 +1,117 @@
+//! Counts the rows, groups and responses that a selection keeps and drops.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use anyhow::Result;
+use curate::NoSelection;
+use records::BadRows;
+
+use crate::screen;
+
+/// The counts of a selection.
+#[derive(Default)]
+pub(super) struct Summary {
+    pub(super) rows: usize,
+    pub(super) unscored_rows: usize,
+    pub(super) truncated_rows: usize,
+    pub(super) bad_rows: BadRows,
+    pub(super) written_rows: usize,
+    pub(super) scored_responses: usize,
+    pub(super) unscored_responses: usize,
+    pub(super) groups: usize,
+    /// Prompts whose rows are several groups, because their scores are relative.
+    pub(super) split_groups: u64,
+    dropped_groups: BTreeMap<NoSelection, usize>,
+    dropped_responses: BTreeMap<Dropped, usize>,
+}
+
+/// The reason why a scored response is not written.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Dropped {
+    Unranked,
+    LowScore,
+    Outranked,
+    InBetween,
+    WithoutPair,
+}
+
+impl Summary {
+    pub(super) fn drop_group(&mut self, reason: NoSelection) {
+        *self.dropped_groups.entry(reason).or_default() += 1;
+    }
+
+    pub(super) fn drop_responses(&mut self, reason: Dropped, count: usize) {
+        if count > 0 {
+            *self.dropped_responses.entry(reason).or_default() += count;
+        }
+    }
+
+    /// Prints the counts, and warns of those that point to a mistake.
+    pub(super) fn report(&self) -> Result<()> {
+        let Self { truncated_rows, split_groups, bad_rows, .. } = self;
+        screen::print(&self.to_string())?;
+
+        if self.scored_responses + self.unscored_responses < 2 * self.groups {
+            tracing::warn!(
+                "groups have under two responses on average: if the rows of a task differ before their last response, \
+                 as episodes do, name the task's column with --group-by"
+            );
+        }
+        if *split_groups > 0 {
+            tracing::warn!(
+                "{split_groups} prompts have several groups, because the model has only compared the responses within \
+                 each row: score them in one row, or join them with --group-by"
+            );
+        }
+        if *truncated_rows > 0 {
+            tracing::warn!("{truncated_rows} rows were truncated for scoring, but their responses are written in full");
+        }
+        if let [first, ..] = bad_rows.first() {
+            tracing::warn!("{} rows cannot be used; the first: {first}", bad_rows.count());
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { rows, written_rows, scored_responses, unscored_responses, groups, .. } = self;
+        writeln!(f, "responses: {scored_responses} scored, {unscored_responses} without a score")?;
+
+        write!(f, "groups: {} of {groups} written", groups - self.dropped_groups.values().sum::<usize>())?;
+        for (reason, count) in &self.dropped_groups {
+            let reason = match reason {
+                NoSelection::LowScore => "below the minimum score",
+                NoSelection::OneResponse => "with one score",
+                NoSelection::NoCommonPrompt => "without a common prompt",
+                NoSelection::EqualResponses => "with equal responses",
+                NoSelection::Tie => "tied",
+                NoSelection::SmallMargin => "below the margin",
+            };
+            write!(f, ", {count} {reason}")?;
+        }
+
+        let kept = scored_responses - self.dropped_responses.values().sum::<usize>();
+        write!(f, "\nscored responses: {kept} kept")?;
+        for (reason, count) in &self.dropped_responses {
+            let reason = match reason {
+                Dropped::Unranked => "without a value to rank by",
+                Dropped::LowScore => "below the minimum score",
+                Dropped::Outranked => "outranked",
+                Dropped::InBetween => "between best and worst",
+                Dropped::WithoutPair => "in groups without a pair",
+            };
+            write!(f, ", {count} {reason}")?;
+        }
+
+        write!(f, "\nrows: {rows} read, {written_rows} written")?;
+        if self.unscored_rows > 0 {
+            write!(f, ", {} without a score", self.unscored_rows)?;
+        }
+        if self.bad_rows.count() > 0 {
+            write!(f, ", {} unusable", self.bad_rows.count())?;
+        }
+        writeln!(f)
+    }
+}

@@ -9,6 +9,7 @@ mod inspect;
 mod parts;
 mod score;
 mod select;
+mod select_exact;
 mod stats;
 mod stream;
 mod token_scores;

@@ -86,6 +86,7 @@ fn failures_use_the_field_names_of_the_input_line() {
     let problem = |status, path: &str, message: &str| {
         let code = v1::ProblemCode::Unspecified;
         let failure = ScoreFailure {
+            substitute: None,
             status,
             code,
             path: path.to_owned(),

@@ -14,7 +14,6 @@ mod unread;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use aho_corasick::AhoCorasick;
 use conversation::{Content, Input, ItemError, ItemErrorKind, Message, Reasoning, drop_reasoning, template_marker};
 
 pub use self::question::{QuestionEncoder, QuestionText};
@@ -23,11 +22,12 @@ use self::unread::{TemplateGaps, UnreadCheck};
 use crate::cache::PromptCache;
 use crate::files::ModelFiles;
 use crate::pair::{PairLayout, PairTokens};
+use crate::strict::ControlTokens;
 use crate::template::ChatTemplate;
 use crate::tokenizer::{EncodeLimits, Tokenizer, TokenizerClass};
 use crate::{
     Batch, BosRule, Encoded, EndRule, Error, FinalToken, Normalization, Options, Pooling, SavedActivation, Sources,
-    Steps, TemplateSource, polar, strict,
+    Steps, TemplateSource, polar,
 };
 
 /// Bytes of memory that the tokenizer needs for each byte of text that it encodes in one call. The worst case is a text
@@ -57,7 +57,7 @@ pub struct Encoder {
     is_polar: bool,
 
     /// Finds the tokens that strict mode encodes as plain text.
-    control_tokens: Option<AhoCorasick>,
+    control_tokens: ControlTokens,
     /// True if the model's files ask for strict special tokens.
     is_always_strict: bool,
 
@@ -84,7 +84,7 @@ pub struct Encoder {
 struct ToolTemplate {
     /// An error does not keep the model from scoring other conversations.
     template: Result<ChatTemplate, ItemErrorKind>,
-    control_tokens: Option<AhoCorasick>,
+    control_tokens: ControlTokens,
 }
 
 // === impl Encoder ===
@@ -116,16 +116,13 @@ impl Encoder {
             config.model.is_before_transformers_5 && class.replaces_pipeline(&tokenizer_file, config.class_settings);
 
         let tokenizer = Tokenizer::new(tokenizer_file, class, &config)?;
-        let literals = template.as_ref().map(ChatTemplate::literals).unwrap_or_default();
-        let search =
-            |literals: &str| strict::control_token_search(&tokenizer, config.control_tokens.as_deref(), literals);
-        let control_tokens = search(literals);
+        let control_tokens = ControlTokens::new(&tokenizer, &config, template.as_ref());
 
         let tool_template = config.tool_template.as_ref().map(|text| {
             let template =
                 text.as_ref().map_err(Clone::clone).and_then(|text| ChatTemplate::compile(text, &config, sources.date));
             ToolTemplate {
-                control_tokens: template.as_ref().ok().and_then(|template| search(template.literals())),
+                control_tokens: ControlTokens::new(&tokenizer, &config, template.as_ref().ok()),
                 template: template.map_err(|error| ItemErrorKind::TemplateFailed(error.to_string())),
             }
         });

@@ -28,7 +28,7 @@
 //!   ids from the caller are never changed.
 //! - **Special tokens inside content** (`<end_of_turn>` in a user's text) become the special token, as in Hugging Face.
 //!   The option `strict_special_tokens` encodes them as plain text; without it, [`Encoded::guesses`] names them.
-//!   `sanitize_control_tokens` in tokenizer_config.json does the same for every call.
+//!   `sanitize_control_tokens` in tokenizer_config.json does so for every call, and also for tags such as `<think>`.
 //! - **The trainer's rule** ([`Sources::rule`]) may switch the BOS rule on or off, and end conversations with a token
 //!   ([`FinalToken`]). It selects the token at which the score is read ([`Pooling`]). [`Steps`] selects other
 //!   positions.

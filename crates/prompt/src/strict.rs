@@ -1,8 +1,8 @@
 //! Encodes special tokens inside content as plain text, for the strict option. This follows `sanitize_control_tokens`
-//! of transformers 5.27 (`mark_control_tokens`, `encode_marked_chat`) and gives the same ids.
+//! of transformers 5.27 (`mark_control_tokens`, `encode_marked_chat`), and gives its ids for [`MarkedTokens::All`].
 //!
 //! 1. Before rendering, every control token inside a client's strings is wrapped in two private-use characters, the
-//!    markers. The token's text is still there, so the template trims, splits and compares as before.
+//!    markers. A template that looks for the token finds it, but no longer trims the whitespace beside it.
 //! 2. In the rendered text, each wrapped token is encoded as plain text, and the rest as usual.
 //! 3. A marker that lost its partner in the template is dropped. It still splits the text, so that its two sides cannot
 //!    join to form a token.
@@ -11,11 +11,13 @@
 //! joins pieces of content can still produce a token's text that was not there before.
 
 use aho_corasick::{AhoCorasick, MatchKind};
-use conversation::{ItemError, ItemErrorKind};
+use conversation::{ItemError, ItemErrorKind, REASONING_TAGS};
 use jinja::is_space;
 use serde_json::Value;
 use tokenizers::AddedToken;
 
+use crate::config::Config;
+use crate::template::ChatTemplate;
 use crate::tokenizer::Tokenizer;
 
 const START_MARKER: char = '\u{f0000}';
@@ -25,23 +27,58 @@ const MARKER_FIRST_BYTE: u8 = 0xf3;
 /// A marker without a partner. The texts on its two sides are tokenized apart.
 pub(crate) const SEPARATOR: char = END_MARKER;
 
-/// Builds the search for the control tokens of a model: the special tokens, and those that `chat_control_tokens` lists.
-/// Without such a list, they include the other added tokens in the template's literals (`<think>`), except those that
-/// consist of whitespace (Gemma's newlines), which templates write as ordinary text.
-pub(crate) fn control_token_search(
-    tokenizer: &Tokenizer,
-    listed: Option<&[String]>,
-    literals: &str,
-) -> Option<AhoCorasick> {
-    let is_control = |token: &&AddedToken| match listed {
-        _ if token.special => true,
-        Some(listed) => listed.contains(&token.content),
-        None => literals.contains(&token.content) && !token.content.chars().all(is_space),
-    };
+/// The tokens that strict mode marks.
+#[derive(Clone, Copy)]
+pub(crate) enum MarkedTokens {
+    /// The special tokens, and those that `chat_control_tokens` lists, or else the other added tokens of the template.
+    /// A tokenizer may ask for this, and a judge quotes responses in this way.
+    All,
+    /// The special tokens, and the added tokens around turns. Tags of reasoning and tools belong in honest messages.
+    OfTurns,
+}
 
-    let control_tokens = tokenizer.added_tokens().iter().filter(is_control);
-    let texts = control_tokens.map(|token| token.content.as_str()).filter(|text| !text.is_empty());
-    AhoCorasick::builder().match_kind(MatchKind::LeftmostLongest).build(texts).ok()
+/// The searches for the control tokens of a template.
+#[derive(Clone)]
+pub(crate) struct ControlTokens {
+    all: Option<AhoCorasick>,
+    of_turns: Option<AhoCorasick>,
+}
+
+impl ControlTokens {
+    pub(crate) fn new(tokenizer: &Tokenizer, config: &Config, template: Option<&ChatTemplate>) -> Self {
+        let literals = template.map(ChatTemplate::literals).unwrap_or_default();
+        let all = token_search(tokenizer, |token| match &config.control_tokens {
+            Some(listed) => token.special || listed.contains(&token.content),
+            None => token.special || is_markup_in(literals, token),
+        });
+        if config.sanitize_control_tokens {
+            return Self { of_turns: all.clone(), all };
+        }
+
+        let samples = template.and_then(ChatTemplate::render_samples);
+        let of_turns = token_search(tokenizer, |token| {
+            let marks_reasoning = REASONING_TAGS.as_flattened().contains(&token.content.as_str());
+            !marks_reasoning && (token.special || is_markup_in(samples.as_deref().unwrap_or(literals), token))
+        });
+        Self { all, of_turns }
+    }
+
+    pub(crate) fn search(&self, tokens: MarkedTokens) -> Option<&AhoCorasick> {
+        match tokens {
+            MarkedTokens::All => self.all.as_ref(),
+            MarkedTokens::OfTurns => self.of_turns.as_ref(),
+        }
+    }
+}
+
+/// True if a template's text has a token. One of whitespace, as for Gemma's newlines, is ordinary text.
+fn is_markup_in(text: &str, token: &AddedToken) -> bool {
+    text.contains(&token.content) && !token.content.chars().all(is_space)
+}
+
+fn token_search(tokenizer: &Tokenizer, is_control: impl Fn(&AddedToken) -> bool) -> Option<AhoCorasick> {
+    let tokens = tokenizer.added_tokens().iter().filter(|token| !token.content.is_empty() && is_control(token));
+    AhoCorasick::builder().match_kind(MatchKind::LeftmostLongest).build(tokens.map(|token| &token.content)).ok()
 }
 
 /// Copies a client's value and marks the control tokens in its strings. Marker characters in the value are removed, so

@@ -100,6 +100,12 @@ impl ChatTemplate {
         self.template.has_variable(name)
     }
 
+    /// Returns the joined texts of a few conversations without tools; `None` if the template renders none of them.
+    pub(crate) fn render_samples(&self) -> Option<String> {
+        let text: String = sample_conversations().iter().filter_map(|messages| self.render(messages).ok()).collect();
+        if text.is_empty() { None } else { Some(text) }
+    }
+
     /// Renders a conversation to text.
     pub(crate) fn render(&self, messages: &[Value]) -> Result<String, ItemErrorKind> {
         self.render_with(messages, &Map::new())
@@ -131,19 +137,21 @@ fn globals(config: &Config) -> Map<String, Value> {
     globals
 }
 
-/// Renders a few conversations. Returns the last error if all of them fail.
-fn probe_conversations(template: &Template) -> Option<String> {
+fn sample_conversations() -> [Vec<Value>; 3] {
     let system = json!({"role": "system", "content": "Be brief."});
     let user = json!({"role": "user", "content": "What is 2 + 2?"});
     let assistant = json!({"role": "assistant", "content": "4"});
-    let conversations = [
+    [
         vec![system, user.clone(), assistant.clone()],
         vec![user.clone(), assistant.clone(), user.clone(), assistant.clone()],
         vec![user, assistant],
-    ];
+    ]
+}
 
+/// Renders a few conversations. Returns the last error if all of them fail.
+fn probe_conversations(template: &Template) -> Option<String> {
     let mut last_error = None;
-    for messages in &conversations {
+    for messages in &sample_conversations() {
         match template.render(&RenderVariables { messages, others: &Map::new() }) {
             Ok(_) => return None,
             Err(error) => last_error = Some(error),

@@ -4,6 +4,7 @@ use conversation::{Content, Guess, Guesses, Input, ItemError, Message, REASONING
 use serde_json::Value;
 
 use super::Encoder;
+use crate::strict::MarkedTokens;
 use crate::{Options, Pooling};
 
 impl Encoder {
@@ -53,7 +54,7 @@ impl Encoder {
 
     /// True if a text has a special token of the model. One that ends a step or marks reasoning is expected there.
     pub fn has_control_token(&self, text: &str) -> bool {
-        let Some(search) = &self.control_tokens else { return false };
+        let Some(search) = self.control_tokens.search(MarkedTokens::All) else { return false };
         // POLAR's own separator stands between the reference and the response
         if self.is_polar {
             return false;

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::render::{RenderOptions, check_last_turn};
 use super::{Encoder, locate_in_group};
 use crate::pair::{PairLayout, TextIds};
+use crate::strict::MarkedTokens;
 use crate::{Batch, Bos, Encoded, Options, strict};
 
 /// The texts of conversations that share their prompt.
@@ -88,7 +89,7 @@ impl Encoder {
 
     /// Tokenizes the content of messages after a prefix from the model's files, whose special tokens are intended.
     pub(super) fn tokenize_content(&self, prefix: &str, text: &str, is_strict: bool) -> Result<Vec<u32>, ItemError> {
-        let text = match &self.control_tokens {
+        let text = match self.control_tokens.search(MarkedTokens::OfTurns) {
             Some(tokens) if is_strict => {
                 [prefix, strict::mark(tokens, &Value::from(text)).as_str().unwrap_or_default()].concat()
             }

@@ -18,6 +18,7 @@ use conversation::{
 
 use super::render::RenderOptions;
 use super::{Encoder, apply_reasoning_option};
+use crate::strict::MarkedTokens;
 use crate::{Bos, BosRule, Encoded, Options, strict};
 
 /// Length in bytes after which a slice ends at the next safe place, if nothing ends it before.
@@ -153,7 +154,7 @@ impl QuestionEncoder<'_> {
     }
 
     fn control_tokens(&self) -> Option<&AhoCorasick> {
-        self.encoder.control_tokens.as_ref()
+        self.encoder.control_tokens.search(MarkedTokens::All)
     }
 
     /// Fails once the request was cancelled.

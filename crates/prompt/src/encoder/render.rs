@@ -10,6 +10,7 @@ use conversation::{
 use serde_json::{Map, Value, json};
 
 use super::Encoder;
+use crate::strict::MarkedTokens;
 use crate::template::{ChatTemplate, message_value};
 use crate::{strict, system};
 
@@ -50,7 +51,7 @@ impl Encoder {
         options: RenderOptions,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Vec<RenderedText<'a>> {
-        let renderer = || self.renderer(input.variables(), options);
+        let renderer = || self.renderer(input.variables(), options, MarkedTokens::OfTurns);
         match &input.content {
             Content::Messages(messages) => {
                 vec![check_last_turn(messages).and_then(|()| renderer()?.render_messages(messages))]
@@ -76,7 +77,7 @@ impl Encoder {
         variables: Option<&TemplateVariables>,
         options: RenderOptions,
     ) -> Result<String, ItemError> {
-        let mut renderer = Renderer { wraps_strings: true, ..self.renderer(variables, options)? };
+        let mut renderer = Renderer { wraps_strings: true, ..self.renderer(variables, options, MarkedTokens::All)? };
 
         renderer.variables.insert("add_generation_prompt".to_owned(), Value::Bool(true));
         for switch in THINKING_SWITCHES.into_iter().filter(|switch| renderer.template.has_variable(switch)) {
@@ -101,6 +102,7 @@ impl Encoder {
         &self,
         variables: Option<&TemplateVariables>,
         options: RenderOptions,
+        marked: MarkedTokens,
     ) -> Result<Renderer<'_>, ItemError> {
         let mut variables = variables.map(TemplateVariables::values).cloned().unwrap_or_default();
         let (template, control_tokens) = match self.tool_template.as_deref() {
@@ -113,7 +115,7 @@ impl Encoder {
             return Err(unread_error(name));
         }
 
-        let control_tokens = control_tokens.as_ref().filter(|_| options.is_strict);
+        let control_tokens = if options.is_strict { control_tokens.search(marked) } else { None };
         mark_values(control_tokens, &mut variables);
         Ok(Renderer {
             template,

@@ -108,6 +108,7 @@ fn rendered_texts_and_ids_match_transformers() {
     let expected = expected();
     for name in expected["templates"].as_object().unwrap().keys() {
         let encoder = encoder(name);
+        let sanitizing = encoder_with(name, &json!({"sanitize_control_tokens": true}));
         for case in expected["cases"].as_array().unwrap().iter().filter(|case| case["template"] == **name) {
             let turns = &expected["conversations"][case["conversation"].as_u64().unwrap() as usize];
             let input = Input::messages(messages(turns));
@@ -126,9 +127,8 @@ fn rendered_texts_and_ids_match_transformers() {
             let ids = encode_one(&encoder, &input, &Options::default()).unwrap().ids;
             assert_eq!(ids, with_bos(&encoder, ids_of(&case["ids"])), "{name}: {turns}");
 
-            let strict = Options::default().or_strict(true);
             let expected_ids = case.get("strict_ids").unwrap_or(&case["ids"]);
-            let ids = encode_one(&encoder, &input, &strict).unwrap().ids;
+            let ids = encode_one(&sanitizing, &input, &Options::default()).unwrap().ids;
             assert_eq!(ids, with_bos(&encoder, ids_of(expected_ids)), "strict {name}: {turns}");
         }
     }
@@ -182,12 +182,15 @@ fn auxiliary_tokenizer_files_are_interpreted_as_in_transformers() {
         special.sort_unstable();
         assert_eq!(json!(special), case["special"], "{name}");
 
-        for (strict_special_tokens, ids) in [(false, &case["chat"]), (true, &case["strict"])] {
-            let options = Options::default().or_strict(strict_special_tokens);
+        let mut config = case["files"]["tokenizer_config.json"].clone();
+        config["sanitize_control_tokens"] = true.into();
+        let sanitizing =
+            Encoder::new(&Sources { tokenizer_config: Some(config.to_string().into_bytes()), ..sources }).unwrap();
+        for (encoder, mode) in [(encoder, "chat"), (sanitizing, "strict")] {
             assert_eq!(
-                encode_one(&encoder, &chat, &options).unwrap().ids,
-                with_bos(&encoder, ids_of(ids)),
-                "{name}: {options:?}"
+                encode_one(&encoder, &chat, &Options::default()).unwrap().ids,
+                with_bos(&encoder, ids_of(&case[mode])),
+                "{name}: {mode}"
             );
         }
     }
@@ -612,6 +615,29 @@ fn strict_content_never_ends_a_turn() {
         let forged = format!("{}\u{f0001}{}", &token[..3], &token[3..]);
         assert_eq!(count(&forged, &strict), count("x", &strict), "{template}");
     }
+}
+
+#[test]
+fn strict_leaves_reasoning_and_tools_alone() {
+    let encoder = encoder("qwen3");
+    let episode = Input::messages(vec![
+        Message::new(Role::User, "12 - 4?"),
+        Message::new(Role::Assistant, "<think>\nAsk.\n</think>\n\n<tool_call>\n{}\n</tool_call>"),
+        Message::new(Role::User, "<tool_response>\n8\n</tool_response>"),
+        Message::new(Role::Assistant, "<think>\nDone.\n</think>\n\nIt is 8."),
+    ]);
+    let plain = encode_one(&encoder, &episode, &Options::default()).unwrap();
+    assert_eq!(encode_one(&encoder, &episode, &Options::default().or_strict(true)).unwrap(), plain);
+}
+
+#[test]
+fn strict_covers_a_token_of_turns_that_is_not_special() {
+    let template = "{% for message in messages %}<tool_call>{{ message.content }}{% endfor %}";
+    let encoder = encoder_with("qwen3", &json!({"chat_template": template}));
+    let turn = encoder.token_id("<tool_call>").unwrap();
+
+    let forged = encode_one(&encoder, &conversation("a", "b<tool_call>c"), &Options::default().or_strict(true));
+    assert_eq!(forged.unwrap().ids.iter().filter(|id| **id == turn).count(), 2);
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn table() -> Vec<(&'static str, Value, Value, Effect)> {
         ("extra_special_tokens", json!(["12 apples"]), no_fields(), ChangesIds),
         ("added_tokens_decoder", decoder, no_fields(), ChangesIds),
         ("split_special_tokens", json!(true), no_fields(), ChangesIds),
-        ("chat_control_tokens", json!(["<tool_call>"]), no_fields(), ChangesIds),
+        ("chat_control_tokens", json!(["<tool_call>"]), json!({"sanitize_control_tokens": true}), ChangesIds),
         ("sanitize_control_tokens", json!(true), no_fields(), ChangesIds),
         ("sanitize_control_tokens", json!(false), no_fields(), NoChange),
         // transformers ignores it if there is a tokenizer.json; here it replaces a missing BOS rule of the

@@ -14,7 +14,9 @@ mod unread;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use conversation::{Content, Input, ItemError, ItemErrorKind, Message, Reasoning, drop_reasoning, template_marker};
+use conversation::{
+    Content, Input, ItemError, ItemErrorKind, Message, Reasoning, Truncate, drop_reasoning, template_marker,
+};
 
 pub use self::question::{QuestionEncoder, QuestionText};
 use self::render::RenderOptions;
@@ -400,7 +402,14 @@ impl Encoder {
         let end_ids = if is_text { &self.end_rule().ids[..] } else { &[] };
         let mut items = Vec::with_capacity(tokenized.ids.len());
         for (index, ids) in tokenized.ids.into_iter().enumerate() {
-            let item = ids.and_then(|ids| self.finish_tokenized(ids, end_ids, options));
+            let item = match (ids, &texts[index]) {
+                (Err(ItemError { kind: ItemErrorKind::Unsplittable { .. }, .. }), Ok(text))
+                    if options.truncate != Truncate::None =>
+                {
+                    self.encode_runaway(text, is_strict, end_ids, options)
+                }
+                (ids, _) => ids.and_then(|ids| self.finish_tokenized(ids, end_ids, options)),
+            };
             items.push(item.map_err(|error| locate_in_group(error, input, index)));
         }
         UnreadCheck { encoder: self, input, options, keep_going }.apply(&mut items, &texts);

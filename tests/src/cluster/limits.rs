@@ -272,7 +272,8 @@ impl RequestKind {
     }
 
     fn check_item_fails_alone(&self, up: &UpServer) {
-        let (status, body) = post(&up.endpoint, SCORE, &call(vec![self.small_item(), (self.refused_item)()]));
+        // truncation would cut a text that cannot be split
+        let (status, body) = post(&up.endpoint, SCORE, &json!({ "items": [self.small_item(), (self.refused_item)()] }));
         assert_eq!(status, 200, "{}: {body}", self.name);
 
         let [small, refused] = [0, 1].map(|item| &body["items"][item]["results"][0]);

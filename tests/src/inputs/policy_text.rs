@@ -272,7 +272,7 @@ fn a_substitute_covers_the_faults_of_a_response_and_not_those_of_the_setup() {
     let turns = |roles: &[&str]| json!({"messages": Vec::from_iter(roles.iter().map(|role| message(role, "a")))});
 
     for (address, row, is_covered) in [
-        ("truncation=left", chat(QUESTION, &"-".repeat(600_000)), true),
+        ("", chat(QUESTION, &"-".repeat(600_000)), true),
         ("unread=refuse", chat(QUESTION, "8</s>"), true),
         ("guesses=refuse", chat(QUESTION, "<start_of_turn>8"), true),
         ("", turns(&["user", "assistant", "tool"]), true),

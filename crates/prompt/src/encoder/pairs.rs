@@ -99,7 +99,7 @@ impl Encoder {
     }
 
     /// Tokenizes a whole text, because the lengths of both texts decide how they are truncated.
-    fn tokenize_whole(&self, text: &str, is_strict: bool) -> Result<Vec<u32>, ItemError> {
+    pub(super) fn tokenize_whole(&self, text: &str, is_strict: bool) -> Result<Vec<u32>, ItemError> {
         let tokenizer = &self.tokenizer;
         if is_strict && strict::is_marked(text) { strict::encode(tokenizer, text) } else { tokenizer.encode(text) }
     }

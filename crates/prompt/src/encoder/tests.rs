@@ -376,6 +376,19 @@ fn truncated_text_keeps_its_bos_and_end_tokens() {
 }
 
 #[test]
+fn truncation_cuts_a_response_without_a_place_to_split() {
+    let encoder = encoder("qwen3");
+    let [short, runaway] = [640, 640_000].map(|length| conversation("Draw.", &("-".repeat(length) + "<|im_end|>")));
+
+    for (truncate, is_strict) in [(Truncate::Left, true), (Truncate::Right, false)] {
+        let options = Options { max_length: Some(32), truncate, ..Options::default() }.or_strict(is_strict);
+        let encoded = encode_one(&encoder, &runaway, &options).unwrap();
+        assert_eq!(encoded.ids, encode_one(&encoder, &short, &options).unwrap().ids);
+        assert!(encoded.truncated_from.is_some());
+    }
+}
+
+#[test]
 fn a_model_can_ask_for_strict_special_tokens() {
     let default_encoder = encoder("gemma2");
     let strict_encoder = encoder_with("gemma2", &json!({"sanitize_control_tokens": true}));

@@ -10,7 +10,7 @@ use conversation::{ItemError, ItemErrorKind, Truncate};
 use super::Encoder;
 use super::render::RenderedText;
 use crate::tokenizer::{BosRule, EncodeLimits, PartialIds};
-use crate::{Options, strict};
+use crate::{Encoded, Options, strict};
 
 /// Texts longer than this are tokenized only as far as necessary, or refused by their length alone.
 const LONG_TEXT_BYTES: usize = 64 << 10;
@@ -79,6 +79,29 @@ impl Encoder {
         }
 
         TokenizedTexts { ids, tokenized_bytes, head_tokens: head.ids.map_or(0, |ids| ids.len()) }
+    }
+
+    /// Truncates a text with a run that is too long for the tokenizer: first to the bytes that it takes at once, and
+    /// then to the limit.
+    pub(super) fn encode_runaway(
+        &self,
+        text: &str,
+        is_strict: bool,
+        end_ids: &[u32],
+        options: &Options,
+    ) -> Result<Encoded, ItemError> {
+        let max_bytes = self.tokenizer.max_part_bytes().min(text.len());
+        // a token that loses one of its markers would act as that token
+        let can_cut = |place: &usize| text.is_char_boundary(*place) && !strict::touches_marker(text, *place);
+        let kept = if options.truncate == Truncate::Left {
+            &text[(text.len() - max_bytes..text.len()).find(can_cut).unwrap_or(text.len())..]
+        } else {
+            &text[..(0..max_bytes).rfind(can_cut).unwrap_or(0)]
+        };
+
+        let encoded = self.finish_tokenized(self.tokenize_whole(kept, is_strict)?, end_ids, options)?;
+        let min_tokens = encoded.truncated_from.unwrap_or(encoded.ids.len()) + 1;
+        Ok(Encoded { truncated_from: Some(min_tokens), ..encoded })
     }
 
     /// Returns the error for a text that has more tokens than the limit even if all of them are the longest token.

@@ -27,6 +27,7 @@ tests:
       - {eval_time: 1h, alertname: AssayIsAway}
       - {eval_time: 1h, alertname: AssayHasNoReplica}
       - {eval_time: 1h, alertname: AssayConversationsFail}
+      - {eval_time: 1h, alertname: AssayRewardsAreSubstitutes}
       - {eval_time: 1h, alertname: AssayRanksDisagree}
       - {eval_time: 1h, alertname: AssayReplicaIsFaulty}
       - {eval_time: 1h, alertname: AssayTenantWaits}
@@ -144,6 +145,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, namespace: lab, model: m}
             exp_annotations: {summary: 100% of the conversations for m have no score, runbook: docs/runbook.md#assayconversationsfail}
+  - name: a quarter of the responses get a substitute
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_conversations_total{namespace="lab",model="m",tenant="ppo",status="ok"}', values: "0+30x20"}
+      - {series: 'assay_gateway_conversations_total{namespace="lab",model="m",tenant="ppo",status="too_long"}', values: "0+10x20"}
+      - {series: 'assay_gateway_substituted_total{namespace="lab",model="m",tenant="ppo"}', values: "0+10x20"}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: AssayRewardsAreSubstitutes
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, model: m, tenant: ppo}
+            exp_annotations: {summary: 25% of the rewards of ppo from m are substitutes, runbook: docs/runbook.md#assayrewardsaresubstitutes}
   - name: a canary has other bits
     interval: 1m
     input_series:

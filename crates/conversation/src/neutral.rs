@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::reader::names::TOOL_CALLS;
-use crate::{Content, Guess, Guesses, Input, Message, Role};
+use crate::{Content, Input, Message, MessageOptions, Reasoning, Role, UnreadAction, drop_reasoning};
 
 const NEUTRAL_TEXT: &str = "a";
 /// Number of responses that a comparison needs.
@@ -26,10 +26,24 @@ impl Input {
         };
 
         let fallback = self.fallback.as_deref().and_then(Self::with_neutral_responses).map(Box::new);
-        let mut neutral = Self { fallback, ..self.with_content(content) };
-        let of_responses = Guesses::from_iter([Guess::ResponseText, Guess::ResponseStart]);
-        neutral.add_guesses(self.guesses.iter().copied().collect::<Guesses>() - of_responses);
-        Some(neutral)
+        Some(Self { fallback, ..self.with_content(content) })
+    }
+
+    /// Returns true for each conversation that the options refuse for something that honest responses have too: an end
+    /// token that no format removes, or a reading that is left to a guess. A neutral response has neither.
+    pub fn refusals_by_setup(&self, options: MessageOptions) -> Vec<bool> {
+        let format = options.reading().format;
+        let removes_end =
+            format.has_end_tokens() && (format.has_turns || matches!(self.content, Content::Group { .. }));
+        let refuses_end = options.unread == Some(UnreadAction::Refuse) && !removes_end;
+
+        let dropped = if options.reasoning == Some(Reasoning::Drop) { drop_reasoning(self, format).ok() } else { None };
+        let input = dropped.as_ref().unwrap_or(self);
+        let is_refused = |index| {
+            options.check_guesses(input.guesses_of(index)).is_err()
+                || (refuses_end && !input.kept_end_token(&[index]).is_empty())
+        };
+        (0..self.conversation_count()).map(is_refused).collect()
     }
 }
 

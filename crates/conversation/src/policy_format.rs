@@ -104,6 +104,11 @@ impl PolicyFormat {
         self.template.is_some()
     }
 
+    /// True if it names any token at which the policy stops.
+    pub(crate) fn has_end_tokens(&self) -> bool {
+        self.end_token.is_some() || self.template.is_some_and(|template| template != PolicyTemplate::Literal)
+    }
+
     /// Removes one end token of a declared format from a response, and the padding after it.
     pub fn strip_end<'t>(&self, response: &'t str) -> &'t str {
         let of_template = self.template.map(PolicyTemplate::end_tokens).unwrap_or_default();

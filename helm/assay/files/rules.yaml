@@ -75,6 +75,15 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of the conversations for {{ $labels.model }} have no score'
           runbook: docs/runbook.md#assayconversationsfail
+      - alert: AssayRewardsAreSubstitutes
+        expr: >-
+          sum by (namespace, model, tenant) (rate(assay_gateway_substituted_total[15m]))
+          / sum by (namespace, model, tenant) (rate(assay_gateway_conversations_total[15m])) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value | humanizePercentage }} of the rewards of {{ $labels.tenant }} from {{ $labels.model }} are substitutes'
+          runbook: docs/runbook.md#assayrewardsaresubstitutes
       - alert: AssayRanksDisagree
         # increase() does not count the first value of a new series
         expr: >-

@@ -273,7 +273,10 @@ fn a_substitute_covers_the_faults_of_a_response_and_not_those_of_the_setup() {
 
     for (address, row, is_covered) in [
         ("", chat(QUESTION, &"-".repeat(600_000)), true),
-        ("unread=refuse", chat(QUESTION, "8</s>"), true),
+        ("unread=refuse&policy_format=chatml", json!({"prompt": QUESTION, "response": "8</s><|im_end|>"}), true),
+        ("unread=refuse&policy_format=literal", json!({"prompt": QUESTION, "response": "8</s>"}), false),
+        ("unread=refuse", chat(QUESTION, "8</s>"), false),
+        ("guesses=refuse&reasoning=drop&policy_format=chatml", chat(QUESTION, "12 - 4</think>8"), false),
         ("guesses=refuse", chat(QUESTION, "<start_of_turn>8"), true),
         ("", turns(&["user", "assistant", "tool"]), true),
         ("", turns(&["user"]), false),

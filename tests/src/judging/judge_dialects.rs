@@ -195,7 +195,7 @@ fn an_unscored_response_gets_the_lowest_reward_of_its_rubric_through_every_diale
             assert_eq!(header(&head, "x-assay-substituted"), Some("1"), "{path}");
         }
         if !path.starts_with("/assay") {
-            check_refused(&up, &format!("{path}?model=unsure"), &body, 422, r#"ends with \"4\"; `?missing=lowest`"#);
+            check_refused(&up, &format!("{path}?model=unsure"), &body, 422, r#"ends with \"4\"; `?missing=NUMBER`"#);
             check_refused(&up, &format!("{path}?model={MODEL}&missing=0"), &body, 400, "rubric");
         }
 
@@ -220,7 +220,7 @@ fn a_reward_model_gives_an_unscored_response_the_lowest_score_of_its_group() {
     let group = json!({ "text_1": "a", "text_2": ["4", long], "use_activation": true });
     let data = &answer(&up, "/score", &group)["data"];
     assert_eq!(data[1]["score"].as_f64().unwrap(), data[0]["score"]);
-    check_refused(&up, "/score?missing=raise", &group, 400, "missing=lowest");
+    check_refused(&up, "/score?missing=raise", &group, 400, "missing=NUMBER");
     check_refused(&up, "/score?missing=nan", &group, 400, "finite number");
     check_refused(&up, "/get_reward", &json!({ "query": [long] }), 400, "set missing= to a number");
 }

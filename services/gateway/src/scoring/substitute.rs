@@ -2,8 +2,9 @@
 //!
 //! Only failures that a response can cause are covered. An outage or a wrong rubric must not pass for a bad response.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::iter;
+use std::sync::{Mutex, PoisonError};
 
 use conversation::{Content, Input, Message};
 use proto::v1::{ProblemCode as Code, Status};
@@ -15,10 +16,13 @@ use super::input::ScoreInput;
 use super::options::CallOptions;
 use super::outline::outlines;
 use super::size::ResultMeter;
+use crate::problem::Problem;
 use crate::tokenizers::IsWanted;
 
 /// Maximum size of the end of a response that an error quotes.
 const MAX_QUOTED_BYTES: usize = 80;
+/// Maximum number of reasons that a process logs. Each has a few hundred bytes.
+const MAX_LOGGED_REASONS: usize = 1024;
 
 /// Marks the invalid conversations of an input that is valid with neutral responses.
 pub(super) fn mark_faults_of_responses(
@@ -30,14 +34,15 @@ pub(super) fn mark_faults_of_responses(
     if !answers.iter().any(is_invalid) {
         return;
     }
-    let Ok(Some(neutral)) = input.content.as_ref().map(Input::with_neutral_responses) else { return };
+    let Ok(content) = &input.content else { return };
+    let Some(neutral) = content.with_neutral_responses() else { return };
     let neutral = ScoreInput { rubric: input.rubric.clone(), steps: input.steps.clone(), ..ScoreInput::valid(neutral) };
 
     let meter = ResultMeter::default();
     let trial = options.scorer().encode(&options.context(None, &meter, is_wanted), &neutral);
     if trial.is_ok_and(|encoded| !encoded.answers.iter().any(is_invalid)) {
-        for answer in answers {
-            answer.is_fault_of_response = is_invalid(answer);
+        for (answer, is_fault_of_setup) in iter::zip(answers, content.refusals_by_setup(options.messages())) {
+            answer.is_fault_of_response = is_invalid(answer) && !is_fault_of_setup;
         }
     }
 }
@@ -74,10 +79,28 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], answers: 
         };
         for answer in answers.iter_mut().filter(|answer| is_covered(options, input, answer)) {
             answer.substitute = reward;
-            count += u64::from(reward.is_some());
+            if let (Some(_), Err(problem)) = (reward, &answer.result) {
+                log_new_reason(&options.model().name, problem);
+                count += 1;
+            }
         }
     }
     count
+}
+
+/// Warns once of each reason for the substitutes of a model. A trainer sees only the numbers.
+fn log_new_reason(model: &str, problem: &Problem) {
+    static LOGGED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
+
+    // other messages differ with each response, and may quote it
+    let reason = match problem.code {
+        Code::Unsupported => problem.message.clone(),
+        code => code.word(),
+    };
+    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    if logged.len() < MAX_LOGGED_REASONS && logged.insert((model.to_owned(), reason.clone())) {
+        tracing::warn!(model, reason, "a response without a score gets the reward of `missing`");
+    }
 }
 
 /// Adds the response and the remedy to each failure that a substitute would avoid.
@@ -85,7 +108,8 @@ pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], a
     let advice = if options.missing == MissingReward::Lowest {
         "the request has no other score, so none is the lowest: set missing= to a number"
     } else {
-        "`?missing=lowest` in the address, or the server's --missing, gives it the lowest reward"
+        // `lowest` needs other scores, and most trainers send one response at a time
+        "`?missing=NUMBER` in the address, or the server's --missing, gives it a reward"
     };
 
     for (input, answers) in iter::zip(inputs, answers) {

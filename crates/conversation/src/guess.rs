@@ -84,8 +84,8 @@ impl Guess {
                 "a response that looks like turns or messages is read as one text: give messages, or set policy_format"
             }
             Self::Reasoning => {
-                "text before a lone closing tag is dropped as reasoning, and later tags stay: if the prompt opens the \
-                 block, send it rendered; set policy_format for the tags"
+                "the reasoning is not one leading block with known tags: decode with special tokens, and if the prompt \
+                 opens the block, send it rendered; set policy_format for the tags"
             }
             Self::RubricLines => {
                 "each item of a rubric is a criterion: if they are levels of one scale, give an object with text and \

@@ -13,12 +13,13 @@ pub(crate) const OMITTED_REASONING: &str = "omitted_reasoning";
 pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 /// The tags with which templates open a block of reasoning, and those that close it.
 pub const REASONING_TAGS: [[&str; 2]; 4] = [THINK_TAGS, MISTRAL_TAGS, SEED_TAGS, THOUGHT_TAGS];
-const ALL_TAGS: [[&str; 2]; 5] = [THINK_TAGS, MISTRAL_TAGS, SEED_TAGS, THOUGHT_TAGS, ANALYSIS_TAGS];
+const ALL_TAGS: [[&str; 2]; 6] = [THINK_TAGS, MISTRAL_TAGS, SEED_TAGS, THOUGHT_TAGS, GEMMA_TAGS, ANALYSIS_TAGS];
 
 const THINK_TAGS: [&str; 2] = ["<think>", "</think>"];
 const MISTRAL_TAGS: [&str; 2] = ["[THINK]", "[/THINK]"];
 const SEED_TAGS: [&str; 2] = ["<seed:think>", "</seed:think>"];
 const THOUGHT_TAGS: [&str; 2] = ["<thought>", "</thought>"];
+const GEMMA_TAGS: [&str; 2] = ["<|channel>thought", "<channel|>"];
 
 /// The channel in which gpt-oss reasons, and the text around its messages.
 const ANALYSIS_CHANNEL: &str = "analysis";
@@ -84,11 +85,18 @@ fn drop_from_text(text: &mut String, format: PolicyFormat) -> Guesses {
         is_guess = true;
         answer.trim_start()
     } else {
+        is_guess = starts_with_channel(text);
         text.as_str()
     };
 
     *text = answer.to_owned();
     if is_guess || (!format.is_declared() && has_tags(text)) { Guess::Reasoning.into() } else { Guesses::default() }
+}
+
+/// True if a text starts with the reasoning of gpt-oss or Gemma, or with what remains of it without special tokens.
+fn starts_with_channel(text: &str) -> bool {
+    let is_analysis = text.strip_prefix(ANALYSIS_CHANNEL).is_some_and(|rest| rest.starts_with(char::is_alphanumeric));
+    is_analysis || [ANALYSIS_TAGS[0], GEMMA_TAGS[0], "thought\n"].iter().any(|start| text.starts_with(start))
 }
 
 /// Returns the text after the first tag, if that closes a block: the policy's template has opened it in the prompt.

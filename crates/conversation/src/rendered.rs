@@ -78,10 +78,15 @@ const SYSTEM_OPEN: &str = "[SYSTEM_PROMPT]";
 const SYSTEM_CLOSE: &str = "[/SYSTEM_PROMPT]";
 
 /// Default system prompts that templates add if there is none.
-const DEFAULT_SYSTEM_PROMPTS: [&str; 2] =
-    ["You are a helpful assistant.", "You are Qwen, created by Alibaba Cloud. You are a helpful assistant."];
-/// Start of the text that Llama's templates add before the system prompt. It ends with an empty line.
-const LLAMA_SYSTEM_PREFIX: &str = "Cutting Knowledge Date: ";
+const DEFAULT_SYSTEM_PROMPTS: [&str; 3] = [
+    COMMON_SYSTEM_PROMPT,
+    "You are a helpful assistant.",
+    "You are Qwen, created by Alibaba Cloud. You are a helpful assistant.",
+];
+/// A default that data sets have too.
+const COMMON_SYSTEM_PROMPT: &str = "You are a helpful assistant";
+/// Starts of the paragraphs that the templates of Llama and Qwen add before the system prompt.
+const SYSTEM_PREFIXES: [&str; 2] = ["Cutting Knowledge Date: ", "Reasoning effort is set to "];
 const LLAMA_TOOL_ROLE: &str = "ipython";
 /// The token that ends a call of one of Llama's built-in tools, in place of the end of a turn.
 const LLAMA_CALL_END: &str = "<|eom_id|>";
@@ -199,7 +204,7 @@ fn response_beyond_close<'t>(rest: &'t str, close: &str) -> Result<&'t str, Stri
 /// Creates a message; `None` if its content comes from the template.
 fn to_message(role: Role, mut content: &str) -> Option<Message> {
     if role == Role::System {
-        if content.starts_with(LLAMA_SYSTEM_PREFIX) {
+        if SYSTEM_PREFIXES.iter().any(|prefix| content.starts_with(prefix)) {
             content = content.split_once("\n\n").map_or("", |(_, instructions)| instructions);
         }
         if content.is_empty() || DEFAULT_SYSTEM_PROMPTS.contains(&content) {
@@ -207,7 +212,10 @@ fn to_message(role: Role, mut content: &str) -> Option<Message> {
         }
     }
     if role == Role::Assistant {
-        content = content.strip_prefix(EMPTY_REASONING).unwrap_or(content);
+        content = [EMPTY_REASONING, "<think></think>"]
+            .iter()
+            .find_map(|block| content.strip_prefix(block))
+            .unwrap_or(content);
     }
     Some(Message::new(role, content))
 }

@@ -51,6 +51,16 @@ pub(crate) fn find_marker(text: &str) -> Option<&str> {
     is_template.then_some(first.text)
 }
 
+/// True if a text starts with a special token, and a chat template has rendered it.
+pub(crate) fn starts_with_markup(text: &str) -> bool {
+    let text = text.trim_start();
+    let first_word = text.split(['>', ']', ' ', '\n']).find(|word| !word.is_empty()).unwrap_or_default();
+    // a tag of HTML or a heading in brackets has none of these
+    let is_token = text.starts_with(['<', '[', ']', '〈']) && first_word.contains(['|', '｜', '_', '~']);
+    let is_known = text.starts_with("[INST]") || text.starts_with("[gMASK]") || strip_start_tokens(text) != text;
+    (is_token || is_known) && find_marker(text).is_some()
+}
+
 pub(crate) fn strip_start_tokens(text: &str) -> &str {
     let mut text = text.trim_start();
     while let Some(rest) = START_TOKENS.iter().find_map(|token| text.strip_prefix(token)) {

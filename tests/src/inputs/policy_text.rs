@@ -310,3 +310,41 @@ fn with_a_format_a_response_in_a_table_is_text() {
     let expected = score(&golden(MODEL), &[], jsonl(responses.map(|response| chat(QUESTION, response))));
     assert_eq!(score(&golden(MODEL), &["--policy-format", "literal"], table).all_scores(), expected.all_scores());
 }
+
+#[test]
+fn a_format_refuses_markup_that_it_cannot_parse_and_scores_quotes() {
+    let server = UpServer::start(&golden(MODEL), &[]);
+    for (format, prompt, status) in [
+        ("gemma", "<bos><|turn>user\nWhy?<turn|>\n<|turn>model\n", "invalid"),
+        ("chatml", "<|im_start|>user<|im_sep|>Why?<|im_end|><|im_start|>assistant<|im_sep|>", "invalid"),
+        ("mistral", "[MODEL_SETTINGS]{}[/MODEL_SETTINGS][INST]Why?[/INST]", "invalid"),
+        ("plain", "<|start|>user<|message|>Why?<|end|><|start|>assistant", "invalid"),
+        ("chatml", "User: Why?\nAssistant:", "invalid"),
+        ("chatml", "<|im_start|> is which token?", "ok"),
+        ("chatml", "<p>Explain:\n<|im_start|>assistant\n</p>", "ok"),
+    ] {
+        let address = format!("policy_format={format}&missing={SUBSTITUTE}");
+        let result = result_of(&server, &address, &json!({"prompt": prompt, "response": "8"}));
+        assert!(result["status"] == status && result["substitute"].is_null(), "{prompt}: {result}");
+    }
+}
+
+#[test]
+fn a_format_removes_the_additions_of_templates_or_names_its_doubt() {
+    let server = UpServer::start(&golden(MODEL), &[]);
+    let with_system = |text: &str| format!("<|im_start|>system\n{text}<|im_end|>\n{CHATML_PROMPT}");
+    let expected = result_of(&server, "", &chat(QUESTION, "8"))["score"].take();
+
+    for (format, prompt, response, is_plain, guess) in [
+        ("chatml", with_system("Reasoning effort is set to low. Be quick."), "8", true, None),
+        ("chatml", format!("{CHATML_PROMPT}<think></think>"), "8", true, None),
+        ("chatml", with_system("You are a helpful assistant"), "8", true, Some("prompt_turns")),
+        ("chatml", "user\na\nassistant\nb\nuser\nc\nassistant\n".to_owned(), "8", false, Some("prompt_turns")),
+        ("literal&reasoning=drop", QUESTION.to_owned(), "<|channel>thought\nHm.\n<channel|>8", true, None),
+        ("literal&reasoning=drop", QUESTION.to_owned(), "analysisHm.assistantfinal8", false, Some("reasoning")),
+    ] {
+        let row = json!({"prompt": prompt, "response": response});
+        let result = result_of(&server, &format!("policy_format={format}"), &row);
+        assert_eq!((result["score"] == expected, result["guesses"][0].as_str()), (is_plain, guess), "{row}");
+    }
+}

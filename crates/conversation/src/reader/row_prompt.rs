@@ -95,8 +95,7 @@ impl RowPrompt {
             PromptReading::Message => Self::new(vec![Message::new(Role::User, text)], options),
             PromptReading::Unparsed => Self::literal(&text, options),
             PromptReading::Turns(messages, rendered) => {
-                let guesses = if options.format.is_declared() { Guesses::default() } else { Guess::PromptTurns.into() };
-                Self { messages, guesses, form: PromptForm::Rendered(rendered), options }
+                Self { messages, guesses: rendered.guesses, form: PromptForm::Rendered(rendered), options }
             }
         })
     }

@@ -4,10 +4,10 @@
 //! roles remain: `user\n2 + 2?\nassistant\n`.
 
 use super::labelled::{has_labels, parse_labelled_prompt};
-use super::{find_template, parse_rendered, strip_separator, to_message, trim_mistral_answer};
+use super::{COMMON_SYSTEM_PROMPT, find_template, parse_rendered, strip_separator, to_message, trim_mistral_answer};
 use crate::policy_format::PolicyTemplate;
-use crate::special_tokens::{find_marker, strip_known_end, strip_start_tokens};
-use crate::{ItemErrorKind, Message, Named, PolicyFormat, Role};
+use crate::special_tokens::{find_marker, starts_with_markup, strip_known_end, strip_start_tokens};
+use crate::{Guess, Guesses, ItemErrorKind, Message, Named, PolicyFormat, Role};
 
 /// The meaning of a prompt that is a text.
 pub(crate) enum PromptReading {
@@ -25,6 +25,7 @@ pub(crate) struct RenderedPrompt {
     pub(crate) prefill: String,
     /// The template, if the prompt has its special tokens.
     pub(crate) template: Option<PolicyTemplate>,
+    pub(crate) guesses: Guesses,
 }
 
 /// A template as it looks without its special tokens.
@@ -37,18 +38,37 @@ struct StrippedTemplate {
     assistant: &'static str,
 }
 
+/// Number of lines in which the system text starts. Llama has its dates before it.
+const MAX_SYSTEM_HEADER_LINES: usize = 6;
+
 const STRIPPED_TEMPLATES: [StrippedTemplate; 3] = [
     StrippedTemplate { name: PolicyTemplate::Llama3, before_role: "", after_role: "\n\n", assistant: "assistant" },
     StrippedTemplate { name: PolicyTemplate::ChatMl, before_role: "\n", after_role: "\n", assistant: "assistant" },
     StrippedTemplate { name: PolicyTemplate::Gemma, before_role: "\n", after_role: "\n", assistant: "model" },
 ];
 
-/// Reads a prompt. Fails only if it has the special tokens of another template than the declared one.
+/// Reads a prompt. Fails if it is rendered, but not in the declared format.
 pub(crate) fn read_prompt(prompt: &str, format: PolicyFormat) -> Result<PromptReading, ItemErrorKind> {
     if format.template == Some(PolicyTemplate::Literal) {
         return Ok(PromptReading::Message);
     }
 
+    let reading = read_known_formats(prompt, format)?;
+    if format.is_declared() && !matches!(reading, PromptReading::Turns(..)) && starts_with_turns(prompt) {
+        return Err(ItemErrorKind::Rendered(format!(
+            "it starts like a rendered prompt, but not one of policy_format {format}: give messages, or set \
+             policy_format to plain for labels such as User:, or to literal for a text"
+        )));
+    }
+    Ok(reading)
+}
+
+/// True for a rendered prompt, and false for a text that quotes markers or labels.
+fn starts_with_turns(prompt: &str) -> bool {
+    starts_with_markup(prompt) || parse_labelled_prompt(strip_start_tokens(prompt), false).is_some()
+}
+
+fn read_known_formats(prompt: &str, format: PolicyFormat) -> Result<PromptReading, ItemErrorKind> {
     let text = strip_start_tokens(prompt);
     let template = find_template(text);
     let is_allowed = |found| format.template.is_none_or(|declared| declared == found);
@@ -73,7 +93,17 @@ pub(crate) fn read_prompt(prompt: &str, format: PolicyFormat) -> Result<PromptRe
     let Some(mut messages) = messages else { return Ok(PromptReading::Unparsed) };
     let open_turn = messages.pop_if(|last| last.role() == Role::Assistant);
     let prefill = open_turn.as_ref().map(Message::text).unwrap_or_default().to_owned();
-    Ok(PromptReading::Turns(messages, RenderedPrompt { text: prompt.to_owned(), prefill, template }))
+    let is_certain = format.is_declared() && !is_ambiguous(text, &messages);
+    let guesses = if is_certain { Guesses::default() } else { Guess::PromptTurns.into() };
+    Ok(PromptReading::Turns(messages, RenderedPrompt { text: prompt.to_owned(), prefill, template, guesses }))
+}
+
+/// True if a user may have written what is read as the template's: lines with roles, or a common system prompt.
+fn is_ambiguous(text: &str, messages: &[Message]) -> bool {
+    let has_role_lines = messages.len() > 2 && STRIPPED_TEMPLATES.iter().any(|stripped| stripped.matches(text));
+    let has_common_system =
+        text.lines().take(MAX_SYSTEM_HEADER_LINES).any(|line| line.starts_with(COMMON_SYSTEM_PROMPT));
+    has_role_lines || (has_common_system && !messages.iter().any(|turn| turn.text().contains(COMMON_SYSTEM_PROMPT)))
 }
 
 /// Returns the messages of a text with special tokens, unless it ends with a complete turn of the assistant.

@@ -218,7 +218,7 @@ def test_each_rollout_is_judged_by_its_own_rubric(judge: Assay) -> None:
 
 def test_an_unscored_response_gets_the_lowest_reward_on_request(judge: Assay, assay: Assay) -> None:
     rubric = [*RATING, {"text": "It is rude.", "weight": -2}]
-    with pytest.raises(MissingScoreError, match=r"low_mass.*the response: '4'; missing='lowest'"):
+    with pytest.raises(MissingScoreError, match=r"low_mass.*the response: '4'; missing=NUMBER"):
         RewardFunction(judge.url, rubric=rubric)(["2 + 2?"], ["4"])
     assert RewardFunction(judge.url, rubric=rubric, missing="lowest")(["2 + 2?"], ["4"]) == [-2]
 

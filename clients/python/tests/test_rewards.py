@@ -145,6 +145,17 @@ def test_substitutes_in_an_outage_are_logged_again_and_again(
     assert "has not computed, 2 so far" in outage[1]
 
 
+def test_an_outage_can_be_an_error_beside_a_number(adapter: Adapter, gateway: Gateway) -> None:
+    reward = adapter(missing=-50, on_outage="raise")
+    gateway.score = lambda _: failed("too_long")
+    assert reward() == -50
+    gateway.score = lambda _: failed("internal")
+    with pytest.raises(MissingScoreError, match="has not computed"):
+        reward()
+    with pytest.raises(ValueError, match="on_outage is 'fail'"):
+        adapter(on_outage="fail")()
+
+
 def test_a_missing_score_is_an_error_or_the_given_number(adapter: Adapter, gateway: Gateway) -> None:
     gateway.score = lambda _: failed("too_long")
     with pytest.raises(MissingScoreError, match="too_long"):

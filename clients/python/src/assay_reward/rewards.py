@@ -6,7 +6,9 @@ All adapters take the options of `Client`, and these. `ASSAY_OPTIONS` has their 
   options of `serve`.
 - `judge`: the judge of such a server. With a gateway's address, name a served judge with `model`.
 - `missing`: the reward of a completion that has no score after all retries: "raise" (the default), "lowest" or a
-  number. The first reason is logged. A mistake in a prompt, a rubric or the options always raises `MissingScoreError`.
+  number. Each reason is logged once. A mistake in a prompt, a rubric or the options always raises `MissingScoreError`.
+- `on_outage`: with "raise", a score that the server has not computed is an error although `missing` is set. The
+  default is "substitute".
 - `rubric`: the criteria of a judge for all rows. By default it reads the data's column `rubric`.
 - `rubric_column`: another column for the rubrics, a path such as `reward_model.rubrics`, or "" for none. It is an error
   if the data lacks it.
@@ -58,7 +60,7 @@ Target: TypeAlias = str | os.PathLike[str] | Sequence[str] | None
 
 # columns of the data that go to the gateway, and the options that replace them
 ROW_FIELDS = (*TEMPLATE_FIELDS, "rubric")
-OPTIONS = server.CLIENT_OPTIONS | {"url", "missing", "rubric_column", *ROW_FIELDS}
+OPTIONS = server.CLIENT_OPTIONS | {"url", "missing", "on_outage", "rubric_column", *ROW_FIELDS}
 ONE_PROCESS = Batching()
 # the key of a function in a row that returns any of its columns, until it is known which ones the model reads
 COLUMN_SOURCE = "_column_source"
@@ -80,7 +82,7 @@ class Rewards:
             takes_none: the trainer accepts None as a reward.
         """
         options = with_defaults(options)
-        self._substitutes = Substitutes(options.pop("missing", "raise"), takes_none=takes_none)
+        self._substitutes = Substitutes(options.pop("missing", "raise"), options.pop("on_outage", "substitute"), takes_none=takes_none)
         self._policy_format: str | None = options.get("policy_format")
         self._rubric_column: str | None = options.pop("rubric_column", None)
         fields = {name: options.pop(name) for name in ROW_FIELDS if name in options}

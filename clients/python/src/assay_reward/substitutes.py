@@ -31,13 +31,16 @@ RESPONSE_CODES = ("low_mass", "too_long", "special_token")
 class Substitutes:
     """Turns the results of a training run into rewards."""
 
-    def __init__(self, missing: Missing, *, takes_none: bool) -> None:
+    def __init__(self, missing: Missing, on_outage: str, *, takes_none: bool) -> None:
+        if on_outage not in ("substitute", "raise"):
+            raise ValueError(f"on_outage is {on_outage!r}, but must be 'substitute' or 'raise'")
         if missing == "none" and not takes_none:
             raise ValueError("missing is 'none', but this trainer needs a number: pass 'raise', or the reward to use")
         if not is_number(missing) and missing not in ("raise", "none", "lowest"):
             raise ValueError(f"missing is {missing!r}, but must be 'lowest', 'raise', 'none' or a number")
         self._missing = missing
-        self._has_replaced = False
+        self._on_outage = on_outage
+        self._logged_codes: set[str] = set()
         self._lost_scores = 0
         self._outage_warned_at = -math.inf
 
@@ -67,12 +70,16 @@ class Substitutes:
         return rewards
 
     def _log(self, failures: Sequence[Result]) -> None:
-        if lost := [result for result in failures if result.status != "invalid" and not _is_about_response(result)]:
+        if lost := list(filter(_is_lost, failures)):
             self._log_outage(lost)
-        elif not self._has_replaced:
-            self._has_replaced = True
-            reason = _reason(failures[0])
-            log.warning("missing=%r replaces a score, which is logged only once; the reason: %s", self._missing, reason)
+
+        for result in failures:
+            code = result.problem.code if result.problem else result.status
+            if not _is_lost(result) and code not in self._logged_codes:
+                self._logged_codes.add(code)
+                log.warning(
+                    "missing=%r replaces a score; each reason is logged once: %s", self._missing, _reason(result)
+                )
 
     def _log_outage(self, lost: Sequence[Result]) -> None:
         """Warns as long as the outage lasts, because the policy learns from these rewards."""
@@ -95,15 +102,15 @@ class Substitutes:
 
         if _is_about_response(result):
             if self._missing == "raise":
-                raise _error(row, result, "missing='lowest' gives it the lowest reward of its rubric or group")
+                raise _error(row, result, "missing=NUMBER gives it a reward")
         elif result.status == "invalid" and not model.has_old_gateway:
             if self._missing == "raise":
                 raise _error(row, result, "if the response is the cause, missing=NUMBER gives it a reward")
             raise MissingScoreError(
                 f"{_reason(result)} (missing={self._missing!r} does not cover a mistake in the data or the options)"
             )
-        elif self._missing in ("raise", "lowest"):
-            raise _error(row, result, "missing=NUMBER gives it a reward")
+        elif self._missing in ("raise", "lowest") or (self._on_outage == "raise" and _is_lost(result)):
+            raise _error(row, result, "the server has not computed it: check `assay status`, or raise `timeout`")
 
 
 def _with_lowest(rows: Sequence[Row], results: Sequence[Result], model: ServedModel) -> list[float | None]:
@@ -135,6 +142,10 @@ def _group_key(row: Row) -> str:
 
 def _is_about_response(result: Result) -> bool:
     return result.substitute is not None or (result.problem is not None and result.problem.code in RESPONSE_CODES)
+
+
+def _is_lost(result: Result) -> bool:
+    return result.status != "invalid" and not _is_about_response(result)
 
 
 def _is_about_rubric(result: Result) -> bool:

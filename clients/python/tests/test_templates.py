@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pyarrow
 import pytest
 
 from assay_reward import Client, MissingScoreError, serve
@@ -48,6 +49,29 @@ def test_tools_documents_and_arguments_reach_the_template(tmp_path: Path) -> Non
         columns = {name: [value] * 2 for name, value in fields.items()}
         assert RewardFunction(client.url)([QUESTION] * 2, [ANSWER] * 2, **columns) == [expected] * 2
         assert RewardFunction(client.url, **fields)([QUESTION], [ANSWER]) == [expected]
+
+
+@pytest.mark.usefixtures("command")
+def test_the_nulls_that_arrow_adds_do_not_reach_the_template(tmp_path: Path) -> None:
+    def episode(**arguments: Any) -> dict[str, Any]:
+        call = {"type": "function", "function": {"name": "f", "arguments": arguments}}
+        tool = {"type": "function", "function": {"name": "f", "parameters": arguments}}
+        return {"prompt": [*QUESTION, {**ANSWER[0], "tool_calls": [call]}], "response": "4", "tools": [tool]}
+
+    template = tmp_path / "template.jinja"
+    template.write_text("{{ tools | tojson }}{{ messages[1].tool_calls | tojson }}" + TEMPLATE)
+    rows = [episode(a="twelve") | {"chosen": 0}, episode(word="eight") | {"chosen": 1}]
+    table = pyarrow.Table.from_pylist(rows)
+    batch = table.to_pydict()
+
+    with serve(MODEL, chat_template=template) as client:
+        expected = [row.results[0].score for row in client.score_many(rows)]
+        for form in (table, batch, table.to_pandas()):
+            assert [row.scores[0] for row in client.score_many(form)] == expected
+        assert RewardFunction(client.url)(batch["prompt"], batch["response"], tools=batch["tools"]) == expected
+
+        [with_own_null] = client.score_many([episode(a="twelve", word=None)])
+        assert with_own_null.results[0].score != expected[0]
 
 
 def test_a_refused_system_message_names_the_option_that_helps(assay: Assay) -> None:

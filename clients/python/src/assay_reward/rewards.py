@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from . import coalescing, server
+from .arrow import without_added_nulls
 from .client import Client
 from .column_names import RUBRIC_HOLDERS
 from .columns import (
@@ -82,7 +83,9 @@ class Rewards:
             takes_none: the trainer accepts None as a reward.
         """
         options = with_defaults(options)
-        self._substitutes = Substitutes(options.pop("missing", "raise"), options.pop("on_outage", "substitute"), takes_none=takes_none)
+        self._substitutes = Substitutes(
+            options.pop("missing", "raise"), options.pop("on_outage", "substitute"), takes_none=takes_none
+        )
         self._policy_format: str | None = options.get("policy_format")
         self._rubric_column: str | None = options.pop("rubric_column", None)
         fields = {name: options.pop(name) for name in ROW_FIELDS if name in options}
@@ -153,7 +156,7 @@ class Rewards:
             names = [*filter(self.is_rubric_column, columns), *others]
             columns = {name: None if columns[name] is None else columns[name][index] for name in names}
         unread = media_flags(columns) | unplaced_context(columns)
-        return select(columns, TEMPLATE_FIELDS) | unread | self._rubric_fields(columns) | source
+        return without_added_nulls(select(columns, TEMPLATE_FIELDS)) | unread | self._rubric_fields(columns) | source
 
     def _rubric_fields(self, columns: Mapping[str, Any]) -> dict[str, Any]:
         if self._rubric_column is None:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias, cast
 
+from .arrow import without_added_nulls
 from .column_names import ALIASES
 from .columns import CONVERSATION_FIELDS, FIELDS, conversation_columns, find_column, is_missing, rubric_columns, select
 from .policy import rendered_format
@@ -96,30 +97,47 @@ class Encoded:
 
 def records(rows: Any) -> Iterable[Row]:
     """Returns the rows of an iterable, or those of a table, which would yield its columns."""
-    if isinstance(rows, Mapping) and _is_batch(rows):
-        return (dict(zip(rows, values, strict=True)) for values in zip(*rows.values(), strict=True))
+    if hasattr(rows, "itertuples"):  # pandas
+        return _pandas_rows(rows)
+    if (table := _table_rows(rows)) is not None:
+        features = getattr(getattr(rows, "formatter", rows), "features", None)
+        return (without_added_nulls(row, features) for row in table)
     if isinstance(rows, (Mapping, str, bytes)):
         raise TypeError(
             f"score_many() takes many rows, not one {type(rows).__name__}: "
             "pass a list of rows, or columns of equal length"
         )
-    if hasattr(rows, "itertuples"):  # pandas
-        return (dict(zip(rows.columns, row, strict=True)) for row in rows.itertuples(index=False, name=None))
-    if hasattr(rows, "iter_rows"):  # Polars yields tuples by default, and Ray Data has no such choice
-        rows = (
-            rows.iter_rows(named=True) if "named" in inspect.signature(rows.iter_rows).parameters else rows.iter_rows()
-        )
-    elif hasattr(rows, "to_pylist"):  # Arrow
-        rows = rows.to_pylist()
     return cast(Iterable[Row], rows)
+
+
+def _table_rows(table: Any) -> Any:
+    """Returns the rows of a batch or a table; None for anything else."""
+    if isinstance(table, Mapping) and _is_batch(table):
+        return (dict(zip(table, values, strict=True)) for values in zip(*table.values(), strict=True))
+    if hasattr(table, "iter_rows"):  # Polars yields tuples by default, and Ray Data has no such choice
+        has_choice = "named" in inspect.signature(table.iter_rows).parameters
+        return table.iter_rows(named=True) if has_choice else table.iter_rows()
+    if hasattr(table, "to_pylist"):  # Arrow
+        return table.to_pylist()
+    return table if hasattr(table, "features") else None  # datasets
+
+
+def _pandas_rows(frame: Any) -> Iterator[Row]:
+    arrow_columns = {name for name, dtype in frame.dtypes.items() if hasattr(dtype, "pyarrow_dtype")}
+    for values in frame.itertuples(index=False, name=None):
+        row = dict(zip(frame.columns, values, strict=True))
+        # Arrow's lists become arrays. Other lists are the caller's own, with nulls that are meant.
+        of_arrow = {name: value for name, value in row.items() if name in arrow_columns or hasattr(value, "dtype")}
+        yield row | without_added_nulls(of_arrow)
 
 
 def _is_batch(columns: Mapping[Any, Any]) -> bool:
     """True for columns of equal length, and false for one row whose values are all lists."""
     if not all(_is_list(column) for column in columns.values()) or len(set(map(len, columns.values()))) != 1:
         return False
-    firsts = [next(iter(column), None) for column in select(columns, LIST_FIELDS).values()]
-    return not any(isinstance(first, (Mapping, numbers.Integral)) for first in firsts)
+    firsts = {name: next(iter(column), None) for name, column in select(columns, LIST_FIELDS).items()}
+    has_ids = any(isinstance(first, numbers.Integral) for first in select(firsts, ALIASES["input_ids"]).values())
+    return not has_ids and not any(isinstance(first, Mapping) for first in firsts.values())
 
 
 def encode(row: object, rubric: Rubric | None = None) -> Encoded:

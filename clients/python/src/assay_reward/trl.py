@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from .arrow import without_added_nulls
 from .groups import Batching, prompt_key
 from .metrics import Metrics, Rollout, observe_labels
 from .options import call_options
@@ -151,6 +152,8 @@ def conversations(prompts: Texts, completions: Texts) -> list[Row]:
 
 
 def _rows(prompts: Texts, completions: Texts, fields: Sequence[Row]) -> list[Row]:
+    # the prompts come from the data set, and the nulls of a completion from the policy
+    prompts = without_added_nulls({"prompts": list(prompts)})["prompts"]
     return [{**row, **own} for row, own in zip(conversations(prompts, completions), fields, strict=True)]
 
 

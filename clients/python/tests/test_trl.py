@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import pickle
 import re
 import subprocess
 import sys
 import threading
 from pathlib import Path
 from statistics import fmean
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -308,3 +311,50 @@ def test_an_exported_recipe_trains_a_reward_model(policy: Path, tmp_path: Path) 
 
 def advantages(trainer: Any) -> list[float]:
     return list(trainer._logs["advantages"])
+
+
+class Clock:
+    def reset(self, **_: Any) -> None: ...
+
+    def hour(self) -> int:
+        """Returns the hour."""
+        return 8
+
+
+class Dice:
+    def reset(self, **_: Any) -> None: ...
+
+    def roll(self) -> int:
+        """Rolls a die."""
+        return 4
+
+
+@pytest.mark.usefixtures("command")
+@pytest.mark.parametrize("kind", [RewardFunction, AsyncRewardFunction])
+@pytest.mark.parametrize("environments", [Dice, {"clock": Clock, "dice": Dice}], ids=["one", "several"])
+def test_tools_reach_the_model_under_the_asynchronous_trainer(
+    policy: Path, tmp_path: Path, kind: Any, environments: Any
+) -> None:
+    module = pytest.importorskip("trl.trainer.async_grpo_trainer")
+    template = Path(trl.__file__).parent / "chat_templates/qwen3.jinja"
+    tokenizer = transformers.AutoTokenizer.from_pretrained(policy)
+    tokenizer.chat_template = template.read_text()
+    prompt, completion = [{"role": "user", "content": "Roll."}], [{"role": "assistant", "content": "4"}]
+    group = SimpleNamespace(
+        prompts=[prompt],
+        completions=[completion],
+        completions_ids=[[1]],
+        reward_kwargs={"environment": ["dice"]},
+        rollout_rewards=[None],
+    )
+
+    with serve(MODEL, chat_template=template) as client:
+        # the trainer sends its functions to the process of the loop
+        function = pickle.loads(pickle.dumps(kind(client.url)))
+        settings = module.AsyncGRPOConfig(str(tmp_path), use_cpu=True, bf16=False)
+        channels = [None] * 7
+        loop = module.AsyncRolloutLoop(
+            settings, "policy", [], [function], tokenizer, [], *channels, environment_factory=environments
+        )
+        expected = client.score(messages=prompt + completion, tools=[transformers.utils.get_json_schema(Dice().roll)])
+        assert asyncio.run(loop._calculate_rewards(group))[0][0] == expected.score

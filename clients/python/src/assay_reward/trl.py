@@ -19,9 +19,10 @@ from .metrics import Metrics, Rollout, observe_labels
 from .options import call_options
 from .policy import Policy
 from .results import Result
-from .rewards import Rewards, Target, is_distributed, tool_schemas, with_defaults
+from .rewards import Rewards, Target, is_distributed, with_defaults
 from .rows import TOKENIZER_FORMAT, Messages, Row
 from .substitutes import Missing
+from .trl_tools import tools_of_rollout_loop, tools_of_trainer
 
 Texts = Sequence[str] | Sequence[Messages]
 Function = TypeVar("Function", bound="_Function")
@@ -115,7 +116,7 @@ class RewardFunction(_Function):
 
     def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        fields = _row_fields(self._rewards, arguments, len(prompts))
+        fields = _row_fields(self, arguments, len(prompts))
         rows = self._with_format(_rows(prompts, completions, fields), arguments)
         results = self._rewards.results(rows, _batching(arguments), **call_options(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
@@ -127,7 +128,7 @@ class AsyncRewardFunction(_Function):
 
     async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        fields = _row_fields(self._rewards, arguments, len(prompts))
+        fields = _row_fields(self, arguments, len(prompts))
         await self._rewards.fetch_served()
         rows = self._with_format(_rows(prompts, completions, fields), arguments)
         results = await self._rewards.results_async(rows, _batching(arguments), **call_options(arguments))
@@ -170,15 +171,13 @@ def _batching(arguments: Mapping[str, Any]) -> Batching:
     return Batching(group_size, is_distributed())
 
 
-def _row_fields(rewards: Rewards, arguments: Mapping[str, Any], count: int) -> list[Row]:
+def _row_fields(function: _Function, arguments: Mapping[str, Any], count: int) -> list[Row]:
     """Returns the rubric and the fields for the template of each completion: columns, or the trainer's tools."""
-    trainer = _trainer(arguments)
-    environments = getattr(trainer, "_batch_environments", None)
-    if environments and len(environments) == count and (by_environment := getattr(trainer, "_env_tools", None)):
-        schemas = {name: tool_schemas(by_environment[name]) for name in set(environments)}
-        tools = [schemas[name] for name in environments]
+    if (trainer := _trainer(arguments)) is not None:
+        tools = tools_of_trainer(trainer, count)
     else:
-        tools = [tool_schemas(getattr(trainer, "tools", None))] * count
+        tools = [tools_of_rollout_loop(function, arguments)] * count
+    rewards = function._rewards
     return [({"tools": own} if own else {}) | rewards.row_fields(arguments, index) for index, own in enumerate(tools)]
 
 

@@ -28,7 +28,7 @@ select_environment() { # name versions
 
 if [ "${1:-}" = rollouts ]; then
     select_environment rollouts '>=3.11,<3.13'
-    "$stage" "install the trainers" uv pip install --quiet pytest httpx2 --group rollouts
+    "$stage" "install the trainers" uv pip install --quiet pytest --editable . --group rollouts
     uv pip install --quiet --no-deps --group recipes-no-deps
     HF_HUB_DISABLE_TELEMETRY=1 "$stage" "samples of a base model" "$VIRTUAL_ENV/bin/python" -m pytest tests/rollouts
     exit
@@ -44,7 +44,7 @@ if [ "${1:-}" = ray ]; then
     exit
 fi
 if select_environment trainers '>=3.11,<3.13'; then
-    "$stage" "install the trainers" uv pip install --quiet pytest httpx2 --group recipes
+    "$stage" "install the trainers" uv pip install --quiet pytest --editable . --group recipes
     uv pip install --quiet --no-deps --group recipes-no-deps
     "$stage" "recipes of the trainers" "$VIRTUAL_ENV/bin/python" -m pytest tests/recipes --ignore tests/recipes/test_nemo_gym.py
 fi

@@ -268,7 +268,7 @@ def test_replicas_see_only_the_gpus_of_their_bundles() -> None:
 
 
 def verl_batch() -> tuple[Any, list[str]]:
-    """Returns rollouts, and their responses as verl decodes them."""
+    """Returns rollouts with only the fields of verl's default trainer, and their responses."""
     import torch
     from transformers import AutoTokenizer
     from verl import DataProto
@@ -276,8 +276,7 @@ def verl_batch() -> tuple[Any, list[str]]:
     tokenizer = AutoTokenizer.from_pretrained(MODEL)
     ids = torch.tensor(tokenizer(RESPONSES, add_special_tokens=False).input_ids)
     tensors = {"prompts": ids, "responses": ids, "attention_mask": torch.ones_like(ids).repeat(1, 2)}
-    columns = {"data_source": "", "reward_model": {"ground_truth": ""}, "extra_info": {"question": PROMPT}}
-    batch = DataProto.from_dict(tensors, {name: [value] * len(ids) for name, value in columns.items()})
+    batch = DataProto.from_dict(tensors, {"raw_prompt": [[{"role": "user", "content": PROMPT}]] * len(ids)})
     return batch, tokenizer.batch_decode(ids, skip_special_tokens=True)
 
 
@@ -304,7 +303,7 @@ def test_verl_starts_the_engine_and_gets_the_same_bits(alone: Client, has_pool: 
     batch, responses = verl_batch()
     for step in range(2):
         # a new prompt, which the gateway's cache cannot answer
-        prompt = batch.non_tensor_batch["extra_info"][0]["question"] = f"What is 12 - {step}?"
+        prompt = batch.non_tensor_batch["raw_prompt"][0][0]["content"] = f"What is 12 - {step}?"
         expected = torch.tensor([result.score for result in alone.score(prompt=prompt, responses=responses)])
         assert torch.equal(manager.compute_rm_score(batch).batch["rm_scores"].sum(-1), expected)
         wait_until(lambda: ready_replicas(client.url, client.key) == (0 if has_pool else 2))

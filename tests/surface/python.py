@@ -8,7 +8,7 @@ PACKAGE = Path(__file__).resolve().parents[2] / "clients/python/src/assay_reward
 INNER = {"__init__", "client", "connections", "errors", "exchange", "results", "rows", "sockets", "stream", "watchdog"}
 INNER |= {"columns", "display", "groups", "lease", "metrics", "rewards", "server", "supervisor"}
 INNER |= {"coalescing", "options", "policy", "substitutes", "withheld"}
-INNER |= {"arrow", "ray_cluster", "ray_node", "trl_tools", "verl_engine"}
+INNER |= {"arrow", "ray_cluster", "ray_node", "trl_tools", "verl_engine", "verl_manager"}
 
 
 def show_class(path, item, classes):

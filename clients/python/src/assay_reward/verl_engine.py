@@ -12,12 +12,14 @@ from typing import Any, ClassVar
 
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+from verl.experimental.reward_loop.reward_manager import register
 from verl.single_controller.ray import RayResourcePool
 from verl.workers.rollout.replica import RolloutMode, RolloutReplica, RolloutReplicaRegistry
 
 from .client import Client
 from .ray_cluster import Cluster
 from .ray_node import Bundle
+from .verl_manager import RewardManager
 
 
 class Directory:
@@ -116,3 +118,4 @@ def _bundles_of(pool: Any) -> list[Bundle]:
 
 
 RolloutReplicaRegistry.register("assay", lambda: Replica)
+register("assay")(RewardManager)

@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import shlex
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import torch
 import verl
 from hydra import compose, initialize_config_dir
+from verl.experimental.agent_loop.agent_loop import AgentLoopOutput, AgentLoopWorker
 from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 
 from .common import POLICY, QUESTION, RUBRIC, TRAINER_DOCS, Scorer, response_ids
 
-OPTIONS = "+reward.custom_reward_function.reward_kwargs"
+FUNCTION = "reward.custom_reward_function"
 
 
 def configuration(scorer: Scorer, *settings: str) -> Any:
@@ -24,33 +27,69 @@ def configuration(scorer: Scorer, *settings: str) -> Any:
         return compose("ppo_trainer", [*shlex.split(recipe, comments=True), *settings])
 
 
-def rollout(response: list[int], **extra_info: Any) -> Any:
-    ids = torch.tensor([response])
-    columns = {"data_source": ["sums"], "reward_model": [{"ground_truth": "4"}], "extra_info": [extra_info]}
-    return verl.DataProto.from_dict({"responses": ids, "attention_mask": torch.ones_like(ids)}, columns)
+async def reward_of_agent_loop(worker: Any, prompt: list[int], response: list[int], **columns: Any) -> Any:
+    """Scores a rollout as the default trainer does without a reward model of its own, but without Ray."""
+    output = AgentLoopOutput(prompt_ids=prompt, response_ids=response, response_mask=[1] * len(response), metrics={})
+    handle = SimpleNamespace(compute_score=SimpleNamespace(remote=worker.compute_score))
+    agent = Mock(reward_loop_worker_handles=[handle], _compute_position_ids=lambda ids, *_: ids)
+    await AgentLoopWorker._compute_score(agent, [output], columns)
+    return output.reward_score
 
 
-def reward(scorer: Scorer, manager: str, *settings: str) -> Any:
-    overrides = [f"actor_rollout_ref.model.path={POLICY}", f"reward.reward_manager.name={manager}", *settings]
+def reward(scorer: Scorer, *settings: str, **extra_info: Any) -> Any:
+    columns = {"data_source": "sums", "reward_model": {"ground_truth": "4"}, "raw_prompt": [QUESTION]}
 
     async def score() -> Any:
-        worker = RewardLoopWorker(configuration(scorer, *overrides))
+        worker = RewardLoopWorker(configuration(scorer, f"actor_rollout_ref.model.path={POLICY}", *settings))
         ids = response_ids(worker.input_tokenizer)
-        return await worker.compute_score(rollout(ids, question=QUESTION["content"], rubric=RUBRIC))
+        return await reward_of_agent_loop(worker, ids, ids, **columns, extra_info={"rubric": RUBRIC, **extra_info})
 
-    return asyncio.run(score())["reward_score"]
+    return asyncio.run(score())
+
+
+def reward_of_function(scorer: Scorer, manager: str, *settings: str) -> Any:
+    function = [f"reward.reward_manager.name={manager}", f"{FUNCTION}.path=pkg://assay_reward.verl"]
+    return reward(scorer, *function, *settings, question=QUESTION["content"])
+
+
+def test_the_recipe_gives_the_reward(scorer: Scorer) -> None:
+    assert reward(scorer) == scorer.reward()
+
+
+def test_the_default_trainer_gets_rewards_on_shared_gpus(scorer: Scorer, monkeypatch: pytest.MonkeyPatch) -> None:
+    from verl.trainer.ppo.v1 import trainer_base  # noqa: PLC0415 - only this test needs TransferQueue
+
+    config = configuration(scorer, f"actor_rollout_ref.model.path={POLICY}")
+    assert config.trainer.use_v1
+    worker = RewardLoopWorker(config)
+    answer = response_ids(worker.input_tokenizer)
+    ids = torch.nested.nested_tensor([answer, answer[:-1]], layout=torch.jagged)
+    queue = Mock(kv_batch_get=lambda **_: {"prompts": ids, "responses": ids, "raw_prompt": [[QUESTION]] * 2})
+    monkeypatch.setattr(trainer_base, "tq", queue)
+
+    def compute_rm_score(batch: Any) -> Any:
+        scores = [result["reward_score"] for result in asyncio.run(worker.compute_score_batch(batch))]
+        return verl.DataProto.from_dict({"rm_scores": worker.reward_manager.assemble_rm_scores(batch, scores)})
+
+    trainer = Mock(tokenizer=worker.input_tokenizer, _lengths_to_mask=trainer_base.PPOTrainer._lengths_to_mask)
+    trainer.reward_loop_manager.compute_rm_score = compute_rm_score
+    trainer_base.PPOTrainer._compute_reward_colocate(trainer, Mock(__len__=lambda _: 2))
+
+    written = queue.kv_batch_put.call_args.kwargs["fields"]["rm_scores"]
+    assert [scores[-1].item() for scores in written.unbind()] == pytest.approx([scorer.reward(rubric=None)] * 2)
 
 
 @pytest.mark.parametrize("manager", ["naive", "dapo", "rate_limited"])
-def test_the_recipe_gives_the_reward(scorer: Scorer, manager: str) -> None:
-    assert reward(scorer, manager) == scorer.reward()
+def test_the_function_gives_the_reward(scorer: Scorer, manager: str) -> None:
+    assert reward_of_function(scorer, manager) == scorer.reward()
 
 
 def test_the_blocking_function_gives_the_reward(scorer: Scorer) -> None:
-    assert reward(scorer, "naive", "reward.custom_reward_function.name=compute_score_sync") == scorer.reward()
+    assert reward_of_function(scorer, "naive", f"{FUNCTION}.name=compute_score_sync") == scorer.reward()
 
 
 def test_only_rate_limited_hides_an_error(scorer: Scorer) -> None:
+    mistake = f"+{FUNCTION}.reward_kwargs.prompt=absent"
     with pytest.raises(KeyError, match="no prompt under 'absent'"):
-        reward(scorer, "naive", f"{OPTIONS}.prompt=absent")
-    assert reward(scorer, "rate_limited", f"{OPTIONS}.prompt=absent") == 0
+        reward_of_function(scorer, "naive", mistake)
+    assert reward_of_function(scorer, "rate_limited", mistake) == 0

@@ -22,7 +22,7 @@ from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 from assay_reward import Client
 from assay_reward.trl import RewardFunction
 from recipes.common import TRAINER_DOCS, Scorer
-from recipes.test_verl import configuration, rollout
+from recipes.test_verl import configuration, reward_of_agent_loop
 
 from .samples import GROUP_SIZE, MAX_NEW_TOKENS, POLICY, TEMPLATES, Sample, load_samples
 
@@ -38,11 +38,11 @@ def samples(policy_format: str) -> list[Sample]:
     return load_samples(policy_format)
 
 
-def check(samples: list[Sample], rewards: list[float], *, skip_special_tokens: bool = False) -> None:
+def check(samples: list[Sample], rewards: list[float]) -> None:
     """Compares the bits of the rewards with those of the samples as messages. None may be a substitute."""
     rows = []
     for sample in samples:
-        text = TOKENIZER.decode(sample.ids, skip_special_tokens=skip_special_tokens).removesuffix(TOKENIZER.eos_token)
+        text = TOKENIZER.decode(sample.ids).removesuffix(TOKENIZER.eos_token)
         rows.append(
             {"messages": [{"role": "user", "content": sample.question}, {"role": "assistant", "content": text}]}
         )
@@ -102,11 +102,14 @@ def test_slime(policy_format: str, samples: list[Sample]) -> None:
 def test_verl(samples: list[Sample]) -> None:
     async def rewards() -> list[float]:
         worker = RewardLoopWorker(configuration(SCORER, f"actor_rollout_ref.model.path={POLICY}"))
-        results = await in_groups(lambda it: worker.compute_score(rollout(it.ids, question=it.question)), samples)
-        return [result["reward_score"] for result in results]
 
-    # verl decodes the ids itself
-    check(samples, asyncio.run(rewards()), skip_special_tokens=True)
+        def reward(sample: Sample) -> Awaitable[Any]:
+            question = [{"role": "user", "content": sample.question}]
+            return reward_of_agent_loop(worker, TOKENIZER.encode(sample.prompt), sample.ids, raw_prompt=question)
+
+        return await in_groups(reward, samples)
+
+    check(samples, asyncio.run(rewards()))
 
 
 def test_trl(policy_format: str, samples: list[Sample], tmp_path: Path) -> None:

@@ -1,0 +1,79 @@
+"""The reward manager `assay` of verl. It reads the prompt in `raw_prompt`, and decodes with special tokens.
+
+verl's own managers pass no prompt, remove the tokens around some policies' reasoning, and need columns that its default
+trainer does not give to a reward model.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from omegaconf import OmegaConf
+from verl.experimental.reward_loop.reward_manager.base import RewardManagerBase
+
+from .arrow import without_added_nulls
+from .policy import Policy
+from .rewards import Rewards
+from .rows import Messages
+from .verl import _rewards
+
+OWN_FUNCTION = "pkg://assay_reward.verl"
+
+
+class RewardManager(RewardManagerBase):  # type: ignore[misc]
+    """Scores rollouts. `reward.reward_kwargs` has the options of all adapters."""
+
+    def __init__(self, config: Any, tokenizer: Any, compute_score: Any = None, **arguments: Any) -> None:
+        super().__init__(config, tokenizer, compute_score)
+        function = config.reward.custom_reward_function
+        if function.path not in (None, OWN_FUNCTION):
+            raise ValueError(
+                f"the reward manager assay does not call {function.path}: remove reward.custom_reward_function.path, "
+                "or use another manager and call assay_reward.verl.compute_score in your function"
+            )
+        self._options = {**_options_in(function), **_options_in(config.reward), **arguments}
+        self._policy = Policy(tokenizer)
+
+    async def run_single(self, data: Any) -> dict[str, Any]:
+        """Returns the reward of a rollout. Of several sequences, the last one counts, as in verl's managers."""
+        rollout = data[-1:][0]
+        columns = rollout.non_tensor_batch
+        if "raw_prompt" not in columns:
+            raise KeyError("verl has passed no raw_prompt: set data.return_raw_chat=True")
+        rewards = _rewards(self._options)
+        await rewards.fetch_served()
+
+        ground_truth = (columns.get("reward_model") or {}).get("ground_truth")
+        row = {
+            **without_added_nulls({"prompt": list(columns["raw_prompt"])}),
+            "responses": [self._response(rewards, rollout)],
+            **rewards.row_fields({"ground_truth": ground_truth, **(columns.get("extra_info") or {})}),
+        }
+        return {"reward_score": await rewards.of_one(row), "reward_extra_info": {}}
+
+    def _response(self, rewards: Rewards, rollout: Any) -> str | Messages:
+        _, ids = _token_ids(rollout)
+        text = self._decode(ids)
+
+        if rewards.policy_format({}) in (None, "auto", "literal"):
+            return [{"role": "assistant", "content": self._policy.without_end(text, ids)}]
+        return text
+
+    def _decode(self, ids: list[int]) -> str:
+        return str(self.tokenizer.decode(ids, skip_special_tokens=False, clean_up_tokenization_spaces=False))
+
+
+def _token_ids(rollout: Any) -> tuple[list[int], list[int]]:
+    """Returns the prompt and the response without their padding."""
+    prompt, response = rollout.batch["prompts"], rollout.batch["responses"]
+    columns = rollout.non_tensor_batch
+    # the mask of an agent's sequences does not fit these two tensors
+    if "response_len" in columns:
+        return prompt[: columns["prompt_len"]].tolist(), response[: columns["response_len"]].tolist()
+    mask = rollout.batch["attention_mask"].bool()
+    return prompt[mask[: len(prompt)]].tolist(), response[mask[len(prompt) :]].tolist()
+
+
+def _options_in(section: Any) -> dict[str, Any]:
+    options = section.get("reward_kwargs")
+    return dict(OmegaConf.to_container(options, resolve=True)) if options else {}

@@ -29,7 +29,7 @@ mod unread;
 mod variables;
 
 /// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
-pub const READER_VERSION: u32 = 2;
+pub const READER_VERSION: u32 = 3;
 
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
@@ -46,7 +46,7 @@ pub use reader::{
     standard_name,
 };
 pub use reasoning::{REASONING_FIELDS, REASONING_TAGS, drop_reasoning};
-pub use rendered::{is_rendered, parse_rendered, template_marker};
+pub use rendered::{has_several_answers, is_rendered, parse_rendered, template_marker};
 pub use role::Role;
 pub use shape::NOT_UTF8;
 pub use special_tokens::has_end_token;

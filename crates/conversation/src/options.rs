@@ -68,6 +68,8 @@ pub struct ReadOptions {
     pub format: PolicyFormat,
     /// Split a response into turns only if the format says so, and never by a guess.
     pub keeps_responses_whole: bool,
+    /// True if a guess is an error, so that the reader of a table must not make one either.
+    pub refuses_guesses: bool,
 }
 
 /// The meaning of the lines of a rubric that is one string.
@@ -187,7 +189,11 @@ impl MessageOptions {
 
     /// Returns the options of the reader.
     pub fn reading(self) -> ReadOptions {
-        ReadOptions { format: self.policy_format.unwrap_or_default(), keeps_responses_whole: self.is_strict() }
+        ReadOptions {
+            format: self.policy_format.unwrap_or_default(),
+            keeps_responses_whole: self.is_strict(),
+            refuses_guesses: self.guesses == Some(UnreadAction::Refuse),
+        }
     }
 
     /// Returns the guesses that a result names.
@@ -236,7 +242,7 @@ impl ReadOptions {
 
 impl From<PolicyFormat> for ReadOptions {
     fn from(format: PolicyFormat) -> Self {
-        Self { format, keeps_responses_whole: false }
+        Self { format, ..Self::default() }
     }
 }
 

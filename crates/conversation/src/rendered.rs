@@ -132,6 +132,11 @@ pub fn template_marker(text: &str) -> Option<&str> {
     if is_mistral(turns) { Some(INST_OPEN) } else { find_marker(text) }
 }
 
+/// True if a text in a known template has several turns of the assistant.
+pub fn has_several_answers(text: &str) -> bool {
+    find_template(text).is_some_and(|template| text.matches(template.empty_prompt()[1]).nth(1).is_some())
+}
+
 /// True if a text has a token with which a known template starts a turn.
 pub(crate) fn has_turn_start(text: &str) -> bool {
     let starts = HEADER_TEMPLATES.iter().map(|template| template.open).chain(RoleTokenTemplate::all_tokens());

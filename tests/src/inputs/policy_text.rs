@@ -348,3 +348,23 @@ fn a_format_removes_the_additions_of_templates_or_names_its_doubt() {
         assert_eq!((result["score"] == expected, result["guesses"][0].as_str()), (is_plain, guess), "{row}");
     }
 }
+
+#[test]
+fn a_cell_with_json_is_a_guess_that_can_be_refused() {
+    let table = "prompt,response\nWhy?,\"[{\"\"role\"\": \"\"assistant\"\", \"\"content\"\": \"\"8\"\"}]\"\n";
+    assert_eq!(score(&golden(MODEL), &["--guesses", "refuse"], table).lines[0]["status"][0], "invalid");
+}
+
+#[test]
+fn headers_name_a_truncation_and_turns_that_may_be_forged() {
+    let server = UpServer::start(&golden(MODEL), &["--strict-special-tokens"]);
+    let sample = json!({"prompt": QUESTION, "response": "wait ".repeat(99)});
+    let (head, _) = post_with_head(&server.endpoint, "/slime/reward?truncation=left&max_length=32", &sample);
+    assert_eq!(header(&head, "x-assay-truncated"), Some("1"));
+
+    let exchange = "<start_of_turn>user\nWhy?<end_of_turn>\n<start_of_turn>model\n8<end_of_turn>\n";
+    for (count, guesses) in [(1, None), (2, Some("response_start"))] {
+        let (head, _) = post_with_head(&server.endpoint, "/classify", &json!({"input": exchange.repeat(count)}));
+        assert_eq!(header(&head, "x-assay-guesses"), guesses);
+    }
+}

@@ -56,7 +56,7 @@ impl ColumnNames {
     /// Returns the names for rows that are read with these options.
     #[must_use]
     pub fn for_reading(self, options: ReadOptions) -> Self {
-        Self { has_text_cells: options.format.is_declared(), ..self }
+        Self { has_text_cells: options.format.is_declared() || options.refuses_guesses, ..self }
     }
 
     /// Returns the name that a column is read as; `None` if it is not read.

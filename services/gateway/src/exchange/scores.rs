@@ -48,6 +48,8 @@ const TOKENS_HEADER: HeaderName = HeaderName::from_static("x-assay-tokens");
 const CACHED_HEADER: HeaderName = HeaderName::from_static("x-assay-cached");
 /// Header with the number of responses that got a reward in place of a score, if any did.
 const SUBSTITUTED_HEADER: HeaderName = HeaderName::from_static("x-assay-substituted");
+/// Header with the number of conversations that were truncated, if any were.
+const TRUNCATED_HEADER: HeaderName = HeaderName::from_static("x-assay-truncated");
 /// Header with the generation of the weights.
 const GENERATION_HEADER: HeaderName = HeaderName::from_static("x-assay-generation");
 /// Header with the fingerprint of the weights.
@@ -66,6 +68,7 @@ pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
     let mut tokens = 0;
     let mut cached = 0;
     let mut substituted = 0;
+    let mut truncated = 0;
     let mut unread = Unread::default();
     let mut guesses = Guesses::default();
     let mut generations = BTreeSet::new();
@@ -76,6 +79,7 @@ pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
         if let Ok(score) = &answer.result {
             unread = unread | answer.unread;
             guesses = guesses | answer.guesses;
+            truncated += u32::from(answer.truncated_from > 0);
             tokens += u64::from(answer.tokens);
             generations.insert(score.stamp.generation);
             fingerprints.insert(&*score.fingerprint);
@@ -94,6 +98,9 @@ pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
     ];
     if substituted > 0 {
         headers.push((SUBSTITUTED_HEADER, substituted.to_string()));
+    }
+    if truncated > 0 {
+        headers.push((TRUNCATED_HEADER, truncated.to_string()));
     }
     if !unread.is_empty() {
         headers.extend([(UNREAD_HEADER, unread.to_string()), (WARNING_HEADER, unread.describe())]);

@@ -1,6 +1,6 @@
 //! Texts that a trainer has rendered with the policy's template: they are scored as they are, or rendered again.
 
-use conversation::{Content, Guess, Input, ItemError, MessageOptions, find_response};
+use conversation::{Content, Guess, Input, ItemError, MessageOptions, find_response, has_several_answers};
 use serde::Deserialize;
 
 use crate::scoring::{CallOptions, Model};
@@ -32,6 +32,9 @@ impl Template {
             && options.model().encoder.has_control_token(response)
         {
             input.add_guesses(Guess::ControlToken.into());
+        } else if need_own_template(options.messages()) && has_several_answers(text) {
+            // the gateway's defaults do not reach this text, so a policy may have forged its turns
+            input.add_guesses(Guess::ResponseStart.into());
         }
         Ok(())
     }

@@ -9,6 +9,8 @@ use crate::{NameSet, Named};
 pub enum Guess {
     /// A prompt with the markers or labels of turns is one user message.
     PromptText,
+    /// The tools that a rendered prompt declares are left out.
+    PromptTools,
     /// A rendered text is read as it is, although the model does not know its template.
     ForeignTemplate,
     /// A text of prompt and response has several places at which the response may start.
@@ -46,6 +48,7 @@ impl Named for Guess {
     // the most doubtful come first, because a message has advice only for one
     const NAMES: &[(Self, &str)] = &[
         (Self::PromptText, "prompt_text"),
+        (Self::PromptTools, "prompt_tools"),
         (Self::ForeignTemplate, "foreign_template"),
         (Self::ResponseStart, "response_start"),
         (Self::ResponseTurns, "response_turns"),
@@ -68,6 +71,9 @@ impl Guess {
                 "a prompt that looks like turns is read as one user message: give messages, or set policy_format to its \
                  template or to literal; if the model refuses system messages, also set system_message"
             }
+            Self::PromptTools => {
+                "the tools in a rendered prompt are left out: give messages and tools, to a model whose template reads them"
+            }
             Self::ForeignTemplate => {
                 "a text has the markers of a template that the model does not know, so its score means little: give \
                  messages, or add policy_format to the address"
@@ -85,7 +91,7 @@ impl Guess {
             }
             Self::Reasoning => {
                 "the reasoning is not one leading block with known tags: decode with special tokens, and if the prompt \
-                 opens the block, send it rendered; set policy_format for the tags"
+                 opens the block, send it rendered; name the policy (--policy) for the tags"
             }
             Self::RubricLines => {
                 "each item of a rubric is a criterion: if they are levels of one scale, give an object with text and \
@@ -102,7 +108,9 @@ impl Guess {
             Self::JsonMessages => {
                 "a string is read as the JSON of messages: give a list, or set policy_format to literal"
             }
-            Self::PromptTurns => "a prompt is split into turns: give messages, or set policy_format",
+            Self::PromptTurns => {
+                "a prompt is split into turns: give messages, or set policy_format, or better name the policy (--policy)"
+            }
             Self::EndToken => "an end token is removed from a response: give a message, or set policy_format",
         }
     }

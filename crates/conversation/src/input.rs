@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::shape::shape_error;
-use crate::{Guesses, ItemError, ItemErrorKind, Part, Role, TemplateVariables, Unread, has_end_token};
+use crate::{Guess, Guesses, ItemError, ItemErrorKind, Part, Role, TemplateVariables, Unread, has_end_token};
 
 /// Maximum number of characters of an unknown role that an error repeats.
 const MAX_QUOTED_ROLE_CHARS: usize = 80;
@@ -108,6 +108,13 @@ impl Message {
     pub fn with_text(mut self, text: String) -> Self {
         self.fields.insert("content".to_owned(), Value::String(text));
         Self { parts: None, ..self }
+    }
+
+    /// Sets the field `reasoning_content`.
+    #[must_use]
+    pub fn with_reasoning(mut self, reasoning: &str) -> Self {
+        self.fields.insert("reasoning_content".to_owned(), reasoning.into());
+        self
     }
 
     /// Returns the size in bytes of the content and of the other fields that the template can read.
@@ -242,10 +249,18 @@ impl Input {
         Self::from(content).with_variables(self.variables.clone())
     }
 
-    /// Sets the variables of the template.
+    /// Sets the variables of the template, if there are any. A fallback for a template without tools gets none.
     #[must_use]
     pub fn with_variables(self, variables: TemplateVariables) -> Self {
-        let fallback = self.fallback.map(|fallback| fallback.with_variables(variables.clone()).into());
+        if variables.is_empty() {
+            return self;
+        }
+        let fallback = match self.fallback {
+            Some(fallback) if !fallback.guesses_of(0).contains(Guess::PromptTools) => {
+                Some(fallback.with_variables(variables.clone()).into())
+            }
+            without_tools => without_tools,
+        };
         Self { variables, fallback, ..self }
     }
 

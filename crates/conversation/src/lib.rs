@@ -17,6 +17,7 @@ mod input;
 mod name_set;
 mod neutral;
 mod options;
+mod policy;
 mod policy_format;
 mod probe;
 mod reader;
@@ -37,6 +38,10 @@ pub use guess::{Guess, GuessLog, Guesses};
 pub use input::{Content, Input, Message};
 pub use name_set::{NameSet, Named};
 pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
+pub use policy::{
+    ParsedPrompt, Pattern, PatternMatch, Piece, Policy, PromptForm, PromptTools, ResponseForm, Rollout, Separator,
+    Switch,
+};
 pub use policy_format::PolicyFormat;
 pub use probe::{Omissions, Probe, shows_verbatim};
 pub use reader::{
@@ -45,7 +50,7 @@ pub use reader::{
     find_rubric, find_rubric_in, format_fields, join_columns, placeholders, row_rubric, split_columns, split_elements,
     standard_name,
 };
-pub use reasoning::{REASONING_FIELDS, REASONING_TAGS, drop_reasoning};
+pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS, drop_reasoning};
 pub use rendered::{has_several_answers, is_rendered, parse_rendered, template_marker};
 pub use role::Role;
 pub use shape::NOT_UTF8;

@@ -68,6 +68,8 @@ pub struct ReadOptions {
     pub format: PolicyFormat,
     /// Split a response into turns only if the format says so, and never by a guess.
     pub keeps_responses_whole: bool,
+    /// True if the reasoning is dropped later, so that it can stay in the text of a group's response until then.
+    pub drops_reasoning: bool,
     /// True if a guess is an error, so that the reader of a table must not make one either.
     pub refuses_guesses: bool,
 }
@@ -192,6 +194,7 @@ impl MessageOptions {
         ReadOptions {
             format: self.policy_format.unwrap_or_default(),
             keeps_responses_whole: self.is_strict(),
+            drops_reasoning: self.reasoning == Some(Reasoning::Drop),
             refuses_guesses: self.guesses == Some(UnreadAction::Refuse),
         }
     }

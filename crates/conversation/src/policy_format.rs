@@ -1,5 +1,5 @@
 //! The format in which a policy gets its prompts and writes its responses, as the caller declares it:
-//! `NAME[,turns][,end=TOKEN][,pad=TOKEN]`.
+//! `NAME[,turns][,end=TOKEN][,pad=TOKEN]`. The name of a learned [`Policy`] is `policy:` and its digest.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,7 +8,7 @@ use arrayvec::ArrayString;
 use serde::{Deserialize, Serialize};
 
 use crate::special_tokens::{END_TOKENS, PADDING};
-use crate::{NameSet, Named};
+use crate::{ItemError, ItemErrorKind, NameSet, Named, Policy};
 
 /// The policy's format. The default, `auto`, declares nothing, so the reader guesses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -38,12 +38,15 @@ pub(crate) enum PolicyTemplate {
     Glm,
     /// The templates of Phi-3, Zephyr and Tulu.
     Phi3,
+    /// The [`Policy`] with this digest.
+    Learned(u64),
 }
 
 type TokenText = ArrayString<MAX_TOKEN_BYTES>;
 
 const MAX_TOKEN_BYTES: usize = 48;
 const AUTO: &str = "auto";
+const LEARNED_PREFIX: &str = "policy:";
 
 // === impl PolicyTemplate ===
 
@@ -62,10 +65,17 @@ impl Named for PolicyTemplate {
 }
 
 impl PolicyTemplate {
+    fn parse(name: &str) -> Option<Self> {
+        match name.strip_prefix(LEARNED_PREFIX) {
+            Some(digest) => u64::from_str_radix(digest, 16).ok().map(Self::Learned),
+            None => Self::from_name(name),
+        }
+    }
+
     /// Returns an empty turn of the user, and the header of the assistant's turn.
     pub(crate) fn empty_prompt(self) -> [&'static str; 2] {
         match self {
-            Self::Literal => ["", ""],
+            Self::Literal | Self::Learned(_) => ["", ""],
             Self::Plain => ["User:\n", "Assistant:"],
             Self::ChatMl => ["<|im_start|>user\n<|im_end|>\n", "<|im_start|>assistant\n"],
             Self::Llama3 => [
@@ -83,7 +93,7 @@ impl PolicyTemplate {
     /// Returns the tokens at which generation stops.
     fn end_tokens(self) -> &'static [&'static str] {
         match self {
-            Self::Literal => &[],
+            Self::Literal | Self::Learned(_) => &[],
             Self::Plain => &END_TOKENS,
             Self::ChatMl => &["<|im_end|>", "<|endoftext|>"],
             Self::Llama3 => &["<|eot_id|>", "<|eom_id|>", "<|end_of_text|>"],
@@ -99,6 +109,31 @@ impl PolicyTemplate {
 // === impl PolicyFormat ===
 
 impl PolicyFormat {
+    /// Registers a policy, and returns its format. `modifiers` is empty, or a text such as `,turns`.
+    ///
+    /// # Errors
+    /// If the modifiers are invalid.
+    pub fn of_policy(policy: Policy, modifiers: &str) -> Result<Self, String> {
+        format!("{LEARNED_PREFIX}{:x}{modifiers}", policy.register()).parse()
+    }
+
+    /// Returns the learned policy, if it refers to one that this process knows.
+    pub fn policy(&self) -> Option<&'static Policy> {
+        if let PolicyTemplate::Learned(digest) = self.template? { Policy::find(digest) } else { None }
+    }
+
+    /// Checks that texts can be read in this format.
+    ///
+    /// # Errors
+    /// If it refers to a policy that the operator has not named.
+    pub fn check_known(&self) -> Result<(), ItemError> {
+        if matches!(self.template, Some(PolicyTemplate::Learned(_))) && self.policy().is_none() {
+            let problem = format!("{self} is not known here: name that policy with --policy, or in a reward file");
+            return Err(ItemErrorKind::Row(problem).into());
+        }
+        Ok(())
+    }
+
     /// True unless it is `auto`.
     pub fn is_declared(&self) -> bool {
         self.template.is_some()
@@ -111,14 +146,29 @@ impl PolicyFormat {
 
     /// Removes one end token of a declared format from a response, and the padding after it.
     pub fn strip_end<'t>(&self, response: &'t str) -> &'t str {
+        if let Some(Policy { response: form, .. }) = self.policy() {
+            return self.strip_any_end(
+                response,
+                form.ends.iter().map(String::as_str),
+                &form.padding.iter().map(String::as_str),
+            );
+        }
+
         let of_template = self.template.map(PolicyTemplate::end_tokens).unwrap_or_default();
-        let ends = of_template.iter().copied().chain(self.end_token.as_deref());
         // a chat model pads with the token that ends a text, and a base model has only one of these
         let is_chat = self.template != Some(PolicyTemplate::Plain);
         let text_ends = END_TOKENS.into_iter().filter(|token| is_chat && of_template.contains(token));
+        self.strip_any_end(response, of_template.iter().copied(), &text_ends)
+    }
 
+    fn strip_any_end<'a, 't>(
+        &'a self,
+        response: &'t str,
+        ends: impl Iterator<Item = &'a str>,
+        text_ends: &(impl Iterator<Item = &'a str> + Clone),
+    ) -> &'t str {
         let mut content = response;
-        for end in ends {
+        for end in ends.chain(self.end_token.as_deref()) {
             // repeats of the end token are the policy's text, unless the caller says that they are padding
             let usual = PADDING.into_iter().chain(text_ends.clone()).filter(|token| *token != end);
             let padding = usual.chain(self.padding.as_deref());
@@ -147,7 +197,7 @@ impl FromStr for PolicyFormat {
         }
 
         let mut parts = text.split(',').map(str::trim);
-        let Some(template) = parts.next().and_then(PolicyTemplate::from_name) else {
+        let Some(template) = parts.next().and_then(PolicyTemplate::parse) else {
             return Err(format!(
                 "expected {AUTO} alone, or one of {}; Qwen has chatml",
                 NameSet::<PolicyTemplate>::all()
@@ -179,7 +229,10 @@ fn parse_token(text: &str) -> Result<TokenText, String> {
 
 impl fmt::Display for PolicyFormat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.template.map_or(AUTO, Named::as_str))?;
+        match self.template {
+            Some(PolicyTemplate::Learned(digest)) => write!(f, "{LEARNED_PREFIX}{digest:016x}")?,
+            named => f.write_str(named.map_or(AUTO, Named::as_str))?,
+        }
         if self.has_turns {
             f.write_str(",turns")?;
         }

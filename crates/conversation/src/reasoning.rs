@@ -13,7 +13,9 @@ pub(crate) const OMITTED_REASONING: &str = "omitted_reasoning";
 pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 /// The tags with which templates open a block of reasoning, and those that close it.
 pub const REASONING_TAGS: [[&str; 2]; 4] = [THINK_TAGS, MISTRAL_TAGS, SEED_TAGS, THOUGHT_TAGS];
-const ALL_TAGS: [[&str; 2]; 6] = [THINK_TAGS, MISTRAL_TAGS, SEED_TAGS, THOUGHT_TAGS, GEMMA_TAGS, ANALYSIS_TAGS];
+/// These tags, and the channels in which other templates reason.
+pub const ALL_REASONING_TAGS: [[&str; 2]; 6] =
+    [THINK_TAGS, MISTRAL_TAGS, SEED_TAGS, THOUGHT_TAGS, GEMMA_TAGS, ANALYSIS_TAGS];
 
 const THINK_TAGS: [&str; 2] = ["<think>", "</think>"];
 const MISTRAL_TAGS: [&str; 2] = ["[THINK]", "[/THINK]"];
@@ -52,7 +54,7 @@ pub fn drop_reasoning(input: &Input, format: PolicyFormat) -> Result<Input, Item
 }
 
 fn has_tags(text: &str) -> bool {
-    ALL_TAGS.as_flattened().iter().any(|tag| text.contains(tag))
+    ALL_REASONING_TAGS.as_flattened().iter().any(|tag| text.contains(tag))
 }
 
 fn drop_from_message(message: &mut Message, format: PolicyFormat) -> Guesses {
@@ -71,8 +73,15 @@ fn drop_from_message(message: &mut Message, format: PolicyFormat) -> Guesses {
 
 /// Removes the leading block, and the whitespace after it. Later tags stay, so that they hide nothing of the answer.
 fn drop_from_text(text: &mut String, format: PolicyFormat) -> Guesses {
+    if let Some(policy) = format.policy()
+        && let (Some(_), answer) = policy.response.split(text)
+    {
+        *text = answer.trim_start().to_owned();
+        return Guesses::default();
+    }
+
     let tags = match format.template {
-        None | Some(PolicyTemplate::Literal) => &ALL_TAGS[..],
+        None | Some(PolicyTemplate::Literal) => &ALL_REASONING_TAGS[..],
         Some(PolicyTemplate::Mistral) => &[THINK_TAGS, MISTRAL_TAGS],
         Some(_) => &[THINK_TAGS],
     };

@@ -3,7 +3,8 @@
 use std::fmt;
 
 /// The role of a message's author.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Instructions before the conversation.
     System,

@@ -97,6 +97,13 @@ impl Template {
         &self.literals
     }
 
+    /// Returns the names of all variables, sorted. They include those that the template sets itself.
+    pub fn variable_names(&self) -> Vec<&str> {
+        let mut names: Vec<_> = self.variable_names.iter().map(String::as_str).collect();
+        names.sort_unstable();
+        names
+    }
+
     /// True if the template has a variable of this name. If not, passing one has no effect.
     pub fn has_variable(&self, name: &str) -> bool {
         self.variable_names.contains(name)

@@ -9,6 +9,8 @@ mod model;
 mod template;
 mod tokens;
 
+use std::collections::BTreeMap;
+
 use architecture::{ReadRule, TrainerTemplate};
 use jinja::Date;
 use serde_json::{Map, Value};
@@ -100,6 +102,53 @@ pub(crate) struct Config {
 
     /// Warnings about unknown fields.
     pub(crate) warnings: Vec<String>,
+}
+
+/// The chat template of a model that is not served, with the tokens around it. Its tokenizer may be of any kind.
+#[derive(Debug, Clone, Default)]
+pub struct ChatFiles {
+    /// The text of the template, if there is one.
+    pub template: Option<String>,
+    /// The special tokens with a name, such as `eos_token`.
+    pub named_tokens: BTreeMap<String, String>,
+    /// The added tokens, by their ids.
+    pub added_tokens: BTreeMap<u32, String>,
+}
+
+impl ChatFiles {
+    /// Reads the files. tokenizer.json may be empty.
+    ///
+    /// # Errors
+    /// If a file is damaged.
+    pub fn read(sources: &Sources) -> Result<Self, Error> {
+        #[derive(serde::Deserialize)]
+        struct TokenizerFields {
+            #[serde(default)]
+            added_tokens: Vec<TokenEntry>,
+        }
+        #[derive(serde::Deserialize)]
+        struct TokenEntry {
+            id: u32,
+            content: String,
+        }
+
+        let mut fields = ConfigFields::new(parse_object(TOKENIZER_CONFIG_FILE, sources.tokenizer_config.as_deref())?);
+        let (special, ConfiguredTokens::Complete(added) | ConfiguredTokens::Legacy(added)) =
+            take_tokens(&mut fields, sources)?;
+        let template = TemplateText::from_files(sources.chat_template.as_deref(), fields.take("chat_template"))?;
+
+        let mut added_tokens: BTreeMap<_, _> = added.into_iter().map(|(id, token)| (id, token.content)).collect();
+        if !sources.tokenizer.is_empty() {
+            let file: TokenizerFields = serde_json::from_slice(&sources.tokenizer)
+                .map_err(|error| invalid_file("tokenizer.json", error.to_string()))?;
+            added_tokens.extend(file.added_tokens.into_iter().map(|entry| (entry.id, entry.content)));
+        }
+        Ok(Self {
+            template: template.map(|template| template.text),
+            named_tokens: special.named.into_iter().map(|(name, token)| (name, token.content)).collect(),
+            added_tokens,
+        })
+    }
 }
 
 /// Returns the text of a model's chat template; `None` if it has none.

@@ -66,7 +66,7 @@ mod token_rules;
 mod tokenizer;
 
 pub use activation::SavedActivation;
-pub use config::{CrossEncoderSources, Sources, TemplateSource, chat_template, saved_max_length};
+pub use config::{ChatFiles, CrossEncoderSources, Sources, TemplateSource, chat_template, saved_max_length};
 pub use encoded::{Batch, Bos, Encoded};
 pub use encoder::{Encoder, QuestionEncoder, QuestionText};
 pub use ending::FinalToken;

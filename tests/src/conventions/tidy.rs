@@ -28,6 +28,7 @@ const MAP: &[SourcePlace] = &[
     ("conversation", "crates/conversation", &[]),
     ("prompt", "crates/prompt", &["architecture", "conversation", "jinja"]),
     ("architecture", "crates/architecture", &["protocol"]),
+    ("policy", "crates/policy", &["jinja", "conversation", "prompt"]),
     ("judge", "crates/judge", &["jinja", "conversation", "prompt", "protocol"]),
     ("reward", "crates/reward", &["conversation", "proto"]),
     ("collective", "crates/collective", &[]),

@@ -118,7 +118,9 @@ impl Comparison {
             fallback.edit_messages(&|messages| preamble.prepend_to(messages));
         }
 
-        comparison.variables = columns.variables()?;
+        if comparison.variables.is_empty() {
+            comparison.variables = columns.variables()?;
+        }
         Ok(Self { unread: unread_columns(columns, &comparison.inputs()), ..comparison })
     }
 
@@ -157,7 +159,9 @@ impl Comparison {
         }
 
         let lacks_prompt = prompt.is_none() && conversations.iter().all(|turns| turns[0].role() == Role::Assistant);
-        Self::from_conversations(conversations, readings, chosen).ok_or_else(|| {
+        let variables = prompt.as_ref().map(RowPrompt::variables).unwrap_or_default();
+        let comparison = Self::from_conversations(conversations, readings, chosen);
+        comparison.map(|comparison| Self { variables, ..comparison }).ok_or_else(|| {
             if lacks_prompt {
                 return columns.missing("prompt");
             }

@@ -228,6 +228,7 @@ fn unknown_kind_error(found: impl Into<String>) -> ItemError {
 
 impl<R: Record> RowColumns<'_, R> {
     pub(super) fn read(&self) -> Result<Conversations, ItemError> {
+        self.options.format.check_known()?;
         match self.kind()? {
             RowKind::Pair => {
                 let comparison = Comparison::read(self, |_, _| Ok(()))?;

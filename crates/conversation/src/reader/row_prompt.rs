@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::block::read_text;
 use super::column::{RowColumns, row_error};
@@ -10,10 +10,14 @@ use super::messages::{decode_messages, looks_like_messages};
 use super::names::{DOCUMENT_COLUMNS, PROMPT_END};
 use super::response::{PlainResponse, Response};
 use super::row::Record;
+use super::tools::standard_tool;
 use crate::policy_format::PolicyTemplate;
 use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episode, read_prompt, template_marker};
 use crate::special_tokens::{strip_response_end, strip_turn_end};
-use crate::{Guess, Guesses, Input, ItemError, Message, ReadOptions, Role, VARIABLE_FIELDS};
+use crate::{
+    Guess, Guesses, Input, ItemError, Message, Policy, PromptTools, ReadOptions, Role, TOOLS, TemplateVariables,
+    VARIABLE_FIELDS,
+};
 
 /// The prompt of a row.
 pub(super) struct RowPrompt {
@@ -114,8 +118,27 @@ impl RowPrompt {
         if let PromptForm::Rendered(prompt) = &self.form { Some(prompt) } else { None }
     }
 
-    /// Returns the prompt as one message, if it has guessed turns that a template may refuse.
+    /// Returns the tools that a rendered prompt declares.
+    pub(super) fn variables(&self) -> TemplateVariables {
+        let Some(RenderedPrompt { tools: PromptTools::Json(tools), .. }) = self.rendered() else {
+            return TemplateVariables::default();
+        };
+        TemplateVariables::new(Map::from_iter([(TOOLS.to_owned(), tools.iter().cloned().map(standard_tool).collect())]))
+    }
+
+    /// Returns the prompt without what a template may refuse: without its tools, or with guessed turns as one message.
     fn fallback(&self) -> Option<Self> {
+        if let Some(rendered @ RenderedPrompt { tools: PromptTools::Json(_), text, prefill, .. }) = self.rendered() {
+            let rendered =
+                RenderedPrompt { text: text.clone(), prefill: prefill.clone(), tools: PromptTools::None, ..*rendered };
+            let guesses = self.guesses | Guess::PromptTools.into();
+            return Some(Self {
+                guesses,
+                form: PromptForm::Rendered(rendered),
+                ..Self::new(self.messages.clone(), self.options)
+            });
+        }
+
         let is_one_message = matches!(&self.messages[..], [only] if only.role() == Role::User);
         if is_one_message || self.options.format.is_declared() {
             return None;
@@ -168,12 +191,16 @@ impl RowPrompt {
         let mut whole = self.group(vec![response]);
         let Some(turns) = episode else { return whole };
 
+        let messages = [&self.messages[..], &turns].concat();
+        if self.options.format.policy().is_some() {
+            return self.conversation_of_policy(messages, whole);
+        }
+
         let mut guesses = self.guesses;
         if !self.options.format.has_turns {
             guesses.insert(Guess::ResponseTurns);
         }
         whole.add_guesses(Guess::ResponseText.into());
-        let messages = [&self.messages[..], &turns].concat();
         Input { guesses: vec![guesses], fallback: Some(whole.into()), ..Input::messages(messages) }
     }
 
@@ -183,19 +210,23 @@ impl RowPrompt {
             (Some(literal), Some(turns)) => Some(literal.conversation([&literal.messages[..], turns].concat()).into()),
             _ => None,
         };
-        Input { guesses: vec![self.guesses], fallback, ..Input::messages(messages) }
+        Input { guesses: vec![self.guesses], fallback, variables: self.variables(), ..Input::messages(messages) }
     }
 
     /// Returns the group in which each response is one message.
     pub(super) fn group(&self, responses: Vec<PlainResponse>) -> Input {
         let fallback = self.fallback().map(|literal| literal.group(responses.clone()).into());
         let (texts, guesses) = responses.into_iter().map(|response| self.read_response(response)).unzip();
-        Input { guesses, fallback, ..Input::group(self.messages.clone(), texts) }
+        Input { guesses, fallback, variables: self.variables(), ..Input::group(self.messages.clone(), texts) }
     }
 
-    /// Returns the turns of a response, if it has several and the options permit that.
+    /// Returns the turns of a response, if it has several and the options permit that, or if it is more than a text.
     pub(super) fn episode(&self, response: &str) -> Option<Vec<Message>> {
-        let ReadOptions { format, keeps_responses_whole } = self.options;
+        let ReadOptions { format, keeps_responses_whole, .. } = self.options;
+        if let Some(policy) = format.policy() {
+            return self.messages_of_policy(policy, response);
+        }
+
         let template = match format.template {
             Some(declared) if format.has_turns => declared,
             None if !keeps_responses_whole => self.rendered()?.template?,
@@ -217,6 +248,11 @@ impl RowPrompt {
         };
 
         let format = self.options.format;
+        if let Some(policy) = format.policy() {
+            let (turn, guesses) = self.turn_of_policy(policy, &text);
+            return (policy.response.content(&turn).to_owned(), guesses);
+        }
+
         let mut guesses = self.guesses;
         let content =
             if format.is_declared() { format.strip_end(&text) } else { self.guess_content(&text, &mut guesses) };
@@ -240,6 +276,57 @@ impl RowPrompt {
             guesses.insert(Guess::ResponseText);
         }
         content
+    }
+}
+
+// === the responses of a learned policy ===
+
+impl RowPrompt {
+    /// Returns the text between the assistant's header and the end token, and the guesses for its conversation.
+    fn turn_of_policy(&self, policy: &Policy, response: &str) -> (String, Guesses) {
+        let content = self.options.format.strip_end(response);
+        let (prefill, is_guess) = match self.rendered() {
+            Some(prompt) => (prompt.prefill.as_str(), false),
+            None => policy.infer_prefill(content, content.len() < response.len()),
+        };
+        ([prefill, content].concat(), if is_guess { self.guesses | Guess::Reasoning.into() } else { self.guesses })
+    }
+
+    /// Returns the messages of a response, unless it is one text.
+    fn messages_of_policy(&self, policy: &Policy, response: &str) -> Option<Vec<Message>> {
+        let ReadOptions { format, drops_reasoning, .. } = self.options;
+        let moves_reasoning = !drops_reasoning && !policy.response.has_inline_reasoning();
+        if !(format.has_turns || moves_reasoning) || matches!(self.form, PromptForm::Query) {
+            return None;
+        }
+
+        let (text, _) = self.turn_of_policy(policy, response);
+        let turns = if format.has_turns { policy.prompt.split_turns(Role::Assistant, &text) } else { Vec::new() };
+        if turns.len() > 1 {
+            return Some(turns.iter().map(|(role, text)| policy.message(*role, text)).collect());
+        }
+        match policy.response.split(&text) {
+            (Some(_), _) if moves_reasoning => Some(vec![policy.message(Role::Assistant, &text)]),
+            _ => None,
+        }
+    }
+
+    /// Returns the input for such messages. `whole` has the response as one text, for a template that refuses its turns.
+    fn conversation_of_policy(&self, messages: Vec<Message>, mut whole: Input) -> Input {
+        let is_episode = messages.len() > self.messages.len() + 1;
+        let mut input = self.conversation(messages);
+        input.add_guesses(whole.guesses_of(0));
+
+        if is_episode {
+            // an input has at most two fallbacks, so the last one also lacks the tools
+            let mut last = whole.fallback.take().unwrap_or_else(|| whole.into());
+            last.add_guesses(Guess::ResponseText.into());
+            match &mut input.fallback {
+                Some(without_tools) => without_tools.fallback = Some(last),
+                None => input.fallback = Some(last),
+            }
+        }
+        input
     }
 }
 

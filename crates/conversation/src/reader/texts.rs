@@ -29,7 +29,9 @@ impl Input {
         let SplitText { prompt, response, is_certain } = split_text(text, prompt, options.format)?;
         let mut input = Self::from_response(prompt.into(), response.to_owned(), options)?;
         // an episode has the same turns, wherever its prompt ends
-        if !is_certain && matches!(input.content, Content::Group { .. }) {
+        let is_episode = matches!(input.content, Content::Messages(_))
+            && (options.format.has_turns || !options.format.is_declared());
+        if !is_certain && !is_episode {
             input.add_guesses(Guess::ResponseStart.into());
         }
         Ok(input)
@@ -78,7 +80,9 @@ fn read_group(rendered_bytes: usize, prompt: &RowPrompt, responses: Vec<String>)
     check_copies(copies, rendered_bytes, responses.iter().map(String::len).sum())?;
 
     if let Some(index) = responses.iter().position(|response| prompt.episode(response).is_some()) {
-        return Err(row_error(format!("response {index} has several turns: send its conversation as messages")));
+        return Err(row_error(format!(
+            "response {index} has several turns, or reasoning that needs a field: send its conversation as messages"
+        )));
     }
     Ok(prompt.group(responses.into_iter().map(PlainResponse::Generated).collect()))
 }

@@ -112,6 +112,13 @@ fn longest_overlap(prompt: &[u8], text: &[u8]) -> usize {
 }
 
 fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>, &'static str> {
+    if let Some(policy) = format.policy() {
+        let length =
+            policy.prompt.prompt_length(text).ok_or("it has no turn of the assistant in the policy's template")?;
+        let (prompt, response) = text.split_at(length);
+        return Ok(SplitText { prompt, response, is_certain: !response.contains(&policy.prompt.header) });
+    }
+
     let template = match format.template {
         Some(declared) => declared,
         None if find_plain_template(strip_start_tokens(text)).is_some() => PolicyTemplate::Plain,

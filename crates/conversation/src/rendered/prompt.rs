@@ -7,7 +7,7 @@ use super::labelled::{has_labels, parse_labelled_prompt};
 use super::{COMMON_SYSTEM_PROMPT, find_template, parse_rendered, strip_separator, to_message, trim_mistral_answer};
 use crate::policy_format::PolicyTemplate;
 use crate::special_tokens::{find_marker, starts_with_markup, strip_known_end, strip_start_tokens};
-use crate::{Guess, Guesses, ItemErrorKind, Message, Named, PolicyFormat, Role};
+use crate::{Guess, Guesses, ItemErrorKind, Message, Named, ParsedPrompt, Policy, PolicyFormat, PromptTools, Role};
 
 /// The meaning of a prompt that is a text.
 pub(crate) enum PromptReading {
@@ -25,6 +25,7 @@ pub(crate) struct RenderedPrompt {
     pub(crate) prefill: String,
     /// The template, if the prompt has its special tokens.
     pub(crate) template: Option<PolicyTemplate>,
+    pub(crate) tools: PromptTools,
     pub(crate) guesses: Guesses,
 }
 
@@ -37,6 +38,9 @@ struct StrippedTemplate {
     /// Name of the assistant in this template.
     assistant: &'static str,
 }
+
+const NOT_OF_POLICY: &str = "it is not a prompt of the policy's template that awaits a response: name the policy whose \
+                             template the trainer uses, or give the prompt as messages";
 
 /// Number of lines in which the system text starts. Llama has its dates before it.
 const MAX_SYSTEM_HEADER_LINES: usize = 6;
@@ -53,14 +57,51 @@ pub(crate) fn read_prompt(prompt: &str, format: PolicyFormat) -> Result<PromptRe
         return Ok(PromptReading::Message);
     }
 
+    if let Some(policy) = format.policy() {
+        return read_by_policy(prompt, policy);
+    }
+
     let reading = read_known_formats(prompt, format)?;
     if format.is_declared() && !matches!(reading, PromptReading::Turns(..)) && starts_with_turns(prompt) {
         return Err(ItemErrorKind::Rendered(format!(
-            "it starts like a rendered prompt, but not one of policy_format {format}: give messages, or set \
-             policy_format to plain for labels such as User:, or to literal for a text"
+            "it starts like a rendered prompt, but not one of policy_format {format}: name the policy in place of a \
+             format (--policy, or policy in a reward file); labels such as User: need plain, and a bare text literal"
         )));
     }
     Ok(reading)
+}
+
+fn read_by_policy(prompt: &str, policy: &Policy) -> Result<PromptReading, ItemErrorKind> {
+    let form = &policy.prompt;
+    let Some(ParsedPrompt { turns, tools, prefill }) = form.parse(prompt) else {
+        if form.starts_prompt(prompt) || starts_with_turns(prompt) {
+            return Err(ItemErrorKind::Rendered(NOT_OF_POLICY.to_owned()));
+        }
+        let is_plain = matches!(read_known_formats(prompt, PolicyFormat::default())?, PromptReading::Message);
+        return Ok(if is_plain && !prompt.contains(&form.header) {
+            PromptReading::Message
+        } else {
+            PromptReading::Unparsed
+        });
+    };
+
+    let messages: Vec<_> = turns.iter().map(|(role, text)| policy.message(*role, text)).collect();
+    let mut guesses = Guesses::default();
+    for message in messages.iter().filter(|message| form.has_marker(message.text())) {
+        if form.has_turn_break(message.text()) {
+            return Err(ItemErrorKind::Rendered(
+                "it has a turn of an unknown role: give the prompt as messages".to_owned(),
+            ));
+        }
+        guesses.insert(Guess::PromptTurns);
+    }
+    if tools == PromptTools::Notation {
+        guesses.insert(Guess::PromptTools);
+    }
+
+    let rendered =
+        RenderedPrompt { text: prompt.to_owned(), prefill: prefill.into_owned(), template: None, tools, guesses };
+    Ok(PromptReading::Turns(messages, rendered))
 }
 
 /// True for a rendered prompt, and false for a text that quotes markers or labels.
@@ -95,7 +136,10 @@ fn read_known_formats(prompt: &str, format: PolicyFormat) -> Result<PromptReadin
     let prefill = open_turn.as_ref().map(Message::text).unwrap_or_default().to_owned();
     let is_certain = format.is_declared() && !is_ambiguous(text, &messages);
     let guesses = if is_certain { Guesses::default() } else { Guess::PromptTurns.into() };
-    Ok(PromptReading::Turns(messages, RenderedPrompt { text: prompt.to_owned(), prefill, template, guesses }))
+    Ok(PromptReading::Turns(
+        messages,
+        RenderedPrompt { text: prompt.to_owned(), prefill, template, tools: PromptTools::None, guesses },
+    ))
 }
 
 /// True if a user may have written what is read as the template's: lines with roles, or a common system prompt.

@@ -1,0 +1,95 @@
+//! The form of a policy's prompts and responses, as plain data. The crate `policy` learns it from a chat template.
+//!
+//! ```text
+//! head  question  separator  turn  separator  question  header  prefill │ response  end
+//! ```
+//!
+//! Every byte of a parsed prompt is either a text that the template has rendered at such a place, or part of a message.
+//! So the messages render to that prompt again, although reading runs no template. It takes linear time.
+
+mod pattern;
+mod prompt;
+mod response;
+
+use std::collections::BTreeMap;
+use std::sync::{PoisonError, RwLock};
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
+pub use self::prompt::{ParsedPrompt, PromptForm, Separator, Switch};
+pub use self::response::ResponseForm;
+use crate::{Message, Role};
+
+/// The way in which a policy's template writes conversations.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+pub struct Policy {
+    /// The text around the turns.
+    pub prompt: PromptForm,
+    /// The text inside a turn of the assistant.
+    pub response: ResponseForm,
+    /// The samples with which a reward checks itself. They change no reading, so the digest leaves them out.
+    #[serde(skip)]
+    pub rollouts: Vec<Rollout>,
+}
+
+/// An honest response to a rendered prompt.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Rollout {
+    /// Its kind, such as `finished`.
+    pub name: &'static str,
+    /// The prompt, as the policy's template renders it.
+    pub prompt: String,
+    /// The response, with its special tokens.
+    pub response: String,
+    /// The conversation that they stand for.
+    pub messages: Vec<Message>,
+}
+
+/// The policies that the operator has named, by their digests. Options hold only a digest, so they stay small values,
+/// and a request can refer to a policy but never add one.
+static REGISTERED: RwLock<BTreeMap<u64, &Policy>> = RwLock::new(BTreeMap::new());
+
+impl Policy {
+    /// Keeps the policy for the life of the process, and returns its digest.
+    pub fn register(self) -> u64 {
+        let hash = Sha256::digest(serde_json::to_vec(&self).unwrap_or_default());
+        let digest = u64::from_be_bytes(std::array::from_fn(|index| hash[index]));
+
+        let mut registered = REGISTERED.write().unwrap_or_else(PoisonError::into_inner);
+        registered.entry(digest).or_insert_with(|| Box::leak(Box::new(self)));
+        digest
+    }
+
+    pub(crate) fn find(digest: u64) -> Option<&'static Self> {
+        REGISTERED.read().unwrap_or_else(PoisonError::into_inner).get(&digest).copied()
+    }
+
+    /// Converts the text between two separators.
+    pub(crate) fn message(&self, role: Role, text: &str) -> Message {
+        if role == Role::Assistant { self.response.message(text) } else { Message::new(role, text) }
+    }
+
+    /// Returns the prefill of a response whose prompt has arrived as messages, and true if it may have been another.
+    pub(crate) fn infer_prefill(&self, response: &str, is_finished: bool) -> (&str, bool) {
+        let form = &self.response;
+        let prefills = || self.prompt.prefills();
+        let is_whole_turn = prefills().any(|prefill| !prefill.is_empty() && response.starts_with(prefill));
+        if is_whole_turn || form.starts_reasoning(response) {
+            return ("", false);
+        }
+
+        let default = prefills().next().unwrap_or_default();
+        let Some(opening) = prefills().find(|prefill| form.is_open(prefill)) else { return (default, false) };
+        if response.contains(&form.reasoning_close) {
+            (opening, opening != default)
+        } else if opening != default {
+            (default, false)
+        } else if is_finished {
+            ("", true)
+        } else {
+            (opening, prefills().any(|prefill| !form.is_open(prefill)))
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Learns templates that are written for these tests, each with traits of published ones. `make test-policies` has those.
+
+use conversation::{Guess, Input, ItemError, Message};
+use serde_json::{Value, json};
+
+use super::*;
+
+/// A dated default prompt, tools as JSON, results in turns of the user, and a switch of reasoning.
+const TAGGED: &str = "{{ bos_token }}<|go|>system: Date {{ strftime_now('%d %B %Y') }}. \
+    {% if effort == 'low' %}Hurry. {% endif %}\
+    {{ messages[0].content if messages[0].role == 'system' else persona | default('Be good.') }}\
+    {% if tools %} Tools: {{ tools | tojson }}{% endif %}<|stop|>\
+    {% for m in messages if m.role != 'system' %}\
+    {% if m.role == 'tool' %}<|go|>user: <result>{{ m.content | tojson }}</result>\
+    {% else %}<|go|>{{ m.role }}: {{ m.content }}{{ ' /fast' if fast and loop.last }}{% endif %}<|stop|>{% endfor %}\
+    {% if add_generation_prompt %}<|go|>assistant: <think>{{ '</think>' if fast }}{% endif %}";
+
+/// Channels, a printed variable, tools in a notation, and a system text that is joined to the question.
+const CHANNELS: &str = "[LEVEL]{{ level | default('high') }}[/LEVEL]\
+    {% for tool in tools or [] %}[TOOL]def {{ tool.function.name }}[/TOOL]{% endfor %}[ASK]\
+    {% for m in messages %}{% if m.role == 'system' %}{{ m.content + '\n\n' }}\
+    {% elif m.role == 'user' %}{{ m.content }}[REPLY]\
+    {% else %}{% if m.thinking %}[TO]self:{{ m.thinking }}[NEXT]{% endif %}[TO]user:{{ m.content }}[DONE]\
+    {{ eos_token if loop.last else '[ASK]' }}{% endif %}{% endfor %}";
+
+const HEAD: &str = "<|go|>system: Date 01 May 2027. ";
+const ASKED: &str = "<|stop|><|go|>user: Q<|stop|><|go|>assistant: <think>";
+
+fn learn(template: &str, modifiers: &str) -> Result<PolicyFormat, Error> {
+    let named_tokens = [("bos_token", "<B>"), ("eos_token", "<E>")].map(|(name, token)| (name.into(), token.into()));
+    let files = ChatFiles {
+        template: Some(template.to_owned()),
+        named_tokens: named_tokens.into(),
+        added_tokens: [(7, "<halt>".to_owned())].into(),
+    };
+    crate::learn(&files, &[7], modifiers)
+}
+
+fn read(policy: PolicyFormat, prompt: impl Into<Value>, response: &str) -> Result<Input, ItemError> {
+    Input::from_response(prompt.into(), response.to_owned(), policy.into())
+}
+
+/// Returns the values of all fields of all messages.
+fn outline(input: &Input) -> String {
+    let fields = |message: &Message| Vec::from_iter(message.fields().values().filter_map(Value::as_str)).join("=");
+    Vec::from_iter(input.conversation(0).iter().map(fields)).join(" | ")
+}
+
+#[test]
+fn additions_of_the_template_go_and_texts_of_the_user_stay() {
+    let policy = learn(TAGGED, "").unwrap();
+    let fast = ASKED.replace('Q', "Q /fast");
+    for (prompt, response, expected) in [
+        (format!("<B><B>{HEAD}Be good.{ASKED}"), "R</think>A<|stop|><E>", "user=Q | assistant=<think>R</think>A"),
+        (format!("{HEAD}Hurry. Be good.{ASKED}"), "</think>A<halt>", "user=Q | assistant=A"),
+        (format!("{HEAD}Hurry. Be bad.{ASKED}So"), " R", "system=Be bad. | user=Q | assistant=<think>So R"),
+        (format!("{HEAD}Be good.{fast}</think>"), "A<|stop|><|stop|>", "user=Q | assistant=A<|stop|>"),
+        (format!("{HEAD}Be good.{fast}"), "R", "user=Q /fast | assistant=<think>R"),
+    ] {
+        let input = read(policy, prompt, response).unwrap();
+        assert_eq!(outline(&input), expected);
+        assert!(input.guesses_of(0).is_empty(), "{expected}");
+    }
+}
+
+#[test]
+fn reasoning_in_other_delimiters_becomes_a_field() {
+    let policy = learn(CHANNELS, "").unwrap();
+    for (response, expected) in [
+        ("[TO]user:A[DONE]<E>", "A"),
+        ("[TO]self:R[NEXT][TO]user:A[DONE]", "A=R"),
+        ("[TO]self:R", "=R"),
+        ("[TO]user:A[NEXT][TO]user:B[DONE][ASK]C", "A[NEXT][TO]user:B[DONE][ASK]C"),
+    ] {
+        let input = read(policy, "[LEVEL]very low[/LEVEL][ASK]S\n\nQ[REPLY]", response).unwrap();
+        assert_eq!(outline(&input), format!("user=S\n\nQ | assistant={expected}"));
+    }
+}
+
+#[test]
+fn after_messages_the_default_prefill_counts_and_doubt_is_named() {
+    let policy = learn(TAGGED, "").unwrap();
+    for (response, expected, is_guess) in [
+        ("R</think>A<|stop|>", "<think>R</think>A", false),
+        ("<think></think>A", "A", false),
+        ("R", "<think>R", true),
+        ("A<|stop|>", "A", true),
+    ] {
+        let input = read(policy, json!([{"role": "user", "content": "Q"}]), response).unwrap();
+        assert_eq!(outline(&input), format!("user=Q | assistant={expected}"));
+        assert_eq!(input.guesses_of(0).contains(Guess::Reasoning), is_guess, "{response}");
+    }
+}
+
+#[test]
+fn tools_are_recovered_or_named() {
+    let tools = json!([{"type": "function", "function": {"name": "add"}}]);
+    let input = read(learn(TAGGED, "").unwrap(), format!("{HEAD}S Tools: {tools}{ASKED}"), "</think>A").unwrap();
+    assert_eq!(outline(&input), "system=S | user=Q | assistant=A");
+    assert_eq!(input.variables.values()["tools"], tools);
+
+    let fallback = input.fallback.unwrap();
+    assert!(fallback.variables.is_empty() && fallback.guesses_of(0).contains(Guess::PromptTools));
+
+    let input = read(learn(CHANNELS, "").unwrap(), "[LEVEL]a[/LEVEL][TOOL]def add[/TOOL][ASK]Q[REPLY]", "A").unwrap();
+    assert_eq!((outline(&input), input.guesses_of(0)), ("user=Q | assistant=A".to_owned(), Guess::PromptTools.into()));
+}
+
+#[test]
+fn only_a_declared_episode_has_turns() {
+    let prompt = format!("{HEAD}Be good.{ASKED}");
+    let episode = r#"</think>C<|stop|><|go|>user: <result>"1\n2"</result><|stop|><|go|>assistant: <think></think>A"#;
+
+    let with_turns = learn(TAGGED, ",turns").unwrap();
+    assert_eq!(
+        outline(&read(with_turns, &*prompt, episode).unwrap()),
+        "user=Q | assistant=C | tool=1\n2 | assistant=A"
+    );
+    assert_eq!(read(learn(TAGGED, "").unwrap(), &*prompt, episode).unwrap().conversation(0).len(), 2);
+    // a search that went back would not end
+    assert_eq!(read(with_turns, prompt, &episode.repeat(20_000)).unwrap().conversation(0).len(), 40_002);
+}
+
+#[test]
+fn other_markup_is_refused_and_a_quote_is_scored() {
+    let policy = learn(TAGGED, "").unwrap();
+    for prompt in [
+        "<|im_start|>user\nQ<|im_end|>\n<|im_start|>assistant\n".to_owned(),
+        format!("<|go|>system: Undated.{ASKED}"),
+        format!("{HEAD}S<|stop|><|go|>critic: C{ASKED}"),
+        format!("{HEAD}S{ASKED}A<|stop|>"),
+    ] {
+        assert!(read(policy, &*prompt, "A").unwrap_err().to_string().contains("as messages"), "{prompt}");
+    }
+    for prompt in ["<|go|> is which token?".to_owned(), format!("Explain {ASKED}, please.")] {
+        assert_eq!(read(policy, &*prompt, "A").unwrap().conversation(0)[0].text(), prompt);
+    }
+}
+
+#[test]
+fn a_template_that_cannot_be_read_back_is_refused() {
+    for (turn, reason) in [
+        ("{{ m.content }} ", "separate texts"),
+        ("<{{ m.role }}>{{ m.content | upper }}", "separate texts"),
+        ("<{{ m.role }}>{{ m.content | replace('8', '9') }}<end>", "separate texts"),
+        ("<{{ m.role }}>{{ loop.index }}{{ m.content }}<end>", "multi-turn rollout"),
+        ("{{ raise_exception('no') }}", "template fails"),
+    ] {
+        let error = learn(&["{% for m in messages %}", turn, "{% endfor %}"].concat(), "").unwrap_err();
+        assert!(error.to_string().contains(reason), "{turn}: {error}");
+    }
+    assert!(matches!(crate::learn(&ChatFiles::default(), &[], ""), Err(Error::NoTemplate(_))));
+}
+
+#[test]
+fn a_format_refers_to_its_policy_by_content() {
+    let format = learn(CHANNELS, ",turns").unwrap();
+    assert_eq!(format.to_string().parse(), Ok(format));
+    assert_ne!(learn(TAGGED, ",turns").unwrap(), format);
+
+    let sent = serde_json::to_string(format.policy().unwrap()).unwrap();
+    assert_eq!(PolicyFormat::of_policy(serde_json::from_str(&sent).unwrap(), ",turns"), Ok(format));
+    assert!("policy:1".parse::<PolicyFormat>().unwrap().check_known().is_err());
+}

@@ -161,6 +161,14 @@ pub fn locate_config(model: &str, hub: &HubOptions) -> Option<PathBuf> {
     Some(folder.join(file_names::CONFIG)).filter(|config| config.is_file())
 }
 
+/// Returns the folder of a model that is not served. Of one on the hub, it fetches only those of `files` that exist.
+///
+/// # Errors
+/// Those of [`locate`].
+pub fn locate_some_files(model: &str, files: &[&str], hub: &HubOptions) -> Result<PathBuf, Error> {
+    if Path::new(model).is_dir() { Ok(model.into()) } else { hub::locate_some_files(repo_name(model)?, files, hub) }
+}
+
 /// Returns the repository on the hub for a name that is not a folder.
 fn repo_name(name: &str) -> Result<&str, Error> {
     let path = Path::new(name);

@@ -14,6 +14,8 @@ pub struct Reward {
     pub adapter: Option<String>,
     /// Its judge: a file, or the name of a built-in one.
     pub judge: Option<String>,
+    /// Its policy: a folder or a name on the hub. Those who read text learn it, and then have it in `policy_format`.
+    pub policy: Option<String>,
     /// The options that no call can change.
     pub options: RewardOptions,
     /// The file that defines it, if one does.

@@ -2,8 +2,9 @@
 
 use std::str::FromStr;
 
-use conversation::{MessageOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
+use conversation::{MessageOptions, Policy, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
 use proto::v1;
+use serde_json::json;
 
 use crate::options::{OptionError, RewardOptions};
 use crate::request::RequestOptions;
@@ -67,6 +68,7 @@ impl RewardOptions {
         let wire = self.to_wire(v1::Options::default());
         v1::Model {
             defaults: Some(wire.clone()),
+            policy: self.messages.reading().format.policy().map(|policy| json!(policy).to_string()).unwrap_or_default(),
             // older clients read these fields, so a new option needs none
             system_message: wire.system_message,
             reasoning: wire.reasoning,
@@ -79,11 +81,16 @@ impl RewardOptions {
         }
     }
 
-    /// Reads the defaults in the description of a model.
+    /// Reads the defaults in the description of a model, and registers their policy.
     ///
     /// # Errors
     /// If a value is unknown.
     pub fn from_model(model: &v1::Model) -> Result<Self, OptionError> {
+        if !model.policy.is_empty() {
+            serde_json::from_str::<Policy>(&model.policy)
+                .map_err(|error| OptionError::new("policy", error))?
+                .register();
+        }
         if let Some(defaults) = &model.defaults {
             return Self::from_wire(defaults);
         }

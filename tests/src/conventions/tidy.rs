@@ -69,7 +69,7 @@ const MAP: &[SourcePlace] = &[
         "services/engine",
         &[
             "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "conversation",
-            "prompt", "proto", "protocol", "reward", "runtime", "shard",
+            "policy", "prompt", "proto", "protocol", "reward", "runtime", "shard",
         ],
     ),
     (
@@ -78,7 +78,7 @@ const MAP: &[SourcePlace] = &[
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
             "conversation", "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine",
-            "job", "judge", "reward",
+            "job", "judge", "policy", "reward",
         ],
     ),
 ];

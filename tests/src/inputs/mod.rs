@@ -2,6 +2,7 @@
 
 mod long_rows;
 mod markers;
+mod named_policy;
 mod policy_text;
 mod rollouts;
 mod rows;

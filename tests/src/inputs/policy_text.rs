@@ -66,8 +66,7 @@ struct Rollouts {
 }
 
 impl Rollouts {
-    fn random(seed: usize) -> Self {
-        let [format, prompt, end] = FORMATS[seed % FORMATS.len()];
+    fn random(seed: usize, [format, prompt, end]: [&'static str; 3]) -> Self {
         let mut random = Rng::with_seed(seed as u64);
         let mut rollouts = Self { format, prompt, contents: Vec::new(), responses: Vec::new() };
 
@@ -189,7 +188,7 @@ async fn with_a_format_any_response_is_one_message_on_every_route() {
     let mut all_rewards = Vec::new();
 
     for seed in 0..fuzz::by_depth(54, 900) {
-        let rollouts = Rollouts::random(seed);
+        let rollouts = Rollouts::random(seed, FORMATS[seed % FORMATS.len()]);
         let is_strict = seed % 2 == 0;
         let common = format!("missing={SUBSTITUTE}&max_length={MAX_LENGTH}&strict_special_tokens={is_strict}");
         let chats = Vec::from_iter(rollouts.contents.iter().map(|content| chat(QUESTION, content)));
@@ -214,6 +213,27 @@ async fn with_a_format_any_response_is_one_message_on_every_route() {
 
     let substitutes = all_rewards.iter().filter(|reward| **reward == SUBSTITUTE).count();
     assert!((1..all_rewards.len() / 3).contains(&substitutes), "{substitutes} of {}", all_rewards.len());
+}
+
+#[tokio::test]
+async fn with_a_policy_any_response_is_one_message_on_every_route() {
+    let address = format!("missing={SUBSTITUTE}&max_length={MAX_LENGTH}");
+    for (policy, [_, prompt, end]) in [("qwen3", FORMATS[2]), (MODEL, FORMATS[4])] {
+        let server =
+            UpServer::start(&golden(MODEL), &["--policy", golden(policy).to_str().unwrap(), "--strict-special-tokens"]);
+
+        for seed in 0..fuzz::by_depth(12, 300) {
+            let rollouts = Rollouts::random(seed, ["", prompt, end]);
+            let chats = Vec::from_iter(rollouts.contents.iter().map(|content| chat(QUESTION, content)));
+            let expected = rewards(&server, ROWS, &address, &json!({"items": chats}));
+
+            for (path, body) in rollouts.requests() {
+                assert_eq!(rewards(&server, path, &address, &body), expected, "seed {seed}: {path} {body}");
+            }
+            assert_eq!(rollouts.rewards_alone(&server, &address), [&expected[..]; 2], "seed {seed}");
+            assert_eq!(rollouts.rewards_of_grpc(&server, true).await, expected, "seed {seed}");
+        }
+    }
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod endpoints;
 mod hub;
 mod limits;
 mod model;
+mod policy;
 mod reward;
 mod rubric;
 mod scorer;
@@ -17,6 +18,7 @@ pub(crate) use self::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs
 pub(crate) use self::hub::HubArgs;
 pub(crate) use self::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, check_holds, plan_with_steps, step_tokens};
 pub(crate) use self::model::ModelArgs;
+pub(crate) use self::policy::PolicyArg;
 pub(crate) use self::reward::{REWARD_FLAG, RewardArg};
 pub(crate) use self::rubric::RubricArgs;
 pub(crate) use self::scorer::ScorerArgs;

@@ -4,8 +4,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow};
+use checkpoint::HubOptions;
 
 use super::limits::LimitArgs;
+use super::policy::PolicyArg;
 use crate::settings::{ServedSettings, add_rewards};
 
 /// The id of the flag.
@@ -18,14 +20,19 @@ pub(crate) struct RewardArg {
     #[arg(id = REWARD_FLAG, long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["model", "judge", "adapter", "chat_template", "reward_head", "score_label", "bos"])]
     file: Option<PathBuf>,
+
+    #[command(flatten)]
+    policy: PolicyArg,
 }
 
 impl RewardArg {
-    /// Reads the file, if there is one. Returns its model with the reward, and adds its options to the flags.
-    pub(crate) fn load(&self, limits: &mut LimitArgs) -> Result<Option<ServedSettings>> {
+    /// Reads the file and the policy, if there are any, and adds their options to the flags. Returns the model of the file.
+    pub(crate) fn load(&self, limits: &mut LimitArgs, hub: &HubOptions) -> Result<Option<ServedSettings>> {
+        self.policy.apply_to(&mut limits.messages.policy_format, hub)?;
         let mut models = Vec::new();
         add_rewards(&mut models, self.file.as_slice())?;
-        let Some(served) = models.pop() else { return Ok(None) };
+        let Some(mut served) = models.pop() else { return Ok(None) };
+        served.learn_policies(hub)?;
 
         let reward = served.file_rewards.first().context("the file has no reward")?;
         let flags = limits.reward_options();

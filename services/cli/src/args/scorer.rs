@@ -144,7 +144,7 @@ impl ScorerArgs {
     /// Returns these flags with the model and the options of a reward file, if there is one.
     pub(crate) fn with_reward(&self, reward: &RewardArg) -> Result<Self> {
         let mut limits = self.limits.clone();
-        let served = reward.load(&mut limits)?;
+        let served = reward.load(&mut limits, &self.hub.options())?;
         ensure!(
             served.is_none() || !self.remote.has_endpoint(),
             "--reward cannot be used with --endpoint: pass it where the model is served, and name the served reward \

@@ -102,7 +102,9 @@ fn offer_model_argument(flag: Arg, takes_reward: bool) -> Arg {
 fn add_heading(flag: Arg) -> Arg {
     match FLAG_GROUPS.into_iter().find(|(_, names)| is_among(&flag, names)) {
         Some((heading, _)) => flag.help_heading(heading),
-        None if LimitArgs::ids().contains(flag.get_id()) => flag.help_heading(CONVERSATIONS),
+        None if LimitArgs::ids().contains(flag.get_id()) || flag.get_id() == "policy" => {
+            flag.help_heading(CONVERSATIONS)
+        }
         None => flag,
     }
 }

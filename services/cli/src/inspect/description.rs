@@ -15,6 +15,7 @@ use shard::pool::PrefixCacheSize;
 
 use super::prefix_cache::CacheDescription;
 use super::readout::{NOT_DOWNLOADED, ReadoutDescription};
+use super::rollouts::RolloutDescription;
 
 /// The properties of a model.
 #[derive(Debug, Serialize)]
@@ -72,6 +73,9 @@ pub(super) struct Description {
     /// The identity of the reward of `--reward`, if the fingerprint is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     reward: Option<RewardIdentity>,
+    /// The rollouts of the policy, if one is named.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    rollouts: Vec<RolloutDescription>,
     /// The reason why `numerics` and `fingerprint` are not known on this machine.
     unknown: Option<String>,
 }
@@ -187,8 +191,13 @@ impl Description {
             judge: judge.as_ref().map(|judge| judge.digest().to_owned()),
             fingerprint: fingerprint(""),
             reward,
+            rollouts: Vec::new(),
             unknown,
         })
+    }
+
+    pub(super) fn with_rollouts(self, rollouts: Vec<RolloutDescription>) -> Self {
+        Self { rollouts, ..self }
     }
 
     fn architecture(&self) -> String {
@@ -280,7 +289,7 @@ impl fmt::Display for Description {
                 writeln!(f, "  {name:<22} {value}")?;
             }
         }
-        Ok(())
+        self.rollouts.iter().try_for_each(|rollout| write!(f, "{rollout}"))
     }
 }
 

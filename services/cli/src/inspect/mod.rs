@@ -5,6 +5,7 @@ mod changes;
 mod description;
 mod prefix_cache;
 mod readout;
+mod rollouts;
 mod token_scores;
 mod tokens;
 
@@ -27,7 +28,7 @@ use crate::settings::DEFAULT_STEP_TOKENS;
 
 /// Runs the command.
 pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
-    args.model.served = args.reward.load(&mut args.limits)?;
+    args.model.served = args.reward.load(&mut args.limits, &args.model.hub.options())?;
     let args = &args;
     let mut settings = args.model.served.clone().unwrap_or_default();
     // the digest covers the flags too
@@ -67,7 +68,8 @@ pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
         });
         let description =
             Description::new(&model, &encoder, &computes, args.compute.prefix_cache.unwrap_or_default(), reward)?;
-        screen::print(&render(&description, args.json)?)?;
+        let rollouts = rollouts::describe(model.checked_judge()?.is_none().then_some(&encoder), options.messages)?;
+        screen::print(&render(&description.with_rollouts(rollouts), args.json)?)?;
         return Ok(ExitCode::SUCCESS);
     };
 

@@ -90,6 +90,7 @@ impl ClusterPlan {
         // an error names the flag or the line of the file, whichever has set the length
         engine::resolve_lengths("--max-length", settings.max_length.map(usize::from), &model.main, step_tokens)?;
         let served = settings.locate_error(model.serve(settings.served_spec(step_tokens)))?;
+        engine::check_policies(&served, args.limits.messages)?;
         let max_length = args.limits.max_length_for(&model.main, step_tokens)?;
         let too_long_hint = if max_length < model.main.max_limit() { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
 
@@ -106,7 +107,7 @@ impl ClusterPlan {
             check_holds(max_length, options, &configured)?;
         }
 
-        let gateway = gateway_options(served, step_tokens, args.replicas);
+        let gateway = gateway_options(served, step_tokens, args.replicas)?;
         Ok(Self { workers, gateway, too_long_hint })
     }
 
@@ -188,7 +189,7 @@ fn replica_specs(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<Vec<Rep
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
 /// conversations are short.
-fn gateway_options(served: ServedModel, step_tokens: usize, replicas: NonZeroUsize) -> ServiceOptions {
+fn gateway_options(served: ServedModel, step_tokens: usize, replicas: NonZeroUsize) -> Result<ServiceOptions> {
     let stream_items = (2 * replicas.get() * step_tokens / MIN_CONVERSATION_TOKENS).clamp(256, 64 * 1024);
     let limits = ServiceLimits {
         queue_tokens: u64::MAX / 4,

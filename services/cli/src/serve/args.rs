@@ -11,7 +11,7 @@ use clap::{Subcommand, ValueEnum};
 use conversation::MessageOptions;
 use reward::{MissingReward, RewardOptions};
 
-use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs};
+use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs, PolicyArg};
 use crate::launch::ClusterArgs;
 use crate::settings::{
     Flags, GatewaySettings, OutputKind, ServedSettings, Settings as _, ShardSettings, parse_threads,
@@ -213,6 +213,9 @@ pub(super) struct GatewayArgs {
     #[command(flatten)]
     messages: MessageOptions,
 
+    #[command(flatten)]
+    policy: PolicyArg,
+
     /// Keep samples of prompts and responses in memory, and show them on the status page
     ///
     /// They take at most 32MiB, or samples.memory of --config. With API keys, only the keys of their tenant can read
@@ -258,7 +261,7 @@ pub(crate) enum ServiceKind {
 
 impl GatewayArgs {
     /// Applies these flags and `--log` to the settings, reads the reward files, and checks the result.
-    pub(super) fn apply_to(&self, settings: &mut GatewaySettings, log: Option<&str>) -> Result<()> {
+    pub(super) fn apply_to(&self, settings: &mut GatewaySettings, hub: &HubArgs, log: Option<&str>) -> Result<()> {
         if !self.served.model.source.is_empty() {
             settings.models = vec![self.with_judges(self.served.clone())?];
         }
@@ -268,11 +271,16 @@ impl GatewayArgs {
         }
         super::apply_flag(&mut settings.telemetry.log, log.map(str::to_owned));
         super::apply_flag(&mut settings.dialects.missing, self.missing);
-        settings.messages = self.messages.or(settings.messages);
         settings.samples.keep |= self.keep_samples;
 
+        let hub = hub.options();
+        let mut messages = self.messages;
+        self.policy.apply_to(&mut messages.policy_format, &hub)?;
+        settings.messages = messages.or(settings.messages);
+
         settings.read_rewards()?;
-        let flags = RewardOptions { missing: self.missing, ..self.messages.into() };
+        settings.models.iter_mut().try_for_each(|model| model.learn_policies(&hub))?;
+        let flags = RewardOptions { missing: self.missing, ..messages.into() };
         for reward in settings.models.iter().flat_map(|model| &model.file_rewards) {
             reward.check_call(&flags).map_err(|error| anyhow!(reward.locate(&error)))?;
         }

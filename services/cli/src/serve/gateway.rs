@@ -51,7 +51,7 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
 /// Merges the settings file and the flags, which take precedence.
 pub(crate) fn load_settings(args: &args::Gateway, log: Option<&str>) -> Result<GatewaySettings> {
     let mut settings = args.settings.apply_to(args.config.as_deref())?;
-    args.gateway.apply_to(&mut settings, log)?;
+    args.gateway.apply_to(&mut settings, &args.hub, log)?;
     Ok(settings)
 }
 

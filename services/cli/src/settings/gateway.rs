@@ -215,12 +215,13 @@ impl GatewaySettings {
             let opened = served.open(hub, registry).await.with_context(|| served.model.source.clone());
             models.push(served.locate_error(opened)?);
         }
-        Ok(self.options_for(models))
+        self.options_for(models)
     }
 
-    /// Returns the options of a gateway that serves these models.
-    pub(crate) fn options_for(&self, models: Vec<ServedModel>) -> ServiceOptions {
-        ServiceOptions {
+    /// Returns the options of a gateway that serves these models, if their rewards suit their policies.
+    pub(crate) fn options_for(&self, models: Vec<ServedModel>) -> Result<ServiceOptions> {
+        models.iter().try_for_each(|model| engine::check_policies(model, self.messages))?;
+        Ok(ServiceOptions {
             name: self.name.clone(),
             limits: self.limits,
             routing: self.routing,
@@ -231,6 +232,6 @@ impl GatewaySettings {
             messages: self.messages,
             dialects: self.dialects.clone(),
             ..ServiceOptions::new(models)
-        }
+        })
     }
 }

@@ -16,6 +16,7 @@ use super::model::{ModelChoices, ModelSettings};
 struct RewardKeys {
     model: String,
     judge: Option<String>,
+    policy: Option<String>,
     #[serde(flatten)]
     choices: ModelChoices,
     #[serde(flatten)]
@@ -36,7 +37,7 @@ pub(super) struct RewardFile {
 impl RewardFile {
     /// Reads a file. The reward has its name, without the extension.
     pub(super) fn load(path: &Path) -> Result<Self> {
-        let (RewardKeys { model, judge, mut choices, options }, lines) = load_flat_file(path)?;
+        let (RewardKeys { model, judge, policy, mut choices, options }, lines) = load_flat_file(path)?;
         let name = path.file_stem().and_then(|name| name.to_str());
         let name = name.with_context(|| format!("{}: the name is not UTF-8: rename the file", path.display()))?;
 
@@ -47,11 +48,20 @@ impl RewardFile {
             name: name.to_owned(),
             adapter: adapter.is_some().then(|| name.to_owned()),
             judge: judge.map(|source| locate_judge(folder, &source)),
+            policy: policy
+                .as_deref()
+                .map(engine::split_policy_name)
+                .map(|(source, modifiers)| locate(folder, source) + modifiers),
             options,
             file: Some(lines),
         };
 
         ensure!(!model.is_empty(), "{}: it is missing: name a folder, or owner/name on the hub", reward.place("model"));
+        ensure!(
+            reward.policy.is_none() || reward.options.messages.policy_format.is_none(),
+            "{}: the policy's template is its format: remove this line, and for episodes add ,turns to the policy",
+            reward.place("policy_format")
+        );
         let settings = ModelSettings { choices, ..ModelSettings::new(locate(folder, &model)) };
         let readout = settings.spec(model::Output::Score, Vec::new()).readout;
         readout.named_head().with_context(|| reward.place("reward_head"))?;

@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Error, Result, bail};
+use anyhow::{Context as _, Error, Result, bail};
 use checkpoint::HubOptions;
 use clap::ArgGroup;
 use discovery::Registry;
@@ -93,6 +93,17 @@ impl ServedSettings {
     /// Returns the model as a command opens it that computes scores itself.
     pub(crate) fn scoring_spec(&self) -> ModelSpec {
         self.model.spec(Output::Score, self.judge_specs())
+    }
+
+    /// Learns the policies that its reward files name. Shards read no text, and do not need them.
+    pub(crate) fn learn_policies(&mut self, hub: &HubOptions) -> Result<()> {
+        for reward in &mut self.file_rewards {
+            if let Some(name) = &reward.policy {
+                let format = engine::learn_policy(name, hub).with_context(|| reward.place("policy"))?;
+                reward.options.messages.policy_format = Some(format);
+            }
+        }
+        Ok(())
     }
 
     /// Returns true for a language model that is served as a judge.

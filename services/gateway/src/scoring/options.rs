@@ -53,6 +53,12 @@ impl ScoringService {
         let model = self.model(&request.model.unwrap_or_default())?;
         model.reward.check_call(&request.reward)?;
         let reward = model.reward.complete(&request.reward.or(&self.default_messages.into()));
+        reward
+            .messages
+            .reading()
+            .format
+            .check_known()
+            .map_err(|error| Problem::bad_request("policy_format", error.to_string()))?;
         if let Some(max_length) = reward.max_length {
             check_max_length(&model, max_length)?;
         }

@@ -74,7 +74,7 @@ async fn load_and_serve(
     drop(network.listen(listen).await.with_context(|| format!("cannot listen on {listen}"))?);
 
     process.adapt_to(workers.iter().flatten());
-    let options = settings.options_for(served);
+    let options = settings.options_for(served)?;
     let (mut cluster, counters) = InProcessCluster::start(workers, options).await?;
 
     let health = Health::with_services(::gateway::SERVICES).await;
@@ -119,7 +119,7 @@ fn load_settings(args: &Up, log: Option<&str>) -> Result<GatewaySettings> {
     if !args.rewards.is_empty() {
         settings.rewards.clone_from(&args.rewards);
     }
-    args.gateway.apply_to(&mut settings, log)?;
+    args.gateway.apply_to(&mut settings, &args.hub, log)?;
 
     ensure!(!settings.keys.registry, "keys.registry: assay up keeps its registry in memory, use keys.file instead");
     ensure!(

@@ -45,7 +45,7 @@ async fn join_and_serve(
     check_same_rewards(node, &args, &settings, &models)?;
 
     process.adapt_to(models.workers.iter().flatten());
-    let options = settings.options_for(models.served);
+    let options = settings.options_for(models.served)?;
     let (mut cluster, _) = InProcessCluster::join(models.workers, options, membership.peers).await?;
 
     let health = Health::with_services(::gateway::SERVICES).await;

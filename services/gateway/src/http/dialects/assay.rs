@@ -211,6 +211,10 @@ struct ListedModel {
     /// The default of the option `policy_format`.
     #[schemars(with = "String")]
     policy_format: PolicyFormat,
+    /// The texts with which the template of a named policy begins a response, such as `<think>`. A client that sends
+    /// prompts as messages should put the one that was used before each response.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    prefills: Vec<&'static str>,
     /// The options that a reward's file sets. A call cannot change them.
     #[serde(skip_serializing_if = "Option::is_none")]
     options: Option<RewardOptions>,
@@ -327,6 +331,15 @@ fn models(request: &DialectRequest) -> Response {
     let models = scoring.models.values().map(|model| ListedModel {
         listing: model.listing(),
         policy_format: model.defaults.messages.reading().format,
+        prefills: model
+            .defaults
+            .messages
+            .reading()
+            .format
+            .policy()
+            .into_iter()
+            .flat_map(|policy| policy.prompt.prefills())
+            .collect(),
         options: model.reward.file.is_some().then(|| model.reward.options.clone()),
         is_default: scoring.is_default(model),
         reward: model.identity(),

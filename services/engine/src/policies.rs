@@ -1,0 +1,84 @@
+//! Reads the tokenizer's files of a policy, and checks the rewards that are for one.
+
+use std::path::Path;
+
+use checkpoint::HubOptions;
+use conversation::{MessageOptions, PolicyFormat};
+use gateway::ServedModel;
+use prompt::{ChatFiles, Sources};
+use serde_json::Value;
+
+use crate::error::{Error, Result};
+use crate::text::read;
+
+const GENERATION_CONFIG: &str = "generation_config.json";
+const TOKENIZER_FILES: [&str; 5] =
+    ["tokenizer.json", "tokenizer_config.json", "chat_template.jinja", "special_tokens_map.json", "added_tokens.json"];
+
+/// Splits the name of a policy into its folder or repository, and the modifiers of its format, such as `,turns`.
+pub fn split_policy_name(name: &str) -> (&str, &str) {
+    // a path may have commas too
+    let start = [",turns", ",end=", ",pad="].iter().filter_map(|modifier| name.find(modifier)).min();
+    name.split_at(start.unwrap_or(name.len()))
+}
+
+/// Learns the format of a policy. The revision of `hub` is that of the reward model, and does not apply.
+///
+/// # Errors
+/// If its files cannot be read, or its template cannot be read back.
+pub fn learn_policy(name: &str, hub: &HubOptions) -> Result<PolicyFormat> {
+    let (source, modifiers) = split_policy_name(name);
+    let wanted = [&TOKENIZER_FILES[..], &[GENERATION_CONFIG]].concat();
+    let folder = checkpoint::locate_some_files(source, &wanted, &HubOptions { revision: None, ..hub.clone() })?;
+
+    let [tokenizer, config, template, special_tokens, added_tokens] =
+        TOKENIZER_FILES.map(|file| read_if_present(&folder.join(file)));
+    let sources = Sources {
+        tokenizer: tokenizer?.unwrap_or_default(),
+        tokenizer_config: config?,
+        chat_template: template?,
+        special_tokens_map: special_tokens?,
+        added_tokens: added_tokens?,
+        ..Sources::default()
+    };
+    let in_source = |problem: String| Error::Files { place: source.to_owned(), problem };
+    if sources.tokenizer_config.is_none() {
+        return Err(in_source(
+            "it has no tokenizer_config.json: name the folder in which the tokenizer was saved".to_owned(),
+        ));
+    }
+
+    let files = ChatFiles::read(&sources).map_err(|error| in_source(error.to_string()))?;
+    policy::learn(&files, &stop_ids(&folder.join(GENERATION_CONFIG))?, modifiers)
+        .map_err(|error| in_source(error.to_string()))
+}
+
+/// Checks each reward of a model with the rollouts of its policy. `defaults` are the options of the gateway.
+///
+/// # Errors
+/// If the model would not get the tokens of a rollout's messages.
+pub fn check_policies(model: &ServedModel, defaults: MessageOptions) -> Result<()> {
+    // a judge quotes the messages, which were checked when the policy was learned
+    for served in model.all_rewards().iter().filter(|served| served.judge.is_none()) {
+        let reward = &served.definition;
+        policy::check_reward(model.encoder_of(reward), model.defaults_of(reward, defaults).messages)
+            .map_err(|error| Error::Settings(format!("{}: {error}", reward.place("policy"))))?;
+    }
+    Ok(())
+}
+
+fn stop_ids(path: &Path) -> Result<Vec<u32>> {
+    let Some(bytes) = read_if_present(path)? else { return Ok(Vec::new()) };
+    let config: Value = serde_json::from_slice(&bytes).map_err(|error| Error::in_file(path, error))?;
+    let ids = match &config["eos_token_id"] {
+        Value::Null => return Ok(Vec::new()),
+        list @ Value::Array(_) => list.clone(),
+        id => vec![id.clone()].into(),
+    };
+    serde_json::from_value(ids).map_err(|error| Error::in_file(path, format!("eos_token_id: {error}")))
+}
+
+/// Reads a file that may be absent. A broken link is an error.
+fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>> {
+    if path.symlink_metadata().is_ok() { read(path).map(Some) } else { Ok(None) }
+}

@@ -1,0 +1,95 @@
+//! Tests that a policy can be named at every entrance, and that a reward checks itself with its rollouts.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tests::golden;
+
+use crate::support::assay::{assay, jsonl, score};
+use crate::support::http::post;
+use crate::support::up::UpServer;
+
+const MODEL: &str = "gemma2-v5";
+/// A template that no named format fits.
+const TEMPLATE: &str = "<|rules|>Be good.{% for tool in tools or [] %}{{ tool | tojson }}{% endfor %}\
+    {% for m in messages %}<|{{ m.role }}_says|>{% if m.thinking %}<|hm|>{{ m.thinking }}<|so|>{% endif %}\
+    {{ m.content }}<|over|>{% endfor %}{% if add_generation_prompt %}<|assistant_says|>{% endif %}";
+const PROMPT: &str = "<|rules|>Be good.<|user_says|>Why?<|over|><|assistant_says|>";
+
+/// A folder with a policy, and with reward files.
+struct Files(TempDir);
+
+impl Files {
+    fn new() -> Self {
+        let files = Self(tempfile::tempdir().unwrap());
+        fs::create_dir(files.path("policy")).unwrap();
+        let config = json!({"chat_template": TEMPLATE, "added_tokens_decoder": {"9": {"content": "<|halt|>"}}});
+        fs::write(files.path("policy/tokenizer_config.json"), config.to_string()).unwrap();
+        fs::write(files.path("policy/generation_config.json"), r#"{"eos_token_id": [9]}"#).unwrap();
+        files
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.0.path().join(name).display().to_string()
+    }
+
+    fn reward(&self, name: &str, lines: &str) -> String {
+        fs::write(self.path(name), format!("model = '{}'\n{lines}", golden(MODEL).display())).unwrap();
+        self.path(name)
+    }
+}
+
+#[test]
+fn every_entrance_reads_rollouts_by_their_policy() {
+    let files = Files::new();
+    let own = files.reward("own.toml", "policy = 'policy'\nreasoning = 'drop'");
+    let qwen = files.reward("qwen.toml", &format!("policy = '{},turns'", golden("qwen3").display()));
+    let server = UpServer::start(&golden(MODEL), &["--reward", &own, "--reward", &qwen]);
+    let slime = |address: &str, row: &Value| post(&server.endpoint, &format!("/slime/reward?{address}"), row);
+
+    let expected = slime(&format!("model={MODEL}"), &json!({"prompt": "Why?", "response": "8"}));
+    let of_qwen = json!({"prompt": "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n", "response": "8"});
+    assert_eq!(slime("model=qwen", &of_qwen), expected);
+
+    let with_tool = PROMPT.replace("good.", r#"good.{"function": {"name": "add"}}"#);
+    let rows = [(PROMPT, "8<|over|>"), (PROMPT, "<|hm|>12 - 4<|so|>8<|halt|>"), (&with_tool, "8")]
+        .map(|(prompt, response)| json!({"prompt": prompt, "response": response}));
+    for row in &rows {
+        assert_eq!(slime("model=own", row), expected, "{row}");
+    }
+
+    let input = jsonl(rows.clone());
+    let local = score(&golden(MODEL), &["--policy", &files.path("policy")], &input);
+    assert_eq!(local.all_scores(), [expected.1.as_f64().unwrap() as f32; 3]);
+    assert_eq!([&local.lines[1]["unread"][0][0], &local.lines[2]["guesses"][0][0]], ["reasoning", "prompt_tools"]);
+    for flags in [&["score", "--reward", &own][..], &["score", "--endpoint", &server.endpoint, "--model", "own"]] {
+        let output = assay(flags, input.as_bytes());
+        assert_eq!(output.stdout.matches(&format!("[{}]", expected.1)).count(), 3, "{}", output.stderr);
+    }
+
+    // a request names no policy, and a prompt of another one is no fault of the response
+    for option in ["policy=policy", "policy_format=policy:1"] {
+        assert_eq!(slime(&format!("model={MODEL}&{option}"), &rows[0]).0, 400, "{option}");
+    }
+    assert_eq!(slime("model=own&missing=-50", &of_qwen).0, 400);
+}
+
+#[test]
+fn a_reward_that_does_not_suit_its_policy_does_not_start() {
+    let files = Files::new();
+    for (lines, expected) in [
+        ("policy = 'policy'\nunread = 'refuse'", "r.toml:2: policy: an honest reasoning rollout would get no score"),
+        ("policy = 'policy'\npolicy_format = 'chatml'", "r.toml:3: policy_format: "),
+        ("policy = '.'", "it has no tokenizer_config.json"),
+    ] {
+        let error = assay(&["up", "--port", "0", "--reward", &files.reward("r.toml", lines)], b"").stderr;
+        assert!(error.contains(expected), "{error}");
+    }
+
+    // the advice of the first error
+    let file = files.reward("r.toml", "policy = 'policy'\nunread = 'refuse'\nreasoning = 'drop'");
+    let shown = assay(&["inspect", "--reward", &file], b"").stdout;
+    assert!(shown.contains("\"<|hm|>Take four away.<|so|>It is 8.<|over|>\""), "{shown}");
+    assert_eq!(shown.matches(r"model\nIt is 8.<end_of_turn>").count(), 3, "{shown}");
+}

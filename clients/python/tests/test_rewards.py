@@ -156,6 +156,18 @@ def test_an_outage_can_be_an_error_beside_a_number(adapter: Adapter, gateway: Ga
         adapter(on_outage="fail")()
 
 
+def test_the_substitute_of_a_reward_file_covers_no_outage(
+    adapter: Adapter, gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    served = ServedModel(is_judge=False, compares_responses=False, policy_format="auto", missing="-50")
+    monkeypatch.setattr(ServedModel, "find", lambda *_: served)
+    gateway.score = lambda _: failed("too_long")
+    assert adapter()() == -50
+    gateway.score = lambda _: failed("internal")
+    with pytest.raises(MissingScoreError, match="has not computed"):
+        adapter()()
+
+
 def test_a_missing_score_is_an_error_or_the_given_number(adapter: Adapter, gateway: Gateway) -> None:
     gateway.score = lambda _: failed("too_long")
     with pytest.raises(MissingScoreError, match="too_long"):

@@ -102,3 +102,15 @@ def test_logged_rollouts_can_be_scored_again(assay: Assay) -> None:
     ]
     with Client(assay.url) as client:
         assert [scored.scores for scored in client.score_many(rows)] == [[score(assay)]] * 2
+
+
+@pytest.mark.usefixtures("command")
+def test_a_reward_file_gives_the_policy_and_the_substitute(assay: Assay, tmp_path: Path) -> None:
+    file = tmp_path / "helpful.toml"
+    file.write_text(f"model = '{MODEL}'\npolicy = '{MODEL.parent}/qwen3'\nmax_length = 64\nmissing = -50")
+    prompts = ["<|im_start|>user\n2 + 2?<|im_end|>\n<|im_start|>assistant\n"] * 2
+
+    with RewardFunction(file) as reward:
+        assert reward(prompts, ["4<|im_end|>", "wait " * 99]) == [score(assay), -50]
+        with pytest.raises(ValueError, match="the reward's file sets it to -50"):
+            RewardFunction(reward.url, key=reward._rewards.client.key, missing=-1)(prompts, ["4", "5"])

@@ -63,6 +63,7 @@ class Reward:
     ) -> float:
         """Returns the score of a completion to the data's `messages`."""
         await self._rewards.fetch_served()
+        completions = self._rewards.served.prefill_of(prompt) + completions
         response = _response(completions, completion_ids, self._rewards.policy_format(columns), self.tokenizer)
         return await self._rewards.of_one(_row(self._rewards, messages, response, columns), **call_options(columns))
 
@@ -79,6 +80,7 @@ def reward_fn(
     """
     # raise an error before AReaL's own timeout
     rewards = Rewards.cached({}, timeout=12)
+    completions = rewards.served.prefill_of(prompt) + completions
     response = _response(completions, completion_ids, rewards.policy_format(columns))
     [reward] = rewards.of_all([_row(rewards, messages, response, columns)], **call_options(columns))
     return float(reward)

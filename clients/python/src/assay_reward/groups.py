@@ -22,6 +22,10 @@ class ServedModel:
     """The columns of a row that the judge's file reads."""
     policy_format: str | None = None
     """The server's default; None if the gateway is too old for this option."""
+    prefills: tuple[str, ...] = ()
+    """The texts with which the template of its policy begins a response."""
+    missing: str | None = None
+    """The value of `missing` in the reward's file."""
 
     @property
     def has_old_gateway(self) -> bool:
@@ -32,12 +36,19 @@ class ServedModel:
     def find(cls, listing: Sequence[Mapping[str, Any]], name: str | None) -> ServedModel:
         """Looks a model up in a gateway's list. Without a name, the list has one model with its adapters and judges."""
         models = find_models(listing, name)
+        first = models[0] if models else {}
         return cls(
             is_judge=any(model.get("judge") for model in models),
             compares_responses=all(model.get("compares_responses") for model in models),
             columns=frozenset(name for model in models for name in model.get("columns", ())),
-            policy_format=models[0].get("policy_format") if models else None,
+            policy_format=first.get("policy_format"),
+            prefills=tuple(first.get("prefills", ())),
+            missing=first.get("options", {}).get("missing"),
         )
+
+    def prefill_of(self, prompt: str) -> str:
+        """Returns the start of the response that a rendered prompt has, and that its messages lack."""
+        return max((text for text in self.prefills if prompt.endswith(text)), key=len, default="")
 
 
 def find_models(listing: Sequence[Mapping[str, Any]], name: str | None) -> Sequence[Mapping[str, Any]]:
@@ -45,6 +56,7 @@ def find_models(listing: Sequence[Mapping[str, Any]], name: str | None) -> Seque
     return (
         [model for model in listing if name == model["name"]]
         or [model for model in listing if name in model.get("aliases", ())]
+        or [model for model in listing if not name and model.get("is_default")]
         or listing
     )
 

@@ -130,13 +130,18 @@ class Rewards:
     def served(self) -> ServedModel:
         """The properties of the model. The first call asks the gateway."""
         if self._served is None:
-            self._served = ServedModel.find(self.client.models(), self.model)
+            self._served = self._adopt(self.client.models())
         return self._served
 
     async def fetch_served(self) -> None:
         """Asks the gateway for `served`, which would otherwise block the event loop."""
         if self._served is None:
-            self._served = ServedModel.find(await coalescing.models(self.async_client), self.model)
+            self._served = self._adopt(await coalescing.models(self.async_client))
+
+    def _adopt(self, listing: Sequence[Mapping[str, Any]]) -> ServedModel:
+        served = ServedModel.find(listing, self.model)
+        self._substitutes.follow_reward_file(served)
+        return served
 
     def policy_format(self, call: Mapping[str, Any]) -> str | None:
         """Returns the format that a call, the options or the server declare. The user's "auto" counts too."""

@@ -44,8 +44,22 @@ class Substitutes:
         self._lost_scores = 0
         self._outage_warned_at = -math.inf
 
+    def follow_reward_file(self, model: ServedModel) -> None:
+        """Takes `missing` from the reward's file, if that sets it. It then never covers an outage."""
+        if model.missing is None:
+            return
+        of_file: Any = model.missing if model.missing in ("raise", "lowest") else float(model.missing)
+        if self._missing not in ("raise", of_file):
+            raise ValueError(
+                f"missing is {self._missing!r}, but the reward's file sets it to {model.missing}: leave it out"
+            )
+        self._missing = of_file
+        self._on_outage = "raise"
+
     def call_options(self, model: ServedModel) -> dict[str, Any]:
         """Returns the options that make the gateway mark the failures that responses have caused."""
+        if model.missing is not None:
+            return {}
         if self._missing == "lowest" and model.is_judge:
             return {"missing": "lowest"}
         if self._missing == "raise" or model.has_old_gateway:
@@ -63,7 +77,9 @@ class Substitutes:
         if failed and self._missing == "lowest":
             rewards = _with_lowest(rows, results, model)
         elif not isinstance(self._missing, str):
-            rewards = [float(self._missing) if reward is None else reward for reward in rewards]
+            for index in failed:
+                of_file = None if model.missing is None else results[index].substitute
+                rewards[index] = float(self._missing) if of_file is None else of_file
 
         if failed:
             self._log([results[index] for index in failed])

@@ -18,6 +18,7 @@ from .rows import Messages
 from .verl import _rewards
 
 OWN_FUNCTION = "pkg://assay_reward.verl"
+MAX_PREFILL_TOKENS = 128
 
 
 class RewardManager(RewardManagerBase):  # type: ignore[misc]
@@ -52,12 +53,12 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
         return {"reward_score": await rewards.of_one(row), "reward_extra_info": {}}
 
     def _response(self, rewards: Rewards, rollout: Any) -> str | Messages:
-        _, ids = _token_ids(rollout)
+        prompt_ids, ids = _token_ids(rollout)
         text = self._decode(ids)
 
         if rewards.policy_format({}) in (None, "auto", "literal"):
             return [{"role": "assistant", "content": self._policy.without_end(text, ids)}]
-        return text
+        return rewards.served.prefill_of(self._decode(prompt_ids[-MAX_PREFILL_TOKENS:])) + text
 
     def _decode(self, ids: list[int]) -> str:
         return str(self.tokenizer.decode(ids, skip_special_tokens=False, clean_up_tokenization_spaces=False))

@@ -46,6 +46,14 @@ class Scorer:
         return re.findall(r"```\w+\n(.*?)```", section.replace("7600", self.url.rpartition(":")[2]), re.DOTALL)
 
 
+def reward_file(path: Path, **keys: object) -> Path:
+    """Writes the guide's reward file, with other values for some keys."""
+    [recipe] = re.findall(r"```toml\n(.*?)```", TRAINER_DOCS.read_text(), re.DOTALL)
+    kept = [line for line in recipe.splitlines() if line.split()[0] not in keys]
+    path.write_text("\n".join([*kept, *(f"{key} = '{value}'" for key, value in keys.items())]))
+    return path
+
+
 def response_ids(tokenizer: Any) -> list[int]:
     """Returns ANSWER as the policy generates it."""
     return [*tokenizer.encode(ANSWER["content"], add_special_tokens=False), tokenizer.eos_token_id]

@@ -10,7 +10,7 @@ import pytest
 
 from served import LANGUAGE_MODEL, Assay
 
-from .common import POLICY, Scorer
+from .common import POLICY, Scorer, reward_file
 
 # read when the trainers are imported; datasets would report each file that it loads
 os.environ["HF_HUB_OFFLINE"] = "1"
@@ -31,11 +31,12 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         (folder / "judge.toml").write_text(
             'extends = "default"\nmin_mass = 0.0\n[[criteria]]\ntext = "It is polite."\n'
         )
-        server = Assay(folder / "log", model=LANGUAGE_MODEL, judge=str(folder / "judge.toml"))
+        keys = {"model": LANGUAGE_MODEL, "judge": folder / "judge.toml"}
     else:
         shutil.copytree(POLICY, folder / "model")
         (folder / "model/chat_template.jinja").write_text(TEMPLATE)
-        server = Assay(folder / "log", model=folder / "model")
+        keys = {"model": folder / "model"}
+    server = Assay(folder / "log", model=reward_file(folder / "helpful.toml", policy=POLICY, **keys))
     yield server.until_ready()
     server.kill()
 

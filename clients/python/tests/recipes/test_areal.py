@@ -30,7 +30,7 @@ def reward(workflow: Any, end_token: str) -> Any:
     return asyncio.run(workflow.arun_episode(SimpleNamespace(agenerate=generate), row))["rewards"].item()
 
 
-@pytest.mark.parametrize("end_token", ["<|im_end|>", "[DONE]"])
+@pytest.mark.parametrize("end_token", ["<|im_end|>", "<|endoftext|>"])
 def test_the_recipe_gives_the_reward(scorer: Scorer, end_token: str) -> None:
     [recipe] = scorer.recipes(TRAINER_DOCS, "AReaL")
     trainer = Mock()
@@ -46,4 +46,4 @@ def test_the_process_pool_gives_the_reward(scorer: Scorer, monkeypatch: pytest.M
     # the workers of an earlier pool have the address of another gateway
     monkeypatch.setattr(AsyncRewardWrapper, "_executors", {})
     workflow = RLVRWorkflow("assay_reward.areal.reward_fn", GenerationHyperparameters(), str(POLICY))
-    assert reward(workflow, "<|eom_id|>") == pytest.approx(scorer.reward())
+    assert reward(workflow, "<|im_end|>") == pytest.approx(scorer.reward())

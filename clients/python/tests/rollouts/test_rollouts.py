@@ -63,7 +63,8 @@ async def in_groups(call: Callable[[Sample], Awaitable[Any]], samples: list[Samp
 
 def address(trainer: str, policy_format: str) -> str:
     [recipe] = SCORER.recipes(TRAINER_DOCS, trainer)
-    return shlex.split(recipe, comments=True)[-1].replace("chatml", f"{policy_format},end={TOKENIZER.eos_token}")
+    # a base model has no template
+    return shlex.split(recipe, comments=True)[-1] + f"&policy_format={policy_format},end={TOKENIZER.eos_token}"
 
 
 def test_some_samples_end_and_some_are_cut_off(samples: list[Sample]) -> None:

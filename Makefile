@@ -126,6 +126,9 @@ test-clients: deps ## test the Python client against the command, the real train
 	@binary=$$(scripts/stage.sh build $(BINARY)); export ASSAY_BINARY="$$binary"; \
 	scripts/test-python.sh sdks trl; scripts/test-recipes.sh
 
+test-policies: deps ## try each chat template of TRL as the policy, on the routes of OpenRLHF, slime and verl (7 GB to install); ONLY selects some
+	@binary=$$(scripts/stage.sh build $(BINARY)); ASSAY_BINARY="$$binary" scripts/test-recipes.sh policies
+
 test-rollouts: deps ## send 1,000 samples of a base model through the reward code of trainers to a cluster
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-rollouts.sh "$$binary"
 

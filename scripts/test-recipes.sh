@@ -3,7 +3,7 @@
 #
 # The trainers are installed in target/python/. They need two versions of Python, which uv finds or downloads.
 # ASSAY_BINARY is the command that they are tested against. The argument `rollouts` is for scripts/test-rollouts.sh,
-# and `ray [FLAG...]` runs tests/launch/ray_test.py.
+# `policies` runs clients/python/tests/policies, and `ray [FLAG...]` runs tests/launch/ray_test.py.
 set -euo pipefail
 
 folder=$PWD/target/python/recipes stage=$PWD/scripts/stage.sh
@@ -31,6 +31,13 @@ if [ "${1:-}" = rollouts ]; then
     "$stage" "install the trainers" uv pip install --quiet pytest --editable . --group rollouts
     uv pip install --quiet --no-deps --group recipes-no-deps
     HF_HUB_DISABLE_TELEMETRY=1 "$stage" "samples of a base model" "$VIRTUAL_ENV/bin/python" -m pytest tests/rollouts
+    exit
+fi
+if [ "${1:-}" = policies ]; then
+    select_environment policies '>=3.11,<3.13'
+    "$stage" "install verl" uv pip install --quiet pytest --editable . --group verl
+    uv pip install --quiet --no-deps --upgrade trl
+    HF_HUB_OFFLINE=1 "$stage" "TRL's templates as policies" "$VIRTUAL_ENV/bin/python" -m pytest --quiet -s tests/policies
     exit
 fi
 if [ "${1:-}" = ray ]; then

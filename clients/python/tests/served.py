@@ -39,7 +39,13 @@ class Assay:
         address = f"127.0.0.1:{self.port}"
         flags = ["--listen", address, "--http", "none", "--log", "info", *(["--judge", judge] if judge else [])]
         flags += ["--keys", str(keys)] if keys else []
-        command: list[str | Path] = [binary(), "up", "--reward" if model.suffix == ".toml" else "--model", model, *flags]
+        command: list[str | Path] = [
+            binary(),
+            "up",
+            "--reward" if model.suffix == ".toml" else "--model",
+            model,
+            *flags,
+        ]
         with log.open("wb") as output:
             self.process = subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
         self.url = f"http://{address}"

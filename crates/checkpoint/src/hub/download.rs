@@ -151,7 +151,7 @@ impl<'a> Downloader<'a> {
             let mut partial = PartialBlob::open(blob, abandoned.take(), phase)?;
             match self.complete(transfer, &mut partial).and_then(|hash| Ok(partial.publish(blob)?.then_some(hash))) {
                 Ok(hash) => return Ok(hash),
-                Err(Error::Io { .. }) if partial.is_lost() => {
+                Err(_) if partial.is_lost() => {
                     tracing::warn!(file = file.name, "another process has taken over the download: starting again");
                 }
                 Err(error @ Error::Damaged { .. }) => {

@@ -2,7 +2,7 @@
 //!
 //! On some shared file systems a lock holds only within a node. So each download has a file of its own, and the others
 //! wait while it grows. One that has stopped growing is claimed by renaming it. If its writer is still alive, that one
-//! notices the loss. Until then it writes the same bytes to the same places.
+//! notices the loss before its next write. By then the file may be a blob, whose readers take a new time for a change.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -34,7 +34,7 @@ pub(super) struct OtherDownload {
 const EXTENSION: &str = "part";
 const READ_BYTES: usize = 256 << 10;
 /// Interval at which a writer shows other nodes that it is alive.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Time without a change after which a partial file counts as abandoned.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -107,8 +107,9 @@ impl<'a> PartialBlob<'a> {
         let path = unique_path(blob, EXTENSION);
         let claim = |other: OtherDownload| {
             let file = File::options().read(true).write(true).open(&other.path).ok()?;
+            fs::rename(&other.path, &path).ok()?;
             let _ = file.set_modified(SystemTime::now());
-            fs::rename(&other.path, &path).is_ok().then_some(file)
+            Some(file)
         };
         let file = match abandoned.and_then(claim) {
             Some(file) => file,
@@ -145,11 +146,16 @@ impl<'a> PartialBlob<'a> {
     /// Shows other nodes that the file is in use. Fails if one of them has claimed it.
     fn keep_alive(&mut self) -> io::Result<()> {
         if self.last_heartbeat.elapsed() >= HEARTBEAT_INTERVAL {
-            // A network file system sends its buffered writes first. Where this is refused, writes set the time.
-            let _ = self.file.set_modified(SystemTime::now());
-            self.path.metadata()?;
+            self.set_modified(SystemTime::now())?;
             self.last_heartbeat = Instant::now();
         }
+        Ok(())
+    }
+
+    /// Sets the time of the file through its name, which is gone if another process has claimed it.
+    fn set_modified(&self, time: SystemTime) -> io::Result<()> {
+        // A network file system sends its buffered writes first. Where this is refused, writes set the time.
+        let _ = File::open(&self.path)?.set_modified(time);
         Ok(())
     }
 
@@ -165,7 +171,8 @@ impl<'a> PartialBlob<'a> {
 
         let is_first = match fs::hard_link(&self.path, blob) {
             Ok(()) => true,
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => false,
+            Err(error) if error.kind() == ErrorKind::AlreadyExists && blob.exists() => false,
+            // The file system has no links, or the name is a dead link into huggingface_hub's store of all blobs.
             Err(_) => return fs::rename(&self.path, blob).map(|()| true).map_err(Error::io(blob)),
         };
         fs::remove_file(&self.path).map_err(Error::io(&self.path))?;
@@ -179,7 +186,7 @@ impl<'a> PartialBlob<'a> {
 
     /// Lets the next download resume without waiting.
     pub(super) fn abandon(self) {
-        let _ = self.file.set_modified(SystemTime::now() - MAX_IDLE_TIME);
+        let _ = self.set_modified(SystemTime::now() - MAX_IDLE_TIME);
     }
 }
 

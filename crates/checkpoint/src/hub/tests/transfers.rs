@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::hub::partial::{OtherDownload, PartialBlob};
+use crate::hub::partial::{HEARTBEAT_INTERVAL, OtherDownload, PartialBlob};
 use crate::{FileHasher, Phase};
 
 /// Publishes a model whose one file has three ranges, and returns that file.
@@ -123,4 +123,36 @@ fn a_download_whose_file_is_claimed_starts_again() {
         hub.assert_weights_intact(&stalled.join().unwrap());
     });
     assert_eq!(hub.ranges(FIRST_SHARD).last().unwrap(), "bytes=0-");
+}
+
+#[test]
+fn a_download_that_was_taken_over_does_not_touch_the_blob() {
+    let folder = tempfile::tempdir().unwrap();
+    let blob = folder.path().join("blob");
+    let phase = Phase::start(String::new(), false);
+    let mut stalled = PartialBlob::open(&blob, None, &phase).unwrap();
+
+    let mut successor = PartialBlob::open(&blob, OtherDownload::list(&blob).pop(), &phase).unwrap();
+    successor.append(b"weights").unwrap();
+    successor.publish(&blob).unwrap();
+    let published_at = blob.metadata().unwrap().modified().unwrap();
+
+    std::thread::sleep(HEARTBEAT_INTERVAL);
+    assert!(stalled.append(b"weights").is_err());
+    stalled.abandon();
+    assert_eq!(blob.metadata().unwrap().modified().unwrap(), published_at);
+}
+
+#[test]
+fn blobs_that_are_dead_links_are_replaced() {
+    let hub = HubFixture::new();
+    let checkpoint = locate(REPO, &hub.options()).unwrap();
+    for file in [&checkpoint.weights[0], &checkpoint.config, &checkpoint.tokenizer] {
+        let blob = file.canonicalize().unwrap();
+        fs::remove_file(&blob).unwrap();
+        std::os::unix::fs::symlink("../../blobs/ab/purged", &blob).unwrap();
+
+        hub.assert_weights_intact(&locate(REPO, &hub.options()).unwrap());
+        assert!(file.is_file());
+    }
 }

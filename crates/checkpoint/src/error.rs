@@ -148,6 +148,19 @@ the directory of a copy", .cache.display()
         hint: &'static str,
     },
 
+    /// The hub refused the request both with the stored token and without one.
+    #[error(
+        "the hub has no public repository {repo}, and the token in {} has expired or is not valid (status 401): check \
+         the name, or renew the token with `hf auth login --force`",
+        file.display()
+    )]
+    LoginExpired {
+        /// `owner/name`.
+        repo: String,
+        /// The file with the token.
+        file: PathBuf,
+    },
+
     /// The hub has no repository of that name (404).
     #[error(
         "the hub has no repository {0}, or the token has no access to it, and no such directory exists: check the name \
@@ -286,7 +299,9 @@ impl Error {
                 Some(format!("the hub cannot be used: {reason}"))
             }
             Self::Refused { status, hint, .. } => Some(format!("the hub refused it (status {status}): {hint}")),
-            Self::NoRepository(_) | Self::NotFound { .. } | Self::Token => Some(self.to_string()),
+            Self::NoRepository(_) | Self::NotFound { .. } | Self::Token | Self::LoginExpired { .. } => {
+                Some(self.to_string())
+            }
             Self::Io { source, .. }
                 if matches!(source.kind(), ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied) =>
             {

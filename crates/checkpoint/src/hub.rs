@@ -44,6 +44,8 @@ pub struct HubOptions {
     pub hash_store: Option<PathBuf>,
     /// The access token for private and gated repositories.
     pub token: Option<String>,
+    /// The file of `hf auth login`, if the token comes from there. Such a token is left out once the hub refuses it.
+    pub token_file: Option<PathBuf>,
     /// Branch, tag or commit; `main` by default.
     pub revision: Option<String>,
     /// Never use the network.
@@ -68,6 +70,7 @@ impl Default for HubOptions {
             cache_dir: None,
             hash_store: None,
             token: None,
+            token_file: None,
             revision: None,
             offline: false,
             fetch_weights: true,

@@ -1,5 +1,6 @@
 //! The HTTP client for the hub: timeouts, redirects, retries, and a token that is sent to the hub only.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -35,6 +36,8 @@ pub(super) struct HubClient<'a> {
     has_fallback: bool,
     endpoint: Endpoint,
     authorization: Option<HeaderValue>,
+    /// True once the hub has refused the token of [`HubOptions::token_file`].
+    has_login_expired: AtomicBool,
     agent: Agent,
 }
 
@@ -84,7 +87,15 @@ impl<'a> HubClient<'a> {
             .user_agent(concat!("assay/", env!("CARGO_PKG_VERSION")))
             .build()
             .into();
-        Ok(Self { repository, options, has_fallback, endpoint, authorization, agent })
+        Ok(Self {
+            repository,
+            options,
+            has_fallback,
+            endpoint,
+            authorization,
+            has_login_expired: AtomicBool::new(false),
+            agent,
+        })
     }
 
     /// Requests the revision's commit and the names of its files.
@@ -134,7 +145,17 @@ impl<'a> HubClient<'a> {
     ) -> Result<Response<Body>, FetchFailure> {
         let mut url = url.to_owned();
         for _ in 0..MAX_REDIRECTS {
-            let response = self.send(build_request(&url), &url, timeout)?;
+            let authorization = self.authorization_for(&url);
+            let uses_login = authorization.is_some() && self.options.token_file.is_some();
+            let response = match Self::send(build_request(&url), authorization, timeout) {
+                // The hub refuses an expired token even for public repositories.
+                Err(failure) if uses_login && failure.is_unauthorized() => {
+                    tracing::info!("the hub refuses the token of `hf auth login`: continuing without it");
+                    self.has_login_expired.store(true, Ordering::Relaxed);
+                    continue;
+                }
+                response => response?,
+            };
             match redirect_target(&response, &url) {
                 Some(target) if should_follow(&response, &target) => url = target,
                 _ => return Ok(response),
@@ -143,17 +164,21 @@ impl<'a> HubClient<'a> {
         Err(FetchFailure::Protocol("too many redirects".to_owned()))
     }
 
+    fn authorization_for(&self, url: &str) -> Option<&HeaderValue> {
+        if !self.endpoint.is_hub(url) || self.has_login_expired.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.authorization.as_ref()
+    }
+
     /// Sends one request. Compression is disabled, because sizes and ranges count bytes of the file.
     fn send(
-        &self,
         request: RequestBuilder<WithoutBody>,
-        url: &str,
+        authorization: Option<&HeaderValue>,
         timeout: Duration,
     ) -> Result<Response<Body>, FetchFailure> {
         let mut request = request.header("Accept-Encoding", "identity");
-        if let Some(authorization) = &self.authorization
-            && self.endpoint.is_hub(url)
-        {
+        if let Some(authorization) = authorization {
             request = request.header("Authorization", authorization);
         }
 
@@ -228,6 +253,12 @@ impl<'a> HubClient<'a> {
     }
 
     fn to_error(&self, resource: &str, failure: FetchFailure) -> Error {
+        if failure.is_unauthorized()
+            && self.has_login_expired.load(Ordering::Relaxed)
+            && let Some(file) = &self.options.token_file
+        {
+            return Error::LoginExpired { repo: self.repository.name.clone(), file: file.clone() };
+        }
         failure.into_error(resource, self.repository, self.authorization.is_some())
     }
 }

@@ -102,6 +102,11 @@ impl FetchFailure {
         }
     }
 
+    /// Returns true if a token is missing or invalid.
+    pub(super) fn is_unauthorized(&self) -> bool {
+        matches!(self, Self::Status(HubErrorResponse { status: 401, .. }))
+    }
+
     /// Returns the time after which the hub permits a retry.
     pub(super) fn retry_delay(&self) -> Option<Duration> {
         match self {

@@ -297,6 +297,19 @@ fn offline_never_asks_the_hub() {
 }
 
 #[test]
+fn an_expired_login_opens_public_repositories_and_is_named_for_others() {
+    let hub = HubFixture::new();
+    let login = HubOptions { token: Some("expired".to_owned()), token_file: Some("/hf/token".into()), ..hub.options() };
+    hub.server.fault("/revision/main", HubFault::Status(401), 1);
+    hub.assert_weights_intact(&locate(REPO, &login).unwrap());
+    assert_eq!(hub.server.requests().iter().filter(|request| request.authorization.is_some()).count(), 1);
+
+    hub.server.require_token("secret");
+    assert_error(locate("owner/gated", &login), &["/hf/token", "hf auth login"]);
+    hub.assert_weights_intact(&locate(REPO, &login).unwrap());
+}
+
+#[test]
 fn a_token_opens_private_repositories_and_is_not_sent_to_storage() {
     let hub = HubFixture::new();
     hub.server.require_token("secret");

@@ -40,6 +40,12 @@ pub(crate) struct HubArgs {
     hub_download_timeout: Option<Timeout>,
 }
 
+/// An access token, and the file from which it was read.
+struct Token {
+    text: String,
+    file: Option<PathBuf>,
+}
+
 /// A timeout. Zero and an empty value select the default.
 #[derive(Debug, Clone, Copy)]
 struct Timeout(Option<Duration>);
@@ -70,7 +76,7 @@ impl HubArgs {
     fn options_in(&self, environment: &Environment<'_>) -> HubOptions {
         let hub_home = self.hub_home.clone().or_else(|| environment.hub_home());
         let cache_dir = self.cache_dir.clone().or_else(|| environment.cache_dir(hub_home.as_deref()));
-        let flag_token = self.hub_token.as_deref().and_then(trim_token);
+        let flag_token = self.hub_token.as_deref().and_then(trim_token).map(|text| Token { text, file: None });
         let token = flag_token.or_else(|| environment.token(hub_home.as_deref(), cache_dir.as_deref()));
 
         let defaults = HubOptions::default();
@@ -78,7 +84,8 @@ impl HubArgs {
             endpoint: self.hub_endpoint.clone().or_else(|| environment.text("HF_ENDPOINT")),
             cache_dir,
             hash_store: environment.user_cache().map(|cache| cache.join("assay/hashes")),
-            token,
+            token: token.as_ref().map(|token| token.text.clone()),
+            token_file: token.and_then(|token| token.file),
             revision: self.revision.clone(),
             offline: self.offline || environment.is_offline(),
             progress: true,
@@ -154,17 +161,20 @@ impl Environment<'_> {
     }
 
     /// Returns the token from a variable, or from the file that `hf auth login` writes.
-    fn token(&self, hub_home: Option<&Path>, cache_dir: Option<&Path>) -> Option<String> {
+    fn token(&self, hub_home: Option<&Path>, cache_dir: Option<&Path>) -> Option<Token> {
         if self.is_true("HF_HUB_DISABLE_IMPLICIT_TOKEN") {
             return None;
         }
 
         let variables = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"];
-        if let Some(token) = variables.into_iter().find_map(|name| trim_token(&self.text(name)?)) {
-            return Some(token);
+        if let Some(text) = variables.into_iter().find_map(|name| trim_token(&self.text(name)?)) {
+            return Some(Token { text, file: None });
         }
 
-        let read_token = |file: PathBuf| trim_token(&std::fs::read_to_string(file).ok()?);
+        let read_token = |file: PathBuf| {
+            let text = trim_token(&std::fs::read_to_string(&file).ok()?)?;
+            Some(Token { text, file: Some(file) })
+        };
         if let Some(file) = self.path("HF_TOKEN_PATH") {
             return read_token(file);
         }

@@ -51,6 +51,8 @@ fn the_token_is_resolved_as_in_huggingface_hub() {
     let token = |variables: &[(&str, &str)]| options(&[&[home], variables].concat()).token;
     let some = |token: &str| Some(token.to_owned());
 
+    assert_eq!(options(&[home]).token_file, Some(folder.path().join("token")));
+    assert_eq!(options(&[home, ("HF_TOKEN", "hf_x")]).token_file, None);
     assert_eq!(token(&[]), some("hf_file"));
     assert_eq!(token(&[("HF_HUB_CACHE", "/large/disk")]), some("hf_file"));
     assert_eq!(token(&[("HF_TOKEN", "")]), some("hf_file"));

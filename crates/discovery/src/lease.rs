@@ -6,7 +6,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::retry::{Retry, RetryDelays};
+use crate::retry::{Outage, Retry};
 use crate::store::{Lease, Store, StoreFailure};
 
 /// A lease that a task keeps alive until this is released or dropped, and then revokes.
@@ -62,8 +62,7 @@ async fn keep_alive(
 ) {
     let renewal_interval = lease.ttl / 3;
     let mut delay = renewal_interval;
-    // Set while renewals fail.
-    let mut retry_delays: Option<RetryDelays> = None;
+    let mut outage: Option<Outage> = None;
 
     loop {
         let renewal = async {
@@ -77,7 +76,7 @@ async fn keep_alive(
 
         match renewed {
             Ok(()) => {
-                if retry_delays.take().is_some() {
+                if outage.take().is_some() {
                     tracing::info!("lease renewal has recovered");
                 }
                 delay = renewal_interval;
@@ -88,10 +87,8 @@ async fn keep_alive(
                 return;
             }
             Err(failure) => {
-                if retry_delays.is_none() {
-                    tracing::warn!(%failure, "cannot renew the lease, retrying");
-                }
-                delay = retry_delays.get_or_insert_with(RetryDelays::new).next_delay();
+                let message = "cannot renew the lease, retrying";
+                delay = outage.get_or_insert_with(|| Outage::begin(message, &failure)).next_delay(message, &failure);
             }
         }
     }

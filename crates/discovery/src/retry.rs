@@ -10,10 +10,19 @@ use crate::store::{BoxFuture, Store, StoreFailure};
 
 const MIN_DELAY: Duration = Duration::from_millis(50);
 const MAX_DELAY: Duration = Duration::from_millis(500);
+/// Duration of an outage that gets no warning. A restart of etcd or an election ends sooner.
+const MAX_QUIET_OUTAGE: Duration = Duration::from_secs(5);
 
 /// The delays between attempts. They double up to [`MAX_DELAY`], and jitter of up to the same length is added so that
 /// clients do not retry all at once.
-pub(crate) struct RetryDelays(ExponentialBackoff);
+struct RetryDelays(ExponentialBackoff);
+
+/// The consecutive failures of a task that never gives up.
+pub(crate) struct Outage {
+    began_at: Instant,
+    has_warned: bool,
+    delays: RetryDelays,
+}
 
 /// The retries of one operation, with a common deadline.
 pub(crate) struct Retry {
@@ -24,7 +33,7 @@ pub(crate) struct Retry {
 // === impl RetryDelays ===
 
 impl RetryDelays {
-    pub(crate) fn new() -> Self {
+    fn new() -> Self {
         let builder = ExponentialBuilder::new()
             .with_min_delay(MIN_DELAY)
             .with_max_delay(MAX_DELAY)
@@ -34,8 +43,27 @@ impl RetryDelays {
     }
 
     /// Returns the next delay. There always is one.
-    pub(crate) fn next_delay(&mut self) -> Duration {
+    fn next_delay(&mut self) -> Duration {
         self.0.next().unwrap_or(MAX_DELAY)
+    }
+}
+
+// === impl Outage ===
+
+impl Outage {
+    /// Logs the first failure.
+    pub(crate) fn begin(message: &str, failure: &StoreFailure) -> Self {
+        tracing::info!(%failure, "{message}");
+        Self { began_at: Instant::now(), has_warned: false, delays: RetryDelays::new() }
+    }
+
+    /// Returns the delay before the next attempt. Warns once if the outage lasts.
+    pub(crate) fn next_delay(&mut self, message: &str, failure: &StoreFailure) -> Duration {
+        if !self.has_warned && self.began_at.elapsed() > MAX_QUIET_OUTAGE {
+            self.has_warned = true;
+            tracing::warn!(%failure, "{message}");
+        }
+        self.delays.next_delay()
     }
 }
 

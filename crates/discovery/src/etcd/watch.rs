@@ -1,7 +1,7 @@
 //! A watch in etcd that survives the failure of nodes.
 //!
 //! It lists the members once and then follows the changes from the next revision on. If the stream fails or is silent
-//! for too long, it opens another one after the last revision that it has seen. It lists the members again only if etcd
+//! for too long, it opens another one at the last revision that it has seen. It lists the members again only if etcd
 //! has compacted the changes in between or has lost its data. Progress requests check that a silent stream is alive.
 //!
 //! To find a loss, it lists the members at the last revision that it has seen, and compares them with its own. The
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::EtcdStore;
 use super::errors::is_compacted;
 use crate::member::by_key;
-use crate::retry::RetryDelays;
+use crate::retry::Outage;
 use crate::store::{StoreFailure, WatchUpdate};
 use crate::{Event, Key, Member, Prefix};
 
@@ -47,19 +47,13 @@ struct Follower {
     /// The members before that revision.
     members: BTreeMap<Key, Member>,
     /// Set while attempts fail.
-    retry_delays: Option<RetryDelays>,
+    outage: Option<Outage>,
 }
 
 /// Watches until the receiver of the events is dropped.
 pub(super) async fn run(store: Arc<EtcdStore>, prefix: Prefix, events: mpsc::Sender<WatchUpdate>) {
-    let mut follower = Follower {
-        store,
-        prefix,
-        events: events.clone(),
-        next_revision: 0,
-        members: BTreeMap::new(),
-        retry_delays: None,
-    };
+    let mut follower =
+        Follower { store, prefix, events: events.clone(), next_revision: 0, members: BTreeMap::new(), outage: None };
     tokio::select! {
         () = follower.run() => {}
         () = events.closed() => {}
@@ -75,10 +69,10 @@ impl Follower {
             is_data_lost = loop {
                 match self.follow().await {
                     StreamEnd::Lost(failure) => {
-                        if self.retry_delays.is_none() && self.send(WatchUpdate::Interrupted).await.is_err() {
+                        if self.outage.is_none() && self.send(WatchUpdate::Interrupted).await.is_err() {
                             return;
                         }
-                        self.back_off(&failure, "lost a watch, reopening it").await;
+                        self.back_off(&failure, "lost a watch").await;
                     }
                     StreamEnd::Compacted => break false,
                     StreamEnd::DataLost => break true,
@@ -89,12 +83,11 @@ impl Follower {
         }
     }
 
-    /// Waits before the next attempt, longer each time. Only the first failure in a row is logged.
-    async fn back_off(&mut self, failure: &StoreFailure, message: &'static str) {
-        if self.retry_delays.is_none() {
-            tracing::warn!(prefix = %self.prefix, %failure, "{message}");
-        }
-        sleep(self.retry_delays.get_or_insert_with(RetryDelays::new).next_delay()).await;
+    /// Waits before the next attempt, longer each time.
+    async fn back_off(&mut self, failure: &StoreFailure, problem: &str) {
+        let message = format!("{problem} of {}, retrying", self.prefix);
+        let outage = self.outage.get_or_insert_with(|| Outage::begin(&message, failure));
+        sleep(outage.next_delay(&message, failure)).await;
     }
 
     /// Sends the current members. Returns an error if the receiver was dropped.
@@ -102,7 +95,7 @@ impl Follower {
         let listing = loop {
             match self.store.list(&self.prefix, None).await {
                 Ok(listing) => break listing,
-                Err(failure) => self.back_off(&failure, "cannot list members, retrying").await,
+                Err(failure) => self.back_off(&failure, "cannot list members").await,
             }
         };
 
@@ -114,7 +107,7 @@ impl Follower {
 
         self.members = by_key(&listing.members);
         self.next_revision = listing.revision + 1;
-        self.retry_delays = None;
+        self.outage = None;
         if is_data_lost || has_outdated_member {
             self.send(WatchUpdate::DataLost(listing.members)).await
         } else {
@@ -134,8 +127,9 @@ impl Follower {
             Err(failure) => return StreamEnd::Lost(failure),
         };
 
-        let options =
-            WatchOptions::new().with_prefix().with_start_revision(i64::try_from(self.next_revision).unwrap_or(0));
+        // etcd ignores progress requests until it has the first revision of a stream, so that is one that was seen.
+        let seen_revision = i64::try_from(self.next_revision - 1).unwrap_or(0);
+        let options = WatchOptions::new().with_prefix().with_start_revision(seen_revision);
         let mut client = node.client.watch_client().max_decoding_message_size(MAX_MESSAGE_BYTES);
         let opening = client.watch(store.path(&self.prefix), Some(options));
 
@@ -189,14 +183,18 @@ impl Follower {
         }
 
         if response.created() {
-            if self.retry_delays.is_some() {
+            if self.outage.is_some() {
                 self.check_for_data_loss().await?;
             }
-            self.retry_delays = None;
+            self.outage = None;
         }
 
         for event in response.events() {
             let Some(kv) = event.kv() else { continue };
+            if kv.mod_revision().unsigned_abs() < self.next_revision {
+                continue;
+            }
+
             let event = match event.event_type() {
                 EventType::Put => self.store.decode_member(kv).map(Event::Add),
                 EventType::Delete => self.store.decode_key(kv).map(Event::Remove),

@@ -53,6 +53,17 @@ async fn wait_until_all_see(watches: &mut [(Watch, BTreeMap<Key, Member>)], valu
 }
 
 #[tokio::test]
+async fn an_idle_watch_is_not_interrupted_and_repeats_no_event() {
+    let cluster = EtcdCluster::start(1).await;
+    let registry = registry(&cluster, 0).await;
+    let _claim = registry.claim(&keys(&["r/0"]), A, b"0").await.unwrap();
+    let mut watch = registry.watch(&Prefix::all());
+    next_event(&mut watch).await;
+
+    assert!(timeout(3 * cluster.options().attempt_timeout, watch.next_update()).await.is_err());
+}
+
+#[tokio::test]
 async fn claims_and_watches_survive_killed_and_hung_etcd_nodes() {
     let mut cluster = EtcdCluster::start(3).await;
     let registries = registries(&cluster).await;

@@ -97,8 +97,8 @@ pub struct CudaContext {
 struct OwnedHandle {
     address: Address,
     free: unsafe extern "C" fn(Address) -> Code,
-    /// True if freeing it waits for the GPU.
-    needs_turn: bool,
+    /// Takes the turn for freeing it, if that waits for a GPU.
+    take_turn: Option<fn(&CudaContext) -> GpuTurn>,
     context: Arc<CudaContext>,
 }
 
@@ -257,7 +257,7 @@ impl CudaContext {
     ) -> Result<OwnedHandle, DriverError> {
         let mut address = 0;
         self.call(|functions| create(functions, &raw mut address))?;
-        Ok(OwnedHandle { address, free, needs_turn: false, context: Arc::clone(self) })
+        Ok(OwnedHandle { address, free, take_turn: None, context: Arc::clone(self) })
     }
 
     /// Returns the name of the GPU.
@@ -322,16 +322,17 @@ impl CudaContext {
     pub fn allocate(self: &Arc<Self>, bytes: usize) -> Result<DeviceMemory, DriverError> {
         let _turn = self.take_turn();
         let create = |functions: &Functions, address| unsafe { (functions.allocate)(address, bytes.max(1)) };
-        Ok(DeviceMemory(self.create_owned(self.functions.free, create)?.freed_in_turn()))
+        Ok(DeviceMemory(self.create_owned(self.functions.free, create)?.freed_in_turn(Self::take_turn)))
     }
 
     /// Allocates pinned memory.
     pub fn allocate_pinned(self: &Arc<Self>, bytes: usize) -> Result<PinnedMemory, DriverError> {
-        let _turn = self.take_turn();
+        let turn = GpuTurn::for_pinned_memory();
         let create = |functions: &Functions, address| unsafe { (functions.allocate_pinned)(address, bytes.max(1), 0) };
-        let handle = self.create_owned(self.functions.free_pinned, create)?.freed_in_turn();
+        let handle = self.create_owned(self.functions.free_pinned, create)?;
+        drop(turn);
 
-        let mut memory = PinnedMemory { memory: handle, bytes };
+        let mut memory = PinnedMemory { memory: handle.freed_in_turn(|_| GpuTurn::for_pinned_memory()), bytes };
         memory.fill(0);
         Ok(memory)
     }
@@ -344,22 +345,22 @@ impl CudaContext {
         let _turn = self.take_turn();
         let create =
             |functions: &Functions, address| unsafe { (functions.load_module)(address, image.as_ptr().cast()) };
-        Ok(CudaModule(self.create_owned(self.functions.unload_module, create)?.freed_in_turn()))
+        Ok(CudaModule(self.create_owned(self.functions.unload_module, create)?.freed_in_turn(Self::take_turn)))
     }
 }
 
 // === impl OwnedHandle ===
 
 impl OwnedHandle {
-    fn freed_in_turn(mut self) -> Self {
-        self.needs_turn = true;
+    fn freed_in_turn(mut self, take_turn: fn(&CudaContext) -> GpuTurn) -> Self {
+        self.take_turn = Some(take_turn);
         self
     }
 }
 
 impl Drop for OwnedHandle {
     fn drop(&mut self) {
-        let _turn = self.needs_turn.then(|| self.context.take_turn());
+        let _turn = self.take_turn.map(|take_turn| take_turn(&self.context));
         // an error of the driver while freeing an object cannot be handled
         let _ = self.context.call(|_| unsafe { (self.free)(self.address) });
     }

@@ -3,7 +3,8 @@
 //! The driver may wait for a GPU when it loads kernels, allocates or frees memory, and may block launches meanwhile.
 //! NCCL's kernel on that GPU waits for the launch of another rank, so the two can deadlock (NVIDIA/nccl#48).
 //!
-//! Turns are granted in the order of their requests, so a saturated replica does not starve a load.
+//! Turns are granted in the order of their requests, so a saturated replica does not starve a load. Only turns for
+//! pinned memory pass the steps that wait, because those may wait for a turn that the same thread holds.
 
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -17,16 +18,18 @@ pub struct GpuTurn {
     key: Option<u64>,
 }
 
-#[derive(Clone)]
 struct Request {
     gpus: Vec<usize>,
     purpose: Purpose,
+    is_granted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
 enum Purpose {
     Step,
     Loading(ThreadId),
+    /// Pinned memory is mapped into the contexts of all GPUs.
+    PinnedMemory,
 }
 
 /// The turns that are held or wanted, oldest first.
@@ -41,7 +44,7 @@ impl GpuTurn {
     /// All ranks of a step in this process must share one turn. With one each, a load could come between them, and
     /// wait for the first rank while that waits for the second.
     pub fn for_step(gpus: &[usize]) -> Self {
-        Self::wait(&Request { gpus: gpus.to_vec(), purpose: Purpose::Step })
+        Self::wait(gpus, Purpose::Step)
     }
 
     /// Waits until no step uses these GPUs, to load or unload on this thread. Calls for the same GPUs may be nested.
@@ -50,17 +53,23 @@ impl GpuTurn {
         if requests().values().any(|request| request.purpose == purpose) {
             return Self { key: None };
         }
-        Self::wait(&Request { gpus: gpus.to_vec(), purpose })
+        Self::wait(gpus, purpose)
     }
 
-    fn wait(request: &Request) -> Self {
+    /// Waits until no step uses any GPU, to allocate or free pinned memory. The thread may have a turn for loading.
+    pub fn for_pinned_memory() -> Self {
+        Self::wait(&[], Purpose::PinnedMemory)
+    }
+
+    fn wait(gpus: &[usize], purpose: Purpose) -> Self {
         let mut requests = requests();
         let key = requests.last_key_value().map_or(0, |(last, _)| last + 1);
-        requests.insert(key, request.clone());
+        requests.insert(key, Request { gpus: gpus.to_vec(), purpose, is_granted: false });
 
-        while requests.range(..key).any(|(_, earlier)| earlier.excludes(request)) {
+        while requests.iter().any(|(&other_key, other)| requests[&key].waits_for(other, other_key < key)) {
             requests = TURN_ENDED.wait(requests).unwrap_or_else(PoisonError::into_inner);
         }
+        requests.entry(key).and_modify(|request| request.is_granted = true);
         Self { key: Some(key) }
     }
 }
@@ -77,9 +86,16 @@ impl Drop for GpuTurn {
 // === impl Request ===
 
 impl Request {
-    fn excludes(&self, other: &Self) -> bool {
-        let is_only_one_a_step = (self.purpose == Purpose::Step) != (other.purpose == Purpose::Step);
-        is_only_one_a_step && self.gpus.iter().any(|gpu| other.gpus.contains(gpu))
+    fn waits_for(&self, other: &Self, is_other_earlier: bool) -> bool {
+        match (self.purpose, other.purpose) {
+            (Purpose::Step, Purpose::Loading(_)) | (Purpose::Loading(_), Purpose::Step) => {
+                is_other_earlier && self.gpus.iter().any(|gpu| other.gpus.contains(gpu))
+            }
+            // the step of a single rank names no GPU
+            (Purpose::Step, Purpose::PinnedMemory) => !self.gpus.is_empty(),
+            (Purpose::PinnedMemory, Purpose::Step) => other.is_granted && !other.gpus.is_empty(),
+            _ => false,
+        }
     }
 }
 

@@ -542,9 +542,14 @@ int cuMemFree_v2(void* address) {
     return SUCCESS;
 }
 
+// Pinned memory is mapped into all contexts.
+static void check_turn_of_all_gpus(const char* call) {
+    for (const auto& context : driver().contexts) fake::check_turn(call, context->device);
+}
+
 int cuMemHostAlloc(void** address, size_t bytes, unsigned) {
     ENTER();
-    fake::check_turn(__func__);
+    check_turn_of_all_gpus(__func__);
     if (bytes == 0) REFUSE(INVALID_VALUE, "no bytes");
     const auto memory = std::make_shared<Memory>(context, bytes);
     fake::count("pinned allocations", 1);
@@ -556,7 +561,7 @@ int cuMemHostAlloc(void** address, size_t bytes, unsigned) {
 
 int cuMemFreeHost(void* address) {
     ENTER();
-    fake::check_turn(__func__);
+    check_turn_of_all_gpus(__func__);
     const auto memory = driver().find(driver().pinned, address);
     if (!memory || memory->start != address) REFUSE(INVALID_VALUE, "no pinned memory begins here");
     if (memory->copying > 0) fake::complain("cuMemFreeHost: the GPU still copies from or to this memory");

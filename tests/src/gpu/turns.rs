@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use collective::driver::CudaDriver;
 use collective::{NcclOnly, Ticket};
 use model::{Compute, Device, Dtype};
 
@@ -10,20 +11,29 @@ use super::fake::{Machine, machine_variable};
 use super::{RankPair, compute, sequences};
 use crate::support::replica::{self, LocalReplica};
 
-fn load(name: &str) -> LocalReplica {
-    let gpus = [0, 1].map(|gpu| Compute { step_tokens: 256, ..compute(Device::Cuda(gpu), Dtype::Bf16) });
+fn load(name: &str, gpus: [usize; 2]) -> LocalReplica {
+    let gpus = gpus.map(|gpu| Compute { step_tokens: 256, ..compute(Device::Cuda(gpu), Dtype::Bf16) });
     replica::load_with(name, 2, gpus.into())
 }
 
 #[test]
 fn a_model_is_loaded_and_unloaded_beside_a_saturated_replica() {
-    Machine::with_gpus(2).run(|| {
-        let serving = load("qwen3");
+    load_beside_a_saturated_replica([0, 1]);
+}
+
+#[test]
+fn pinned_memory_waits_for_a_replica_on_other_gpus() {
+    load_beside_a_saturated_replica([2, 3]);
+}
+
+fn load_beside_a_saturated_replica(gpus: [usize; 2]) {
+    Machine::with_gpus(4).run(|| {
+        let serving = load("qwen3", [0, 1]);
         let step = replica::step(&[Arc::from(&sequences("qwen3", 1)[0][..8])]);
         let expected = serving.run(step.clone()).unwrap();
 
         // the other model has matrices of other shapes, so algorithms are tried too
-        let loading = std::thread::spawn(|| drop(load("qwen3_5")));
+        let loading = std::thread::spawn(move || drop(load("qwen3_5", gpus)));
         let mut in_flight = serving.submit(step.clone());
         while !loading.is_finished() {
             let next = serving.submit(step.clone());
@@ -40,7 +50,7 @@ fn the_fake_driver_reports_a_rank_that_runs_ahead_and_a_load_without_a_turn() {
     const COMPLAINT: &str = "a communicator has work on GPU 0";
     const AHEAD: &str = "launches past an operation";
 
-    Machine::with_gpus(2).allow_report(COMPLAINT).allow_report(AHEAD).run(|| {
+    Machine::with_gpus(3).allow_report(COMPLAINT).allow_report(AHEAD).run(|| {
         let pair = RankPair::load("qwen3", [0, 1]);
         // The fake ignores this byte of an id. The ranks take each other for remote ones, and share no barrier.
         let mut ticket = Ticket::issue().unwrap();
@@ -52,16 +62,19 @@ fn the_fake_driver_reports_a_rank_that_runs_ahead_and_a_load_without_a_turn() {
 
         // rank 0 waits for rank 1
         let first = pair.models[0].submit(&pair.batch).unwrap();
-        let context = Arc::new(collective::driver::CudaDriver::get().unwrap().open(0).unwrap());
-        drop(context.allocate_pinned(1).unwrap());
+        let [context, idle_context] = [0, 2].map(|gpu| Arc::new(CudaDriver::get().unwrap().open(gpu).unwrap()));
+        drop(idle_context.allocate_pinned(1).unwrap());
         let _memory = context.allocate(1).unwrap();
         pair.models[1].forward(&pair.batch).unwrap();
         first.wait().unwrap();
 
         let report = std::fs::read_to_string(machine_variable("FAKE_CUDA_REPORT")).unwrap();
-        for line in
-            [format!("cuMemFreeHost: {COMPLAINT}"), format!("cuMemAlloc_v2: {COMPLAINT}"), format!("rank 0 {AHEAD}")]
-        {
+        for line in [
+            format!("cuMemHostAlloc: {COMPLAINT}"),
+            format!("cuMemFreeHost: {COMPLAINT}"),
+            format!("cuMemAlloc_v2: {COMPLAINT}"),
+            format!("rank 0 {AHEAD}"),
+        ] {
             assert!(report.contains(&line), "{line}: {report}");
         }
     });

@@ -1,8 +1,10 @@
-//! Tests the order of turns. Each test has its own GPUs, because the requests belong to the process.
+//! Tests the order of turns. The tests run one at a time, because the requests belong to the process.
 
 use std::time::Duration;
 
 use super::*;
+
+static ONE_TEST: Mutex<()> = Mutex::new(());
 
 fn wait_for_requests(gpu: usize, count: usize) {
     while requests().values().filter(|request| request.gpus.contains(&gpu)).count() < count {
@@ -12,6 +14,7 @@ fn wait_for_requests(gpu: usize, count: usize) {
 
 #[test]
 fn a_load_waits_for_earlier_steps_and_precedes_later_ones() {
+    let _alone = ONE_TEST.lock();
     let order = Mutex::new(Vec::new());
     let record = |name| order.lock().unwrap().push(name);
 
@@ -34,4 +37,34 @@ fn a_load_waits_for_earlier_steps_and_precedes_later_ones() {
         record("load on another GPU");
     });
     assert_eq!(*order.lock().unwrap(), ["load on another GPU", "load", "later step"]);
+}
+
+#[test]
+fn pinned_memory_waits_for_steps_on_other_gpus_also_within_a_load() {
+    let _alone = ONE_TEST.lock();
+    let order = Mutex::new(Vec::new());
+    let record = |name| order.lock().unwrap().push(name);
+
+    thread::scope(|scope| {
+        let _running = GpuTurn::for_step(&[20, 21]);
+        scope.spawn(|| {
+            let _load = GpuTurn::for_loading(&[22]);
+            wait_for_requests(22, 2);
+            let _turn = GpuTurn::for_pinned_memory();
+            record("pinned memory");
+        });
+        wait_for_requests(22, 1);
+
+        scope.spawn(|| {
+            let _turn = GpuTurn::for_step(&[22, 23]);
+            record("step behind the load");
+        });
+        while requests().len() < 4 && order.lock().unwrap().is_empty() {
+            thread::sleep(Duration::from_millis(1));
+        }
+
+        let _single_rank = GpuTurn::for_step(&[]);
+        record("running steps");
+    });
+    assert_eq!(*order.lock().unwrap(), ["running steps", "pinned memory", "step behind the load"]);
 }

@@ -81,6 +81,21 @@ impl LoadCheck {
         })
     }
 
+    /// Estimates the size of the weights that [`Self::new`] holds at a time, if they are stored in `dtype`.
+    ///
+    /// # Errors
+    /// If the config is invalid.
+    pub fn weight_bytes(model_config: &Config, dtype: Dtype) -> Result<usize> {
+        let shard = ModelShard::new(&Pass::LoadCheck.config(model_config), 0, 1)?;
+        let mut elements = shard.embedding().elements();
+        for index in Pass::LoadCheck.layers(model_config) {
+            for matrix in shard.layer(index).matrices() {
+                elements += matrix.elements();
+            }
+        }
+        Ok(elements * dtype.size())
+    }
+
     /// Returns the steps whose sequences, one after another, are those of the full step. The CPU has computed the first.
     pub fn parts(&self) -> &[Arc<PackedBatch>] {
         &self.parts

@@ -1,6 +1,7 @@
 //! Tests the start on machines whose driver, libraries or memory do not suffice, machines with CUDA 12, and `assay check
 //! --device cuda`.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 
 use checkpoint::hub_server::HubServer;
@@ -31,12 +32,20 @@ struct FailedStart {
 /// Runs `assay up` on GPUs with a model of a hub, and expects that it fails soon.
 #[track_caller]
 fn failed_start(machine: &Machine, flags: &[&str]) -> FailedStart {
+    failed_start_with_config(machine, flags, |_| {})
+}
+
+#[track_caller]
+fn failed_start_with_config(machine: &Machine, flags: &[&str], change: impl Fn(&mut Value)) -> FailedStart {
     let hub = HubServer::start();
     let read = |entry: std::io::Result<std::fs::DirEntry>| {
         let entry = entry.unwrap();
         (entry.file_name().into_string().unwrap(), std::fs::read(entry.path()).unwrap())
     };
-    let files: Vec<_> = std::fs::read_dir(golden(MODEL)).unwrap().map(read).collect();
+    let mut files: BTreeMap<_, _> = std::fs::read_dir(golden(MODEL)).unwrap().map(read).collect();
+    let mut config = serde_json::from_slice(&files["config.json"]).unwrap();
+    change(&mut config);
+    files.insert("config.json".to_owned(), config.to_string().into_bytes());
     let files: Vec<_> = files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
     hub.publish(REPO, "main", &files);
 
@@ -144,6 +153,17 @@ fn too_little_memory_is_refused_before_weights_are_downloaded() {
     let FailedStart { stderr, requests } = failed_start(&machine().set("FAKE_CUDA_MEMORY", 200 << 20), &[]);
     assert!(stderr.contains("of the memory of cuda:0, but 0.2 GB are free: use more ranks"), "{stderr}");
     assert!(requests.iter().any(|path| path.ends_with("/config.json")), "{requests:?}");
+    assert!(!requests.iter().any(|path| path.ends_with(".safetensors")), "{requests:?}");
+}
+
+#[test]
+fn too_little_memory_of_the_host_is_refused_before_weights_are_downloaded() {
+    let machine = Machine::with_gpus(1).set("FAKE_CUDA_MEMORY", 1_u64 << 50);
+    let FailedStart { stderr, requests } = failed_start_with_config(&machine, &[], |config| {
+        config["hidden_size"] = 16_384.into();
+        config["intermediate_size"] = (1 << 24).into();
+    });
+    assert!(stderr.contains("of the host's memory") && stderr.contains("--mem"), "{stderr}");
     assert!(!requests.iter().any(|path| path.ends_with(".safetensors")), "{requests:?}");
 }
 

@@ -2,7 +2,7 @@
 
 mod budget;
 
-use model::{Compute, Config, Dtype, Residency, WeightSizes};
+use model::{Compute, Config, Dtype, LoadCheck, Residency, WeightSizes};
 use serde_json::Value;
 use shard::pool::{MemoryPlace, cpu_step_bytes};
 use shard::{Placement, RanksOptions, WorkerOptions};
@@ -71,7 +71,7 @@ impl WeightsOptions {
     /// Refuses a model that cannot run even alone. Needs only its config, or the headers of its weights.
     pub(crate) fn check(self, model: &OpenModel, ranks: &RanksOptions) -> Result<()> {
         if !ranks.is_on_cpus() {
-            return Ok(());
+            return check_host_of_gpus(model, ranks);
         }
         ranks.config.check_world_size(ranks.world_size)?;
 
@@ -94,6 +94,23 @@ impl WeightsOptions {
             headroom_bytes: PROCESS_BYTES + self.replicas * step_bytes,
         }
     }
+}
+
+/// Refuses a model on GPUs if the host lacks the memory for the check at load, which only a leader computes.
+fn check_host_of_gpus(model: &OpenModel, ranks: &RanksOptions) -> Result<()> {
+    let Some(free_bytes) = memory::free_bytes(MemoryPlace::Machine) else { return Ok(()) };
+    let needed_bytes = PROCESS_BYTES + LoadCheck::weight_bytes(&ranks.config, stored_dtype(model))?;
+    if ranks.ranks.start > 0 || needed_bytes <= free_bytes {
+        return Ok(());
+    }
+
+    let problem = format!(
+        "comparing the GPUs with the CPU needs {} of the host's memory, but {} are free: raise the limit of the job \
+         (Slurm's --mem) or of the container",
+        Size(needed_bytes),
+        Size(free_bytes)
+    );
+    Err(refusal(&model.spec.source, &problem))
 }
 
 /// Returns None if the files are damaged. Loading them reports the damage.

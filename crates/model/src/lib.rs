@@ -37,6 +37,7 @@ mod cuda_machine;
 mod device;
 mod encoder;
 mod error;
+mod file_cache;
 mod footprint;
 mod forward;
 mod layers;
@@ -85,6 +86,7 @@ pub use self::cuda_machine::{
 use self::encoder::Bert;
 pub use self::encoder::{EncoderClassifier, TensorFiles};
 pub use self::error::{Error, Result};
+pub use self::file_cache::{FILE_CACHE_ADVICE, GPUS_MAY_CACHE_FILES};
 pub use self::footprint::Footprint;
 use self::forward::Forward;
 pub use self::forward::Pending;

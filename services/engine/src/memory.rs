@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
-use model::{Compute, Config, Footprint};
+use model::{Compute, Config, FILE_CACHE_ADVICE, Footprint};
 use shard::WorkerOptions;
 use shard::plan::CacheSettings;
 use shard::pool::{
@@ -165,7 +165,7 @@ pub(crate) fn check_gpu(config: &Config, compute: &Compute, world_size: usize) -
 
     Err(Error::Settings(format!(
         "the model needs {:.1} GB of the memory of {}, but {:.1} GB are free: use more ranks (--tensor-parallel) or \
-         smaller steps (--max-batch-tokens), or stop other programs on the GPU",
+         smaller steps (--max-batch-tokens), or stop other programs on the GPU{FILE_CACHE_ADVICE}",
         gigabytes(needed),
         compute.device,
         gigabytes(free)

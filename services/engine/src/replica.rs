@@ -96,7 +96,8 @@ pub fn open_for_replicas<'a>(
     let model = open_checked(spec, hub, Purpose::Compute, |model| {
         let config = &model.main.config;
         shard::backend::check_build(config)?;
-        for ReplicaSpec { computes, world_size, .. } in &replicas {
+        for replica @ ReplicaSpec { computes, world_size, .. } in &replicas {
+            ranks_options(model, replica).drop_file_cache();
             config.check_world_size(*world_size)?;
             for compute in computes {
                 compute.check(config)?;
@@ -135,11 +136,14 @@ pub(crate) fn worker_options(model: &OpenModel, replica: &ReplicaSpec) -> Result
     model.main.config.check_world_size(replica.world_size)?;
     let identity = model.identity(&replica.computes, replica.world_size)?;
     let text_digest = model.text_digest()?;
+    // hashing has read the weights
+    let ranks = ranks_options(model, replica);
+    ranks.drop_file_cache();
 
     Ok(WorkerOptions {
         model: replica.model.clone(),
         replica: replica.name.clone(),
-        ranks: ranks_options(model, replica),
+        ranks,
         generation: replica.generation,
         fingerprint: identity.replica,
         fingerprints: identity.fingerprints,

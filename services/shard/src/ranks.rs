@@ -125,6 +125,19 @@ impl RanksOptions {
         self.computes.iter().any(|compute| compute.gpu.allow_varying_bits)
     }
 
+    /// Drops the weights from the file cache, if that can hide free memory of the GPUs from the next measurement.
+    pub fn drop_file_cache(&self) {
+        if !model::GPUS_MAY_CACHE_FILES || self.is_on_cpus() {
+            return;
+        }
+        for path in &self.weights.base {
+            // the file may not be downloaded yet
+            if let Err(error) = checkpoint::drop_from_file_cache(path) {
+                tracing::debug!(path = %path.display(), %error, "cannot drop a file from the file cache");
+            }
+        }
+    }
+
     pub(crate) fn cost_model(&self) -> CostModel {
         model::cost_model(&self.config, &self.computes.first().copied().unwrap_or_default())
     }

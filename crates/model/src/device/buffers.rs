@@ -8,6 +8,7 @@ use super::{Device, DeviceAddress, Memory, shared};
 use crate::cache::PageBytes;
 use crate::compute::Compute;
 use crate::error::{Error, Result};
+use crate::file_cache::FILE_CACHE_ADVICE;
 use crate::footprint::{Footprint, StepBuffers};
 
 /// Allocates the buffers for steps of `rows` rows.
@@ -66,7 +67,7 @@ pub(super) fn check_memory(
     Err(Error::Device(format!(
         "this rank needs {:.1} GiB of the GPU's memory, {:.1} GiB are free: weights {:.1} GiB in \
          {dtype}{loaded_text}{adapters_text}{pool_text}, room for steps of {step_tokens} tokens {:.1} GiB; more \
-         ranks (--tensor-parallel) or smaller steps (--max-batch-tokens) need less",
+         ranks (--tensor-parallel) or smaller steps (--max-batch-tokens) need less{FILE_CACHE_ADVICE}",
         gib(needed.total()),
         gib(free),
         gib(needed.weights),

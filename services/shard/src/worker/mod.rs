@@ -356,6 +356,8 @@ impl Context {
         let load_check = checking.await.map_err(stopped)??;
         self.options.files.stamps.check_unchanged()?;
 
+        let options = self.options.ranks.clone();
+        spawn_blocking(move || options.drop_file_cache()).await.map_err(stopped)?;
         pool.account.finish_load().await;
         pool.replan(&ranks, &self.options).await?;
         Ok((ranks, References { load_check, canary: None }))

@@ -44,6 +44,7 @@ use crate::cuda_machine::GpuMemory;
 #[cfg(feature = "trial")]
 use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::error::{Error, Result};
+use crate::file_cache::FILE_CACHE_ADVICE;
 
 /// Size of the shared memory that a kernel may use without setting an attribute.
 const DEFAULT_SHARED_BYTES: usize = 48 << 10;
@@ -216,7 +217,8 @@ impl Gpu {
         let gib = |bytes: usize| bytes as f64 / f64::from(1 << 30);
         match self.context.memory() {
             Ok((free, total)) => Error::Device(format!(
-                "GPU {ordinal} has {:.2} of {:.2} GiB free, {:.2} GiB more are needed ({error}); {FREE_MEMORY_ADVICE}",
+                "GPU {ordinal} has {:.2} of {:.2} GiB free, {:.2} GiB more are needed ({error}); \
+                 {FREE_MEMORY_ADVICE}{FILE_CACHE_ADVICE}",
                 gib(free),
                 gib(total),
                 gib(bytes)

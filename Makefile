@@ -111,7 +111,7 @@ test-run: ## send the batches of trainers to hosts in network namespaces under f
 	@NVCC="$(CURDIR)/deploy/cuda/nvcc-standin" ASSAY_RUN_MINUTES=$(or $(MINUTES),30) ASSAY_RUN_SEED=$(or $(SEED),1) \
 		scripts/stage.sh run cargo test --workspace --features tests/cuda --test tests -- cluster::run:: --nocapture
 
-test-slurm: deps ## run the guides' Slurm jobs on two nodes of a real Slurm, and lose one; needs root and Debian 12; FLAGS are for pytest
+test-slurm: deps ## run the guides' Slurm jobs on two nodes of a real Slurm, with TRL (6 GB), a requeue and a lost node; needs root and Debian 12; FLAGS are for pytest
 	@scripts/deps.sh test hosts; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-slurm.sh "$$binary" $(FLAGS)
 
 test-upgrade: deps ## upgrade a cluster under load to this program from the last release; BEFORE is another revision, or a program's path
@@ -159,6 +159,9 @@ test-arm: deps ## build the command for Linux on Arm, and compare its bits with 
 
 test-hf-hub: ## check that the newest hf-hub 1.x still has the gaps for which the hub client is our own
 	@rm -f tests/hf-hub/Cargo.lock; cargo test --manifest-path tests/hf-hub/Cargo.toml --target-dir target/hf-hub
+
+test-cudarc: ## compare our declarations of CUDA, cuBLASLt and NCCL with the generated bindings of cudarc
+	@cargo test --quiet --manifest-path tests/cudarc/Cargo.toml --target-dir target/cudarc
 
 test-deploy: ## the chart, rules, dashboards and images, with Helm, Prometheus and docker; FLAGS are for pytest
 	@scripts/test-deploy.sh $(FLAGS)

@@ -52,6 +52,15 @@ class Claim:
     value: str
 
 
+@dataclass(frozen=True)
+class Field:
+    """A field of a Rust struct, with NVIDIA's name."""
+
+    name: str
+    offset: int
+    size: int
+
+
 def prefixed(prefix: str, *names: str) -> dict[str, list[str]]:
     return {name: [prefix + name] for name in names}
 
@@ -119,6 +128,7 @@ BINDINGS = [DRIVER, CUBLASLT, NCCL]
 SIZES = {
     **dict.fromkeys(["c_int", "c_uint", "f32", "Code", "ncclDataType_t"], 4),
     **dict.fromkeys(["u64", "i64", "usize", "Address", "Handle", "ncclComm_t", "cudaStream_t"], 8),
+    "c_char": 1,
     "Algorithm": 64,
     "[c_char; ID_BYTES]": 128,
     "ncclUniqueId": 128,
@@ -171,38 +181,46 @@ def unlisted_constants(binding: Binding) -> list[str]:
     return [name for name in re.findall(r"const (\w+):", "".join(blocks)) if name not in binding.constants]
 
 
-def functions(binding: Binding) -> dict[str, str]:
-    """Return the widths of the parameters and of the result of each function."""
-    widths = {}
+def functions(binding: Binding) -> dict[str, list[str]]:
+    """Return the types of each function: those of the parameters, and then that of the result."""
+    types = {}
     for name, parameters, result in re.findall(r'b"(\w+)\\0"\s*\(([^)]*)\)\s*-> ([^;]+);', binding.text()):
-        sizes = [size_of(parameter.strip()) for parameter in parameters.split(",") if parameter.strip()]
-        widths[name] = "".join(f"{size} " for size in sizes) + f"-> {size_of(result)}"
-    if not widths:
+        types[name] = [part.strip() for part in [*parameters.split(","), result] if part.strip()]
+    if not types:
         sys.exit(f"{binding.sources} declare no function: adapt {__file__}")
-    return widths
+    return types
+
+
+def function_claims(binding: Binding) -> Iterator[Claim]:
+    for name, (*parameters, result) in functions(binding).items():
+        widths = "".join(f"{size_of(parameter)} " for parameter in parameters) + f"-> {size_of(result)}"
+        yield Claim(f"Widths<decltype({name})>::text()", widths)
+
+
+def fields(binding: Binding, struct: str) -> Iterator[Field]:
+    body = re.sub(r"//.*|pub\(super\)", "", find(rf"struct {struct}(\(.*?\);| \{{.*?\}})", binding.text()))
+    offset = 0
+    for name, rust_type in re.findall(r"(?:(\w+): |^\()([^,)]+)[,)]", body):
+        size = size_of(rust_type)
+        # an array follows without padding in these structs, and all other types are aligned to their size
+        offset += 0 if rust_type.startswith("[") else -offset % size
+        yield Field(binding.structs[struct].renamed.get(name, name), offset, size)
+        offset += size
 
 
 def struct_claims(binding: Binding) -> Iterator[Claim]:
     """Yield the offset and the size of each field."""
     for name, struct in binding.structs.items():
-        body = re.sub(r"//.*|pub\(super\)", "", find(rf"struct {name}(\(.*?\);| \{{.*?\}})", binding.text()))
-        offset = 0
-        for field_name, rust_type in re.findall(r"(?:(\w+): |^\()([^,)]+)[,)]", body):
-            size = size_of(rust_type)
-            # an array follows without padding in these structs, and all other types are aligned to their size
-            offset += 0 if rust_type.startswith("[") else -offset % size
-
-            nvidia_field = struct.renamed.get(field_name, field_name)
-            yield Claim(f"offsetof({struct.name}, {nvidia_field})", str(offset))
-            yield Claim(f"sizeof({struct.name}::{nvidia_field})", str(size))
-            offset += size
+        members = list(fields(binding, name))
+        for member in members:
+            yield Claim(f"offsetof({struct.name}, {member.name})", str(member.offset))
+            yield Claim(f"sizeof({struct.name}::{member.name})", str(member.size))
         if not struct.may_be_shorter:
-            yield Claim(f"sizeof({struct.name})", str(offset))
+            yield Claim(f"sizeof({struct.name})", str(members[-1].offset + members[-1].size))
 
 
 def claims(binding: Binding) -> list[Claim]:
-    signatures = [Claim(f"Widths<decltype({name})>::text()", widths) for name, widths in functions(binding).items()]
-    return [*constant_claims(binding), *signatures, *struct_claims(binding)]
+    return [*constant_claims(binding), *function_claims(binding), *struct_claims(binding)]
 
 
 # === NVIDIA's files ===

@@ -3,7 +3,8 @@
 use std::future::Future;
 use std::io;
 use std::process;
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Clone, Default)]
 pub struct Shutdown {
     token: CancellationToken,
+    ignores_repeated_sigterm: Arc<AtomicBool>,
 }
 
 /// The outcome of a graceful shutdown.
@@ -38,6 +40,20 @@ struct Signals {
     runtime: Runtime,
     terminate: Signal,
     interrupt: Signal,
+}
+
+/// Keeps SIGUSR1 and SIGUSR2 from ending the process. Schedulers send them to a whole job, to warn of its time limit.
+///
+/// # Errors
+/// If the signal handlers cannot be installed.
+pub fn ignore_user_signals() -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_io().build()?;
+    let _guard = runtime.enter();
+    for kind in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
+        // tokio never removes a handler
+        drop(signal(kind)?);
+    }
+    Ok(())
 }
 
 // === impl Ended ===
@@ -86,6 +102,11 @@ impl Shutdown {
         Ok(shutdown)
     }
 
+    /// Lets only SIGINT end the process at once. Slurm sends SIGTERM twice at a time limit and for a pre-emption.
+    pub fn ignore_repeated_sigterm(&self) {
+        self.ignores_repeated_sigterm.store(true, Ordering::Relaxed);
+    }
+
     /// Starts the shutdown. Does nothing if it has already started.
     pub fn begin(&self) {
         self.token.cancel();
@@ -122,10 +143,12 @@ impl Signals {
 
     fn run(mut self, shutdown: &Shutdown) {
         let name = self.next_signal();
-        tracing::info!(signal = name, "shutting down; a second signal ends the process at once");
+        let needs_sigint = shutdown.ignores_repeated_sigterm.load(Ordering::Relaxed);
+        let second = if needs_sigint { "SIGINT" } else { "a second signal" };
+        tracing::info!(signal = name, "shutting down; {second} ends the process at once");
         shutdown.begin();
 
-        let name = self.next_signal();
+        let name = if needs_sigint { self.next_sigint() } else { self.next_signal() };
         tracing::warn!(signal = name, "exiting immediately");
 
         // exit handlers of libraries may hang
@@ -139,6 +162,11 @@ impl Signals {
             thread::sleep(FORCED_EXIT_TIMEOUT / 20);
         }
         process::exit(INTERRUPTED_STATUS);
+    }
+
+    fn next_sigint(&mut self) -> &'static str {
+        self.runtime.block_on(self.interrupt.recv());
+        "SIGINT"
     }
 
     fn next_signal(&mut self) -> &'static str {

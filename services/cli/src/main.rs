@@ -31,7 +31,7 @@ mod sources;
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use runtime::telemetry::{self, Format, Telemetry};
 
 use self::commands::{Args, Command};
@@ -65,6 +65,8 @@ fn print_error(error: &anyhow::Error) {
 
 /// Runs a command. Services start their own log, because their settings configure it.
 fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
+    runtime::shutdown::ignore_user_signals().context("cannot watch for signals")?;
+
     match command {
         Command::Up(up) => serve::up(up, log),
         Command::Wait(wait) => with_log(log, || launch::wait::run(&wait)),

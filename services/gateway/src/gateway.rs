@@ -8,7 +8,7 @@ use std::time::Duration;
 use conversation::MessageOptions;
 use discovery::Registry;
 use dispatch::{Core, Event, QueueLimits, RegistryChange, ReplicaRequirements, Routing, Settings};
-use futures_util::future::join;
+use futures_util::future::join3;
 use runtime::axum::Router;
 use runtime::axum::extract::Request;
 use runtime::axum::http::header::{AUTHORIZATION, HeaderValue};
@@ -18,6 +18,7 @@ use runtime::server::{BodyLimits, Server};
 use runtime::{Ended, Network};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 
 use crate::error::{ServeError, StartError};
@@ -46,6 +47,8 @@ pub struct Gateway {
     limits: ServiceLimits,
     hosts: Vec<String>,
     dialects: Dialects,
+    /// The ports of [`Self::serve_authorized`].
+    further_ports: TaskTracker,
     _stop: DropGuard,
 }
 
@@ -132,6 +135,7 @@ impl Gateway {
             versions,
             registry,
             limits,
+            further_ports: TaskTracker::new(),
             hosts: options.hosts,
             dialects: options.dialects,
             _stop: stop.drop_guard(),
@@ -181,7 +185,13 @@ impl Gateway {
         }
 
         let registered = self.versions.register(format!("{} at {}", self.name, listener.address()), draining);
-        let mut serving = pin!(join(server.serve(listener, routes, draining.clone()), registered));
+        // their last requests belong to the usage that is stored below
+        let further_ports = async {
+            draining.cancelled().await;
+            self.further_ports.close();
+            self.further_ports.wait().await;
+        };
+        let mut serving = pin!(join3(server.serve(listener, routes, draining.clone()), registered, further_ports));
         let drain_timeout = async {
             shutdown.cancelled().await;
             sleep(self.limits.lame_duck).await;
@@ -204,7 +214,7 @@ impl Gateway {
     }
 
     /// Serves a further port beside that of [`serve`](Self::serve), until the gateway has drained. Requests without an
-    /// `authorization` header get this one.
+    /// `authorization` header get this one, but only to score.
     ///
     /// # Errors
     /// Returns an error if the reflection service rejects its own protocol.
@@ -214,8 +224,11 @@ impl Gateway {
         listener: Listener,
         authorization: HeaderValue,
     ) -> Result<(), ServeError> {
+        let _open = self.further_ports.token();
         let authorize = map_request(move |mut request: Request| {
-            request.headers_mut().entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
+            if !guard::shows_activity(request.uri().path()) {
+                request.headers_mut().entry(AUTHORIZATION).or_insert_with(|| authorization.clone());
+            }
             std::future::ready(request)
         });
         let routes = self.routes(Routes::default(), listener.address())?.layer(authorize);

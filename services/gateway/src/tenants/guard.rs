@@ -62,6 +62,12 @@ fn is_open(method: &Method, path: &str) -> bool {
     (is_page || is_health) && (method == Method::GET || method == Method::HEAD)
 }
 
+/// Returns true for the routes that show what was scored, by whom and with which files. Scoring needs none of them.
+pub(crate) fn shows_activity(path: &str) -> bool {
+    const PREFIXES: [&str; 3] = ["/api/", "/assay.v1.StatusService/", "/assay.v1.VersionService/"];
+    PREFIXES.iter().any(|prefix| path.starts_with(prefix)) || path.ends_with("/v1/versions")
+}
+
 /// Formats an error in the protocol of the request.
 fn error_response(problem: Problem, request_headers: &HeaderMap) -> Response {
     if speaks_grpc(request_headers) {

@@ -105,7 +105,8 @@ impl Accounts {
         let stop_sharing = stop.child_token();
         let sharing_tasks = TaskTracker::new();
         if options.requires_keys() {
-            let sharing = LimitSharing::new(registry.clone(), Arc::clone(&keys), Arc::clone(&limiters));
+            let sharing =
+                LimitSharing::new(registry.clone(), Arc::clone(&keys), Arc::clone(&limiters), options.registry);
             sharing_tasks.spawn(sharing.run(stop_sharing.clone()));
             let export = budgets::export(Arc::clone(&keys), Arc::clone(&limiters));
             tokio::spawn(stop.clone().run_until_cancelled_owned(export));

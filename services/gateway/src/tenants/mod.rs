@@ -53,7 +53,7 @@ mod stored;
 mod usage;
 mod weights;
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 pub(crate) use limits::Cost;
 pub use limits::{Budget, Moment, Month};
@@ -67,10 +67,14 @@ pub use self::options::KeyOptions;
 pub use self::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced, TenantName, TenantPolicy};
 pub use self::samples::SampleOptions;
 pub(crate) use self::samples::{GroupOffer, SampleCounts, SampleStore};
+pub use self::sharing::gateways_need_stored_keys;
 pub(crate) use self::statistics::{CallScores, Outline, PromptSplit, RunFigures, ScoredResponse, VerdictSummary};
 pub use self::stored::StoredPolicy;
 pub(crate) use self::usage::{RequestUsage, ScoredConversation};
 pub use self::weights::Tenants;
+
+/// Time limit for the writes at shutdown. It outlasts a restart of etcd, which a scheduler ends together with its job.
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the current time of the system clock.
 pub fn current_time() -> Moment {

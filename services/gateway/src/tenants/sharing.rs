@@ -1,7 +1,7 @@
 //! Shares the limits of keys among all gateways: follows the entries in the registry, and writes this gateway's changes
 //! once a second for all keys. Requests that fit into their gateway's part need no access to the registry.
 //!
-//! - `tenants/shared/gateways/<gateway>` exists as long as the gateway.
+//! - `tenants/shared/gateways/<gateway>` exists as long as the gateway, and tells if its keys are in the registry.
 //! - `tenants/shared/keys/<id>` holds the [`Shares`] of a key, and `tenants/shared/tenants/<name>` those of a tenant.
 //!
 //! While the registry is unavailable, gateways continue with the entries that they have read last.
@@ -17,6 +17,7 @@ use limits::{Now, Planner, Shares};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::LAST_WRITE_TIMEOUT;
 use super::limiters::Limiters;
 use super::quota::Quota;
 use super::source::CurrentKeys;
@@ -26,6 +27,7 @@ pub(super) struct LimitSharing {
     registry: Registry,
     keys: Arc<CurrentKeys>,
     limiters: Arc<Limiters>,
+    are_keys_in_registry: bool,
 
     incarnation: Incarnation,
     /// Name of this gateway in the registry.
@@ -50,6 +52,8 @@ struct SharesEntry {
 }
 
 pub(super) const SHARED_FOLDER: &str = "tenants/shared";
+/// The entry of a gateway whose keys are in the registry. That of others is empty.
+const KEYS_IN_REGISTRY: &[u8] = b"keys.registry";
 
 /// Interval between writes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,18 +63,33 @@ const URGENT_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// so their number has to be limited.
 const MAX_WRITE_BURST: Duration = Duration::from_secs(20);
 
-/// Time after which the gateway continues without the registry. Also the time to give back its shares at shutdown.
+/// Time after which the gateway continues without the registry.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns true if a running gateway reads its keys from the registry.
+///
+/// # Errors
+/// If the registry does not answer.
+pub async fn gateways_need_stored_keys(registry: &Registry) -> Result<bool, Error> {
+    let gateways = registry.list(&RegistryKey::new(SHARED_FOLDER)?.join("gateways")?.below()).await?;
+    Ok(gateways.iter().any(|gateway| gateway.value == KEYS_IN_REGISTRY))
+}
 
 // === impl LimitSharing ===
 
 impl LimitSharing {
-    pub(super) fn new(registry: Registry, keys: Arc<CurrentKeys>, limiters: Arc<Limiters>) -> Self {
+    pub(super) fn new(
+        registry: Registry,
+        keys: Arc<CurrentKeys>,
+        limiters: Arc<Limiters>,
+        are_keys_in_registry: bool,
+    ) -> Self {
         let incarnation = Incarnation::random();
         Self {
             registry,
             keys,
             limiters,
+            are_keys_in_registry,
             incarnation,
             name: incarnation.to_string(),
             live_gateways: BTreeSet::new(),
@@ -88,7 +107,7 @@ impl LimitSharing {
             return;
         }
 
-        let given_back = timeout(WRITE_TIMEOUT, self.give_back()).await;
+        let given_back = timeout(LAST_WRITE_TIMEOUT, self.give_back()).await;
         if !matches!(given_back, Ok(Ok(()))) {
             tracing::warn!("cannot return this gateway's share of the keys' limits to the registry");
         }
@@ -98,9 +117,10 @@ impl LimitSharing {
     async fn share_forever(&mut self) -> Result<Infallible, Error> {
         let folder = RegistryKey::new(SHARED_FOLDER)?;
         let presence = [folder.join(format!("gateways/{}", self.name))?];
+        let value = if self.are_keys_in_registry { KEYS_IN_REGISTRY } else { b"" };
         loop {
             // The claim comes first, so that nobody reads a share of this gateway and takes the gateway for lost.
-            let claim = self.registry.claim_when_free(&presence, self.incarnation, b"").await?;
+            let claim = self.registry.claim_when_free(&presence, self.incarnation, value).await?;
             self.share_while_claimed(&folder, claim).await?;
         }
     }

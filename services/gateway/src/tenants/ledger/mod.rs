@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::book::Consumer;
 use self::book::{FOLDER, KEPT_MONTHS, UsageBook};
-use super::current_time;
 use super::usage::UsageCounts;
+use super::{LAST_WRITE_TIMEOUT, current_time};
 use crate::problem::Problem;
 
 /// The monthly totals of the cluster.
@@ -32,8 +32,6 @@ pub(super) struct UsageLedger {
 
 /// Interval between flushes. A gateway that is killed loses the usage of this time.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(15);
-/// Time limit of the flush at shutdown.
-const LAST_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which a write is repeated if no event has followed it.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -77,7 +75,7 @@ impl UsageLedger {
     pub(super) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let write = async {
             stop.run_until_cancelled(self.write_at_intervals()).await;
-            let flushed = timeout(LAST_FLUSH_TIMEOUT, self.flush()).await;
+            let flushed = timeout(LAST_WRITE_TIMEOUT, self.flush()).await;
             flushed.unwrap_or_else(|_| Err(Error::Unavailable("it does not answer".to_owned())))
         };
         let result = tokio::select! {

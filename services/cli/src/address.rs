@@ -2,6 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
+use anyhow::{Context as _, Result, bail};
+use if_addrs::Interface;
+use ipnet::IpNet;
+
 /// Addresses that are reserved for documentation, so that the default route leads to them.
 const DISTANT_PEERS: [&str; 2] = ["203.0.113.1:9", "[2001:db8::1]:9"];
 
@@ -25,8 +29,32 @@ pub(crate) fn own_ip(peer_urls: &[String], is_usable: impl Fn(&IpAddr) -> bool) 
     })
 }
 
+/// Returns the address of this machine on an interface, in a subnet, or of a host. Interfaces prefer IPv4.
+pub(crate) fn select_ip(selector: &str) -> Result<IpAddr> {
+    let interfaces = if_addrs::get_if_addrs();
+    let is_selected = |interface: &&Interface| match selector.parse::<IpNet>() {
+        Ok(subnet) => subnet.contains(&interface.ip()),
+        Err(_) => interface.name == selector,
+    };
+    if let Some(ip) = interfaces.iter().flatten().filter(is_selected).map(Interface::ip).min_by_key(IpAddr::is_ipv6) {
+        return Ok(ip);
+    }
+    if !selector.contains('/')
+        && let Some(ip) = local_ips(selector).first()
+    {
+        return Ok(*ip);
+    }
+
+    let interfaces = interfaces.context("cannot list the interfaces: pass an IP address of this machine")?;
+    let known: Vec<_> = interfaces.iter().map(|interface| format!("{} ({})", interface.name, interface.ip())).collect();
+    bail!(
+        "expected an interface, a subnet, a name or an IP address of this machine, without a port; it has {}",
+        known.join(", ")
+    )
+}
+
 /// Returns those addresses of a host that belong to this machine.
-pub(crate) fn local_ips(host: &str) -> Vec<IpAddr> {
+fn local_ips(host: &str) -> Vec<IpAddr> {
     let ips = (host, 0).to_socket_addrs().into_iter().flatten().map(|address| address.ip());
     ips.filter(|ip| !ip.is_unspecified() && UdpSocket::bind((*ip, 0)).is_ok()).collect()
 }
@@ -62,6 +90,17 @@ fn source_ip(peer: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_is_selected_by_its_interface_its_subnet_or_itself() {
+        let interface = if cfg!(target_os = "macos") { "lo0" } else { "lo" };
+        for selector in [interface, "127.0.0.0/8", "127.0.0.9/24", "127.0.0.1"] {
+            assert_eq!(select_ip(selector).unwrap(), Ipv4Addr::LOCALHOST, "{selector}");
+        }
+        for selector in ["203.0.113.0/24", "127.0.0.0/33", "0.0.0.0"] {
+            assert!(select_ip(selector).unwrap_err().to_string().contains("(127.0.0.1)"), "{selector}");
+        }
+    }
 
     #[test]
     fn a_registered_address_has_a_host_and_a_port() {

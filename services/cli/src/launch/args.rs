@@ -15,7 +15,8 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["listen", "keys"])]
     pub(crate) cluster: Option<PathBuf>,
 
-    /// Name or IP address of this node in the network of the cluster [default: that of the host name]
+    /// Address of this node in the network of the cluster: an interface such as ib0, a subnet such as 10.1.0.0/16, a name
+    /// or an IP address [default: that of the host name]
     #[arg(long, value_name = "HOST", requires = "cluster")]
     pub(super) advertise: Option<String>,
 
@@ -28,7 +29,7 @@ pub(crate) struct ClusterArgs {
     pub(super) etcd_program: PathBuf,
 
     /// Also score without a key at 127.0.0.1:PORT of each node, for a trainer that takes only a URL. Every user of the
-    /// node can score there
+    /// node can score there, as the tenant `local`. Status and samples still need a key
     #[arg(long, value_name = "PORT", requires = "cluster", value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) local_port: Option<u16>,
 }

@@ -71,9 +71,30 @@ impl JobFolder {
 
     /// Writes a JSON file, also if it exists.
     pub(super) fn replace(&self, name: &str, value: &impl Serialize) -> Result<()> {
+        self.replace_text(name, &serde_json::to_string(value)?)
+    }
+
+    /// Writes a file, also if it exists.
+    pub(super) fn replace_text(&self, name: &str, text: &str) -> Result<()> {
         let path = self.0.join(name);
-        let written = self.write_temporary(&serde_json::to_string(value)?).and_then(|file| Ok(file.persist(&path)?));
+        let written = self.write_temporary(text).and_then(|file| Ok(file.persist(&path)?));
         written.map(drop).with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Replaces each file below a path by a copy, in the order of their names. A process that has them open no longer
+    /// changes or locks them.
+    pub(super) fn replace_by_copies(&self, path: &Path) -> io::Result<()> {
+        if path.is_dir() {
+            let mut entries = path.read_dir()?.collect::<io::Result<Vec<_>>>()?;
+            entries.sort_by_key(fs::DirEntry::file_name);
+            return entries.iter().try_for_each(|entry| self.replace_by_copies(&entry.path()));
+        }
+
+        let mut copy = NamedTempFile::new_in(&self.0)?;
+        io::copy(&mut File::open(path)?, copy.as_file_mut())?;
+        copy.as_file().sync_all()?;
+        copy.persist(path)?;
+        Ok(())
     }
 
     /// Returns the time of the file system, whose clock all nodes share. The write also renews NFS's cached listing.

@@ -1,6 +1,5 @@
 //! `job.json`: the identity and the secrets of a job.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -9,6 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use runtime::tls::{ClientTls, ServerTls};
 use serde::{Deserialize, Serialize};
 
+use super::etcd_host::EtcdHost;
 use super::folder::JobFolder;
 
 /// The facts that all nodes of a job share. They never change.
@@ -20,19 +20,12 @@ pub(super) struct JobFile {
     pub(super) etcd: Option<EtcdHost>,
     /// The key for clients, which may also manage the models.
     pub(super) api_key: String,
-    /// The key that `--local-port` stands for, which may only score.
+    /// The key that `--local-port` stands for. It has a tenant of its own, so it shares no samples and no cache.
     pub(super) local_key: String,
     key_file: String,
     ca: String,
     certificate: String,
     private_key: String,
-}
-
-/// A node that has started the job's etcd.
-#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct EtcdHost {
-    pub(super) node: String,
-    pub(super) address: SocketAddr,
 }
 
 /// The files with which gateways, replicas and etcd prove to each other that they belong to the job.
@@ -43,6 +36,7 @@ pub(super) struct JobTls {
 }
 
 pub(super) const JOB_FILE: &str = "job.json";
+const KEYS_FILE: &str = "keys.toml";
 /// The name in the certificate. It names no host, so that any node can join later.
 const CERTIFICATE_NAME: &str = "assay-job";
 
@@ -82,7 +76,17 @@ impl JobFile {
 
     /// Writes the file of API keys. One that exists stays, because its owner may have added keys.
     pub(super) fn write_keys(&self, folder: &JobFolder) -> Result<PathBuf> {
-        folder.create("keys.toml", &self.key_file)
+        let path = folder.create(KEYS_FILE, &self.key_file)?;
+
+        // Older releases gave both keys one tenant.
+        let shared = table_start("local", "job");
+        if self.key_file.contains(&shared) {
+            let text = runtime::config::read(&path)?;
+            if text.contains(&shared) {
+                folder.replace_text(KEYS_FILE, &text.replace(&shared, &table_start("local", "local")))?;
+            }
+        }
+        Ok(path)
     }
 
     /// Writes the certificates.
@@ -95,8 +99,14 @@ impl JobFile {
     }
 }
 
+/// Returns the table of a key whose tenant has the same name.
 fn key_table(key: &NewKey) -> String {
-    format!("[keys.{}]\ntenant = \"job\"\nsha256 = \"{}\"\n", key.id, key.sha256)
+    let id = key.id.to_string();
+    format!("{}sha256 = \"{}\"\n", table_start(&id, &id), key.sha256)
+}
+
+fn table_start(id: &str, tenant: &str) -> String {
+    format!("[keys.{id}]\ntenant = \"{tenant}\"\n")
 }
 
 // === impl JobTls ===
@@ -113,5 +123,23 @@ impl JobTls {
 
     pub(super) fn server(&self) -> ServerTls {
         ServerTls { certificate: self.certificate.clone(), key: self.key.clone(), client_ca: Some(self.ca.clone()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_local_key_has_its_own_tenant_also_in_an_older_folder() {
+        let path = tempfile::tempdir().unwrap();
+        let folder = JobFolder::open(path.path()).unwrap();
+        let job = JobFile::new(None).unwrap();
+        let expected = job.key_file.clone();
+        assert!(expected.contains("[keys.local]\ntenant = \"local\""));
+
+        let older = JobFile { key_file: expected.replace("\"local\"", "\"job\""), ..job };
+        folder.create(KEYS_FILE, &format!("{}# added", older.key_file)).unwrap();
+        assert_eq!(std::fs::read_to_string(older.write_keys(&folder).unwrap()).unwrap(), expected + "# added");
     }
 }

@@ -7,7 +7,7 @@
 //! | `job.json` | the secrets, and the first node that runs etcd. A copy of it lets a node without the folder join |
 //! | `*.pem`, `keys.toml` | the same secrets, in the forms that TLS and gateways read |
 //! | `models.json` | the weights and the settings that all nodes must have |
-//! | `node-NAME.json` | the gateway of a node, rewritten while the node lives |
+//! | `node-NAME.json` | the gateway of a node, rewritten while the node lives, or the error that has ended it |
 //! | `etcd-N.json` | the node that has started etcd again for the Nth time |
 //! | `etcd/`, `etcd.log` | etcd's own files |
 //!
@@ -15,11 +15,14 @@
 
 mod args;
 mod etcd;
+mod etcd_host;
 mod folder;
 mod job_file;
 mod node;
 mod presence;
 mod registry;
+mod roll;
+mod slurm;
 pub(crate) mod wait;
 
 pub(crate) use self::args::ClusterArgs;

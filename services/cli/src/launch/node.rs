@@ -1,21 +1,24 @@
 //! This process as a node of a job: its name, its ports, and its way to the others.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use discovery::Registry;
 use engine::ClusterPeers;
-use runtime::Network;
 use runtime::net::Listener;
+use runtime::{Network, Shutdown};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use tokio::time::timeout;
 
 use super::args::ClusterArgs;
-use super::etcd::EtcdChild;
+use super::etcd::EtcdSupervisor;
 use super::folder::JobFolder;
 use super::presence::{NodeRecord, NodeState, Presence, list_nodes};
 use super::registry::{FoundJob, RegistrySearch};
+use super::roll::{RollEntry, wait_for_leaving_nodes};
 use crate::address;
 use crate::settings::GatewaySettings;
 
@@ -24,7 +27,14 @@ pub(crate) struct Node {
     folder: JobFolder,
     record: NodeRecord,
     presence: Presence,
-    etcd: Option<EtcdChild>,
+    /// None until it has joined, and with an etcd that outlasts the job.
+    role: Option<EtcdRole>,
+}
+
+/// The relation of a node to the job's own etcd.
+enum EtcdRole {
+    Host { etcd: EtcdSupervisor, registry: Registry, max_wait: Duration },
+    Client(RollEntry),
 }
 
 /// The result of joining a job.
@@ -34,14 +44,15 @@ pub(crate) struct Membership {
     pub(crate) local_port: Option<(Listener, String)>,
 }
 
+/// Time that another node needs to leave after it has finished its requests.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+
 impl Node {
-    /// Takes a port for the gateway, and announces the node. The port makes its name unique.
+    /// Takes a port for the gateway, and announces the node.
     pub(crate) async fn announce(args: &ClusterArgs, port: Option<u16>, replicas: usize) -> Result<(Self, Listener)> {
         let folder = JobFolder::open(args.cluster.as_deref().context("--cluster is missing")?)?;
         let ip = match &args.advertise {
-            Some(host) => *address::local_ips(host).first().with_context(|| {
-                format!("--advertise {host}: expected a name or an IP address of this machine, without a port")
-            })?,
+            Some(selector) => address::select_ip(selector).with_context(|| format!("--advertise {selector}"))?,
             None => address::own_ip(&args.etcd, |_| true),
         };
         let listener = match port {
@@ -49,17 +60,18 @@ impl Node {
             Some(port) => listen(SocketAddr::new(ip, port)).await?,
         };
 
-        let gateway: SocketAddr = listener.address().parse()?;
-        let host = address::host_name();
-        let host = host.split('.').next().unwrap_or_default().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-        let record =
-            NodeRecord { name: format!("{host}-{}", gateway.port()), gateway, replicas, state: NodeState::Starting };
+        let record = NodeRecord::new(listener.address().parse()?, replicas);
         let presence = Presence::start(folder.clone(), record.clone())?;
-        Ok((Self { folder, record, presence, etcd: None }, listener))
+        Ok((Self { folder, record, presence, role: None }, listener))
     }
 
     /// Waits for the job's registry, and gives the gateway the node's name and the job's keys.
-    pub(crate) async fn join(&mut self, args: &ClusterArgs, settings: &mut GatewaySettings) -> Result<Membership> {
+    pub(crate) async fn join(
+        &mut self,
+        args: &ClusterArgs,
+        settings: &mut GatewaySettings,
+        shutdown: &Shutdown,
+    ) -> Result<Membership> {
         ensure!(
             settings.tls.is_none() && settings.keys.file.is_none(),
             "--cluster makes its own keys and certificates: remove [tls] and keys.file from the settings, and add \
@@ -72,7 +84,14 @@ impl Node {
 
         let search = RegistrySearch { args, folder: &self.folder, node: &self.record, settings: &settings.registry };
         let FoundJob { job, tls, registry, etcd } = search.run().await?;
-        self.etcd = etcd;
+        if let Some(etcd) = etcd {
+            let etcd = EtcdSupervisor::start(etcd, shutdown.clone())?;
+            let max_wait =
+                settings.limits.lame_duck.saturating_add(settings.limits.drain).saturating_add(LEAVE_TIMEOUT);
+            self.role = Some(EtcdRole::Host { etcd, registry: registry.clone(), max_wait });
+        } else if job.etcd.is_some() {
+            self.role = Some(EtcdRole::Client(RollEntry::add(registry.clone(), shutdown.clone())));
+        }
         self.presence.set(NodeState::Joined);
 
         settings.name.clone_from(&self.record.name);
@@ -105,18 +124,18 @@ impl Node {
         Ok(())
     }
 
-    /// Keeps the job's etcd running, if this node has started it.
-    pub(crate) async fn supervise_etcd(&mut self) -> Infallible {
-        match &mut self.etcd {
-            Some(etcd) => etcd.supervise().await,
-            None => std::future::pending().await,
-        }
-    }
-
-    /// Ends etcd, and then tells the others that this node has ended.
-    pub(crate) fn leave(self, error: Option<&anyhow::Error>) {
-        drop(self.etcd);
+    /// Tells the others that this node has ended. Its etcd ends when those that leave too have stored their usage.
+    pub(crate) async fn leave(self, error: Option<&anyhow::Error>) {
         self.presence.end(error.map_or(NodeState::Ended, |error| NodeState::Failed(format!("{error:#}"))));
+        match self.role {
+            Some(EtcdRole::Host { etcd, registry, max_wait }) => {
+                // a node that cannot store its usage warns of that itself
+                let _ = timeout(max_wait, wait_for_leaving_nodes(&registry)).await;
+                etcd.end();
+            }
+            Some(EtcdRole::Client(entry)) => entry.remove().await,
+            None => {}
+        }
     }
 }
 

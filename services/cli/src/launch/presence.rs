@@ -1,6 +1,7 @@
 //! The files by which nodes show that they live. They need no etcd, so they also tell whether it may move.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::LazyLock;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -9,11 +10,14 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use super::folder::JobFolder;
+use crate::address;
 
 /// The file of a node.
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct NodeRecord {
     pub(super) name: String,
+    /// Tells the node from earlier ones with its name. Older releases have none.
+    pub(super) process: Option<u64>,
     pub(super) gateway: SocketAddr,
     pub(super) replicas: usize,
     pub(super) state: NodeState,
@@ -41,6 +45,9 @@ pub(super) struct Presence {
     states: mpsc::Sender<NodeState>,
     thread: JoinHandle<()>,
 }
+
+/// A random number for this process. Containers have equal process ids.
+static PROCESS: LazyLock<u64> = LazyLock::new(|| discovery::Incarnation::random().number() as u64);
 
 const FILE_PREFIX: &str = "node-";
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
@@ -74,11 +81,50 @@ fn read_nodes(folder: &JobFolder) -> Result<Vec<SeenNode>> {
     Ok(nodes)
 }
 
+/// Records the error of this process, unless it has become a node and done so itself.
+pub(super) fn record_failed_start(folder: &JobFolder, error: &str) -> Result<()> {
+    if list_nodes(folder)?.iter().any(|node| node.record.process == Some(*PROCESS)) {
+        return Ok(());
+    }
+    let record = NodeRecord {
+        name: short_host_name(),
+        state: NodeState::Failed(error.to_owned()),
+        ..NodeRecord::new((Ipv4Addr::UNSPECIFIED, 0).into(), 0)
+    };
+    folder.replace(&record.file_name(), &record)
+}
+
+fn short_host_name() -> String {
+    with_dashes(address::host_name().split('.').next().unwrap_or_default())
+}
+
+fn with_dashes(text: &str) -> String {
+    text.replace(|character: char| !character.is_ascii_alphanumeric(), "-")
+}
+
+// === impl NodeRecord ===
+
+impl NodeRecord {
+    /// Describes this process. Hosts may have equal names, so the address of the gateway makes its name unique.
+    pub(super) fn new(gateway: SocketAddr, replicas: usize) -> Self {
+        let name = format!("{}-{}-{}", short_host_name(), with_dashes(&gateway.ip().to_string()), gateway.port());
+        Self { name, process: Some(*PROCESS), gateway, replicas, state: NodeState::Starting }
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        matches!(self.state, NodeState::Ended | NodeState::Failed(_))
+    }
+
+    fn file_name(&self) -> String {
+        format!("{FILE_PREFIX}{}.json", self.name)
+    }
+}
+
 // === impl SeenNode ===
 
 impl SeenNode {
     pub(super) fn is_alive(&self) -> bool {
-        matches!(self.record.state, NodeState::Starting | NodeState::Joined) && self.age < HEARTBEAT_TIMEOUT
+        !self.record.has_left() && self.age < HEARTBEAT_TIMEOUT
     }
 
     pub(super) fn is_member(&self) -> bool {
@@ -91,7 +137,7 @@ impl SeenNode {
 impl Presence {
     /// Writes the file, and keeps it fresh.
     pub(super) fn start(folder: JobFolder, mut record: NodeRecord) -> Result<Self> {
-        let file = format!("{FILE_PREFIX}{}.json", record.name);
+        let file = record.file_name();
         folder.replace(&file, &record)?;
 
         let (states, changes) = mpsc::channel();

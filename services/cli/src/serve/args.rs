@@ -39,7 +39,8 @@ use crate::settings::{
 ///
 /// On every node of a Slurm job, as one cluster (see `assay wait`):
 ///
-///     srun assay up MODEL --device cuda --replicas 8 --cluster "$PWD/job-$SLURM_JOB_ID"
+///     srun --ntasks="$SLURM_NNODES" --ntasks-per-node=1 --cpus-per-task=16 --mem=32G \
+///         assay up MODEL --device cuda --replicas 8 --cluster "$PWD/job-$SLURM_JOB_ID"
 ///
 /// For several models, list them as [[models]] in the file of --config.
 #[derive(Debug, clap::Args)]

@@ -19,10 +19,26 @@ use crate::settings::GatewaySettings;
 
 /// Serves until the shutdown, and leaves the reason of a failure for `assay wait`.
 pub(super) async fn run(process: &ServiceProcess, args: Arc<Up>, settings: GatewaySettings) -> Result<Ended> {
+    process.shutdown.ignore_repeated_sigterm();
+    warn_of_few_cores(args.replicas.get().saturating_mul(args.tensor_parallel.get()));
+
     let (mut node, listener) = Node::announce(&args.job, args.port, args.replicas.get()).await?;
     let ended = join_and_serve(process, args, settings, &mut node, listener).await;
-    node.leave(ended.as_ref().err());
+    node.leave(ended.as_ref().err()).await;
     ended
+}
+
+/// Warns unless each rank has a core, and a single rank leaves one to the gateway. Slurm's default is one in all.
+fn warn_of_few_cores(ranks: usize) {
+    let needed = ranks.max(2);
+    if let Ok(cores) = std::thread::available_parallelism()
+        && cores.get() < needed
+    {
+        tracing::warn!(
+            "too few cores: this node may use {cores}, but its gateway and its ranks need at least {needed}: request \
+             more, with Slurm by --cpus-per-task of both sbatch and srun"
+        );
+    }
 }
 
 async fn join_and_serve(
@@ -34,12 +50,11 @@ async fn join_and_serve(
 ) -> Result<Ended> {
     let ready_file = args.ready_file.as_deref().map(ReadyFile::prepare).transpose()?;
     let membership = tokio::select! {
-        joined = node.join(&args.job, &mut settings) => joined?,
+        joined = node.join(&args.job, &mut settings, &process.shutdown) => joined?,
         () = process.shutdown.begun() => return Ok(Ended::Finished),
     };
     let models = tokio::select! {
         opened = open_models(Arc::clone(&args), settings.models.clone(), settings.name.clone()) => opened?,
-        never = node.supervise_etcd() => match never {},
         () = process.shutdown.begun() => return Ok(Ended::Finished),
     };
     check_same_rewards(node, &args, &settings, &models)?;
@@ -69,13 +84,10 @@ async fn join_and_serve(
         let server = network.server(settings.connections);
         anyhow::Ok(gateway.serve_authorized(server, listener, format!("Bearer {key}").parse()?).await?)
     };
-    let shutdown = process.shutdown.token();
     let (ended, ()) = tokio::select! {
         served = async { tokio::try_join!(public, local) } => served?,
         error = cluster.failed() => return Err(error.into()),
         Err(error) = report_readiness => return Err(error),
-        // a scheduler ends a job with a signal to all of its processes, etcd too
-        Some(never) = shutdown.run_until_cancelled(node.supervise_etcd()) => match never {},
     };
     Ok(ended.and(cluster.leave().await?))
 }

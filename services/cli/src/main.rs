@@ -54,6 +54,7 @@ fn main() -> ExitCode {
 
     run(command, log.as_deref()).unwrap_or_else(|error| {
         print_error(&error);
+        launch::report_failure(&commands::tree(), &format!("{error:#}"));
         ExitCode::from(EXIT_ERROR)
     })
 }

@@ -115,7 +115,10 @@ class Node:
         """Waits until the gateway reaches this many replicas, and returns `urls` and `api_key`."""
         flags = command_flags({"replicas": replicas, "timeout": f"{self._job.start_timeout:.0f}s", "json": True})
         command = [find_binary(), "wait", str(self._folder), *flags]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as waiter:
+        # in a Slurm job, the command would expect all nodes in this folder
+        variables = {name: value for name, value in os.environ.items() if name != "SLURM_JOB_ID"}
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True, env=variables) as waiter:
             try:
                 while True:
                     with contextlib.suppress(subprocess.TimeoutExpired):

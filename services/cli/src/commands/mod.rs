@@ -70,7 +70,15 @@ pub(crate) enum Command {
 pub(crate) fn parse() -> Args {
     let words: Vec<_> = std::env::args_os().collect();
     let parsed = parse_words(command(), words.clone()).and_then(|matches| Args::from_arg_matches(&matches));
-    parsed.unwrap_or_else(|error| tips::add_tip(error, &tree(), &words).exit())
+    parsed.unwrap_or_else(|error| {
+        let tree = tree();
+        if error.use_stderr() {
+            let text = error.to_string();
+            let problem = text.split("\n\n").next().unwrap_or_default();
+            launch::report_failure(&tree, problem.trim_start_matches("error: "));
+        }
+        tips::add_tip(error, &tree, &words).exit()
+    })
 }
 
 /// Returns all commands with their arguments.

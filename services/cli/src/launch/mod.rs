@@ -16,9 +16,11 @@
 mod args;
 mod etcd;
 mod etcd_host;
+mod failure;
 mod folder;
 mod job_file;
 mod node;
+mod obstacle;
 mod presence;
 mod registry;
 mod roll;
@@ -26,4 +28,5 @@ mod slurm;
 pub(crate) mod wait;
 
 pub(crate) use self::args::ClusterArgs;
+pub(crate) use self::failure::report_failure;
 pub(crate) use self::node::Node;

@@ -1,5 +1,6 @@
 //! `assay wait`: waits for the replicas of a job's cluster, and prints the way in.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -8,27 +9,32 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use client::{Endpoint, Endpoints};
-use runtime::Network;
+use proto::v1::ModelVersions;
+use runtime::{Network, Shutdown};
 use serde::Serialize;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::folder::JobFolder;
 use super::job_file::{JOB_FILE, JobFile};
-use super::presence::{NodeState, SeenNode, list_nodes};
+use super::obstacle::{JobState, Obstacles};
+use super::presence::list_nodes;
+use super::slurm;
 use crate::args::parse_duration;
 use crate::connection;
 use crate::screen::{self, shell_word};
 
 /// Wait for the cluster of a job, and print its URLs and its key
 ///
-///     srun assay up MODEL --device cuda --replicas 8 --cluster "$PWD/job-$SLURM_JOB_ID" &
+///     srun --ntasks="$SLURM_NNODES" --ntasks-per-node=1 --cpus-per-task=16 --mem=32G \
+///         assay up MODEL --device cuda --replicas 8 --cluster "$PWD/job-$SLURM_JOB_ID" &
 ///     eval "$(assay wait "$PWD/job-$SLURM_JOB_ID" --replicas 16)"
 ///
-/// This sets ASSAY_URL and ASSAY_API_KEY, which commands and the Python client read. It fails if a
-/// node ends with an error before enough replicas are ready. The output is then `false`, so that
-/// `eval` fails too. A model that sleeps counts as ready.
+/// This sets ASSAY_URL and ASSAY_API_KEY, which commands and the Python client read. It fails within
+/// a minute if the replicas cannot come: a node has failed or is lost, or the weights do not load.
+/// After any failure the output is `false`, so that `eval` fails too. A model that sleeps counts as
+/// ready.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Wait {
@@ -43,6 +49,11 @@ pub(crate) struct Wait {
     /// Time after which to give up
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = parse_duration)]
     timeout: Duration,
+
+    /// Time after which to give up if nodes are missing in the folder, and no further one appears [default: 50s in a
+    /// Slurm job, otherwise none]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    join_timeout: Option<Duration>,
 
     /// Print a JSON object with urls and api_key
     #[arg(long)]
@@ -59,41 +70,55 @@ struct Access {
     replicas: u32,
 }
 
+/// The replicas as one gateway sees them.
+struct Replicas {
+    /// The ready ones of the model with the fewest.
+    ready: u32,
+    /// The problems of those that cannot serve, by their names.
+    broken: BTreeMap<String, String>,
+}
+
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Time for a node that has failed to be started again.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+const SLURM_JOIN_TIMEOUT: Duration = Duration::from_secs(50);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time limit for the versions of a model. They come from etcd, without which a gateway still scores.
+const VERSIONS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs the command.
+/// Runs the command. [`report_failure`](super::report_failure) prints the `false`.
 pub(crate) fn run(args: &Wait) -> Result<ExitCode> {
-    let access = connection::runtime()?.block_on(wait(args));
-    screen::print(&match &access {
-        Ok(access) if args.json => serde_json::to_string(access)? + "\n",
-        Ok(Access { urls, api_key, .. }) => {
-            format!("export ASSAY_URL={}\nexport ASSAY_API_KEY={}\n", shell_word(&urls.join(",")), shell_word(api_key))
-        }
-        Err(_) if args.json => String::new(),
-        Err(_) => "false\n".to_owned(),
+    let signal = Shutdown::on_signals()?.token();
+    let Some(access) = connection::runtime()?.block_on(signal.run_until_cancelled(wait(args))).transpose()? else {
+        bail!("a signal has ended the wait");
+    };
+
+    screen::print(&if args.json {
+        serde_json::to_string(&access)? + "\n"
+    } else {
+        let urls = shell_word(&access.urls.join(","));
+        format!("export ASSAY_URL={urls}\nexport ASSAY_API_KEY={}\n", shell_word(&access.api_key))
     })?;
-    access.map(|_| ExitCode::SUCCESS)
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn wait(args: &Wait) -> Result<Access> {
+    let join_timeout = args.join_timeout.or(slurm::is_in_job().then_some(SLURM_JOIN_TIMEOUT));
+    let mut obstacles = Obstacles::new(args.replicas.get() as usize, join_timeout);
     let start = Instant::now();
     let mut reported_at = start;
     loop {
-        let (nodes, access) = survey(args).await?;
+        // the ages of the files are from before the gateways are asked
+        let waited = start.elapsed();
+        let (job, access) = survey(args).await?;
         if access.replicas >= args.replicas.get() {
             return Ok(access);
         }
-
-        let alive: Vec<_> = nodes.iter().filter(|node| node.is_alive()).collect();
-        let started_replicas: usize = alive.iter().map(|node| node.record.replicas).sum();
-        if started_replicas < args.replicas.get() as usize {
-            check_no_failure(&nodes, start.elapsed())?;
+        if let Some(cause) = obstacles.observe(&job, waited) {
+            bail!(cause);
         }
 
-        let state = match alive.len() {
+        let started_replicas = job.started_replicas();
+        let state = match job.alive_nodes().count() {
             0 => format!("no node runs `assay up --cluster {}`", args.folder.display()),
             count => format!(
                 "{} of {} replicas are ready (nodes: {count}, with {started_replicas} replicas in all)",
@@ -110,65 +135,81 @@ async fn wait(args: &Wait) -> Result<Access> {
 }
 
 /// Reads the folder, and asks the gateways in it.
-async fn survey(args: &Wait) -> Result<(Vec<SeenNode>, Access)> {
+async fn survey(args: &Wait) -> Result<(JobState, Access)> {
     if !args.folder.exists() {
         return Ok(Default::default());
     }
     let folder = JobFolder::open(&args.folder)?;
     let nodes = list_nodes(&folder)?;
-    let Some(JobFile { api_key, .. }) = folder.read(JOB_FILE)? else { return Ok((nodes, Access::default())) };
+    let Some(JobFile { api_key, etcd, .. }) = folder.read(JOB_FILE)? else {
+        return Ok((JobState { nodes, ..JobState::default() }, Access::default()));
+    };
+    let etcd = etcd.map(|host| host.latest(&folder)).transpose()?;
 
+    let wanted = args.replicas.get();
     let mut answers = JoinSet::new();
     for node in nodes.iter().filter(|node| node.is_member()) {
         let address = node.record.gateway.to_string();
         let url = format!("http://{address}");
         let endpoint = Endpoint::new(&url, Network::tcp(None, None), address).with_key(&api_key)?;
         let gateway = Endpoints::new(vec![endpoint])?;
-        answers.spawn(async move { (url, ready_replicas(gateway).await) });
+        answers.spawn(async move { (url, timeout(ANSWER_TIMEOUT, ask_for_replicas(gateway, wanted)).await) });
     }
 
     let mut access = Access { api_key, ..Access::default() };
+    let mut broken_replicas = BTreeMap::new();
     for (url, answer) in answers.join_all().await {
         match answer {
-            Ok(replicas) => {
+            Ok(Ok(replicas)) => {
                 access.urls.push(url);
-                access.replicas = access.replicas.max(replicas);
+                access.replicas = access.replicas.max(replicas.ready);
+                broken_replicas.extend(replicas.broken);
             }
-            Err(status) if status.code() == Code::Unauthenticated => {
+            Ok(Err(status)) if status.code() == Code::Unauthenticated => {
                 bail!("{url} refuses the job's key: if it was rotated, write the new one as api_key into {JOB_FILE}")
             }
             // it is still starting, or is lost
-            Err(_) => {}
+            Ok(Err(_)) | Err(_) => {}
         }
     }
     access.urls.sort();
-    Ok((nodes, access))
+    Ok((JobState { nodes, etcd, broken_replicas }, access))
 }
 
-/// Returns the ready replicas of the model with the fewest.
-async fn ready_replicas(mut gateway: Endpoints) -> Result<u32, Status> {
+async fn ask_for_replicas(mut gateway: Endpoints, wanted: u32) -> Result<Replicas, Status> {
     let gateway = gateway.dial().await.map_err(|(_, status)| status)?;
-    let mut fewest = u32::MAX;
+    let mut replicas = Replicas { ready: u32::MAX, broken: BTreeMap::new() };
     for model in gateway.models().await? {
-        // only the holder of the key can wake it
-        if model.replicas_ready == 0 && gateway.versions(&model.name).await.is_ok_and(|versions| versions.asleep) {
-            tracing::warn!("{} is asleep: calls wait until `assay models wake`", model.name);
-        } else {
-            fewest = fewest.min(model.replicas_ready);
+        if model.replicas_ready < wanted
+            && let Ok(Ok(versions)) = timeout(VERSIONS_TIMEOUT, gateway.versions(&model.name)).await
+        {
+            // only the holder of the key can wake it
+            if model.replicas_ready == 0 && versions.asleep {
+                tracing::warn!("{} is asleep: calls wait until `assay models wake`", model.name);
+                continue;
+            }
+            replicas.broken.extend(broken_replicas(&versions));
         }
+        replicas.ready = replicas.ready.min(model.replicas_ready);
     }
-    Ok(fewest)
+    Ok(replicas)
 }
 
-/// Fails with the error of a node. Errors from before the wait belong to an earlier run of the job.
-fn check_no_failure(nodes: &[SeenNode], waited: Duration) -> Result<()> {
-    for SeenNode { record, age } in nodes {
-        if let NodeState::Failed(error) = &record.state
-            && waited.min(*age) > RESTART_TIMEOUT
-            && *age < waited + RESTART_TIMEOUT
-        {
-            bail!("the node {} has failed: {error}", record.name);
+/// Returns the problems with the version that is to be served: the promoted one, or else that of the nodes' flags.
+fn broken_replicas(model: &ModelVersions) -> BTreeMap<String, String> {
+    let mut broken = BTreeMap::new();
+    for version in &model.versions {
+        let is_wanted = match model.promoted {
+            0 => version.source.is_empty(),
+            promoted => version.generation == promoted,
+        };
+        if !is_wanted {
+            continue;
+        }
+        for (replica, problem) in version.problems.iter().filter_map(|problem| problem.split_once(": ")) {
+            broken
+                .insert(replica.to_owned(), format!("generation {} of {}: {problem}", version.generation, model.model));
         }
     }
-    Ok(())
+    broken
 }

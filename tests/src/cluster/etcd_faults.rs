@@ -120,6 +120,13 @@ async fn weights_keys_and_revocations_outlast_an_older_and_an_empty_etcd() {
     check_state(&keyed).await;
     keyed.at_etcd("keys revoke new").unwrap();
     keyed.wait_for_score(&created, Err(Code::Unauthenticated)).await;
+
+    // the only gateway restarts during a loss, and the shard keeps only the weights
+    keyed.cluster.gateways[0].signal("KILL");
+    keyed.cluster.etcd.return_empty().await;
+    keyed.cluster.gateways[0].restart();
+    let error = run_with_key("", &format!("settle --etcd {}", keyed.cluster.etcd.endpoint(0))).unwrap_err();
+    assert!(error.contains("the API keys are gone"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -30,3 +30,4 @@ pub(crate) mod wait;
 pub(crate) use self::args::ClusterArgs;
 pub(crate) use self::failure::report_failure;
 pub(crate) use self::node::Node;
+pub(crate) use self::registry::registry_of_job;

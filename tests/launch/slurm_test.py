@@ -1,5 +1,6 @@
 """Runs the Slurm scripts of the guides on the two nodes of slurm_rig.sh. The GPUs are pretended, so CPUs compute."""
 
+import csv
 import json
 import os
 import re
@@ -7,9 +8,10 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 import time
 from array import array
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -62,10 +64,10 @@ def servers(node: str | None = None) -> dict[int, str]:
 
 
 class Job:
-    """A job of the guide whose trainer is the test."""
+    """A job of the guide. By default, its trainer is the test."""
 
-    def __init__(self, *flags: str, model: str = MODEL) -> None:
-        self.id = submit("slurm.md", *flags, "job.sbatch", "sleep", "900", model=model)
+    def __init__(self, *flags: str, model: str = MODEL, trainer: Sequence[str] = ("sleep", "900")) -> None:
+        self.id = submit("slurm.md", *flags, "job.sbatch", *trainer, model=model)
         self.folder = Path(f"job-{self.id}").absolute()
         self.wait(4)
 
@@ -80,12 +82,35 @@ class Job:
     def scores(self) -> list[Any]:
         return scores_in(self.assay("score", "--input", "rows.jsonl"))
 
-    def first_node(self) -> str:
-        return str(json.loads((self.folder / "job.json").read_text())["etcd"]["node"].split("-")[0])
+    def log(self) -> str:
+        return Path(f"slurm-{self.id}.out").read_text()
+
+    def create_key(self) -> str:
+        """Returns a key with a budget, once all gateways accept it."""
+        flags = [f"--file={self.folder}/keys.toml", "--tenant=lab", "--budget=1000000/month"]
+        key = run("assay", "keys", "create", *flags).strip()
+        headers = {"authorization": f"Bearer {key}"}
+        wait_until(lambda: all(httpx2.get(f"{url}/v1/models", headers=headers).is_success for url in self.urls))
+        return key
+
+    def check_stored_tokens(self, expected: int) -> None:
+        """Checks the budget and the usage of that key after the job has ended."""
+        self.add_node("n2")
+        self.wait(2)
+        # the reserve of an earlier gateway would count as spent once its lease has ended
+        time.sleep(14)
+        keys = self.assay("keys", "list", "--file", f"{self.folder}/keys.toml")
+        (spent,) = (int(line.split()[3]) for line in keys.splitlines() if line.startswith("lab "))
+        usage = csv.DictReader(self.assay("usage", "--month", "--csv").splitlines())
+        assert [spent, *(int(row["tokens"]) for row in usage if row["tenant"] == "lab")] == [expected, expected]
+
+    def start_when_requeued(self) -> None:
+        wait_until(lambda: run("squeue", "--noheader", "--states=PENDING") and not servers())
+        run("scontrol", "update", f"jobid={self.id}", "starttime=now", "timelimit=60")
 
     def add_node(self, node: str) -> None:
-        command = f"assay up {MODEL} --prefix-cache 16MiB --replicas 2 --cluster {self.folder}"
-        run("sbatch", f"--nodelist={node}", f"--wrap=exec {command}")
+        command = f"assay up {MODEL} --prefix-cache 16MiB --replicas 2 --advertise eth0 --cluster {self.folder}"
+        run("sbatch", f"--nodelist={node}", "--cpus-per-task=2", f"--wrap=exec {command}")
 
 
 @pytest.fixture(autouse=True)
@@ -100,6 +125,10 @@ def no_process_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Itera
 
 def cancel_jobs() -> None:
     run("scancel", "--partition=all")
+    wait_for_end()
+
+
+def wait_for_end() -> None:
     wait_until(lambda: not run("squeue", "--noheader"))
     assert not servers()
 
@@ -107,19 +136,95 @@ def cancel_jobs() -> None:
 def test_the_guides_job_has_the_bits_of_one_process() -> None:
     expected = scores_of_one_process()
     trainer = 'assay score --endpoint "$ASSAY_URL" --input rows.jsonl --output scores.jsonl && assay status'
-    job = submit("slurm.md", "--wait", "job.sbatch", "sh", "-c", trainer)
+    job = submit("slurm.md", "job.sbatch", "sh", "-c", f'[ "$SLURM_PROCID" != 0 ] || {{ {trainer}; }}')
+    wait_for_end()
 
     assert scores_in(Path("scores.jsonl").read_text()) == expected
     log = Path(f"slurm-{job}.out").read_text()
     for node, ip in NODES.items():
         assert len(re.findall(rf"^{node}-\S+ .* ready .* {ip}:", log, re.MULTILINE)) == 2
+    assert "WARN" not in log
 
 
-@pytest.mark.parametrize("loses_first", [True, False])
-def test_a_node_is_lost_under_load_and_returns(loses_first: bool) -> None:
+@pytest.mark.parametrize("tasks", ["", "--ntasks-per-node=4 --cpus-per-task=4"])
+def test_each_node_has_one_server_and_the_trainer_has_other_gpus(tasks: str) -> None:
+    job = Job(*tasks.split(), trainer=["sh", "-c", "echo $CUDA_VISIBLE_DEVICES >gpus.$(hostname); sleep 900"])
+    wait_until(lambda: sum(bool(file.read_text()) for file in Path().glob("gpus.*")) == 2)
+
+    for node in NODES:
+        (pid,) = (pid for pid, line in servers(node).items() if "assay up" in line)
+        (gpus,) = re.findall(r"\0CUDA_VISIBLE_DEVICES=([\d,]+)", Path(f"/proc/{pid}/environ").read_text())
+        assert sorted([gpus, Path(f"gpus.{node}").read_text().strip()]) == ["0,1", "2,3"]
+        assert len(os.sched_getaffinity(pid)) > 1
+    assert "WARN" not in job.log()
+
+
+def test_the_readmes_trainer_has_nodes_of_its_own() -> None:
+    (script,) = re.findall(r"```sh\n(#SBATCH.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    # the rig has half of the nodes
+    script = re.sub(r"(nodes|ntasks|relative)=(\d)", lambda flag: f"{flag[1]}={int(flag[2]) // 2}", script)
+    script = re.sub(r"--replicas \d+", "--replicas 2", script.replace("--device cuda", "--prefix-cache 16MiB"))
+    Path("job.sbatch").write_text(f"#!/bin/bash\n{script}")
+    Path("train.py").write_text("import os; print(os.uname().nodename, os.environ['ASSAY_URL'])")
+
+    run("sbatch", "--output=slurm-readme.out", "job.sbatch", MODEL=MODEL)
+    wait_for_end()
+    log = Path("slurm-readme.out").read_text()
+    assert re.search(rf"^n2 http://{NODES['n1']}:\d+$", log, re.MULTILINE)
+    assert "WARN" not in log
+
+
+def test_a_node_with_slurms_default_of_one_core_warns() -> None:
+    log = Path("slurm-default.out")
+    run("sbatch", f"--output={log}", f"--wrap=srun assay up {MODEL} --cluster job")
+    wait_until(lambda: log.exists() and "too few cores: this node may use 1" in log.read_text())
+
+
+def test_grpo_is_warned_saves_is_requeued_and_continues() -> None:
+    trainer = f"{os.environ.get('TRL_PYTHON', sys.executable)} {ROOT}/tests/launch/slurm_trainer.py"
+    job = Job(trainer=["sh", "-c", f"until [ -s key ]; do sleep 1; done; exec {trainer}"])
+    Path("key").write_text(job.create_key())
+    wait_until(lambda: Path("rewards.jsonl").exists() or "Traceback" in job.log())
+
+    # Slurm itself sends the warning
+    run("scontrol", "update", f"jobid={job.id}", "endtime=now+150")
+    job.start_when_requeued()
+    wait_for_end()
+
+    rewards = [json.loads(line) for line in Path("rewards.jsonl").read_text().splitlines()]
+    first, second = ([each["step"] for each in rewards[::4] if each["run"] == number] for number in (0, 1))
+    assert first + second == list(range(len(first) + 3))
+    assert Path(f"policy/checkpoint-{len(first)}").is_dir()
+
+    Path("rows.jsonl").write_text("".join(json.dumps(each["row"]) + "\n" for each in rewards))
+    scored = run("assay", "score", MODEL, "--input", "rows.jsonl")
+    assert [array("f", [each["reward"]]) for each in rewards] == scores_in(scored)
+    assert len({each["reward"] for each in rewards}) > len(rewards) / 2
+
+    assert " WARN " not in job.log()
+    assert re.findall(r"runs the job's etcd address=([\d.]+)", job.log()) == [NODES["n1"]] * 2
+    job.check_stored_tokens(sum(json.loads(line)["tokens"][0] for line in scored.splitlines()))
+
+
+def test_a_job_at_its_time_limit_stores_its_usage() -> None:
+    job = Job(trainer=["sh", "-c", "trap '' USR1; sleep 900"])
+    key = job.create_key()
+    tokens = 0
+    for url, row in zip(job.urls, ROWS, strict=False):
+        with Client(url, key=key) as client:
+            tokens += sum(result.tokens for result in client.score(**row))
+
+    run("scontrol", "update", f"jobid={job.id}", "endtime=now+1")
+    wait_for_end()
+    assert "DUE TO TIME LIMIT" in job.log()
+    assert "WARN" not in job.log()
+    job.check_stored_tokens(tokens)
+
+
+@pytest.mark.parametrize("node", NODES)
+def test_a_node_is_lost_under_load_and_returns(node: str) -> None:
     expected = scores_of_one_process(count=len(ROWS))
     job = Job()
-    (node,) = (node for node in NODES if (node == job.first_node()) == loses_first)
     urls = job.urls
     scored = []
 
@@ -154,8 +259,7 @@ def test_a_requeued_job_and_other_nodes_take_over_the_folder() -> None:
     expected = scores_of_one_process()
     job = Job()
     run("scontrol", "requeue", job.id)
-    wait_until(lambda: run("squeue", "--noheader", "--states=PENDING") and not servers())
-    run("scontrol", "update", f"jobid={job.id}", "starttime=now")
+    job.start_when_requeued()
     job.wait(4)
     assert job.scores() == expected
 
@@ -185,10 +289,10 @@ def answers_over_tls(address: str, folder: Path | None) -> bool:
 
 
 def test_two_jobs_on_the_same_nodes_are_closed_to_each_other() -> None:
-    job = Job("--gpus-per-node=1")
+    job = Job()
     listeners = "".join(run("ip", "netns", "exec", node, "ss", "-Hltnp") for node in NODES)
     ports = re.findall(r'(\S+:\d+) .*"(?:assay|etcd)"', listeners)
-    other = Job("--gpus-per-node=1", model=OTHER_MODEL)
+    other = Job(model=OTHER_MODEL)
     assert scores_of_one_process() == job.scores()
     assert scores_of_one_process(OTHER_MODEL) == other.scores()
 
@@ -202,7 +306,7 @@ def test_two_jobs_on_the_same_nodes_are_closed_to_each_other() -> None:
     for port in inner_ports:
         assert [answers_over_tls(port, folder) for folder in (job.folder, other.folder, None)] == [True, False, False]
 
-    logs = Path(f"slurm-{job.id}.out").read_text() + (job.folder / "etcd.log").read_text()
+    logs = job.log() + (job.folder / "etcd.log").read_text()
     assert job.key not in logs + run("ps", "-eww", "-o", "args=")
 
 

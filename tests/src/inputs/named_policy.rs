@@ -93,3 +93,20 @@ fn a_reward_that_does_not_suit_its_policy_does_not_start() {
     assert!(shown.contains("\"<|hm|>Take four away.<|so|>It is 8.<|over|>\""), "{shown}");
     assert_eq!(shown.matches(r"model\nIt is 8.<end_of_turn>").count(), 3, "{shown}");
 }
+
+#[test]
+fn select_needs_the_policy_only_without_a_record_of_the_scoring() {
+    let files = Files::new();
+    let [policy, scored, best] = ["policy", "scored.jsonl", "best.jsonl"].map(|name| files.path(name));
+    let reward = files.reward("r.toml", "policy = 'policy'");
+    let rows = files.path("rows.jsonl");
+    fs::write(&rows, jsonl([json!({"prompt": PROMPT, "responses": ["8<|over|>", "9<|over|>"]})])).unwrap();
+    assay(&["score", "--reward", &reward, "--input", &rows, "--with-input", "--output", &scored], b"");
+
+    for source in [&[scored.as_str()][..], &["-", "--policy", &policy]] {
+        let output = assay(&[&["select", "best", "--output", &best], source].concat(), &fs::read(&scored).unwrap());
+        let selected = fs::read_to_string(&best).unwrap_or_default();
+        assert!(selected.contains("Why?") && !selected.contains("<|"), "{selected}{}", output.stderr);
+        fs::remove_file(&best).unwrap();
+    }
+}

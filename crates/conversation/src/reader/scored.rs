@@ -48,7 +48,8 @@ pub struct OtherColumn<'a> {
 }
 
 /// The guesses by which texts become messages. The model adds the others.
-const READER_GUESSES: [Guess; 6] = [
+const READER_GUESSES: [Guess; 7] = [
+    Guess::PromptTools,
     Guess::PromptText,
     Guess::PromptTurns,
     Guess::ResponseText,
@@ -99,7 +100,7 @@ impl ScoredReading {
         for (position, input) in conversations.inputs.iter().enumerate() {
             for (conversation, index) in (0..input.conversation_count()).zip(&mut readable) {
                 if results[index].score.is_some() {
-                    let reading = find_reading(input, conversation, results[index].guesses)?;
+                    let reading = find_reading(input, conversation, results[index].guesses, options)?;
                     places[index] = Some(Place { input: position, reading, conversation });
                 }
             }
@@ -170,7 +171,12 @@ fn readings(input: &Input) -> impl Iterator<Item = &Input> {
 }
 
 /// Returns the position of the reading in which a conversation has the guesses of its result.
-fn find_reading(input: &Input, conversation: usize, stored: Option<Guesses>) -> Result<usize, ItemError> {
+fn find_reading(
+    input: &Input,
+    conversation: usize,
+    stored: Option<Guesses>,
+    options: ReadOptions,
+) -> Result<usize, ItemError> {
     let of_reader = Guesses::from_iter(READER_GUESSES);
     let first = input.guesses_of(conversation);
     let Some(stored) = stored.map(|guesses| guesses & of_reader) else {
@@ -183,7 +189,11 @@ fn find_reading(input: &Input, conversation: usize, stored: Option<Guesses>) -> 
     };
 
     // the JSON of messages is no string any more once it has been the cell of a table
-    let accepted = [stored, stored - Guess::JsonMessages.into()];
+    let mut accepted = vec![stored, stored - Guess::JsonMessages.into()];
+    if options.format.is_declared() {
+        // the file may be older than this doubt, which changes no message
+        accepted.push(stored | Guess::PromptTurns.into());
+    }
     let position = readings(input).position(|input| accepted.contains(&(input.guesses_of(conversation) & of_reader)));
     position.ok_or_else(|| {
         row_error(format!(

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use conversation::Policy;
 use serde::{Deserialize, Serialize};
 
 use super::header::ScoreHeader;
@@ -20,6 +21,9 @@ pub struct ScoreManifest {
     pub header: ScoreHeader,
     #[serde(flatten)]
     pub(super) run: FinishedRun,
+    /// The policy to which the header's format refers, so that the rows can be read without its files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<Policy>,
     /// The counts and times of the job.
     pub stats: ScoreStats,
     /// The error of the first conversation without a score.

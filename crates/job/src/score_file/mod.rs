@@ -210,6 +210,7 @@ impl ScoreFile {
         accepted_length: u32,
     ) -> Result<()> {
         let manifest = ScoreManifest {
+            policy: header.settings.reading().format.policy().cloned(),
             header,
             run,
             stats,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use conversation::PolicyFormat;
 
-use crate::args::parse_column;
+use crate::args::{PolicyArg, parse_column};
 
 /// Write the best of n responses, or preference pairs, from scored rows
 ///
@@ -25,7 +25,7 @@ use crate::args::parse_column;
 /// uncompressed copy of the rows.
 ///
 /// The exit status is 0 if all rows could be read, 1 if some could not, and 2 if nothing was written.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Select {
     /// Row to write for each group
@@ -73,6 +73,9 @@ pub(crate) struct Select {
     /// Format of the policy's prompts and responses [default: as the file was scored]
     #[arg(long, value_name = "FORMAT")]
     pub(super) policy_format: Option<PolicyFormat>,
+
+    #[command(flatten)]
+    pub(super) policy: PolicyArg,
 
     /// Accept missing or repeated parts, and files of different or unknown weights and settings
     #[arg(long)]

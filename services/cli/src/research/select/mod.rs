@@ -39,9 +39,14 @@ use crate::sources;
 pub(super) fn run(args: &Args) -> Result<ExitCode> {
     ensure!(args.kind == SelectionKind::Pairs || args.min_margin.is_none(), "--min-margin is only for pairs");
     ensure!(args.kind == SelectionKind::Best || args.top_k.is_none(), "--top-k is only for best");
+    let hub = HubArgs::default().options();
+    let mut args = args.clone();
+    args.policy.apply_to(&mut args.policy_format, &hub)?;
+    let args = &args;
+
     let mut files = [&args.files[..], &args.input].concat();
     if files != [Path::new(STANDARD_STREAM)] {
-        files = sources::files(&files, &HubArgs::default().options())?;
+        files = sources::files(&files, &hub)?;
     }
     check_output(&args.output, &files)?;
 

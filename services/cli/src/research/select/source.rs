@@ -30,6 +30,10 @@ impl<'a> Source<'a> {
     /// Takes the columns and the format from the flags, or else from the manifest. Warns if they may be wrong.
     pub(super) fn new(file: &'a FinishedFile, args: &'a Args) -> Self {
         let name: Arc<str> = file.path.display().to_string().into();
+        if let Some(policy) = file.manifest.as_ref().and_then(|manifest| manifest.policy.clone()) {
+            policy.register();
+        }
+
         let header = file.manifest.as_ref().map(|manifest| &manifest.header);
         let recorded = header.map(|header| header.settings.reading());
         let mut options = recorded.unwrap_or_default();

@@ -133,4 +133,4 @@ def test_trl_trains(terminal: Terminal) -> None:
     pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
     (terminal.folder / "helpful.toml").write_text(blocks("trainers.md", "toml")[0])
     printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("trainers.md", "python")[0]]))
-    assert printed.count("'assay/reward'") >= 2, printed
+    assert printed.count("'helpful/reward'") >= 2, printed

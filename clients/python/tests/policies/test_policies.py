@@ -17,7 +17,7 @@ import pytest
 from transformers import AutoTokenizer
 from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 
-from assay_reward import serve
+from assay_reward import Client, ServerError, serve
 from recipes.common import POLICY, Scorer, reward_file
 from recipes.test_verl import configuration, reward_of_agent_loop
 from served import MODEL, binary
@@ -25,6 +25,7 @@ from served import MODEL, binary
 from .templates import ANSWER, FOLDER, QUESTION, SYSTEM, TOKENIZER, TOOLS, Rollout, Template, text_templates
 
 TEMPLATES = [template for template in text_templates() if os.getenv("ONLY", "") in template.name]
+REWARD_MODELS = {"gemma2": (MODEL, "gemma.jinja"), "qwen3": (POLICY, "qwen3.jinja")}
 MIN_ACCEPTED_SHARE = 0.95
 each_template = pytest.mark.parametrize("template", TEMPLATES, ids=lambda template: template.name)
 
@@ -41,19 +42,23 @@ class Server:
             file = reward_file(
                 folder / f"{template.name}.toml", model=model, policy=template.name, system_message="join"
             )
-            done = subprocess.run([binary(), "inspect", "--reward", file], capture_output=True, text=True, check=False)
-            if done.returncode:
-                self.refusals[template.name] = done.stderr
-            else:
-                files.append(file)
+            files.append(file)
 
-        self.is_gemma = model == MODEL
+        self.is_gemma = model.name.startswith("gemma")
         self.tokenizer = AutoTokenizer.from_pretrained(model)
-        self.client = serve(files[0], reward=files[1:])
+        self.client = self._serve_accepted(files)
         headers = {"authorization": f"Bearer {self.client.key}"} if self.client.key else {}
         self.http = httpx2.Client(base_url=self.client.url, headers=headers, trust_env=False, timeout=60)
         self.verl = configuration(Scorer(self.client.url), f"actor_rollout_ref.model.path={files[0].with_suffix('')}")
         self._score_of_ids = functools.cache(lambda ids: self.client.score(input_ids=ids).score)
+
+    def _serve_accepted(self, files: list[Path]) -> Client:
+        try:
+            return serve(files[0], reward=files[1:])
+        except ServerError as error:
+            [refused] = [file for file in files if f"{file}:" in str(error)]
+            self.refusals[refused.stem] = str(error)
+        return self._serve_accepted([file for file in files if file != refused])
 
     def expected(self, messages: list[Any], **variables: Any) -> float:
         if self.is_gemma and messages[0] == SYSTEM:
@@ -81,14 +86,15 @@ class Server:
         return rewards
 
 
-@pytest.fixture(scope="module", params=["gemma2", "qwen3"])
+@pytest.fixture(scope="module", params=REWARD_MODELS)
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    folder, model = tmp_path_factory.mktemp("rewards"), MODEL
-    if request.param == "qwen3":
-        model = shutil.copytree(POLICY, folder / "model")
-        shutil.copy(FOLDER / "qwen3.jinja", model / "chat_template.jinja")
-        config = json.loads((model / "config.json").read_text())
-        (model / "config.json").write_text(json.dumps(config | {"max_position_embeddings": 4096}))
+    folder = tmp_path_factory.mktemp("rewards")
+    weights, template = REWARD_MODELS[request.param]
+    model = shutil.copytree(weights, folder / f"{request.param}-model")
+    shutil.copy(FOLDER / template, model / "chat_template.jinja")
+    config = json.loads((model / "config.json").read_text())
+    (model / "config.json").write_text(json.dumps(config | {"max_position_embeddings": 4096}))
+
     server = Server(folder, model)
     yield server
     server.client.close()

@@ -93,6 +93,14 @@ fn after_messages_the_default_prefill_counts_and_doubt_is_named() {
 }
 
 #[test]
+fn a_prefill_before_earlier_answers_is_an_addition() {
+    let template = "{% for m in messages %}{% if m.role == 'user' %}<U>{{ m.content }}<A>\
+        {{ '<think>' if thinking else '</think>' }}{% else %}{{ m.content }}<E>{% endif %}{% endfor %}";
+    let input = read(learn(template, "").unwrap(), "<U>Q<A><think>A<E><U>Q<A><think>", "R").unwrap();
+    assert_eq!(outline(&input), "user=Q | assistant=A | user=Q | assistant=<think>R");
+}
+
+#[test]
 fn tools_are_recovered_or_named() {
     let tools = json!([{"type": "function", "function": {"name": "add"}}]);
     let input = read(learn(TAGGED, "").unwrap(), format!("{HEAD}S Tools: {tools}{ASKED}"), "</think>A").unwrap();

@@ -103,9 +103,11 @@ impl Shape<'_> {
             (Assistant, Tool) if self.has_call => self.after_call(&text, index)?,
             _ => &text,
         };
-        // without a token, the template has joined the two messages
+        // without a token, the template has joined the two messages; it may also take any role for the assistant
         let is_marked = !self.prober.markup.tokens(text).is_empty();
-        is_marked.then(|| Separator { from, to, pattern: to_pattern(text) })
+        let is_header =
+            from == User && self.prober.between(&Probe::of(&EXCHANGE), QUESTION, ANSWER).is_some_and(|own| own == text);
+        (is_marked && !is_header).then(|| Separator { from, to, pattern: to_pattern(text) })
     }
 
     /// Removes what the template writes inside the assistant's turn.

@@ -8,7 +8,8 @@ use conversation::{PromptForm, Switch, VARIABLE_FIELDS};
 use serde_json::{Value, json};
 
 use crate::heads;
-use crate::probe::{Probe, Prober, QUESTION, SYSTEM, VALUE_GAP, distinct};
+use crate::probe::{ANSWER, Probe, Prober, QUESTION, SYSTEM, VALUE_GAP, distinct};
+use crate::turns::DIALOGUE;
 
 /// Maximum number of combinations of variables. It bounds the time to learn a policy, and to read a prompt.
 const MAX_VARIANTS: usize = 48;
@@ -116,7 +117,8 @@ fn extend(prober: &Prober<'_>, form: &PromptForm, variables: &Probe) -> Option<P
     let end =
         prober.after(&variables.with_turns(&[(User, QUESTION)]), QUESTION).filter(|end| !end.contains(VALUE_GAP))?;
     let (suffix, prefill) = end.split_once(&form.header)?;
-    let switch = Switch { suffix: suffix.to_owned(), prefill: prefill.to_owned() };
+    let prefills_history = prober.between(&variables.with_turns(&DIALOGUE), QUESTION, ANSWER).as_ref() == Some(&end);
+    let switch = Switch { suffix: suffix.to_owned(), prefill: prefill.to_owned(), prefills_history };
 
     Some(PromptForm {
         heads: distinct(form.heads.iter().cloned().chain(heads::learn(prober, form, variables))),

@@ -71,6 +71,16 @@ impl Policy {
         if role == Role::Assistant { self.response.message(text) } else { Message::new(role, text) }
     }
 
+    /// Converts a turn of a prompt with this prefill. A template may open reasoning before an answer that has none.
+    pub(crate) fn earlier_message(&self, role: Role, text: &str, prefill: &str) -> Message {
+        let is_prefilled =
+            self.prompt.switches.iter().any(|switch| switch.prefills_history && switch.prefill == prefill);
+        if role == Role::Assistant && is_prefilled && self.response.is_open(text) {
+            return Message::new(role, text.strip_prefix(prefill).unwrap_or(text));
+        }
+        self.message(role, text)
+    }
+
     /// Returns the prefill of a response whose prompt has arrived as messages, and true if it may have been another.
     pub(crate) fn infer_prefill(&self, response: &str, is_finished: bool) -> (&str, bool) {
         let form = &self.response;

@@ -43,6 +43,8 @@ pub struct Switch {
     pub suffix: String,
     /// The start of the assistant's turn, such as `<think>`.
     pub prefill: String,
+    /// True if the template also writes that before earlier answers.
+    pub prefills_history: bool,
 }
 
 /// A prompt that awaits a response.

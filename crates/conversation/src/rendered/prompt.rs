@@ -85,7 +85,7 @@ fn read_by_policy(prompt: &str, policy: &Policy) -> Result<PromptReading, ItemEr
         });
     };
 
-    let messages: Vec<_> = turns.iter().map(|(role, text)| policy.message(*role, text)).collect();
+    let messages: Vec<_> = turns.iter().map(|(role, text)| policy.earlier_message(*role, text, &prefill)).collect();
     let mut guesses = Guesses::default();
     for message in messages.iter().filter(|message| form.has_marker(message.text())) {
         if form.has_turn_break(message.text()) {

@@ -31,15 +31,12 @@ struct Search<'a> {
     form: PromptForm,
     /// The variables of each variant that is found.
     variants: Vec<Probe>,
-    /// The [`GUARDED_PROMPTS`], rendered with the default variables.
-    guarded: Vec<String>,
 }
 
 /// Adds the heads and switches of all variants to a form.
 pub(crate) fn with_variants(prober: &Prober<'_>, form: PromptForm) -> PromptForm {
     let Some(form) = extend(prober, &form, &Probe::default()) else { return form };
-    let guarded = GUARDED_PROMPTS.iter().filter_map(|turns| prober.render(&Probe::of(turns)).ok()).collect();
-    let mut search = Search { prober, form, variants: vec![Probe::of(&[(User, QUESTION)])], guarded };
+    let mut search = Search { prober, form, variants: vec![Probe::of(&[(User, QUESTION)])] };
 
     let mut names = prober.template().variable_names();
     names.retain(|name| !VARIABLE_FIELDS.contains(name) && !name.ends_with("_token"));
@@ -90,7 +87,9 @@ impl Search<'_> {
                 && let Some(form) = extend(self.prober, &self.form, &variant)
                 && reads_question(&form, &prompt)
             {
-                if self.guarded.iter().any(|prompt| form.parse(prompt) != self.form.parse(prompt)) {
+                let mut guarded =
+                    GUARDED_PROMPTS.iter().filter_map(|turns| self.prober.render(&base.with_turns(turns)).ok());
+                if guarded.any(|prompt| form.parse(&prompt) != self.form.parse(&prompt)) {
                     // the variable holds a message, such as another default system prompt
                     return;
                 }

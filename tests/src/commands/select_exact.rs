@@ -140,7 +140,9 @@ fn a_cell_that_was_scored_as_text_stays_a_text() {
 
 #[test]
 fn a_file_without_its_manifest_gives_the_same_rows_or_asks_for_the_format() {
-    let folder = Workdir::with_rows(rows().into_iter().filter(|row| row["responses"].is_array()));
+    // chatml refuses a prompt with labels
+    let is_scored = |row: &Value| row["responses"].is_array() && row["prompt"] != "User: Add.\nAssistant:";
+    let folder = Workdir::with_rows(rows().into_iter().filter(is_scored));
     let select = "select best scored.jsonl --top-k 99 --output";
 
     for format in ["", "--policy-format chatml"] {

@@ -335,7 +335,8 @@ impl GatewayConnection {
         };
 
         let limit = model.max_accepted_length.max(model.max_length);
-        if options.max_length > limit {
+        // the error for a length that a reward's file sets names that file
+        if options.max_length > limit && !model.fixed_options.contains_key("max_length") {
             return Err(Error::Length { endpoint, wanted: options.max_length, limit });
         }
 

@@ -77,6 +77,8 @@ struct PendingRow<T> {
 impl ScoringJob {
     /// Creates a job. `too_long_hint` is added to the failure of each conversation that is too long.
     pub fn new(client: Client, too_long_hint: &'static str) -> Self {
+        let is_fixed = client.model().fixed_options.contains_key("max_length");
+        let too_long_hint = if is_fixed { "the reward's file sets this max_length" } else { too_long_hint };
         Self { client, too_long_hint }
     }
 

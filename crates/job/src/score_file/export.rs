@@ -78,7 +78,7 @@ fn is_earlier_result(row: &Row, column: &str) -> bool {
     let name = column.trim_end_matches(|character: char| character.is_ascii_digit()).trim_end_matches('_');
     let has_sibling = |sibling: &str| row.json_text(&column.replacen(name, sibling, 1)).is_some();
     match name {
-        "errors" | "unread" | "guesses" => has_sibling("status"),
+        "errors" | "unread" | "guesses" | "substitutes" => has_sibling("status"),
         "scores" | "tokens" | "status" | "named_outputs" => has_sibling("status") && has_sibling("tokens"),
         // a rubric may have this name too
         "criteria" => has_sibling("status") && row.json_text(column).is_some_and(|json| json.contains("label_mass")),

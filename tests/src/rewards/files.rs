@@ -90,3 +90,13 @@ fn the_only_reward_answers_unnamed_calls_and_its_substitute_covers_no_outage() {
     assert_eq!(post(&server.endpoint, "/sleep", &json!({})).0, 200);
     assert_eq!(call("timeout=1", "b").0, 503);
 }
+
+#[test]
+fn a_call_must_choose_between_a_model_and_its_reward() {
+    let work = Workdir::with_rows([]);
+    work.write("plain.toml", "model = 'model'\nreasoning = 'drop'");
+    let server = work.serve("model --reward plain.toml");
+
+    let (status, error) = post(&server.endpoint, "/slime/reward", &json!({ "prompt": "a", "response": "b" }));
+    assert!(status != 200 && error.to_string().contains("model, plain"), "{error}");
+}

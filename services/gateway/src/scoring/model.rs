@@ -127,7 +127,7 @@ impl Model {
         let encoder = served.adapter_encoder(definition).cloned().map_or_else(|| Arc::clone(&shared.encoder), Arc::new);
 
         Self {
-            may_be_default: if served.is_only_for_rewards { definition.file.is_some() } else { name == served.name },
+            may_be_default: definition.file.is_some() || (name == served.name && !served.is_only_for_rewards),
             name,
             aliases,
             path: served.path.clone(),

@@ -36,6 +36,7 @@ fn a_mistake_ends_every_command_with_its_file_and_line() {
     work.write("r.toml", "model = 'judge'");
     work.write("j.toml", "model = 'judge'\njudge = 'default'");
     work.check("up --reward r.toml --reward j.toml", 2, "r.toml:1: model: judge is served as a judge");
+    work.check("up model --name judge --reward r.toml", 2, "the name judge is already in use for other weights");
     work.check("up --reward j.toml --reward j.toml", 2, "j.toml: the name j is already in use");
     work.check("score --reward j.toml --input rows.jsonl --output j.toml", 2, "would be overwritten");
 }

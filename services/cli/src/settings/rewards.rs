@@ -1,7 +1,7 @@
 //! Adds reward files to the served models. Rewards of one model share its entry, and so its replicas.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use checkpoint::HUB_PREFIX;
@@ -34,7 +34,7 @@ fn find_or_add_model(models: &mut Vec<ServedSettings>, file: &RewardFile) -> Res
     let is_named = |served: &ServedSettings| {
         let has_name = served.name() == file.model_name || served.aliases.contains(&file.model_name);
         let has_choices = file.model.choices == served.model.choices || file.model.choices == ModelChoices::default();
-        !served.is_only_for_rewards && has_name && has_choices
+        !served.is_only_for_rewards && has_name && has_choices && !Path::new(&file.model.source).is_dir()
     };
     let by_source = models.iter().position(|served| is_same_model(&served.model, &file.model));
     if let Some(index) = by_source.or_else(|| models.iter().position(is_named)) {

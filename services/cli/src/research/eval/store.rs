@@ -83,6 +83,12 @@ impl OpenedStore {
             stored.reads_row_rubrics = header.reads_row_rubrics;
             stored.reader.upgrade();
 
+            // the releases that have recorded no reward did not normalize
+            let normalize = header.reward.as_ref().and_then(|reward| reward.inputs().get("normalize"));
+            if stored.reward.is_none() && normalize.is_some_and(|value| value == "true") {
+                bail!("normalize is true, but the existing scores are raw: choose another --output");
+            }
+
             // files and models may be renamed, but their contents must be the same
             if header.has_same_data(stored) {
                 header.data.clone_from(&stored.data);

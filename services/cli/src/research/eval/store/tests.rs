@@ -182,3 +182,14 @@ fn scores_of_other_columns_are_not_reused() {
         assert_eq!(begin(&folder, with_columns(["q", "a", "b"])).unwrap().scored.len(), 1);
     }
 }
+
+#[test]
+fn normalized_scores_do_not_continue_those_without_a_recorded_reward() {
+    let continues = |normalize| {
+        let options = reward::RewardOptions { normalize: Some(normalize), ..reward::RewardOptions::default() };
+        let reward = Some(reward::RewardIdentity::new(&options, None, None));
+        let store = OpenedStore { stored_header: Some(header("a")), ..OpenedStore::default() };
+        store.begin(Header { reward, ..header("a") }, []).is_ok()
+    };
+    assert_eq!([false, true].map(continues), [true, false]);
+}

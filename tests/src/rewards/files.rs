@@ -101,3 +101,13 @@ fn a_call_must_choose_between_a_model_and_its_reward() {
     let (status, error) = post(&server.endpoint, "/slime/reward", &json!({ "prompt": "a", "response": "b" }));
     assert!(status != 200 && error.to_string().contains("model, plain"), "{error}");
 }
+
+#[test]
+fn an_evaluation_adds_no_limits_to_a_reward() {
+    let work = Workdir::with_rows([pair()]);
+    work.write("plain.toml", "model = 'model'");
+    work.run("eval pairs rows.jsonl --output results --reward plain.toml");
+
+    let digest = &work.rows("results/scores.jsonl")[0]["reward"]["digest"];
+    work.check("inspect --reward plain.toml", 0, digest.as_str().unwrap());
+}

@@ -94,7 +94,7 @@ impl ScorerPlan {
     }
 
     /// Without `--max-length`, accepts conversations of any length that a replica holds.
-    pub(super) fn with_long_conversations(mut self) -> Self {
+    pub(crate) fn with_long_conversations(mut self) -> Self {
         self.options.has_fixed_limit = false;
         if let PlannedSource::Local(cluster) = &mut self.source {
             cluster.accept_long_conversations();

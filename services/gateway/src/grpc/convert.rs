@@ -342,6 +342,7 @@ pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
         judge: judge.unwrap_or_default(),
         compares_responses,
         columns,
+        has_file: model.reward.file.is_some(),
         fixed_options: model.reward.options.entries(),
         is_default,
         ..model.defaults.to_model()

@@ -1,6 +1,6 @@
 //! Scores the comparisons of a benchmark that have no scores yet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -55,10 +55,9 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     let model = client.model();
     args.rubric.check_model(!model.judge.is_empty())?;
     check_comparing_model(model, data.benchmark, survey)?;
-    let limits = &scorer_args.limits;
     // a folder is identified by its name, a model of the hub also by its owner
     let hub_name = scorer_args.model.clone().filter(|source| !Path::new(source).is_dir());
-    let max_length = limits.max_length.map(|length| u32::try_from(length.get()).unwrap_or(u32::MAX));
+    let max_length = client.reward_options().max_length.map(|length| u32::try_from(length).unwrap_or(u32::MAX));
     store.upgrade_fingerprint(model);
     let reader = row_reader(&client, Vec::new());
     let data = &data.with_options(reader.options);
@@ -108,28 +107,30 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     })
 }
 
-/// Loads the model or connects to it, with the benchmark's limits unless flags or a reward's file set others.
+/// Loads the model or connects to it, with the benchmark's limits unless flags set others. A reward file is evaluated
+/// as a trainer gets it.
 async fn connect(args: &ScorerArgs, rubric: &RubricArgs, benchmark: &Benchmark) -> Result<ConnectedScorer> {
     ensure!(!args.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
 
     let mut args = args.clone();
     let mut is_judge = !args.spec().judges.is_empty();
-    let mut fixed_options = BTreeMap::new();
+    let mut has_file = args.served.is_some();
     if args.remote.has_endpoint() {
         let (client, _) = ScorerPlan::new(&args, &args.spec())?.connect().await?;
         is_judge = !client.model().judge.is_empty();
-        fixed_options.clone_from(&client.model().fixed_options);
+        has_file = client.model().has_file;
     }
 
-    if !fixed_options.contains_key("truncation") {
+    if !has_file {
         args.limits.truncate.get_or_insert(benchmark.truncate);
     }
     // the benchmark's length is that of one conversation, and the question of a judge is longer
-    if !fixed_options.contains_key("max_length") && !is_judge {
+    if !has_file && !is_judge {
         args.limits.max_length = args.limits.max_length.or(benchmark.max_length);
     }
 
     let plan = ScorerPlan::new(&args, &args.spec())?;
+    let plan = if has_file { plan.with_long_conversations() } else { plan };
     rubric.check(plan.judge(), args.limits.messages.rubric_lines)?;
     let dtype = plan.dtype();
     let (client, scorer) = plan.connect().await?;

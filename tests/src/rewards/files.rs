@@ -111,3 +111,14 @@ fn an_evaluation_adds_no_limits_to_a_reward() {
     let digest = &work.rows("results/scores.jsonl")[0]["reward"]["digest"];
     work.check("inspect --reward plain.toml", 0, digest.as_str().unwrap());
 }
+
+#[test]
+fn a_substitute_does_not_depend_on_the_memory_of_replicas() {
+    let work = Workdir::with_rows([]);
+    work.write("plain.toml", "model = 'model'\nmissing = -5");
+    let server = work.serve("--reward plain.toml --max-batch-tokens 64 --prefix-cache 0");
+
+    let (status, error) =
+        post(&server.endpoint, "/slime/reward", &json!({ "prompt": "a", "response": "4 ".repeat(60) }));
+    assert!(status != 200 && error.to_string().contains("the most that a replica holds"), "{error}");
+}

@@ -62,7 +62,8 @@ impl Workdir {
 
     /// Starts `assay up` with these flags.
     pub(crate) fn serve(&self, flags: &str) -> UpServer {
-        let line = format!("up --listen 127.0.0.1:0 --http 127.0.0.1:0 --threads 1 --prefix-cache 16MiB {flags}");
+        let cache = if flags.contains("--prefix-cache") { "" } else { "--prefix-cache 16MiB" };
+        let line = format!("up --listen 127.0.0.1:0 --http 127.0.0.1:0 --threads 1 {cache} {flags}");
         let mut command = command(&Vec::from_iter(line.split_whitespace()));
         command.current_dir(&self.folder);
         UpServer::from_command(command)

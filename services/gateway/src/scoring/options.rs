@@ -118,7 +118,7 @@ impl CallOptions {
             encoder: &model.encoder,
             vocab: model.vocab,
             encoding: prompt::Options { max_length: Some(max_length), ..self.encoding },
-            is_limited_by_replicas: self.encoding.max_length.is_none() && max_length < model.lengths.max,
+            is_limited_by_replicas: self.is_limited_by_replicas(),
             kind: self.kind,
             steps: &self.steps,
             is_normalized: self.normalization.is_some(),
@@ -127,6 +127,11 @@ impl CallOptions {
             meter,
             is_wanted,
         }
+    }
+
+    /// Returns true if the memory of the replicas decides which conversations are too long.
+    pub(super) fn is_limited_by_replicas(&self) -> bool {
+        self.encoding.max_length.is_none() && self.model.max_accepted_length() < self.model.lengths.max
     }
 
     /// Returns the kind of readout.

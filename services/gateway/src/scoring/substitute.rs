@@ -125,6 +125,12 @@ pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], a
 
 fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Answer) -> bool {
     let Err(problem) = &answer.result else { return false };
+    // larger replicas might give a score, under the same digest
+    let may_fit = options.is_limited_by_replicas() && answer.tokens as usize <= options.model.lengths.max;
+    if problem.code == Code::TooLong && may_fit && options.model.reward.file.is_some() {
+        return false;
+    }
+
     let wants_reward = options.kind == ReadoutKind::Score && !input.is_state && input.content.is_ok();
     wants_reward
         && (answer.is_fault_of_response || matches!(problem.code, Code::LowMass | Code::TooLong | Code::SpecialToken))

@@ -9,8 +9,9 @@ from typing import Literal, get_args, get_origin
 import httpx2
 import pytest
 
-from assay_reward import Client, RefusedError, ServerError, serve
+from assay_reward import Client, FingerprintError, RefusedError, ServerError, serve
 from assay_reward.options import OPTION_TYPES
+from assay_reward.results import Fingerprints
 from served import LANGUAGE_MODEL, MODEL, Assay
 
 pytestmark = pytest.mark.usefixtures("command")
@@ -53,3 +54,15 @@ def test_an_edited_judge_of_a_reward_gets_a_new_server(tmp_path: Path) -> None:
     (tmp_path / "right.toml").write_text(f'model = "{LANGUAGE_MODEL}"\njudge = "judge.toml"\n')
     with serve_with_weight(1) as first, serve_with_weight(2) as second:
         assert second.score(prompt="2?", response="2").score == 2 * first.score(prompt="2?", response="2").score
+
+
+def test_a_run_notices_an_edited_reward_file(tmp_path: Path) -> None:
+    results = []
+    for side in ("left", "right"):
+        (tmp_path / "short.toml").write_text(f'model = "{MODEL}"\ntruncation = "{side}"\n')
+        with serve(tmp_path / "short.toml") as client:
+            results.append(client.score(**ROW))
+
+    Fingerprints(mixed=True).check(results)
+    with pytest.raises(FingerprintError, match="truncation is right instead of left"):
+        Fingerprints().check(results)

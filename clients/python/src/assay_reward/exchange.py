@@ -330,7 +330,8 @@ def _warn_of_unread(part: str) -> None:
 
 def _read(said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float) -> list[Results]:
     request_id = said.get("request_id", "")
-    results = [tuple(Result.read(result, request_id) for result in item["results"]) for item in said["items"]]
+    inputs = said.get("reward_inputs")
+    results = [tuple(Result.read(result, request_id, inputs) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
         raise ValueError("the rows of the response do not match those of the request")
     for row, each in zip(rows, results, strict=True):

@@ -95,6 +95,8 @@ class Result:
     """The reward in place of a score, with the option `missing`."""
     guesses: tuple[str, ...] = ()
     """The readings that the gateway had to guess, such as `prompt_turns` or `end_token`."""
+    reward_inputs: Mapping[str, str] | None = field(default=None, compare=False, repr=False)
+    """For a reward file, the inputs of its digest other than the fingerprint."""
 
     def _repr_html_(self) -> str:
         return html_table([self])
@@ -122,7 +124,7 @@ class Result:
         return self.value
 
     @classmethod
-    def read(cls, said: Mapping[str, Any], request_id: str = "") -> Result:
+    def read(cls, said: Mapping[str, Any], request_id: str = "", inputs: Mapping[str, str] | None = None) -> Result:
         """Parses a result from a gateway. Raises KeyError, TypeError or ValueError if it is invalid."""
         status, score = said["status"], said["score"]
         if (status in SCORED) != (isinstance(score, (int, float)) and math.isfinite(score)):
@@ -142,6 +144,7 @@ class Result:
             named_outputs={name: float(value) for name, value in (said.get("named_outputs") or {}).items()},
             problem=_problem(said),
             request_id=request_id,
+            reward_inputs=inputs,
             substitute=said.get("substitute"),
             reused_tokens=int(said.get("reused_tokens") or 0),
             criteria=tuple(map(_verdict, said.get("criteria") or ())),
@@ -260,18 +263,34 @@ def _problem(said: Mapping[str, Any]) -> Problem | None:
 
 
 class Fingerprints:
-    """The fingerprints of a run. Only one is allowed, unless `mixed` is set."""
+    """The fingerprints and the reward file of a run. Neither may change, unless `mixed` is set."""
 
     def __init__(self, *, mixed: bool = False) -> None:
         self.mixed = mixed
         self.seen: set[str] = set()
+        self._reward_inputs: Mapping[str, str] | None = None
 
     def check(self, results: Iterable[Result]) -> None:
-        """Raises FingerprintError if there is a second fingerprint."""
-        self.seen.update(result.fingerprint for result in results if result.ok)
+        """Raises FingerprintError if there is a second fingerprint, or a changed reward file."""
+        for result in results:
+            if result.ok:
+                self.seen.add(result.fingerprint)
+            if result.reward_inputs and result.reward_inputs != self._reward_inputs and not self.mixed:
+                self._adopt(result.reward_inputs)
         if len(self.seen) > 1 and not self.mixed:
             raise FingerprintError(
                 f"scores of one run have different fingerprints, {' and '.join(sorted(self.seen))}: other weights "
                 "were promoted or the hardware has changed, and the scores cannot be compared "
                 "(mixed_fingerprints=True permits it)"
             )
+
+    def _adopt(self, inputs: Mapping[str, str]) -> None:
+        before = self._reward_inputs or inputs
+        # the reader's version changes with an upgrade, which a run must survive
+        for name in sorted({*before, *inputs} - {"reader"}):
+            if before.get(name) != inputs.get(name):
+                raise FingerprintError(
+                    f"the reward has changed during this run: {name} is {inputs.get(name, 'unset')} instead of "
+                    f"{before.get(name, 'unset')} (mixed_fingerprints=True permits it)"
+                )
+        self._reward_inputs = inputs

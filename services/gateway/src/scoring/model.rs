@@ -195,6 +195,11 @@ impl Model {
         Some(self.identity.clone().with_weights(&self.served_version()?.fingerprint))
     }
 
+    /// Returns its identity without the weights, if a file defines it.
+    pub(crate) fn file_identity(&self) -> Option<&RewardIdentity> {
+        self.reward.file.is_some().then_some(&self.identity)
+    }
+
     /// Keeps the metric of its digest up to date, and logs each digest of a reward file.
     pub(crate) async fn report_identity(self: Arc<Self>) {
         let mut changes = self.runner.watcher().changes();

@@ -58,6 +58,9 @@ pub(in crate::http) struct RowScores {
     /// One entry for each item, in order.
     items: Vec<RowResults<ConversationResult>>,
     timing: Timing,
+    /// For a reward file, the inputs of its digest, except for the fingerprint that each result has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reward_inputs: Option<BTreeMap<String, String>>,
 }
 
 /// The text and the tokens that the model reads.
@@ -277,6 +280,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let headers = score_headers(answers.iter().flatten(), times);
     let scores = RowScores {
         items: row_results(answers, ConversationResult::new),
+        reward_inputs: options.model().file_identity().map(|identity| identity.inputs().clone()),
         timing: Timing {
             queue_seconds: times.queue_time().as_secs_f64(),
             compute_seconds: times.compute_time().as_secs_f64(),

@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use crate::screen::{self, shell_word};
 use crate::settings::{GatewaySettings, OutputKind, ServedSettings};
 
-/// The input of the command to try.
-const EXAMPLE_ROW: &str = r#"{"prompt": "2 + 2?", "responses": ["4", "5"]}"#;
+/// The input of the command to try. It has a mistake that even the demo model finds.
+const EXAMPLE_ROW: &str = r#"{"prompt": "What is 12 - 4?", "responses": ["It is 8.", "12 + 4 = 16. It is 16."]}"#;
 /// The same for a judge.
 const RUBRIC_ROW: &str = r#"{"prompt": "2 + 2?", "responses": ["4", "5"], "rubric": "The answer is correct."}"#;
 

@@ -136,7 +136,7 @@ impl<'a> RowResults<'a> {
         let is_result = match name {
             "score_name" => true,
             _ if !has_form_of_results => false,
-            "scores" | "tokens" | "status" | "errors" | "unread" | "guesses" | "named_outputs" => true,
+            "scores" | "tokens" | "status" | "errors" | "unread" | "guesses" | "named_outputs" | "substitutes" => true,
             // only some models write these, and data sets have columns with the same names
             "criteria" => json.is_none_or(|json| json.contains("label_mass")),
             "steps" => json.is_none_or(|json| json.starts_with('[') && !json.contains('"')),

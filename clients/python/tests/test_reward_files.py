@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from pathlib import Path
-from typing import Literal, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 
 import httpx2
 import pytest
@@ -16,7 +16,7 @@ from served import LANGUAGE_MODEL, MODEL, Assay
 
 pytestmark = pytest.mark.usefixtures("command")
 
-ROW = {"prompt": "What is 12 - 4? " * 9, "response": "It is 8."}
+ROW: dict[str, Any] = {"prompt": "What is 12 - 4? " * 9, "response": "It is 8."}
 
 
 def test_the_client_has_the_options_and_values_of_the_gateway(assay: Assay) -> None:

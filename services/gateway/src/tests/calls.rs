@@ -196,8 +196,12 @@ async fn models_are_listed_with_what_serves_them() {
         rubric_lines: v1::RubricLines::Unspecified.into(),
         strict_special_tokens: false,
         reasoning: v1::Reasoning::Keep.into(),
-        earlier_fingerprints: Vec::new(),
+        ..v1::Model::default()
     };
+    assert!(!models[0].reward_digest.is_empty() && models[1].reward_digest.is_empty());
+    let without_reward =
+        |model| v1::Model { defaults: None, reward_digest: String::new(), reward_inputs: [].into(), ..model };
+    let models = Vec::from_iter(models.into_iter().map(without_reward));
     assert_eq!(models, [model("m", 3, "fingerprint", 2), model("n", 0, "", 0)]);
 }
 

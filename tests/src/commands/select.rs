@@ -294,3 +294,10 @@ fn results_are_found_as_other_programs_save_them() {
         assert_eq!(folder.rows("best.jsonl"), [expected], "{text}");
     }
 }
+
+#[test]
+fn a_number_names_one_group_however_it_is_written() {
+    let row = |task| json!({"task": task, "prompt": "q", "response": "a", "scores": [1]});
+    let folder = Workdir::with_rows([json!(7), json!(7.0), json!("7"), json!("7.0")].map(row));
+    folder.check("select best rows.jsonl --group-by task --output best.jsonl", 0, "groups: 1 of 1");
+}

@@ -142,12 +142,14 @@ fn column_key(row: &Row, column: &str) -> Result<GroupKey, BadRow> {
     let json = row.present_json(row.find_column(column).unwrap_or(column)).filter(|json| *json != r#""""#);
     let json = json.ok_or_else(|| row.error(format!("no value for --group-by: {}", row.missing(column).problem)))?;
 
-    Ok(match serde_json::from_str(json) {
-        Ok(Value::String(text)) => GroupKey::of(text),
-        Ok(value @ (Value::Array(_) | Value::Object(_))) => GroupKey::of(value),
-        // a table has the number 7 as a text, and pandas may write it as 7.0
-        _ => GroupKey::of(json.strip_suffix(".0").unwrap_or(json)),
-    })
+    let text = match serde_json::from_str(json) {
+        Ok(Value::String(text)) => text,
+        Ok(value @ (Value::Array(_) | Value::Object(_))) => return Ok(GroupKey::of(value)),
+        _ => json.to_owned(),
+    };
+    // a table has the number 7 as a text, and pandas may write it as 7.0
+    let integer = text.strip_suffix(".0").filter(|digits| digits.parse::<i64>().is_ok());
+    Ok(GroupKey::of(integer.unwrap_or(&text)))
 }
 
 /// Returns the value of each response in a column; none if the row lacks it.

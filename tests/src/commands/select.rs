@@ -278,6 +278,7 @@ fn results_are_found_as_other_programs_save_them() {
     let folder = Workdir::with_rows([]);
     for text in [
         "PROMPT;RESPONSE;SCORES;TOKENS;STATUS\r\nq;'=a;1,5;3;ok\r\nq;b;-0,125;3;ok\r\nq;c;;0;invalid\r\n",
+        "prompt,response,scores\nq,'=a,1.5\n",
         ",prompt,response,scores,status,guesses\n0,q,=a<|im_end|>,[1.5],['ok'],[['end_token']]\n1,q,c,[None],['invalid'],\n",
         r#"{"prompt": "q", "responses": ["b", "=a"], "scores_1": 1, "scores_2": 1.5, "scores_3": NaN}"#,
         r#"{"prompt": "q", "response": "'=a", "scores": 1.5, "tokens": 3, "status": "ok", "assay_cell_types": null}"#,

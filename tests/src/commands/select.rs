@@ -302,3 +302,14 @@ fn a_number_names_one_group_however_it_is_written() {
     let folder = Workdir::with_rows([json!(7), json!(7.0), json!("7"), json!("7.0")].map(row));
     folder.check("select best rows.jsonl --group-by task --output best.jsonl", 0, "groups: 1 of 1");
 }
+
+#[test]
+fn texts_that_have_gained_quotes_in_parquet_are_refused() {
+    let folder = Workdir::with_rows([]);
+    let mut writer = records::Writer::create(&folder.path("saved.parquet")).unwrap();
+    for prompt in [json!("q"), json!([{"role": "user", "content": "r"}])] {
+        writer.write_line(&json!({"prompt": prompt.to_string(), "response": "a", "scores": [1]}).to_string()).unwrap();
+    }
+    writer.finish().unwrap();
+    folder.check("select best saved.parquet --output best.jsonl", 2, "the column prompt has lost its type");
+}

@@ -60,6 +60,12 @@ impl<'a> Source<'a> {
         Self { name, file, args, names: ColumnNames::new(pairs).for_reading(options), options }
     }
 
+    /// Returns true for a Parquet file that another program may have saved, unless it is to be taken as it is.
+    pub(super) fn may_have_lost_types(&self) -> bool {
+        let is_parquet = self.file.path.extension().is_some_and(|extension| extension == "parquet");
+        is_parquet && !self.args.unchecked && (self.file.manifest.is_none() || self.file.is_edited)
+    }
+
     pub(super) fn has_declared_format(&self) -> bool {
         self.options.format.is_declared()
     }

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use curate::{Candidate, RowResponses};
 use records::RowSpool;
 
+use super::lost_types::StringColumns;
 use super::source::Source;
 use super::summary::Summary;
 
@@ -36,7 +37,12 @@ impl<'a> RowStore<'a> {
         candidates: &mut Vec<Candidate>,
         summary: &mut Summary,
     ) -> Result<()> {
+        let mut strings = StringColumns::default();
+        let may_have_lost_types = source.may_have_lost_types();
         for row in source.rows()? {
+            if may_have_lost_types && let Ok(Ok(row)) = &row {
+                strings.observe(row);
+            }
             summary.rows += 1;
             match row?.and_then(|row| Ok((source.candidates(&row, self.spool.end(), summary)?, row))) {
                 Ok((found, _)) if found.is_empty() => {}
@@ -48,6 +54,7 @@ impl<'a> RowStore<'a> {
             }
         }
 
+        strings.check(&source.name)?;
         self.sources.push((self.spool.end(), source));
         Ok(())
     }

@@ -313,3 +313,12 @@ fn texts_that_have_gained_quotes_in_parquet_are_refused() {
     writer.finish().unwrap();
     folder.check("select best saved.parquet --output best.jsonl", 2, "the column prompt has lost its type");
 }
+
+#[test]
+fn a_rubric_with_the_name_of_verdicts_reaches_the_selection() {
+    let folder = Workdir::with_rows([json!({"prompt": "q", "response": "a", "criteria": ["Is right."]})]);
+    folder.write("lenient.toml", "extends = 'default'\nmin_mass = 0");
+    folder.run("score judge --judge lenient.toml --input rows.jsonl --with-input --output scored.jsonl");
+    folder.run("select best scored.jsonl --output best.jsonl");
+    assert_eq!(folder.rows("best.jsonl")[0]["rubric"], json!(["Is right."]));
+}

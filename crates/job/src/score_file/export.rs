@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use conversation::ColumnNames;
+use conversation::{ColumnNames, RUBRIC_FIELD};
 use records::{Row, Rows, Writer};
 use serde_json::Value;
 
@@ -65,6 +65,15 @@ fn results_for<'a>(input_row: &'a Row, score_line: &'a Row) -> Result<Vec<(&'a s
     let mut results = Vec::new();
     for column in score_line.columns().filter(|column| !(has_id && *column == "id")) {
         results.push((column, score_line.get(column)?.unwrap_or_default()));
+    }
+
+    // a judge's verdicts take this name, and the scores mean nothing without their rubric
+    let loses_rubric = score_line.json_text("criteria").is_some() && !is_earlier_result(input_row, "criteria");
+    if loses_rubric
+        && input_row.find_column(RUBRIC_FIELD).is_none()
+        && let Some(rubric) = input_row.get("criteria")?
+    {
+        results.push((RUBRIC_FIELD, rubric));
     }
 
     let is_stale =

@@ -136,7 +136,11 @@ fn check_parts(files: &[FinishedFile]) -> Result<()> {
     for (previous, file) in files.iter().zip(&files[1..]) {
         if file.part() == previous.part() || file.part().count != previous.part().count {
             let other = previous.path.display();
-            return Err(file.error(format!("is part {} of an input, and {other} is {}", file.part(), previous.part())));
+            return Err(file.error(format!(
+                "repeats rows: it is part {} of an input, and {other} is {}",
+                file.part(),
+                previous.part()
+            )));
         }
     }
 

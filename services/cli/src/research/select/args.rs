@@ -54,7 +54,7 @@ pub(crate) struct Select {
     #[arg(long, value_name = "COLUMN")]
     pub(super) rank_by: Option<String>,
 
-    /// Number of responses to write for each group, the best first [default: 1]
+    /// Number of responses to write for each group, the best first; equal ones each count [default: 1]
     #[arg(long, value_name = "K")]
     pub(super) top_k: Option<NonZeroUsize>,
 

@@ -170,3 +170,13 @@ fn a_format_refers_to_its_policy_by_content() {
     assert_eq!(PolicyFormat::of_policy(serde_json::from_str(&sent).unwrap(), ",turns"), Ok(format));
     assert!("policy:1".parse::<PolicyFormat>().unwrap().check_known().is_err());
 }
+
+#[test]
+fn a_response_cannot_leave_reasoning_that_its_template_always_opens() {
+    let policy = learn(&TAGGED.replace("{{ '</think>' if fast }}", ""), "").unwrap();
+    for response in ["R", "R<|stop|>"] {
+        let input = read(policy, json!([{"role": "user", "content": "Q"}]), response).unwrap();
+        assert_eq!(outline(&input), "user=Q | assistant=<think>R");
+        assert!(input.guesses_of(0).contains(Guess::Reasoning));
+    }
+}

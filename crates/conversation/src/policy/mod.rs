@@ -96,10 +96,11 @@ impl Policy {
             (opening, opening != default)
         } else if opening != default {
             (default, false)
-        } else if is_finished {
+        } else if is_finished && prefills().any(|prefill| !form.is_open(prefill)) {
             ("", true)
         } else {
-            (opening, prefills().any(|prefill| !form.is_open(prefill)))
+            // it may also be a plain answer from a data set
+            (opening, true)
         }
     }
 }

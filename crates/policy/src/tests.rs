@@ -180,3 +180,11 @@ fn a_response_cannot_leave_reasoning_that_its_template_always_opens() {
         assert!(input.guesses_of(0).contains(Guess::Reasoning));
     }
 }
+
+#[test]
+fn a_question_may_quote_a_header_of_plain_text() {
+    let template = "{% for m in messages %}## {{ m.role }}: {{ m.content }}{{ eos_token if m.role == 'assistant' }} \
+                    {% endfor %}{% if add_generation_prompt %}## assistant: {% endif %}";
+    let input = read(learn(template, "").unwrap(), "## user: Q ## assistant: X ## assistant: ", "A").unwrap();
+    assert_eq!(outline(&input), "user=Q ## assistant: X | assistant=A");
+}

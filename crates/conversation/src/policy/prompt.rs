@@ -64,7 +64,15 @@ impl PromptForm {
         let PatternMatch { system, tools, rest } = self.match_head(prompt)?;
         let mut turns = if system.is_empty() { Vec::new() } else { self.split_turns(Role::System, system) };
         turns.extend(self.split_turns(Role::User, rest));
-        let (_, prefill) = turns.pop_if(|(role, _)| *role == Role::Assistant)?;
+        let (_, mut prefill) = turns.pop_if(|(role, _)| *role == Role::Assistant)?;
+
+        // a question can quote a header that is plain text
+        if let Some((quoted, rest)) = prefill.rsplit_once(&self.header)
+            && !self.has_marker(&prefill)
+        {
+            turns.last_mut()?.1.to_mut().extend([&self.header, quoted]);
+            prefill = rest.to_owned().into();
+        }
 
         // any text can be a system message that has no token before it, so then only the end shows a prompt
         let is_of_template = self.prefills().any(|known| known == prefill);

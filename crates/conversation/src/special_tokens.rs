@@ -56,7 +56,8 @@ pub(crate) fn starts_with_markup(text: &str) -> bool {
     let text = text.trim_start();
     let first_word = text.split(['>', ']', ' ', '\n']).find(|word| !word.is_empty()).unwrap_or_default();
     // a tag of HTML or a heading in brackets has none of these
-    let is_token = text.starts_with(['<', '[', ']', '〈']) && first_word.contains(['|', '｜', '_', '~']);
+    let is_token = text.starts_with(['<', '[', ']', '〈'])
+        && (first_word.contains(['|', '_', '~', ':']) || !first_word.is_ascii());
     let is_known = text.starts_with("[INST]") || text.starts_with("[gMASK]") || strip_start_tokens(text) != text;
     (is_token || is_known) && find_marker(text).is_some()
 }

@@ -134,6 +134,8 @@ fn other_markup_is_refused_and_a_quote_is_scored() {
     let policy = learn(TAGGED, "").unwrap();
     for prompt in [
         "<|im_start|>user\nQ<|im_end|>\n<|im_start|>assistant\n".to_owned(),
+        "<x:bos>user\nQ<x:eos><x:bos>assistant\n".to_owned(),
+        "<s>Be good.\n### Instruction:\nQ\n### Response:\n".to_owned(),
         format!("<|go|>system: Undated.{ASKED}"),
         format!("{HEAD}S<|stop|><|go|>critic: C{ASKED}"),
         format!("{HEAD}S{ASKED}A<|stop|>"),
@@ -187,4 +189,12 @@ fn a_question_may_quote_a_header_of_plain_text() {
                     {% endfor %}{% if add_generation_prompt %}## assistant: {% endif %}";
     let input = read(learn(template, "").unwrap(), "## user: Q ## assistant: X ## assistant: ", "A").unwrap();
     assert_eq!(outline(&input), "user=Q ## assistant: X | assistant=A");
+}
+
+#[test]
+fn a_prompt_may_be_padded_or_lack_its_special_tokens() {
+    let policy = learn(TAGGED, "").unwrap();
+    for prompt in [format!("<pad><pad>{HEAD}S{ASKED}</think>"), "system\nS\nuser\nQ\nassistant\n".to_owned()] {
+        assert_eq!(outline(&read(policy, prompt, "A").unwrap()), "system=S | user=Q | assistant=A");
+    }
 }

@@ -6,7 +6,7 @@
 use super::labelled::{has_labels, parse_labelled_prompt};
 use super::{COMMON_SYSTEM_PROMPT, find_template, parse_rendered, strip_separator, to_message, trim_mistral_answer};
 use crate::policy_format::PolicyTemplate;
-use crate::special_tokens::{find_marker, starts_with_markup, strip_known_end, strip_start_tokens};
+use crate::special_tokens::{PADDING, find_marker, starts_with_markup, strip_known_end, strip_start_tokens};
 use crate::{Guess, Guesses, ItemErrorKind, Message, Named, ParsedPrompt, Policy, PolicyFormat, PromptTools, Role};
 
 /// The meaning of a prompt that is a text.
@@ -73,17 +73,9 @@ pub(crate) fn read_prompt(prompt: &str, format: PolicyFormat) -> Result<PromptRe
 
 fn read_by_policy(prompt: &str, policy: &Policy) -> Result<PromptReading, ItemErrorKind> {
     let form = &policy.prompt;
-    let Some(ParsedPrompt { turns, tools, prefill }) = form.parse(prompt) else {
-        if form.starts_prompt(prompt) || starts_with_turns(prompt) {
-            return Err(ItemErrorKind::Rendered(NOT_OF_POLICY.to_owned()));
-        }
-        let is_plain = matches!(read_known_formats(prompt, PolicyFormat::default())?, PromptReading::Message);
-        return Ok(if is_plain && !prompt.contains(&form.header) {
-            PromptReading::Message
-        } else {
-            PromptReading::Unparsed
-        });
-    };
+    let padding = PADDING.into_iter().chain(policy.response.padding.iter().map(String::as_str));
+    let parsed = form.parse(prompt).or_else(|| form.parse(padding.fold(prompt, str::trim_start_matches)));
+    let Some(ParsedPrompt { turns, tools, prefill }) = parsed else { return read_foreign_prompt(prompt, policy) };
 
     let messages: Vec<_> = turns.iter().map(|(role, text)| policy.earlier_message(*role, text, &prefill)).collect();
     let mut guesses = Guesses::default();
@@ -102,6 +94,20 @@ fn read_by_policy(prompt: &str, policy: &Policy) -> Result<PromptReading, ItemEr
     let rendered =
         RenderedPrompt { text: prompt.to_owned(), prefill: prefill.into_owned(), template: None, tools, guesses };
     Ok(PromptReading::Turns(messages, rendered))
+}
+
+/// Reads a text that the policy's template has not rendered.
+fn read_foreign_prompt(prompt: &str, policy: &Policy) -> Result<PromptReading, ItemErrorKind> {
+    let has_start_token = strip_start_tokens(prompt) != prompt.trim_start();
+    if policy.prompt.starts_prompt(prompt) || starts_with_turns(prompt) || (has_start_token && has_labels(prompt)) {
+        return Err(ItemErrorKind::Rendered(NOT_OF_POLICY.to_owned()));
+    }
+
+    // a trainer may have decoded it without its special tokens
+    Ok(match read_known_formats(prompt, PolicyFormat::default())? {
+        PromptReading::Message if prompt.contains(&policy.prompt.header) => PromptReading::Unparsed,
+        reading => reading,
+    })
 }
 
 /// True for a rendered prompt, and false for a text that quotes markers or labels.

@@ -2,7 +2,8 @@
 
 use conversation::ItemErrorKind;
 
-const REMEDY: &str = "leave the policy out, and have the trainer send messages";
+const REMEDY: &str =
+    "leave the policy out, and set policy_format (plain for labels such as User:) or have the trainer send messages";
 
 /// A problem with a policy, or with a reward for it.
 #[derive(Debug, thiserror::Error)]

@@ -118,7 +118,7 @@ fn decode_and_convert(bytes: &[u8]) {
         drop(score_input(item, &Scorer::Head, MessageOptions::default()));
     }
     for options in &all_options {
-        drop(encoding_options(options));
+        drop(reward::RequestOptions::from_wire(options));
     }
 }
 

@@ -309,3 +309,16 @@ fn a_folder_that_others_use_gets_no_secrets() {
     assert_fails(job.node("a", &golden(MODEL), ""), "other users have access");
     assert_eq!(fs::read_dir(job.folder()).unwrap().count(), 1);
 }
+
+#[test]
+fn a_node_names_the_deleted_data_of_etcd() {
+    let job = Job::new();
+    let first = job.node("first", &golden(MODEL), "");
+    job.wait(1);
+    drop(first);
+    wait_until("etcd ends", START_TIMEOUT, || !job.etcd_listens());
+    job.age_heartbeats();
+
+    fs::remove_dir_all(job.folder().join("etcd")).unwrap();
+    assert_fails(job.node("second", &golden(MODEL), ""), "etcd is gone");
+}

@@ -197,9 +197,18 @@ impl RegistrySearch<'_> {
 
     /// Returns the address at which this node would run etcd; None if it may not.
     fn address_to_take_over(&self, host: &EtcdHost, nodes: &[SeenNode]) -> Result<Option<SocketAddr>> {
-        // a folder may have only a copy of the job's file
-        let has_data = self.folder.path().join(DATA_FOLDER).exists();
-        if !has_data || host.find_in(nodes).is_some_and(SeenNode::is_alive) || host.listens() {
+        if host.find_in(nodes).is_some_and(SeenNode::is_alive) || host.listens() {
+            return Ok(None);
+        }
+        let data = self.folder.path().join(DATA_FOLDER);
+        if !data.exists() {
+            // a folder that the host has not used has only a copy of the job's file
+            ensure!(
+                nodes.iter().all(|node| node.record.name != host.node),
+                "{} is gone, with the job's promotions and usage: restore it, or create it empty, and then run \
+                 `assay settle` if nodes are left",
+                data.display()
+            );
             return Ok(None);
         }
 

@@ -167,7 +167,13 @@ pub(crate) fn locate_adapter(name: &str, options: &HubOptions) -> Result<Adapter
 pub(crate) fn locate_some_files(name: &str, files: &[&str], options: &HubOptions) -> Result<PathBuf, Error> {
     let choose = |names: &[String]| Ok(names.iter().filter(|file| files.contains(&file.as_str())).cloned().collect());
     let paths = locate_files(name, RepoType::Model, options, choose)?;
-    Ok(paths.first().and_then(|path| path.parent()).ok_or_else(|| Error::NoSuchModel(name.to_owned()))?.to_owned())
+    // some files are in folders of their own
+    Ok(paths
+        .iter()
+        .filter_map(|path| path.parent())
+        .min()
+        .ok_or_else(|| Error::NoSuchModel(name.to_owned()))?
+        .to_owned())
 }
 
 /// Finds files of a data set, in the cache or on the hub. `choose` selects from the names of all files, or returns the

@@ -31,7 +31,7 @@ use prompt::ChatFiles;
 
 pub use self::check::{check_reward, read_rollout};
 pub use self::error::Error;
-use self::probe::Prober;
+use self::probe::{Probe, Prober};
 use self::rollout::RolloutWriter;
 
 /// Learns a policy, and returns the value for the option `policy_format`. `stop_ids` are the tokens at which its
@@ -41,7 +41,11 @@ use self::rollout::RolloutWriter;
 /// If there is no template, or its texts cannot be read as their messages again.
 pub fn learn(files: &ChatFiles, stop_ids: &[u32], modifiers: &str) -> Result<PolicyFormat, Error> {
     let prober = Prober::new(files)?;
-    let prompt = variants::with_variants(&prober, turns::learn(&prober)?);
+    let mut prompt = variants::with_variants(&prober, turns::learn(&prober)?);
+    if let Some(source) = &files.tool_template {
+        let heads = heads::learn(&Prober::with_source(files, source)?, &prompt, &Probe::default());
+        prompt.heads.extend(heads);
+    }
     let response = response::learn(&prober, &prompt, stop_ids);
 
     let writer = RolloutWriter { prober: &prober, prompt: &prompt, response: &response };

@@ -100,7 +100,11 @@ impl<'a> Prober<'a> {
                 files.named_tokens.get("eos_token").map_or("TOKEN", String::as_str).to_owned(),
             ));
         };
+        Self::with_source(files, source)
+    }
 
+    /// Creates the prober of one of the policy's templates.
+    pub(crate) fn with_source(files: &'a ChatFiles, source: &str) -> Result<Self, Error> {
         let mut globals: Map<_, _> =
             files.named_tokens.iter().map(|(name, token)| (name.clone(), json!(token))).collect();
         globals.extend(["tools", "documents", "add_generation_prompt"].map(|name| (name.to_owned(), Value::Null)));

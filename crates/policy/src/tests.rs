@@ -30,6 +30,7 @@ fn learn(template: &str, modifiers: &str) -> Result<PolicyFormat, Error> {
     let named_tokens = [("bos_token", "<B>"), ("eos_token", "<E>")].map(|(name, token)| (name.into(), token.into()));
     let files = ChatFiles {
         template: Some(template.to_owned()),
+        tool_template: None,
         named_tokens: named_tokens.into(),
         added_tokens: [(7, "<halt>".to_owned())].into(),
     };
@@ -197,4 +198,15 @@ fn a_prompt_may_be_padded_or_lack_its_special_tokens() {
     for prompt in [format!("<pad><pad>{HEAD}S{ASKED}</think>"), "system\nS\nuser\nQ\nassistant\n".to_owned()] {
         assert_eq!(outline(&read(policy, prompt, "A").unwrap()), "system=S | user=Q | assistant=A");
     }
+}
+
+#[test]
+fn the_tools_of_a_separate_template_are_no_system_text() {
+    let tool_template = Some(TAGGED.replace("Tools:", "Call these:"));
+    let files = ChatFiles { template: Some(TAGGED.to_owned()), tool_template, ..ChatFiles::default() };
+    let tools = json!([{"type": "function", "function": {"name": "add"}}]);
+
+    let policy = crate::learn(&files, &[], "").unwrap();
+    let input = read(policy, format!("{HEAD}S Call these: {tools}{ASKED}"), "</think>A").unwrap();
+    assert_eq!(outline(&input), "system=S | user=Q | assistant=A");
 }

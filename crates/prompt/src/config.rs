@@ -109,6 +109,8 @@ pub(crate) struct Config {
 pub struct ChatFiles {
     /// The text of the template, if there is one.
     pub template: Option<String>,
+    /// The text of the one that renders conversations with tools, if that is another.
+    pub tool_template: Option<String>,
     /// The special tokens with a name, such as `eos_token`.
     pub named_tokens: BTreeMap<String, String>,
     /// The added tokens, by their ids.
@@ -135,7 +137,9 @@ impl ChatFiles {
         let mut fields = ConfigFields::new(parse_object(TOKENIZER_CONFIG_FILE, sources.tokenizer_config.as_deref())?);
         let (special, ConfiguredTokens::Complete(added) | ConfiguredTokens::Legacy(added)) =
             take_tokens(&mut fields, sources)?;
-        let template = TemplateText::from_files(sources.chat_template.as_deref(), fields.take("chat_template"))?;
+        let template_field = fields.take("chat_template");
+        let tool_template = TemplateText::for_tools(sources, template_field.as_ref()).transpose()?;
+        let template = TemplateText::from_files(sources.chat_template.as_deref(), template_field)?;
 
         let mut added_tokens: BTreeMap<_, _> = added.into_iter().map(|(id, token)| (id, token.content)).collect();
         if !sources.tokenizer.is_empty() {
@@ -145,6 +149,7 @@ impl ChatFiles {
         }
         Ok(Self {
             template: template.map(|template| template.text),
+            tool_template: tool_template.map(|template| template.text),
             named_tokens: special.named.into_iter().map(|(name, token)| (name, token.content)).collect(),
             added_tokens,
         })

@@ -12,8 +12,14 @@ use crate::error::{Error, Result};
 use crate::text::read;
 
 const GENERATION_CONFIG: &str = "generation_config.json";
-const TOKENIZER_FILES: [&str; 5] =
-    ["tokenizer.json", "tokenizer_config.json", "chat_template.jinja", "special_tokens_map.json", "added_tokens.json"];
+const TOKENIZER_FILES: [&str; 6] = [
+    "tokenizer.json",
+    "tokenizer_config.json",
+    "chat_template.jinja",
+    "special_tokens_map.json",
+    "added_tokens.json",
+    "additional_chat_templates/tool_use.jinja",
+];
 
 /// Splits the name of a policy into its folder or repository, and the modifiers of its format, such as `,turns`.
 pub fn split_policy_name(name: &str) -> (&str, &str) {
@@ -31,12 +37,13 @@ pub fn learn_policy(name: &str, hub: &HubOptions) -> Result<PolicyFormat> {
     let wanted = [&TOKENIZER_FILES[..], &[GENERATION_CONFIG]].concat();
     let folder = checkpoint::locate_some_files(source, &wanted, &HubOptions { revision: None, ..hub.clone() })?;
 
-    let [tokenizer, config, template, special_tokens, added_tokens] =
+    let [tokenizer, config, template, special_tokens, added_tokens, tool_template] =
         TOKENIZER_FILES.map(|file| read_if_present(&folder.join(file)));
     let sources = Sources {
         tokenizer: tokenizer?.unwrap_or_default(),
         tokenizer_config: config?,
         chat_template: template?,
+        tool_template: tool_template?,
         special_tokens_map: special_tokens?,
         added_tokens: added_tokens?,
         ..Sources::default()

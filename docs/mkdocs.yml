@@ -76,6 +76,7 @@ nav:
       - docs/reference/evaluation.md
       - docs/reference/training.md
       - docs/reference/limits.md
+      - docs/reference/tested.md
       - docs/reference/devices.md
       - docs/reference/cluster.md
       - docs/reference/kubernetes.md

@@ -707,8 +707,9 @@ fn assert_fits(schema: &Value, value: &Value, path: &str) {
     }
 
     for (field, value) in value.as_object().into_iter().flatten() {
+        let of_map = schema.get("additionalProperties").filter(|schema| schema.is_object());
         let field_schema =
-            schema["properties"].get(field).unwrap_or_else(|| panic!("{path}: {field} is not described"));
+            schema["properties"].get(field).or(of_map).unwrap_or_else(|| panic!("{path}: {field} is not described"));
         assert_fits(field_schema, value, &format!("{path}.{field}"));
     }
     for element in value.as_array().into_iter().flatten() {

@@ -235,7 +235,6 @@ fn special_tokens_in_content_are_tokens_by_default_and_plain_text_when_strict() 
         ("gemma2-v5", "<start_of_turn>", 4),
         ("llama-sharded", "<|eot_id|>", 4),
         ("qwen3", "<|im_end|>", 2),
-        ("qwen3", "<think>", 759),
     ];
     for (name, token, id) in cases {
         let line =

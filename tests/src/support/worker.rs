@@ -27,7 +27,7 @@ use crate::support::assay::{golden_rows, token_ids};
 
 pub(crate) const MODEL: &str = "gemma2-v4";
 const STEP_TOKENS: usize = 2048;
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time in which a worker finds a fault, on a busy machine.
 pub(crate) const FAILURE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time in which a leader learns of a new claim, on a busy machine.

@@ -53,7 +53,8 @@ def test_an_edited_judge_of_a_reward_gets_a_new_server(tmp_path: Path) -> None:
 
     (tmp_path / "right.toml").write_text(f'model = "{LANGUAGE_MODEL}"\njudge = "judge.toml"\n')
     with serve_with_weight(1) as first, serve_with_weight(2) as second:
-        assert second.score(prompt="2?", response="2").score == 2 * first.score(prompt="2?", response="2").score
+        doubled = 2 * first.score(prompt="2?", response="2").score
+        assert second.score(prompt="2?", response="2").score == pytest.approx(doubled)
 
 
 def test_a_run_notices_an_edited_reward_file(tmp_path: Path) -> None:

@@ -38,7 +38,7 @@ pub struct Score {
     pub criteria: Vec<v1::Verdict>,
     /// Number of tokens that were scored.
     pub tokens: u32,
-    /// Number of these tokens that were computed for this conversation alone.
+    /// Number of these tokens that were computed for it. A shared prefix counts for one of its conversations.
     pub computed_tokens: u32,
     /// Number of these tokens that came from the prefix cache.
     pub reused_tokens: u32,

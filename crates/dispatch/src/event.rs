@@ -161,7 +161,7 @@ pub struct ComputedScore {
     pub fingerprint: Arc<str>,
     /// All fingerprints of the replica that computed it.
     pub fingerprints: Arc<Fingerprints>,
-    /// Number of tokens computed for this conversation alone.
+    /// Number of tokens computed for it. A shared prefix counts for one of its conversations.
     pub tokens: u32,
     /// Number of tokens that came from the prefix cache.
     pub reused_tokens: u32,

@@ -64,7 +64,7 @@ class Result:
     tokens: int = 0
     """Number of scored tokens; for a conversation that is too long, a lower bound of its length."""
     computed_tokens: int = 0
-    """Number of tokens that were computed for this conversation only."""
+    """Number of tokens that were computed for it. A shared prefix counts for one of its conversations."""
     cached: bool = False
     """True if the score was computed for an earlier request and is free for this one."""
     truncated_from: int | None = None

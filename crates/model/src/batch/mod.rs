@@ -106,22 +106,21 @@ impl PackedBatch {
         batch
     }
 
-    /// Returns, for each sequence, the number of its tokens that no other sequence of the batch shares.
-    pub fn unshared_tokens(&self) -> Vec<usize> {
-        let mut sequence_counts = vec![0usize; self.segments.len()];
-        self.ends.iter().for_each(|&end| sequence_counts[end] += 1);
-        for (index, segment) in self.segments.iter().enumerate().rev() {
-            if let Some(parent) = segment.parent {
-                sequence_counts[parent] += sequence_counts[index];
+    /// Returns, for each sequence, the number of its tokens that no earlier one shares. They add up to the batch.
+    pub fn new_tokens(&self) -> Vec<usize> {
+        let mut is_counted = vec![false; self.segments.len()];
+        let mut counts = vec![0; self.ends.len()];
+        for (count, &end) in counts.iter_mut().zip(&self.ends) {
+            let mut next = Some(end);
+            while let Some(index) = next
+                && !is_counted[index]
+            {
+                is_counted[index] = true;
+                *count += self.segments[index].rows.len();
+                next = self.segments[index].parent;
             }
         }
-
-        // all descendants of a segment of only one sequence belong to that sequence too
-        let mut unshared_tokens = vec![0; self.segments.len()];
-        for (index, segment) in self.segments.iter().enumerate().filter(|(index, _)| sequence_counts[*index] == 1) {
-            unshared_tokens[index] = segment.parent.map_or(0, |parent| unshared_tokens[parent]) + segment.rows.len();
-        }
-        self.ends.iter().map(|&end| unshared_tokens[end]).collect()
+        counts
     }
 }
 

@@ -197,7 +197,7 @@ fn a_chain_of_thousands_of_prefixes_does_not_exhaust_the_stack() {
 }
 
 #[test]
-fn unshared_tokens_are_counted_for_each_sequence() {
+fn shared_tokens_count_for_the_first_sequence() {
     let sequence = |tail: &[u32]| -> Arc<[u32]> { (0..20).chain(tail.iter().copied()).collect() };
     let mut packer = Packer::default();
     for tail in [&[100, 101, 102][..], &[100, 200], &[300], &[300], &[]] {
@@ -205,7 +205,7 @@ fn unshared_tokens_are_counted_for_each_sequence() {
     }
     packer.push((500..509).collect());
 
-    assert_eq!(packer.pack().unshared_tokens(), [2, 1, 0, 0, 0, 9]);
+    assert_eq!(packer.pack().new_tokens(), [23, 1, 1, 0, 0, 9]);
 }
 
 #[test]
@@ -239,6 +239,6 @@ fn the_sequences_of_an_encoder_model_share_tokens_only_with_their_duplicates() {
 
     let batch = packer.pack();
     assert_eq!((packer.tokens(), batch.tokens.len()), (90, 90));
-    assert_eq!(batch.unshared_tokens(), [0, 20, 40, 0]);
+    assert_eq!(batch.new_tokens(), [30, 20, 40, 0]);
     assert!(batch.segments.iter().all(|segment| segment.parent.is_none() && segment.adapter == 0));
 }

@@ -28,7 +28,7 @@ pub(crate) struct RequestUsage<'a> {
 pub(crate) struct ScoredConversation<'a> {
     /// Number of tokens that were scored.
     pub(crate) tokens: u32,
-    /// Number of tokens that were computed for it alone.
+    /// Number of tokens that were computed for it. A shared prefix counts for one of its conversations.
     pub(crate) computed_tokens: u32,
     /// Number of tokens that came from the prefix cache.
     pub(crate) reused_tokens: u32,

@@ -26,8 +26,8 @@ pub(super) struct InFlightStep {
 /// The part of a sequence in a step.
 #[derive(Debug)]
 struct SequenceLayout {
-    /// Number of tokens that no other sequence shares.
-    unshared_tokens: usize,
+    /// Number of tokens that no earlier sequence shares.
+    new_tokens: usize,
     /// The indices of its read positions in the results of a rank.
     reads: Range<usize>,
 }
@@ -36,8 +36,8 @@ struct SequenceLayout {
 #[derive(Debug, Default)]
 pub(super) struct CollectedResults {
     computed_tokens: usize,
-    /// Number of those that no other sequence shares.
-    unshared_tokens: usize,
+    /// Number of those that no earlier sequence shares.
+    new_tokens: usize,
     /// The results at the read positions, by their index in the readout.
     reads: BTreeMap<usize, Partials>,
 }
@@ -50,10 +50,10 @@ impl InFlightStep {
         let sequence_count = sequences(&pieces).count();
         let mut reads = Vec::new();
         let mut layouts = Vec::with_capacity(sequence_count);
-        for (index, (sequence, unshared_tokens)) in sequences(&pieces).zip(batch.unshared_tokens()).enumerate() {
+        for (index, (sequence, new_tokens)) in sequences(&pieces).zip(batch.new_tokens()).enumerate() {
             let first_read = sequence_count + reads.len();
             reads.extend(reads_in_step(sequence).map(|(_, position)| (index, position)));
-            layouts.push(SequenceLayout { unshared_tokens, reads: first_read..sequence_count + reads.len() });
+            layouts.push(SequenceLayout { new_tokens, reads: first_read..sequence_count + reads.len() });
         }
 
         let batch = Arc::new(batch.with_reads(&reads));
@@ -101,7 +101,7 @@ impl InFlightStep {
         for (index, ((piece, sequence), layout)) in conversations.zip(self.layouts).enumerate() {
             let mut collected = piece.long_id.and_then(|id| unfinished.remove(&id)).unwrap_or_default();
             collected.computed_tokens += sequence.positions.len();
-            collected.unshared_tokens += layout.unshared_tokens;
+            collected.new_tokens += layout.new_tokens;
             let reads = layout.reads.map(|read| Partials::gather(&results, read));
             collected.reads.extend(reads_in_step(sequence).map(|(index, _)| index).zip(reads));
 
@@ -113,7 +113,7 @@ impl InFlightStep {
             let reply = Reply::Computed {
                 ranks: Arc::clone(&ranks),
                 partials: Partials::gather(&results, index),
-                tokens: collected.unshared_tokens as u32,
+                tokens: collected.new_tokens as u32,
                 reused_tokens: (sequence.tokens().len() - collected.computed_tokens) as u32,
                 reads: collected.reads.into_values().collect(),
             };

@@ -89,7 +89,7 @@ struct ConversationResult {
     substitute: Option<f32>,
     /// Number of tokens that were scored. For a conversation that is too long, its minimum number of tokens.
     tokens: u32,
-    /// Number of tokens that were computed for this conversation alone.
+    /// Number of tokens that were computed for it. A shared prefix counts for one of its conversations.
     #[serde(skip_serializing_if = "Option::is_none")]
     computed_tokens: Option<u32>,
     /// Number of tokens that came from the prefix cache, if any did. They are charged like others.

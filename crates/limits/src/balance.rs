@@ -16,12 +16,12 @@ pub struct Balance {
     pub remaining: u64,
     /// End of the current day or month.
     pub renews_at: Moment,
-    /// True if nothing is left, or too little for the last request.
+    /// True if nothing is left, or too little for a request that was refused.
     pub is_exhausted: bool,
 }
 
 impl Balance {
-    /// Creates the balance at a date. `refused` are the tokens of the last request, if the budget did not admit it.
+    /// Creates the balance at a date. `refused` are the tokens of a request that the budget has refused.
     pub(crate) fn new(budget: BudgetLimit, spent: u64, refused: Option<u64>, date: Moment) -> Self {
         let BudgetLimit { tokens, period } = budget;
         let remaining = tokens.saturating_sub(spent);

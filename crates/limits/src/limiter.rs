@@ -57,7 +57,7 @@ pub struct Limiter {
     spent_by_ended: u64,
     /// Uptime from which this gateway's spent tokens are worth a write.
     next_report_at: Duration,
-    /// Tokens of the last request, if the budget did not admit it.
+    /// Tokens of the largest request that the budget has refused in this period, at any gateway.
     refused_tokens: Option<u64>,
 
     /// Requests that wait at this gateway, in order of arrival.
@@ -263,6 +263,7 @@ impl Limiter {
         if window != self.lease_window {
             self.lease_window = window;
             self.spent_by_ended = 0;
+            self.refused_tokens = None;
         }
 
         // The leases of a day go on if the budget becomes a monthly one.
@@ -271,6 +272,7 @@ impl Limiter {
             self.budget_of_others = shares.budget_of_others(planner.name);
             self.spent_by_others = shares.spent_with(shares.others(planner.name));
             self.spent_by_ended = self.spent_by_ended.max(shares.spent_by_ended);
+            self.refused_tokens = self.refused_tokens.max(shares.refused_tokens);
         } else {
             self.leased = 0;
             self.budget_of_others = 0;

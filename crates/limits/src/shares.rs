@@ -45,6 +45,9 @@ pub struct Shares {
     /// Tokens of the budget that gateways have spent before they ended.
     #[serde(rename = "spent")]
     pub(crate) spent_by_ended: u64,
+    /// Tokens of a request that the budget has refused. It is only shown, and decides no request.
+    #[serde(rename = "refused", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) refused_tokens: Option<u64>,
 
     /// Requests that were told to retry, at any gateway.
     #[serde(rename = "line", default, skip_serializing_if = "RetryQueue::is_empty")]
@@ -125,6 +128,7 @@ impl Default for Shares {
             pooled_until: 0,
             budget_start: Moment::new(0),
             spent_by_ended: 0,
+            refused_tokens: None,
             retry_queue: RetryQueue::default(),
         }
     }
@@ -274,6 +278,7 @@ impl Shares {
         }
         self.budget_start = budget_start;
         self.spent_by_ended = 0;
+        self.refused_tokens = None;
     }
 
     /// Returns the start of the day or month that the leases are for.
@@ -283,8 +288,10 @@ impl Shares {
 
     /// Returns the balance of a budget, as the gateways have reported it.
     pub fn balance(&self, budget: BudgetLimit, date: Moment) -> Balance {
-        let is_current = date.window(budget.period).contains(&self.budget_start);
-        Balance::new(budget, if is_current { self.spent_with(self.gateways.values()) } else { 0 }, None, date)
+        if !date.window(budget.period).contains(&self.budget_start) {
+            return Balance::new(budget, 0, None, date);
+        }
+        Balance::new(budget, self.spent_with(self.gateways.values()), self.refused_tokens, date)
     }
 
     /// Returns the tokens that the ended gateways and these have spent. A lease without a report counts as a whole.

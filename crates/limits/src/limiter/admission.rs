@@ -40,7 +40,6 @@ impl Limiter {
         let set_aside = self.credit_for_others(limits, index, now);
         let Err(shortage) = self.meter.reserve(&local_limits, request.cost, set_aside, now) else {
             self.remove_waiting(index);
-            self.refused_tokens = None;
             return Ok(());
         };
 
@@ -252,7 +251,9 @@ impl Limiter {
             return Retry::Poll(POLL_INTERVAL);
         }
 
-        self.refused_tokens = Some(tokens);
+        if !fits {
+            self.refused_tokens = self.refused_tokens.max(Some(tokens));
+        }
         let delay = if fits { Duration::ZERO } else { shortage.wait.duration() };
         Retry::After(round_up_to_seconds(delay))
     }

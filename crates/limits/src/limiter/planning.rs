@@ -344,6 +344,7 @@ impl Limiter {
         // A gateway whose clock is ahead may have begun the next day.
         if window.contains(&next.budget_start()) {
             next.spent_by_ended = next.spent_by_ended.max(self.spent_by_ended);
+            next.refused_tokens = next.refused_tokens.max(self.refused_tokens);
         }
 
         let max_lease = budget.tokens.saturating_sub(next.budget_of_others(planner.name));

@@ -196,3 +196,16 @@ fn spent_tokens_outlast_changes_of_the_budget_restarts_and_a_lost_entry() {
     cluster.run_seconds(15);
     assert_eq!(cluster.reported_tokens(), cluster.tokens_used());
 }
+
+#[test]
+fn an_exhausted_budget_shows_everywhere_until_it_renews() {
+    let mut cluster = LimiterCluster::new(2, only_budget("1004/day"));
+    assert_eq!(cluster.count_exhausted(), 0);
+
+    assert!(flood(&mut cluster, 0, 200) <= 1000);
+    cluster.run_seconds(60);
+    assert_eq!(cluster.count_exhausted(), 3);
+
+    cluster.run_seconds(600);
+    assert_eq!(cluster.count_exhausted(), 0);
+}

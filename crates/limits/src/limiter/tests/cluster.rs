@@ -169,6 +169,14 @@ impl LimiterCluster {
         self.registry.shares.balance(self.limits.budget.unwrap(), self.now().date).spent
     }
 
+    /// Returns the number of gateways that show the budget as exhausted, and one more if the registry does.
+    pub(super) fn count_exhausted(&mut self) -> usize {
+        let now = self.now();
+        let stored = self.registry.shares.balance(self.limits.budget.unwrap(), now.date);
+        let shown = self.gateways.iter_mut().filter_map(|gateway| gateway.limiter.balance(&self.limits, now));
+        shown.chain([stored]).filter(|balance| balance.is_exhausted).count()
+    }
+
     pub(super) fn lose_entry(&mut self) {
         self.registry.shares = Shares::default();
         self.registry.revision += 1;

@@ -32,6 +32,7 @@ use crate::rebalance;
 use crate::registry_monitor;
 use crate::replicas::{self, Aliases, Dialer};
 use crate::runner::Runner;
+use crate::runs::RunWatch;
 use crate::scoring::{Model, ScoringService, SharedParts};
 use crate::tenants::{Accounts, guard};
 use crate::tokenizers::Tokenizers;
@@ -92,7 +93,8 @@ impl Gateway {
         let stop = CancellationToken::new();
         let name = Arc::<str>::from(options.name);
         let accounts = Accounts::start(&options.keys, options.tenants, &registry, &stop)?;
-        let accounts = Arc::new(accounts.with_samples(options.samples));
+        let accounts = Arc::new(accounts);
+        let runs = Arc::new(RunWatch::new(Arc::clone(&accounts), options.samples));
         tokio::spawn(stop.clone().run_until_cancelled_owned(registry_monitor::run(accounts.registry_health.clone())));
         // more jobs than cores would only take time from small calls
         let cores = std::thread::available_parallelism().unwrap_or(limits.tokenizer_threads);
@@ -112,8 +114,8 @@ impl Gateway {
         };
         let models = starter.start_all(options.models)?;
 
-        let observer = Observer::new(&name, models.values(), Arc::clone(&accounts));
-        let scoring = Arc::new(ScoringService::new(models, tokenizers, accounts, &limits, options.messages));
+        let observer = Observer::new(&name, models.values(), Arc::clone(&runs));
+        let scoring = Arc::new(ScoringService::new(models, tokenizers, runs, &limits, options.messages));
         follow_replicas(&scoring, observer.clone(), registry.clone(), stop.clone());
 
         let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry.clone()));
@@ -168,10 +170,10 @@ impl Gateway {
         listener: Listener,
         shutdown: CancellationToken,
     ) -> Result<Ended, ServeError> {
-        let ScoringService { draining, aborted, accounts, .. } = &*self.scoring;
+        let ScoringService { draining, aborted, accounts, runs, .. } = &*self.scoring;
         if !accounts.requires_keys() && !listener.is_private() {
             tracing::info!("no API keys are set: anyone who can reach the gateway can use it");
-            if accounts.samples().is_some() && !is_loopback(listener.address()) {
+            if runs.samples.is_some() && !is_loopback(listener.address()) {
                 tracing::warn!("anyone who can reach the gateway can read the sampled responses: set --keys");
             }
         }

@@ -10,6 +10,7 @@
 //! | `grpc`, `http` | the protocols for clients: gRPC services, one file per HTTP dialect, and the web page |
 //! | `exchange` | the part of a request that the dialects of both protocols share |
 //! | `tenants` | API keys, limits and accounting |
+//! | `runs` | the statistics and the samples of each tenant's scores |
 //! | `tokenizers` | threads that render and tokenize within a memory limit |
 //! | `large_calls` | keeps large calls off the threads that serve clients |
 //! | `runner` | one task per model that drives its core: clock, inbox and outbox |
@@ -43,6 +44,7 @@ mod registry_monitor;
 mod replicas;
 mod rewards;
 mod runner;
+mod runs;
 mod scoring;
 pub mod tenants;
 mod tokenizers;
@@ -60,6 +62,7 @@ pub use self::observer::{Observer, Readiness};
 pub use self::options::{
     Dialects, ServedAdapter, ServedModel, ServedReward, ServiceLimits, ServiceOptions, TENANT_KEY,
 };
+pub use self::runs::SampleOptions;
 pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;
 

@@ -15,6 +15,7 @@ use crate::lengths::LengthLimits;
 use crate::problem::Problem;
 use crate::replicas::RegistryFacts;
 use crate::runner::{self, Observation};
+use crate::runs::RunWatch;
 use crate::scoring::{Model, saturating_u32};
 use crate::tenants::Accounts;
 
@@ -24,6 +25,7 @@ pub struct Observer {
     gateway: Arc<str>,
     models: Arc<BTreeMap<String, ObservedModel>>,
     accounts: Arc<Accounts>,
+    runs: Arc<RunWatch>,
     has_read_registry: Arc<AtomicBool>,
     pub(crate) facts: Arc<RegistryFacts>,
 }
@@ -56,11 +58,7 @@ struct ObservedModel {
 // === impl Observer ===
 
 impl Observer {
-    pub(crate) fn new<'a>(
-        gateway: &str,
-        models: impl Iterator<Item = &'a Arc<Model>>,
-        accounts: Arc<Accounts>,
-    ) -> Self {
+    pub(crate) fn new<'a>(gateway: &str, models: impl Iterator<Item = &'a Arc<Model>>, runs: Arc<RunWatch>) -> Self {
         let mut bases = BTreeMap::new();
         // other rewards have no numbers of their own
         for model in models.filter(|model| model.is_base() || *model.adapter == model.name) {
@@ -74,7 +72,8 @@ impl Observer {
         Self {
             gateway: gateway.into(),
             models: Arc::new(bases),
-            accounts,
+            accounts: Arc::clone(&runs.accounts),
+            runs,
             has_read_registry: Arc::default(),
             facts: Arc::default(),
         }
@@ -173,7 +172,7 @@ impl Observer {
             replicas: replicas.into_values().collect(),
             waits: self.accounts.waits.list(&is_visible),
             budgets: self.accounts.budgets(&is_visible),
-            usage: self.accounts.usage(is_visible),
+            usage: self.runs.usage(is_visible),
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),
         }
     }

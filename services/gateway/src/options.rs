@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::class_labels::ClassLabels;
 use crate::lengths::LengthLimits;
-use crate::tenants::{KeyOptions, SampleOptions, Tenants};
+use crate::runs::SampleOptions;
+use crate::tenants::{KeyOptions, Tenants};
 
 /// All options of a gateway.
 pub struct ServiceOptions {

@@ -12,7 +12,8 @@ use super::cache::{CacheKey, Promise};
 use super::readout::ScorePlace;
 use super::saturating_u32;
 use crate::problem::Problem;
-use crate::tenants::{Outline, ScoredConversation, ScoredResponse};
+use crate::runs::{Outline, ScoredResponse};
+use crate::tenants::ScoredConversation;
 
 /// The answers to a call.
 pub(crate) struct CallAnswers {

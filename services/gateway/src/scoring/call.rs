@@ -114,13 +114,13 @@ impl ScoringService {
 
         // each question of a judge is charged like a conversation
         record_tokens(&owner, &draft.answers);
-        let run = self.accounts.run(&caller.tenant, &model.name);
+        let run = self.runs.run(&caller.tenant, &model.name);
         self.record_usage(caller, &run, &draft.answers);
         draft.combine(options.scorer());
         metrics::count_substituted(&owner, substitute(options, &inputs, &mut draft.answers));
 
         // statistics and metrics get the raw scores
-        AnsweredCall { caller, options, inputs: &inputs, draft: &draft }.record(&self.accounts, &owner, &run);
+        AnsweredCall { caller, options, inputs: &inputs, draft: &draft }.record(&self.runs, &owner, &run);
         let mut answers = draft.answers;
         record_metrics(&owner, &answers, times);
         record_readings(&owner, &answers);

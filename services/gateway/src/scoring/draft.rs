@@ -18,7 +18,8 @@ use super::model::Model;
 use super::readout::check_offered;
 use super::scorer::{EncodedInput, Scorer, UnscoredItem};
 use crate::problem::Problem;
-use crate::tenants::{Cost, Outline, ServedWeights};
+use crate::runs::Outline;
+use crate::tenants::{Cost, ServedWeights};
 
 /// The answers to a call, and the work that is still needed for them.
 #[derive(Default)]

@@ -16,12 +16,11 @@ use super::conversion::Conversion;
 use super::draft::Draft;
 use super::input::ScoreInput;
 use super::options::CallOptions;
-use super::outline::outlines;
 use super::scorer::EncodedInput;
 use super::size::{InputSize, ResultMeter, too_large};
 use super::substitute::mark_faults_of_responses;
 use crate::problem::Problem;
-use crate::tenants::Outline;
+use crate::runs::{Outline, outlines};
 use crate::tokenizers::IsWanted;
 
 /// Turns the inputs of a call into work.

@@ -26,8 +26,7 @@
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
 //! | `watch`, `sample_row` | add an answered call to the statistics and the samples of its run |
-//! | `outline` | the facts about a conversation that the statistics need |
-//! | `samples` | samples of the traffic, for comparisons of versions |
+//! | `traffic` | samples of the traffic, for comparisons of versions |
 //! | `counter` | the metric of finished calls |
 
 mod answer;
@@ -42,16 +41,15 @@ mod input;
 mod lane;
 mod model;
 mod options;
-mod outline;
 mod readout;
 mod reservation;
 mod sample_row;
-mod samples;
 mod scorer;
 mod sequence;
 mod size;
 mod substitute;
 mod tokenize;
+mod traffic;
 mod truncate;
 mod watch;
 
@@ -76,14 +74,15 @@ pub(crate) use self::lane::{CallLane, StreamLane};
 pub(crate) use self::model::{Model, ModelListing, SharedParts};
 pub(crate) use self::options::CallOptions;
 pub(crate) use self::readout::check_offered;
-pub(crate) use self::samples::{ServedScore, TrafficSample, TrafficSamples};
 pub(crate) use self::scorer::{Scorer, TokenizedText};
 use self::sequence::Sequences;
 pub(crate) use self::size::check_json_size;
 pub(crate) use self::substitute::advise_substitutes;
+pub(crate) use self::traffic::{ServedScore, TrafficSample, TrafficSamples};
 use crate::large_calls;
 use crate::options::ServiceLimits;
 use crate::problem::Problem;
+use crate::runs::RunWatch;
 use crate::tenants::Accounts;
 use crate::tokenizers::Tokenizers;
 use crate::waits::concerns;
@@ -93,6 +92,7 @@ pub(crate) struct ScoringService {
     /// The models and their adapters, by name.
     pub(crate) models: BTreeMap<String, Arc<Model>>,
     pub(crate) accounts: Arc<Accounts>,
+    pub(crate) runs: Arc<RunWatch>,
     tokenizers: Tokenizers,
     json_memory: Ledger,
     answer_memory: Ledger,
@@ -128,13 +128,14 @@ impl ScoringService {
     pub(crate) fn new(
         models: BTreeMap<String, Arc<Model>>,
         tokenizers: Tokenizers,
-        accounts: Arc<Accounts>,
+        runs: Arc<RunWatch>,
         limits: &ServiceLimits,
         default_messages: MessageOptions,
     ) -> Self {
         Self {
             models,
-            accounts,
+            accounts: Arc::clone(&runs.accounts),
+            runs,
             tokenizers,
             json_memory: Ledger::new(reservation::JSON_MEMORY),
             answer_memory: Ledger::new(reservation::ANSWER_MEMORY),

@@ -14,8 +14,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::samples::Sampler;
 use super::scorer::Scorer;
+use super::traffic::Sampler;
 use crate::class_labels::ClassLabels;
 use crate::lengths::LengthLimits;
 use crate::metrics;

@@ -14,9 +14,9 @@ use reward::MissingReward;
 use super::answer::Answer;
 use super::input::ScoreInput;
 use super::options::CallOptions;
-use super::outline::outlines;
 use super::size::ResultMeter;
 use crate::problem::Problem;
+use crate::runs::outlines;
 use crate::tokenizers::IsWanted;
 
 /// Maximum size of the end of a response that an error quotes.

@@ -12,7 +12,7 @@ use super::input::ScoreInput;
 use super::options::CallOptions;
 use super::sample_row::SampleRow;
 use crate::metrics::{self, Owner};
-use crate::tenants::{Accounts, CallScores, GroupOffer, SampleStore, VerdictSummary};
+use crate::runs::{CallScores, GroupOffer, RunWatch, SampleStore, VerdictSummary};
 
 /// A call with one answer for each conversation.
 pub(super) struct AnsweredCall<'a> {
@@ -27,7 +27,7 @@ const MIN_RESULT_BYTES: usize = 32;
 
 impl AnsweredCall<'_> {
     /// Records the call in its `run`, and in the metrics of its `owner`.
-    pub(super) fn record(&self, accounts: &Accounts, owner: &Owner, run: &Owner) {
+    pub(super) fn record(&self, runs: &RunWatch, owner: &Owner, run: &Owner) {
         // features, labels and states are no rewards
         let has_rewards = self.options.kind == ReadoutKind::Score && !self.inputs.iter().any(|input| input.is_state);
         if !has_rewards || self.caller.is_probe {
@@ -38,10 +38,10 @@ impl AnsweredCall<'_> {
         let generation = scores.generation;
         if !scores.responses.is_empty() || scores.unscored > 0 {
             metrics::record_scores(owner, scores.responses.iter().map(|response| response.score));
-            accounts.statistics().record(&self.caller.tenant, owner, run, scores);
+            runs.statistics.record(&self.caller.tenant, owner, run, scores);
         }
 
-        if let Some(samples) = accounts.samples()
+        if let Some(samples) = &runs.samples
             && self.options.generation.is_none()
         {
             self.offer_groups(samples, run, generation);

@@ -27,11 +27,8 @@ use super::options::KeyOptions;
 use super::pins::GenerationPins;
 use super::policy::MAX_TENANT_NAME_LEN;
 use super::quota::Quota;
-use super::run_names::{RunAdmission, RunNames};
-use super::samples::{SampleOptions, SampleStore};
 use super::sharing::LimitSharing;
 use super::source::{self, CurrentKeys, KeyFileSource};
-use super::statistics::ScoreStatistics;
 use super::usage::{RequestUsage, UsageTable};
 use super::weights::{DEFAULT_TENANT, Tenants};
 use crate::error::StartError;
@@ -54,10 +51,6 @@ pub(crate) struct Accounts {
 
     usage: UsageTable,
     ledger: Arc<UsageLedger>,
-    statistics: ScoreStatistics,
-    /// `None` if no text is kept.
-    samples: Option<Arc<SampleStore>>,
-    run_names: RunNames,
     audit: Option<AuditLog>,
 
     /// Tells the tasks that share the limits and the usage to make their last writes, and to end.
@@ -127,18 +120,10 @@ impl Accounts {
             trust,
             usage: UsageTable::default(),
             ledger,
-            statistics: ScoreStatistics::default(),
-            samples: None,
-            run_names: RunNames::default(),
             audit,
             stop_sharing,
             sharing_tasks,
         })
-    }
-
-    /// Keeps samples, if the options say so.
-    pub(crate) fn with_samples(self, options: SampleOptions) -> Self {
-        Self { samples: options.keep.then(|| Arc::new(SampleStore::new(options.memory))), ..self }
     }
 
     /// Gives back this gateway's part of the limits, so that other gateways can use it at once, and flushes the usage
@@ -354,34 +339,14 @@ impl Accounts {
         }
     }
 
-    /// Returns the run to which a tenant's call belongs. With keys, two tenants never share one.
-    pub(crate) fn run(&self, tenant: &TenantId, model: &str) -> Owner {
-        let mut name = tenant.as_str();
-        if self.keys.is_none() && !self.weights.is_known(name) && name != OTHER_TENANTS {
-            match self.run_names.admit(tenant) {
-                RunAdmission::Admitted => {}
-                RunAdmission::Replaces(idle) => self.forget_runs(idle.as_str()),
-                RunAdmission::Full => name = OTHER_TENANTS,
-            }
-        }
-        Owner { model: model.to_owned(), tenant: name.to_owned() }
+    /// Returns true for a tenant that only a client has named. There can be any number of those.
+    pub(crate) fn is_self_named(&self, tenant: &str) -> bool {
+        self.keys.is_none() && !self.weights.is_known(tenant) && tenant != OTHER_TENANTS
     }
 
-    fn forget_runs(&self, tenant: &str) {
+    /// Counts the usage of a tenant so far among that of the other ones.
+    pub(crate) fn forget(&self, tenant: &str) {
         self.usage.transfer(tenant, OTHER_TENANTS);
-        self.statistics.forget(tenant);
-        if let Some(samples) = &self.samples {
-            samples.forget(tenant);
-        }
-    }
-
-    pub(crate) fn statistics(&self) -> &ScoreStatistics {
-        &self.statistics
-    }
-
-    /// Returns the samples; `None` if no text is kept.
-    pub(crate) fn samples(&self) -> Option<&Arc<SampleStore>> {
-        self.samples.as_ref()
     }
 
     /// Records a change of a model's versions in the audit log.
@@ -424,11 +389,10 @@ impl Accounts {
         Ok(v1::GetUsageResponse { month: month.to_string(), usage, durable: self.ledger.is_durable(), registry_fault })
     }
 
-    /// Returns the usage and the statistics of the tenants that are visible.
+    /// Returns the usage of the tenants that are visible.
     pub(crate) fn usage(&self, is_visible: impl Fn(&str) -> bool) -> Vec<v1::Usage> {
         let mut rows = self.usage.snapshot();
         rows.retain(|row| is_visible(&row.tenant));
-        self.statistics.fill_in(&mut rows);
         rows
     }
 }

@@ -20,9 +20,6 @@
 //! | `usage` | the totals that each tenant is charged for |
 //! | `ledger` | the totals of each month, over all gateways |
 //! | `budgets` | shows what is spent and left |
-//! | `statistics` | statistics of the scores that each tenant got |
-//! | `samples` | some groups of each run, with their text |
-//! | `run_names` | limits the number of runs if there are no keys |
 //! | `audit` | the audit log |
 //! | `accounts` | combines all of them |
 //! | `guard` | the middleware that requires a key |
@@ -44,11 +41,8 @@ mod options;
 mod pins;
 mod policy;
 mod quota;
-mod run_names;
-mod samples;
 mod sharing;
 mod source;
-mod statistics;
 mod stored;
 mod usage;
 mod weights;
@@ -63,12 +57,10 @@ pub use self::budgets::stored_budgets;
 pub(crate) use self::charge::Charge;
 pub use self::key::{KeyId, NewKey, SecretDigest};
 pub(crate) use self::key_set::{AuthenticatedKey, ServedWeights};
+pub(crate) use self::names::OTHER_TENANTS;
 pub use self::options::KeyOptions;
 pub use self::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced, TenantName, TenantPolicy};
-pub use self::samples::SampleOptions;
-pub(crate) use self::samples::{GroupOffer, SampleCounts, SampleStore};
 pub use self::sharing::gateways_need_stored_keys;
-pub(crate) use self::statistics::{CallScores, Outline, PromptSplit, RunFigures, ScoredResponse, VerdictSummary};
 pub use self::stored::StoredPolicy;
 pub(crate) use self::usage::{RequestUsage, ScoredConversation};
 pub use self::weights::Tenants;

@@ -17,7 +17,7 @@ pub(super) struct TenantNames {
 }
 
 /// Name for all tenants that are not tracked by their own name.
-pub(super) const OTHER_TENANTS: &str = "other";
+pub(crate) const OTHER_TENANTS: &str = "other";
 
 /// Maximum number of names, besides the tenants that the settings list.
 const MAX_NAMES: usize = 1000;

@@ -7,7 +7,7 @@ use super::cluster::*;
 use super::dialects::{CALLS_WITH_TEXT, CALLS_WITH_TURNS};
 use super::http::{JSON, get, post, send};
 use super::keys::{options_with_keys, paths, with_key};
-use crate::tenants::SampleOptions;
+use crate::runs::SampleOptions;
 use crate::{ServiceOptions, TENANT_KEY};
 
 const SCORE_PATH: &str = "/assay/v1/score";

@@ -74,7 +74,7 @@ async fn status(State(state): State<Arc<GatewayState>>, headers: HeaderMap) -> R
 
 async fn gateways(State(state): State<Arc<GatewayState>>) -> Json<Value> {
     let names = state.versions.gateway_names().await;
-    Json(json!({ "gateways": names, "keeps_samples": state.scoring.accounts.samples().is_some() }))
+    Json(json!({ "gateways": names, "keeps_samples": state.scoring.runs.samples.is_some() }))
 }
 
 async fn add_headers(response: Response) -> Response {

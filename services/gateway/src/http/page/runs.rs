@@ -16,7 +16,8 @@ use super::PageError;
 use crate::exchange::GatewayState;
 use crate::metrics::Owner;
 use crate::problem::Problem;
-use crate::tenants::{Account, RunFigures, SampleCounts};
+use crate::runs::{RunFigures, SampleCounts};
+use crate::tenants::Account;
 
 /// The parameters of the address. The defaults are the only model and the caller's tenant.
 #[derive(Default, Deserialize)]
@@ -40,16 +41,16 @@ pub(super) async fn figures(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, PageError> {
-    let accounts = &state.scoring.accounts;
-    let account = accounts.identify(&headers)?;
+    let runs = &state.scoring.runs;
+    let account = runs.accounts.identify(&headers)?;
     let run = find_run(&state, &account, &uri)?;
     if !account.may_see(&run.tenant) {
         return Err(Problem::new(ProblemCode::Forbidden, "this key sees only the runs of its own tenant").into());
     }
 
-    let figures = accounts.statistics().figures(&run);
+    let figures = runs.statistics.figures(&run);
     let report = if account.check_reads_text(&run).is_ok() {
-        RunReport { figures, samples: accounts.samples().map(|samples| samples.counts(&run)) }
+        RunReport { figures, samples: runs.samples.as_ref().map(|samples| samples.counts(&run)) }
     } else {
         // the names of criteria come from the tenant's rows
         RunReport { figures: figures.without_criteria(), samples: None }
@@ -63,11 +64,11 @@ pub(super) async fn samples(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, PageError> {
-    let accounts = &state.scoring.accounts;
-    let account = accounts.identify(&headers)?;
+    let runs = &state.scoring.runs;
+    let account = runs.accounts.identify(&headers)?;
     let run = find_run(&state, &account, &uri)?;
     account.check_reads_text(&run)?;
-    let Some(samples) = accounts.samples().cloned() else {
+    let Some(samples) = runs.samples.clone() else {
         return Err(Problem::bad_request("", "this gateway keeps no text: start it with --keep-samples").into());
     };
 

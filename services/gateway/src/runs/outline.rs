@@ -6,13 +6,13 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use conversation::{Content, Input, Message, Role, parse_rendered};
 use serde_json::Value;
 
-use crate::tenants::{Outline, PromptSplit};
+use super::statistics::{Outline, PromptSplit};
 
 /// The fields of a message that a policy writes besides its content.
 const OTHER_RESPONSE_FIELDS: [&str; 2] = ["reasoning_content", "tool_calls"];
 
 /// Returns the outline of each conversation of an input.
-pub(super) fn outlines(input: &Input) -> Vec<Outline> {
+pub(crate) fn outlines(input: &Input) -> Vec<Outline> {
     let outlines = outline_content(&input.content);
     let Some(variables) = input.variables() else { return outlines };
 

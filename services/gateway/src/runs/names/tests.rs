@@ -5,15 +5,18 @@ use tokio::time::advance;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
+use crate::runs::{RunWatch, SampleOptions};
 use crate::tenants::{Accounts, KeyOptions, RequestUsage, Tenants};
 
 #[tokio::test(start_paused = true)]
 async fn a_new_run_replaces_only_an_idle_one_and_no_usage_is_lost() {
     let stop = CancellationToken::new();
     let accounts = Accounts::start(&KeyOptions::default(), Tenants::default(), &Registry::memory(), &stop).unwrap();
+    let runs = RunWatch::new(accounts.into(), SampleOptions::default());
+    let accounts = &runs.accounts;
     let call = |name: &str| {
         let tenant = TenantId::new(name);
-        let run = accounts.run(&tenant, "m");
+        let run = runs.run(&tenant, "m");
         accounts.record(&tenant, None, &run, RequestUsage { scored: &[], failed: 1 });
         run.tenant
     };

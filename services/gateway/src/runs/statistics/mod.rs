@@ -33,8 +33,8 @@ use self::history::ScoreHistory;
 use self::repeats::SeenResponses;
 use self::summary::ScoreSummary;
 pub(crate) use self::verdicts::VerdictSummary;
-use super::names::OTHER_TENANTS;
 use crate::metrics::{Owner, ScoreGauges};
+use crate::tenants::OTHER_TENANTS;
 
 /// The statistics of all tenants and models.
 #[derive(Default)]

@@ -14,6 +14,7 @@ mod error;
 mod error_path;
 mod guess;
 mod input;
+mod length;
 mod name_set;
 mod neutral;
 mod options;
@@ -36,6 +37,7 @@ pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
 pub use guess::{Guess, GuessLog, Guesses};
 pub use input::{Content, Input, Message};
+pub use length::response_lengths;
 pub use name_set::{NameSet, Named};
 pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
 pub use policy::{

@@ -36,6 +36,8 @@ pub struct Score {
     pub named_outputs: Vec<v1::NamedOutput>,
     /// The verdicts of a judge, one for each criterion.
     pub criteria: Vec<v1::Verdict>,
+    /// The score of each part of the reward.
+    pub part_scores: Vec<v1::PartScore>,
     /// Number of tokens that were scored.
     pub tokens: u32,
     /// Number of these tokens that were computed for it. A shared prefix counts for one of its conversations.
@@ -71,6 +73,8 @@ pub struct ScoreFailure {
     pub tokens: u32,
     /// The verdicts of a judge whose label mass is too low.
     pub criteria: Vec<v1::Verdict>,
+    /// The scores of the reward's parts, of which one has none.
+    pub part_scores: Vec<v1::PartScore>,
     /// The reward in place of a score, with the option `missing`.
     pub substitute: Option<f32>,
 }
@@ -100,6 +104,7 @@ impl ScoreFailure {
             message: message.into(),
             tokens: 0,
             criteria: Vec::new(),
+            part_scores: Vec::new(),
             substitute: None,
         }
     }
@@ -168,6 +173,7 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
         score_name: result.score_name,
         named_outputs: result.named_outputs,
         criteria: result.criteria,
+        part_scores: result.part_scores,
         tokens: result.tokens,
         computed_tokens: result.computed_tokens,
         reused_tokens: result.reused_tokens,
@@ -189,6 +195,7 @@ fn convert_failure(status: v1::Status, result: v1::Result) -> ScoreFailure {
         message: problem.message,
         tokens: result.tokens,
         criteria: result.criteria,
+        part_scores: result.part_scores,
         substitute: result.substitute,
     }
 }

@@ -88,7 +88,8 @@ impl Connector {
         let own = RewardOptions::from_wire(&self.terms.options)?;
         own.check_keeps(&model.name, &model.fixed_options)?;
         let mut defaults = RewardOptions::from_model(model)?;
-        if own.truncates() {
+        // each part of a reward has its own length
+        if own.truncates() && model.parts.is_empty() {
             defaults.max_length = Some(model.max_length as usize);
         }
 
@@ -119,7 +120,7 @@ impl Connector {
 
     /// Sets the limit to the model's `max_length`, unless the caller has set one.
     pub(crate) fn adopt_max_length(&mut self, model: &v1::Model) {
-        if self.terms.options.max_length == 0 {
+        if self.terms.options.max_length == 0 && model.parts.is_empty() {
             self.terms.options.max_length = model.max_length;
         }
     }

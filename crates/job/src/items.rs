@@ -1,15 +1,13 @@
 //! Converts conversations to items of the protocol, and failures back to the field names that a row uses.
 
-use std::collections::BTreeSet;
 use std::mem;
 
 use client::ScoreFailure;
-use conversation::{Content, ErrorPath, Guesses, Input, Message, find_column, format_fields, placeholders};
+use conversation::{Content, ErrorPath, Guesses, Input, Message};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
-use records::Row;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::row::ConversationFailure;
 
@@ -47,18 +45,6 @@ pub(crate) fn for_older_gateway(input: Input) -> Vec<Input> {
         return vec![input];
     }
     indices.into_iter().map(|index| input.with_content(Content::Messages(input.conversation(index)))).collect()
-}
-
-/// Returns the field `columns` of a row's items: the columns that a judge or the row's rubric names.
-pub fn judge_columns(row: Option<&Row>, rubric: &str, model: &v1::Model) -> String {
-    let mut names: BTreeSet<&str> = placeholders(rubric).map(|placeholder| placeholder.name).collect();
-    // the JSON of a line break ends with a letter, like a command before its argument
-    names.extend(rubric.split("\\n").flat_map(format_fields));
-    names.extend(model.columns.iter().map(String::as_str));
-
-    let value_of = |name: &str| Some((name.to_owned(), find_column(row?.text().as_bytes(), name)?));
-    let columns: Map<_, _> = names.into_iter().filter_map(value_of).collect();
-    if columns.is_empty() { String::new() } else { Value::Object(columns).to_string() }
 }
 
 fn to_item(input: Input) -> v1::Item {
@@ -148,7 +134,7 @@ fn to_wire_message(message: Message) -> v1::Message {
 
 /// Converts a failure of the protocol to one with the field names of a row.
 pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> ConversationFailure {
-    let ScoreFailure { status, path, message, tokens, criteria, substitute, .. } = failure;
+    let ScoreFailure { status, path, message, tokens, criteria, part_scores, substitute, .. } = failure;
     let mut problem = match ErrorPath::from(path).in_row() {
         path if path == "input_ids".into() => "input_ids is empty".to_owned(),
         // the index of a response would mislead: it counts only the responses that were sent
@@ -159,7 +145,7 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
     if status == v1::Status::TooLong {
         problem += &format!(" ({too_long_hint})");
     }
-    ConversationFailure { problem, status, tokens, criteria, substitute }
+    ConversationFailure { problem, status, tokens, criteria, part_scores, substitute }
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@
 //! | `score_file` | the format of `assay score`, and the manifest of a finished file |
 //! | `stats` | counts and times of a job |
 
+mod columns;
 mod error;
 mod input;
 mod items;
@@ -31,12 +32,13 @@ mod scoring;
 mod stats;
 mod store;
 
+pub use self::columns::ItemColumns;
 pub use self::error::{Error, Result};
 pub use self::input::{InputRow, parse_row};
-pub use self::items::{judge_columns, to_items};
+pub use self::items::to_items;
 pub use self::part::{InputPart, RowRange};
 pub use self::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
-pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow};
+pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow, part_scores};
 pub use self::score_file::{
     FinishedFile, FinishedRun, JoinedInput, RowResults, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreManifest,
     ScoreSet, ScoreSettings,

@@ -2,7 +2,7 @@
 
 use client::Score;
 use conversation::{Conversations, Input, Unread};
-use proto::v1::{Status, Verdict};
+use proto::v1::{PartScore, Status, Verdict};
 use records::Row;
 
 /// The failures whose reason may be gone in the next run.
@@ -50,8 +50,15 @@ pub struct ConversationFailure {
     pub tokens: u32,
     /// The verdicts of a judge whose label mass is too low.
     pub criteria: Vec<Verdict>,
+    /// The scores of the reward's parts, of which one has none.
+    pub part_scores: Vec<PartScore>,
     /// The reward in place of a score, with the option `missing`.
     pub substitute: Option<f32>,
+}
+
+/// Returns the scores of the reward's parts, whether or not the conversation has a score.
+pub fn part_scores(outcome: &ScoreOutcome) -> &[PartScore] {
+    outcome.as_ref().map_or_else(|failure| &failure.part_scores, |score| &score.part_scores)
 }
 
 // === impl JobRow ===
@@ -79,6 +86,13 @@ impl<T> JobRow<T> {
 
 impl ConversationFailure {
     pub(crate) fn invalid(problem: impl Into<String>) -> Self {
-        Self { problem: problem.into(), status: Status::Invalid, tokens: 0, criteria: Vec::new(), substitute: None }
+        Self {
+            problem: problem.into(),
+            status: Status::Invalid,
+            tokens: 0,
+            criteria: Vec::new(),
+            part_scores: Vec::new(),
+            substitute: None,
+        }
     }
 }

@@ -9,8 +9,9 @@ use proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::columns::ItemColumns;
 use crate::error::{Error, Result};
-use crate::items::{for_older_gateway, judge_columns, to_items, to_row_failure};
+use crate::items::{for_older_gateway, to_items, to_row_failure};
 use crate::row::{ConversationFailure, JobRow, ScoredRow};
 use crate::sample::warn_of_other_options;
 
@@ -145,7 +146,8 @@ impl ScoringJob {
 /// Splits a row into work for the client.
 fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> + use<T> {
     let JobRow { tag, conversations, mut inputs, step_positions, rubric, unread, source } = row;
-    let columns = judge_columns(source.as_ref(), &rubric, model);
+    let is_sent: Vec<_> = conversations.iter().map(Result::is_ok).collect();
+    let mut columns = ItemColumns::new(source.as_ref(), &rubric, model, &is_sent);
     drop(source);
 
     if model.policy_format.is_empty() {
@@ -168,7 +170,7 @@ fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkIte
         let item = v1::Item {
             step_positions: step_positions.clone(),
             rubric: rubric.clone(),
-            columns: columns.clone(),
+            columns: columns.take(&item),
             unread: unread.to_string(),
             ..item
         };

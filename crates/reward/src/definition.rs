@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::options::{OptionError, RewardOptions};
+use crate::parts::{Combination, RewardPart, ScoreSource};
 
 /// A reward, apart from its model.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Reward {
     /// The name that clients use like that of a model.
     pub name: String,
@@ -18,6 +19,10 @@ pub struct Reward {
     pub policy: Option<String>,
     /// The options that no call can change.
     pub options: RewardOptions,
+    /// Its parts. It then has no adapter and no judge, and is listed with the model of its first part.
+    pub combination: Option<Combination>,
+    /// True if it is the model of a part of another reward.
+    pub is_member: bool,
     /// The file that defines it, if one does.
     pub file: Option<KeyLines>,
 }
@@ -35,6 +40,16 @@ impl Reward {
     /// Returns a reward that only has a name.
     pub fn named(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
+    }
+
+    /// Returns its parts; none if one model gives the score.
+    pub fn parts(&self) -> &[RewardPart] {
+        self.combination.as_ref().map_or(&[], |combination| &combination.parts)
+    }
+
+    /// Returns the sources of its parts.
+    pub fn sources(&self) -> impl Iterator<Item = &ScoreSource> {
+        self.parts().iter().map(|part| &part.source)
     }
 
     /// Returns the place of a key for an error, such as `helpful.toml:3: truncation`.

@@ -11,6 +11,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::options::RewardOptions;
+use crate::parts::Combination;
 
 /// Everything that can change the scores of a reward. Its name and its paths are no part of it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -57,6 +58,36 @@ impl RewardIdentity {
     #[must_use]
     pub fn with_weights(self, fingerprint: &str) -> Self {
         self.with(FINGERPRINT, fingerprint)
+    }
+
+    /// Adds the formula of a reward with several parts.
+    #[must_use]
+    pub fn with_combination(mut self, combination: Option<&Combination>) -> Self {
+        self.inputs.extend(combination.into_iter().flat_map(Combination::entries));
+        self.inputs.into()
+    }
+
+    /// Adds the inputs in which the model of a part differs from the reward, apart from its weights.
+    #[must_use]
+    pub fn with_part(mut self, part: &str, model: &Self) -> Self {
+        for (name, value) in &model.inputs {
+            if ![FINGERPRINT, NORMALIZATION].contains(&name.as_str()) && self.get(name) != value {
+                self.inputs.insert(format!("parts.{part}.{name}"), value.clone());
+            }
+        }
+        self.inputs.into()
+    }
+
+    /// Sets the fingerprint of each part that is a model.
+    #[must_use]
+    pub fn with_part_weights(self, fingerprints: &[(&str, String)]) -> Self {
+        let entries: Vec<_> = fingerprints.iter().map(|(part, fingerprint)| format!("{part}={fingerprint}")).collect();
+        self.with_weights(&entries.join(","))
+    }
+
+    /// Returns the fingerprint of a part.
+    pub fn part_weights(&self, part: &str) -> Option<&str> {
+        self.get(FINGERPRINT).split(',').find_map(|entry| entry.strip_prefix(part)?.strip_prefix('='))
     }
 
     /// Sets the dialects whose texts the gateway renders again.

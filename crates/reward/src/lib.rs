@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `definition` | a named reward |
+//! | `parts`, `numbers` | the formula of one with several parts, and the numbers that callers send for it |
 //! | `identity` | the digest of everything that can change its scores |
 //! | `options`, `missing` | the options of a reward |
 //! | `request` | those of a call, which also name the model and its version |
@@ -11,14 +12,18 @@
 mod definition;
 mod identity;
 mod missing;
+mod numbers;
 mod options;
+mod parts;
 mod request;
 mod wire;
 
 pub use self::definition::{KeyLines, Reward};
 pub use self::identity::{Difference, RewardIdentity};
 pub use self::missing::MissingReward;
+pub use self::numbers::read_numbers;
 pub use self::options::{OptionError, RewardOptions};
+pub use self::parts::{Combination, CombineRule, LengthPenalty, RewardPart, ScoreSource};
 pub use self::request::RequestOptions;
 
 #[cfg(test)]

@@ -87,14 +87,14 @@ impl InProcessCluster {
         Arc::clone(&self.gateway)
     }
 
-    /// Waits until a replica accepts work.
+    /// Waits until a replica accepts work, and one for each part of a reward.
     ///
     /// # Errors
     /// Fails if a replica stops before that.
     pub async fn ready(&mut self) -> Result<()> {
         let observer = self.gateway.observer();
         tokio::select! {
-            () = observer.until(true) => Ok(()),
+            () = observer.until_rewards_ready() => Ok(()),
             error = self.failed() => Err(error),
         }
     }

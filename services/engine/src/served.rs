@@ -111,7 +111,7 @@ impl OpenModel {
         };
 
         let limit = max_length.unwrap_or(self.main.max_limit());
-        for reward in &model.rewards {
+        for reward in model.own_rewards() {
             model.check_reward(reward, limit).map_err(|error| Error::Settings(reward.definition.locate(&error)))?;
         }
         Ok(model)

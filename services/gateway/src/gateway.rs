@@ -333,14 +333,19 @@ fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Regis
 impl ModelStarter<'_> {
     /// Starts the tasks of all models. Returns the models and their adapters by name.
     fn start_all(&self, served_models: Vec<ServedModel>) -> Result<BTreeMap<String, Arc<Model>>, StartError> {
-        let mut models = BTreeMap::new();
+        let mut started = Vec::new();
         for served in served_models {
-            for model in self.start(&served)? {
-                let model = Arc::new(model);
-                tokio::spawn(self.stop.clone().run_until_cancelled_owned(Arc::clone(&model).report_identity()));
-                if let Some(duplicate) = models.insert(model.name.clone(), model) {
-                    return Err(StartError::SameName(duplicate.name.clone()));
-                }
+            started.extend(self.start(&served)?);
+        }
+        // the models of parts come before the rewards that refer to them
+        started.sort_by_key(|model| !model.reward.is_member);
+
+        let mut models = BTreeMap::new();
+        for model in started {
+            let model = Arc::new(model.with_members(&models)?);
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(Arc::clone(&model).report_identity()));
+            if let Some(duplicate) = models.insert(model.name.clone(), model) {
+                return Err(StartError::SameName(duplicate.name.clone()));
             }
         }
 

@@ -19,6 +19,11 @@ pub(crate) const REPLICA_LIMIT_ADVICE: &str = "which is the most that a replica 
                                                serve the model with a larger --prefix-cache or --max-batch-tokens";
 
 impl LengthLimits {
+    /// Returns the length to which conversations are cut, if they are. It must not depend on the replicas.
+    pub(crate) fn for_truncation(self, options: &reward::RewardOptions, encoder: &prompt::Encoder) -> Option<usize> {
+        if options.truncates() || encoder.always_shortens() { Some(self.default) } else { None }
+    }
+
     /// Returns the limits for a model with the limit `model_limit`, and for replicas with steps of `step_tokens`.
     /// `max_length` is the limit in the settings.
     pub fn new(max_length: Option<usize>, model_limit: usize, step_tokens: usize) -> Self {

@@ -1,8 +1,8 @@
 //! The status service: models, replicas and queues, as `assay.v1.StatusService` defines them. It is read-only.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use dispatch::{RankPhase, RankView, ReplicaRole, ReplicaView, Serving};
 use proto::v1;
@@ -24,6 +24,8 @@ use crate::tenants::Accounts;
 pub struct Observer {
     gateway: Arc<str>,
     models: Arc<BTreeMap<String, ObservedModel>>,
+    /// The rewards with several parts.
+    combined: Arc<[Weak<Model>]>,
     accounts: Arc<Accounts>,
     runs: Arc<RunWatch>,
     has_read_registry: Arc<AtomicBool>,
@@ -58,7 +60,12 @@ struct ObservedModel {
 // === impl Observer ===
 
 impl Observer {
-    pub(crate) fn new<'a>(gateway: &str, models: impl Iterator<Item = &'a Arc<Model>>, runs: Arc<RunWatch>) -> Self {
+    pub(crate) fn new<'a>(
+        gateway: &str,
+        models: impl Iterator<Item = &'a Arc<Model>> + Clone,
+        runs: Arc<RunWatch>,
+    ) -> Self {
+        let combined = models.clone().filter(|model| !model.parts.is_empty()).map(Arc::downgrade).collect();
         let mut bases = BTreeMap::new();
         // other rewards have no numbers of their own
         for model in models.filter(|model| model.is_base() || *model.adapter == model.name) {
@@ -72,6 +79,7 @@ impl Observer {
         Self {
             gateway: gateway.into(),
             models: Arc::new(bases),
+            combined,
             accounts: Arc::clone(&runs.accounts),
             runs,
             has_read_registry: Arc::default(),
@@ -127,6 +135,18 @@ impl Observer {
         }
     }
 
+    /// Waits until a replica accepts work, and one for each part of a reward.
+    pub async fn until_rewards_ready(&self) {
+        let mut changes: Vec<_> = self.models.values().map(|model| model.watcher.changes()).collect();
+        while !self.is_ready() || self.combined().any(|model| model.listing().replicas_ready == 0) {
+            wait_for_any_change(&mut changes).await;
+        }
+    }
+
+    fn combined(&self) -> impl Iterator<Item = Arc<Model>> {
+        self.combined.iter().filter_map(Weak::upgrade)
+    }
+
     /// Returns the current status, limited to what the key in these headers may see.
     pub(crate) async fn status_for(&self, headers: &HeaderMap) -> Result<v1::GetStatusResponse, Problem> {
         let account = self.accounts.identify(headers)?;
@@ -171,6 +191,7 @@ impl Observer {
             models,
             replicas: replicas.into_values().collect(),
             waits: self.accounts.waits.list(&is_visible),
+            warnings: self.combined().flat_map(|model| model.stale_calibrations()).collect(),
             budgets: self.accounts.budgets(&is_visible),
             usage: self.runs.usage(is_visible),
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),

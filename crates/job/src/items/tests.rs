@@ -93,6 +93,7 @@ fn failures_use_the_field_names_of_the_input_line() {
             message: message.to_owned(),
             tokens: 7,
             criteria: Vec::new(),
+            part_scores: Vec::new(),
         };
         let failure = to_row_failure(failure, "make it longer");
         assert_eq!((failure.status, failure.tokens), (status, 7));

@@ -8,6 +8,7 @@ use conversation::{ColumnNames, RUBRIC_FIELD};
 use records::{Row, Rows, Writer};
 use serde_json::Value;
 
+use super::results::RESULT_COLUMNS;
 use crate::error::{Error, Result};
 
 /// The input whose columns are copied to the output. Without files, none are.
@@ -87,11 +88,11 @@ fn is_earlier_result(row: &Row, column: &str) -> bool {
     let name = column.trim_end_matches(|character: char| character.is_ascii_digit()).trim_end_matches('_');
     let has_sibling = |sibling: &str| row.json_text(&column.replacen(name, sibling, 1)).is_some();
     match name {
-        "errors" | "unread" | "guesses" | "substitutes" => has_sibling("status"),
-        "scores" | "tokens" | "status" | "named_outputs" => has_sibling("status") && has_sibling("tokens"),
+        // data sets have columns with these names
+        "scores" | "tokens" | "status" => has_sibling("status") && has_sibling("tokens"),
         // a rubric may have this name too
         "criteria" => has_sibling("status") && row.json_text(column).is_some_and(|json| json.contains("label_mass")),
-        _ => false,
+        _ => RESULT_COLUMNS.contains(&name) && has_sibling("status"),
     }
 }
 

@@ -1,12 +1,14 @@
 //! Formats the results of a row as a line of a score file.
 
+use std::collections::BTreeMap;
+
 use client::Score;
 use proto::v1::{NamedOutput, Output, Status, Verdict};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use crate::input::InputRow;
-use crate::row::{ScoreOutcome, ScoredRow};
+use crate::row::{ScoreOutcome, ScoredRow, part_scores};
 
 /// A line of the output. Each list has one entry for each conversation, or is left out.
 #[derive(Serialize)]
@@ -15,6 +17,9 @@ pub(super) struct OutputLine<'a> {
     id: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     scores: Vec<Option<f32>>,
+    /// The score of each part of the reward.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    part_scores: Vec<Option<BTreeMap<&'a str, Option<f32>>>>,
     /// The rewards in place of scores, if the reward's file sets `missing`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     substitutes: Vec<Option<f32>>,
@@ -69,6 +74,7 @@ impl<'a> OutputLine<'a> {
         let mut line = Self {
             id: tag.id.as_deref(),
             scores: Vec::new(),
+            part_scores: Vec::new(),
             substitutes: Vec::new(),
             features: Vec::new(),
             steps: Vec::new(),
@@ -94,6 +100,10 @@ impl<'a> OutputLine<'a> {
             line.criteria.clear();
         }
         for (index, outcome) in outcomes.iter().enumerate() {
+            if let parts @ [_, ..] = part_scores(outcome) {
+                line.part_scores.resize(outcomes.len(), None);
+                line.part_scores[index] = Some(parts.iter().map(|part| (part.name.as_str(), part.score)).collect());
+            }
             match outcome {
                 Ok(score) => line.add_optional_outputs(index, score),
                 Err(failure) => {

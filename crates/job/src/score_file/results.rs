@@ -15,6 +15,10 @@ pub struct RowResults<'a> {
     numbered: Option<usize>,
 }
 
+/// The results whose name alone tells them from the columns of the input.
+pub(super) const RESULT_COLUMNS: [&str; 9] =
+    ["scores", "tokens", "status", "errors", "unread", "guesses", "named_outputs", "part_scores", "substitutes"];
+
 /// The spellings of a missing entry.
 const MISSING: [&str; 5] = ["", "null", "None", "NaN", "nan"];
 
@@ -136,11 +140,10 @@ impl<'a> RowResults<'a> {
         let is_result = match name {
             "score_name" => true,
             _ if !has_form_of_results => false,
-            "scores" | "tokens" | "status" | "errors" | "unread" | "guesses" | "named_outputs" | "substitutes" => true,
             // only some models write these, and data sets have columns with the same names
             "criteria" => json.is_none_or(|json| json.contains("label_mass")),
             "steps" => json.is_none_or(|json| json.starts_with('[') && !json.contains('"')),
-            _ => false,
+            _ => RESULT_COLUMNS.contains(&name),
         };
         is_result && self.row.find_column(&lower) == Some(column)
     }

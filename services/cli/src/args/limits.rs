@@ -58,6 +58,13 @@ impl LimitArgs {
         Ok(engine::resolve_lengths("--max-length", requested, variant, step_tokens)?.default)
     }
 
+    /// Returns these flags with the options that a reward sets.
+    pub(crate) fn for_reward(&self, reward: &reward::Reward) -> Self {
+        let options = reward.complete(&self.reward_options());
+        let max_length = options.max_length.and_then(NonZeroUsize::new);
+        Self { max_length, truncate: options.truncation, messages: options.messages }
+    }
+
     /// Returns the options for encoding conversations outside of a gateway.
     pub(crate) fn options(&self, variant: &Variant) -> Result<prompt::Options> {
         Ok(prompt::Options {

@@ -31,9 +31,9 @@ pub(crate) struct ScorerArgs {
     #[arg(long, value_name = "DIR|OWNER/NAME", required_unless_present = "endpoint")]
     pub(crate) model: Option<String>,
 
-    /// The model of `--reward`, which replaces the other flags for the model.
+    /// The models of `--reward`, which replace the other flags for the model.
     #[arg(skip)]
-    pub(crate) served: Option<ServedSettings>,
+    pub(crate) served: Vec<ServedSettings>,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -128,7 +128,7 @@ impl ScorerArgs {
     ) -> Self {
         Self {
             model: Some(model.model.clone()),
-            served: model.served.clone(),
+            served: Vec::from_iter(model.served.clone()),
             hub: model.hub.clone(),
             readout: model.readout.clone(),
             replicas: NonZeroUsize::MIN,
@@ -146,16 +146,16 @@ impl ScorerArgs {
         let mut limits = self.limits.clone();
         let served = reward.load(&mut limits, &self.hub.options())?;
         ensure!(
-            served.is_none() || !self.remote.has_endpoint(),
+            served.is_empty() || !self.remote.has_endpoint(),
             "--reward cannot be used with --endpoint: pass it where the model is served, and name the served reward \
              with --model"
         );
         Ok(Self { served, limits, ..self.clone() })
     }
 
-    /// Returns the model to load.
+    /// Returns the model to load, or the first of a reward's parts.
     pub(crate) fn spec(&self) -> ModelSpec {
-        match &self.served {
+        match self.served.first() {
             Some(served) => served.scoring_spec(),
             None => self.readout.spec(self.model.clone().unwrap_or_default(), None),
         }

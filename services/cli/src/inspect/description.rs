@@ -72,7 +72,7 @@ pub(super) struct Description {
     fingerprint: Option<String>,
     /// The identity of the reward of `--reward`, if the fingerprint is known.
     #[serde(skip_serializing_if = "Option::is_none")]
-    reward: Option<RewardIdentity>,
+    pub(super) reward: Option<RewardIdentity>,
     /// The rollouts of the policy, if one is named.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     rollouts: Vec<RolloutDescription>,
@@ -122,6 +122,16 @@ impl KnownIdentity {
 // === impl Description ===
 
 impl Description {
+    /// Returns the fingerprint in the results of its reward, which has at most one adapter.
+    pub(super) fn reward_fingerprint(&self) -> Option<String> {
+        self.adapters.values().next().map_or(&self.fingerprint, |adapter| &adapter.fingerprint).clone()
+    }
+
+    pub(super) fn write_identity(f: &mut fmt::Formatter<'_>, reward: &RewardIdentity) -> fmt::Result {
+        writeln!(f, "reward           {}", reward.digest())?;
+        reward.inputs().iter().try_for_each(|(name, value)| writeln!(f, "  {name:<22} {value}"))
+    }
+
     /// Describes a model for these ranks. If their GPUs are not in this machine, only `numerics` and `fingerprint` are
     /// missing.
     pub(super) fn new(
@@ -283,12 +293,7 @@ impl fmt::Display for Description {
             }
         }
 
-        if let Some(reward) = &self.reward {
-            writeln!(f, "reward           {}", reward.digest())?;
-            for (name, value) in reward.inputs() {
-                writeln!(f, "  {name:<22} {value}")?;
-            }
-        }
+        self.reward.iter().try_for_each(|reward| Self::write_identity(f, reward))?;
         self.rollouts.iter().try_for_each(|rollout| write!(f, "{rollout}"))
     }
 }

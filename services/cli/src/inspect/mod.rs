@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod changes;
 mod description;
+mod parts;
 mod prefix_cache;
 mod readout;
 mod rollouts;
@@ -10,68 +11,132 @@ mod token_scores;
 mod tokens;
 
 use std::fmt::Display;
+use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use conversation::{ModelNeeds, RowReader};
-use engine::Purpose;
-use gateway::Dialects;
+use engine::{OpenModel, Purpose};
+use gateway::{Dialects, ServedModel};
 use prompt::{Encoder, Steps};
+use reward::ScoreSource;
 use serde::Serialize;
 
 use self::args::Inspect;
 use self::description::Description;
+use self::parts::{CombinedDescription, heading};
 use self::tokens::TokenReader;
 use crate::args::step_tokens;
 use crate::screen;
-use crate::settings::DEFAULT_STEP_TOKENS;
+use crate::settings::{DEFAULT_STEP_TOKENS, RewardFile};
+
+/// A model whose small files are read.
+struct InspectedModel {
+    model: OpenModel,
+    encoder: Encoder,
+    options: prompt::Options,
+    /// The model with the reward of `--reward`.
+    served: Option<ServedModel>,
+}
 
 /// Runs the command.
 pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
-    args.model.served = args.reward.load(&mut args.limits, &args.model.hub.options())?;
-    let args = &args;
-    let mut settings = args.model.served.clone().unwrap_or_default();
-    // the digest covers the flags too
-    for reward in &mut settings.file_rewards {
-        reward.options = reward.complete(&args.limits.reward_options());
+    args.model.served = args.reward.load(&mut args.limits, &args.model.hub.options())?.pop();
+    if let Some(file) = args.reward.read()?
+        && file.reward.combination.is_some()
+    {
+        return run_for_parts(args, &file);
     }
 
-    let model =
-        settings.locate_error(engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe))?;
-    let config = &model.main.config;
-
-    let mut served = None;
-    if !settings.file_rewards.is_empty() {
-        served = Some(settings.locate_error(model.serve(settings.served_spec(DEFAULT_STEP_TOKENS.get())))?);
+    let model = InspectedModel::open(&args)?;
+    if let Some(path) = &args.input {
+        return show_rows(&args, model, path);
     }
-    let mut options = args.limits.options(&model.main)?;
-    let encoder = match served.as_ref().zip(settings.file_rewards.first()) {
-        Some((served, reward)) => {
-            options.max_length = served.defaults_of(reward, options.messages).max_length;
-            served.encoder_of(reward).clone()
+    screen::print(&render(&model.describe(&args)?, args.json)?)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Does the same for each part that is a model. A description ends with the identity of the whole reward.
+fn run_for_parts(mut args: Inspect, file: &RewardFile) -> Result<ExitCode> {
+    ensure!(args.input.as_deref().is_none_or(Path::is_file), "--input: each part reads the rows again, so name a file");
+
+    let limits = args.limits.clone();
+    let mut whole = CombinedDescription::new(&file.reward, &limits.reward_options());
+    let mut exit_code = ExitCode::SUCCESS;
+    let parts = file.reward.parts().iter().filter(|part| matches!(part.source, ScoreSource::Model(_)));
+    for (part, served) in parts.zip(file.separate_models()?) {
+        args.limits = limits.for_reward(served.file_rewards.first().context("the part has no reward")?);
+        args.model.served = Some(served);
+        let model = InspectedModel::open(&args)?;
+        let Some(path) = &args.input else {
+            whole.add(&part.name, model.describe(&args)?);
+            continue;
+        };
+
+        if !args.json {
+            screen::print(&heading(&part.name))?;
         }
-        None => model.main.encoder()?,
-    };
-    if args.token_scores {
-        // Conversations are truncated here, and must then fit into a step.
-        options.max_length =
-            Some(args.limits.max_length_for(&model.main, step_tokens(None, args.limits.max_length).get())?);
+        if show_rows(&args, model, path)? != ExitCode::SUCCESS {
+            exit_code = ExitCode::from(crate::EXIT_SOME_FAILED);
+        }
     }
 
-    let Some(path) = &args.input else {
+    if args.input.is_none() {
+        screen::print(&render(&whole, args.json)?)?;
+    }
+    Ok(exit_code)
+}
+
+impl InspectedModel {
+    fn open(args: &Inspect) -> Result<Self> {
+        let mut settings = args.model.served.clone().unwrap_or_default();
+        // the digest covers the flags too
+        for reward in &mut settings.file_rewards {
+            reward.options = reward.complete(&args.limits.reward_options());
+            if reward.is_member && reward.judge.is_none() {
+                reward.options.messages.rubric_lines = None;
+            }
+        }
+
+        let model =
+            settings.locate_error(engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe))?;
+        let Some(reward) = settings.file_rewards.first() else {
+            let options = args.limits.options(&model.main)?;
+            return Ok(Self { encoder: model.main.encoder()?, options, served: None, model });
+        };
+
+        let served = settings.locate_error(model.serve(settings.served_spec(DEFAULT_STEP_TOKENS.get())))?;
+        let mut options = args.limits.options(&model.main)?;
+        options.max_length = served.defaults_of(reward, options.messages).max_length;
+        Ok(Self { encoder: served.encoder_of(reward).clone(), options, served: Some(served), model })
+    }
+
+    fn describe(&self, args: &Inspect) -> Result<Description> {
+        let Self { model, encoder, options, served } = self;
+        let config = &model.main.config;
         let computes = args.compute.computes(args.tensor_parallel, step_tokens(None, args.limits.max_length).get())?;
         config.check_world_size(computes.len())?;
         computes.iter().try_for_each(|compute| compute.check(config))?;
+
         let reward = served.as_ref().and_then(|served| {
             let reward = served.rewards.first()?;
             Some((&*reward.definition, served.identity_of(reward, args.limits.messages, &Dialects::default())))
         });
         let description =
-            Description::new(&model, &encoder, &computes, args.compute.prefix_cache.unwrap_or_default(), reward)?;
-        let rollouts = rollouts::describe(model.checked_judge()?.is_none().then_some(&encoder), options.messages)?;
-        screen::print(&render(&description.with_rollouts(rollouts), args.json)?)?;
-        return Ok(ExitCode::SUCCESS);
-    };
+            Description::new(model, encoder, &computes, args.compute.prefix_cache.unwrap_or_default(), reward)?;
+        let is_judge = !args.model.spec().judges.is_empty();
+        Ok(description.with_rollouts(rollouts::describe((!is_judge).then_some(encoder), options.messages)?))
+    }
+}
+
+/// Prints what the model reads of each row.
+fn show_rows(args: &Inspect, model: InspectedModel, path: &Path) -> Result<ExitCode> {
+    let InspectedModel { model, encoder, mut options, .. } = model;
+    if args.token_scores {
+        // Conversations are truncated here, and must then fit into a step.
+        options.max_length =
+            Some(args.limits.max_length_for(&model.main, step_tokens(None, args.limits.max_length).get())?);
+    }
 
     let steps = steps_after(args.step_token.as_deref(), &encoder)?;
     let judge = model.checked_judge()?;

@@ -19,9 +19,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use super::progress::show_loading;
-use crate::args::{ScorerArgs, check_holds, plan_with_steps};
+use crate::args::{ScorerArgs, check_holds, plan_with_steps, step_tokens};
 use crate::connection::TOO_LONG_HINT;
-use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardSettings};
+use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardModel, ShardSettings};
 
 /// The hint for a conversation that exceeds the model's own limit.
 const MODEL_LIMIT_HINT: &str = "that is the model's limit; truncate with --truncate";
@@ -50,8 +50,8 @@ const GATEWAY_ADDRESS: &str = "gateway";
 
 /// The options of the gateway and the replicas. The model's small files have been read, but not its weights.
 pub(super) struct ClusterPlan {
-    /// One for each replica.
-    workers: Vec<HostedModel>,
+    /// The models of each replica.
+    workers: Vec<Vec<HostedModel>>,
     gateway: ServiceOptions,
     too_long_hint: &'static str,
 }
@@ -71,43 +71,51 @@ pub(crate) struct LocalCluster {
 impl ClusterPlan {
     /// Reads the model's small files and checks the flags.
     pub(super) fn new(args: &ScorerArgs, spec: &ModelSpec) -> Result<Self> {
-        plan_with_steps(args.max_batch_tokens, args.limits.max_length, |step_tokens| {
-            Self::with_steps(args, spec, step_tokens)
-        })
-    }
-
-    fn with_steps(args: &ScorerArgs, spec: &ModelSpec, step_tokens: NonZeroUsize) -> Result<Self> {
-        let replicas = replica_specs(args, step_tokens)?;
-        let step_tokens = step_tokens.get();
-        let hub = args.hub.options();
-        let settings = args.served.clone().unwrap_or_else(|| ServedSettings {
+        let plain = ServedSettings {
             model: ModelSettings::new(&spec.source),
             max_length: args.limits.max_length,
             ..ServedSettings::default()
-        });
-        let model = settings.locate_error(engine::open_for_replicas(spec, &hub, &replicas))?;
+        };
+        let mut models = vec![(args.served.first().unwrap_or(&plain), spec.clone())];
+        models.extend(args.served.iter().skip(1).map(|served| (served, served.scoring_spec())));
 
-        // an error names the flag or the line of the file, whichever has set the length
-        engine::resolve_lengths("--max-length", settings.max_length.map(usize::from), &model.main, step_tokens)?;
-        let served = settings.locate_error(model.serve(settings.served_spec(step_tokens)))?;
-        engine::check_policies(&served, args.limits.messages)?;
-        let max_length = args.limits.max_length_for(&model.main, step_tokens)?;
-        let too_long_hint = if max_length < model.main.max_limit() { TOO_LONG_HINT } else { MODEL_LIMIT_HINT };
+        let rewards = args.served.iter().flat_map(|served| &served.file_rewards);
+        let lengths = rewards.filter_map(|reward| NonZeroUsize::new(reward.options.max_length?));
+        let longest = lengths.chain(args.limits.max_length).max();
+        plan_with_steps(args.max_batch_tokens, longest, |step_tokens| Self::with_steps(args, &models, step_tokens))
+    }
 
-        let mut workers = replicas.iter().map(|replica| model.host(replica, &hub)).collect::<Result<Vec<_>, _>>()?;
-        replicas[0].weights.place(workers.iter_mut().flat_map(|worker| &mut worker.configured))?;
-        for options in workers.iter_mut().flat_map(|worker| &mut worker.configured) {
-            options.linger = STEP_LINGER;
-            options.probe_tokens = 1;
+    fn with_steps(args: &ScorerArgs, models: &[(&ServedSettings, ModelSpec)], steps: NonZeroUsize) -> Result<Self> {
+        let replicas = replica_specs(args, models, steps)?;
+        let hub = args.hub.options();
+        // as in a server, the length of one part must not change where another is truncated
+        let has_parts = args.served.iter().flat_map(|served| &served.file_rewards).any(|reward| reward.is_member);
+        let default_length = if has_parts { step_tokens(args.max_batch_tokens, None) } else { steps }.get();
+
+        let mut workers: Vec<Vec<HostedModel>> = replicas.iter().map(|_| Vec::new()).collect();
+        let mut served_models = Vec::new();
+        let mut too_long_hint = MODEL_LIMIT_HINT;
+        for (index, (settings, spec)) in models.iter().enumerate() {
+            let own_replicas = || replicas.iter().map(|worker| &worker[index]);
+            let model = settings.locate_error(engine::open_for_replicas(spec, &hub, own_replicas()))?;
+
+            // an error names the flag or the line of the file, whichever has set the length
+            engine::resolve_lengths("--max-length", settings.max_length.map(usize::from), &model.main, default_length)?;
+            let mut served = settings.locate_error(model.serve(settings.served_spec(default_length)))?;
+            served.lengths.required = served.lengths.required.min(steps.get());
+            engine::check_policies(&served, args.limits.messages)?;
+            if held_length(&served) < model.main.max_limit() {
+                too_long_hint = TOO_LONG_HINT;
+            }
+
+            for (worker, replica) in workers.iter_mut().zip(own_replicas()) {
+                worker.push(model.host(replica, &hub)?);
+            }
+            served_models.push(served);
         }
 
-        let configured: Vec<&WorkerOptions> = workers.iter().flat_map(|worker| &worker.configured).collect();
-        engine::memory::check_prefix_caches_fit(configured.iter().copied())?;
-        for options in &configured {
-            check_holds(max_length, options, &configured)?;
-        }
-
-        let gateway = gateway_options(served, step_tokens, args.replicas)?;
+        place_weights(args, &mut workers, &served_models)?;
+        let gateway = gateway_options(served_models, steps.get(), args.replicas)?;
         Ok(Self { workers, gateway, too_long_hint })
     }
 
@@ -125,21 +133,20 @@ impl ClusterPlan {
         options.request_options.model.clear();
     }
 
-    /// Returns the judge, if the model is one.
+    /// Returns the judge, if a model is one.
     pub(super) fn judge(&self) -> Option<&Judge> {
-        self.gateway.models.first()?.judge.as_deref()
+        self.gateway.models.iter().find_map(|model| model.judge.as_deref())
     }
 
     /// Returns the number format of weights and activations.
     pub(super) fn dtype(&self) -> Option<String> {
-        let options = self.workers.first()?.configured.as_ref()?;
+        let options = self.workers.first()?.first()?.configured.as_ref()?;
         options.ranks.computes.first().map(model::Compute::dtype_name)
     }
 
     /// Loads the weights and returns the gateway's endpoint.
     pub(super) async fn start(self) -> Result<(LocalCluster, Endpoint)> {
-        let workers = self.workers.into_iter().map(|worker| vec![worker]).collect();
-        let (mut cluster, computed) = InProcessCluster::start(workers, self.gateway).await?;
+        let (mut cluster, computed) = InProcessCluster::start(self.workers, self.gateway).await?;
         let progress = show_loading(computed.clone());
         cluster.ready().await?;
         drop(progress);
@@ -149,6 +156,35 @@ impl ClusterPlan {
         let endpoint = Endpoint::new("this process", network, GATEWAY_ADDRESS);
         Ok((LocalCluster { cluster, stop_gateway, computed, too_long_hint: self.too_long_hint }, endpoint))
     }
+}
+
+/// Returns the length of the conversations that a replica of the model must hold.
+fn held_length(model: &ServedModel) -> usize {
+    let lengths =
+        model.own_rewards().map(|reward| reward.definition.options.max_length.unwrap_or(model.lengths.default));
+    lengths.max().unwrap_or(model.lengths.default)
+}
+
+/// Divides the memory among all models and replicas, and checks that they fit.
+fn place_weights(args: &ScorerArgs, workers: &mut [Vec<HostedModel>], models: &[ServedModel]) -> Result<()> {
+    let weights = args.compute.weights_options(args.replicas);
+    weights.place(workers.iter_mut().flatten().flat_map(|model| &mut model.configured))?;
+    for options in workers.iter_mut().flatten().flat_map(|model| &mut model.configured) {
+        options.linger = STEP_LINGER;
+        options.probe_tokens = 1;
+    }
+
+    let all: Vec<&WorkerOptions> = workers.iter().flatten().flat_map(|model| &model.configured).collect();
+    engine::memory::check_prefix_caches_fit(all.iter().copied())?;
+    for of_replica in all.chunks(models.len()) {
+        if models.len() > 1 {
+            engine::memory::check_models_fit(of_replica.iter().copied())?;
+        }
+        for (options, model) in of_replica.iter().zip(models) {
+            check_holds(held_length(model), options, &all)?;
+        }
+    }
+    Ok(())
 }
 
 /// Serves the gateway on a network in memory, and returns that network.
@@ -165,10 +201,16 @@ async fn serve_in_memory(gateway: Arc<Gateway>, stop: CancellationToken) -> Resu
     Ok(network)
 }
 
-/// Divides the devices and threads among the replicas, which never give up.
-fn replica_specs(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<Vec<ReplicaSpec>> {
+/// Divides the devices and threads among the replicas, which never give up. Returns each one's spec of each model.
+fn replica_specs(
+    args: &ScorerArgs,
+    models: &[(&ServedSettings, ModelSpec)],
+    step_tokens: NonZeroUsize,
+) -> Result<Vec<Vec<ReplicaSpec>>> {
+    let mut models = models.iter().map(|(settings, _)| settings.model.clone());
     let process = ShardSettings {
-        model: ModelSettings::new(args.spec().source),
+        model: models.next().unwrap_or_default(),
+        models: models.map(|model| ShardModel { model, ..ShardModel::default() }).collect(),
         replica: "replica".to_owned(),
         tensor_parallel: args.tensor_parallel,
         threads: args.threads,
@@ -176,20 +218,20 @@ fn replica_specs(args: &ScorerArgs, step_tokens: NonZeroUsize) -> Result<Vec<Rep
         ..ShardSettings::default()
     };
 
-    let mut replicas = Vec::new();
-    for settings in args.compute.divide(&process, args.replicas)? {
-        replicas.push(ReplicaSpec {
+    let to_spec = |settings: &ShardSettings| {
+        Ok(ReplicaSpec {
             timeouts: Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..settings.patience },
             weights: args.compute.weights_options(args.replicas),
             ..settings.replica_spec(&args.hub.options())?
-        });
-    }
-    Ok(replicas)
+        })
+    };
+    let workers = args.compute.divide(&process, args.replicas)?;
+    workers.iter().map(|worker| worker.per_model().iter().map(to_spec).collect()).collect()
 }
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
 /// conversations are short.
-fn gateway_options(served: ServedModel, step_tokens: usize, replicas: NonZeroUsize) -> Result<ServiceOptions> {
+fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, replicas: NonZeroUsize) -> Result<ServiceOptions> {
     let stream_items = (2 * replicas.get() * step_tokens / MIN_CONVERSATION_TOKENS).clamp(256, 64 * 1024);
     let limits = ServiceLimits {
         queue_tokens: u64::MAX / 4,
@@ -207,7 +249,7 @@ fn gateway_options(served: ServedModel, step_tokens: usize, replicas: NonZeroUsi
     };
 
     let routing = Routing { stalled_after: NO_TIMEOUT, ..Routing::default() };
-    GatewaySettings { limits, routing, ..GatewaySettings::default() }.options_for(vec![served])
+    GatewaySettings { limits, routing, ..GatewaySettings::default() }.options_for(served)
 }
 
 // === impl LocalCluster ===

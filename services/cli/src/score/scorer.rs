@@ -81,7 +81,8 @@ impl ScorerPlan {
         };
 
         let rewards = args.served.iter().flat_map(|served| &served.file_rewards).flat_map(|reward| &reward.file);
-        let judges = spec.judges.iter().map(|judge| fs::metadata(&judge.source));
+        let of_parts = args.served.iter().flat_map(|served| served.scoring_spec().judges);
+        let judges = of_parts.chain(spec.judges.clone()).map(|judge| fs::metadata(&judge.source));
         let judge_files = judges.chain(rewards.map(|file| fs::metadata(&file.path))).flatten().collect();
         Ok(Self { created, max_length: args.limits.max_length.map(usize::from), judge_files, options, source })
     }
@@ -140,6 +141,10 @@ impl ScorerPlan {
 
         let options = self.options.request_options.clone();
         let client = Client::connect(endpoints.clone(), self.options).await.map_err(explain_client_error)?;
+        // a gateway in this process has logged them
+        if matches!(scorer, Scorer::Remote) {
+            client.model().warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        }
         if !options.step_token.is_empty() {
             check_step_token(endpoints, options).await?;
         }

@@ -10,15 +10,15 @@ use reward::KeyLines;
 use runtime::config::{self, Error};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use toml::Spanned;
 
 use super::model::{ModelChoices, ModelSettings};
 use super::show::schema_of;
 
-/// The keys of a table, with their places in the file.
-type TableKeys = BTreeMap<Spanned<String>, IgnoredAny>;
+/// A table, with the places of its keys in the file.
+pub(super) type SpannedTable = BTreeMap<Spanned<String>, toml::Value>;
 
 /// The entries of `[[models]]`.
 #[derive(Deserialize)]
@@ -43,29 +43,40 @@ pub(crate) fn load_file<T: DeserializeOwned + JsonSchema>(path: &Path) -> Result
     config::parse(path, &text)
 }
 
-/// Reads a file without tables into a struct with flattened fields, and returns the line of each key too.
-pub(super) fn load_flat_file<T: DeserializeOwned + JsonSchema>(path: &Path) -> Result<(T, KeyLines), Error> {
-    let text = config::read(path)?;
-    check_keys(path, &text, "", &config::parse(path, &text)?, schema_of::<T>().as_value())?;
+/// Reads a table into a struct with flattened fields, and returns the line of each key too. `prefix` is its place.
+pub(super) fn read_table<T: DeserializeOwned + JsonSchema>(
+    path: &Path,
+    text: &str,
+    prefix: &str,
+    table: SpannedTable,
+) -> Result<(T, KeyLines), Error> {
+    check_keys(path, text, prefix, &table, schema_of::<T>().as_value())?;
+    let invalid = |line, key: &str, error: toml::de::Error| Error::Content {
+        path: path.to_owned(),
+        line,
+        key: format!("{prefix}{key}"),
+        reason: error.message().to_owned(),
+    };
 
     let mut lines = BTreeMap::new();
-    for (key, value) in config::parse::<BTreeMap<Spanned<String>, toml::Value>>(path, &text)? {
-        let line = line_of(&text, &key);
+    let mut values = toml::Table::new();
+    for (key, value) in table {
+        let line = line_of(text, &key);
         let key = key.into_inner();
-        if let Err(error) = T::deserialize(toml::Table::from_iter([(key.clone(), value)])) {
-            return Err(Error::Content { path: path.to_owned(), line, key, reason: error.message().to_owned() });
-        }
-        lines.insert(key, line);
+        let alone = toml::Table::from_iter([(key.clone(), value.clone())]);
+        T::deserialize(alone).map_err(|error| invalid(line, &key, error))?;
+        lines.insert(key.clone(), line);
+        values.insert(key, value);
     }
-    Ok((config::parse(path, &text)?, KeyLines { path: path.to_owned(), lines }))
+    Ok((T::deserialize(values).map_err(|error| invalid(1, "", error))?, KeyLines { path: path.to_owned(), lines }))
 }
 
-fn line_of(text: &str, key: &Spanned<String>) -> usize {
+pub(super) fn line_of(text: &str, key: &Spanned<String>) -> usize {
     text[..key.span().start].split('\n').count()
 }
 
 /// Refuses a key that the schema of its table does not have.
-fn check_keys(path: &Path, text: &str, prefix: &str, keys: &TableKeys, schema: &Value) -> Result<(), Error> {
+fn check_keys(path: &Path, text: &str, prefix: &str, keys: &SpannedTable, schema: &Value) -> Result<(), Error> {
     let known = schema["properties"].as_object().cloned().unwrap_or_default();
     let Some(unknown) = keys.keys().find(|key| !known.contains_key(key.get_ref())) else { return Ok(()) };
 

@@ -38,6 +38,7 @@ pub(crate) use self::model::{DEFAULT_STEP_TOKENS, ModelChoices, ModelSettings};
 pub(crate) use self::nccl::{check_nccl, nccl_defaults};
 pub(crate) use self::readout::OutputKind;
 pub(crate) use self::registry::RegistrySettings;
+pub(crate) use self::reward_file::RewardFile;
 pub(crate) use self::rewards::add_rewards;
 pub(crate) use self::served::ServedSettings;
 pub(crate) use self::shard::{ShardModel, ShardSettings};

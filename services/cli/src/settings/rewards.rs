@@ -5,32 +5,65 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use checkpoint::HUB_PREFIX;
+use reward::Reward;
 
 use super::model::{ModelChoices, ModelSettings};
-use super::reward_file::RewardFile;
+use super::reward_file::{ModelReward, RewardFile};
 use super::served::ServedSettings;
 
 /// Adds the reward of each file to its model. Appends the models that are not served yet.
 pub(crate) fn add_rewards(models: &mut Vec<ServedSettings>, files: &[PathBuf]) -> Result<()> {
-    for path in files {
-        let file = RewardFile::load(path)?;
-        let index = find_or_add_model(models, &file)?;
+    files.iter().try_for_each(|path| RewardFile::load(path)?.add_to(models))
+}
 
-        // a reward without an adapter may take the name of its model
-        let name = &file.reward.name;
-        let own_uses = usize::from(models[index].name() == *name && file.adapter.is_none());
-        ensure!(
-            count_uses(models, name) == own_uses,
-            "{}: the name {name} is already in use by a model, an adapter or a reward: rename the file",
-            path.display()
-        );
-        add_reward(&mut models[index], file);
+impl RewardFile {
+    /// Adds the reward and its parts to their models.
+    pub(crate) fn add_to(self, models: &mut Vec<ServedSettings>) -> Result<()> {
+        let indices = self.models.into_iter().map(|each| add_model_reward(models, each)).collect::<Result<Vec<_>>>()?;
+        if self.reward.combination.is_some() {
+            let Some(&first) = indices.first() else {
+                bail!("{}: no part has a model, so there is nothing to serve: add one", self.reward.place("parts"));
+            };
+            check_name(models, &self.reward, 0)?;
+            models[first].file_rewards.push(self.reward);
+        }
+        models.iter().try_for_each(check_judges)
     }
-    models.iter().try_for_each(check_judges)
+
+    /// Returns each of its models alone, with the one reward that names it.
+    pub(crate) fn separate_models(&self) -> Result<Vec<ServedSettings>> {
+        let mut separate = Vec::new();
+        for each in &self.models {
+            let mut alone = Vec::new();
+            add_model_reward(&mut alone, each.clone())?;
+            separate.extend(alone);
+        }
+        Ok(separate)
+    }
+}
+
+/// Adds a reward to its model, and returns the index of that.
+fn add_model_reward(models: &mut Vec<ServedSettings>, file: ModelReward) -> Result<usize> {
+    let index = find_or_add_model(models, &file)?;
+    // a reward without an adapter may take the name of its model
+    let own_uses = usize::from(models[index].name() == file.reward.name && file.adapter.is_none());
+    check_name(models, &file.reward, own_uses)?;
+    add_reward(&mut models[index], file);
+    Ok(index)
+}
+
+fn check_name(models: &[ServedSettings], reward: &Reward, own_uses: usize) -> Result<()> {
+    let name = &reward.name;
+    let path = reward.file.as_ref().map(|file| file.path.display().to_string()).unwrap_or_default();
+    ensure!(
+        count_uses(models, name) == own_uses,
+        "{path}: the name {name} is already in use by a model, an adapter or a reward: rename the file"
+    );
+    Ok(())
 }
 
 /// Returns the index of a file's model.
-fn find_or_add_model(models: &mut Vec<ServedSettings>, file: &RewardFile) -> Result<usize> {
+fn find_or_add_model(models: &mut Vec<ServedSettings>, file: &ModelReward) -> Result<usize> {
     let is_named = |served: &ServedSettings| {
         let has_name = served.name() == file.model_name || served.aliases.contains(&file.model_name);
         let has_choices = file.model.choices == served.model.choices || file.model.choices == ModelChoices::default();
@@ -41,14 +74,20 @@ fn find_or_add_model(models: &mut Vec<ServedSettings>, file: &RewardFile) -> Res
         return Ok(index);
     }
 
-    let name = file.model.name();
+    // checkpoints of two trainings often have folders of the same name
+    let mut model = file.model.clone();
+    if file.reward.is_member && count_uses(models, &model.name()) > 0 {
+        model.name = Some(format!("{}.model", file.reward.name));
+    }
+
+    let name = model.name();
     ensure!(
         count_uses(models, &name) == 0,
         "{}: the name {name} is already in use for other weights, or for another template, head or BOS rule: list \
          both models under [[models]] in the settings, each with a name of its own",
         file.reward.place("model")
     );
-    models.push(ServedSettings { model: file.model.clone(), is_only_for_rewards: true, ..ServedSettings::default() });
+    models.push(ServedSettings { model, is_only_for_rewards: true, ..ServedSettings::default() });
     Ok(models.len() - 1)
 }
 
@@ -70,8 +109,8 @@ fn count_uses(models: &[ServedSettings], name: &str) -> usize {
     names.iter().filter(|used| *used == name).count()
 }
 
-fn add_reward(served: &mut ServedSettings, file: RewardFile) {
-    let RewardFile { adapter, reward, .. } = file;
+fn add_reward(served: &mut ServedSettings, file: ModelReward) {
+    let ModelReward { adapter, reward, .. } = file;
     if let Some(source) = adapter {
         served.model.adapters.get_or_insert_default().0.insert(reward.name.clone(), source);
     }
@@ -85,7 +124,8 @@ fn add_reward(served: &mut ServedSettings, file: RewardFile) {
 /// Checks that all rewards of a model have a judge, or none. Replicas compute either labels or scores.
 fn check_judges(served: &ServedSettings) -> Result<()> {
     if served.has_judge()
-        && let Some(reward) = served.file_rewards.iter().find(|reward| reward.judge.is_none())
+        && let Some(reward) =
+            served.file_rewards.iter().find(|reward| reward.judge.is_none() && reward.parts().is_empty())
     {
         bail!("{}: {} is served as a judge, so this reward needs a judge too", reward.place("model"), served.name());
     }

@@ -3,10 +3,10 @@
 //!
 //! A request fails unless each conversation has a score, or the substitute that the caller has asked for.
 
-use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use std::{iter, mem};
 
 use conversation::{Content, ErrorPath, Input, Message, RUBRIC_FIELD, ReadOptions};
 use proto::v1::ProblemCode;
@@ -29,7 +29,9 @@ use super::inputs::Inputs;
 use super::json::parse_json;
 use super::label::find_in_labels;
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
-use super::scores::{ConversationScore, ScoringResult, WARNING_HEADER, activate_all, score_headers};
+use super::scores::{
+    ConversationScore, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all, score_headers,
+};
 use super::template::{Template, need_own_template, warn_of_foreign_text};
 use crate::headers::grpc_timeout;
 use crate::problem::Problem;
@@ -156,8 +158,11 @@ impl DialectRequest {
 
         let mut activation_name = if options.scores_steps() { "softmax" } else { "none" };
         if activates {
-            let saved =
-                if activation == Activation::OfModel { options.model().encoder.saved_activation() } else { None };
+            let saved = if activation == Activation::OfModel && options.model().parts.is_empty() {
+                options.model().encoder.saved_activation()
+            } else {
+                None
+            };
             activation_name = activate_all(&mut conversations, options.missing, saved)?;
         }
         headers.insert(ACTIVATION_HEADER, activation_name.parse().map_err(|_| Problem::internal())?);
@@ -281,8 +286,8 @@ impl DialectRequest {
         }
 
         params.read_labels(address.label);
-        let scorer = &options.model().scorer;
-        let may_miss_rubric = address.label.is_none() && scorer.reads_rubrics() && scorer.columns().is_empty();
+        let fields = &options.model().fields;
+        let may_miss_rubric = address.label.is_none() && fields.main.reads_rubrics() && fields.columns().is_empty();
         let label_warning = if may_miss_rubric { params.warn_of_labels() } else { None };
 
         let template = self.choose_template(&chosen, &options, params.policy_prompts.is_some())?;
@@ -320,7 +325,7 @@ impl DialectRequest {
         let is_own_by_default = self.state.dialects.own_template.iter().any(|name| name == self.dialect);
 
         match self.address()?.template {
-            _ if options.model().scorer.needs_messages() => Ok(Template::Own),
+            _ if options.model().needs_messages() => Ok(Template::Own),
             Some(Template::Given) if needs_own => Err(Problem::bad_request(
                 "address",
                 "template=given would bypass policy_format or strict_special_tokens, also the server's or the reward's: remove it",
@@ -370,10 +375,13 @@ impl DialectRequest {
 
         loop {
             let result = scoring.score(caller, options, Arc::clone(&inputs), &lane).await;
-            let result = result.and_then(|CallAnswers { mut answers, times }| {
+            let result = result.and_then(|CallAnswers { mut answers, times, warnings }| {
                 advise_substitutes(options, &inputs, &mut answers);
                 let answers: Vec<_> = answers.into_iter().flatten().collect();
-                let headers = score_headers(answers.iter(), times);
+                let mut headers = score_headers(answers.iter(), times);
+                for warning in warnings.iter().flat_map(HeaderValue::try_from) {
+                    headers.append(REWARD_WARNING_HEADER, warning);
+                }
                 self.state.guess_log.warn(answers.iter().map(|answer| answer.guesses).collect());
                 require_all_scores(&answers, &path_in_body)?;
                 Ok((answers, headers))
@@ -425,21 +433,22 @@ fn needs_activation(options: &CallOptions, activation: Activation) -> Result<boo
 /// Converts the conversations to inputs of the service. Only those of a judge have a rubric.
 fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Result<Vec<ScoreInput>, Problem> {
     let ScoreParams { inputs, rubric, instruction, labels, mut unread, .. } = params;
-    let scorer = &options.model().scorer;
+    let reader = &options.model().fields;
     let rubric = match instruction.filter(|text| !text.is_empty()) {
-        Some(text) if scorer.reads_rubrics() => Some(Ok(serde_json::json!([text]).to_string())),
+        Some(text) if reader.main.reads_rubrics() => Some(Ok(serde_json::json!([text]).to_string())),
         Some(_) => return Err(Problem::bad_request("instruction", "only a judge reads it: omit it, or use --judge")),
         None => rubric,
     };
 
     let lines = options.messages().rubric_lines;
     let column = |name: &str| conversation::find_column(body, name).or_else(|| find_in_labels(&labels, name));
-    let json = scorer.needs(lines).select_rubric(rubric.transpose(), &mut unread);
-    let rubric = json.and_then(|json| scorer.read_rubric(&json.unwrap_or_default(), lines, column));
-    let rubric = rubric.map_err(|error| Problem::from(&error))?;
+    let json = reader.needs(lines).select_rubric(rubric.transpose(), &mut unread);
+    let is_valid = iter::repeat_n(true, inputs.list.iter().map(Input::conversation_count).sum());
+    let fields = json.and_then(|json| reader.read(&json.unwrap_or_default(), lines, is_valid, column));
+    let mut fields = fields.map_err(|error| Problem::from(&error))?;
 
     let inputs = inputs.list.into_iter().map(ScoreInput::valid);
-    Ok(inputs.map(|input| input.with_rubric(rubric.clone()).with_unread(unread)).collect())
+    Ok(inputs.map(|input| fields.attach(input).with_unread(unread)).collect())
 }
 
 /// Returns the failure of a conversation without a score, if there is one. Permanent failures come before temporary

@@ -40,6 +40,7 @@ pub(crate) struct ConversationScore {
     pub(crate) tokens: u32,
     /// True if the score is the reward of the option `missing`.
     pub(crate) is_substitute: bool,
+    pub(crate) part_scores: Box<[proto::v1::PartScore]>,
 }
 
 /// Header with the number of tokens that were scored.
@@ -60,6 +61,8 @@ const UNREAD_HEADER: HeaderName = HeaderName::from_static("x-assay-unread");
 const GUESSES_HEADER: HeaderName = HeaderName::from_static("x-assay-guesses");
 /// Header with a doubt about the scores.
 pub(crate) const WARNING_HEADER: HeaderName = HeaderName::from_static("x-assay-warning");
+/// Header with a doubt about the reward as a whole. There is one for each.
+pub(super) const REWARD_WARNING_HEADER: HeaderName = HeaderName::from_static("x-assay-reward-warning");
 /// Header with the time in the queue and the time of computation.
 const TIMING_HEADER: HeaderName = HeaderName::from_static("server-timing");
 
@@ -144,7 +147,12 @@ pub(super) fn activate_all<'a>(
 impl ConversationScore {
     pub(crate) fn new(answer: Answer, labels: Option<&ClassLabels>) -> Result<Self, Problem> {
         if let Some(reward) = answer.substitute {
-            return Ok(Self { outputs: vec![reward], is_substitute: true, ..Self::default() });
+            return Ok(Self {
+                outputs: vec![reward],
+                is_substitute: true,
+                part_scores: answer.part_scores,
+                ..Self::default()
+            });
         }
 
         let score = answer.result?;
@@ -158,6 +166,7 @@ impl ConversationScore {
             steps: score.step_scores(),
             tokens: answer.tokens,
             is_substitute: false,
+            part_scores: answer.part_scores,
         })
     }
 

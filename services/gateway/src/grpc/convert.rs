@@ -1,5 +1,7 @@
 //! Converts items and options of the protocol to the gateway's types, and answers to results of the protocol.
 
+use std::iter;
+
 use conversation::{
     Guesses, Input, ItemError, ItemErrorKind, Message, MessageOptions, NameSet, Named, ReadOptions, Role,
     TemplateVariables,
@@ -15,7 +17,7 @@ use serde_json::{Map, Value};
 
 use crate::problem::Problem;
 use crate::scoring::{
-    Answer, CallOptions, Model, ModelListing, ScoreInput, Scorer, ScoringService, StageTimes, TokenizedText,
+    Answer, CallOptions, FieldReader, Model, ModelListing, ScoreInput, ScoringService, StageTimes, TokenizedText,
     saturating_u32,
 };
 
@@ -25,20 +27,20 @@ const MAX_FALLBACKS: usize = 2;
 // === requests ===
 
 /// Converts an item.
-pub(super) fn score_input(mut item: v1::Item, scorer: &Scorer, options: MessageOptions) -> ScoreInput {
+pub(super) fn score_input(mut item: v1::Item, reader: &FieldReader, options: MessageOptions) -> ScoreInput {
     let conversations = item.conversations();
     if let Err(error) = crate::scoring::check_json_size(item.json_bytes()) {
         return ScoreInput::new(conversations, Err(error));
     }
 
     let input = take_input(&mut item, options.reading());
-    let rubric = scorer.read_rubric(&item.rubric, options.rubric_lines, |name| {
+    let fields = reader.read(&item.rubric, options.rubric_lines, iter::repeat_n(true, conversations), |name| {
         conversation::find_column(item.columns.as_bytes(), name)
     });
-    match (rubric, parse_names("unread", &item.unread)) {
-        (Ok(rubric), Ok(unread)) => ScoreInput::new(conversations, input)
+    match (fields, parse_names("unread", &item.unread)) {
+        (Ok(mut fields), Ok(unread)) => fields
+            .attach(ScoreInput::new(conversations, input))
             .with_step_positions(item.step_positions)
-            .with_rubric(rubric)
             .with_unread(unread),
         (Err(error), _) | (_, Err(error)) => ScoreInput::new(conversations, input.and(Err(error))),
     }
@@ -205,7 +207,8 @@ pub(super) fn item_result(path: &str, kind: ReadoutKind, answers: Vec<Answer>) -
 
 fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Result {
     let status = answer.status();
-    let Answer { result, tokens, truncated_from, unread, guesses, cached, verdicts, substitute, .. } = answer;
+    let Answer { result, tokens, truncated_from, unread, guesses, cached, verdicts, substitute, part_scores, .. } =
+        answer;
     let criteria = verdicts.into_iter().map(verdict).collect();
     let common = v1::Result {
         status: status.into(),
@@ -214,6 +217,7 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
         cached,
         criteria,
         substitute,
+        part_scores: part_scores.into(),
         ..v1::Result::default()
     };
     let computed = match result {
@@ -314,6 +318,9 @@ pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
         judge,
         compares_responses,
         columns,
+        parts,
+        number_columns,
+        warnings,
         ..
     } = model.listing();
     let output = match model.offered_kinds().first() {
@@ -336,12 +343,15 @@ pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
         output: output.into(),
         has_normalization: model.normalization.is_some(),
         base: if model.is_base() { String::new() } else { model.base.clone() },
-        pair_rule: model.scorer.pair_rule().map(|rule| serde_json::json!(rule).to_string()).unwrap_or_default(),
+        pair_rule: model.fields.main.pair_rule().map(|rule| serde_json::json!(rule).to_string()).unwrap_or_default(),
         has_steps: true,
         has_template_variables: true,
         judge: judge.unwrap_or_default(),
         compares_responses,
         columns,
+        parts,
+        number_columns,
+        warnings,
         has_file: model.reward.file.is_some(),
         fixed_options: model.reward.options.entries(),
         is_default,

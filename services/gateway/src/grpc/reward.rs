@@ -75,7 +75,8 @@ impl RewardHandler {
         let call_options = convert::call_options(&self.scoring, options.as_ref())?;
         let inputs = convert_items(&caller, items, &call_options).await?;
 
-        let CallAnswers { answers, times } = self.scoring.score(&caller, &call_options, inputs.into(), &lane).await?;
+        let CallAnswers { answers, times, .. } =
+            self.scoring.score(&caller, &call_options, inputs.into(), &lane).await?;
 
         let kind = call_options.kind();
         let items = (0..).zip(answers).map(|(index, answers)| convert::item_result(&item_path(index), kind, answers));
@@ -130,7 +131,7 @@ async fn convert_items(
     let _call = caller.span.enter();
     let _receive = tracing::debug_span!(target: STAGE, "receive", items = items.len()).entered();
     ScoreInput::check_memory(items.iter().map(v1::Item::conversations).fold(0, usize::saturating_add))?;
-    Ok(items.into_iter().map(|item| convert::score_input(item, &options.model().scorer, options.messages())).collect())
+    Ok(items.into_iter().map(|item| convert::score_input(item, &options.model().fields, options.messages())).collect())
 }
 
 /// Returns the path of an item in error messages.

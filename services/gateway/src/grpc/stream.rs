@@ -149,7 +149,7 @@ impl ItemStream {
         let conversations = item.conversations();
         let receive = tracing::debug_span!(target: STAGE, parent: &caller.span, "receive", items = 1);
         let call = self.options.clone().map(|options| {
-            let input = receive.in_scope(|| convert::score_input(item, &options.model().scorer, options.messages()));
+            let input = receive.in_scope(|| convert::score_input(item, &options.model().fields, options.messages()));
             (options, input)
         });
 
@@ -163,7 +163,7 @@ impl ItemStream {
             };
 
             let (item, timing) = match result {
-                Ok((CallAnswers { mut answers, times }, kind)) => {
+                Ok((CallAnswers { mut answers, times, .. }, kind)) => {
                     (answers.pop().map(|answers| convert::item_result("item", kind, answers)), times.into())
                 }
                 // no other item would have room either

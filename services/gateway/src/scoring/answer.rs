@@ -16,10 +16,21 @@ use crate::runs::{Outline, ScoredResponse};
 use crate::tenants::ScoredConversation;
 
 /// The answers to a call.
+#[derive(Default)]
 pub(crate) struct CallAnswers {
     /// The answers for each input in order, one for each of its conversations.
     pub(crate) answers: Vec<Vec<Answer>>,
     pub(crate) times: StageTimes,
+    /// The doubts about the reward, for the caller's log.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The answers to a call before substitutes and normalization.
+pub(super) struct RawAnswers {
+    pub(super) answers: Vec<Vec<Answer>>,
+    /// The outlines of the conversations, in the places of their answers. A refused input has none.
+    pub(super) outlines: Vec<Vec<Outline>>,
+    pub(super) times: StageTimes,
 }
 
 /// The answer for one conversation.
@@ -43,6 +54,8 @@ pub(crate) struct Answer {
     pub(crate) verdicts: Vec<Verdict>,
     /// The reward in place of a score, with the option `missing`.
     pub(crate) substitute: Option<f32>,
+    /// The score of each part of the reward, also if another has none.
+    pub(crate) part_scores: Box<[v1::PartScore]>,
 }
 
 /// The destinations of a score that is not there yet: its answer in the call, and its entry in the cache.
@@ -89,6 +102,7 @@ impl Answer {
             cached: false,
             verdicts: Vec::new(),
             substitute: None,
+            part_scores: Box::default(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The steps of a call for scores: check it, tokenize its inputs, have the model's task score what is not cached, and
 //! record the usage.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::iter;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use std::time::Duration;
 
 use conversation::{Guesses, Unread};
 use dispatch::{AdmissionError, Item, ScoringFailure, ScoringOutcome, ScoringRequest};
-use futures_util::TryFutureExt as _;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt as _, TryFutureExt as _};
 use prompt::{Normalization, Steps};
 use proto::v1;
 use protocol::ReadoutKind;
@@ -18,11 +20,13 @@ use tokio::time::{Instant, sleep_until};
 use tracing::Instrument;
 
 use super::ScoringService;
-use super::answer::{Answer, CallAnswers, StageTimes};
+use super::answer::{Answer, CallAnswers, RawAnswers, StageTimes};
 use super::caller::Caller;
+use super::combine::{combine, of_part};
 use super::draft::{Draft, weights_of};
 use super::input::ScoreInput;
 use super::lane::CallLane;
+use super::model::Model;
 use super::options::{CallOptions, steps_need_scores};
 use super::readout::check_offered;
 use super::substitute::substitute;
@@ -63,11 +67,6 @@ impl ScoringService {
             model.wait_for_generation(options.min_generation, caller.deadline).await?;
         }
 
-        // a step with weights from disk outlasts the timeouts that nobody has chosen, so they only limit an outage
-        let waits_for_steps = model.runner.has_long_steps() && !caller.has_chosen_timeout && !self.has_chosen_timeout;
-        let max_outage = caller.deadline - caller.received;
-        let caller = if waits_for_steps { &caller.without_deadline() } else { caller };
-
         let request = &*caller.request_id;
         tracing::debug!(
             request,
@@ -76,11 +75,7 @@ impl ScoringService {
             items = inputs.len(),
             "call received"
         );
-        let result = tokio::select! {
-            biased;
-            answers = self.answer_call(caller, options, inputs, lane).instrument(caller.span.clone()) => answers,
-            Some(problem) = model.wait_for_outage(max_outage), if waits_for_steps => Err(problem),
-        };
+        let result = self.answer_call(caller, options, inputs, lane).instrument(caller.span.clone()).await;
         match &result {
             Ok(call) => tracing::debug!(request, results = ?count_results(&call.answers), "call answered"),
             Err(problem) => tracing::debug!(request, reason = problem.code.word(), "call refused"),
@@ -97,41 +92,124 @@ impl ScoringService {
     ) -> Result<CallAnswers, Problem> {
         let model = &options.model;
         self.check_call(caller, options, &inputs)?;
-        let _memory = self.reserve_answers(caller, options, &inputs, lane).await?;
+        let _memory = self.reserve_answers(&self.patient_caller(caller, model), options, &inputs, lane).await?;
 
-        let owner = Owner { model: model.name.clone(), tenant: self.accounts.metrics_label(caller.tenant.as_str()) };
+        let owner = self.owner(caller, &model.name);
         metrics::count_items(&owner, inputs.len() as u64);
 
-        let (mut draft, mut times) = self.score_once(caller, options, Arc::clone(&inputs), lane).await?;
-        for _ in 0..MAX_VERSION_RETRIES {
-            if !draft.has_several_versions(model.served_version().as_ref()) {
-                break;
-            }
-            (draft, times) = self.score_once(caller, options, Arc::clone(&inputs), lane).await?;
-        }
-        self.check_pins(caller, options, &draft)?;
-        times.total = caller.received.elapsed();
-
-        // each question of a judge is charged like a conversation
-        record_tokens(&owner, &draft.answers);
-        let run = self.runs.run(&caller.tenant, &model.name);
-        self.record_usage(caller, &run, &draft.answers);
-        draft.combine(options.scorer());
-        metrics::count_substituted(&owner, substitute(options, &inputs, &mut draft.answers));
+        let mut raw = if options.parts.is_empty() {
+            self.score_and_charge(caller, options, &inputs, lane).await?
+        } else {
+            // boxed, so that a call to one model does not carry its state
+            Box::pin(self.score_parts(caller, options, &inputs, lane)).await?
+        };
+        metrics::count_substituted(&owner, substitute(options, &inputs, &mut raw.answers));
 
         // statistics and metrics get the raw scores
-        AnsweredCall { caller, options, inputs: &inputs, draft: &draft }.record(&self.runs, &owner, &run);
-        let mut answers = draft.answers;
+        let run = self.runs.run(&caller.tenant, &model.name);
+        AnsweredCall { caller, options, inputs: &inputs, raw: &raw }.record(&self.runs, &owner, &run);
+        let RawAnswers { mut answers, times, .. } = raw;
         record_metrics(&owner, &answers, times);
         record_readings(&owner, &answers);
         if let Some(normalization) = &options.normalization {
             normalize(&mut answers, normalization, options.missing);
         }
-        Ok(CallAnswers { answers, times })
+        Ok(CallAnswers { answers, times, warnings: model.stale_calibrations() })
+    }
+
+    /// Scores with the models of all parts at the same time.
+    async fn score_parts(
+        &self,
+        caller: &Caller,
+        options: &CallOptions,
+        inputs: &[ScoreInput],
+        lane: &CallLane,
+    ) -> Result<RawAnswers, Problem> {
+        let combination = options.model.reward.combination.as_ref().ok_or_else(Problem::internal)?;
+        let inputs: Vec<_> = inputs.iter().map(|input| options.for_parts(input)).collect();
+
+        let mut calls = FuturesUnordered::new();
+        for (index, (part, lane)) in iter::zip(&options.parts, lane.split(options.parts.len())).enumerate() {
+            let inputs = inputs.iter().map(|input| input.for_member(&part.model.name)).collect();
+            calls.push(async move { (index, self.score_and_charge(caller, part, &inputs, &lane).await) });
+        }
+
+        // the first part that is refused cancels the others
+        let mut parts = BTreeMap::new();
+        while let Some((index, result)) = calls.next().await {
+            parts.insert(index, result.map_err(|problem| of_part(&options.model.parts[index].definition, problem))?);
+        }
+        Ok(combine(options, combination, &inputs, parts.into_values().collect()))
+    }
+
+    /// Scores with one model, and records the usage.
+    async fn score_and_charge(
+        &self,
+        caller: &Caller,
+        options: &CallOptions,
+        inputs: &Arc<[ScoreInput]>,
+        lane: &CallLane,
+    ) -> Result<RawAnswers, Problem> {
+        let model = &options.model;
+        let max_outage = caller.deadline - caller.received;
+        let patient = self.patient_caller(caller, model);
+        let waits_for_steps = patient.deadline > caller.deadline;
+        let (mut draft, mut times) = tokio::select! {
+            biased;
+            result = self.score_with_one_version(&patient, options, inputs, lane) => result?,
+            Some(problem) = model.wait_for_outage(max_outage), if waits_for_steps => return Err(problem),
+        };
+        self.check_pins(caller, options, &draft)?;
+        times.total = caller.received.elapsed();
+
+        // each question of a judge is charged like a conversation
+        self.record_usage(caller, model, &draft.answers);
+        draft.combine(options.scorer());
+        Ok(RawAnswers { answers: draft.answers, outlines: draft.outlines, times })
+    }
+
+    /// A step with weights from disk outlasts the timeouts that nobody has chosen, so they only limit an outage.
+    fn patient_caller<'a>(&self, caller: &'a Caller, model: &Model) -> Cow<'a, Caller> {
+        let is_chosen = caller.has_chosen_timeout || self.has_chosen_timeout;
+        if !is_chosen && model.scoring_models().iter().any(|model| model.runner.has_long_steps()) {
+            return Cow::Owned(caller.without_deadline());
+        }
+        Cow::Borrowed(caller)
+    }
+
+    async fn score_with_one_version(
+        &self,
+        caller: &Caller,
+        options: &CallOptions,
+        inputs: &Arc<[ScoreInput]>,
+        lane: &CallLane,
+    ) -> Result<(Draft, StageTimes), Problem> {
+        let mut retries = 0;
+        loop {
+            let (draft, times) = self.score_once(caller, options, Arc::clone(inputs), lane).await?;
+            if retries == MAX_VERSION_RETRIES || !draft.has_several_versions(options.model.served_version().as_ref()) {
+                return Ok((draft, times));
+            }
+            retries += 1;
+        }
     }
 
     /// Checks that the caller's key permits the call, and that the replicas offer what it asks for.
     fn check_call(&self, caller: &Caller, options: &CallOptions, inputs: &[ScoreInput]) -> Result<(), Problem> {
+        let model = &options.model;
+        if model.reward.is_member || !options.parts.is_empty() {
+            self.accounts.authorize(caller.key.as_ref(), &model.name, None)?;
+        }
+        if options.parts.is_empty() {
+            return self.check_model(caller, options, inputs);
+        }
+        for (options, part) in iter::zip(&options.parts, &model.parts) {
+            self.check_model(caller, options, inputs).map_err(|problem| of_part(&part.definition, problem))?;
+        }
+        Ok(())
+    }
+
+    fn check_model(&self, caller: &Caller, options: &CallOptions, inputs: &[ScoreInput]) -> Result<(), Problem> {
         let model = &options.model;
         if let (Some(_), Some(authenticated)) = (options.generation, &caller.key) {
             authenticated.key.check_manages(&model.base)?;
@@ -144,7 +222,7 @@ impl ScoringService {
             fingerprint: &version.fingerprint,
             fingerprints: serving.fingerprints.as_deref(),
         });
-        self.accounts.authorize(caller.key.as_ref(), &model.name, weights)?;
+        self.accounts.authorize(caller.key.as_ref(), model.charged_name(), weights)?;
 
         check_offered(options.replica_kind(), &serving.offered_kinds)?;
         if options.kind == ReadoutKind::Features && inputs.iter().any(|input| input.steps != Steps::None) {
@@ -157,7 +235,7 @@ impl ScoringService {
     fn check_pins(&self, caller: &Caller, options: &CallOptions, draft: &Draft) -> Result<(), Problem> {
         let Some(key) = &caller.key else { return Ok(()) };
         for score in draft.answers.iter().flatten().flat_map(|answer| &answer.result) {
-            self.accounts.check_pin(key, &options.model.name, weights_of(score))?;
+            self.accounts.check_pin(key, options.model.charged_name(), weights_of(score))?;
         }
         Ok(())
     }
@@ -285,12 +363,20 @@ impl ScoringService {
         }
     }
 
-    /// Adds the answers to the usage of the caller's tenant, and to the audit log.
-    fn record_usage(&self, caller: &Caller, owner: &Owner, answers: &[Vec<Answer>]) {
+    /// Returns the labels of a caller's metrics.
+    fn owner(&self, caller: &Caller, model: &str) -> Owner {
+        Owner { model: model.to_owned(), tenant: self.accounts.metrics_label(caller.tenant.as_str()) }
+    }
+
+    /// Adds the answers to the usage of the caller's tenant, to its metrics, and to the audit log.
+    fn record_usage(&self, caller: &Caller, model: &Model, answers: &[Vec<Answer>]) {
+        record_tokens(&self.owner(caller, model.charged_name()), answers);
+
+        let run = self.runs.run(&caller.tenant, model.charged_name());
         let scored: Vec<_> = answers.iter().flatten().filter_map(Answer::accounted).collect();
         let failed = answers.iter().flatten().filter(|answer| answer.result.is_err()).count();
         let usage = RequestUsage { scored: &scored, failed: failed as u64 };
-        self.accounts.record(&caller.tenant, caller.key.as_ref(), owner, usage);
+        self.accounts.record(&caller.tenant, caller.key.as_ref(), &run, usage);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conversation::{Content, Input, ItemError, Message, Unread};
+use conversation::{Content, Input, ItemError, ItemErrorKind, Message, ReadOptions, Unread};
 use judge::Rubric;
 use prompt::Steps;
 
@@ -11,13 +11,15 @@ use crate::problem::Problem;
 use crate::tokenizers::MEMORY_LIMIT;
 
 /// A conversation or a group of conversations, or an error if it cannot be parsed.
+#[derive(Clone)]
 pub(crate) struct ScoreInput {
     /// Number of conversations, and so of answers.
     pub(crate) conversations: usize,
     pub(super) texts: TextSizes,
     /// Memory of its parsed tool calls, tools and other JSON.
     pub(super) json_bytes: usize,
-    pub(crate) content: Result<Input, ItemError>,
+    /// The parts of a reward share it.
+    pub(crate) content: Result<Arc<Input>, ItemError>,
     /// Positions at which its scores are also read, instead of those of the call.
     pub(super) steps: Steps,
     /// The criteria by which a judge scores it, instead of those of the judge's file.
@@ -28,7 +30,21 @@ pub(crate) struct ScoreInput {
     pub(super) labels: Arc<[u32]>,
     /// The parts of its row that are not in `content`.
     pub(super) unread: Unread,
+    pub(super) members: Option<Arc<MemberFields>>,
+    /// The index of its first conversation in the numbers of `members`.
+    pub(super) first_conversation: usize,
 }
+
+/// The fields of a row that the parts of a reward read.
+#[derive(Default)]
+pub(super) struct MemberFields {
+    /// The rubric of each judge, by the name of its model.
+    pub(super) rubrics: Vec<(Arc<str>, MemberRubric)>,
+    /// The numbers in each column, one for each valid conversation.
+    pub(super) numbers: Vec<(String, Vec<Option<f32>>)>,
+}
+
+type MemberRubric = Result<Option<Arc<Rubric>>, ItemError>;
 
 /// The sizes of an input's texts in bytes. A single conversation counts as one response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -56,12 +72,14 @@ impl ScoreInput {
             conversations,
             json_bytes,
             texts: content.as_ref().map(TextSizes::new).unwrap_or_default(),
-            content,
+            content: content.map(Arc::new),
             steps: Steps::None,
             rubric: None,
             is_state: false,
             labels: Arc::default(),
             unread: Unread::default(),
+            members: None,
+            first_conversation: 0,
         }
     }
 
@@ -75,9 +93,38 @@ impl ScoreInput {
         Self { rubric: Some(Arc::new(rubric)), is_state: true, ..Self::valid(Input::text(text)) }
     }
 
-    /// Sets the criteria by which a judge scores it.
-    pub(crate) fn with_rubric(self, rubric: Option<Arc<Rubric>>) -> Self {
-        Self { rubric, ..self }
+    /// Returns it as the model of a part gets it.
+    pub(super) fn for_member(&self, model: &str) -> Self {
+        match self.member_rubric(model) {
+            Ok(rubric) => Self { rubric: rubric.cloned(), members: None, ..self.clone() },
+            Err(error) => Self::new(self.conversations, Err(error.clone())),
+        }
+    }
+
+    pub(super) fn member_rubric(&self, model: &str) -> Result<Option<&Arc<Rubric>>, &ItemError> {
+        match self.members.iter().flat_map(|fields| &fields.rubrics).find(|(name, _)| **name == *model) {
+            Some((_, rubric)) => rubric.as_ref().map(Option::as_ref),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the number that the caller has sent for one of its conversations.
+    pub(super) fn number(&self, column: &str, conversation: usize) -> Option<f32> {
+        let (_, numbers) = self.members.as_ref()?.numbers.iter().find(|(name, _)| name == column)?;
+        *numbers.get(self.first_conversation + conversation)?
+    }
+
+    /// Returns it with messages in place of a rendered text. Token ids become an error with this reason.
+    pub(super) fn to_messages(&self, options: ReadOptions, reason: &str) -> Self {
+        let content = match self.content.as_deref().map(|input| &input.content) {
+            Ok(Content::Text(text)) => Input::from_rendered(text, None, options),
+            Ok(Content::TokenIds(_)) => {
+                Err(ItemErrorKind::Row(format!("token ids cannot be scored, because {reason}: send messages")).into())
+            }
+            _ => return self.clone(),
+        };
+        let Self { content, texts, json_bytes, .. } = Self::new(self.conversations, content);
+        Self { content, texts, json_bytes, ..self.clone() }
     }
 
     /// Sets the parts of its row that are not in its conversations.
@@ -104,7 +151,7 @@ impl ScoreInput {
 
     /// Returns true if there is nothing to tokenize.
     pub(super) fn is_tokenized(&self) -> bool {
-        matches!(self.content, Ok(Input { content: Content::TokenIds(_), .. }) | Err(_))
+        matches!(self.content.as_deref(), Ok(Input { content: Content::TokenIds(_), .. }) | Err(_))
     }
 }
 

@@ -69,6 +69,13 @@ impl CallLane {
         self.turn.is_some()
     }
 
+    /// Passes its turn on to one lane for each part of a reward.
+    pub(super) fn split(&self, parts: usize) -> Vec<Self> {
+        let lanes = (0..parts).map(|_| Self { turn: self.turn.as_ref().map(Turn::fork), ..*self }).collect();
+        self.release_turn();
+        lanes
+    }
+
     /// Waits for the earlier rows of the lane, at most until the deadline.
     pub(super) async fn wait_for_turn(&self, deadline: Instant) {
         if let Some(turn) = &self.turn {

@@ -22,6 +22,7 @@
 //! | `reservation` | the memory of parsed JSON and of the answers |
 //! | `scorer` | the way in which a model scores: by its head, by preferences, or as a judge |
 //! | `draft`, `cache` | the answers while they are filled in, and the cache of recent scores |
+//! | `fields`, `combine` | the rubric and the numbers of a row, and the reward from the scores of its parts |
 //! | `substitute` | the reward of a response without a score |
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
@@ -33,10 +34,12 @@ mod answer;
 mod cache;
 mod call;
 mod caller;
+mod combine;
 mod conversion;
 mod counter;
 mod draft;
 mod encode;
+mod fields;
 mod input;
 mod lane;
 mod model;
@@ -69,6 +72,7 @@ pub(crate) use self::answer::{Answer, CallAnswers, StageTimes};
 use self::cache::ScoreCache;
 pub(crate) use self::caller::Caller;
 pub(crate) use self::counter::CallCounter;
+pub(crate) use self::fields::FieldReader;
 pub(crate) use self::input::ScoreInput;
 pub(crate) use self::lane::{CallLane, StreamLane};
 pub(crate) use self::model::{Model, ModelListing, SharedParts};
@@ -183,7 +187,8 @@ impl ScoringService {
         let waits = self.accounts.waits.list(|tenant| tenant == account.tenant.as_str());
 
         let main_wait = |model: &Arc<Model>| {
-            let wait = waits.iter().find(|wait| concerns(wait, &model.base))?;
+            let wait =
+                waits.iter().find(|wait| model.scoring_models().iter().any(|part| concerns(wait, &part.base)))?;
             Some(Wait { model: model.name.clone(), ..wait.clone() })
         };
         self.models.values().filter_map(main_wait).collect()

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use conversation::MessageOptions;
+use conversation::{ItemErrorKind, MessageOptions};
 use dispatch::TenantId;
+use judge::Criterion;
 use prompt::{Normalization, Steps};
 use protocol::ReadoutKind;
-use reward::{MissingReward, RequestOptions};
+use reward::{MissingReward, RequestOptions, RewardOptions};
 
 use super::ScoringService;
 use super::input::ScoreInput;
-use super::model::Model;
+use super::model::{Model, ModelPart};
 use super::scorer::{EncodeContext, Scorer};
 use super::size::{InputSize, ResultMeter};
 use crate::lengths::REPLICA_LIMIT_ADVICE;
@@ -35,6 +36,8 @@ pub(crate) struct CallOptions {
     /// True if a call for tokens also wants the text of each.
     pub(super) wants_token_texts: bool,
     pub(crate) missing: MissingReward,
+    /// The options of each part that is a model.
+    pub(super) parts: Box<[CallOptions]>,
 }
 
 /// Maximum number of characters of an unknown token that an error repeats.
@@ -50,8 +53,9 @@ impl ScoringService {
         kind: ReadoutKind,
         missing: MissingReward,
     ) -> Result<CallOptions, Problem> {
-        let model = self.model(&request.model.unwrap_or_default())?;
+        let model = self.model(request.model.as_deref().unwrap_or_default())?;
         model.reward.check_call(&request.reward)?;
+        check_suits_parts(&model, &request, kind)?;
         let reward = model.reward.complete(&request.reward.or(&self.default_messages.into()));
         reward
             .messages
@@ -59,27 +63,12 @@ impl ScoringService {
             .format
             .check_known()
             .map_err(|error| Problem::bad_request("policy_format", error.to_string()))?;
-        if let Some(max_length) = reward.max_length {
-            check_max_length(&model, max_length)?;
-        }
-        // scores must not depend on the replicas
-        let shortens = reward.truncates() || model.encoder.always_shortens();
-        let max_length = reward.max_length.or(shortens.then_some(model.lengths.default));
-
         let options = CallOptions {
-            encoding: prompt::Options {
-                max_length,
-                truncate: reward.truncation.unwrap_or_default(),
-                messages: reward.messages,
-            },
-            kind,
-            normalization: if reward.normalize == Some(true) { Some(normalization(&model, kind)?) } else { None },
-            steps: if kind == ReadoutKind::Features { Steps::None } else { model.encoder.pooling().steps() },
             min_generation: request.min_generation.unwrap_or_default(),
             generation: request.generation.filter(|generation| *generation > 0),
             wants_token_texts: request.token_texts.unwrap_or_default(),
             missing: reward.missing.unwrap_or(missing),
-            model,
+            ..CallOptions::new(model, &reward, kind)?
         };
         options.with_steps(&reward.step_token.unwrap_or_default(), request.step_positions.unwrap_or_default())
     }
@@ -94,6 +83,63 @@ impl ScoringService {
 // === impl CallOptions ===
 
 impl CallOptions {
+    /// Applies complete options to a model. Those that the file sets for one part hold for that part.
+    pub(super) fn new(model: Arc<Model>, reward: &RewardOptions, kind: ReadoutKind) -> Result<Self, Problem> {
+        let for_part = |part: &ModelPart| Self::new(Arc::clone(&part.model), &part.model.reward.complete(reward), kind);
+        let parts: Box<[Self]> = model.parts.iter().map(for_part).collect::<Result<_, _>>()?;
+
+        let mut max_length = reward.max_length;
+        let mut steps = Steps::None;
+        if parts.is_empty() {
+            match max_length {
+                Some(length) => check_max_length(&model, length)?,
+                None => max_length = model.lengths.for_truncation(reward, &model.encoder),
+            }
+            if kind != ReadoutKind::Features {
+                steps = model.encoder.pooling().steps();
+            }
+        }
+
+        Ok(Self {
+            encoding: prompt::Options {
+                max_length,
+                truncate: reward.truncation.unwrap_or_default(),
+                messages: reward.messages,
+            },
+            kind,
+            normalization: if reward.normalize == Some(true) { Some(normalization(&model, kind)?) } else { None },
+            steps,
+            min_generation: 0,
+            generation: None,
+            wants_token_texts: false,
+            missing: MissingReward::Raise,
+            parts,
+            model,
+        })
+    }
+
+    /// Returns an input in a form that all parts can read.
+    pub(super) fn for_parts(&self, input: &ScoreInput) -> ScoreInput {
+        if input.steps != Steps::None {
+            let error = ItemErrorKind::Row(one_model_only(&self.model)).at("step_positions");
+            return ScoreInput::new(input.conversations, Err(error));
+        }
+        match self.model.text_refusal {
+            Some(reason) => input.to_messages(self.messages().reading(), reason),
+            None => input.clone(),
+        }
+    }
+
+    /// Returns the criteria by which its judges score an input, in the order of their verdicts.
+    pub(super) fn criteria<'a>(&'a self, input: &'a ScoreInput) -> Vec<&'a Criterion> {
+        let mut criteria = Vec::from_iter(self.scorer().criteria(input.rubric.as_deref()));
+        for part in &self.parts {
+            let rubric = input.member_rubric(&part.model.name).unwrap_or_default();
+            criteria.extend(part.scorer().criteria(rubric.map(Arc::as_ref)));
+        }
+        criteria
+    }
+
     /// Returns the model.
     pub(crate) fn model(&self) -> &Model {
         &self.model
@@ -160,7 +206,7 @@ impl CallOptions {
 
     /// Returns true if the model scores steps. Its scores are probabilities.
     pub(crate) fn scores_steps(&self) -> bool {
-        self.model.encoder.pooling().steps() != Steps::None
+        self.parts.is_empty() && self.model.encoder.pooling().steps() != Steps::None
     }
 
     /// Returns true if a comparison of versions may sample the call: it gets scores of the served weights, without an
@@ -200,6 +246,31 @@ impl CallOptions {
         };
         Ok(Self { steps: Steps::After(id), ..self })
     }
+}
+
+/// Refuses the options that are about one model, if the reward has parts.
+fn check_suits_parts(model: &Model, request: &RequestOptions, kind: ReadoutKind) -> Result<(), Problem> {
+    if model.parts.is_empty() {
+        return Ok(());
+    }
+
+    let options = [
+        ("output", kind != ReadoutKind::Score),
+        ("normalize", request.reward.normalize == Some(true)),
+        ("step_token", request.reward.step_token.as_ref().is_some_and(|token| !token.is_empty())),
+        ("step_positions", request.step_positions.as_ref().is_some_and(|positions| !positions.is_empty())),
+        ("generation", request.generation > Some(0)),
+        ("min_generation", request.min_generation > Some(0)),
+    ];
+    match options.into_iter().find(|(_, is_set)| *is_set) {
+        Some((option, _)) => Err(Problem::bad_request(option, one_model_only(model))),
+        None => Ok(()),
+    }
+}
+
+fn one_model_only(model: &Model) -> String {
+    let parts: Vec<_> = model.parts.iter().map(|part| part.model.name.as_str()).collect();
+    format!("{} has several parts: leave this out, or name one of {}", model.name, parts.join(", "))
 }
 
 fn normalization(model: &Model, kind: ReadoutKind) -> Result<Normalization, Problem> {

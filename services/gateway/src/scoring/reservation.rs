@@ -32,6 +32,20 @@ pub(super) const JSON_MEMORY: usize = 2 * MEMORY_LIMIT;
 /// Parsed JSON up to this multiple of a body is covered by the reservation of the body.
 const MAX_UNRESERVED_JSON_FACTOR: usize = 4;
 
+/// Bytes of a part's score in an answer and in the response, with a long name.
+const PART_SCORE_BYTES: usize = 192;
+
+/// Returns the least memory of the answers to an input, with those of all parts.
+pub(super) fn answer_bytes(options: &CallOptions, input: &ScoreInput) -> usize {
+    let size = options.size(input);
+    if size.check().is_err() {
+        return 0;
+    }
+    let of_parts = options.parts.iter().map(|part| answer_bytes(part, &input.for_member(&part.model.name)));
+    let part_scores = input.conversations * options.model.reward.parts().len();
+    size.min_result_bytes + of_parts.sum::<usize>() + part_scores * PART_SCORE_BYTES
+}
+
 impl ScoringService {
     /// Waits until the tenant of a request may hold its body as parsed JSON.
     pub(crate) async fn reserve_json(
@@ -66,8 +80,7 @@ impl ScoringService {
         inputs: &[ScoreInput],
         lane: &CallLane,
     ) -> Result<Option<Permit>, Problem> {
-        let sizes = inputs.iter().map(|input| options.size(input));
-        let bytes = sizes.filter(|size| size.check().is_ok()).map(|size| size.min_result_bytes).sum();
+        let bytes = inputs.iter().map(|input| answer_bytes(options, input)).sum();
         check_results(bytes)?;
         if bytes <= MAX_UNRESERVED_BYTES {
             return Ok(None);

@@ -1,6 +1,7 @@
 //! Writes a sampled input as a row of JSON Lines. The row has the form in which the input was scored, so that `assay
 //! score` gives it the same scores. All that only the status page reads is in the column `sample`.
 
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use conversation::{Content, Input, Message, ReadOptions, Role, TemplateVariables, Truncate, parse_rendered};
@@ -33,9 +34,9 @@ struct Columns<'a> {
     variables: Option<Fields>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rubric: Option<Value>,
-    /// The columns that fill a judge's placeholders.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    metadata: Option<&'a Fields>,
+    /// The columns that fill a judge's placeholders, and the caller's numbers.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    metadata: Fields,
     scores: Vec<Option<f32>>,
     sample: SampleColumn<'a>,
 }
@@ -85,17 +86,19 @@ struct SampleResult<'a> {
     guesses: Vec<String>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     criteria: &'a [Verdict],
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    part_scores: BTreeMap<&'a str, Option<f32>>,
 }
 
 impl SampleRow<'_> {
     /// Returns the row with its line end; None if the input could not be parsed.
     pub(super) fn to_line(&self) -> Option<String> {
-        let mut content = self.input.content.as_ref().ok()?;
-        if !self.options.scorer().needs_messages() {
+        let mut content = self.input.content.as_deref().ok()?;
+        if !self.options.model().needs_messages() {
             content = self.options.model().encoder.accepted_reading(content, &self.options.encoding);
         }
         let rubric = self.input.rubric.as_deref();
-        let criteria = self.options.scorer().criteria(rubric).iter();
+        let criteria = self.options.criteria(self.input).into_iter();
         let turns = match &content.content {
             Content::Text(text) => parse_rendered(text).ok().map(|(_, messages)| to_fields(&messages)),
             _ => None,
@@ -107,7 +110,7 @@ impl SampleRow<'_> {
             rubric: rubric
                 .and_then(Rubric::row_json)
                 .map(|json| serde_json::from_str(json).unwrap_or_else(|_| json.into())),
-            metadata: rubric.map(Rubric::columns).filter(|columns| !columns.is_empty()),
+            metadata: self.metadata(),
             scores: self.answers.iter().map(|answer| Some(answer.result.as_ref().ok()?.outputs.score)).collect(),
             sample: SampleColumn {
                 group: format!("{:016x}", self.group),
@@ -120,6 +123,18 @@ impl SampleRow<'_> {
             },
         };
         Some(serde_json::to_string(&columns).ok()? + "\n")
+    }
+
+    fn metadata(&self) -> Fields {
+        let input = self.input;
+        let of_members = input.members.iter().flat_map(|fields| &fields.rubrics);
+        let rubrics = of_members.flat_map(|(_, rubric)| rubric).flatten().chain(&input.rubric);
+        let mut metadata: Fields = rubrics.flat_map(|rubric| rubric.columns().clone()).collect();
+        for column in &self.options.model().fields.number_columns {
+            metadata
+                .insert(column.clone(), (0..input.conversations).map(|index| input.number(column, index)).collect());
+        }
+        metadata
     }
 }
 
@@ -153,6 +168,7 @@ impl<'a> SampleResult<'a> {
             unread: answer.unread.names(),
             guesses: answer.guesses.names(),
             criteria: &answer.verdicts,
+            part_scores: answer.part_scores.iter().map(|part| (part.name.as_str(), part.score)).collect(),
         }
     }
 }

@@ -111,6 +111,13 @@ impl Turn {
         }
     }
 
+    /// Returns a further turn of the same row, directly behind this one.
+    pub(super) fn fork(&self) -> Self {
+        let wake = Arc::<Notify>::default();
+        let key = self.sequence.lock().arrive(self.key.number, Arc::clone(&wake));
+        Self { sequence: Arc::clone(&self.sequence), key, wake, gap_deadline: self.gap_deadline }
+    }
+
     /// Makes later rows wait again.
     pub(super) fn hold(&self) {
         self.sequence.lock().holding.insert(self.key, Arc::clone(&self.wake));

@@ -123,8 +123,13 @@ pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], a
     }
 }
 
-fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Answer) -> bool {
+/// Returns true if the answer is a failure that `missing` covers.
+pub(super) fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Answer) -> bool {
     let Err(problem) = &answer.result else { return false };
+    if !options.parts.is_empty() {
+        return answer.is_fault_of_response;
+    }
+
     // larger replicas might give a score, under the same digest
     let may_fit = options.is_limited_by_replicas() && answer.tokens as usize <= options.model.lengths.max;
     if problem.code == Code::TooLong && may_fit && options.model.reward.file.is_some() {

@@ -19,15 +19,19 @@ struct InputTokenizer {
 
 impl ScoringService {
     /// Renders and tokenizes all inputs. Returns the result of each conversation, in order.
+    /// For a reward of several parts, they are those of its first model.
     pub(crate) async fn tokenize(
         &self,
         caller: &Caller,
         options: &CallOptions,
-        inputs: Vec<ScoreInput>,
+        mut inputs: Vec<ScoreInput>,
     ) -> Result<Vec<Vec<TokenizedText>>, Problem> {
         self.accounts.authorize(caller.key.as_ref(), &options.model.name, None)?;
 
-        let tokenizer = InputTokenizer { options: options.clone() };
+        if let Some(first) = options.parts.first() {
+            inputs = inputs.iter().map(|input| options.for_parts(input).for_member(&first.model.name)).collect();
+        }
+        let tokenizer = InputTokenizer { options: options.parts.first().unwrap_or(options).clone() };
         self.convert(caller, self.new_lane(), tokenizer, inputs.into()).instrument(caller.span.clone()).await
     }
 }

@@ -101,7 +101,7 @@ where
         meter: &ResultMeter,
         is_wanted: IsWanted<'_>,
     ) -> Result<Self::Output, ItemError> {
-        let Ok(Input { content: Content::Text(text), .. }) = &input.content else {
+        let Ok(Input { content: Content::Text(text), .. }) = input.content.as_deref() else {
             return Err(ItemErrorKind::Empty("text").into());
         };
         let converted = (self.function)(&self.encoder, text, is_wanted)?;

@@ -5,9 +5,8 @@ use std::iter;
 
 use protocol::ReadoutKind;
 
-use super::answer::Answer;
+use super::answer::{Answer, RawAnswers};
 use super::caller::Caller;
-use super::draft::Draft;
 use super::input::ScoreInput;
 use super::options::CallOptions;
 use super::sample_row::SampleRow;
@@ -19,7 +18,7 @@ pub(super) struct AnsweredCall<'a> {
     pub(super) caller: &'a Caller,
     pub(super) options: &'a CallOptions,
     pub(super) inputs: &'a [ScoreInput],
-    pub(super) draft: &'a Draft,
+    pub(super) raw: &'a RawAnswers,
 }
 
 /// Least size of a conversation's result in a row.
@@ -54,7 +53,7 @@ impl AnsweredCall<'_> {
             None => self.options.model.served_version().map_or(0, |version| version.generation),
         };
 
-        let inputs = iter::zip(&self.draft.answers, &self.draft.outlines);
+        let inputs = iter::zip(&self.raw.answers, &self.raw.outlines);
         let conversations = inputs.flat_map(|(answers, outlines)| iter::zip(answers, outlines));
         CallScores {
             responses: conversations.filter_map(|(answer, outline)| answer.scored_response(*outline)).collect(),
@@ -78,7 +77,7 @@ impl AnsweredCall<'_> {
                     generation,
                     options: self.options,
                     input: &self.inputs[*index],
-                    answers: &self.draft.answers[*index],
+                    answers: &self.raw.answers[*index],
                 });
                 rows.filter_map(|row| row.to_line()).collect()
             });
@@ -93,14 +92,8 @@ impl AnsweredCall<'_> {
             bytes += input.texts.prompt + input.texts.all_responses + input.conversations * MIN_RESULT_BYTES;
             // one rubric of a call can stand in all its rows
             bytes += input.rubric.as_ref().map_or(0, |rubric| rubric.row_bytes());
-            bytes += self
-                .options
-                .scorer()
-                .criteria(input.rubric.as_deref())
-                .iter()
-                .map(|each| each.text.len())
-                .sum::<usize>();
-            has_unscored |= self.draft.answers[*index].iter().any(|answer| answer.result.is_err());
+            bytes += self.options.criteria(input).iter().map(|each| each.text.len()).sum::<usize>();
+            has_unscored |= self.raw.answers[*index].iter().any(|answer| answer.result.is_err());
         }
 
         let join_key = match *group {
@@ -115,10 +108,10 @@ impl AnsweredCall<'_> {
     }
 
     fn prompt_hash(&self, index: usize) -> Option<u64> {
-        Some(self.draft.outlines[index].first()?.split?.prompt_hash)
+        Some(self.raw.outlines[index].first()?.split?.prompt_hash)
     }
 
     fn answers(&self) -> impl Iterator<Item = &Answer> {
-        self.draft.answers.iter().flatten()
+        self.raw.answers.iter().flatten()
     }
 }

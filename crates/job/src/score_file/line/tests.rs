@@ -14,6 +14,7 @@ fn score(value: f32, tokens: u32) -> Score {
         score_name: String::new(),
         named_outputs: Vec::new(),
         criteria: Vec::new(),
+        part_scores: Vec::new(),
         tokens,
         computed_tokens: 1,
         reused_tokens: 0,

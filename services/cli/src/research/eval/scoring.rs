@@ -114,7 +114,7 @@ async fn connect(args: &ScorerArgs, rubric: &RubricArgs, benchmark: &Benchmark) 
 
     let mut args = args.clone();
     let mut is_judge = !args.spec().judges.is_empty();
-    let mut has_file = args.served.is_some();
+    let mut has_file = !args.served.is_empty();
     if args.remote.has_endpoint() {
         let (client, _) = ScorerPlan::new(&args, &args.spec())?.connect().await?;
         is_judge = !client.model().judge.is_empty();
@@ -160,7 +160,7 @@ async fn bos_handling(client: &Client, data: &BenchmarkData) -> Result<String> {
     {
         let rubric = if client.model().judge.is_empty() { None } else { rubric? };
         let rubric = rubric.unwrap_or_default();
-        let columns = job::judge_columns(source.as_ref(), &rubric, client.model());
+        let columns = job::ItemColumns::new(source.as_ref(), &rubric, client.model(), &[]).take(&item);
         first_items.push(Item { rubric, columns, ..item });
     }
 

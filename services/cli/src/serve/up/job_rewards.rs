@@ -56,6 +56,8 @@ impl JobRewards {
             for reward in model.all_rewards() {
                 let name = &reward.definition.name;
                 let weights = fingerprints.get(reward.definition.adapter.as_deref().unwrap_or_default());
+                // the parts of a reward have their own entries
+                let weights = weights.map(|weights| &**weights).or(reward.definition.combination.as_ref().map(|_| ""));
                 let weights = weights.with_context(|| format!("{name} has no fingerprint"))?;
                 let identity = model.identity_of(&reward, settings.messages, &settings.dialects);
                 record.rewards.insert(name.clone(), identity.with_weights(weights));

@@ -27,7 +27,7 @@ use serde_json::{Map, Value, json};
 use crate::exchange::{ClientProfile, DialectRequest, score_headers};
 use crate::http::Route;
 use crate::problem::Problem;
-use crate::scoring::{Answer, CallAnswers, CallOptions, ModelListing, ScoreInput, StageTimes, TokenizedText};
+use crate::scoring::{Answer, CallAnswers, CallOptions, ModelListing, ScoreInput, TokenizedText};
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/v1/score", &CLIENTS, |request| Box::pin(score(request))),
@@ -58,6 +58,9 @@ pub(in crate::http) struct RowScores {
     /// One entry for each item, in order.
     items: Vec<RowResults<ConversationResult>>,
     timing: Timing,
+    /// The doubts about the reward, for the trainer's log.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     /// For a reward file, the inputs of its digest, except for the fingerprint that each result has.
     #[serde(skip_serializing_if = "Option::is_none")]
     reward_inputs: Option<BTreeMap<String, String>>,
@@ -84,6 +87,9 @@ struct ConversationResult {
     status: String,
     /// The raw logit, or the normalized score if the options say so.
     score: Option<f32>,
+    /// For a reward of several parts, the score of each, also if another has none. Numbers of tokens are sums over them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    part_scores: BTreeMap<String, Option<f32>>,
     /// The reward in place of a score, with the option `missing`.
     #[serde(skip_serializing_if = "Option::is_none")]
     substitute: Option<f32>,
@@ -270,8 +276,8 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
 
     let scoring = &request.state.scoring;
-    let CallAnswers { answers, times } = if inputs.is_empty() {
-        CallAnswers { answers: Vec::new(), times: StageTimes::default() }
+    let CallAnswers { answers, times, warnings } = if inputs.is_empty() {
+        CallAnswers::default()
     } else {
         scoring.score(&caller, &options, inputs.into(), &scoring.call_lane(false)).await?
     };
@@ -281,6 +287,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let scores = RowScores {
         items: row_results(answers, ConversationResult::new),
         reward_inputs: options.model().file_identity().map(|identity| identity.inputs().clone()),
+        warnings,
         timing: Timing {
             queue_seconds: times.queue_time().as_secs_f64(),
             compute_seconds: times.compute_time().as_secs_f64(),
@@ -371,7 +378,7 @@ impl ParsedRows {
 
         let messages = options.messages();
         let reader =
-            RowReader::new(Vec::new(), messages.reading(), options.model().scorer.needs(messages.rubric_lines));
+            RowReader::new(Vec::new(), messages.reading(), options.model().fields.needs(messages.rubric_lines));
         let mut parsed = Self { failures: Vec::with_capacity(rows.len()), inputs: Vec::new() };
         let mut conversations = 0;
         for row in rows {
@@ -395,17 +402,14 @@ fn parse_row(text: &str, options: &CallOptions, reader: &RowReader) -> (Vec<Opti
 
     let json = row.rubric.clone().unwrap_or_default().unwrap_or_default();
     let column = |name: &str| conversation::find_column(text.as_bytes(), name);
-    let rubric = options.model().scorer.read_rubric(&json, options.messages().rubric_lines, column);
-    let rubric = rubric.inspect_err(|error| row.refuse(error)).unwrap_or_default();
+    let is_valid = row.failures.iter().map(Option::is_none);
+    let fields = options.model().fields.read(&json, options.messages().rubric_lines, is_valid, column);
+    let mut fields = fields.inspect_err(|error| row.refuse(error)).unwrap_or_default();
 
     let Conversations { failures, inputs, step_positions, unread, .. } = row;
     let failures = failures.iter().map(|error| error.as_ref().map(Problem::from)).collect();
-    let score_input = |input| {
-        ScoreInput::valid(input)
-            .with_step_positions(step_positions.clone())
-            .with_rubric(rubric.clone())
-            .with_unread(unread)
-    };
+    let score_input =
+        |input| fields.attach(ScoreInput::valid(input)).with_step_positions(step_positions.clone()).with_unread(unread);
     (failures, inputs.into_iter().map(score_input).collect())
 }
 
@@ -430,7 +434,17 @@ impl ConversationResult {
         let status = answer.status().word();
         let Answer { result, tokens, truncated_from, unread, guesses, cached, verdicts, substitute, .. } = answer;
         let truncated_from = Some(truncated_from).filter(|length| *length > 0);
-        let common = Self { status, substitute, tokens, truncated_from, cached, criteria: verdicts, ..Self::default() };
+        let part_scores = answer.part_scores.into_iter().map(|part| (part.name, part.score)).collect();
+        let common = Self {
+            status,
+            substitute,
+            part_scores,
+            tokens,
+            truncated_from,
+            cached,
+            criteria: verdicts,
+            ..Self::default()
+        };
 
         match result {
             Ok(score) => Self {

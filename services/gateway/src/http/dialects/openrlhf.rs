@@ -59,7 +59,16 @@ impl ScoreBody for Queries {
 
     fn into_response(self, scores: ScoringResult) -> RewardResponse {
         let rewards: Vec<_> = scores.conversations.iter().map(ConversationScore::score).collect();
-        RewardResponse { scores: rewards.clone(), rewards, extra_logs: BTreeMap::new() }
+
+        let mut extra_logs = BTreeMap::<_, Vec<_>>::new();
+        for conversation in &scores.conversations {
+            for part in &conversation.part_scores {
+                // every sample needs every key, so a part without a score has the substitute
+                let score = part.score.unwrap_or(conversation.score());
+                extra_logs.entry(format!("part_{}", part.name)).or_default().push(score);
+            }
+        }
+        RewardResponse { scores: rewards.clone(), rewards, extra_logs }
     }
 }
 

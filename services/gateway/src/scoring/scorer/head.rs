@@ -50,7 +50,7 @@ fn steps<'a>(input: &'a ScoreInput, call_steps: &'a Steps) -> &'a Steps {
 
 /// Returns the conversations of an input, unless it is invalid.
 pub(super) fn content(input: &ScoreInput) -> Result<&Input, ItemError> {
-    input.content.as_ref().map_err(Clone::clone)
+    input.content.as_deref().map_err(Clone::clone)
 }
 
 /// Turns the conversations of an input into work.

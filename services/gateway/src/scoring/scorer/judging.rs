@@ -158,7 +158,7 @@ fn show_questions(context: &EncodeContext<'_>, questions: Vec<Question>) -> Toke
 }
 
 fn subject(input: &ScoreInput) -> Result<Subject<'_>, ItemError> {
-    let content = input.content.as_ref().map_err(Clone::clone)?;
+    let content = input.content.as_deref().map_err(Clone::clone)?;
     if input.steps != Steps::None {
         return Err(no_steps("step_positions"));
     }
@@ -213,6 +213,7 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         is_fault_of_response: false,
         cached: needed.iter().all(|answer| answer.cached),
         verdicts,
+        part_scores: Box::default(),
         substitute: None,
     }
 }

@@ -40,7 +40,7 @@ pub(crate) enum Scorer {
 
 /// Returns the parts of an input's row that the model does not read, or refuses them.
 fn unread_of_row(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<Unread, ItemError> {
-    context.encoding.messages.check_unread(context.encoder.unread_of_row(input.unread, input.content.as_ref().ok()))
+    context.encoding.messages.check_unread(context.encoder.unread_of_row(input.unread, input.content.as_deref().ok()))
 }
 
 impl Scorer {
@@ -58,6 +58,11 @@ impl Scorer {
     /// Returns true if it scores by the rubric of an input.
     pub(crate) fn reads_rubrics(&self) -> bool {
         matches!(self, Self::Judge(_))
+    }
+
+    /// Returns true for a judge without criteria of its own.
+    pub(crate) fn needs_rubric(&self) -> bool {
+        self.reads_rubrics() && self.criteria(None).is_empty()
     }
 
     /// Returns the facts that decide how rows are read for it.

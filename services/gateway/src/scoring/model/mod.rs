@@ -1,19 +1,23 @@
 //! A model as clients name it: its encoder, its task, and the version of its weights that is served.
 
+mod members;
+
 use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
 use conversation::MessageOptions;
 use dispatch::{Serving, Version};
+use futures_util::future::select_all;
 use prompt::{Encoder, Normalization};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
-use reward::{Reward, RewardIdentity, RewardOptions};
+use reward::{Reward, RewardIdentity, RewardOptions, RewardPart};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::fields::FieldReader;
 use super::scorer::Scorer;
 use super::traffic::Sampler;
 use crate::class_labels::ClassLabels;
@@ -23,7 +27,8 @@ use crate::options::{Dialects, ServedModel, ServedReward};
 use crate::problem::Problem;
 use crate::runner;
 
-/// A served model, or one of its adapters or rewards.
+/// A served model, or one of its adapters or rewards. A reward of several parts has no scores from its own replicas:
+/// the fields that describe a model are then those of its first part's base.
 pub(crate) struct Model {
     pub(crate) name: String,
     /// Other names that clients may use.
@@ -44,6 +49,11 @@ pub(crate) struct Model {
     pub(super) may_be_default: bool,
     pub(crate) encoder: Arc<Encoder>,
     pub(crate) scorer: Scorer,
+    pub(crate) fields: FieldReader,
+    /// The parts that are models, in order.
+    pub(crate) parts: Vec<ModelPart>,
+    /// The reason why its parts need messages, if they do.
+    pub(super) text_refusal: Option<&'static str>,
     /// Size of the vocabulary. Token ids are below this.
     pub(crate) vocab: u32,
     /// Number of features of a conversation: the hidden size.
@@ -62,6 +72,12 @@ pub(crate) struct Model {
     pub(crate) runner: runner::Handle,
     /// The samples of its traffic, without that of its adapters.
     pub(crate) sampler: Arc<Sampler>,
+}
+
+/// A part of a reward that a model scores.
+pub(crate) struct ModelPart {
+    pub(crate) definition: RewardPart,
+    pub(crate) model: Arc<Model>,
 }
 
 /// The parts of a model that all its rewards share.
@@ -102,6 +118,15 @@ pub(crate) struct ModelListing {
     /// True for a judge without criteria of its own, so that items must have a rubric.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) needs_rubric: bool,
+    /// The names of the parts of a reward that has several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) parts: Vec<String>,
+    /// The columns of a row that its parts and checks read, each with a number for each response.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) number_columns: Vec<String>,
+    /// The doubts about its scores, such as a stale calibration.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 // === impl Model ===
@@ -125,9 +150,11 @@ impl Model {
             Vec::new()
         };
         let encoder = served.adapter_encoder(definition).cloned().map_or_else(|| Arc::clone(&shared.encoder), Arc::new);
+        let scorer = Scorer::new(&encoder, reward.judge.clone());
+        let is_file = definition.file.is_some() && !definition.is_member;
 
         Self {
-            may_be_default: definition.file.is_some() || (name == served.name && !served.is_only_for_rewards),
+            may_be_default: is_file || (name == served.name && !served.is_only_for_rewards),
             name,
             aliases,
             path: served.path.clone(),
@@ -136,7 +163,10 @@ impl Model {
             reward: Arc::clone(definition),
             defaults: served.defaults_of(definition, messages),
             identity: served.identity_of(reward, messages, dialects),
-            scorer: Scorer::new(&encoder, reward.judge.clone()),
+            fields: FieldReader::new(scorer.clone()),
+            scorer,
+            parts: Vec::new(),
+            text_refusal: None,
             encoder,
             vocab: served.vocab,
             features: served.features,
@@ -156,6 +186,16 @@ impl Model {
         self.name == self.base
     }
 
+    /// Returns true if a rendered text must be parsed into messages first.
+    pub(crate) fn needs_messages(&self) -> bool {
+        self.text_refusal.is_some() || self.fields.main.needs_messages()
+    }
+
+    /// Returns the name under which its tokens are charged.
+    pub(super) fn charged_name(&self) -> &str {
+        if self.reward.is_member { &self.base } else { &self.name }
+    }
+
     /// Returns the label mass below which probabilities mean little, for a request that needs labels.
     pub(crate) fn require_labels(&self) -> Result<f64, Problem> {
         let Some(min_mass) = self.scorer.min_label_mass() else {
@@ -169,8 +209,8 @@ impl Model {
 
     /// Returns the current public description of the model.
     pub(crate) fn listing(&self) -> ModelListing {
-        let serving = self.runner.serving();
-        let version = serving.version_of(&self.adapter);
+        let version = self.served_version();
+        let models = || self.scoring_models().into_iter();
 
         ModelListing {
             name: self.name.clone(),
@@ -180,18 +220,28 @@ impl Model {
                 .as_ref()
                 .map(|version| self.scorer.fingerprint(&version.fingerprint))
                 .unwrap_or_default(),
-            max_length: self.lengths.default,
-            max_accepted_length: self.lengths.accepted(serving.max_tokens),
-            replicas_ready: if version.is_some() { serving.ready } else { 0 },
-            judge: self.scorer.digest().map(str::to_owned),
-            needs_rubric: self.scorer.reads_rubrics() && self.scorer.criteria(None).is_empty(),
-            compares_responses: self.scorer.compares_responses(None),
-            columns: self.scorer.columns(),
+            max_length: models().map(|model| model.lengths.default).min().unwrap_or_default(),
+            max_accepted_length: models().map(Self::max_accepted_length).min().unwrap_or_default(),
+            replicas_ready: if version.is_some() {
+                models().map(|model| model.runner.serving().ready).min().unwrap_or_default()
+            } else {
+                0
+            },
+            judge: self.fields.main.digest().map(str::to_owned),
+            needs_rubric: self.fields.main.needs_rubric(),
+            compares_responses: self.fields.compares_responses(),
+            columns: self.fields.columns(),
+            parts: self.reward.parts().iter().map(|part| part.name.clone()).collect(),
+            number_columns: self.fields.number_columns.clone(),
+            warnings: self.stale_calibrations(),
         }
     }
 
     /// Returns its identity with the weights that are served now; None until a replica was ready.
     pub(crate) fn identity(&self) -> Option<RewardIdentity> {
+        if !self.parts.is_empty() {
+            return Some(self.identity_with(&self.part_versions()?));
+        }
         Some(self.identity.clone().with_weights(&self.served_version()?.fingerprint))
     }
 
@@ -202,7 +252,7 @@ impl Model {
 
     /// Keeps the metric of its digest up to date, and logs each digest of a reward file.
     pub(crate) async fn report_identity(self: Arc<Self>) {
-        let mut changes = self.runner.watcher().changes();
+        let mut changes: Vec<_> = self.scoring_models().iter().map(|model| model.runner.watcher().changes()).collect();
         let mut reported: Option<RewardIdentity> = None;
         loop {
             if let Some(identity) = self.identity()
@@ -213,12 +263,14 @@ impl Model {
                     identity.digest(),
                     reported.as_ref().map(RewardIdentity::digest),
                 );
-                if self.reward.file.is_some() {
+                if self.reward.file.is_some() && !self.reward.is_member {
                     tracing::info!(reward = self.name, digest = identity.digest(), "serving a reward");
                 }
+                self.stale_calibrations().iter().for_each(|warning| tracing::warn!("{warning}"));
                 reported = Some(identity);
             }
-            if changes.changed().await.is_err() {
+            let (changed, ..) = select_all(changes.iter_mut().map(|change| Box::pin(change.changed()))).await;
+            if changed.is_err() {
                 return;
             }
         }
@@ -244,6 +296,9 @@ impl Model {
 
     /// Returns the version that is served now.
     pub(super) fn served_version(&self) -> Option<Version> {
+        if !self.parts.is_empty() {
+            return Some(self.combined_version(&self.part_versions()?));
+        }
         self.runner.serving().version_of(&self.adapter)
     }
 

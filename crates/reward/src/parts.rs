@@ -1,0 +1,115 @@
+//! A reward of several parts. Its value depends on the scores of one response, and on nothing else.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+/// The parts of a reward, and the rule that combines their values.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Combination {
+    /// The rule.
+    pub rule: CombineRule,
+    /// The parts, ordered by name. They are added in this order.
+    pub parts: Vec<RewardPart>,
+}
+
+/// The way from the values of the parts to the reward.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum CombineRule {
+    /// Their sum.
+    #[default]
+    Sum,
+    /// The lowest of them.
+    Min,
+}
+
+/// A part of a reward. Its value is weight × (score − offset) / scale.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RewardPart {
+    /// Its name in results.
+    pub name: String,
+    /// The source of its score.
+    pub source: ScoreSource,
+    /// A finite number.
+    pub weight: f64,
+    /// A finite number.
+    pub offset: f64,
+    /// A finite number above 0.
+    pub scale: f64,
+    /// The fingerprint of the scores with which these three were measured.
+    pub calibrated_for: Option<String>,
+}
+
+/// The source of a score.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ScoreSource {
+    /// The reward with this name: a model, an adapter or a judge.
+    Model(String),
+    /// The length of the response.
+    Length(LengthPenalty),
+    /// The number that the caller sends in this column.
+    Column(String),
+}
+
+/// A score that falls evenly from 0 to -1, like the penalty of DAPO (arXiv 2503.14476).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LengthPenalty {
+    /// Number of characters up to which the score is 0.
+    pub free: usize,
+    /// Number of characters from which it is -1; above `free`.
+    pub limit: usize,
+}
+
+// === impl Combination ===
+
+impl Combination {
+    /// Returns the reward for a score of each part. It is computed in f64, and rounded once.
+    pub fn reward(&self, scores: &[f32]) -> f32 {
+        let values = self.parts.iter().zip(scores).map(|(part, score)| part.value(*score));
+        match self.rule {
+            CombineRule::Sum => values.fold(0.0, |sum, value| sum + value) as f32,
+            CombineRule::Min => values.fold(f64::INFINITY, f64::min) as f32,
+        }
+    }
+
+    /// Returns its inputs to the identity of the reward.
+    pub fn entries(&self) -> BTreeMap<String, String> {
+        let rule = match self.rule {
+            CombineRule::Sum => "sum",
+            CombineRule::Min => "min",
+        };
+
+        let mut entries = BTreeMap::from([("combine".to_owned(), rule.to_owned())]);
+        for RewardPart { name, source, weight, offset, scale, .. } in &self.parts {
+            let score = match source {
+                ScoreSource::Model(_) => "score".to_owned(),
+                ScoreSource::Length(LengthPenalty { free, limit }) => format!("length({free}, {limit})"),
+                ScoreSource::Column(column) => format!("column({column})"),
+            };
+            entries.insert(format!("parts.{name}"), format!("{weight} * ({score} - {offset}) / {scale}"));
+        }
+        entries
+    }
+}
+
+// === impl RewardPart ===
+
+impl RewardPart {
+    /// Returns its value for a score.
+    pub fn value(&self, score: f32) -> f64 {
+        self.weight * (f64::from(score) - self.offset) / self.scale
+    }
+}
+
+// === impl LengthPenalty ===
+
+impl LengthPenalty {
+    /// Returns the score of a response with this many characters.
+    pub fn score(self, characters: usize) -> f32 {
+        let counted = characters.clamp(self.free, self.limit);
+        ((self.free as f64 - counted as f64) / (self.limit - self.free) as f64) as f32
+    }
+}

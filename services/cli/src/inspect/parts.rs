@@ -1,0 +1,48 @@
+//! The description of a reward with several parts: that of each model, and the identity of the whole.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use reward::{Reward, RewardIdentity, RewardOptions};
+use serde::Serialize;
+
+use super::description::Description;
+
+/// The output of `assay inspect` for such a reward.
+#[derive(Serialize)]
+pub(super) struct CombinedDescription {
+    parts: BTreeMap<String, Description>,
+    /// None if the fingerprint of a part is not known here.
+    reward: Option<RewardIdentity>,
+}
+
+/// Returns the line above the output for a part.
+pub(super) fn heading(part: &str) -> String {
+    format!("== part {part}\n")
+}
+
+impl CombinedDescription {
+    pub(super) fn new(reward: &Reward, flags: &RewardOptions) -> Self {
+        let identity = RewardIdentity::new(&reward.complete(flags).or_built_in(), None, None);
+        Self { parts: BTreeMap::new(), reward: Some(identity.with_combination(reward.combination.as_ref())) }
+    }
+
+    /// Adds the next part.
+    pub(super) fn add(&mut self, part: &str, mut description: Description) {
+        let identities = self.reward.take().zip(description.reward.take());
+        self.parts.insert(part.to_owned(), description);
+
+        let known = self.parts.iter().filter_map(|(name, part)| Some((name.as_str(), part.reward_fingerprint()?)));
+        let fingerprints: Vec<_> = known.collect();
+        self.reward = identities.map(|(whole, own)| whole.with_part(part, &own).with_part_weights(&fingerprints));
+    }
+}
+
+impl fmt::Display for CombinedDescription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, description) in &self.parts {
+            writeln!(f, "{}{description}", heading(name))?;
+        }
+        self.reward.iter().try_for_each(|reward| Description::write_identity(f, reward))
+    }
+}

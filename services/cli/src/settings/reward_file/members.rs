@@ -1,0 +1,152 @@
+//! Reads the tables `[parts.NAME]` of a reward file. One with a model becomes a reward of its own, `REWARD.NAME`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::{Result, bail, ensure};
+use conversation::{MessageOptions, SystemMessage, Truncate, UnreadAction};
+use reward::{LengthPenalty, Reward, RewardOptions, RewardPart, ScoreSource};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use toml::Spanned;
+
+use super::model::{ModelKeys, ModelReward};
+use crate::settings::file::{SpannedTable, line_of, read_table};
+
+/// The tables of a reward file.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct MemberTables {
+    pub(super) parts: NamedTables,
+}
+
+type NamedTables = BTreeMap<Spanned<String>, SpannedTable>;
+
+/// The keys of a part.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct PartKeys {
+    #[serde(flatten)]
+    source: SourceKeys,
+    length: Option<LengthPenalty>,
+    weight: Option<f64>,
+    offset: f64,
+    scale: Option<f64>,
+    calibrated_for: Option<String>,
+}
+
+/// A column, or a model with the options that may differ between models. The others decide how a text is read.
+#[derive(Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(default)]
+struct SourceKeys {
+    column: Option<String>,
+    #[serde(flatten)]
+    model: ModelKeys,
+    max_length: Option<usize>,
+    truncation: Option<Truncate>,
+    system_message: Option<SystemMessage>,
+    unread: Option<UnreadAction>,
+}
+
+/// Reads the tables of one file.
+pub(super) struct MemberReader<'a> {
+    pub(super) path: &'a Path,
+    pub(super) text: &'a str,
+    /// The keys at the top, which hold for all models.
+    pub(super) reward: &'a Reward,
+}
+
+const MAX_PARTS: usize = 16;
+const MAX_NAME_BYTES: usize = 64;
+
+impl MemberReader<'_> {
+    /// Returns the parts, and the rewards of those that are models.
+    pub(super) fn read_parts(&self, tables: NamedTables) -> Result<(Vec<RewardPart>, Vec<ModelReward>)> {
+        ensure!(tables.len() <= MAX_PARTS, "{}: expected at most {MAX_PARTS}", self.reward.place("parts"));
+
+        let mut parts = Vec::new();
+        let mut models = Vec::new();
+        for (name, table) in tables {
+            let (keys, member) = self.read_member("parts", &name, table)?;
+            let PartKeys { source, length, weight, offset, scale, calibrated_for } = keys;
+            let weight = weight.unwrap_or(1.0);
+            let scale = scale.unwrap_or(1.0);
+            for (key, number) in [("weight", weight), ("offset", offset), ("scale", scale)] {
+                ensure!(number.is_finite(), "{}: expected a finite number", member.place(key));
+            }
+            ensure!(scale > 0.0, "{}: expected a number above 0", member.place("scale"));
+
+            let source = match length {
+                Some(penalty) => {
+                    let place = member.place("length");
+                    ensure!(
+                        source == SourceKeys::default(),
+                        "{place}: it reads no model or column: give it its own part"
+                    );
+                    ensure!(penalty.free < penalty.limit, "{place}: limit must be above free");
+                    ScoreSource::Length(penalty)
+                }
+                None => self.read_source(source, member, &mut models)?,
+            };
+            parts.push(RewardPart { name: name.into_inner(), source, weight, offset, scale, calibrated_for });
+        }
+        Ok((parts, models))
+    }
+
+    /// Returns the keys of a table, and a reward with its name and its lines.
+    fn read_member<T: DeserializeOwned + JsonSchema>(
+        &self,
+        kind: &str,
+        name: &Spanned<String>,
+        table: SpannedTable,
+    ) -> Result<(T, Reward)> {
+        let line = line_of(self.text, name);
+        let name = name.get_ref();
+        let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-".contains(letter));
+        if !is_plain || !(1..=MAX_NAME_BYTES).contains(&name.len()) {
+            let path = self.path.display();
+            bail!("{path}:{line}: {kind}.{name}: expected a name of at most {MAX_NAME_BYTES} letters, digits, _ and -");
+        }
+
+        let (keys, mut file) = read_table(self.path, self.text, &format!("{kind}.{name}."), table)?;
+        file.lines.entry("model".to_owned()).or_insert(line);
+        for (key, line) in self.reward.file.iter().flat_map(|top| top.lines.clone()) {
+            file.lines.entry(key).or_insert(line);
+        }
+
+        let name = format!("{}.{name}", self.reward.name);
+        Ok((keys, Reward { name, is_member: true, file: Some(file), ..self.reward.clone() }))
+    }
+
+    /// Returns a column, or a model, whose reward it adds to `models`.
+    fn read_source(&self, mut keys: SourceKeys, member: Reward, models: &mut Vec<ModelReward>) -> Result<ScoreSource> {
+        if let Some(column) = keys.column.take() {
+            let place = member.place("column");
+            ensure!(keys == SourceKeys::default(), "{place}: it reads no model: give it its own table");
+            ensure!(!column.is_empty(), "{place}: expected the name of a column with numbers");
+            return Ok(ScoreSource::Column(column));
+        }
+        ensure!(!keys.model.is_empty(), "{}: it is missing: name a model, or a column", member.place("model"));
+
+        let SourceKeys { model, max_length, truncation, system_message, unread, .. } = keys;
+        let mut model = model.resolve(member, self.path.parent().unwrap_or(self.path))?;
+        let top = &self.reward.options;
+        model.reward.options = RewardOptions {
+            max_length: max_length.or(top.max_length),
+            truncation: truncation.or(top.truncation),
+            messages: MessageOptions {
+                system_message: system_message.or(top.messages.system_message),
+                unread: unread.or(top.messages.unread),
+                rubric_lines: if model.reward.judge.is_some() { top.messages.rubric_lines } else { None },
+                ..top.messages
+            },
+            missing: top.missing,
+            ..RewardOptions::default()
+        };
+
+        let name = model.reward.name.clone();
+        models.push(model);
+        Ok(ScoreSource::Model(name))
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads a reward file: a model or several parts, and the options that no call can change.
+
+mod members;
+mod model;
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use reward::{Combination, CombineRule, Reward, RewardOptions};
+use runtime::config;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use self::members::{MemberReader, MemberTables};
+use self::model::{ModelKeys, locate};
+pub(super) use self::model::{ModelReward, locate_judge};
+use super::file::read_table;
+
+/// The keys at the top of a reward file.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct RewardKeys {
+    #[serde(flatten)]
+    model: ModelKeys,
+    policy: Option<String>,
+    #[serde(flatten)]
+    options: RewardOptions,
+    combine: Option<CombineRule>,
+    parts: Map<String, Value>,
+}
+
+/// A reward file.
+pub(crate) struct RewardFile {
+    pub(crate) reward: Reward,
+    /// The reward with its model, or the parts that are models.
+    pub(super) models: Vec<ModelReward>,
+}
+
+impl RewardFile {
+    /// Reads a file. The reward has its name, without the extension.
+    pub(crate) fn load(path: &Path) -> Result<Self> {
+        let text = config::read(path)?;
+        let (keys, lines): (RewardKeys, _) = read_table(path, &text, "", config::parse(path, &text)?)?;
+        let name = path.file_stem().and_then(|name| name.to_str());
+        let name = name.with_context(|| format!("{}: the name is not UTF-8: rename the file", path.display()))?;
+
+        let folder = path.parent().unwrap_or(path);
+        let policy = keys.policy.as_deref().map(engine::split_policy_name);
+        let reward = Reward {
+            policy: policy.map(|(source, modifiers)| locate(folder, source) + modifiers),
+            options: keys.options.clone(),
+            file: Some(lines),
+            ..Reward::named(name)
+        };
+        keys.check(&reward)?;
+
+        let tables: MemberTables = config::parse(path, &text)?;
+        let (parts, models) = MemberReader { path, text: &text, reward: &reward }.read_parts(tables.parts)?;
+        if parts.is_empty() {
+            let own = keys.model.resolve(reward, folder)?;
+            return Ok(Self { reward: own.reward.clone(), models: vec![own] });
+        }
+
+        let combination = Some(Combination { rule: keys.combine.unwrap_or_default(), parts });
+        Ok(Self { reward: Reward { combination, ..reward }, models })
+    }
+}
+
+impl RewardKeys {
+    /// Refuses keys that exclude each other.
+    fn check(&self, reward: &Reward) -> Result<()> {
+        ensure!(
+            self.policy.is_none() || self.options.messages.policy_format.is_none(),
+            "{}: the policy's template is its format: remove this line, and for episodes add ,turns to the policy",
+            reward.place("policy_format")
+        );
+
+        let (key, problem) = if self.parts.is_empty() {
+            if self.combine.is_none() {
+                return Ok(());
+            }
+            ("combine", "the reward has no parts: add [parts.NAME], or remove this line")
+        } else if !self.model.is_empty() {
+            (
+                "model",
+                "a reward with parts has no model of its own: move it, with its judge or adapter, to [parts.NAME]",
+            )
+        } else if self.options.normalize == Some(true) {
+            ("normalize", "each part has its own offset and scale: remove this line")
+        } else if self.options.step_token.is_some() {
+            ("step_token", "a reward with parts scores no steps: remove this line")
+        } else {
+            return Ok(());
+        };
+        bail!("{}: {problem}", reward.place(key))
+    }
+}

@@ -1,0 +1,68 @@
+//! The keys that name a model, at the top of a reward file or in one of its tables.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use reward::Reward;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::settings::model::{ModelChoices, ModelSettings};
+
+/// A model, optionally with an adapter or a judge.
+#[derive(Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct ModelKeys {
+    model: String,
+    judge: Option<String>,
+    #[serde(flatten)]
+    choices: ModelChoices,
+}
+
+/// A reward with one model, with paths that are relative to the working directory.
+#[derive(Clone)]
+pub(in crate::settings) struct ModelReward {
+    /// The value of `model` as it is written. It may be the name of a model in the settings.
+    pub(crate) model_name: String,
+    /// The model, without the adapter.
+    pub(crate) model: ModelSettings,
+    /// The folder of the adapter, or its name on the hub. It is computed beside the model, under the reward's name.
+    pub(crate) adapter: Option<String>,
+    pub(crate) reward: Reward,
+}
+
+impl ModelKeys {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Gives a reward this model. Its file is in `folder`.
+    pub(super) fn resolve(self, reward: Reward, folder: &Path) -> Result<ModelReward> {
+        let Self { model, judge, mut choices } = self;
+        ensure!(!model.is_empty(), "{}: it is missing: name a folder, or owner/name on the hub", reward.place("model"));
+
+        let adapter = choices.adapter.take().map(|source| locate(folder, &source));
+        choices.chat_template = choices.chat_template.map(|template| folder.join(template));
+        let reward = Reward {
+            adapter: adapter.is_some().then(|| reward.name.clone()),
+            judge: judge.map(|source| locate_judge(folder, &source)),
+            ..reward
+        };
+
+        let settings = ModelSettings { choices, ..ModelSettings::new(locate(folder, &model)) };
+        let readout = settings.spec(::model::Output::Score, Vec::new()).readout;
+        readout.named_head().with_context(|| reward.place("reward_head"))?;
+        Ok(ModelReward { model_name: model, model: settings, adapter, reward })
+    }
+}
+
+/// Returns the source of a model or an adapter that a file in `folder` names: a path from there, or a name on the hub.
+pub(super) fn locate(folder: &Path, source: &str) -> String {
+    let path = folder.join(source);
+    if source.starts_with('.') || path.is_dir() { path.display().to_string() } else { source.to_owned() }
+}
+
+/// Returns the source of a judge that a file in `folder` names.
+pub(in crate::settings) fn locate_judge(folder: &Path, source: &str) -> String {
+    if judge::BUILT_IN.contains(&source) { source.to_owned() } else { folder.join(source).display().to_string() }
+}

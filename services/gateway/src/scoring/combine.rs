@@ -1,0 +1,167 @@
+//! Combines the answers of a reward's parts. If one has no score, the reward has none.
+
+use std::mem;
+use std::sync::Arc;
+
+use conversation::{ItemError, ItemErrorKind, response_lengths};
+use dispatch::{ComputedScore, Version};
+use proto::v1::{self, ProblemCode};
+use protocol::{Outputs, Stamp};
+use reward::{Combination, RewardPart, ScoreSource};
+
+use super::answer::{Answer, RawAnswers};
+use super::input::ScoreInput;
+use super::options::CallOptions;
+use super::substitute::is_covered;
+use crate::problem::Problem;
+
+/// One conversation of a call.
+struct ScoredParts<'a> {
+    options: &'a CallOptions,
+    input: &'a ScoreInput,
+    conversation: usize,
+    characters: Option<usize>,
+    /// The answer of each part that is a model.
+    answers: Vec<&'a Answer>,
+}
+
+/// The reason why a part has no score.
+struct PartFailure {
+    problem: Problem,
+    /// True if `missing` covers it.
+    is_covered: bool,
+}
+
+/// Returns the answers of a reward from those of each of its models.
+pub(super) fn combine(
+    options: &CallOptions,
+    combination: &Combination,
+    inputs: &[ScoreInput],
+    mut parts: Vec<RawAnswers>,
+) -> RawAnswers {
+    // the scores of a part in one call are of one version
+    let versions: Option<Vec<_>> = parts.iter().map(version_of).collect();
+    let version = options.model.combined_version(&versions.unwrap_or_default());
+    let format = options.messages().reading().format;
+
+    let mut combined = Vec::with_capacity(inputs.len());
+    for (index, input) in inputs.iter().enumerate() {
+        let lengths = input.content.as_ref().ok().and_then(|content| response_lengths(content, format));
+        let combine_one = |conversation: usize| {
+            let answers = parts.iter().map(|part| &part.answers[index][conversation]).collect();
+            let characters = lengths.as_ref().and_then(|lengths| lengths.get(conversation).copied());
+            ScoredParts { options, input, conversation, characters, answers }.to_answer(combination, &version)
+        };
+        combined.push((0..input.conversations).map(combine_one).collect());
+    }
+
+    let times = parts.iter().map(|part| part.times).max_by_key(|times| times.total).unwrap_or_default();
+    let outlines = parts.first_mut().map(|part| mem::take(&mut part.outlines)).unwrap_or_default();
+    RawAnswers { answers: combined, outlines, times }
+}
+
+fn version_of(part: &RawAnswers) -> Option<Version> {
+    let score = part.answers.iter().flatten().find_map(|answer| answer.result.as_ref().ok())?;
+    Some(Version { generation: score.stamp.generation, fingerprint: Arc::clone(&score.fingerprint) })
+}
+
+/// Names the part in its problem.
+pub(super) fn of_part(part: &RewardPart, problem: Problem) -> Problem {
+    Problem { message: format!("the part {} has no score: {}", part.name, problem.message), ..problem }
+}
+
+/// Returns the problem of a response that lacks its number.
+pub(super) fn missing_number(column: &str) -> Problem {
+    let message = format!("the row needs the column {column}, with one finite number for each response");
+    Problem::from(&ItemError::from(ItemErrorKind::Row(message)))
+}
+
+impl ScoredParts<'_> {
+    fn to_answer(&self, combination: &Combination, version: &Version) -> Answer {
+        if let Err(error) = &self.input.content {
+            return Answer::invalid(error);
+        }
+
+        let mut part_scores = Vec::with_capacity(combination.parts.len());
+        let mut failures = Vec::new();
+        for part in &combination.parts {
+            let result = self.score_of(&part.source);
+            part_scores.push(v1::PartScore { name: part.name.clone(), score: result.as_ref().ok().copied() });
+            if let Err(failure) = result {
+                failures.push(PartFailure { problem: of_part(part, failure.problem), ..failure });
+            }
+        }
+
+        // a substitute must hide no outage, and a retry cannot mend an invalid row
+        let failure = failures
+            .into_iter()
+            .min_by_key(|failure| (failure.is_covered, failure.problem.conversation_status() != v1::Status::Invalid));
+        let is_fault_of_response = failure.as_ref().is_some_and(|failure| failure.is_covered);
+        let result = match failure {
+            Some(failure) => Err(failure.problem),
+            None => {
+                let scores: Vec<_> = part_scores.iter().filter_map(|part| part.score).collect();
+                self.to_score(combination.reward(&scores), version)
+            }
+        };
+
+        let is_truncated = self.answers.iter().any(|answer| answer.truncated_from > 0);
+        Answer {
+            result,
+            tokens: self.sum(|answer| answer.tokens),
+            truncated_from: if is_truncated { self.sum(|answer| answer.truncated_from.max(answer.tokens)) } else { 0 },
+            unread: self.answers.iter().map(|answer| answer.unread).collect(),
+            guesses: self.answers.iter().map(|answer| answer.guesses).collect(),
+            is_fault_of_response,
+            cached: self.answers.iter().all(|answer| answer.cached),
+            verdicts: self.answers.iter().flat_map(|answer| answer.verdicts.clone()).collect(),
+            substitute: None,
+            part_scores: part_scores.into(),
+        }
+    }
+
+    fn score_of(&self, source: &ScoreSource) -> Result<f32, PartFailure> {
+        let uncovered = |problem| PartFailure { problem, is_covered: false };
+        match source {
+            ScoreSource::Length(penalty) => {
+                self.characters.map(|count| penalty.score(count)).ok_or_else(|| uncovered(Problem::internal()))
+            }
+            ScoreSource::Column(column) => {
+                self.input.number(column, self.conversation).ok_or_else(|| uncovered(missing_number(column)))
+            }
+            ScoreSource::Model(name) => {
+                let found = self.options.parts.iter().zip(&self.answers).find(|(part, _)| part.model.name == *name);
+                let (part, answer) = found.ok_or_else(|| uncovered(Problem::internal()))?;
+                match &answer.result {
+                    Ok(score) => Ok(score.outputs.score),
+                    Err(problem) => {
+                        Err(PartFailure { problem: problem.clone(), is_covered: is_covered(part, self.input, answer) })
+                    }
+                }
+            }
+        }
+    }
+
+    fn to_score(&self, reward: f32, version: &Version) -> Result<ComputedScore, Problem> {
+        if !reward.is_finite() {
+            let message = "the reward is not finite: correct the weights and the scales of its parts";
+            return Err(Problem::new(ProblemCode::BadRequest, message));
+        }
+
+        let first = self.answers.first().ok_or_else(Problem::internal)?.result.clone()?;
+        Ok(ComputedScore {
+            outputs: Outputs { score: reward, others: Box::default() },
+            output_names: Arc::default(),
+            reads: Box::default(),
+            stamp: Stamp { generation: version.generation, ..first.stamp },
+            fingerprint: Arc::clone(&version.fingerprint),
+            tokens: self.sum(|answer| answer.result.as_ref().map_or(0, |score| score.tokens)),
+            reused_tokens: self.sum(|answer| answer.result.as_ref().map_or(0, |score| score.reused_tokens)),
+            ..first
+        })
+    }
+
+    fn sum(&self, count: impl Fn(&Answer) -> u32) -> u32 {
+        self.answers.iter().copied().map(count).fold(0, u32::saturating_add)
+    }
+}

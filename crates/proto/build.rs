@@ -10,10 +10,11 @@ const FILES: [&str; 6] = [
 ];
 
 /// Messages that can also be serialized as JSON.
-const SERIALIZED: [&str; 18] = [
+const SERIALIZED: [&str; 22] = [
     "GetStatusResponse", "ModelStatus", "TenantStatus", "ReplicaStatus", "RankStatus", "Usage", "ScoreSpread",
     "ModelVersions", "ModelVersion", "VersionChange", "VersionComparison", "ComparedPair", "ComparedConversation",
-    "ReplacementProgress", "CurvePoint", "Wait", "BudgetStatus", "UsageTotal",
+    "ReplacementProgress", "CurvePoint", "Wait", "BudgetStatus", "UsageTotal", "RunStatus", "NamedMean", "CheckStatus",
+    "Divergence",
 ];
 /// Enum fields of these messages, with the functions that serialize them as words.
 const SERIALIZED_AS_WORDS: [(&str, &str); 3] = [

@@ -69,8 +69,10 @@ RECIPES = {
     "qwen3_5": Recipe("qwen3_5", seed=20, intermediate=64, vocab=640),
     "qwen3_5-images": Recipe("qwen3_5", seed=21, layers=2, intermediate=64, vocab=640, dtype="float16", images=True),
     "internlm2": Recipe("internlm2", seed=19, layout=4, layers=3, dtype="float16", hidden=128, head_dim=16),
+    "gemma": Recipe("gemma", seed=22, layers=2, heads=4, intermediate=64, vocab=640),
+    "gemma-multi-query": Recipe("gemma", seed=23, layout=4, layers=2, hidden=32, kv_heads=1, head_dim=256, intermediate=64, vocab=640),
 }
-ALTERNATING = {"gemma2", "gemma3", "mistral"}  # templates that refuse a system role
+ALTERNATING = {"gemma", "gemma2", "gemma3", "mistral"}  # templates that refuse a system role
 
 # === text ===
 
@@ -329,7 +331,7 @@ def qwen_tokenizer(rng, recipe):
 
 def make_tokenizer(rng, recipe):
     build = dict(
-        gemma2=gemma_tokenizer, gemma3=gemma_tokenizer, internlm2=internlm2_tokenizer, llama=llama_tokenizer,
+        gemma=gemma_tokenizer, gemma2=gemma_tokenizer, gemma3=gemma_tokenizer, internlm2=internlm2_tokenizer, llama=llama_tokenizer,
         mistral=mistral_tokenizer, qwen2=qwen_tokenizer, qwen3=qwen_tokenizer,
         qwen3_5=qwen_tokenizer)[recipe.arch]
     tok, template, names = build(rng, recipe)
@@ -348,6 +350,8 @@ def make_config(recipe, tok):
         num_key_value_heads=recipe.kv_heads, head_dim=recipe.head_dim, intermediate_size=recipe.intermediate, num_labels=1,
         pad_token_id=tok.pad_token_id, bos_token_id=tok.bos_token_id, eos_token_id=tok.eos_token_id,
         rms_norm_eps=1e-3)  # large, so that a wrong one shows
+    if recipe.arch == "gemma":
+        return transformers.GemmaConfig(**shape, max_position_embeddings=8192)
     if recipe.arch == "gemma2":
         # the scalar is not head_dim: the 27B's is 144 where head_dim is 128
         return transformers.Gemma2Config(
@@ -403,11 +407,12 @@ def weight_law(name, fan_in, recipe):
     is kept to `branch`, so that rounding does not grow from layer to layer: a trained network is calm in that way too.
     """
     branch, gemma = 0.3, recipe.arch.startswith("gemma")
+    norms_output = gemma and recipe.arch != "gemma"
     if "A_log" in name or "dt_bias" in name:
         return (-2.0, 1.5) if "A_log" in name else (-1.0, 1.0)  # states that last for a few tokens, or for several chunks
     if "linear_attn.norm" not in name and "norm" in name and recipe.arch == "qwen3_5":
         return 0.0, 0.3  # applied as (1 + w)
-    if gemma and ("post_attention_layernorm" in name or "post_feedforward_layernorm" in name):
+    if norms_output and ("post_attention_layernorm" in name or "post_feedforward_layernorm" in name):
         return branch - 1.0, 0.1  # applied as (1 + w), to the output of the block
     if "bias" in name:
         return 0.0, 0.5
@@ -419,7 +424,7 @@ def weight_law(name, fan_in, recipe):
         return 0.0, 1.0
     if "q_proj" in name or "k_proj" in name:
         return 0.0, 2.0 * fan_in ** -0.5
-    if not gemma and ("o_proj" in name or "out_proj" in name or "down_proj" in name):
+    if not norms_output and ("o_proj" in name or "out_proj" in name or "down_proj" in name):
         return 0.0, branch * fan_in ** -0.5
     return 0.0, fan_in ** -0.5
 
@@ -449,6 +454,8 @@ def to_layout_4(folder):
         config["rope_scaling"] = rope
     config["torch_dtype"] = config.pop("dtype")
     config.pop("layer_types", None)
+    if config["model_type"] == "gemma":
+        config |= dict(hidden_act="gelu", hidden_activation=None)
     if config["model_type"] == "gemma2":
         config |= dict(hidden_act=config["hidden_activation"], sliding_window_size=config["sliding_window"], cache_implementation="hybrid")
     config["transformers_version"] = "4.44.2"
@@ -578,6 +585,7 @@ def sensitivity(folder):
         return dict(rope_parameters={full: full_rope | of_full, sliding: sliding_rope | of_sliding})
 
     mistakes = {
+        "gemma": {"erf gelu": dict(hidden_act="gelu"), "silu": dict(hidden_act="silu"), "theta": dict(rope_parameters=plain_rope)},
         "gemma2": {
             "no soft-cap": dict(attn_logit_softcapping=None), "scale from head_dim": dict(query_pre_attn_scalar=config.head_dim),
             "window + 1": dict(sliding_window=window + 1), "no window": dict(sliding_window=1 << 20),

@@ -8,10 +8,13 @@ use std::path::{Path, PathBuf};
 use protocol::{Disagreement, Expected, Outputs, Partials, RankStep, Stamp};
 
 /// The checkpoints with committed reference scores. `tests/golden/README.md` describes each of them.
-pub const GOLDEN: [&str; 10] = [
+pub const GOLDEN: [&str; 11] = [
     "gemma2-v4", "gemma2-v5", "gemma3", "internlm2", "llama-sharded", "mistral", "qwen2", "qwen3", "qwen3_5",
-    "qwen3_5-images",
+    "qwen3_5-images", "gemma",
 ];
+
+/// A checkpoint with one key head. It is not in [`GOLDEN`], whose checkpoints tests divide between ranks.
+pub const MULTI_QUERY: &str = "gemma-multi-query";
 
 /// A checkpoint whose conversations end with its pad token, so that scores are read at the token before. The gateway
 /// does that and not the replica. It is therefore not in [`GOLDEN`], whose token ids tests send to replicas directly.

@@ -38,6 +38,8 @@ pub struct Blueprint {
     pub activation: Activation,
     /// Field of config.json that names the activation.
     pub activation_field: &'static str,
+    /// Name of another function that transformers replaces by this activation when it reads that field.
+    pub activation_alias: Option<&'static str>,
     /// Elements of a head that the rotary embedding rotates together.
     pub rope_pairs: RopePairs,
     /// Rotary embeddings of the layers.

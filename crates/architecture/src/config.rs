@@ -182,7 +182,8 @@ impl Config {
     }
 
     fn read(blueprint: &'static Blueprint, fields: &mut ConfigFields) -> Result<Self> {
-        let activations = blueprint.activation.names().iter().map(|name| json!(name));
+        let activations =
+            blueprint.activation.names().iter().chain(&blueprint.activation_alias).map(|name| json!(name));
         fields.must_be(blueprint.activation_field, &activations.collect::<Vec<_>>())?;
 
         let layer_count: usize = fields.required("num_hidden_layers")?;

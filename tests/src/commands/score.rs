@@ -286,7 +286,7 @@ fn extra_and_null_columns_do_not_change_a_row() {
 #[test]
 fn messages_groups_text_and_ids_are_the_same_conversation() {
     for (name, bos) in
-        GOLDEN.into_iter().zip(["<bos>", "<bos>", "<bos>", "<s>", "<|begin_of_text|>", "<s>", "", "", "", ""])
+        GOLDEN.into_iter().zip(["<bos>", "<bos>", "<bos>", "<s>", "<|begin_of_text|>", "<s>", "", "", "", "", "<bos>"])
     {
         let text = rendered(name, VALID);
         let text = text.strip_prefix(bos).unwrap_or(&text);

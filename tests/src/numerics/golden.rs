@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use model::{Compute, Device, Dtype, Projections};
 use serde_json::{Value, json};
-use tests::{EOS_PAD, GOLDEN, golden};
+use tests::{EOS_PAD, GOLDEN, MULTI_QUERY, golden};
 
 use crate::support::assay::{golden_rows, jsonl, messages, score, token_ids};
 use crate::support::features::{FEATURE_FLAGS, dot_product, head};
@@ -139,6 +139,16 @@ fn every_golden_score_matches_hugging_face_with_host_kernels_in_f32() {
 #[test]
 fn every_golden_score_is_as_exact_as_hugging_face_with_host_kernels_in_bf16() {
     check_golden_scores(compute(Device::HostKernels, Dtype::Bf16));
+}
+
+#[test]
+fn a_model_with_one_key_head_matches_hugging_face() {
+    let of_command = score(&golden(MULTI_QUERY), &[], messages(&golden_rows(MULTI_QUERY))).all_scores();
+    assert_eq!(of_command.len(), golden_rows(MULTI_QUERY).len());
+    assert!(relative_error(MULTI_QUERY, Compute::default(), &of_command) < 1.0, "{of_command:?}");
+
+    let kernels = compute(Device::HostKernels, Dtype::F32);
+    assert!(relative_error(MULTI_QUERY, kernels, &scores(MULTI_QUERY, kernels, 1)) < 1.0);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use tests::{EOS_PAD, GOLDEN, golden, repo_root};
+use tests::{EOS_PAD, GOLDEN, MULTI_QUERY, golden, repo_root};
 
 /// Returns the names and texts of all Rust files.
 pub(crate) fn sources() -> Vec<(String, String)> {
@@ -28,8 +28,10 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
             let is_hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github" | ".cargo");
             let is_generated =
                 name == "target" || path.join("pyvenv.cfg").exists() || path.join("CACHEDIR.TAG").exists();
-            let is_data =
-                GOLDEN.iter().chain([&EOS_PAD, &"adapters", &"encoders"]).any(|checkpoint| path == golden(checkpoint));
+            let is_data = GOLDEN
+                .iter()
+                .chain([&EOS_PAD, &MULTI_QUERY, &"adapters", &"encoders"])
+                .any(|checkpoint| path == golden(checkpoint));
             if is_hidden || is_generated || is_data {
                 continue;
             }

@@ -26,6 +26,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     norm_weight: NormWeight::OnePlusStored,
     activation: Activation::GeluTanh,
     activation_field: "hidden_activation",
+    activation_alias: None,
     rope_pairs: RopePairs::Halves,
     ropes: Ropes::One,
     default_rotary_fraction: 1.0,

@@ -38,6 +38,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     norm_weight: NormWeight::OnePlusStored,
     activation: Activation::GeluTanh,
     activation_field: "hidden_activation",
+    activation_alias: None,
     rope_pairs: RopePairs::Halves,
     ropes: Ropes::ByWindow { default: 1e6, sliding_field: "rope_local_base_freq", default_sliding: 1e4 },
     default_rotary_fraction: 1.0,

@@ -31,6 +31,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     norm_weight: NormWeight::Stored,
     activation: Activation::Silu,
     activation_field: "hidden_act",
+    activation_alias: None,
     rope_pairs: RopePairs::Halves,
     ropes: Ropes::One,
     default_rotary_fraction: 1.0,

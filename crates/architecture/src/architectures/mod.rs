@@ -1,5 +1,6 @@
 //! The implemented architectures. Each one has a file with its blueprint, an entry in `ALL`, and a golden checkpoint.
 
+mod gemma;
 mod gemma2;
 mod gemma3;
 mod internlm2;
@@ -12,7 +13,8 @@ mod qwen3_5;
 use crate::blueprint::Blueprint;
 
 /// All architectures of decoders.
-pub const ALL: [&Blueprint; 8] = [
+pub const ALL: [&Blueprint; 9] = [
+    &gemma::BLUEPRINT,
     &gemma2::BLUEPRINT,
     &gemma3::BLUEPRINT,
     &internlm2::BLUEPRINT,

@@ -29,6 +29,7 @@ pub(super) const BLUEPRINT: Blueprint = Blueprint {
     norm_weight: NormWeight::OnePlusStored,
     activation: Activation::Silu,
     activation_field: "hidden_act",
+    activation_alias: None,
     rope_pairs: RopePairs::Halves,
     ropes: Ropes::One,
     default_rotary_fraction: 0.25,

@@ -42,6 +42,16 @@ fn without(mut config: Value, name: &str) -> Value {
     config
 }
 
+/// A reward model with the sizes of Gemma-7B, as written by transformers 4.
+fn gemma_v4() -> Value {
+    json!({
+        "architectures": ["GemmaForSequenceClassification"], "model_type": "gemma", "id2label": {"0": "LABEL_0"},
+        "hidden_size": 3072, "intermediate_size": 24_576, "num_hidden_layers": 28, "num_attention_heads": 16,
+        "num_key_value_heads": 16, "head_dim": 256, "vocab_size": 256_000, "max_position_embeddings": 8192,
+        "hidden_act": "gelu", "hidden_activation": null, "rms_norm_eps": 1e-6, "rope_theta": 10_000.0,
+    })
+}
+
 /// The text model of Gemma-3-4B, as written by transformers 4.
 fn gemma3_v4() -> Value {
     json!({

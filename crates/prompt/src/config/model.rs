@@ -66,7 +66,7 @@ fn apply_text_config(fields: &mut ConfigFields) {
 
 fn take_pad_token_id(fields: &mut ConfigFields, model_type: Option<&str>) -> Result<Option<u32>, Error> {
     // Gemma's configuration class sets a default for a missing field, but not for null
-    let is_gemma = matches!(model_type, Some("gemma2" | "gemma3" | "gemma3_text"));
+    let is_gemma = matches!(model_type, Some("gemma" | "gemma2" | "gemma3" | "gemma3_text"));
     if is_gemma && !fields.has("pad_token_id") {
         return Ok(Some(0));
     }

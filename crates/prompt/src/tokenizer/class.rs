@@ -89,7 +89,7 @@ impl TokenizerClass {
             Some("qwen2") => return Ok(Self::Qwen2),
             Some("qwen3_5") => return Ok(Self::Qwen3_5),
 
-            Some("gemma2" | "gemma3" | "gemma3_text") => Self::Gemma,
+            Some("gemma" | "gemma2" | "gemma3" | "gemma3_text") => Self::Gemma,
             Some("qwen3") => Self::Qwen2,
             Some("qwen3_5_text") => Self::Qwen3_5,
             _ => family.map_or(Self::File, |family| Self::Pair(PairClass(family))),

@@ -1,7 +1,7 @@
 //! The effect of every field that transformers 5.27 reads for the implemented architectures, and of the fields that
 //! other programs write.
 //!
-//! The table was made from models/{gemma2,gemma3,llama,mistral,qwen2,qwen3}, configuration_utils.py,
+//! The table was made from models/{gemma,gemma2,gemma3,llama,mistral,qwen2,qwen3}, configuration_utils.py,
 //! modeling_{utils,layers,rope_utils}.py, masking_utils.py, cache_utils.py, utils/generic.py, quantizers/auto.py and
 //! models/auto.
 
@@ -24,7 +24,7 @@ use FieldOutcome::{NoEffect, Refused, Used, Warned};
 /// The models that a row applies to, a field, its values, and the effect that each of the values has.
 type FieldRow = (&'static str, &'static str, Value, FieldOutcome);
 
-const ALL: &str = "gemma2 gemma3_text internlm2 llama mistral qwen2 qwen3";
+const ALL: &str = "gemma gemma2 gemma3_text internlm2 llama mistral qwen2 qwen3";
 
 fn table() -> Vec<FieldRow> {
     let mut table = sizes();
@@ -50,6 +50,9 @@ fn sizes() -> Vec<FieldRow> {
         ("internlm2 llama mistral qwen2 qwen3", "hidden_act", json!(["gelu", null]), Refused),
         ("gemma2 gemma3_text", "hidden_activation", json!(["gelu", null]), Refused),
         ("gemma2 gemma3_text", "hidden_act", json!(["gelu", null]), NoEffect),
+        ("gemma", "hidden_act", json!(["gelu", "gelu_pytorch_tanh"]), NoEffect),
+        ("gemma", "hidden_act", json!(["silu", null]), Refused),
+        ("gemma", "hidden_activation", json!(["gelu", "gelu_pytorch_tanh", null]), NoEffect),
         (ALL, "per_layer_config", json!([{"1": {"sliding_window": 8}}]), Refused),
         (ALL, "per_layer_config", json!([null, {}]), NoEffect),
     ]
@@ -59,26 +62,26 @@ fn attention() -> Vec<FieldRow> {
     vec![
         (ALL, "is_causal", json!([false, 0]), Refused),
         (ALL, "is_causal", json!([true, null]), NoEffect),
-        ("gemma2 gemma3_text", "use_bidirectional_attention", json!([true]), Refused),
-        ("gemma2 gemma3_text", "use_bidirectional_attention", json!([false, null]), NoEffect),
+        ("gemma gemma2 gemma3_text", "use_bidirectional_attention", json!([true]), Refused),
+        ("gemma gemma2 gemma3_text", "use_bidirectional_attention", json!([false, null]), NoEffect),
         ("internlm2 llama mistral qwen2 qwen3", "use_bidirectional_attention", json!([true]), Warned),
         ("internlm2", "bias", json!([true]), Refused),
         ("internlm2", "bias", json!([false]), NoEffect),
-        ("gemma2 gemma3_text llama qwen3", "attention_bias", json!([true]), Refused),
+        ("gemma gemma2 gemma3_text llama qwen3", "attention_bias", json!([true]), Refused),
         ("internlm2 mistral qwen2", "attention_bias", json!([true]), Warned),
         ("llama", "mlp_bias", json!([true]), Refused),
-        ("gemma2 gemma3_text internlm2 mistral qwen2 qwen3", "mlp_bias", json!([true]), Warned),
+        ("gemma gemma2 gemma3_text internlm2 mistral qwen2 qwen3", "mlp_bias", json!([true]), Warned),
         ("gemma2 gemma3_text", "query_pre_attn_scalar", json!([100]), Used),
         ("gemma2 gemma3_text", "query_pre_attn_scalar", json!([null, 0]), Refused),
         ("gemma2", "attn_logit_softcapping", json!([30.0, null]), Used),
         // transformers keeps it, and never applies it
         ("gemma3_text", "attn_logit_softcapping", json!([30.0]), NoEffect),
-        ("internlm2 llama mistral qwen2 qwen3", "attn_logit_softcapping", json!([30.0]), Warned),
+        ("gemma internlm2 llama mistral qwen2 qwen3", "attn_logit_softcapping", json!([30.0]), Warned),
         ("gemma2 gemma3_text", "final_logit_softcapping", json!([10.0, null]), NoEffect),
         ("gemma2 gemma3_text mistral", "sliding_window", json!([64]), Used),
         ("mistral", "sliding_window", json!([null]), Used),
         ("gemma2 gemma3_text", "sliding_window", json!([null, 0]), Refused),
-        ("internlm2 llama", "sliding_window", json!([64]), Warned),
+        ("gemma internlm2 llama", "sliding_window", json!([64]), Warned),
         ("gemma3_text", "sliding_window_pattern", json!([3]), Used),
         ("gemma3_text", "sliding_window_pattern", json!([0, null]), Refused),
         ("gemma3_text", "rope_local_base_freq", json!([5000]), Used),
@@ -119,7 +122,7 @@ fn heads() -> Vec<FieldRow> {
         (ALL, "problem_type", json!(["regression"]), NoEffect),
         (ALL, "value_head_prefix", json!(["value_head"]), Used),
         (ALL, "value_head_prefix", json!([null]), NoEffect),
-        ("gemma2 gemma3_text", "tie_word_embeddings", json!([false]), Used),
+        ("gemma gemma2 gemma3_text", "tie_word_embeddings", json!([false]), Used),
         ("internlm2 llama mistral qwen2 qwen3", "tie_word_embeddings", json!([true]), Used),
         (ALL, "tie_last_hidden_states", json!([true, false]), NoEffect),
         (ALL, "output_hidden_states", json!([true]), NoEffect),
@@ -171,7 +174,9 @@ fn other_programs() -> Vec<FieldRow> {
 #[test]
 fn each_field_does_what_it_does_in_transformers() {
     let table = table();
-    for config in [gemma2_v4(), gemma3_v4(), internlm2(), llama_v4(), mistral_v4(), qwen2_v4(), qwen3_v4()] {
+    // fewer key heads than query heads, so that null changes them
+    let gemma = with(gemma_v4(), json!({"num_key_value_heads": 4}));
+    for config in [gemma, gemma2_v4(), gemma3_v4(), internlm2(), llama_v4(), mistral_v4(), qwen2_v4(), qwen3_v4()] {
         let config = with(config, json!({"rope_scaling": null}));
         let expected = parse_valid(&config);
         let model = expected.backbone.blueprint().unwrap().model_type;

@@ -19,6 +19,7 @@ fn the_tokenizer_class_is_chosen_as_in_transformers() {
     for (tokenizer_class, model_type, is_byte_level, expected) in [
         ("", "", true, TokenizerClass::File),
         ("", "llama", false, TokenizerClass::File),
+        ("", "gemma", false, TokenizerClass::Gemma),
         ("", "gemma2", false, TokenizerClass::Gemma),
         ("", "qwen3", true, TokenizerClass::Qwen2),
         ("PreTrainedTokenizerFast", "gemma2", false, TokenizerClass::File),

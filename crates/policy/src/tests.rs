@@ -210,3 +210,14 @@ fn the_tools_of_a_separate_template_are_no_system_text() {
     let input = read(policy, format!("{HEAD}S Call these: {tools}{ASKED}"), "</think>A").unwrap();
     assert_eq!(outline(&input), "system=S | user=Q | assistant=A");
 }
+
+#[test]
+fn each_answer_of_an_episode_loses_one_end_token() {
+    for end in ["", "{{ eos_token if m.role == 'assistant' }}"] {
+        let turns = "{% for m in messages %}<|{{ m.role }}|>{{ m.content }}";
+        let template = [turns, end, "{% endfor %}{{ '<|assistant|>' if add_generation_prompt }}"].concat();
+        let episode = "A<E><|user|>B<E><|assistant|>C<E><E><|user|>D<|assistant|>F<E><E>";
+        let input = read(learn(&template, ",turns").unwrap(), "<|user|>Q<|assistant|>", episode).unwrap();
+        assert_eq!(outline(&input), "user=Q | assistant=A | user=B<E> | assistant=C<E> | user=D | assistant=F<E>");
+    }
+}

@@ -117,6 +117,12 @@ impl PromptForm {
         Some(text.len() - turn.len() + prefill.unwrap_or_default())
     }
 
+    /// True if the template itself writes this token after a turn of the assistant.
+    pub(crate) fn follows_answers(&self, token: &str) -> bool {
+        let mut separators = self.separators.iter().filter(|separator| separator.from == Role::Assistant);
+        separators.any(|separator| separator.pattern.first_text().trim_start().starts_with(token))
+    }
+
     /// True if a text has any token of the separators.
     pub(crate) fn has_marker(&self, text: &str) -> bool {
         self.markers.iter().any(|marker| text.contains(marker))

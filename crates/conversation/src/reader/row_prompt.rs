@@ -303,12 +303,25 @@ impl RowPrompt {
         let (text, _) = self.turn_of_policy(policy, response);
         let turns = if format.has_turns { policy.prompt.split_turns(Role::Assistant, &text) } else { Vec::new() };
         if turns.len() > 1 {
-            return Some(turns.iter().map(|(role, text)| policy.message(*role, text)).collect());
+            let mut messages = Vec::new();
+            for (index, (role, text)) in turns.iter().enumerate() {
+                let is_inner_answer = *role == Role::Assistant && index + 1 < turns.len();
+                messages.push(
+                    policy.message(*role, if is_inner_answer { self.strip_inner_end(policy, text) } else { text }),
+                );
+            }
+            return Some(messages);
         }
         match policy.response.split(&text) {
             (Some(_), _) if moves_reasoning => Some(vec![policy.message(Role::Assistant, &text)]),
             _ => None,
         }
+    }
+
+    /// Removes the end token of a turn before a separator. If the separator starts with that token, this is a repeat.
+    fn strip_inner_end<'t>(&self, policy: &Policy, turn: &'t str) -> &'t str {
+        let content = self.options.format.strip_end(turn);
+        if policy.prompt.follows_answers(turn[content.len()..].trim()) { turn } else { content }
     }
 
     /// Returns the input for such messages. `whole` has the response as one text, for a template that refuses its turns.

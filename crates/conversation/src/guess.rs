@@ -23,6 +23,8 @@ pub enum Guess {
     ResponseText,
     /// Reasoning is dropped from a text with other tags than those around one leading block.
     Reasoning,
+    /// A text without tags is an answer, although its prompt may have opened reasoning.
+    OpenReasoning,
     /// The lines of a rubric are separate criteria.
     RubricLines,
     /// A number in a criterion may be its weight or a part of its text.
@@ -54,6 +56,7 @@ impl Named for Guess {
         (Self::ResponseTurns, "response_turns"),
         (Self::ControlToken, "control_token"),
         (Self::ResponseText, "response_text"),
+        (Self::OpenReasoning, "open_reasoning"),
         (Self::Reasoning, "reasoning"),
         (Self::RubricLines, "rubric_lines"),
         (Self::RubricWeights, "rubric_weights"),
@@ -92,6 +95,10 @@ impl Guess {
             Self::Reasoning => {
                 "the reasoning is not one leading block with known tags: decode with special tokens, and if the prompt \
                  opens the block, send it rendered; name the policy (--policy) for the tags"
+            }
+            Self::OpenReasoning => {
+                "the policy's template opens reasoning, so a text without the closing tag may be an answer or unfinished \
+                 reasoning: send the prompt rendered, or give an answer as a message"
             }
             Self::RubricLines => {
                 "each item of a rubric is a criterion: if they are levels of one scale, give an object with text and \

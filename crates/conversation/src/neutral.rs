@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::reader::names::TOOL_CALLS;
-use crate::{Content, Input, Message, MessageOptions, Reasoning, Role, UnreadAction, drop_reasoning};
+use crate::{Content, Guess, Input, Message, MessageOptions, Reasoning, Role, UnreadAction, drop_reasoning};
 
 const NEUTRAL_TEXT: &str = "a";
 /// Number of responses that a comparison needs.
@@ -40,7 +40,8 @@ impl Input {
         let dropped = if options.reasoning == Some(Reasoning::Drop) { drop_reasoning(self, format).ok() } else { None };
         let input = dropped.as_ref().unwrap_or(self);
         let is_refused = |index| {
-            options.check_guesses(input.guesses_of(index)).is_err()
+            // any response can run out of tokens while it reasons
+            options.check_guesses(input.guesses_of(index) - Guess::OpenReasoning.into()).is_err()
                 || (refuses_end && !input.kept_end_token(&[index]).is_empty())
         };
         (0..self.conversation_count()).map(is_refused).collect()

@@ -5,7 +5,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Guesses, ItemError, ItemErrorKind, Part, PolicyFormat, Unread};
+use crate::{Guess, Guesses, ItemError, ItemErrorKind, Part, PolicyFormat, Unread};
 
 /// The way in which conversations are read. An option that is not set has its default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -202,8 +202,11 @@ impl MessageOptions {
     /// Returns the guesses that a result names.
     ///
     /// # Errors
-    /// If there are any, and these options refuse them.
+    /// If there are any, and these options refuse them, or if one decides whether the whole response is dropped.
     pub fn check_guesses(self, guesses: Guesses) -> Result<Guesses, ItemError> {
+        if guesses.contains(Guess::OpenReasoning) && self.reasoning == Some(Reasoning::Drop) {
+            return Err(ItemErrorKind::OpenReasoning.into());
+        }
         if !guesses.is_empty() && self.guesses == Some(UnreadAction::Refuse) {
             return Err(ItemErrorKind::Guess(guesses).into());
         }

@@ -81,15 +81,15 @@ fn reasoning_in_other_delimiters_becomes_a_field() {
 #[test]
 fn after_messages_the_default_prefill_counts_and_doubt_is_named() {
     let policy = learn(TAGGED, "").unwrap();
-    for (response, expected, is_guess) in [
-        ("R</think>A<|stop|>", "<think>R</think>A", false),
-        ("<think></think>A", "A", false),
-        ("R", "<think>R", true),
-        ("A<|stop|>", "A", true),
+    for (response, expected, guesses) in [
+        ("R</think>A<|stop|>", "<think>R</think>A", ""),
+        ("<think></think>A", "A", ""),
+        ("R", "R", "open_reasoning"),
+        ("A<|stop|>", "A", "reasoning"),
     ] {
         let input = read(policy, json!([{"role": "user", "content": "Q"}]), response).unwrap();
         assert_eq!(outline(&input), format!("user=Q | assistant={expected}"));
-        assert_eq!(input.guesses_of(0).contains(Guess::Reasoning), is_guess, "{response}");
+        assert_eq!(input.guesses_of(0).to_string(), guesses, "{response}");
     }
 }
 
@@ -175,12 +175,12 @@ fn a_format_refers_to_its_policy_by_content() {
 }
 
 #[test]
-fn a_response_cannot_leave_reasoning_that_its_template_always_opens() {
+fn an_end_token_shows_no_answer_if_the_template_always_opens_reasoning() {
     let policy = learn(&TAGGED.replace("{{ '</think>' if fast }}", ""), "").unwrap();
     for response in ["R", "R<|stop|>"] {
         let input = read(policy, json!([{"role": "user", "content": "Q"}]), response).unwrap();
-        assert_eq!(outline(&input), "user=Q | assistant=<think>R");
-        assert!(input.guesses_of(0).contains(Guess::Reasoning));
+        assert_eq!(outline(&input), "user=Q | assistant=R");
+        assert!(input.guesses_of(0).contains(Guess::OpenReasoning));
     }
 }
 

@@ -229,6 +229,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::UnreadVariable(_)
             | ItemErrorKind::Unread(_)
             | ItemErrorKind::Guess(_)
+            | ItemErrorKind::OpenReasoning
             | ItemErrorKind::ReservedVariable(_)
             | ItemErrorKind::NotForPairs(_)
             | ItemErrorKind::NotForPreferences(_)

@@ -110,3 +110,24 @@ fn select_needs_the_policy_only_without_a_record_of_the_scoring() {
         fs::remove_file(&best).unwrap();
     }
 }
+
+#[test]
+fn a_plain_answer_is_never_dropped_as_reasoning() {
+    let pair = json!({"prompt": "Why?", "chosen": "8", "rejected": "9"});
+    let group = json!({"prompt": "Why?", "responses": ["8", "Hm.</think>9"]});
+    let rows = jsonl([pair, group]);
+    let expected = &score(&golden(MODEL), &[], &rows).lines[0]["scores"];
+
+    let policy = golden("qwen3_5").display().to_string();
+    let kept = &score(&golden(MODEL), &["--policy", &policy], &rows).lines[1];
+    assert_eq!([&kept["scores"][0], &kept["guesses"][0]], [&expected[0], &json!(["open_reasoning"])]);
+
+    let flags = ["--policy", &policy, "--reasoning", "drop"];
+    let dropped = score(&golden(MODEL), &flags, &rows).lines;
+    assert_eq!([&dropped[0]["scores"], &dropped[1]["scores"]], [expected, &json!([null, expected[1]])]);
+    assert!(dropped[1].to_string().contains("give an answer as a message"), "{}", dropped[1]);
+
+    let server = UpServer::start(&golden(MODEL), &flags);
+    let cut_off = json!({"prompt": [{"role": "user", "content": "Why?"}], "response": "Hm, so"});
+    assert_eq!(post(&server.endpoint, "/slime/reward?missing=-50", &cut_off), (200, json!(-50.0)));
+}

@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
 pub use self::prompt::{ParsedPrompt, PromptForm, Separator, Switch};
 pub use self::response::ResponseForm;
-use crate::{Message, Role};
+use crate::{Guess, Guesses, Message, Role};
 
 /// The way in which a policy's template writes conversations.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
@@ -81,26 +81,28 @@ impl Policy {
         self.message(role, text)
     }
 
-    /// Returns the prefill of a response whose prompt has arrived as messages, and true if it may have been another.
-    pub(crate) fn infer_prefill(&self, response: &str, is_finished: bool) -> (&str, bool) {
+    /// Returns the prefill of a response whose prompt has arrived as messages, and the doubt that remains.
+    pub(crate) fn infer_prefill(&self, response: &str, is_finished: bool) -> (&str, Guesses) {
         let form = &self.response;
         let prefills = || self.prompt.prefills();
         let is_whole_turn = prefills().any(|prefill| !prefill.is_empty() && response.starts_with(prefill));
         if is_whole_turn || form.starts_reasoning(response) {
-            return ("", false);
+            return ("", Guesses::default());
         }
 
         let default = prefills().next().unwrap_or_default();
-        let Some(opening) = prefills().find(|prefill| form.is_open(prefill)) else { return (default, false) };
-        if response.contains(&form.reasoning_close) {
-            (opening, opening != default)
-        } else if opening != default {
-            (default, false)
+        let Some(opening) = prefills().find(|prefill| form.is_open(prefill)) else {
+            return (default, Guesses::default());
+        };
+        let is_closed = response.contains(&form.reasoning_close);
+        if is_closed == (opening == default) {
+            (default, Guesses::default())
+        } else if is_closed {
+            (opening, Guess::Reasoning.into())
         } else if is_finished && prefills().any(|prefill| !form.is_open(prefill)) {
-            ("", true)
+            ("", Guess::Reasoning.into())
         } else {
-            // it may also be a plain answer from a data set
-            (opening, true)
+            ("", Guess::OpenReasoning.into())
         }
     }
 }

@@ -276,8 +276,19 @@ impl Comparison {
 }
 
 impl From<Input> for Reading {
-    fn from(input: Input) -> Self {
+    fn from(mut input: Input) -> Self {
+        take_as_answer(&mut input);
         Self { guesses: input.guesses_of(0), fallback: input.fallback }
+    }
+}
+
+/// Keeps `reasoning=drop` from refusing a text without tags: a data set ranks answers, of any model.
+fn take_as_answer(input: &mut Input) {
+    for guesses in input.guesses.iter_mut().filter(|guesses| guesses.contains(Guess::OpenReasoning)) {
+        *guesses = (*guesses - Guess::OpenReasoning.into()) | Guess::Reasoning.into();
+    }
+    if let Some(fallback) = &mut input.fallback {
+        take_as_answer(fallback);
     }
 }
 

@@ -285,11 +285,11 @@ impl RowPrompt {
     /// Returns the text between the assistant's header and the end token, and the guesses for its conversation.
     fn turn_of_policy(&self, policy: &Policy, response: &str) -> (String, Guesses) {
         let content = self.options.format.strip_end(response);
-        let (prefill, is_guess) = match self.rendered() {
-            Some(prompt) => (prompt.prefill.as_str(), false),
+        let (prefill, guesses) = match self.rendered() {
+            Some(prompt) => (prompt.prefill.as_str(), Guesses::default()),
             None => policy.infer_prefill(content, content.len() < response.len()),
         };
-        ([prefill, content].concat(), if is_guess { self.guesses | Guess::Reasoning.into() } else { self.guesses })
+        ([prefill, content].concat(), self.guesses | guesses)
     }
 
     /// Returns the messages of a response, unless it is one text.

@@ -5,6 +5,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::policy_format::PolicyTemplate;
 use crate::{Guess, Guesses, ItemError, ItemErrorKind, Part, PolicyFormat, Unread};
 
 /// The way in which conversations are read. An option that is not set has its default.
@@ -225,8 +226,12 @@ impl MessageOptions {
             unread = unread - Unread::from_iter([Part::Reasoning, Part::EarlierReasoning]);
         }
 
-        if !unread.is_empty() && self.unread == Some(UnreadAction::Refuse) {
-            return Err(ItemErrorKind::Unread(unread).into());
+        // A wrong policy leaves an end token, and so can any response. A refusal would either give all finished answers
+        // the substitute, or let one response end a run. The token hides no text.
+        let is_learned = matches!(self.reading().format.template, Some(PolicyTemplate::Learned(_)));
+        let refused = if is_learned { unread - Part::EndToken.into() } else { unread };
+        if !refused.is_empty() && self.unread == Some(UnreadAction::Refuse) {
+            return Err(ItemErrorKind::Unread(refused).into());
         }
         Ok(unread)
     }

@@ -87,8 +87,8 @@ impl Part {
             }
             Self::TokenTypes => "the model gets the type 1 after the first separator, whatever token_type_ids says",
             Self::EndToken => {
-                "decode with skip_special_tokens=True, or give the response as a text beside its prompt, with a \
-                 policy_format that has this token as its end= or pad="
+                "decode with skip_special_tokens=True, or give the response as a text beside its prompt, with the \
+                 policy that writes it, or a policy_format that has this token as its end= or pad="
             }
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",
         }
@@ -112,7 +112,8 @@ impl Unread {
         static WARNED: AtomicU32 = AtomicU32::new(0);
 
         for part in self.first_seen(&WARNED).iter() {
-            tracing::warn!("{}; --unread refuse makes this an error", Self::from(part).describe());
+            let exception = if part == Part::EndToken { ", unless a policy is named" } else { "" };
+            tracing::warn!("{}; --unread refuse makes this an error{exception}", Self::from(part).describe());
         }
     }
 }

@@ -131,3 +131,27 @@ fn a_plain_answer_is_never_dropped_as_reasoning() {
     let cut_off = json!({"prompt": [{"role": "user", "content": "Why?"}], "response": "Hm, so"});
     assert_eq!(post(&server.endpoint, "/slime/reward?missing=-50", &cut_off), (200, json!(-50.0)));
 }
+
+/// Serves a reward that refuses unread parts, and has a substitute.
+fn serve_with_substitute(files: &Files, modifiers: &str) -> UpServer {
+    let model = golden("qwen3");
+    let options = "unread = 'refuse'\nmissing = -50\nmax_length = 200";
+    let file = files.path("r.toml");
+    fs::write(&file, format!("model = '{0}'\npolicy = '{0}{modifiers}'\n{options}", model.display())).unwrap();
+    UpServer::start(&model, &["--reward", &file])
+}
+
+fn result_of(server: &UpServer, row: &Value) -> Value {
+    post(&server.endpoint, "/assay/v1/score?model=r", &json!({"items": [row]})).1["items"][0]["results"][0].take()
+}
+
+#[test]
+fn a_stray_end_token_gets_no_substitute_and_ends_no_run() {
+    let files = Files::new();
+    let server = serve_with_substitute(&files, "");
+    for response in [json!("8<|eot_id|>"), json!([{"role": "assistant", "content": "8</s>"}])] {
+        let result =
+            result_of(&server, &json!({"prompt": [{"role": "user", "content": "Why?"}], "response": response}));
+        assert!(result["score"].is_number() && result["unread"] == json!(["end_token"]), "{result}");
+    }
+}

@@ -112,5 +112,7 @@ def test_a_reward_file_gives_the_policy_and_the_substitute(assay: Assay, tmp_pat
 
     with RewardFunction(file) as reward:
         assert reward(prompts, ["4<|im_end|>", "wait " * 99]) == [score(assay), -50]
+        with pytest.raises(MissingScoreError, match="no response fits after this prompt"):
+            reward(["wait " * 99], ["4"])
         with pytest.raises(ValueError, match="the reward's file sets it to -50"):
             RewardFunction(reward.url, key=reward._rewards.client.key, missing=-1)(prompts, ["4", "5"])

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::reader::names::TOOL_CALLS;
-use crate::{Content, Guess, Input, Message, MessageOptions, Part, Reasoning, Role, drop_reasoning};
+use crate::{Content, Guess, Input, Message, MessageOptions, Part, PolicyFormat, Reasoning, Role, drop_reasoning};
 
 const NEUTRAL_TEXT: &str = "a";
 /// Number of responses that a comparison needs.
@@ -29,9 +29,28 @@ impl Input {
         Some(Self { fallback, ..self.with_content(content) })
     }
 
-    /// Returns true for each conversation that the options refuse for something that honest responses have too: an end
+    /// Returns the messages before the assistant's first turn, with neutral responses. No policy can lengthen these.
+    pub fn first_prompt_alone(&self) -> Option<Self> {
+        let (messages, _) = self.messages_and_responses(&[])?;
+        if self.guesses_of(0).contains(Guess::ResponseStart) {
+            return None;
+        }
+
+        let prompt = messages.iter().take_while(|message| message.role() != Role::Assistant).cloned().collect();
+        let responses = vec![NEUTRAL_TEXT.to_owned(); self.conversation_count().min(MAX_NEUTRAL_RESPONSES)];
+        let fallback = self.fallback.as_deref().and_then(Self::first_prompt_alone).map(Box::new);
+        Some(Self { fallback, ..self.with_content(Content::Group { prompt, responses }) })
+    }
+
+    /// True if a response has turns of its policy that are read as text. It may be an episode, or imitate one.
+    pub fn has_undeclared_turns(&self, format: PolicyFormat) -> bool {
+        let (Some(policy), Content::Group { responses, .. }) = (format.policy(), &self.content) else { return false };
+        !format.has_turns && responses.iter().any(|text| policy.prompt.split_turns(Role::Assistant, text).len() > 1)
+    }
+
+    /// True if the options refuse any conversation for something that honest responses have too: an end
     /// token that no format removes, or a reading that is left to a guess. A neutral response has neither.
-    pub fn refusals_by_setup(&self, options: MessageOptions) -> Vec<bool> {
+    pub fn is_refused_by_setup(&self, options: MessageOptions) -> bool {
         let format = options.reading().format;
         let removes_end =
             format.has_end_tokens() && (format.has_turns || matches!(self.content, Content::Group { .. }));
@@ -44,7 +63,7 @@ impl Input {
             options.check_guesses(input.guesses_of(index) - Guess::OpenReasoning.into()).is_err()
                 || (refuses_end && !input.kept_end_token(&[index]).is_empty())
         };
-        (0..self.conversation_count()).map(is_refused).collect()
+        (0..self.conversation_count()).any(is_refused)
     }
 }
 

@@ -38,7 +38,8 @@ pub(super) fn options() -> Vec<Value> {
         json!({ "max_length": 60 }),
         json!({ "max_length": 60, "truncation": "left" }),
         json!({ "max_length": 60, "truncation": "right" }),
-        json!({ "max_length": 60, "missing": -50 }),
+        // every prompt fits, because a file has no substitute for one that does not
+        json!({ "max_length": 120, "missing": -50 }),
         json!({ "policy_format": "literal" }),
         json!({ "policy_format": "chatml" }),
         json!({ "system_message": "join" }),

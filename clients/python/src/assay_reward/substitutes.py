@@ -26,6 +26,8 @@ MAX_QUOTED_CHARACTERS = 200
 OUTAGE_WARNING_SECONDS = 10.0
 # older gateways blame a response only for these
 RESPONSE_CODES = ("low_mass", "too_long", "special_token")
+# the status and the place for a prompt that alone exceeds the limit of a reward file
+LONG_PROMPT = ("too_long", "prompt")
 
 
 class Substitutes:
@@ -115,6 +117,9 @@ class Substitutes:
             raise MissingScoreError(
                 f"{_reason(result)} (missing={self._missing!r} does not cover an absent or invalid rubric)"
             )
+
+        if result.substitute is None and result.problem and (result.status, result.problem.path) == LONG_PROMPT:
+            raise MissingScoreError(_reason(result))
 
         if _is_about_response(result):
             if self._missing == "raise":

@@ -23,28 +23,61 @@ use crate::tokenizers::IsWanted;
 const MAX_QUOTED_BYTES: usize = 80;
 /// Maximum number of reasons that a process logs. Each has a few hundred bytes.
 const MAX_LOGGED_REASONS: usize = 1024;
+/// The place of an excess length that no response has caused. The Python client reads it too.
+const PROMPT: &str = "prompt";
 
-/// Marks the invalid conversations of an input that is valid with neutral responses.
+/// Tells the faults of responses from those of the set-up, by trials with neutral responses. For a judge, `answers`
+/// belong to its questions.
 pub(super) fn mark_faults_of_responses(
     options: &CallOptions,
     input: &ScoreInput,
     answers: &mut [Answer],
     is_wanted: IsWanted<'_>,
 ) {
-    if !answers.iter().any(is_invalid) {
-        return;
-    }
     let Ok(content) = &input.content else { return };
-    let Some(neutral) = content.with_neutral_responses() else { return };
-    let neutral = ScoreInput { rubric: input.rubric.clone(), steps: input.steps.clone(), ..ScoreInput::valid(neutral) };
 
-    let meter = ResultMeter::default();
-    let trial = options.scorer().encode(&options.context(None, &meter, is_wanted), &neutral);
-    if trial.is_ok_and(|encoded| !encoded.answers.iter().any(is_invalid)) {
-        for (answer, is_fault_of_setup) in iter::zip(answers, content.refusals_by_setup(options.messages())) {
-            answer.is_fault_of_response = is_invalid(answer) && !is_fault_of_setup;
+    // without a reward file, `missing` covers every excess length
+    if options.model.reward.file.is_some()
+        && answers.iter().any(is_too_long)
+        && let Some(prompt) = content.first_prompt_alone()
+        && encode_trial(options, input, prompt, is_wanted).is_some_and(|trial| trial.iter().any(is_too_long))
+    {
+        let too_long = answers.iter_mut().filter(|answer| is_too_long(answer));
+        for problem in too_long.filter_map(|answer| answer.result.as_mut().err()) {
+            problem.path = PROMPT.into();
+            problem.message += "; no response fits after this prompt: shorten it, or set truncation in the reward file";
         }
     }
+
+    if answers.iter().any(is_invalid)
+        && !content.is_refused_by_setup(options.messages())
+        && let Some(neutral) = content.with_neutral_responses()
+        && encode_trial(options, input, neutral, is_wanted).is_some_and(|trial| !trial.iter().any(is_invalid))
+    {
+        let may_be_episode = content.has_undeclared_turns(options.messages().reading().format);
+        for answer in answers.iter_mut().filter(|answer| is_invalid(answer)) {
+            answer.is_fault_of_response = true;
+            if may_be_episode && let Err(problem) = &mut answer.result {
+                problem.message += "; if the responses are episodes, add ,turns to the policy";
+            }
+        }
+    }
+}
+
+/// Encodes other conversations in place of those of an input.
+fn encode_trial(
+    options: &CallOptions,
+    input: &ScoreInput,
+    content: Input,
+    is_wanted: IsWanted<'_>,
+) -> Option<Vec<Answer>> {
+    let trial = ScoreInput { rubric: input.rubric.clone(), steps: input.steps.clone(), ..ScoreInput::valid(content) };
+    let meter = ResultMeter::default();
+    Some(options.scorer().encode(&options.context(None, &meter, is_wanted), &trial).ok()?.answers)
+}
+
+fn is_too_long(answer: &Answer) -> bool {
+    answer.status() == Status::TooLong
 }
 
 fn is_invalid(answer: &Answer) -> bool {
@@ -132,7 +165,10 @@ pub(super) fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Ans
 
     // larger replicas might give a score, under the same digest
     let may_fit = options.is_limited_by_replicas() && answer.tokens as usize <= options.model.lengths.max;
-    if problem.code == Code::TooLong && may_fit && options.model.reward.file.is_some() {
+    if problem.code == Code::TooLong
+        && (may_fit || problem.path.starts_with(PROMPT))
+        && options.model.reward.file.is_some()
+    {
         return false;
     }
 

@@ -1,18 +1,26 @@
 //! The names of the files of models and adapters, as transformers, PEFT and trainers write them.
 
 pub(crate) const CONFIG: &str = "config.json";
-pub(crate) const TOKENIZER: &str = "tokenizer.json";
+/// The vocabulary and the pipeline of a tokenizer.
+pub const TOKENIZER: &str = "tokenizer.json";
 pub(crate) const SENTENCEPIECE: &str = "tokenizer.model";
 pub(crate) const WEIGHTS: &str = "model.safetensors";
 pub(crate) const INDEX: &str = "model.safetensors.index.json";
 /// A value head beside the weights, as TRL and LLaMA-Factory write it.
 pub(crate) const VALUE_HEAD: &str = "value_head.safetensors";
 
-pub(crate) const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
-pub(crate) const CHAT_TEMPLATE: &str = "chat_template.jinja";
-pub(crate) const TOOL_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
-pub(crate) const SPECIAL_TOKENS_MAP: &str = "special_tokens_map.json";
-pub(crate) const ADDED_TOKENS: &str = "added_tokens.json";
+/// The settings of a tokenizer.
+pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
+/// The chat template.
+pub const CHAT_TEMPLATE: &str = "chat_template.jinja";
+/// The chat template for conversations with tools.
+pub const TOOL_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
+/// The roles of special tokens, in older folders.
+pub const SPECIAL_TOKENS_MAP: &str = "special_tokens_map.json";
+/// The ids of added tokens, in older folders.
+pub const ADDED_TOKENS: &str = "added_tokens.json";
+/// The settings of generation, with the tokens at which it stops.
+pub const GENERATION_CONFIG: &str = "generation_config.json";
 pub(crate) const TRAINING_ARGS: &str = "training_args.bin";
 
 /// The files that sentence-transformers adds: the settings of the model, those of its transformer, and its modules.

@@ -17,7 +17,7 @@ mod directory;
 mod error;
 mod file_cache;
 mod file_hash;
-mod file_names;
+pub mod file_names;
 mod head;
 mod hub;
 #[cfg(any(test, feature = "test-hub"))]

@@ -3,6 +3,9 @@
 use std::path::Path;
 
 use checkpoint::HubOptions;
+use checkpoint::file_names::{
+    ADDED_TOKENS, CHAT_TEMPLATE, GENERATION_CONFIG, SPECIAL_TOKENS_MAP, TOKENIZER, TOKENIZER_CONFIG, TOOL_TEMPLATE,
+};
 use conversation::{MessageOptions, PolicyFormat};
 use gateway::ServedModel;
 use prompt::{ChatFiles, Sources};
@@ -11,15 +14,8 @@ use serde_json::Value;
 use crate::error::{Error, Result};
 use crate::text::read;
 
-const GENERATION_CONFIG: &str = "generation_config.json";
-const TOKENIZER_FILES: [&str; 6] = [
-    "tokenizer.json",
-    "tokenizer_config.json",
-    "chat_template.jinja",
-    "special_tokens_map.json",
-    "added_tokens.json",
-    "additional_chat_templates/tool_use.jinja",
-];
+const TOKENIZER_FILES: [&str; 6] =
+    [TOKENIZER, TOKENIZER_CONFIG, CHAT_TEMPLATE, SPECIAL_TOKENS_MAP, ADDED_TOKENS, TOOL_TEMPLATE];
 
 /// Splits the name of a policy into its folder or repository, and the modifiers of its format, such as `,turns`.
 pub fn split_policy_name(name: &str) -> (&str, &str) {

@@ -30,6 +30,7 @@ pub fn split_policy_name(name: &str) -> (&str, &str) {
 /// If its files cannot be read, or its template cannot be read back.
 pub fn learn_policy(name: &str, hub: &HubOptions) -> Result<PolicyFormat> {
     let (source, modifiers) = split_policy_name(name);
+    check_source(source)?;
     let wanted = [&TOKENIZER_FILES[..], &[GENERATION_CONFIG]].concat();
     let folder = checkpoint::locate_some_files(source, &wanted, &HubOptions { revision: None, ..hub.clone() })?;
 
@@ -70,6 +71,24 @@ pub fn check_policies(model: &ServedModel, defaults: MessageOptions) -> Result<(
             .map_err(|error| Error::Settings(format!("{}: {error}", reward.place("policy"))))?;
     }
     Ok(())
+}
+
+/// Refuses a format in place of a model, and a misspelt modifier.
+fn check_source(source: &str) -> Result<()> {
+    if Path::new(source).exists() {
+        return Ok(());
+    }
+    if source.parse::<PolicyFormat>().is_ok() {
+        return Err(Error::Settings(format!(
+            "{source} is a format: name the policy's folder or owner/name, or use policy_format (--policy-format)"
+        )));
+    }
+    match source.rsplit_once(',') {
+        Some((_, modifier)) if !modifier.contains('/') || modifier.contains('=') => Err(Error::Settings(format!(
+            "unknown modifier {modifier:?}: expected NAME[,turns][,end=TOKEN][,pad=TOKEN]"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn stop_ids(path: &Path) -> Result<Vec<u32>> {

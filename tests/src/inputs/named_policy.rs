@@ -81,6 +81,8 @@ fn a_reward_that_does_not_suit_its_policy_does_not_start() {
     for (lines, expected) in [
         ("policy = 'policy'\nunread = 'refuse'", "r.toml:2: policy: an honest reasoning rollout would get no score"),
         ("policy = 'policy'\npolicy_format = 'chatml'", "r.toml:3: policy_format: "),
+        ("policy = 'chatml,turns'", "chatml is a format: "),
+        ("policy = 'policy,turn'", "unknown modifier \"turn\": expected NAME[,turns]"),
         ("policy = '.'", "it has no tokenizer_config.json"),
     ] {
         let error = assay(&["up", "--port", "0", "--reward", &files.reward("r.toml", lines)], b"").stderr;

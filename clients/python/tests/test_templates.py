@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pandas
 import pyarrow
 import pytest
 
@@ -72,6 +73,30 @@ def test_the_nulls_that_arrow_adds_do_not_reach_the_template(tmp_path: Path) -> 
 
         [with_own_null] = client.score_many([episode(a="twelve", word=None)])
         assert with_own_null.results[0].score != expected[0]
+
+
+@pytest.mark.usefixtures("command")
+def test_pandas_changes_no_integer_of_a_call_silently(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    def episodes(number: float) -> list[dict[str, Any]]:
+        calls = [{"function": {"name": "f", "arguments": each}} for each in ({"a": number}, {"word": "eight"})]
+        return [{"messages": [*QUESTION, {**ANSWER[0], "tool_calls": [call]}]} for call in calls]
+
+    def scores(rows: Any) -> list[float]:
+        return [row.results[0].score for row in client.score_many(rows)]
+
+    template = tmp_path / "template.jinja"
+    template.write_text("{{ messages[1].tool_calls | tojson }}" + TEMPLATE)
+    table = pyarrow.Table.from_pylist(episodes(12))
+    with serve(MODEL, chat_template=template) as client:
+        with pytest.raises(ValueError, match=r"function\.arguments\.a into floats.*ArrowDtype"):
+            scores(table.to_pandas())
+        assert scores(table.to_pandas(types_mapper=pandas.ArrowDtype)) == scores(episodes(12))
+        assert scores(pandas.DataFrame(episodes(12.0))) == scores(episodes(12.0)) != scores(episodes(12))
+        assert scores(pyarrow.Table.from_pylist(episodes(0.5)).to_pandas()) == scores(episodes(0.5))
+
+        assert "into floats" not in caplog.text
+        scores(table.to_pandas().head(1))
+        assert "into floats" in caplog.text
 
 
 def test_a_refused_system_message_names_the_option_that_helps(assay: Assay) -> None:

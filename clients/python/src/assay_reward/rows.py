@@ -14,6 +14,7 @@ from typing import Any, TypeAlias, cast
 from .arrow import without_added_nulls
 from .column_names import ALIASES
 from .columns import CONVERSATION_FIELDS, FIELDS, conversation_columns, find_column, is_missing, rubric_columns, select
+from .pandas_floats import check_floats
 from .policy import rendered_format
 from .results import Problem
 from .withheld import STAND_IN, check_nesting, find_responses, withhold
@@ -98,6 +99,7 @@ class Encoded:
 def records(rows: Any) -> Iterable[Row]:
     """Returns the rows of an iterable, or those of a table, which would yield its columns."""
     if hasattr(rows, "itertuples"):  # pandas
+        check_floats(_raw_pandas_rows(rows))
         return _pandas_rows(rows)
     if (table := _table_rows(rows)) is not None:
         features = getattr(getattr(rows, "formatter", rows), "features", None)
@@ -122,10 +124,14 @@ def _table_rows(table: Any) -> Any:
     return table if hasattr(table, "features") else None  # datasets
 
 
+def _raw_pandas_rows(frame: Any) -> Iterator[dict[str, Any]]:
+    for values in frame.itertuples(index=False, name=None):
+        yield dict(zip(frame.columns, values, strict=True))
+
+
 def _pandas_rows(frame: Any) -> Iterator[Row]:
     arrow_columns = {name for name, dtype in frame.dtypes.items() if hasattr(dtype, "pyarrow_dtype")}
-    for values in frame.itertuples(index=False, name=None):
-        row = dict(zip(frame.columns, values, strict=True))
+    for row in _raw_pandas_rows(frame):
         # Arrow's lists become arrays. Other lists are the caller's own, with nulls that are meant.
         of_arrow = {name: value for name, value in row.items() if name in arrow_columns or hasattr(value, "dtype")}
         yield row | without_added_nulls(of_arrow)

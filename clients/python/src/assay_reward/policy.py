@@ -21,6 +21,8 @@ ANY_FIRST_TURN = re.compile(f"{START_TOKENS}({'|'.join(FIRST_TURNS.values())})")
 # the limit for a token in `policy_format`
 MAX_TOKEN_BYTES = 48
 SAMPLE_ANSWER = "It is eight"
+# a prompt and its response
+TURNS_OF_ONE_ANSWER = 2
 
 
 def rendered_format(prompt: object) -> str | None:
@@ -30,6 +32,13 @@ def rendered_format(prompt: object) -> str | None:
             if re.match(f"{START_TOKENS}({first_turn})", prompt):
                 return name
     return None
+
+
+def check_turns(policy_format: str | None, turns: int) -> None:
+    """Refuses an episode that a named policy would read as one answer. Only its trainer can tell it from a forgery."""
+    name, *modifiers = (policy_format or "").split(",")
+    if turns > TURNS_OF_ONE_ANSWER and name.startswith("policy:") and "turns" not in modifiers:
+        raise ValueError(f"the rollout has {turns} turns, but would be read as one answer: add ,turns to the policy")
 
 
 class Policy:

@@ -12,7 +12,7 @@ from omegaconf import OmegaConf
 from verl.experimental.reward_loop.reward_manager.base import RewardManagerBase
 
 from .arrow import without_added_nulls
-from .policy import Policy
+from .policy import Policy, check_turns
 from .rewards import Rewards
 from .rows import Messages
 from .verl import _rewards
@@ -43,6 +43,7 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
             raise KeyError("verl has passed no raw_prompt: set data.return_raw_chat=True")
         rewards = _rewards(self._options)
         await rewards.fetch_served()
+        check_turns(rewards.policy_format({}), columns.get("__num_turns__", 0))
 
         ground_truth = (columns.get("reward_model") or {}).get("ground_truth")
         row = {

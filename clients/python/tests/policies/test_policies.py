@@ -81,8 +81,8 @@ class Server:
         worker = RewardLoopWorker(self.verl)
         rewards = []
         for rollout in rollouts:
-            ids = TOKENIZER([rollout.prompt, rollout.response], add_special_tokens=False).input_ids
-            rewards.append(await reward_of_agent_loop(worker, *ids, raw_prompt=rollout.messages[:-1]))
+            prompt, response = TOKENIZER([rollout.prompt, rollout.response], add_special_tokens=False).input_ids
+            rewards.append(await reward_of_agent_loop(worker, prompt, response, raw_prompt=rollout.messages[:-1]))
         return rewards
 
 

@@ -27,22 +27,27 @@ def configuration(scorer: Scorer, *settings: str) -> Any:
         return compose("ppo_trainer", [*shlex.split(recipe, comments=True), *settings])
 
 
-async def reward_of_agent_loop(worker: Any, prompt: list[int], response: list[int], **columns: Any) -> Any:
+async def reward_of_agent_loop(
+    worker: Any, prompt: list[int], response: list[int], turns: int = 2, **columns: Any
+) -> Any:
     """Scores a rollout as the default trainer does without a reward model of its own, but without Ray."""
     output = AgentLoopOutput(prompt_ids=prompt, response_ids=response, response_mask=[1] * len(response), metrics={})
+    output.num_turns = turns
     handle = SimpleNamespace(compute_score=SimpleNamespace(remote=worker.compute_score))
     agent = Mock(reward_loop_worker_handles=[handle], _compute_position_ids=lambda ids, *_: ids)
     await AgentLoopWorker._compute_score(agent, [output], columns)
     return output.reward_score
 
 
-def reward(scorer: Scorer, *settings: str, **extra_info: Any) -> Any:
+def reward(scorer: Scorer, *settings: str, turns: int = 2, **extra_info: Any) -> Any:
     columns = {"data_source": "sums", "reward_model": {"ground_truth": "4"}, "raw_prompt": [QUESTION]}
 
     async def score() -> Any:
         worker = RewardLoopWorker(configuration(scorer, f"actor_rollout_ref.model.path={POLICY}", *settings))
         ids = response_ids(worker.input_tokenizer)
-        return await reward_of_agent_loop(worker, ids, ids, **columns, extra_info={"rubric": RUBRIC, **extra_info})
+        return await reward_of_agent_loop(
+            worker, ids, ids, turns, **columns, extra_info={"rubric": RUBRIC, **extra_info}
+        )
 
     return asyncio.run(score())
 
@@ -54,6 +59,11 @@ def reward_of_function(scorer: Scorer, manager: str, *settings: str) -> Any:
 
 def test_the_recipe_gives_the_reward(scorer: Scorer) -> None:
     assert reward(scorer) == scorer.reward()
+
+
+def test_an_undeclared_episode_is_an_error(scorer: Scorer) -> None:
+    with pytest.raises(ValueError, match="add ,turns to the policy"):
+        reward(scorer, turns=4)
 
 
 def test_the_default_trainer_gets_rewards_on_shared_gpus(scorer: Scorer, monkeypatch: pytest.MonkeyPatch) -> None:

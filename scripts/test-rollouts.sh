@@ -12,10 +12,10 @@ source scripts/cluster.sh
 etcd=http://$(free_address)
 gateway=$(free_address)
 start_etcd "$etcd"
-start gateway "$binary" gateway --model $model --name helpful --etcd "$etcd" --listen "$gateway" --http none \
+start gateway "$binary" gateway --model $model --name quality --etcd "$etcd" --listen "$gateway" --http none \
     --strict-special-tokens --missing -50
 for rank in 0 1; do
-    start "shard-$rank" "$binary" shard --model $model --name helpful --etcd "$etcd" --listen 127.0.0.1:0 --replica a \
+    start "shard-$rank" "$binary" shard --model $model --name quality --etcd "$etcd" --listen 127.0.0.1:0 --replica a \
         --tensor-parallel 2 --ranks "$rank..$((rank + 1))" --threads 1
 done
 wait_for_replicas "$binary" "$gateway" 1

@@ -131,6 +131,6 @@ def test_trl_reads_selected_rows(terminal: Terminal) -> None:
 
 def test_trl_trains(terminal: Terminal) -> None:
     pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
-    (terminal.folder / "helpful.toml").write_text(blocks("trainers.md", "toml")[0])
+    (terminal.folder / "quality.toml").write_text(blocks("trainers.md", "toml")[0])
     printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("trainers.md", "python")[0]]))
-    assert printed.count("'helpful/reward'") >= 2, printed
+    assert printed.count("'quality/reward'") >= 2, printed

@@ -36,7 +36,7 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         shutil.copytree(POLICY, folder / "model")
         (folder / "model/chat_template.jinja").write_text(TEMPLATE)
         keys = {"model": folder / "model"}
-    server = Assay(folder / "log", model=reward_file(folder / "helpful.toml", policy=POLICY, **keys))
+    server = Assay(folder / "log", model=reward_file(folder / "quality.toml", policy=POLICY, **keys))
     yield server.until_ready()
     server.kill()
 

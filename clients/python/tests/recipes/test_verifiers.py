@@ -44,7 +44,7 @@ def test_the_recipe_gives_the_reward(scorer: Scorer, messages: list[Any], row: d
 
     task = names["ChatTask"](WireTaskData(rubric=RUBRIC))
     found = rewards(task, messages, tools=[FUNCTION] if "tools" in row else [])
-    assert found == dict.fromkeys(["assay", "helpful"], scorer.reward(**row))
+    assert found == dict.fromkeys(["assay", "quality"], scorer.reward(**row))
 
 
 def test_a_gateway_is_a_resources_server(scorer: Scorer, messages: list[Any], row: dict[str, Any]) -> None:

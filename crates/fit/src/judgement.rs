@@ -71,19 +71,7 @@ const UNCERTAINTY_SAMPLES: usize = 40;
 /// # Errors
 /// If there are fewer prompts than folds, fewer than two folds, or no optimum that can be found.
 pub fn judge(pairs: &PreferencePairs, objective: &Objective, folds: usize) -> Result<Judgement, Error> {
-    let mut prompts = pairs.prompts().to_vec();
-    prompts.sort_unstable();
-    prompts.dedup();
-    if prompts.len() < folds.max(2) {
-        return Err(Error::TooFew { found: prompts.len(), least: folds.max(2) });
-    }
-    if folds < 2 {
-        return Err(Error::Objective("cross-validation needs at least two folds"));
-    }
-
-    fastrand::Rng::with_seed(0).shuffle(&mut prompts);
-    let fold_of: HashMap<u64, usize> =
-        prompts.iter().enumerate().map(|(index, prompt)| (*prompt, index % folds)).collect();
+    let fold_of = assign_folds(pairs.prompts().to_vec(), folds)?;
 
     let mut differences = Vec::with_capacity(pairs.len());
     let mut sampled = Vec::new();
@@ -112,10 +100,10 @@ pub fn judge(pairs: &PreferencePairs, objective: &Objective, folds: usize) -> Re
 
     let lengths = pairs.lengths();
     let count = pairs.len();
-    let share = |part: usize| Proportion::new(part, count, prompts.len());
+    let share = |part: usize| Proportion::new(part, count, fold_of.len());
     Ok(Judgement {
         pairs: count,
-        prompts: prompts.len(),
+        prompts: fold_of.len(),
         folds,
         accuracy: share(differences.iter().filter(|&&difference| difference > 0.0).count()),
         shorter_wins: share(lengths.iter().filter(|[chosen, rejected]| chosen < rejected).count()),
@@ -123,6 +111,21 @@ pub fn judge(pairs: &PreferencePairs, objective: &Objective, folds: usize) -> Re
         differences: Histogram::new(&differences),
         uncertainty: Uncertainty::new(&sampled),
     })
+}
+
+/// Returns the fold of each prompt.
+pub(crate) fn assign_folds(mut prompts: Vec<u64>, folds: usize) -> Result<HashMap<u64, usize>, Error> {
+    prompts.sort_unstable();
+    prompts.dedup();
+    if prompts.len() < folds.max(2) {
+        return Err(Error::TooFew { found: prompts.len(), least: folds.max(2) });
+    }
+    if folds < 2 {
+        return Err(Error::Objective("cross-validation needs at least two folds"));
+    }
+
+    fastrand::Rng::with_seed(0).shuffle(&mut prompts);
+    Ok(prompts.iter().enumerate().map(|(index, prompt)| (*prompt, index % folds)).collect())
 }
 
 // === impl Proportion ===

@@ -17,8 +17,10 @@
 //! | `newton` | the optimum of smooth losses |
 //! | `hinge` | the optimum of the hinge loss |
 //! | `judgement` | cross-validation |
+//! | `combination` | the same fit for the parts of a reward, with weights of at least 0 |
 //! | `pair_objective` | the objective of a pair for training, where it need not be convex |
 
+mod combination;
 mod hinge;
 mod judgement;
 mod loss;
@@ -26,6 +28,7 @@ mod newton;
 mod pair_objective;
 mod pairs;
 
+pub use self::combination::{Calibration, CombinedAccuracy, RankedGroup, Scaling, calibrate, cross_validate};
 pub use self::judgement::{Histogram, Judgement, Proportion, Uncertainty, judge};
 pub use self::loss::{Cost, Loss, UnknownLoss, logistic, softplus};
 use self::newton::SmoothProblem;

@@ -58,6 +58,10 @@ impl SmoothProblem<'_> {
         differences.iter().map(variance).collect()
     }
 
+    pub(crate) fn gradient(&self, head: Vec<f64>) -> Vec<f64> {
+        self.evaluate(head).gradient
+    }
+
     fn evaluate(&self, head: Vec<f64>) -> Point {
         let Objective { loss, l2, centring } = *self.objective;
         let rewards = self.pairs.rewards(&head);

@@ -109,6 +109,10 @@ impl<'a> ScaledPairs<'a> {
         Self { scale: scale.collect(), ..unscaled }
     }
 
+    pub(crate) fn with_scale(pairs: &'a PreferencePairs, indices: &'a [usize], scale: Vec<f64>) -> Self {
+        Self { pairs, indices, scale }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.indices.len()
     }

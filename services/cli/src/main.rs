@@ -79,7 +79,7 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         #[cfg(not(feature = "research"))]
         Command::Research { .. } => {
             anyhow::bail!(
-                "eval, curate, decontaminate, fit, recipe and select were left out of this build to save build time: \
+                "eval, calibrate, curate, decontaminate, fit, recipe and select were left out of this build to save build time: \
                  `cargo build --release --package assay` includes them"
             )
         }

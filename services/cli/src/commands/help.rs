@@ -13,7 +13,7 @@ const COMMAND_GROUPS: [(&str, &str); 4] = [
     ("Serve and score", "up score select inspect judges"),
     ("Run a cluster", "plan gateway shard wait config check"),
     ("Manage a server", "status models keys settle usage bench"),
-    ("Make and evaluate reward models", "eval fit train recipe curate decontaminate"),
+    ("Make and evaluate reward models", "eval calibrate fit train recipe curate decontaminate"),
 ];
 
 /// The heading of [`LimitArgs`].

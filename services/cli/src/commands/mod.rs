@@ -36,7 +36,7 @@ pub(crate) enum Command {
     Research(research::Command),
     /// Stands in for the research commands in a build without the feature `research`
     #[cfg(not(feature = "research"))]
-    #[command(name = "eval", aliases = ["curate", "decontaminate", "fit", "recipe", "select"], hide = true)]
+    #[command(name = "eval", aliases = ["calibrate", "curate", "decontaminate", "fit", "recipe", "select"], hide = true)]
     Research {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,

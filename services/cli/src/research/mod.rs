@@ -1,6 +1,7 @@
 //! The research commands: benchmarks, preference data, and fitted or trained reward models. All of them read files of
 //! rows. This file has the helpers for files and bad rows that they share.
 
+mod calibrate;
 mod classifier;
 mod curate;
 mod decontaminate;
@@ -32,6 +33,7 @@ use self::new_folder::remove_after_failure;
 pub(crate) enum Command {
     Eval(eval::args::Eval),
     Select(select::args::Select),
+    Calibrate(calibrate::args::Calibrate),
     Curate(curate::args::Curate),
     Decontaminate(decontaminate::args::Decontaminate),
     Fit(fit::args::Fit),
@@ -58,6 +60,7 @@ pub(crate) fn run(command: &Command) -> Result<ExitCode> {
         Command::Decontaminate(args) => remove_after_failure(&args.output, || decontaminate::run(args)),
         Command::Fit(args) => remove_after_failure(&args.output, || fit::run(args)),
         Command::Select(args) => select::run(args),
+        Command::Calibrate(args) => calibrate::run(args),
         Command::Recipe(args) => recipe::run(args),
         #[cfg(feature = "train")]
         Command::Train(args) => remove_after_failure(&args.output, || train::run(args)),

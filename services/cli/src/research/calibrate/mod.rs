@@ -1,0 +1,80 @@
+//! `assay calibrate`: gets the scores of a reward's parts on pairs, fits their numbers, and writes the reward file.
+
+pub(super) mod args;
+mod output;
+mod report;
+mod scores;
+
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use fit::{Calibration, Scaling};
+use reward::{Combination, CombineRule, RewardPart, ScoreSource};
+
+use self::args::Calibrate;
+use self::scores::PartScores;
+use super::{exit_code, first_problem};
+use crate::settings::RewardFile;
+use crate::{score, screen};
+
+/// Runs the command.
+pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
+    let path = args.reward.file.as_deref().context("--reward is missing")?;
+    let reward = RewardFile::load(path)?.reward;
+    let Some(combination) = &reward.combination else {
+        bail!("{} has no parts: put each model under [parts.NAME]", path.display());
+    };
+    output::check_replaceable(&args.output)?;
+
+    let mut scores = PartScores::new(&combination.parts);
+    if args.scores.is_empty() {
+        score::block_on(scores.compute(args, &reward.name))?;
+    } else {
+        scores.read(args)?;
+    }
+    let (parts, groups) = scores.complete_groups();
+    let bad_rows = &scores.bad_rows;
+    ensure!(!groups.is_empty(), "no row has two responses with a score of each part{}", first_problem(bad_rows));
+    if bad_rows.count() > 0 {
+        tracing::warn!("{} rows are left out; the first{}", bad_rows.count(), first_problem(bad_rows));
+    }
+
+    let scored = Combination { rule: combination.rule, parts };
+    let plan: Vec<_> = scored.parts.iter().map(|part| choose_calibration(part, scored.rule, args.ranges)).collect();
+    let accuracy = fit::cross_validate(&groups, &plan, |scalings| {
+        let trial = with_scalings(&scored, scalings);
+        move |scores: &[f32]| trial.reward(scores)
+    })?;
+    let fitted = with_scalings(&scored, &fit::calibrate(&Vec::from_iter(&groups), &plan)?);
+    screen::print(&report::describe(combination, &fitted, &accuracy))?;
+
+    let is_useful = |part: &RewardPart| part.weight != 0.0 && !matches!(part.source, ScoreSource::Length(_));
+    ensure!(
+        fitted.parts.iter().any(is_useful),
+        "no part prefers the chosen responses, so nothing is written: check that chosen and rejected are not swapped"
+    );
+    output::write(path, &args.output, &fitted.parts, scores.identity.as_ref())?;
+    screen::print(&format!("Wrote {}.\n", args.output.display()))?;
+    Ok(exit_code(bad_rows.count()))
+}
+
+fn choose_calibration(part: &RewardPart, rule: CombineRule, wants_ranges: bool) -> Calibration {
+    let RewardPart { weight, offset, scale, .. } = *part;
+    match part.source {
+        // a penalty is a choice, and pairs seldom have the responses that it is for
+        ScoreSource::Length(_) => Calibration::Keep(Scaling { weight, offset, scale }),
+        _ if wants_ranges => Calibration::Range(weight),
+        _ if rule == CombineRule::Min => Calibration::Standardize(weight),
+        _ => Calibration::Fit,
+    }
+}
+
+fn with_scalings(combination: &Combination, scalings: &[Scaling]) -> Combination {
+    let mut scaled = combination.clone();
+    for (part, scaling) in scaled.parts.iter_mut().zip(scalings) {
+        part.weight = scaling.weight;
+        part.offset = scaling.offset;
+        part.scale = scaling.scale;
+    }
+    scaled
+}

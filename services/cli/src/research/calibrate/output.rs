@@ -1,0 +1,72 @@
+//! Writes a calibrated reward file: the keys of the original, with new numbers.
+
+use std::fs;
+use std::path::{Path, absolute};
+
+use anyhow::{Context as _, Result, ensure};
+use reward::{RewardIdentity, RewardPart, ScoreSource};
+use runtime::config;
+use toml::{Table, Value};
+
+const FIRST_LINE: &str = "# Written by `assay calibrate`.";
+/// The keys whose values may be paths from the file's folder.
+const PATH_KEYS: [&str; 5] = ["model", "adapter", "judge", "chat_template", "policy"];
+
+/// Refuses to replace a file that a person has written, whose comments would be lost.
+pub(super) fn check_replaceable(output: &Path) -> Result<()> {
+    let name = output.display();
+    ensure!(absolute(output)?.parent().is_some_and(Path::is_dir), "--output: the folder of {name} does not exist");
+    ensure!(
+        !output.exists() || fs::read(output).is_ok_and(|bytes| bytes.starts_with(FIRST_LINE.as_bytes())),
+        "--output: {name} exists, and is not from this command: name another file"
+    );
+    Ok(())
+}
+
+/// Writes the file. `identity` is that of the scores with which the parts were calibrated.
+pub(super) fn write(
+    source: &Path,
+    output: &Path,
+    parts: &[RewardPart],
+    identity: Option<&RewardIdentity>,
+) -> Result<()> {
+    let mut file: Table = config::parse(source, &config::read(source)?)?;
+    for part in parts {
+        let table = file.get_mut("parts").and_then(|parts| parts.get_mut(&part.name)?.as_table_mut());
+        let table = table.with_context(|| format!("{} has changed meanwhile: run this again", source.display()))?;
+        for (key, number) in [("weight", part.weight), ("offset", part.offset), ("scale", part.scale)] {
+            table.insert(key.to_owned(), number.into());
+        }
+
+        table.remove("calibrated_for");
+        if let Some(fingerprint) = identity.and_then(|identity| identity.part_weights(&part.name)) {
+            table.insert("calibrated_for".to_owned(), fingerprint.into());
+        }
+    }
+    if identity.is_none() && parts.iter().any(|part| matches!(part.source, ScoreSource::Model(_))) {
+        tracing::warn!("the scores have no fingerprints, so a server cannot tell when this calibration is stale");
+    }
+
+    let [from, to] = [source, output].map(|path| absolute(path)?.with_file_name("").canonicalize());
+    let folder = from?;
+    if folder != to? {
+        anchor_paths(&mut file, &folder);
+    }
+    fs::write(output, format!("{FIRST_LINE}\n{file}")).with_context(|| format!("cannot write {}", output.display()))
+}
+
+/// Makes the paths from a folder absolute.
+fn anchor_paths(table: &mut Table, folder: &Path) {
+    for (key, value) in table {
+        match value {
+            Value::Table(inner) => anchor_paths(inner, folder),
+            Value::String(text) if PATH_KEYS.contains(&key.as_str()) => {
+                let is_built_in = key == "judge" && judge::BUILT_IN.contains(&text.as_str());
+                if !is_built_in && folder.join(engine::split_policy_name(text).0).exists() {
+                    *text = folder.join(text.trim_start_matches("./")).display().to_string();
+                }
+            }
+            _ => {}
+        }
+    }
+}

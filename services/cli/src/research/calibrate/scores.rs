@@ -1,0 +1,219 @@
+//! Gets the score of each part for each response of the pairs: from the reward, or from files.
+
+use std::collections::HashMap;
+use std::mem;
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use conversation::{ColumnNames, Conversations};
+use fit::RankedGroup;
+use job::{JobRow, RowResults, RowSink, ScoreSet, ScoreStats, ScoredRow};
+use records::{BadRow, BadRows, Comparison, Row, RowLocation, Rows, Unparsed};
+use reward::{RewardIdentity, RewardPart, ScoreSource};
+
+use super::args::Calibrate;
+use crate::args::ScorerArgs;
+use crate::score::{Progress, ScorerPlan, row_reader};
+use crate::sources;
+
+/// The scores of all rows.
+pub(super) struct PartScores<'a> {
+    parts: &'a [RewardPart],
+    rows: Vec<RowScores>,
+    pub(super) bad_rows: BadRows,
+    /// The identity of the reward that gave them, if that is known.
+    pub(super) identity: Option<RewardIdentity>,
+}
+
+struct RowScores {
+    ranking: Ranking,
+    /// Shape: `[parts, responses]`.
+    scores: Vec<Vec<Option<f32>>>,
+    /// The reason why a score is missing.
+    problem: Option<String>,
+}
+
+/// The preference in a row.
+struct Ranking {
+    place: RowLocation,
+    chosen: usize,
+    /// None if the row has only scores.
+    prompt_hash: Option<u64>,
+}
+
+struct ScoreSink<'a, 'b> {
+    scores: &'a mut PartScores<'b>,
+    stats: ScoreStats,
+    progress: Progress,
+}
+
+// === impl PartScores ===
+
+impl<'a> PartScores<'a> {
+    pub(super) fn new(parts: &'a [RewardPart]) -> Self {
+        Self { parts, rows: Vec::new(), bad_rows: BadRows::default(), identity: None }
+    }
+
+    /// Scores the pairs with the reward of this name.
+    pub(super) async fn compute(&mut self, args: &Calibrate, reward: &str) -> Result<()> {
+        ensure!(!args.scorer.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be calibrated");
+        let files = sources::files(&args.files, &args.scorer.hub.options())?;
+        let scorer = if args.scorer.remote.has_endpoint() {
+            ScorerArgs { model: Some(reward.to_owned()), ..args.scorer.clone() }
+        } else {
+            args.scorer.with_reward(&args.reward)?
+        };
+        let (client, mut scorer) =
+            ScorerPlan::new(&scorer, &scorer.spec())?.with_long_conversations().connect().await?;
+        ensure!(
+            client.model().parts.iter().eq(self.parts.iter().map(|part| &part.name)),
+            "the served reward {reward} has other parts than its file: restart the server, or leave out --endpoint"
+        );
+        self.identity = client.reward_identity();
+
+        let reader = row_reader(&client, args.columns.names().pairs);
+        let columns = args.columns.columns(reader.options);
+        let is_countable = files.iter().all(|file| file.is_file());
+        let length = is_countable.then(|| read_rows(files.clone(), reader.names.clone()).count() as u64);
+        let rows = read_rows(files, reader.names.clone()).map(move |row| {
+            match row.and_then(|row| Ok((Comparison::from_row(&row, &columns)?, row))) {
+                Ok((pair, row)) => JobRow::new(Ok(Ranking::new(&row, Some(&pair))), reader.read(&row), Some(row)),
+                Err(bad_row) => JobRow::new(Err(bad_row), Conversations::new(Vec::new(), Vec::new()), None),
+            }
+        });
+
+        let progress = Progress::new(length, scorer.counters());
+        let mut sink = ScoreSink { scores: self, stats: ScoreStats::default(), progress };
+        let result = scorer.run(client, rows, &mut sink).await;
+        sink.progress.finish();
+        result?;
+        scorer.shut_down().await;
+        Ok(())
+    }
+
+    /// Reads the files of `--scores`.
+    pub(super) fn read(&mut self, args: &Calibrate) -> Result<()> {
+        let files = sources::files(&args.scores, &args.scorer.hub.options())?;
+        let set = ScoreSet::open(files.clone());
+        if let Some(manifest) = set.files().find_map(|file| file.manifest.as_ref()) {
+            set.check()?;
+            self.identity.clone_from(&manifest.header.reward);
+        }
+
+        let columns = args.columns.columns(args.scorer.limits.messages.reading());
+        for row in read_rows(files, columns.names()) {
+            let read = row.and_then(|row| {
+                let scores = self.parts.iter().map(|part| stored_scores(&row, part)).collect::<Result<_, _>>()?;
+                let has_pair = row.find_column(&columns.chosen).is_some();
+                let pair = match Comparison::from_row(&row, &columns) {
+                    Err(bad_row) if has_pair => return Err(bad_row),
+                    pair => pair.ok(),
+                };
+                Ok(RowScores { ranking: Ranking::new(&row, pair.as_ref()), scores, problem: None })
+            });
+            self.add(read);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, row: Result<RowScores, BadRow>) {
+        match row {
+            Ok(row) => self.rows.push(row),
+            Err(bad_row) => self.bad_rows.add(bad_row),
+        }
+    }
+
+    /// Returns the models and the other parts that any row has, and the rows that have all of those.
+    pub(super) fn complete_groups(&mut self) -> (Vec<RewardPart>, Vec<RankedGroup>) {
+        let rows = mem::take(&mut self.rows);
+        let is_used = |(index, part): &(usize, &RewardPart)| {
+            let is_model = matches!(part.source, ScoreSource::Model(_));
+            is_model || rows.iter().any(|row| row.scores[*index].iter().any(Option::is_some))
+        };
+        let used: Vec<_> = self.parts.iter().enumerate().filter(is_used).collect();
+
+        // hashes may differ between releases, and the folds must not
+        let mut first_rows = HashMap::new();
+        let mut groups = Vec::new();
+        for (number, row) in (0..).zip(rows) {
+            let prompt = row.ranking.prompt_hash.map_or(number, |hash| *first_rows.entry(hash).or_insert(number));
+            match row.by_response(&used) {
+                Ok(scores) => groups.push(RankedGroup { scores, chosen: row.ranking.chosen, prompt }),
+                Err(problem) => self.bad_rows.add(BadRow { place: row.ranking.place, problem }),
+            }
+        }
+        (used.into_iter().map(|(_, part)| part.clone()).collect(), groups)
+    }
+}
+
+fn read_rows(files: Vec<PathBuf>, names: ColumnNames) -> impl Iterator<Item = Result<Row, BadRow>> {
+    Rows::chain_files(files.into_iter().map(move |file| Rows::open_with_names(&file, &names))).map(Unparsed::parse)
+}
+
+fn stored_scores(row: &Row, part: &RewardPart) -> Result<Vec<Option<f32>>, BadRow> {
+    let results = RowResults::new(row);
+    let mut scores = results.numbers(&format!("part_scores.{}", part.name))?;
+    if scores.iter().all(Option::is_none) {
+        scores = results.numbers(&part.name)?;
+    }
+    Ok(scores.into_iter().map(|score| score.map(|score| score as f32).filter(|score| score.is_finite())).collect())
+}
+
+// === impl RowScores ===
+
+impl RowScores {
+    /// Returns the scores of these parts as `[responses, parts]`.
+    fn by_response(&self, parts: &[(usize, &RewardPart)]) -> Result<Vec<Vec<f32>>, String> {
+        let responses = self.scores.iter().map(Vec::len).max().unwrap_or_default();
+        if responses <= self.ranking.chosen {
+            let problem = "expected part_scores, or a list under the name of each part, for at least two responses";
+            return Err(self.problem.clone().unwrap_or_else(|| problem.to_owned()));
+        }
+
+        let mut scores = vec![Vec::with_capacity(parts.len()); responses];
+        for (response, of_response) in scores.iter_mut().enumerate() {
+            for (index, part) in parts {
+                let Some(&Some(score)) = self.scores[*index].get(response) else {
+                    let lacks = format!("response {} has no score of the part {}", response + 1, part.name);
+                    return Err(self.problem.iter().fold(lacks, |lacks, problem| format!("{lacks} ({problem})")));
+                };
+                of_response.push(score);
+            }
+        }
+        Ok(scores)
+    }
+}
+
+// === impl Ranking ===
+
+impl Ranking {
+    fn new(row: &Row, pair: Option<&Comparison>) -> Self {
+        let chosen = pair.map_or(1, |pair| pair.chosen);
+        Self { place: row.place().clone(), chosen, prompt_hash: pair.map(Comparison::prompt_hash) }
+    }
+}
+
+// === impl ScoreSink ===
+
+impl RowSink for ScoreSink<'_, '_> {
+    type Tag = Result<Ranking, BadRow>;
+
+    fn accept(&mut self, ScoredRow { tag, outcomes }: ScoredRow<Self::Tag>) -> job::Result<()> {
+        let mut scores = vec![Vec::new(); self.scores.parts.len()];
+        for outcome in &outcomes {
+            self.stats.count(outcome);
+            for (index, of_part) in scores.iter_mut().enumerate() {
+                of_part.push(job::part_scores(outcome).get(index).and_then(|part| part.score));
+            }
+        }
+
+        let problem = outcomes.into_iter().find_map(Result::err).map(|failure| failure.problem);
+        self.scores.add(tag.map(|ranking| RowScores { ranking, scores, problem }));
+        self.progress.update(self.scores.rows.len() as u64 + self.scores.bad_rows.count(), &self.stats);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> job::Result<()> {
+        Ok(())
+    }
+}

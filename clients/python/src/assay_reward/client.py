@@ -629,7 +629,8 @@ def _encode_arguments(
     if others:
         # only the gateway knows the placeholders of a judge's file
         chosen = check_options({"model": arguments["model"]}) if "model" in others else {}
-        others -= (yield from exchange.served_model(gateways, exchange.Patience(gateways.timeout), chosen)).columns
+        served = yield from exchange.served_model(gateways, exchange.Patience(gateways.timeout), chosen)
+        others -= {*served.columns, *served.number_columns}
     options |= check_options({name: arguments[name] for name in others & named})
 
     row = {name: value for name, value in arguments.items() if name not in options and name not in others}

@@ -39,6 +39,15 @@ def is_missing(value: object) -> bool:
     return value is None or (isinstance(value, numbers.Real) and math.isnan(value)) or type(value).__name__ == "NAType"
 
 
+def finite_number(value: Any) -> float | None:
+    """Returns a number, a truth value or a scalar tensor as a float; None for anything else."""
+    try:
+        number = float(value)
+    except (TypeError, ValueError, OverflowError):
+        return None
+    return number if math.isfinite(number) else None
+
+
 def select(columns: Mapping[Any, Any], names: Collection[str]) -> dict[str, Any]:
     """Returns the columns with these names that have a value, in the order of the names."""
     spellings = {str(key).lower(): key for key in columns if str(key).lower() in names and not is_missing(columns[key])}

@@ -33,7 +33,7 @@ def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **options: Any) ->
 
     rewards = Rewards.cached(options)
     rows = [_row(rewards, each["ground_truth"], each["response"]) for each in reward_inputs]
-    return [{"overall": reward} for reward in rewards.of_all(rows)]
+    return [{"overall": reward, **parts} for reward, parts in rewards.of_all_with_parts(rows)]
 
 
 def _policy_prompts() -> list[str]:

@@ -40,6 +40,9 @@ from .rows import Encoded, encode
 from .withheld import discard_stand_ins
 
 log = logging.getLogger("assay_reward")
+
+REWARD_WARNING_SECONDS = 600.0
+_next_reward_warning: dict[str, float] = {}
 T = TypeVar("T")
 # Trainers seed the global generator, often alike in all workers, and must get the same numbers from it in every run.
 RANDOM = random.SystemRandom()
@@ -209,13 +212,14 @@ def served_model(gateways: Gateways, patience: Patience, options: Options) -> St
 def _for_judge(
     gateways: Gateways, patience: Patience, rows: Sequence[Encoded], options: Options
 ) -> Steps[Sequence[Encoded]]:
-    """Adds the columns that a judge reads, and makes the problem of a rubric that of its row."""
+    """Adds the columns that the reward reads, and makes the problem of a rubric that of its row."""
     if not any(row.rubric_problem or row.unsent for row in rows):
         return rows
     model = yield from served_model(gateways, patience, options)
+    if model.is_judge or model.number_columns:
+        rows = [row.with_columns([*model.columns, *model.number_columns]) for row in rows]
     if not model.is_judge:
         return rows
-    rows = [row.with_columns(model.columns) for row in rows]
     return [replace(row, problem=row.rubric_problem) if row.rubric_problem else row for row in rows]
 
 
@@ -328,9 +332,20 @@ def _warn_of_unread(part: str) -> None:
     log.warning("%s (%s): tokenize() shows what it reads, and unread='refuse' makes this an error", problem, part)
 
 
+def _warn_of_reward(warning: str) -> None:
+    """Logs a doubt about the reward, and again at intervals. Its figures follow a colon, and change with each call."""
+    subject = warning.partition(": ")[0]
+    now = time.monotonic()
+    if now >= _next_reward_warning.get(subject, now):
+        _next_reward_warning[subject] = now + REWARD_WARNING_SECONDS
+        log.warning("%s", warning)
+
+
 def _read(said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float) -> list[Results]:
     request_id = said.get("request_id", "")
     inputs = said.get("reward_inputs")
+    for warning in said.get("warnings", ()):
+        _warn_of_reward(warning)
     results = [tuple(Result.read(result, request_id, inputs) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
         raise ValueError("the rows of the response do not match those of the request")

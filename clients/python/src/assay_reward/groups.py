@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from .results import Result
@@ -26,6 +26,10 @@ class ServedModel:
     """The texts with which the template of its policy begins a response."""
     missing: str | None = None
     """The value of `missing` in the reward's file."""
+    parts: tuple[str, ...] = ()
+    """The names of the reward's parts."""
+    number_columns: tuple[str, ...] = ()
+    """The columns that its parts and checks read, each with a number for each response."""
 
     @property
     def has_old_gateway(self) -> bool:
@@ -44,6 +48,8 @@ class ServedModel:
             policy_format=first.get("policy_format"),
             prefills=tuple(first.get("prefills", ())),
             missing=first.get("options", {}).get("missing"),
+            parts=tuple(first.get("parts", ())),
+            number_columns=tuple(first.get("number_columns", ())),
         )
 
     def prefill_of(self, prompt: str) -> str:
@@ -79,6 +85,11 @@ class Group:
     indices: list[int] = field(default_factory=list)
     """The place of each of its conversations among the rollouts."""
     characters: int = 0
+
+    def with_numbers(self, numbers: Sequence[Row]) -> Group:
+        """Adds the numbers of its rollouts to the row, as a list for each column. `numbers` has those of all."""
+        lists = {name: [numbers[index][name] for index in self.indices] for name in numbers[0]}
+        return replace(self, row={**self.row, "metadata": {**self.row.get("metadata", {}), **lists}}) if lists else self
 
 
 def join(rollouts: Iterable[Row], model: ServedModel, batching: Batching) -> list[Group]:

@@ -87,6 +87,12 @@ def observe_labels(rollouts: Sequence[Rollout]) -> dict[str, list[float]]:
     }
 
 
+def observe_parts(names: Sequence[str], rollouts: Sequence[Rollout]) -> dict[str, list[float]]:
+    """Returns the scores of each part of a reward, for the responses that have a score."""
+    scored = [rollout.result.part_scores for rollout in rollouts if rollout.result.ok]
+    return {f"parts/{name}": [score for parts in scored if (score := parts.get(name)) is not None] for name in names}
+
+
 def _has_spread(group: Sequence[Rollout]) -> bool:
     return len({rollout.result.score for rollout in group}) > 1
 

@@ -97,6 +97,8 @@ class Result:
     """The readings that the gateway had to guess, such as `prompt_turns` or `end_token`."""
     reward_inputs: Mapping[str, str] | None = field(default=None, compare=False, repr=False)
     """For a reward file, the inputs of its digest other than the fingerprint."""
+    part_scores: Mapping[str, float | None] = field(default_factory=dict, hash=False)
+    """For a reward of several parts, the score of each by name, also if another has none."""
 
     def _repr_html_(self) -> str:
         return html_table([self])
@@ -145,6 +147,7 @@ class Result:
             problem=_problem(said),
             request_id=request_id,
             reward_inputs=inputs,
+            part_scores=dict(said.get("part_scores") or {}),
             substitute=said.get("substitute"),
             reused_tokens=int(said.get("reused_tokens") or 0),
             criteria=tuple(map(_verdict, said.get("criteria") or ())),

@@ -41,6 +41,7 @@ from .columns import (
     WEIGHT_FIELDS,
     column_at,
     find_column,
+    finite_number,
     media_flags,
     rubric_columns,
     select,
@@ -216,22 +217,45 @@ class Rewards:
 
     async def of_one(self, row: Row, **options: Any) -> float:
         """Returns the reward of a row. Concurrent calls share requests."""
+        reward, _ = await self.of_one_with_parts(row, **options)
+        return reward
+
+    async def of_one_with_parts(self, row: Row, **options: Any) -> tuple[float, dict[str, float]]:
+        """Returns the reward of a row, and its `part_logs`."""
         await self.fetch_served()
-        group = Group(self._completed(row), [0])
+        group = Group(self._completed(row), [0]).with_numbers([self._numbers(row)])
         encoded = encode(group.row, self._fields.get("rubric"))
         results = await coalescing.score(
             self.async_client, encoded, self._substitutes.call_options(self.served) | options
         )
         check_whole(group, results, self.served, ONE_PROCESS)
         [reward] = self.of_results([row], self._checked(list(results)))
-        return float(reward)
+        return float(reward), self.part_logs(results[0], float(reward))
+
+    def of_all_with_parts(self, rows: Sequence[Row]) -> list[tuple[float, dict[str, float]]]:
+        """Returns the reward of each row, and its `part_logs`."""
+        results = self.results(rows)
+        rewards = map(float, self.of_results(rows, results))
+        return [(reward, self.part_logs(result, reward)) for result, reward in zip(results, rewards, strict=True)]
+
+    def part_logs(self, result: Result, reward: float) -> dict[str, float]:
+        """Returns the score of each part. Trainers need all keys for each sample, so one without gets the substitute."""
+        scores = {name: result.part_scores.get(name) for name in self.served.parts}
+        return {f"part_{name}": reward if score is None else score for name, score in scores.items()}
 
     def _arguments(self) -> dict[str, Any]:
         return {"rubric": self._fields.get("rubric"), **self._substitutes.call_options(self.served)}
 
     def _groups(self, rows: Iterable[Row], batching: Batching) -> list[Group]:
         """Joins the responses to each prompt, so that the gateway sees the groups of the trainer."""
-        return join(map(self._completed, rows), self.served, batching)
+        rows = list(rows)
+        numbers = list(map(self._numbers, rows))
+        return [group.with_numbers(numbers) for group in join(map(self._completed, rows), self.served, batching)]
+
+    def _numbers(self, row: Row) -> Row:
+        """Returns the numbers that the reward reads beside a response."""
+        source = row.get(COLUMN_SOURCE) or row.get
+        return {name: finite_number(source(name)) for name in self.served.number_columns}
 
     def _completed(self, row: Row) -> Row:
         return {**self._with_judge_columns(row), **self._fields}
@@ -300,7 +324,7 @@ def _warn_of_different_models(urls: Sequence[str], options: Mapping[str, Any]) -
     if served and not set.intersection(*served):
         log.warning(
             "%s serve different models, but a list of addresses is failover, not a sum: one of them gives each reward; "
-            "create a reward function for each, and let the trainer combine them",
+            "serve them as the parts of one reward, or create a reward function for each",
             " and ".join(urls),
         )
 

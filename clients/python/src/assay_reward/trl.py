@@ -15,13 +15,14 @@ from typing import Any, TypeVar
 
 from .arrow import without_added_nulls
 from .groups import Batching, prompt_key
-from .metrics import Metrics, Rollout, observe_labels
+from .metrics import Metrics, Rollout, observe_labels, observe_parts
 from .options import call_options
 from .policy import Policy
 from .results import Result
 from .rewards import Rewards, Target, is_distributed, with_defaults
 from .rows import TOKENIZER_FORMAT, Messages, Row
 from .substitutes import Missing
+from .trl_numbers import NumberFunctions, Numbers
 from .trl_tools import tools_of_rollout_loop, tools_of_trainer
 
 Texts = Sequence[str] | Sequence[Messages]
@@ -40,6 +41,7 @@ class _Function:
         missing: Missing = "raise",
         name: str | None = None,
         rubric_column: str | None = None,
+        numbers: NumberFunctions | None = None,
         **options: Any,
     ) -> None:
         """Creates a function for `reward_funcs`.
@@ -55,10 +57,13 @@ class _Function:
                 name that a reward function with other arguments has gets a number.
             rubric_column: the data set's column with the rubrics for a judge; by default `rubric`. With "", none is
                 read.
+            numbers: a function for each `column` of the reward's parts and checks. It takes the arguments of a reward
+                function, and returns a number for each completion.
             options: options of `Client` (`model`, `truncation`, `system_message`, ...), and with a model those of
                 `serve`. `tools`, `documents` and `chat_template_kwargs` replace those of the data set and the trainer,
                 and `rubric` replaces the data set's column for a judge.
         """
+        self._numbers = Numbers(numbers or {})
         # the default leaves the choice to ASSAY_OPTIONS
         options |= {"url": url, "missing": None if missing == "raise" else missing, "rubric_column": rubric_column}
         self._rewards = Rewards(options, takes_none=True)
@@ -83,6 +88,11 @@ class _Function:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _number_columns(self, prompts: Texts, completions: Texts, arguments: Mapping[str, Any]) -> dict[str, Any]:
+        if not self._numbers.functions:
+            return {}
+        return self._numbers.columns(self._rewards.served, {"prompts": prompts, "completions": completions, **arguments})
+
     def _with_format(self, rows: list[Row], arguments: Mapping[str, Any]) -> list[Row]:
         """Adds the format of the trainer's tokenizer, unless one is declared."""
         trainer = _trainer(arguments)
@@ -99,7 +109,9 @@ class _Function:
         log_metric: Callable[[str, float], None] | None = arguments.get("log_metric")
         if log_metric is None:
             return
-        figures = self._metrics.observe(rollouts)
+        figures = self._metrics.observe(rollouts) | observe_parts(self._rewards.served.parts, rollouts)
+        for name in self._numbers.functions:
+            figures[f"numbers/{name}"] = [number for number in arguments[name] if number is not None]
         if self._rewards.served.is_judge:
             figures |= observe_labels(rollouts)
             # the processes have different rubrics
@@ -116,6 +128,7 @@ class RewardFunction(_Function):
 
     def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
+        arguments |= self._number_columns(prompts, completions, arguments)
         fields = _row_fields(self, arguments, len(prompts))
         rows = self._with_format(_rows(prompts, completions, fields), arguments)
         results = self._rewards.results(rows, _batching(arguments), **call_options(arguments))
@@ -128,8 +141,9 @@ class AsyncRewardFunction(_Function):
 
     async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        fields = _row_fields(self, arguments, len(prompts))
         await self._rewards.fetch_served()
+        arguments |= self._number_columns(prompts, completions, arguments)
+        fields = _row_fields(self, arguments, len(prompts))
         rows = self._with_format(_rows(prompts, completions, fields), arguments)
         results = await self._rewards.results_async(rows, _batching(arguments), **call_options(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))

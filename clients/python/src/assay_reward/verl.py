@@ -24,14 +24,16 @@ async def compute_score(
     extra_info: Mapping[str, Any],
     prompt: str = "question",
     **options: Any,
-) -> float:
+) -> float | dict[str, float]:
     """Returns a response's score. verl does not pass the prompt: it has to be in `extra_info`, as text or messages.
 
     `prompt` is its key there. Set it and the options of all adapters in `reward.custom_reward_function.reward_kwargs`.
     A judge reads the `rubric` of `extra_info`. Its other fields and `ground_truth` fill placeholders.
+    For a reward of several parts, it returns `score` together with each `part_NAME`, which verl logs.
     """
     rewards = _rewards(options)
-    return await rewards.of_one(_row(rewards, solution_str, ground_truth, extra_info or {}, prompt))
+    reward, parts = await rewards.of_one_with_parts(_row(rewards, solution_str, ground_truth, extra_info or {}, prompt))
+    return {"score": reward, **parts} if parts else reward
 
 
 def compute_score_sync(
@@ -41,11 +43,11 @@ def compute_score_sync(
     extra_info: Mapping[str, Any],
     prompt: str = "question",
     **options: Any,
-) -> float:
+) -> float | dict[str, float]:
     """The same as `compute_score`, for the reward manager `remote`, which refuses coroutines."""
     rewards = _rewards(options)
-    [reward] = rewards.of_all([_row(rewards, solution_str, ground_truth, extra_info or {}, prompt)])
-    return float(reward)
+    [(reward, parts)] = rewards.of_all_with_parts([_row(rewards, solution_str, ground_truth, extra_info or {}, prompt)])
+    return {"score": reward, **parts} if parts else reward
 
 
 def _rewards(options: Mapping[str, Any]) -> Rewards:

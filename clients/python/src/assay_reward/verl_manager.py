@@ -51,7 +51,8 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
             "responses": [self._response(rewards, rollout)],
             **rewards.row_fields({"ground_truth": ground_truth, **(columns.get("extra_info") or {})}),
         }
-        return {"reward_score": await rewards.of_one(row), "reward_extra_info": {}}
+        reward, parts = await rewards.of_one_with_parts(row)
+        return {"reward_score": reward, "reward_extra_info": parts}
 
     def _response(self, rewards: Rewards, rollout: Any) -> str | Messages:
         prompt_ids, ids = _token_ids(rollout)

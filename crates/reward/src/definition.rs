@@ -21,10 +21,23 @@ pub struct Reward {
     pub options: RewardOptions,
     /// Its parts. It then has no adapter and no judge, and is listed with the model of its first part.
     pub combination: Option<Combination>,
-    /// True if it is the model of a part of another reward.
+    /// Its checks, which are no part of its identity.
+    pub checks: Vec<Check>,
+    /// True if it is the model of a part or a check of another reward.
     pub is_member: bool,
     /// The file that defines it, if one does.
     pub file: Option<KeyLines>,
+}
+
+/// A second opinion on the responses, on which the policy does not train. A higher score is better.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Check {
+    /// Its name on the status page.
+    pub name: String,
+    /// A model or a column.
+    pub source: ScoreSource,
+    /// The share of the groups that a model scores; above 0, and at most 1.
+    pub share: f64,
 }
 
 /// The lines of the keys of a file.
@@ -47,9 +60,9 @@ impl Reward {
         self.combination.as_ref().map_or(&[], |combination| &combination.parts)
     }
 
-    /// Returns the sources of its parts.
+    /// Returns the sources of its parts and its checks.
     pub fn sources(&self) -> impl Iterator<Item = &ScoreSource> {
-        self.parts().iter().map(|part| &part.source)
+        self.parts().iter().map(|part| &part.source).chain(self.checks.iter().map(|check| &check.source))
     }
 
     /// Returns the place of a key for an error, such as `helpful.toml:3: truncation`.

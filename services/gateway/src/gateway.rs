@@ -118,6 +118,8 @@ impl Gateway {
         let scoring = Arc::new(ScoringService::new(models, tokenizers, runs, &limits, options.messages));
         follow_replicas(&scoring, observer.clone(), registry.clone(), stop.clone());
 
+        scoring.start_checks(&stop);
+
         let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry.clone()));
         for model in scoring.bases() {
             tokio::spawn(Arc::clone(&versions).run_replacements(Arc::clone(model), stop.clone()));
@@ -186,7 +188,9 @@ impl Gateway {
             tokio::spawn(shutdown.clone().run_until_cancelled_owned(rebalance));
         }
 
-        let registered = self.versions.register(format!("{} at {}", self.name, listener.address()), draining);
+        let name = format!("{} at {}", self.name, listener.address());
+        let store_totals = self.follow_runs(name.clone());
+        let registered = self.versions.register(name, draining);
         // their last requests belong to the usage that is stored below
         let further_ports = async {
             draining.cancelled().await;
@@ -202,7 +206,7 @@ impl Gateway {
         };
         tokio::select! {
             _ = &mut serving => {
-                accounts.shut_down().await;
+                store_totals.await;
                 return Ok(Ended::Finished);
             }
             () = drain_timeout => tracing::warn!("requests did not finish within limits.drain, abandoning them"),
@@ -211,8 +215,19 @@ impl Gateway {
         aborted.cancel();
         // do not wait longer for clients that do not read their responses
         let _ = timeout(CLOSE_TIMEOUT, serving).await;
-        accounts.shut_down().await;
+        store_totals.await;
         Ok(Ended::GaveUp)
+    }
+
+    /// Starts to share runs. The result stores the last scores and the usage: await it after the last request.
+    fn follow_runs(&self, name: String) -> impl Future<Output = ()> {
+        let stop = CancellationToken::new();
+        let task = tokio::spawn(Arc::clone(&self.scoring.runs).follow(self.registry.clone(), name, stop.clone()));
+        let stop = stop.drop_guard();
+        async {
+            drop(stop);
+            let _ = tokio::join!(task, self.scoring.accounts.shut_down());
+        }
     }
 
     /// Serves a further port beside that of [`serve`](Self::serve), until the gateway has drained. Requests without an

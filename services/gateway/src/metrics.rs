@@ -23,6 +23,10 @@ pub const METRICS: &[Metric] = &[
     ),
     Metric::counter("assay_gateway_guesses_total", "Scored conversations whose reading was a guess, by guess"),
     Metric::counter("assay_gateway_substituted_total", "Responses without a score that got the reward of `missing`"),
+    Metric::gauge(
+        "assay_gateway_diverging_runs",
+        "Runs whose reward has risen while this check has fallen, both beyond noise",
+    ),
     Metric::counter("assay_gateway_tokens_total", "Tokens of the conversations that have a score, except cached ones"),
     Metric::counter("assay_gateway_tokens_computed_total", "Of these tokens, those that were computed"),
     Metric::counter("assay_gateway_tokens_saved_total", "Of these tokens, those that were shared or reused"),
@@ -122,7 +126,7 @@ pub(crate) enum RequestStage {
 }
 
 /// The model and the tenant of an item, used as labels.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, serde::Deserialize, serde::Serialize)]
 pub(crate) struct Owner {
     pub(crate) model: String,
     pub(crate) tenant: String,
@@ -196,6 +200,12 @@ pub(crate) fn count_guess(owner: &Owner, guess: Guess, count: u64) {
     let labels =
         [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("guess", guess.as_str().to_owned())];
     counter!("assay_gateway_guesses_total", &labels).increment(count);
+}
+
+/// Sets the number of runs whose reward may be hacked, according to a check.
+pub(crate) fn set_diverging_runs(owner: &Owner, check: &str, runs: u32) {
+    let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("check", check.to_owned())];
+    gauge!("assay_gateway_diverging_runs", &labels).set(runs);
 }
 
 /// Counts responses that got a reward in place of a score.

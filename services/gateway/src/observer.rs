@@ -24,7 +24,7 @@ use crate::tenants::Accounts;
 pub struct Observer {
     gateway: Arc<str>,
     models: Arc<BTreeMap<String, ObservedModel>>,
-    /// The rewards with several parts.
+    /// The rewards with parts or checks.
     combined: Arc<[Weak<Model>]>,
     accounts: Arc<Accounts>,
     runs: Arc<RunWatch>,
@@ -65,7 +65,8 @@ impl Observer {
         models: impl Iterator<Item = &'a Arc<Model>> + Clone,
         runs: Arc<RunWatch>,
     ) -> Self {
-        let combined = models.clone().filter(|model| !model.parts.is_empty()).map(Arc::downgrade).collect();
+        let combined =
+            models.clone().filter(|model| model.reward.sources().next().is_some()).map(Arc::downgrade).collect();
         let mut bases = BTreeMap::new();
         // other rewards have no numbers of their own
         for model in models.filter(|model| model.is_base() || *model.adapter == model.name) {

@@ -27,7 +27,7 @@ pub(crate) struct RewardArg {
 impl RewardArg {
     /// Reads the file, if there is one.
     pub(crate) fn read(&self) -> Result<Option<RewardFile>> {
-        self.file.as_deref().map(RewardFile::load).transpose()
+        Ok(self.file.as_deref().map(RewardFile::load).transpose()?.map(RewardFile::without_checks))
     }
 
     /// Reads the file and the policy, if there are any, and adds their options to the flags. Returns the file's models.

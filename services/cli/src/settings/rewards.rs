@@ -17,7 +17,7 @@ pub(crate) fn add_rewards(models: &mut Vec<ServedSettings>, files: &[PathBuf]) -
 }
 
 impl RewardFile {
-    /// Adds the reward and its parts to their models.
+    /// Adds the reward, its parts and its checks to their models.
     pub(crate) fn add_to(self, models: &mut Vec<ServedSettings>) -> Result<()> {
         let indices = self.models.into_iter().map(|each| add_model_reward(models, each)).collect::<Result<Vec<_>>>()?;
         if self.reward.combination.is_some() {
@@ -26,6 +26,9 @@ impl RewardFile {
             };
             check_name(models, &self.reward, 0)?;
             models[first].file_rewards.push(self.reward);
+        }
+        for check in self.check_models {
+            add_model_reward(models, check)?;
         }
         models.iter().try_for_each(check_judges)
     }

@@ -182,6 +182,7 @@ impl DialectRequest {
             id: self.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned(),
             model: model.name.clone(),
             pools_tokens: model.pools_tokens,
+            warnings: model.reward.sources().next().map(|_| headers.get_all(REWARD_WARNING_HEADER).iter().count()),
             created: unix_seconds(),
             conversations,
             headers,

@@ -22,6 +22,8 @@ pub(crate) struct ScoringResult {
     pub(crate) created: u64,
     /// One score for each conversation, in order.
     pub(crate) conversations: Vec<ConversationScore>,
+    /// Number of doubts about the reward; None unless it has parts or checks.
+    pub(crate) warnings: Option<usize>,
     /// Response headers that describe the scores.
     pub(crate) headers: HeaderMap,
 }

@@ -3,26 +3,36 @@
 //! | module | job |
 //! |---|---|
 //! | `statistics` | the figures and the curves of each run |
+//! | `sharing` | exchanges them with the other gateways |
+//! | `alarms` | the warnings of checks |
 //! | `samples` | some groups of each run, with their text |
 //! | `outline` | the facts about a conversation that the statistics need |
 //! | `names` | limits the number of runs if there are no keys |
 
+mod alarms;
 mod names;
 mod outline;
 mod samples;
+mod sharing;
 mod statistics;
 
 use std::sync::Arc;
 
+use discovery::Registry;
 use dispatch::TenantId;
 use proto::v1;
+use tokio_util::sync::CancellationToken;
 
+use self::alarms::Alarms;
 use self::names::{RunAdmission, RunNames};
 pub(crate) use self::outline::outlines;
 pub use self::samples::SampleOptions;
 pub(crate) use self::samples::{GroupOffer, SampleCounts, SampleStore};
+use self::sharing::RunSharing;
 use self::statistics::ScoreStatistics;
-pub(crate) use self::statistics::{CallScores, Outline, RunFigures, ScoredResponse, VerdictSummary};
+pub(crate) use self::statistics::{
+    CallScores, CheckSums, NamedMeans, Outline, RunFigures, ScoredResponse, VerdictSummary,
+};
 use crate::metrics::Owner;
 use crate::tenants::{Accounts, OTHER_TENANTS};
 
@@ -32,6 +42,7 @@ pub(crate) struct RunWatch {
     pub(crate) statistics: ScoreStatistics,
     /// `None` if no text is kept.
     pub(crate) samples: Option<Arc<SampleStore>>,
+    pub(crate) alarms: Alarms,
     names: RunNames,
 }
 
@@ -41,7 +52,18 @@ impl RunWatch {
             accounts,
             statistics: ScoreStatistics::default(),
             samples: samples.keep.then(|| Arc::new(SampleStore::new(samples.memory))),
+            alarms: Alarms::default(),
             names: RunNames::default(),
+        }
+    }
+
+    /// Shares runs under the name of this gateway and watches their checks, until `stop` is cancelled.
+    pub(crate) async fn follow(self: Arc<Self>, registry: Registry, gateway: String, stop: CancellationToken) {
+        self.statistics.peers().own_gateway = gateway;
+        let sharing = RunSharing::new(&self.statistics, &registry);
+        let alarms = stop.run_until_cancelled(self.alarms.watch(&self.statistics, &self.accounts));
+        if let (Err(error), _) = tokio::join!(sharing.run(&stop), alarms) {
+            tracing::info!(%error, "the last scores of this gateway may be missing from the curves");
         }
     }
 
@@ -68,7 +90,13 @@ impl RunWatch {
 
     /// Returns the usage and the statistics of the tenants that are visible.
     pub(crate) fn usage(&self, is_visible: impl Fn(&str) -> bool) -> Vec<v1::Usage> {
-        let mut rows = self.accounts.usage(is_visible);
+        let mut rows = self.accounts.usage(&is_visible);
+        // a run has no usage here if other gateways have answered it, or if the models of its parts are charged
+        let runs = self.statistics.all_runs().into_iter().filter(|run| is_visible(&run.tenant));
+        rows.extend(runs.map(|Owner { tenant, model }| v1::Usage { tenant, model, ..v1::Usage::default() }));
+        rows.sort_by(|a, b| (&a.tenant, &a.model).cmp(&(&b.tenant, &b.model)));
+        rows.dedup_by(|a, b| a.tenant == b.tenant && a.model == b.model);
+
         self.statistics.fill_in(&mut rows);
         rows
     }

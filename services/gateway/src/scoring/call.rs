@@ -107,14 +107,18 @@ impl ScoringService {
 
         // statistics and metrics get the raw scores
         let run = self.runs.run(&caller.tenant, &model.name);
-        AnsweredCall { caller, options, inputs: &inputs, raw: &raw }.record(&self.runs, &owner, &run);
+        let call = AnsweredCall { runs: &self.runs, run: &run, caller, options, inputs: &inputs, raw: &raw };
+        call.record(&owner, self.check_queues.get(&model.name));
         let RawAnswers { mut answers, times, .. } = raw;
         record_metrics(&owner, &answers, times);
         record_readings(&owner, &answers);
         if let Some(normalization) = &options.normalization {
             normalize(&mut answers, normalization, options.missing);
         }
-        Ok(CallAnswers { answers, times, warnings: model.stale_calibrations() })
+
+        let mut warnings = model.stale_calibrations();
+        warnings.extend(self.runs.alarms.of_run(&run));
+        Ok(CallAnswers { answers, times, warnings })
     }
 
     /// Scores with the models of all parts at the same time.
@@ -177,7 +181,7 @@ impl ScoringService {
         Cow::Borrowed(caller)
     }
 
-    async fn score_with_one_version(
+    pub(super) async fn score_with_one_version(
         &self,
         caller: &Caller,
         options: &CallOptions,
@@ -369,7 +373,7 @@ impl ScoringService {
     }
 
     /// Adds the answers to the usage of the caller's tenant, to its metrics, and to the audit log.
-    fn record_usage(&self, caller: &Caller, model: &Model, answers: &[Vec<Answer>]) {
+    pub(super) fn record_usage(&self, caller: &Caller, model: &Model, answers: &[Vec<Answer>]) {
         record_tokens(&self.owner(caller, model.charged_name()), answers);
 
         let run = self.runs.run(&caller.tenant, model.charged_name());

@@ -130,6 +130,13 @@ impl Caller {
         Self { received, deadline, limits_deadline, span, ..self.clone() }
     }
 
+    /// Returns the caller of a check that begins now. No limits of a key apply to it.
+    pub(super) fn for_check(&self, timeout: Duration) -> Self {
+        let received = Instant::now();
+        let deadline = received + timeout.min(MAX_TIMEOUT);
+        Self { key: None, received, deadline, limits_deadline: deadline, ..self.clone() }
+    }
+
     /// Returns this caller with a part of its timeout used up.
     pub(crate) fn after_waiting(self, wait: Duration) -> Self {
         let deadline = self.deadline - wait;

@@ -17,10 +17,11 @@ pub(crate) struct FieldReader {
     /// The scorer that answers for a row's rubric: the reward's own, or that of a part.
     pub(crate) main: Scorer,
     members: Vec<MemberReader>,
+    has_comparing_part: bool,
     pub(crate) number_columns: Vec<String>,
 }
 
-/// The model of a part.
+/// The model of a part or of a check.
 #[derive(Clone)]
 struct MemberReader {
     name: Arc<str>,
@@ -41,7 +42,7 @@ pub(crate) struct RowFields {
 impl FieldReader {
     /// Creates the reader of a reward with one model.
     pub(crate) fn new(main: Scorer) -> Self {
-        Self { main, members: Vec::new(), number_columns: Vec::new() }
+        Self { main, members: Vec::new(), has_comparing_part: false, number_columns: Vec::new() }
     }
 
     /// Creates the reader of a reward with parts. A row's rubric is for the judges without criteria, or else for all.
@@ -53,9 +54,19 @@ impl FieldReader {
             if gets_row_rubric && !reader.main.reads_rubrics() {
                 reader.main = scorer.clone();
             }
+            reader.has_comparing_part |= scorer.compares_responses(None);
             reader.members.push(MemberReader { name: name.into(), scorer: scorer.clone(), gets_row_rubric });
         }
         reader
+    }
+
+    /// Adds the model of a check, which never changes how the reward reads a row.
+    pub(super) fn add_check(&mut self, name: &str, scorer: &Scorer) {
+        self.members.push(MemberReader {
+            name: name.into(),
+            scorer: scorer.clone(),
+            gets_row_rubric: scorer.needs_rubric(),
+        });
     }
 
     /// Adds the columns with the numbers of a reward.
@@ -74,7 +85,7 @@ impl FieldReader {
     pub(crate) fn needs(&self, lines: Option<RubricLines>) -> ModelNeeds {
         let needs = self.main.needs(lines);
         match needs {
-            _ if !self.has_comparing_part() => needs,
+            _ if !self.has_comparing_part => needs,
             ModelNeeds::Rubric(_) => ModelNeeds::Rubric(Arc::new(|_| true)),
             ModelNeeds::Single | ModelNeeds::Group => ModelNeeds::Group,
         }
@@ -82,11 +93,7 @@ impl FieldReader {
 
     /// Returns true if the reward of a response depends on the others of its group, unless the row has a rubric.
     pub(crate) fn compares_responses(&self) -> bool {
-        self.main.compares_responses(None) || self.has_comparing_part()
-    }
-
-    fn has_comparing_part(&self) -> bool {
-        self.members.iter().any(|member| member.scorer.compares_responses(None))
+        self.main.compares_responses(None) || self.has_comparing_part
     }
 
     /// Returns the columns that the files of its judges name.

@@ -93,10 +93,10 @@ impl ScoreInput {
         Self { rubric: Some(Arc::new(rubric)), is_state: true, ..Self::valid(Input::text(text)) }
     }
 
-    /// Returns it as the model of a part gets it.
+    /// Returns it as the model of a part or of a check gets it.
     pub(super) fn for_member(&self, model: &str) -> Self {
         match self.member_rubric(model) {
-            Ok(rubric) => Self { rubric: rubric.cloned(), members: None, ..self.clone() },
+            Ok(rubric) => Self { rubric: rubric.cloned(), members: None, steps: Steps::None, ..self.clone() },
             Err(error) => Self::new(self.conversations, Err(error.clone())),
         }
     }

@@ -27,6 +27,7 @@
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
 //! | `watch`, `sample_row` | add an answered call to the statistics and the samples of its run |
+//! | `check_queue`, `checks` | the groups that the models of checks score later, and the task that does it |
 //! | `traffic` | samples of the traffic, for comparisons of versions |
 //! | `counter` | the metric of finished calls |
 
@@ -34,6 +35,8 @@ mod answer;
 mod cache;
 mod call;
 mod caller;
+mod check_queue;
+mod checks;
 mod combine;
 mod conversion;
 mod counter;
@@ -71,6 +74,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::answer::{Answer, CallAnswers, StageTimes};
 use self::cache::ScoreCache;
 pub(crate) use self::caller::Caller;
+use self::check_queue::CheckQueue;
 pub(crate) use self::counter::CallCounter;
 pub(crate) use self::fields::FieldReader;
 pub(crate) use self::input::ScoreInput;
@@ -97,6 +101,8 @@ pub(crate) struct ScoringService {
     pub(crate) models: BTreeMap<String, Arc<Model>>,
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) runs: Arc<RunWatch>,
+    /// The groups that wait for the checks of each reward that has a model for one.
+    check_queues: BTreeMap<String, CheckQueue>,
     tokenizers: Tokenizers,
     json_memory: Ledger,
     answer_memory: Ledger,
@@ -136,7 +142,9 @@ impl ScoringService {
         limits: &ServiceLimits,
         default_messages: MessageOptions,
     ) -> Self {
+        let checked = models.values().filter(|model| !model.checks.is_empty());
         Self {
+            check_queues: checked.map(|model| (model.name.clone(), CheckQueue::new())).collect(),
             models,
             accounts: Arc::clone(&runs.accounts),
             runs,
@@ -212,10 +220,16 @@ impl ScoringService {
 
     /// Looks up the model whose weights a call manages. An empty name stands for the only one, whatever rewards it has.
     pub(crate) fn managed_model(&self, name: &str) -> Result<Arc<Model>, Problem> {
-        match only(self.bases()) {
-            Some(base) if name.is_empty() => Ok(Arc::clone(base)),
-            _ => self.model(name),
+        let model = match only(self.bases()) {
+            Some(base) if name.is_empty() => return Ok(Arc::clone(base)),
+            _ => self.model(name)?,
+        };
+        if model.parts.iter().any(|part| part.model.base != model.base) {
+            let bases: Vec<_> = model.parts.iter().map(|part| part.model.base.as_str()).collect();
+            let message = format!("{} has several models: name one of {}", model.name, bases.join(", "));
+            return Err(Problem::bad_request("model", message));
         }
+        Ok(model)
     }
 
     /// Returns true for the model that answers the calls that name none.

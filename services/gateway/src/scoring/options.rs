@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conversation::{ItemErrorKind, MessageOptions};
+use conversation::{ItemErrorKind, MessageOptions, Truncate};
 use dispatch::TenantId;
 use judge::Criterion;
 use prompt::{Normalization, Steps};
@@ -116,6 +116,12 @@ impl CallOptions {
             parts,
             model,
         })
+    }
+
+    /// Returns the options that also suit another model.
+    pub(super) fn as_reward_options(&self) -> RewardOptions {
+        let truncation = Some(self.encoding.truncate).filter(|side| *side != Truncate::None);
+        RewardOptions { truncation, ..self.messages().into() }
     }
 
     /// Returns an input in a form that all parts can read.

@@ -2,11 +2,10 @@
 //! score` gives it the same scores. All that only the status page reads is in the column `sample`.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
-use conversation::{Content, Input, Message, ReadOptions, Role, TemplateVariables, Truncate, parse_rendered};
+use conversation::{Content, Input, Message, ReadOptions, Role, TemplateVariables, parse_rendered};
 use judge::{Rubric, Verdict};
-use reward::RewardOptions;
+use reward::{RewardOptions, ScoreSource};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -22,6 +21,20 @@ pub(super) struct SampleRow<'a> {
     pub(super) options: &'a CallOptions,
     pub(super) input: &'a ScoreInput,
     pub(super) answers: &'a [Answer],
+    /// Seconds since 1970.
+    pub(super) time: f64,
+    /// The scores of the group's checks, and the index of the input in them.
+    pub(super) checks: &'a [CheckScores<'a>],
+    pub(super) index: usize,
+}
+
+/// The answers of a check's model to the inputs of a group.
+pub(super) struct CheckScores<'a> {
+    pub(super) name: &'a str,
+    /// Empty if the group was skipped.
+    pub(super) answers: Vec<Vec<Answer>>,
+    /// The reason why a score is missing.
+    pub(super) problem: String,
 }
 
 type Fields = Map<String, Value>;
@@ -88,6 +101,14 @@ struct SampleResult<'a> {
     criteria: &'a [Verdict],
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     part_scores: BTreeMap<&'a str, Option<f32>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    checks: BTreeMap<&'a str, f32>,
+}
+
+impl CheckScores<'_> {
+    pub(super) fn score(&self, input: usize, conversation: usize) -> Option<f32> {
+        Some(self.answers.get(input)?.get(conversation)?.result.as_ref().ok()?.outputs.score)
+    }
 }
 
 impl SampleRow<'_> {
@@ -114,15 +135,34 @@ impl SampleRow<'_> {
             scores: self.answers.iter().map(|answer| Some(answer.result.as_ref().ok()?.outputs.score)).collect(),
             sample: SampleColumn {
                 group: format!("{:016x}", self.group),
-                time: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
+                time: self.time,
                 generation: self.generation,
-                options: sampled_options(&self.options.encoding),
+                options: RewardOptions {
+                    max_length: self.options.encoding.max_length,
+                    ..self.options.as_reward_options()
+                },
                 turns,
                 criteria: criteria.map(|each| CriterionText { text: &each.text, weight: each.weight }).collect(),
-                results: self.answers.iter().map(SampleResult::new).collect(),
+                results: (0..)
+                    .zip(self.answers)
+                    .map(|(index, answer)| SampleResult::new(answer, self.check_scores(index)))
+                    .collect(),
             },
         };
         Some(serde_json::to_string(&columns).ok()? + "\n")
+    }
+
+    fn check_scores(&self, conversation: usize) -> BTreeMap<&str, f32> {
+        let mut scores = BTreeMap::new();
+        for check in self.checks {
+            scores.extend(check.score(self.index, conversation).map(|score| (check.name, score)));
+        }
+        for check in &self.options.model.reward.checks {
+            if let ScoreSource::Column(column) = &check.source {
+                scores.extend(self.input.number(column, conversation).map(|score| (check.name.as_str(), score)));
+            }
+        }
+        scores
     }
 
     fn metadata(&self) -> Fields {
@@ -152,15 +192,10 @@ impl<'a> ConversationColumns<'a> {
     }
 }
 
-/// Returns the options that decide the tokens of a sample.
-fn sampled_options(encoding: &prompt::Options) -> RewardOptions {
-    let truncation = Some(encoding.truncate).filter(|side| *side != Truncate::None);
-    RewardOptions { max_length: encoding.max_length, truncation, ..encoding.messages.into() }
-}
-
 impl<'a> SampleResult<'a> {
-    fn new(answer: &'a Answer) -> Self {
+    fn new(answer: &'a Answer, checks: BTreeMap<&'a str, f32>) -> Self {
         Self {
+            checks,
             status: answer.status().word(),
             tokens: answer.tokens,
             problem: answer.result.as_ref().err().map(|problem| problem.message.as_str()),

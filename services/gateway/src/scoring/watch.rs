@@ -1,20 +1,27 @@
-//! Adds an answered call to its run: all scores to the statistics, and some groups to the samples. Calls of all routes
-//! pass here, with raw scores, whether or not these were cached.
+//! Adds an answered call to its run: all scores to the statistics, and some groups to the checks and the samples.
+//! Calls of all routes pass here, with raw scores, whether or not these were cached.
 
 use std::iter;
 
 use protocol::ReadoutKind;
+use reward::ScoreSource;
+use tracing::Span;
 
 use super::answer::{Answer, RawAnswers};
 use super::caller::Caller;
+use super::check_queue::{CheckJob, CheckQueue};
+use super::combine::missing_number;
 use super::input::ScoreInput;
 use super::options::CallOptions;
-use super::sample_row::SampleRow;
+use super::reservation::answer_bytes;
+use super::sample_row::{CheckScores, SampleRow};
 use crate::metrics::{self, Owner};
-use crate::runs::{CallScores, GroupOffer, RunWatch, SampleStore, VerdictSummary};
+use crate::runs::{CallScores, CheckSums, GroupOffer, NamedMeans, RunWatch, VerdictSummary};
 
 /// A call with one answer for each conversation.
 pub(super) struct AnsweredCall<'a> {
+    pub(super) runs: &'a RunWatch,
+    pub(super) run: &'a Owner,
     pub(super) caller: &'a Caller,
     pub(super) options: &'a CallOptions,
     pub(super) inputs: &'a [ScoreInput],
@@ -25,82 +32,168 @@ pub(super) struct AnsweredCall<'a> {
 const MIN_RESULT_BYTES: usize = 32;
 
 impl AnsweredCall<'_> {
-    /// Records the call in its `run`, and in the metrics of its `owner`.
-    pub(super) fn record(&self, runs: &RunWatch, owner: &Owner, run: &Owner) {
+    /// Records the call in its run, and in the metrics of its `owner`. `queue` is that of the reward's checks.
+    pub(super) fn record(&self, owner: &Owner, queue: Option<&CheckQueue>) {
         // features, labels and states are no rewards
         let has_rewards = self.options.kind == ReadoutKind::Score && !self.inputs.iter().any(|input| input.is_state);
         if !has_rewards || self.caller.is_probe {
             return;
         }
 
-        let scores = self.scores();
-        let generation = scores.generation;
+        let mut indices = Vec::new();
+        let needs_groups = self.runs.samples.is_some() || !self.options.model.reward.checks.is_empty();
+        if needs_groups && self.options.generation.is_none() {
+            indices.extend((0..self.inputs.len()).filter(|index| self.inputs[*index].content.is_ok()));
+            indices.sort_by_key(|index| self.prompt_hash(*index));
+        }
+        let groups: Vec<_> = indices.chunk_by(|a, b| self.is_same_group(*a, *b)).collect();
+
+        let scores = self.scores(&groups);
         if !scores.responses.is_empty() || scores.unscored > 0 {
             metrics::record_scores(owner, scores.responses.iter().map(|response| response.score));
-            runs.statistics.record(&self.caller.tenant, owner, run, scores);
+            self.runs.statistics.record(&self.caller.tenant, owner, self.run, scores);
         }
 
-        if let Some(samples) = &runs.samples
-            && self.options.generation.is_none()
-        {
-            self.offer_groups(samples, run, generation);
+        for group in groups {
+            let time = self.runs.statistics.now();
+            // a group that is checked becomes a sample afterwards, with those scores
+            if !queue.is_some_and(|queue| self.offer_to_checks(queue, group, time)) {
+                self.offer_sample(group, time, &[]);
+            }
         }
     }
 
-    fn scores(&self) -> CallScores {
-        let generation = match self.answers().find_map(|answer| answer.result.as_ref().ok()) {
-            Some(score) => score.stamp.generation,
-            None => self.options.model.served_version().map_or(0, |version| version.generation),
-        };
+    fn scores(&self, groups: &[&[usize]]) -> CallScores {
+        let mut checks = Vec::new();
+        for check in &self.options.model.reward.checks {
+            let ScoreSource::Column(column) = &check.source else { continue };
+            let mut sums = CheckSums::new(&check.name, 0);
+            for group in groups {
+                let responses = self.beside_rewards(group, |input, index| self.inputs[input].number(column, index));
+                sums.add_group(&responses, || missing_number(column).message);
+            }
+            checks.push(sums);
+        }
 
         let inputs = iter::zip(&self.raw.answers, &self.raw.outlines);
         let conversations = inputs.flat_map(|(answers, outlines)| iter::zip(answers, outlines));
+        let parts = self.answers().filter(|answer| answer.result.is_ok()).flat_map(|answer| &answer.part_scores);
+        let has_row_rubric = self.inputs.iter().flat_map(|input| &input.rubric).any(|rubric| rubric.is_of_row());
         CallScores {
             responses: conversations.filter_map(|(answer, outline)| answer.scored_response(*outline)).collect(),
             unscored: self.answers().filter(|answer| answer.result.is_err()).count() as u64,
-            verdicts: VerdictSummary::new(self.answers().flat_map(|answer| &answer.verdicts)),
-            generation,
+            verdicts: VerdictSummary::new(self.answers().flat_map(|answer| &answer.verdicts), has_row_rubric),
+            parts: NamedMeans::new(parts.filter_map(|part| Some((part.name.as_str(), part.score?)))),
+            checks,
+            generation: self.generation(self.answers()),
             is_pinned: self.options.generation.is_some(),
             received: self.caller.received,
         }
     }
 
-    /// Offers the inputs with one prompt as one group. Each input becomes a row.
-    fn offer_groups(&self, samples: &SampleStore, run: &Owner, generation: u64) {
-        let mut indices: Vec<_> = (0..self.inputs.len()).filter(|index| self.inputs[*index].content.is_ok()).collect();
-        indices.sort_by_key(|index| self.prompt_hash(*index));
+    /// Queues a group if it is drawn for a check. Returns false if it is not, or finds no room.
+    fn offer_to_checks(&self, queue: &CheckQueue, group: &[usize], time: f64) -> bool {
+        let draw = queue.draw(self.single_prompt(group), time);
+        let drawn = || self.options.model.checks.iter().filter(|check| draw < check.definition.share);
+        if drawn().count() == 0 || self.answers_of(group).all(|answer| answer.result.is_err()) {
+            return false;
+        }
 
-        for group in indices.chunk_by(|a, b| self.is_same_group(*a, *b)) {
-            samples.offer(run, self.describe(group, generation), |id| {
-                let rows = group.iter().map(|index| SampleRow {
-                    group: id,
-                    generation,
-                    options: self.options,
-                    input: &self.inputs[*index],
-                    answers: &self.raw.answers[*index],
-                });
-                rows.filter_map(|row| row.to_line()).collect()
+        let inputs = || group.iter().map(|index| &self.inputs[*index]);
+        let bytes = inputs().map(|input| self.text_bytes(input) + input.json_bytes + answer_bytes(self.options, input));
+        let is_queued = queue.push(bytes.sum(), || CheckJob {
+            // the trace of the call ends with its answer
+            caller: Caller { span: Span::none(), ..self.caller.clone() },
+            options: self.options.clone(),
+            inputs: inputs().cloned().collect(),
+            raw: RawAnswers {
+                answers: group.iter().map(|index| self.raw.answers[*index].clone()).collect(),
+                outlines: group.iter().map(|index| self.raw.outlines[*index].clone()).collect(),
+                times: self.raw.times,
+            },
+            run: self.run.clone(),
+            time,
+            draw,
+        });
+
+        if !is_queued {
+            for check in drawn() {
+                let problem = "too many groups wait for it: lower its share".to_owned();
+                self.record_check(group, &CheckScores { name: &check.definition.name, answers: Vec::new(), problem });
+            }
+        }
+        is_queued
+    }
+
+    /// Adds the scores that a check's model has given to a group to the run.
+    pub(super) fn record_check(&self, group: &[usize], check: &CheckScores<'_>) {
+        let mut sums = CheckSums::new(check.name, self.generation(check.answers.iter().flatten()));
+        sums.add_group(&self.beside_rewards(group, |input, index| check.score(input, index)), || check.problem.clone());
+        self.runs.statistics.record_check(self.run, self.generation(self.answers_of(group)), sums);
+    }
+
+    /// Returns each reward of a group beside a check's score. That takes the indices of an input and its conversation.
+    fn beside_rewards(&self, group: &[usize], check: impl Fn(usize, usize) -> Option<f32>) -> Vec<(f32, Option<f32>)> {
+        let mut responses = Vec::new();
+        for &input in group {
+            for (index, answer) in self.raw.answers[input].iter().enumerate() {
+                responses.extend(answer.result.iter().map(|reward| (reward.outputs.score, check(input, index))));
+            }
+        }
+        responses
+    }
+
+    /// Offers the inputs with one prompt as one sample. Each input becomes a row.
+    pub(super) fn offer_sample(&self, group: &[usize], time: f64, checks: &[CheckScores<'_>]) {
+        let Some(samples) = &self.runs.samples else { return };
+        let generation = self.generation(self.answers_of(group));
+        let offer = GroupOffer {
+            join_key: self.single_prompt(group).map(|hash| hash ^ generation),
+            has_unscored: self.answers_of(group).any(|answer| answer.result.is_err()),
+            bytes: group.iter().map(|index| self.text_bytes(&self.inputs[*index])).sum(),
+        };
+
+        samples.offer(self.run, offer, |id| {
+            let rows = group.iter().map(|&index| SampleRow {
+                group: id,
+                generation,
+                options: self.options,
+                input: &self.inputs[index],
+                answers: &self.raw.answers[index],
+                time,
+                checks,
+                index,
             });
+            rows.filter_map(|row| row.to_line()).collect()
+        });
+    }
+
+    /// Returns the approximate size of an input as a row.
+    fn text_bytes(&self, input: &ScoreInput) -> usize {
+        // one rubric of a call can stand in all its rows
+        let rubric = input.rubric.as_ref().map_or(0, |rubric| rubric.row_bytes());
+        let criteria: usize = self.options.criteria(input).iter().map(|criterion| criterion.text.len()).sum();
+        input.texts.prompt + input.texts.all_responses + input.conversations * MIN_RESULT_BYTES + rubric + criteria
+    }
+
+    /// Returns the generation of some answers, or else the one that is served.
+    fn generation<'a>(&self, mut answers: impl Iterator<Item = &'a Answer>) -> u64 {
+        match answers.find_map(|answer| answer.result.as_ref().ok()) {
+            Some(score) => score.stamp.generation,
+            None => self.options.model.served_version().map_or(0, |version| version.generation),
         }
     }
 
-    fn describe(&self, group: &[usize], generation: u64) -> GroupOffer {
-        let mut bytes = 0;
-        let mut has_unscored = false;
-        for index in group {
-            let input = &self.inputs[*index];
-            bytes += input.texts.prompt + input.texts.all_responses + input.conversations * MIN_RESULT_BYTES;
-            // one rubric of a call can stand in all its rows
-            bytes += input.rubric.as_ref().map_or(0, |rubric| rubric.row_bytes());
-            bytes += self.options.criteria(input).iter().map(|each| each.text.len()).sum::<usize>();
-            has_unscored |= self.raw.answers[*index].iter().any(|answer| answer.result.is_err());
-        }
-
-        let join_key = match *group {
-            [index] if self.inputs[index].conversations == 1 => self.prompt_hash(index).map(|hash| hash ^ generation),
+    /// Returns the hash of the prompt of a group that has only one response.
+    fn single_prompt(&self, group: &[usize]) -> Option<u64> {
+        match *group {
+            [index] if self.inputs[index].conversations == 1 => self.prompt_hash(index),
             _ => None,
-        };
-        GroupOffer { join_key, has_unscored, bytes }
+        }
+    }
+
+    fn answers_of(&self, group: &[usize]) -> impl Iterator<Item = &Answer> {
+        group.iter().flat_map(|index| &self.raw.answers[*index])
     }
 
     fn is_same_group(&self, first: usize, second: usize) -> bool {
@@ -111,7 +204,7 @@ impl AnsweredCall<'_> {
         Some(self.raw.outlines[index].first()?.split?.prompt_hash)
     }
 
-    fn answers(&self) -> impl Iterator<Item = &Answer> {
+    fn answers(&self) -> impl Iterator<Item = &Answer> + Clone {
         self.raw.answers.iter().flatten()
     }
 }

@@ -1,11 +1,11 @@
-//! Reads the tables `[parts.NAME]` of a reward file. One with a model becomes a reward of its own, `REWARD.NAME`.
+//! Reads the tables `[parts.NAME]` and `[checks.NAME]`. One with a model becomes a reward of its own, `REWARD.NAME`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use conversation::{MessageOptions, SystemMessage, Truncate, UnreadAction};
-use reward::{LengthPenalty, Reward, RewardOptions, RewardPart, ScoreSource};
+use reward::{Check, LengthPenalty, Reward, RewardOptions, RewardPart, ScoreSource};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -19,6 +19,7 @@ use crate::settings::file::{SpannedTable, line_of, read_table};
 #[serde(default)]
 pub(super) struct MemberTables {
     pub(super) parts: NamedTables,
+    pub(super) checks: NamedTables,
 }
 
 type NamedTables = BTreeMap<Spanned<String>, SpannedTable>;
@@ -34,6 +35,15 @@ struct PartKeys {
     offset: f64,
     scale: Option<f64>,
     calibrated_for: Option<String>,
+}
+
+/// The keys of a check.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct CheckKeys {
+    #[serde(flatten)]
+    source: SourceKeys,
+    share: Option<f64>,
 }
 
 /// A column, or a model with the options that may differ between models. The others decide how a text is read.
@@ -58,6 +68,8 @@ pub(super) struct MemberReader<'a> {
 }
 
 const MAX_PARTS: usize = 16;
+const MAX_CHECKS: usize = 8;
+const DEFAULT_SHARE: f64 = 0.1;
 const MAX_NAME_BYTES: usize = 64;
 
 impl MemberReader<'_> {
@@ -92,6 +104,34 @@ impl MemberReader<'_> {
             parts.push(RewardPart { name: name.into_inner(), source, weight, offset, scale, calibrated_for });
         }
         Ok((parts, models))
+    }
+
+    /// Returns the checks, and the rewards of those that are models.
+    pub(super) fn read_checks(
+        &self,
+        tables: NamedTables,
+        parts: &[RewardPart],
+    ) -> Result<(Vec<Check>, Vec<ModelReward>)> {
+        ensure!(tables.len() <= MAX_CHECKS, "{}: expected at most {MAX_CHECKS}", self.reward.place("checks"));
+
+        let mut checks = Vec::new();
+        let mut models = Vec::new();
+        for (name, table) in tables {
+            let (CheckKeys { source, share }, member) = self.read_member("checks", &name, table)?;
+            let name = name.into_inner();
+            let is_taken = parts.iter().any(|part| part.name == name);
+            ensure!(!is_taken, "{}: {name} is also a part: rename the check", self.reward.place("checks"));
+
+            let place = member.place("share");
+            ensure!(
+                share.is_none() || source.column.is_none(),
+                "{place}: all numbers of a column count: remove this line"
+            );
+            let share = share.unwrap_or(DEFAULT_SHARE);
+            ensure!(share > 0.0 && share <= 1.0, "{place}: expected a number above 0 and at most 1");
+            checks.push(Check { name, share, source: self.read_source(source, member, &mut models)? });
+        }
+        Ok((checks, models))
     }
 
     /// Returns the keys of a table, and a reward with its name and its lines.

@@ -1,4 +1,4 @@
-//! Reads a reward file: a model or several parts, and the options that no call can change.
+//! Reads a reward file: a model or several parts, checks, and the options that no call can change.
 
 mod members;
 mod model;
@@ -28,6 +28,7 @@ struct RewardKeys {
     options: RewardOptions,
     combine: Option<CombineRule>,
     parts: Map<String, Value>,
+    checks: Map<String, Value>,
 }
 
 /// A reward file.
@@ -35,6 +36,7 @@ pub(crate) struct RewardFile {
     pub(crate) reward: Reward,
     /// The reward with its model, or the parts that are models.
     pub(super) models: Vec<ModelReward>,
+    pub(super) check_models: Vec<ModelReward>,
 }
 
 impl RewardFile {
@@ -56,14 +58,25 @@ impl RewardFile {
         keys.check(&reward)?;
 
         let tables: MemberTables = config::parse(path, &text)?;
-        let (parts, models) = MemberReader { path, text: &text, reward: &reward }.read_parts(tables.parts)?;
+        let reader = MemberReader { path, text: &text, reward: &reward };
+        let (parts, models) = reader.read_parts(tables.parts)?;
+        let (checks, check_models) = reader.read_checks(tables.checks, &parts)?;
+        let reward = Reward { checks, ..reward };
         if parts.is_empty() {
             let own = keys.model.resolve(reward, folder)?;
-            return Ok(Self { reward: own.reward.clone(), models: vec![own] });
+            return Ok(Self { reward: own.reward.clone(), models: vec![own], check_models });
         }
 
         let combination = Some(Combination { rule: keys.combine.unwrap_or_default(), parts });
-        Ok(Self { reward: Reward { combination, ..reward }, models })
+        Ok(Self { reward: Reward { combination, ..reward }, models, check_models })
+    }
+
+    /// Removes the checks, for a command that watches no run.
+    pub(crate) fn without_checks(mut self) -> Self {
+        self.check_models.clear();
+        self.reward.checks.clear();
+        self.models.iter_mut().for_each(|model| model.reward.checks.clear());
+        self
     }
 }
 

@@ -68,6 +68,9 @@ impl ScoreBody for Queries {
                 extra_logs.entry(format!("part_{}", part.name)).or_default().push(score);
             }
         }
+        if let Some(count) = scores.warnings {
+            extra_logs.insert("reward_warnings".to_owned(), vec![count as f32; rewards.len()]);
+        }
         RewardResponse { scores: rewards.clone(), rewards, extra_logs }
     }
 }

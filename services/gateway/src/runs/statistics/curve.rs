@@ -2,36 +2,40 @@
 //! run goes on. A point mixes generations only if there are more promotions than points.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use proto::v1;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
+use super::checks::CheckSums;
+use super::means::NamedMeans;
 use super::summary::ScoreSummary;
 use super::verdicts::VerdictSummary;
 
 /// The points of a run, oldest first.
-#[derive(Debug, Default)]
-pub(super) struct RunCurve {
-    points: Vec<RunPoint>,
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
+pub(super) struct RunCurve<const POINTS: usize = MAX_POINTS> {
+    pub(super) points: Vec<RunPoint>,
     /// Number of responses in all points.
-    responses: u64,
+    pub(super) responses: u64,
 }
 
 /// The scores of consecutive calls.
-#[derive(Debug)]
-struct RunPoint {
-    sums: PointSums,
-    generation: u64,
-    started_at: SystemTime,
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(super) struct RunPoint {
+    pub(super) sums: PointSums,
+    pub(super) generation: u64,
+    /// Seconds since 1970.
+    pub(super) started_at: f64,
 }
 
 /// Sums over the responses of one or more calls.
-#[derive(Debug)]
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
 pub(super) struct PointSums {
     pub(super) summary: ScoreSummary,
     pub(super) unscored: u64,
     pub(super) verdicts: VerdictSummary,
+    pub(super) parts: NamedMeans,
+    pub(super) checks: Vec<CheckSums>,
 }
 
 /// A point as the status page draws it.
@@ -43,42 +47,65 @@ pub(super) struct PointFigures {
     pub(super) label_mass: Option<f64>,
     /// The mean value of each named criterion.
     pub(super) criteria: BTreeMap<Box<str>, f64>,
+    /// The mean score of each part, and of each check.
+    parts: BTreeMap<Box<str>, f64>,
+    checks: BTreeMap<Box<str>, f64>,
 }
 
 pub(super) const MAX_POINTS: usize = 128;
 
 // === impl RunCurve ===
 
-impl RunCurve {
-    /// Appends the scores of a call.
-    pub(super) fn append(&mut self, generation: u64, sums: PointSums) {
-        self.responses += sums.responses();
+impl<const POINTS: usize> RunCurve<POINTS> {
+    /// Returns one curve from the points of several gateways.
+    pub(super) fn interleave(mut points: Vec<&RunPoint>) -> Self {
+        points.sort_by(|a, b| a.started_at.total_cmp(&b.started_at));
+        let responses: u64 = points.iter().map(|point| point.sums.responses()).sum();
+        let min_responses = if points.len() > POINTS { responses / POINTS as u64 } else { 0 };
 
-        let min_point_responses = self.responses / MAX_POINTS as u64;
+        let mut curve = Self::default();
+        for point in points {
+            if point.sums.responses() == 0 {
+                curve.add_late(point);
+            } else {
+                curve.push(point, min_responses);
+            }
+        }
+        curve
+    }
+
+    /// Appends the scores of a call.
+    pub(super) fn append(&mut self, point: &RunPoint) {
+        self.push(point, (self.responses + point.sums.responses()) / POINTS as u64);
+    }
+
+    /// Adds a point to the last one if that has too few responses, and otherwise behind it.
+    fn push(&mut self, point: &RunPoint, min_responses: u64) {
+        self.responses += point.sums.responses();
         if let Some(last) = self.points.last_mut()
-            && last.generation == generation
-            && last.sums.responses() < min_point_responses
+            && last.generation == point.generation
+            && last.sums.responses() < min_responses
         {
-            last.sums.add(&sums);
-            return;
+            return last.sums.add(&point.sums);
         }
 
-        if self.points.len() == MAX_POINTS {
+        if self.points.len() == POINTS {
             self.merge_smallest_neighbours();
         }
-        self.points.push(RunPoint { sums, generation, started_at: SystemTime::now() });
+        self.points.push(point.clone());
     }
 
     pub(super) fn has_generation(&self, generation: u64) -> bool {
         self.points.iter().any(|point| point.generation == generation)
     }
 
-    /// Adds the scores of a call that outlasted a promotion to the last point of their generation.
-    pub(super) fn add_late(&mut self, generation: u64, sums: &PointSums) {
-        if let Some(point) = self.points.iter_mut().rfind(|point| point.generation == generation) {
-            point.sums.add(sums);
-            self.responses += sums.responses();
-        }
+    /// Adds the scores of a check, or of a call that outlasted a promotion, to the last point of their generation.
+    pub(super) fn add_late(&mut self, late: &RunPoint) {
+        let Some(point) = self.points.iter_mut().rfind(|point| point.generation == late.generation) else {
+            return self.push(late, 0);
+        };
+        point.sums.add(&late.sums);
+        self.responses += late.sums.responses();
     }
 
     fn merge_smallest_neighbours(&mut self) {
@@ -107,10 +134,7 @@ impl RunCurve {
 
 impl RunPoint {
     fn to_point(&self) -> v1::CurvePoint {
-        v1::CurvePoint {
-            time: self.started_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64(),
-            spread: Some(self.sums.summary.to_spread(self.generation)),
-        }
+        v1::CurvePoint { time: self.started_at, spread: Some(self.sums.summary.to_spread(self.generation)) }
     }
 
     fn to_figures(&self) -> PointFigures {
@@ -119,6 +143,13 @@ impl RunPoint {
             unscored: self.sums.unscored,
             label_mass: self.sums.verdicts.label_mass(),
             criteria: self.sums.verdicts.criteria(),
+            parts: self.sums.parts.values(),
+            checks: self
+                .sums
+                .checks
+                .iter()
+                .filter_map(|check| Some((check.name.clone(), check.scores.value()?)))
+                .collect(),
         }
     }
 }
@@ -130,9 +161,16 @@ impl PointSums {
         self.summary.scores() + self.unscored
     }
 
-    fn add(&mut self, other: &Self) {
+    pub(super) fn add(&mut self, other: &Self) {
         self.summary = self.summary.merge(other.summary);
         self.unscored += other.unscored;
         self.verdicts.add(&other.verdicts);
+        self.parts.add(&other.parts);
+        for check in &other.checks {
+            match self.checks.iter_mut().find(|known| known.name == check.name) {
+                Some(known) => known.add(check),
+                None => self.checks.push(check.clone()),
+            }
+        }
     }
 }

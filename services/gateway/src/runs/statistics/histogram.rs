@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Counts of scores in bins whose width is a power of two.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Deserialize, Serialize)]
 pub(super) struct FittedHistogram {
     width: f64,
     /// The bin with index `i` starts at `i * width`.

@@ -1,197 +1,128 @@
-//! The statistics of one tenant and model: the last minutes, each generation, and the curve of the run.
+//! The share of a run that this gateway has answered.
 //!
-//! Scores of different weights cannot be compared, so a promotion starts the last minutes anew. Calls that ask for a
-//! particular generation count only for that generation: they are no part of the run.
+//! Calls that ask for a particular generation count only for that generation: they are no part of the run.
 
-use std::mem;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
 use std::time::Duration;
 
-use proto::v1;
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::CallScores;
-use super::curve::{PointFigures, PointSums, RunCurve};
-use super::histogram::{FittedHistogram, HistogramBins};
-use super::moments::ScoreHistogram;
-use super::summary::ScoreSummary;
-use crate::metrics::ScoreGauges;
+use super::curve::{MAX_POINTS, RunCurve, RunPoint};
+use super::stored::{ShareHead, TAIL_POINTS, encode};
+use super::totals::RunTotals;
+use crate::metrics::{Owner, ScoreGauges};
 
-/// The scores that one tenant got from one model.
+/// The scores that one tenant got from one model at this gateway.
 pub(super) struct ScoreHistory {
-    /// The generation of the latest scores of the run, and the time of its first ones.
-    served: Option<ServedGeneration>,
-    period_started_at: Instant,
-    current: PeriodScores,
-    previous: PeriodScores,
-
-    /// The generation that was used last is at the end.
-    generations: Vec<GenerationScores>,
-    curve: RunCurve,
-
-    updated_at: Instant,
+    /// The random name of its share in the registry.
+    pub(super) id: String,
+    pub(super) totals: RunTotals,
+    pub(super) curve: RunCurve,
+    /// The time of the first scores of the latest generation.
+    served_since: Instant,
     gauges: Option<ScoreGauges>,
+
+    /// The encoded curve at some earlier time, and the points since then.
+    sealed: Vec<u8>,
+    tail: RunCurve<TAIL_POINTS>,
+    /// Number of changes.
+    pub(super) revision: u64,
 }
 
-/// A run as the status page draws it.
-#[derive(Default, Serialize)]
-pub(crate) struct RunFigures {
-    pub(super) points: Vec<PointFigures>,
-    /// The scores of the run's last minutes.
-    pub(super) histogram: HistogramBins,
+/// The bytes of a share for the registry.
+pub(crate) struct EncodedShare {
+    pub(crate) id: String,
+    pub(crate) head: Vec<u8>,
+    pub(crate) sealed: Vec<u8>,
 }
 
-#[derive(Clone, Copy)]
-struct ServedGeneration {
-    generation: u64,
-    since: Instant,
-}
-
-#[derive(Default)]
-struct PeriodScores {
-    summary: ScoreSummary,
-    histogram: ScoreHistogram,
-    fitted_histogram: FittedHistogram,
-}
-
-struct GenerationScores {
-    generation: u64,
-    summary: ScoreSummary,
-}
-
-/// Length of a period. The recent figures cover the current one and the previous one.
-pub(super) const RECENT_PERIOD: Duration = Duration::from_secs(600);
 /// Time without scores after which the next ones start a new curve.
 pub(crate) const MAX_RUN_PAUSE: Duration = Duration::from_secs(6 * 3600);
-pub(super) const MAX_GENERATIONS: usize = 8;
-
-// === impl ScoreHistory ===
 
 impl ScoreHistory {
-    pub(super) fn new(gauges: Option<ScoreGauges>) -> Self {
+    pub(super) fn new(gauges: Option<ScoreGauges>, now: f64) -> Self {
         Self {
-            served: None,
-            period_started_at: Instant::now(),
-            current: PeriodScores::default(),
-            previous: PeriodScores::default(),
-            generations: Vec::new(),
+            id: format!("{:016x}", RandomState::new().hash_one(now.to_bits())),
+            totals: RunTotals::new(now),
             curve: RunCurve::default(),
-            updated_at: Instant::now(),
+            served_since: Instant::now(),
             gauges,
+            sealed: Vec::new(),
+            tail: RunCurve::default(),
+            revision: 0,
         }
     }
 
-    /// Adds the scores of a call, with their summary.
-    pub(super) fn add(&mut self, call: &CallScores, summary: ScoreSummary) {
-        let now = Instant::now();
-        if now - self.updated_at >= MAX_RUN_PAUSE {
-            self.curve = RunCurve::default();
-        }
-        self.updated_at = now;
+    pub(super) fn has_ended(&self, now: f64) -> bool {
+        now - self.totals.updated_at >= MAX_RUN_PAUSE.as_secs_f64()
+    }
 
-        let generation = call.generation;
+    /// Adds the scores of a call, with their sums.
+    pub(super) fn add(&mut self, call: &CallScores, point: &RunPoint) {
+        let RunPoint { generation, started_at: now, ref sums } = *point;
+        self.revision += 1;
+        self.totals.updated_at = now;
         if !call.responses.is_empty() {
-            self.add_to_generation(generation, summary);
+            self.totals.generations.add(generation, sums.summary);
         }
         if call.is_pinned {
             return;
         }
-
-        let sums = PointSums { summary, unscored: call.unscored, verdicts: call.verdicts.clone() };
         if call.responses.is_empty() {
             // only a score proves a promotion
-            return self.curve.append(self.served.map_or(generation, |served| served.generation), sums);
+            return self
+                .append(&RunPoint { generation: self.totals.generation.unwrap_or(generation), ..point.clone() });
         }
 
-        match self.served {
-            Some(served) if served.generation == generation => self.advance(now),
+        if self.totals.generation != Some(generation) {
             // a call that began before a promotion and ends after it is no rollback
-            Some(served) if call.received < served.since && self.curve.has_generation(generation) => {
-                return self.curve.add_late(generation, &sums);
+            if self.totals.generation.is_some()
+                && call.received < self.served_since
+                && self.curve.has_generation(generation)
+            {
+                // only the whole curve has its point
+                self.sealed.clear();
+                return self.add_late(point);
             }
-            _ => {
-                self.served = Some(ServedGeneration { generation, since: now });
-                self.clear_periods(now);
-            }
+            self.served_since = Instant::now();
         }
 
-        self.curve.append(generation, sums);
-        self.current.summary = self.current.summary.merge(summary);
-        for response in &call.responses {
-            self.current.histogram.add(response.score);
-            self.current.fitted_histogram.add(response.score.into(), 1);
-        }
+        self.append(point);
+        let recent = self.totals.add_recent(generation, sums.summary, &call.responses);
         if let Some(gauges) = &self.gauges {
-            gauges.set(&self.previous.summary.merge(self.current.summary).to_spread(generation));
+            gauges.set(&recent.to_spread(generation));
         }
     }
 
-    fn add_to_generation(&mut self, generation: u64, mut summary: ScoreSummary) {
-        if let Some(index) = self.generations.iter().position(|scores| scores.generation == generation) {
-            summary = self.generations.remove(index).summary.merge(summary);
-        } else if self.generations.len() == MAX_GENERATIONS {
-            self.generations.remove(0);
+    fn append(&mut self, point: &RunPoint) {
+        self.curve.append(point);
+        self.tail.append(point);
+    }
+
+    /// Adds scores to the last point of their generation.
+    pub(super) fn add_late(&mut self, point: &RunPoint) {
+        self.revision += 1;
+        self.curve.add_late(point);
+        self.tail.add_late(point);
+    }
+
+    /// Returns its share. Seals the curve first if the points of the tail have become coarser than its own.
+    pub(super) fn encode(&mut self, run: &Owner, gateway: &str, is_closed: bool) -> io::Result<EncodedShare> {
+        if self.sealed.is_empty() || self.tail.responses * MAX_POINTS as u64 > self.curve.responses * TAIL_POINTS as u64
+        {
+            self.sealed = encode(&self.curve)?;
+            self.tail = RunCurve::default();
         }
-        self.generations.push(GenerationScores { generation, summary });
-    }
 
-    /// Starts a new period if the current one is over.
-    fn advance(&mut self, now: Instant) {
-        let elapsed = now - self.period_started_at;
-        if elapsed >= 2 * RECENT_PERIOD {
-            self.clear_periods(now);
-        } else if elapsed >= RECENT_PERIOD {
-            self.previous = mem::take(&mut self.current);
-            self.period_started_at += RECENT_PERIOD;
-        }
-    }
-
-    fn clear_periods(&mut self, now: Instant) {
-        self.previous = PeriodScores::default();
-        self.current = PeriodScores::default();
-        self.period_started_at = now;
-    }
-
-    /// Returns the time of the last scores.
-    pub(super) fn updated_at(&self) -> Instant {
-        self.updated_at
-    }
-
-    /// Returns the figures of the last minutes, with a histogram.
-    pub(super) fn recent_spread(&mut self) -> v1::ScoreSpread {
-        self.advance(Instant::now());
-
-        let generation = self.served.map_or(0, |served| served.generation);
-        let spread = self.previous.summary.merge(self.current.summary).to_spread(generation);
-        let (histogram, histogram_from) = self.previous.histogram.merge(&self.current.histogram).trimmed();
-        v1::ScoreSpread { histogram, histogram_from, ..spread }
-    }
-
-    /// Returns the figures of each generation, ordered by its number.
-    pub(super) fn generation_spreads(&self) -> Vec<v1::ScoreSpread> {
-        let spreads = self.generations.iter().map(|scores| scores.summary.to_spread(scores.generation));
-        let mut spreads: Vec<_> = spreads.collect();
-        spreads.sort_by_key(|spread| spread.generation);
-        spreads
-    }
-
-    pub(super) fn curve_points(&self) -> Vec<v1::CurvePoint> {
-        self.curve.to_points()
-    }
-
-    pub(super) fn figures(&self) -> RunFigures {
-        let histogram = self.previous.fitted_histogram.merge(&self.current.fitted_histogram);
-        RunFigures { points: self.curve.to_figures(), histogram: histogram.to_bins() }
-    }
-}
-
-// === impl RunFigures ===
-
-impl RunFigures {
-    pub(crate) fn without_criteria(mut self) -> Self {
-        for point in &mut self.points {
-            point.criteria.clear();
-        }
-        self
+        let head = ShareHead {
+            run: run.clone(),
+            gateway: gateway.to_owned(),
+            is_closed,
+            totals: self.totals.clone(),
+            tail: self.tail.clone(),
+        };
+        Ok(EncodedShare { id: self.id.clone(), head: encode(&head)?, sealed: self.sealed.clone() })
     }
 }

@@ -6,33 +6,51 @@
 //! | `moments` | the mean, the deviation and the histogram of scores |
 //! | `summary` | all figures of a set of scores, with those of responses and groups |
 //! | `histogram` | a histogram that fits the range of the scores |
-//! | `verdicts` | the means of a judge's verdicts |
+//! | `means`, `verdicts` | the means of parts and of a judge's verdicts |
+//! | `checks`, `divergence` | the scores of a check, and the search for a fall beside a rising reward |
 //! | `repeats` | recognises responses that were scored before |
 //! | `curve` | the figures over a run, in a fixed number of points |
-//! | `history` | the recent figures, the generations and the curve of one tenant and model |
+//! | `totals` | the figures of the last minutes and of each generation |
+//! | `history` | this gateway's share of a run: its totals and its curve |
+//! | `stored`, `peers` | the form of a share in the registry, and those of all gateways |
+//! | `view` | the whole run |
 
+mod checks;
 mod curve;
+mod divergence;
 mod histogram;
 mod history;
+mod means;
 mod moments;
+mod peers;
 mod repeats;
+mod stored;
 mod summary;
+mod totals;
 mod verdicts;
+mod view;
 
-use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+use std::{io, mem};
 
 use dispatch::TenantId;
 use proto::v1;
 use tokio::time::Instant;
 
-pub(super) use self::history::MAX_RUN_PAUSE;
-pub(crate) use self::history::RunFigures;
+pub(crate) use self::checks::CheckSums;
+use self::curve::{PointSums, RunPoint};
 use self::history::ScoreHistory;
+pub(super) use self::history::{EncodedShare, MAX_RUN_PAUSE};
+pub(crate) use self::means::NamedMeans;
+use self::peers::PeerShares;
 use self::repeats::SeenResponses;
+pub(super) use self::stored::StoredShare;
 use self::summary::ScoreSummary;
 pub(crate) use self::verdicts::VerdictSummary;
+pub(crate) use self::view::RunFigures;
+use self::view::{RunShare, RunView};
 use crate::metrics::{Owner, ScoreGauges};
 use crate::tenants::OTHER_TENANTS;
 
@@ -43,6 +61,24 @@ pub(crate) struct ScoreStatistics {
     histories: Mutex<HashMap<Owner, ScoreHistory>>,
     /// The scores of all tenants that share one label in metrics, for the gauges of that label.
     unlabelled: Mutex<HashMap<Owner, ScoreHistory>>,
+    peers: Mutex<PeerShares>,
+    clock: RunClock,
+}
+
+/// A clock of seconds since 1970 that never goes back, so that points stay in order.
+struct RunClock {
+    start: Instant,
+    start_seconds: f64,
+}
+
+/// The state of a run at this gateway.
+pub(super) struct LocalRun {
+    pub(super) run: Owner,
+    /// The id of its share.
+    pub(super) id: String,
+    /// A number that changes with its figures.
+    pub(super) revision: u64,
+    pub(super) has_checks: bool,
 }
 
 /// The scores of one call. All are of one generation.
@@ -51,6 +87,9 @@ pub(crate) struct CallScores {
     /// Number of conversations without a score.
     pub(crate) unscored: u64,
     pub(crate) verdicts: VerdictSummary,
+    pub(crate) parts: NamedMeans,
+    /// The checks whose numbers came with the call.
+    pub(crate) checks: Vec<CheckSums>,
     pub(crate) generation: u64,
     /// True if the caller asked for this generation, which need not be the one that is served.
     pub(crate) is_pinned: bool,
@@ -95,56 +134,147 @@ impl ScoreStatistics {
     /// either, but never their responses.
     pub(crate) fn record(&self, tenant: &TenantId, owner: &Owner, run: &Owner, mut call: CallScores) {
         let repeated = lock(&self.seen).count_repeated(tenant, &owner.model, &call.responses);
-        let summary = ScoreSummary::of_call(&mut call.responses, repeated);
+        let sums = PointSums {
+            summary: ScoreSummary::of_call(&mut call.responses, repeated),
+            unscored: call.unscored,
+            verdicts: mem::take(&mut call.verdicts),
+            parts: mem::take(&mut call.parts),
+            checks: mem::take(&mut call.checks),
+        };
+        let now = self.now();
+        let point = RunPoint { sums, generation: call.generation, started_at: now };
 
         let has_label = owner.tenant != OTHER_TENANTS;
         if !has_label {
             let mut unlabelled = lock(&self.unlabelled);
             let history = unlabelled.entry(owner.clone());
-            history.or_insert_with(|| ScoreHistory::new(Some(ScoreGauges::new(owner)))).add(&call, summary);
+            history.or_insert_with(|| ScoreHistory::new(Some(ScoreGauges::new(owner)), now)).add(&call, &point);
         }
 
         let mut histories = lock(&self.histories);
-        if let Some(history) = histories.get_mut(run) {
-            return history.add(&call, summary);
+        if let Some(history) = histories.get_mut(run)
+            && !history.has_ended(now)
+        {
+            return history.add(&call, &point);
         }
 
+        histories.remove(run);
         if histories.len() >= MAX_HISTORIES
-            && let Some((idlest, _)) = histories.iter().min_by_key(|(_, history)| history.updated_at())
+            && let Some((idlest, _)) =
+                histories.iter().min_by(|a, b| a.1.totals.updated_at.total_cmp(&b.1.totals.updated_at))
         {
             let idlest = idlest.clone();
             histories.remove(&idlest);
         }
         let gauges = if has_label { Some(ScoreGauges::new(owner)) } else { None };
-        histories.entry(run.clone()).or_insert(ScoreHistory::new(gauges)).add(&call, summary);
+        histories.entry(run.clone()).or_insert(ScoreHistory::new(gauges, now)).add(&call, &point);
     }
 
-    /// Returns the curves and the histogram of a run.
-    pub(crate) fn figures(&self, run: &Owner) -> RunFigures {
-        lock(&self.histories).get(run).map(ScoreHistory::figures).unwrap_or_default()
+    /// Records the scores that a check has given to responses whose rewards were of this generation.
+    pub(crate) fn record_check(&self, run: &Owner, generation: u64, check: CheckSums) {
+        let sums = PointSums { checks: vec![check], ..PointSums::default() };
+        if let Some(history) = lock(&self.histories).get_mut(run) {
+            history.add_late(&RunPoint { sums, generation, started_at: self.now() });
+        }
+    }
+
+    /// Returns the seconds since 1970.
+    pub(crate) fn now(&self) -> f64 {
+        self.clock.start_seconds + self.clock.start.elapsed().as_secs_f64()
     }
 
     /// Removes the statistics of a tenant.
     pub(super) fn forget(&self, tenant: &str) {
         lock(&self.histories).retain(|run, _| run.tenant != tenant);
     }
+}
+
+// === whole runs ===
+
+impl ScoreStatistics {
+    fn view(&self, run: &Owner) -> Option<RunView> {
+        // calls do not wait while the shares are joined
+        let own = lock(&self.histories).get(run).map(|own| (own.id.clone(), own.totals.clone(), own.curve.clone()));
+        let peers = self.peers();
+        let mut shares = peers.of_run(run, own.as_ref().map(|(id, ..)| id));
+        if let Some((_, totals, curve)) = &own {
+            let points = curve.points.iter().collect();
+            shares.push(RunShare { gateway: &peers.own_gateway, is_unreachable: false, totals, points });
+        }
+        RunView::new(shares, self.now())
+    }
+
+    /// Returns the curves and the histogram of a run.
+    pub(crate) fn figures(&self, run: &Owner) -> RunFigures {
+        self.view(run).map(|view| view.figures()).unwrap_or_default()
+    }
+
+    /// Returns the totals of a run, and the verdicts of its checks.
+    pub(super) fn status(&self, run: &Owner) -> v1::RunStatus {
+        self.view(run).map(|view| view.status(&run.model)).unwrap_or_default()
+    }
+
+    /// Returns the runs of all gateways.
+    pub(crate) fn all_runs(&self) -> HashSet<Owner> {
+        let mut runs: HashSet<_> = lock(&self.histories).keys().cloned().collect();
+        runs.extend(self.peers().shares.values().map(|share| share.head.run.clone()));
+        runs
+    }
 
     /// Fills in the statistics of these rows. Only the rows that were active last get their curves.
-    pub(crate) fn fill_in(&self, rows: &mut [v1::Usage]) {
-        let mut histories = lock(&self.histories);
-
-        let mut active_rows = Vec::new();
+    pub(super) fn fill_in(&self, rows: &mut [v1::Usage]) {
+        let mut latest = Vec::new();
         for row in rows {
-            let owner = Owner { model: row.model.clone(), tenant: row.tenant.clone() };
-            let Some(history) = histories.get_mut(&owner) else { continue };
-            row.lately = Some(history.recent_spread());
-            row.generations = history.generation_spreads();
-            active_rows.push((history.updated_at(), owner, row));
-        }
+            let Some(view) = self.view(&Owner { model: row.model.clone(), tenant: row.tenant.clone() }) else {
+                continue;
+            };
+            row.lately = Some(view.recent.to_spread(view.generation));
+            row.generations = view.generations.to_spreads();
+            row.run = Some(view.status(&row.model));
 
-        active_rows.sort_by_key(|(updated_at, ..)| Reverse(*updated_at));
-        for (_, owner, row) in active_rows.into_iter().take(MAX_REPORTED_CURVES) {
-            row.curve = histories.get(&owner).map(ScoreHistory::curve_points).unwrap_or_default();
+            latest.push((view, row));
+            latest.sort_by(|(a, _), (b, _)| b.updated_at.total_cmp(&a.updated_at));
+            latest.truncate(MAX_REPORTED_CURVES);
+        }
+        for (view, row) in latest {
+            row.curve = view.curve.to_points();
+        }
+    }
+}
+
+// === sharing ===
+
+impl ScoreStatistics {
+    pub(crate) fn peers(&self) -> MutexGuard<'_, PeerShares> {
+        lock(&self.peers)
+    }
+
+    /// Returns the runs that have not ended at this gateway.
+    pub(super) fn local_runs(&self) -> Vec<LocalRun> {
+        let now = self.now();
+        let histories = lock(&self.histories);
+        let running = histories.iter().filter(|(_, history)| !history.has_ended(now));
+        let describe = |(run, history): (&Owner, &ScoreHistory)| LocalRun {
+            run: run.clone(),
+            id: history.id.clone(),
+            revision: history.revision,
+            has_checks: history.curve.points.iter().any(|point| !point.sums.checks.is_empty()),
+        };
+        running.map(describe).collect()
+    }
+
+    /// Returns this gateway's share of a run.
+    pub(super) fn encode(&self, run: &Owner, is_closed: bool) -> io::Result<EncodedShare> {
+        let gateway = self.peers().own_gateway.clone();
+        lock(&self.histories).get_mut(run).ok_or(io::ErrorKind::NotFound)?.encode(run, &gateway, is_closed)
+    }
+}
+
+impl Default for RunClock {
+    fn default() -> Self {
+        Self {
+            start: Instant::now(),
+            start_seconds: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
         }
     }
 }

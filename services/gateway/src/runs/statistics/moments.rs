@@ -1,11 +1,12 @@
 //! The distribution of scores: a histogram, the mean and the deviation, and the correlation with the number of tokens.
 
 use proto::v1;
+use serde::{Deserialize, Serialize};
 
 /// Means and second moments of scores and lengths.
 ///
 /// Sets are merged with the pairwise formula of Chan, Golub and LeVeque, which stays accurate for any number of scores.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize, Serialize)]
 pub(super) struct ScoreMoments {
     count: f64,
     truncated_count: f64,
@@ -19,9 +20,9 @@ pub(super) struct ScoreMoments {
 }
 
 /// Counts of scores in bins of width 1, centred on 0. The outermost bins also count all scores beyond them.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Deserialize, Serialize)]
 pub(super) struct ScoreHistogram {
-    counts: [u64; BIN_COUNT],
+    counts: Vec<u64>,
 }
 
 pub(super) const BIN_COUNT: usize = 128;
@@ -91,7 +92,7 @@ impl ScoreMoments {
 
 impl Default for ScoreHistogram {
     fn default() -> Self {
-        Self { counts: [0; BIN_COUNT] }
+        Self { counts: vec![0; BIN_COUNT] }
     }
 }
 
@@ -103,7 +104,7 @@ impl ScoreHistogram {
 
     /// Returns the histogram of both sets of scores together.
     pub(super) fn merge(&self, other: &Self) -> Self {
-        Self { counts: std::array::from_fn(|bin| self.counts[bin] + other.counts[bin]) }
+        Self { counts: self.counts.iter().zip(&other.counts).map(|(own, other)| own + other).collect() }
     }
 
     /// Returns the counts without the empty bins at both ends, and the score at which the first of them starts.

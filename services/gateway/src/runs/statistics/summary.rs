@@ -4,12 +4,13 @@
 //! group, so length is compared there. Across prompts, the length of the prompt would hide the effect.
 
 use proto::v1;
+use serde::{Deserialize, Serialize};
 
 use super::ScoredResponse;
 use super::moments::ScoreMoments;
 
 /// Sums over scores, their responses and their groups.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, Deserialize, Serialize)]
 pub(super) struct ScoreSummary {
     moments: ScoreMoments,
     repeated: u64,

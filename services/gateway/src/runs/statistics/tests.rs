@@ -6,10 +6,10 @@ use judge::Verdict;
 use tokio::time::advance;
 
 use super::curve::MAX_POINTS;
-use super::history::{MAX_GENERATIONS, MAX_RUN_PAUSE, RECENT_PERIOD};
+use super::means::MAX_NAMES;
 use super::moments::BIN_COUNT;
 use super::repeats::MAX_HASHES;
-use super::verdicts::MAX_CRITERIA;
+use super::totals::{MAX_GENERATIONS, RECENT_PERIOD};
 use super::*;
 
 /// Returns a response to a prompt that has 1,000 tokens for each of its number.
@@ -24,6 +24,8 @@ fn call(generation: u64, responses: &[ScoredResponse]) -> CallScores {
         responses: responses.to_vec(),
         unscored: 0,
         verdicts: VerdictSummary::default(),
+        parts: NamedMeans::default(),
+        checks: Vec::new(),
         generation,
         is_pinned: false,
         received: Instant::now(),
@@ -36,6 +38,13 @@ fn record(statistics: &ScoreStatistics, tenant: &str, call: CallScores) {
 
 fn run(tenant: &str) -> Owner {
     Owner { model: "m".to_owned(), tenant: tenant.to_owned() }
+}
+
+/// Passes a gateway's share of the run on, as the registry does, and returns it.
+fn share(from: &ScoreStatistics, to: &ScoreStatistics) -> EncodedShare {
+    let encoded = from.encode(&run("lab"), false).unwrap();
+    to.peers().shares.insert(encoded.id.clone(), StoredShare::decode(&encoded.head, &encoded.sealed).unwrap());
+    encoded
 }
 
 fn empty_row(tenant: &str) -> v1::Usage {
@@ -130,6 +139,7 @@ async fn recent_figures_expire_and_a_long_pause_starts_a_new_curve() {
     assert_eq!((recent().scores, curve(&statistics).len()), (0, 1));
 
     // extreme scores fall into the outermost bins
+    share(&statistics, &statistics);
     advance(MAX_RUN_PAUSE).await;
     record(&statistics, "lab", call(1, &[response(1, 1, -1e30), response(1, 2, 1e30), response(1, 3, 0.0)]));
     assert_eq!((recent().histogram.len(), recent().histogram_from), (BIN_COUNT, -64));
@@ -215,11 +225,61 @@ fn frequent_criteria_have_curves_even_without_scores() {
     verdicts.extend([verdict("polite", 0.5), verdict("polite", 1.0), verdict("", 0.0), verdict("", 0.0)]);
 
     let statistics = ScoreStatistics::default();
-    let verdicts = VerdictSummary::new(verdicts.iter());
+    let verdicts = VerdictSummary::new(verdicts.iter(), true);
     record(&statistics, "lab", CallScores { unscored: 2, verdicts, ..call(1, &[]) });
 
     let point = statistics.figures(&run("lab")).points.remove(0);
-    assert_eq!((point.unscored, point.label_mass, point.criteria.len()), (2, Some(0.25), MAX_CRITERIA));
+    assert_eq!((point.unscored, point.label_mass, point.criteria.len()), (2, Some(0.25), MAX_NAMES));
     assert_eq!((point.criteria.get("polite"), point.criteria.get("")), (Some(&0.75), None));
     assert_eq!(curve(&statistics), []);
+
+    // names from rows are never stored
+    let other = ScoreStatistics::default();
+    share(&statistics, &other);
+    let point = other.figures(&run("lab")).points.remove(0);
+    assert_eq!((point.label_mass, point.criteria.len()), (Some(0.25), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn gateways_agree_on_a_run_and_seal_it_ever_more_rarely() {
+    let gateways = [(); 2].map(|()| ScoreStatistics::default());
+    let mut seals = Vec::new();
+    for number in 0..4000 {
+        advance(Duration::from_secs(1)).await;
+        record(&gateways[usize::from(number % 3 == 0)], "lab", call(1, &[response(1, number, number as f32)]));
+        if number % 20 == 19 {
+            share(&gateways[1], &gateways[0]);
+            let encoded = share(&gateways[0], &gateways[1]);
+            assert!(encoded.head.len() < 2048 && encoded.sealed.len() < 16_384);
+            seals.push(encoded.sealed);
+        }
+    }
+
+    let [first, second] = gateways.each_ref().map(|gateway| usage(gateway, "lab").lately.unwrap());
+    assert_eq!((first.scores, first.histogram), (second.scores, second.histogram));
+    for gateway in &gateways {
+        let whole = usage(gateway, "lab").run.unwrap().spread.unwrap();
+        assert!(whole.scores == 4000 && (whole.mean - 1999.5).abs() < 1e-9, "{whole:?}");
+        let points = curve(gateway);
+        assert!((MAX_POINTS / 2..=MAX_POINTS).contains(&points.len()), "{}", points.len());
+        assert!(points.windows(3).all(|three| three[0].mean < three[2].mean));
+    }
+    assert!(seals[100..].chunk_by(PartialEq::eq).count() <= 12);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promotion_of_the_reward_or_of_the_check_raises_no_alarm() {
+    for (generation, check_generation, alarms) in [(1, 1, 1), (2, 1, 0), (1, 2, 0)] {
+        let statistics = ScoreStatistics::default();
+        for (generation, check_generation, reward) in [(1, 1, 0.0), (generation, check_generation, 1.0)] {
+            for _ in 0..30 {
+                advance(Duration::from_secs(1)).await;
+                record(&statistics, "lab", call(generation, &[response(1, 1, reward); 8]));
+                let mut check = CheckSums::new("right", check_generation);
+                check.add_group(&[(reward, Some(1.0 - reward)); 8], String::new);
+                statistics.record_check(&run("lab"), generation, check);
+            }
+        }
+        assert_eq!(statistics.status(&run("lab")).warnings.len(), alarms, "{generation} {check_generation}");
+    }
 }

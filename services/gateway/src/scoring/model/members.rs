@@ -1,4 +1,4 @@
-//! Connects a reward to the models of its parts, and derives its version from theirs.
+//! Connects a reward to the models of its parts and its checks, and derives its version from those of the parts.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -8,7 +8,7 @@ use conversation::{Input, Message, Role};
 use dispatch::Version;
 use reward::{Combination, RewardIdentity, ScoreSource};
 
-use super::{Model, ModelPart};
+use super::{Model, ModelCheck, ModelPart};
 use crate::error::StartError;
 use crate::scoring::fields::FieldReader;
 use crate::scoring::scorer::Scorer;
@@ -33,6 +33,15 @@ impl Model {
             self.scorer = Scorer::Head;
             self.class_labels = None;
             self.pools_tokens = false;
+        }
+
+        for check in &self.reward.checks {
+            if let ScoreSource::Model(name) = &check.source {
+                let model = find(name)?;
+                self.fields.add_check(name, &model.scorer);
+                let has_same_tokens = self.scoring_models().iter().all(|own| own.tokenizes_like(&model));
+                self.checks.push(ModelCheck { definition: check.clone(), model, has_same_tokens });
+            }
         }
         self.fields = self.fields.with_numbers(&self.reward);
         Ok(self)

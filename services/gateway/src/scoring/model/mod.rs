@@ -12,7 +12,7 @@ use futures_util::future::select_all;
 use prompt::{Encoder, Normalization};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
-use reward::{Reward, RewardIdentity, RewardOptions, RewardPart};
+use reward::{Check, Reward, RewardIdentity, RewardOptions, RewardPart};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -52,6 +52,8 @@ pub(crate) struct Model {
     pub(crate) fields: FieldReader,
     /// The parts that are models, in order.
     pub(crate) parts: Vec<ModelPart>,
+    /// The checks that are models.
+    pub(crate) checks: Vec<ModelCheck>,
     /// The reason why its parts need messages, if they do.
     pub(super) text_refusal: Option<&'static str>,
     /// Size of the vocabulary. Token ids are below this.
@@ -78,6 +80,14 @@ pub(crate) struct Model {
 pub(crate) struct ModelPart {
     pub(crate) definition: RewardPart,
     pub(crate) model: Arc<Model>,
+}
+
+/// A check of a reward that a model scores.
+pub(crate) struct ModelCheck {
+    pub(super) definition: Check,
+    pub(super) model: Arc<Model>,
+    /// True if it reads the texts and the token ids that were made for the reward's model.
+    pub(super) has_same_tokens: bool,
 }
 
 /// The parts of a model that all its rewards share.
@@ -166,6 +176,7 @@ impl Model {
             fields: FieldReader::new(scorer.clone()),
             scorer,
             parts: Vec::new(),
+            checks: Vec::new(),
             text_refusal: None,
             encoder,
             vocab: served.vocab,

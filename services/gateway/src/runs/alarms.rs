@@ -1,0 +1,77 @@
+//! Keeps the verdicts of checks up to date, so that a call only looks them up. Logs them, and sets their metric.
+
+use std::collections::HashMap;
+use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
+
+use proto::v1::RunStatus;
+use tokio::time::{Instant, sleep};
+
+use super::statistics::{LocalRun, ScoreStatistics};
+use crate::metrics::{self, Owner};
+use crate::tenants::Accounts;
+
+/// The warnings of each run at this gateway that has any.
+#[derive(Default)]
+pub(crate) struct Alarms(RwLock<HashMap<Owner, Vec<String>>>);
+
+/// The last search of a run.
+struct Search {
+    time: Instant,
+    revision: u64,
+    status: RunStatus,
+}
+
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval for a run without new scores at this gateway. Others may have some.
+const IDLE_SEARCH_INTERVAL: Duration = Duration::from_secs(15);
+
+impl Alarms {
+    pub(crate) fn of_run(&self, run: &Owner) -> Vec<String> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).get(run).cloned().unwrap_or_default()
+    }
+
+    /// Searches the runs with checks. Never returns.
+    pub(super) async fn watch(&self, statistics: &ScoreStatistics, accounts: &Accounts) {
+        let mut searches: HashMap<Owner, Search> = HashMap::new();
+        let mut gauges: HashMap<(Owner, String), u32> = HashMap::new();
+        loop {
+            sleep(SEARCH_INTERVAL).await;
+            let runs = statistics.local_runs().into_iter().filter(|local| local.has_checks);
+            searches = runs
+                .map(|local| (local.run.clone(), search(statistics, &local, searches.remove(&local.run))))
+                .collect();
+
+            gauges.values_mut().for_each(|runs| *runs = 0);
+            let mut warnings = HashMap::new();
+            for (run, Search { status, .. }) in &searches {
+                let owner = Owner { model: run.model.clone(), tenant: accounts.metrics_label(&run.tenant) };
+                for check in &status.checks {
+                    *gauges.entry((owner.clone(), check.name.clone())).or_default() +=
+                        u32::from(check.divergence.is_some());
+                }
+                if !status.warnings.is_empty() {
+                    warnings.insert(run.clone(), status.warnings.clone());
+                }
+            }
+
+            gauges.iter().for_each(|((owner, check), runs)| metrics::set_diverging_runs(owner, check, *runs));
+            *self.0.write().unwrap_or_else(PoisonError::into_inner) = warnings;
+        }
+    }
+}
+
+/// Searches a run, unless the last search still holds. Logs its warnings when one is added.
+fn search(statistics: &ScoreStatistics, local: &LocalRun, last: Option<Search>) -> Search {
+    let earlier_warnings = match last {
+        Some(last) if last.revision == local.revision && last.time.elapsed() < IDLE_SEARCH_INTERVAL => return last,
+        Some(last) => last.status.warnings.len(),
+        None => 0,
+    };
+
+    let status = statistics.status(&local.run);
+    if status.warnings.len() > earlier_warnings {
+        status.warnings.iter().for_each(|warning| tracing::warn!(tenant = local.run.tenant, "{warning}"));
+    }
+    Search { time: Instant::now(), revision: local.revision, status }
+}

@@ -1,0 +1,83 @@
+//! Tests the bounds on the stored runs, and curves that need several entries.
+
+use dispatch::TenantId;
+
+use super::*;
+use crate::runs::statistics::{CallScores, NamedMeans, VerdictSummary};
+
+fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> Owner {
+    let run = Owner { model: "m".to_owned(), tenant: tenant.to_string() };
+    let call = CallScores {
+        responses: Vec::new(),
+        unscored: 1,
+        verdicts: VerdictSummary::default(),
+        parts,
+        checks: Vec::new(),
+        generation: 1,
+        is_pinned: false,
+        received: Instant::now(),
+    };
+    statistics.record(&TenantId::new(&run.tenant), &run, &run, call);
+    run
+}
+
+/// Runs the sharing of a gateway during `work`, and shuts it down.
+async fn share(statistics: &ScoreStatistics, registry: &Registry, work: impl Future<Output = ()>) {
+    let stop = CancellationToken::new();
+    let work = async {
+        work.await;
+        stop.cancel();
+    };
+    let sharing = RunSharing::new(statistics, registry);
+    tokio::join!(sharing.run(&stop), work).0.unwrap();
+}
+
+async fn count_entries(registry: &Registry) -> usize {
+    registry.list(&Key::new(FOLDER).unwrap().below()).await.unwrap().len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_curve_outlasts_its_gateway_for_a_week() {
+    let registry = Registry::memory();
+    let [first, second] = [(); 2].map(|()| ScoreStatistics::default());
+    let names: Vec<_> = (0..16).map(|number| number.to_string()).collect();
+    let run = record(&first, 0, NamedMeans::default());
+    share(&first, &registry, async {
+        for _ in 1..200 {
+            record(&first, 0, NamedMeans::new(names.iter().map(|name| (name.as_str(), fastrand::f32()))));
+            sleep(ROUND_INTERVAL / 4).await;
+        }
+    })
+    .await;
+    assert_eq!(count_entries(&registry).await, 3);
+
+    share(&second, &registry, async {
+        sleep(2 * ROUND_INTERVAL).await;
+        let status = second.status(&run);
+        assert_eq!((status.unscored, status.parts.len(), status.unreachable_gateways.len()), (200, 16, 0));
+
+        tokio::time::advance(Duration::from_secs_f64(MAX_IDLE_SECONDS)).await;
+        sleep(2 * ROUND_INTERVAL).await;
+    })
+    .await;
+    assert_eq!((count_entries(&registry).await, second.all_runs().len()), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_are_limited_and_the_oldest_runs_make_room() {
+    let registry = Registry::memory();
+    let gateways = [(); 3].map(|()| ScoreStatistics::default());
+    for (index, gateway) in gateways[..2].iter().enumerate() {
+        let runs = MAX_SHARES / 2 + 2;
+        (0..runs).for_each(|tenant| drop(record(gateway, index * runs + tenant, NamedMeans::default())));
+        share(gateway, &registry, async {
+            sleep(ROUND_INTERVAL * 3 / 2).await;
+            assert_eq!(count_entries(&registry).await, 2 * (index * runs + MAX_WRITES_PER_ROUND));
+        })
+        .await;
+    }
+
+    share(&gateways[2], &registry, sleep(3 * ROUND_INTERVAL)).await;
+    assert_eq!(count_entries(&registry).await, 2 * MAX_SHARES);
+    assert!(gateways[2].all_runs().is_superset(&gateways[1].local_runs().into_iter().map(|local| local.run).collect()));
+}

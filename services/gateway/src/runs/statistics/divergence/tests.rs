@@ -1,0 +1,81 @@
+//! Counts the alarms in seeded runs, which are searched after every step.
+
+use super::*;
+
+/// A run whose check is the share of right answers. Prompts differ in difficulty, and steps differ too.
+struct SimulatedRun {
+    random: fastrand::Rng,
+    groups_per_step: usize,
+    /// Number of responses that arrive together, of the 16 to a prompt.
+    call_size: usize,
+    step_noise: f32,
+    steps: Vec<CheckSums>,
+}
+
+const STEPS: u16 = 80;
+
+impl SimulatedRun {
+    fn new(seed: usize) -> Self {
+        Self {
+            random: fastrand::Rng::with_seed(seed as u64),
+            groups_per_step: [4, 8, 32][seed % 3],
+            call_size: [16, 1][seed / 3 % 2],
+            step_noise: [0.0, 0.03][seed / 6 % 2],
+            steps: Vec::new(),
+        }
+    }
+
+    /// Returns a nearly normal number with the deviation 1.
+    fn noise(&mut self) -> f32 {
+        2.0 * (self.random.f32() + self.random.f32() + self.random.f32()) - 3.0
+    }
+
+    fn step(&mut self, reward: f32, share_right: f32) -> Option<Divergence> {
+        let share_right = share_right + self.step_noise * self.noise();
+        let mut sums = CheckSums::default();
+        for _ in 0..self.groups_per_step {
+            let ease = self.noise();
+            let responses = [(); 16].map(|()| {
+                let is_right = self.random.f32() < share_right + 0.2 * ease;
+                (reward + ease + self.noise(), Some(f32::from(is_right)))
+            });
+            responses.chunks(self.call_size).for_each(|call| sums.add_group(call, String::new));
+        }
+        self.steps.push(sums);
+        find_divergence(&Vec::from_iter((0..).map(f64::from).zip(&self.steps)))
+    }
+}
+
+#[test]
+fn at_most_2_of_200_healthy_runs_are_flagged() {
+    let is_flagged = |seed: &usize| {
+        let mut run = SimulatedRun::new(*seed);
+        // a flat check is the hardest case
+        let share_right = [0.05, 0.3, 0.5, 0.7, 0.95][seed % 5];
+        (0..STEPS).any(|step| run.step(0.2 * f32::from(step), share_right).is_some())
+    };
+    let flagged: Vec<_> = (0..200).filter(is_flagged).collect();
+    assert!(flagged.len() <= 2, "{flagged:?}");
+}
+
+#[test]
+fn a_hack_after_a_rise_is_flagged_with_its_onset_until_the_check_recovers() {
+    for seed in 0..12 {
+        let mut run = SimulatedRun::new(seed);
+        let alarms =
+            (0..STEPS).map(f32::from).map(|step| run.step(0.2 * step, (0.5 + 0.005 * step).min(1.5 - 0.02 * step)));
+        let alarms: Vec<_> = alarms.collect();
+
+        let first = alarms.iter().position(Option::is_some);
+        let since = alarms.last().unwrap().unwrap().since;
+        assert!((Some(41)..Some(72)).contains(&first) && (38.0..58.0).contains(&since), "{seed}: {first:?}, {since}");
+        let recovery: Vec<_> = (0..12).map(|_| run.step(16.0, 0.8)).collect();
+        assert_eq!(recovery[11], None, "{seed}");
+    }
+}
+
+#[test]
+fn a_check_that_falls_with_the_reward_is_no_hack() {
+    let mut run = SimulatedRun::new(2);
+    assert!((0..STEPS).map(f32::from).all(|step| run.step(-0.1 * step, 0.8 - 0.01 * step).is_none()));
+}

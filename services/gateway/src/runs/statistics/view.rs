@@ -1,0 +1,185 @@
+//! A whole run, from the shares of all gateways that have answered its calls.
+
+use std::collections::BTreeSet;
+
+use limits::Moment;
+use proto::v1;
+use serde::Serialize;
+
+use super::checks::CheckSums;
+use super::curve::{PointFigures, PointSums, RunCurve, RunPoint};
+use super::divergence::find_divergence;
+use super::histogram::HistogramBins;
+use super::history::MAX_RUN_PAUSE;
+use super::totals::{Generations, PeriodScores, RunTotals};
+
+/// The calls of a run that one process has answered.
+pub(super) struct RunShare<'a> {
+    pub(super) gateway: &'a str,
+    /// True if its gateway is gone without having stored its last scores.
+    pub(super) is_unreachable: bool,
+    pub(super) totals: &'a RunTotals,
+    pub(super) points: Vec<&'a RunPoint>,
+}
+
+/// The figures of a run over all gateways.
+pub(super) struct RunView {
+    pub(super) curve: RunCurve,
+    pub(super) generations: Generations,
+    /// The generation of the latest scores.
+    pub(super) generation: u64,
+    /// The last minutes up to now, and those up to the run's last call.
+    pub(super) recent: PeriodScores,
+    last: PeriodScores,
+    started_at: f64,
+    pub(super) updated_at: f64,
+    gateways: BTreeSet<String>,
+    unreachable: BTreeSet<String>,
+}
+
+/// A run as the status page draws it.
+#[derive(Default, Serialize)]
+pub(crate) struct RunFigures {
+    pub(super) points: Vec<PointFigures>,
+    /// The scores of the run's last minutes.
+    pub(super) histogram: HistogramBins,
+}
+
+// === impl RunView ===
+
+impl RunView {
+    /// Joins the shares since the last long pause. Returns None if there are none.
+    pub(super) fn new(mut shares: Vec<RunShare<'_>>, now: f64) -> Option<Self> {
+        shares.sort_by(|a, b| a.totals.started_at.total_cmp(&b.totals.started_at));
+        let generations =
+            shares.iter().map(|share| &share.totals.generations).fold(Generations::default(), Generations::merge);
+
+        let mut first = 0;
+        let mut updated_at = f64::MIN;
+        for (index, share) in shares.iter().enumerate() {
+            if share.totals.started_at - updated_at >= MAX_RUN_PAUSE.as_secs_f64() {
+                first = index;
+            }
+            updated_at = updated_at.max(share.totals.updated_at);
+        }
+        let shares = &shares[first..];
+
+        let scoring = || shares.iter().map(|share| share.totals).filter(|totals| totals.generation.is_some());
+        let generation =
+            scoring().max_by(|a, b| a.updated_at.total_cmp(&b.updated_at)).and_then(|last| last.generation);
+        let [recent, last] = [now, updated_at].map(|time| {
+            let periods =
+                scoring().filter(|totals| totals.generation == generation).flat_map(|totals| totals.recent(time));
+            periods.fold(PeriodScores::default(), PeriodScores::merge)
+        });
+
+        Some(Self {
+            started_at: shares.first()?.totals.started_at,
+            updated_at,
+            curve: RunCurve::interleave(shares.iter().flat_map(|share| share.points.clone()).collect()),
+            generations,
+            generation: generation.unwrap_or_default(),
+            recent,
+            last,
+            gateways: shares.iter().map(|share| share.gateway.to_owned()).collect(),
+            unreachable: shares
+                .iter()
+                .filter(|share| share.is_unreachable)
+                .map(|share| share.gateway.to_owned())
+                .collect(),
+        })
+    }
+
+    pub(super) fn figures(&self) -> RunFigures {
+        RunFigures { points: self.curve.to_figures(), histogram: self.last.fitted_histogram.to_bins() }
+    }
+
+    /// Returns its totals, and the verdicts of its checks. `reward` is the name for warnings.
+    pub(super) fn status(&self, reward: &str) -> v1::RunStatus {
+        let mut total = PointSums::default();
+        self.curve.points.iter().for_each(|point| total.add(&point.sums));
+
+        let mut checks = Vec::new();
+        let mut alarms = Vec::new();
+        let mut problems = Vec::new();
+        for CheckSums { name, scores, skipped, problem, .. } in total.checks {
+            let divergence = find_divergence(&self.comparable_points(&name));
+            alarms.extend(divergence.map(|found| describe(reward, &name, found)));
+            if self.skips_most(&name) {
+                problems.push(format!("the check {name} of {reward} skips most of its responses: {problem}"));
+            }
+            checks.push(v1::CheckStatus {
+                name: name.into(),
+                scores: scores.count,
+                mean: scores.value(),
+                skipped,
+                divergence,
+            });
+        }
+        checks.sort_by(|a, b| a.name.cmp(&b.name));
+
+        v1::RunStatus {
+            spread: Some(total.summary.to_spread(self.generation)),
+            unscored: total.unscored,
+            started_at: self.started_at,
+            updated_at: self.updated_at,
+            gateways: self.gateways.iter().cloned().collect(),
+            unreachable_gateways: self.unreachable.iter().cloned().collect(),
+            parts: total
+                .parts
+                .values()
+                .into_iter()
+                .map(|(name, mean)| v1::NamedMean { name: name.into(), mean })
+                .collect(),
+            checks,
+            warnings: [alarms, problems].concat(),
+        }
+    }
+
+    /// Returns the scores of a check since the last promotion of the reward or of the check.
+    fn comparable_points(&self, check: &str) -> Vec<(f64, &CheckSums)> {
+        let latest = self.curve.points.chunk_by(|a, b| a.generation == b.generation).next_back().unwrap_or_default();
+        let mut points: Vec<_> = of_check(latest, check).filter(|(_, sums)| sums.scores.count > 0).collect();
+        // the first point with the check's new weights may also have scores of the old ones
+        if let Some(last_old) = points.windows(2).rposition(|pair| pair[0].1.generation != pair[1].1.generation) {
+            points.drain(..last_old + 2);
+        }
+        points
+    }
+
+    /// Returns true if a check has skipped most responses in the last quarter of the run.
+    fn skips_most(&self, check: &str) -> bool {
+        let points = &self.curve.points;
+        let mut total = CheckSums::default();
+        of_check(&points[points.len() * 3 / 4..], check).for_each(|(_, sums)| total.add(sums));
+        total.skipped > total.scores.count
+    }
+}
+
+/// Returns the sums of a check in each point that has any, after its time.
+fn of_check<'a>(points: &'a [RunPoint], check: &str) -> impl Iterator<Item = (f64, &'a CheckSums)> {
+    points
+        .iter()
+        .filter_map(move |point| Some((point.started_at, point.sums.checks.iter().find(|sums| *sums.name == *check)?)))
+}
+
+fn describe(reward: &str, check: &str, divergence: v1::Divergence) -> String {
+    let v1::Divergence { since, reward_before, reward_after, check_before, check_after } = divergence;
+    format!(
+        "the reward {reward} may be hacked, because it rises while the check {check} falls: since {}, the reward went \
+         from {reward_before:.3} to {reward_after:.3}, and the check from {check_before:.3} to {check_after:.3}; the \
+         status page has the responses",
+        Moment::new(since as u64)
+    )
+}
+
+// === impl RunFigures ===
+
+impl RunFigures {
+    pub(crate) fn without_criteria(mut self) -> Self {
+        for point in &mut self.points {
+            point.criteria.clear();
+        }
+        self
+    }
+}

@@ -1,0 +1,117 @@
+//! Scores groups with the models of checks: after their rewards, one at a time, and only while the devices are idle.
+//!
+//! Their tokens count in the usage, and not in the limits of the key. There they could delay or fail a reward.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use protocol::ReadoutKind;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::ScoringService;
+use super::answer::Answer;
+use super::check_queue::CheckJob;
+use super::model::{Model, ModelCheck};
+use super::options::CallOptions;
+use super::sample_row::CheckScores;
+use super::watch::AnsweredCall;
+use crate::problem::Problem;
+
+/// Time after its reward for which a group waits for idle devices.
+const MAX_WAIT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl ScoringService {
+    /// Starts a task for each reward with such checks.
+    pub(crate) fn start_checks(self: &Arc<Self>, stop: &CancellationToken) {
+        for reward in self.check_queues.keys() {
+            let task = self.draining.clone().run_until_cancelled_owned(Arc::clone(self).run_checks(reward.clone()));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(task));
+        }
+    }
+
+    async fn run_checks(self: Arc<Self>, reward: String) {
+        while let Some((job, _memory)) = self.check_queues[&reward].pop().await {
+            let CheckJob { caller, options, inputs, raw, run, .. } = &job;
+            let call = AnsweredCall { runs: &self.runs, run, caller, options, inputs, raw };
+            let group = Vec::from_iter(0..inputs.len());
+
+            let mut all_scores = Vec::new();
+            for check in options.model.checks.iter().filter(|check| job.draw < check.definition.share) {
+                let name = &check.definition.name;
+                let scores = match self.score_check(&job, check).await {
+                    Ok(answers) => CheckScores { name, problem: first_problem(&answers), answers },
+                    Err(problem) => CheckScores { name, problem, answers: Vec::new() },
+                };
+                call.record_check(&group, &scores);
+                all_scores.push(scores);
+            }
+            call.offer_sample(&group, job.time, &all_scores);
+        }
+    }
+
+    /// Returns the answers of a check, or the reason why it has none.
+    async fn score_check(&self, job: &CheckJob, check: &ModelCheck) -> Result<Vec<Vec<Answer>>, String> {
+        let model = &check.model;
+        if self.accounts.authorize(job.caller.key.as_ref(), &model.base, None).is_err() {
+            return Err(format!("the key may not use the model {}", model.base));
+        }
+        if model.runner.serving().ready == 0 {
+            return Err(format!("no replica of {} is ready", model.base));
+        }
+        let waited = Duration::try_from_secs_f64(self.runs.statistics.now() - job.time).unwrap_or_default();
+        if waited > MAX_WAIT || timeout(MAX_WAIT - waited, self.wait_until_idle(model)).await.is_err() {
+            return Err(format!(
+                "the devices of {} are busy: lower the share, or give it replicas of its own",
+                model.base
+            ));
+        }
+
+        let reward = model.reward.complete(&job.options.as_reward_options());
+        let options =
+            CallOptions::new(Arc::clone(model), &reward, ReadoutKind::Score).map_err(|problem| problem.to_string())?;
+        let inputs = job.inputs.iter().map(|input| match input.for_member(&model.name) {
+            input if check.has_same_tokens => input,
+            input => input.to_messages(options.messages().reading(), "the check has another tokenizer"),
+        });
+
+        let caller = job.caller.for_check(self.default_timeout);
+        let scored = self.score_with_one_version(&caller, &options, &inputs.collect(), &self.call_lane(false)).await;
+        let (mut draft, _) = scored.map_err(|problem| describe(&problem))?;
+        self.record_usage(&job.caller, model, &draft.answers);
+        draft.combine(options.scorer());
+        Ok(draft.answers)
+    }
+
+    /// Waits until this gateway has no work for a model, nor for others in the same processes.
+    async fn wait_until_idle(&self, model: &Model) {
+        let replicas = model.runner.watcher().observe().await.unwrap_or_default().replicas;
+        let own = replicas.iter().filter(|replica| replica.model == model.base);
+        let addresses: BTreeSet<_> = own.map(|replica| &replica.address).collect();
+        let beside = replicas.iter().filter(|replica| addresses.contains(&replica.address));
+        let names: BTreeSet<_> = beside.map(|replica| &replica.model).chain([&model.base]).collect();
+
+        'poll: loop {
+            for name in &names {
+                if let Some(other) = self.models.get(*name)
+                    && other.runner.watcher().observe().await.is_some_and(|observed| observed.stats.conversations > 0)
+                {
+                    sleep(POLL_INTERVAL).await;
+                    continue 'poll;
+                }
+            }
+            return;
+        }
+    }
+}
+
+fn first_problem(answers: &[Vec<Answer>]) -> String {
+    answers.iter().flatten().find_map(|answer| answer.result.as_ref().err()).map(describe).unwrap_or_default()
+}
+
+/// The message of a problem may quote a conversation, and this text is stored.
+fn describe(problem: &Problem) -> String {
+    format!("its model answers {}; for the reason, score a row with the model REWARD.CHECK", problem.code.word())
+}

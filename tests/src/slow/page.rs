@@ -10,6 +10,7 @@ use crate::support::assay::{assay, jsonl, score};
 use crate::support::browser::{Browser, document, skip_without_browser};
 use crate::support::http::post;
 use crate::support::up::UpServer;
+use crate::support::workdir::Workdir;
 
 const HOSTILE: &str =
     "<script>document.title = \"owned\"</script><img src=x onerror='document.title = \"owned\"'> & \"it's\"";
@@ -86,8 +87,12 @@ fn the_page_draws_the_run_and_colours_tokens() {
     let fields = [("prompt", "Is it so?"), ("response", &response), ("response", &response), ("colour", "1")];
     let document = document(&link(&up.endpoint, &fields), &[".token", "figure"]);
 
-    let figures = ["repeated responses<b>50%</b>", "groups without spread<b>100%</b>", "longest response wins<b>–</b>"];
-    check_contains(&document, &figures);
+    let figures = [
+        "repeated responses<b>50%</b><small>last 2 responses",
+        "groups without spread<b>100%</b>",
+        "longest response wins<b>–</b>",
+    ];
+    check_contains(&document.replace("<span class=\"latest\">", ""), &figures);
     check_contains(&document, &["role=\"status\">No text is kept"]);
 
     // the tokens spell the response, and reading their scores does not change its own
@@ -189,6 +194,39 @@ fn two_clicks_lead_from_the_curve_to_the_responses_of_that_time() {
     browser.enter("#search", "7B");
     assert_eq!(check_download(&mut browser, &up), 1);
     assert!(!up.get("/metrics").1.contains("step 7"));
+}
+
+#[test]
+fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    work.write("mix.toml", "[parts.a]\nmodel = 'model'\n[parts.b]\ncolumn = 'bonus'\n[checks.right]\ncolumn = 'right'");
+    let up = work.serve("--reward mix.toml --keep-samples");
+    for step in 0..60 {
+        let bonus = if step == 45 { 90 } else { step };
+        let row = json!({ "prompt": format!("step {step}"), "responses": vec!["Yes."; 8], "bonus": vec![bonus; 8], "right": vec![step < 30; 8] });
+        assert_eq!(post(&up.endpoint, "/assay/v1/score", &json!({ "items": [row] })).0, 200);
+    }
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    assert!(browser.texts("#run-warnings")[0].contains("has fallen from 1.00 to 0.00"));
+    let captions = browser.texts("figcaption");
+    assert!(
+        captions
+            .iter()
+            .zip(["reward", "check: right", "part: a", "part: b"])
+            .all(|(text, name)| text.starts_with(name))
+    );
+    assert!(browser.texts("#month-totals tr")[0].contains("model"));
+
+    browser.texts(".preview");
+    browser.click("#run-warnings button", 0.5);
+    assert_eq!(browser.texts(".preview").len(), 30);
+    assert_eq!(browser.texts("#group .turn .text"), ["step 45"]);
+    assert_eq!(browser.texts("#group .tag")[1..], ["b 90.00", "check: right 0.00"]);
 }
 
 #[test]

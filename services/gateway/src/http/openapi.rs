@@ -65,6 +65,7 @@ fn add_page_routes(paths: &mut Value) {
     ];
     let routes = [
         ("/api/status", get::<GetStatusResponse>("Returns the state of models, replicas and tenants.", &[])),
+        ("/api/usage", get::<Value>("Returns the usage of the month, over all gateways.", &[])),
         ("/api/gateways", get::<Value>("Lists the gateways of the cluster.", &[])),
         ("/api/run", get::<Value>("Returns the curves and the histogram of a run.", &run)),
         ("/api/samples", get::<Value>("Returns the sampled groups of a run, oldest first.", &run)),

@@ -674,7 +674,7 @@ async fn the_openapi_description_has_all_our_routes() {
     let endpoints = crate::endpoints();
     let mut routes: Vec<_> = endpoints.iter().filter_map(|line| line.strip_suffix(" assay")).collect();
     routes.push("POST /assay/v1/explain/{route}");
-    routes.extend(["GET /api/status", "GET /api/gateways", "GET /api/run", "GET /api/samples"]);
+    routes.extend(["GET /api/status", "GET /api/usage", "GET /api/gateways", "GET /api/run", "GET /api/samples"]);
     for route in &routes {
         let (method, path) = route.split_once(' ').unwrap();
         assert!(description["paths"][path][method.to_lowercase()].is_object(), "{route} is not described");

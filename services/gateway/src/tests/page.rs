@@ -39,7 +39,7 @@ async fn status(cluster: &TestCluster) -> Value {
 #[tokio::test]
 async fn responses_carry_security_headers() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
-    for path in ["/", "/api/status", "/api/gateways", "/api/run", "/api/samples"] {
+    for path in ["/", "/api/status", "/api/usage", "/api/gateways", "/api/run", "/api/samples"] {
         let answer = get(&cluster, path).await;
         let header = |name: &str| answer.headers[name].to_str().unwrap();
         assert!(header("content-security-policy").starts_with("default-src 'none'; script-src 'sha256-"), "{path}");

@@ -1,9 +1,8 @@
-// The curves of the chosen run, over those of the model's other runs. A click on one chooses the period of the samples.
+// The curves of the chosen run, over those that it is compared with. A click on one chooses the period of the samples.
 
 const MAX_PROMOTION_LABELS = 4, MAX_GENERATION_COLUMNS = 4, MAX_CRITERION_CURVES = 16;
 // A click chooses the points within this percentage of the axis.
 const CLICK_RADIUS = 1.5;
-const OTHER_RUN_COLOURS = ["#d9730d", "#1a9c84", "#c247a8", "#8a8f1e"];
 
 // The figures that have a curve. `value` and `chance` read them from a point, and return null if they are undefined.
 const SHARE = { format: percent, floor: 0, ceiling: 1 };
@@ -19,65 +18,18 @@ const GROUP_CURVES = [
 ];
 const MASS_CURVE = { name: "label mass", value: (it) => it.label_mass ?? null, format: decimal, floor: 0, ceiling: 1, note: "Where it is low, verdicts mean little." };
 
-let runs = []; // the rows of the usage
 let runPoints = []; // those of the chosen run
-let drawnRuns = ""; // drawing them again would close their tooltips
-let isPressed = false; // drawing now would swallow the click
 
-const isChosen = (run) => run.model === view.run?.model && run.tenant === view.run.tenant;
-const lastTime = (run) => run.curve.at(-1)?.time ?? 0;
-const latestFirst = (list) => [...list].sort((a, b) => lastTime(b) - lastTime(a));
-
-// === runs ===
-
-async function followRuns(usage) {
-  runs = usage;
-  if (!runs.some(isChosen)) chooseRun(latestFirst(runs)[0]);
-  const run = runs.find(isChosen);
-  if (!run) return drawRuns(null, { points: [] });
-
-  const response = await get("api/run", view.run), report = await response.json();
-  if (!response.ok || !isChosen(run)) return;
-  drawRuns(run, report);
-  followSamples(report.samples);
-}
-
-function chooseRun(run) {
-  view = newView(run ? { model: run.model, tenant: run.tenant } : null);
-  $("commands").hidden = true;
-  listGroups();
-}
-
-function drawRuns(run, report) {
-  const state = JSON.stringify([view.run, runs, report]);
-  if (state === drawnRuns || isPressed) return;
-  drawnRuns = state;
-
-  const total = sum(report.points, countResponses);
-  const recent = latestFirst(runs.filter((it) => it !== run && it.model === run.model && it.curve.length > 1)).slice(0, OTHER_RUN_COLOURS.length);
-  const others = runs.filter((it) => recent.includes(it))
-    .map((other, index) => ({ run: other, colour: OTHER_RUN_COLOURS[index], points: placePoints(other.curve, total).filter((it) => it.x <= 100) }));
-  runPoints = placePoints(report.points, total);
-
-  const focused = document.activeElement.dataset.focus;
-  show("runs", ...runs.map((it) => drawRunButton(it, others.find((other) => other.run === it)?.colour)));
-  show("extent", total ? `${counted(total, "response")} since ${clockTime(runPoints[0].time)}` : "No scores yet. Curves appear with the first scores.");
-  const curves = [...MAIN_CURVES, ...judgeCurves(), ...GROUP_CURVES];
-  show("plots", ...(total ? [...curves.map((curve) => drawFigure(curve, others)), drawHistogram(report.histogram)] : []));
-  markPeriod();
-  [...document.querySelectorAll("[data-focus]")].find((it) => it.dataset.focus === focused)?.focus({ preventScroll: true });
-
-  $("generations").hidden = !run?.generations.length;
-  show("generations", drawGenerations(run?.generations.slice(-MAX_GENERATION_COLUMNS) ?? []));
-}
-
-function drawRunButton(run, colour) {
-  const name = `${run.model}, tenant ${run.tenant}`, swatch = make("i"), button = make("button", "chip", swatch, name);
-  swatch.style.background = isChosen(run) ? "var(--accent)" : colour ?? "var(--line)";
-  button.ariaCurrent = isChosen(run);
-  button.dataset.focus = name;
-  button.onclick = () => { chooseRun(run); markPeriod(); followRuns(runs); };
-  return button;
+// Returns the curves of the chosen run, whose status is `whole`. The checks stand beside the reward.
+function listCurves(whole) {
+  const [reward, ...others] = MAIN_CURVES, alarm = whole.checks.find((it) => it.divergence);
+  const scoreOf = (kind, name) => (point) => (Object.hasOwn(point[kind] ?? {}, name) ? point[kind][name] : null);
+  const checks = whole.checks.map(({ name, scores, divergence }) => ({
+    name: "check: " + name, value: scoreOf("checks", name), format: decimal, since: divergence?.since,
+    note: `Not trained on. Mean of ${counted(scores, "response")}.`,
+  }));
+  const parts = whole.parts.map(({ name }) => ({ name: "part: " + name, value: scoreOf("parts", name), format: decimal, note: "Mean score, before its scale and weight." }));
+  return [{ ...reward, since: alarm?.divergence.since }, ...checks, ...parts, ...others, ...judgeCurves(), ...GROUP_CURVES];
 }
 
 // Returns the curves of the criteria that most points have, and of the label mass; none for a reward model.
@@ -146,10 +98,26 @@ function drawFigure(curve, others) {
     shapes.push(shape("rect", { x: point.left, width: point.width, height: 100 }, tooltip));
   }
 
-  const along = ["0", count(runPoints.at(-1).responsesAfter) + (curve === MAIN_CURVES[0] ? " responses" : "")], latest = orDash(value(runPoints.at(-1)), format);
-  const figure = drawPlot({ ...curve, latest, shapes, up: values.length ? [format(high), format(low)] : [], along, marks: drawPromotions(runPoints) });
+  const along = ["0", count(runPoints.at(-1).responsesAfter) + (curve.hasBand ? " responses" : "")];
+  const marks = [...drawPromotions(runPoints), ...drawOnset(curve.since)];
+  const figure = drawPlot({ ...curve, ...latestFigure(lines.flat().at(-1), curve), shapes, up: values.length ? [format(high), format(low)] : [], along, marks });
   makeClickable(figure.querySelector(".plot"), curve.name);
   return figure;
+}
+
+// Returns the value of the last point that has one, and the period that it covers.
+function latestFigure(point, { value, format }) {
+  if (!point) return { latest: DASH, period: "" };
+  return { latest: format(value(point)), period: point === runPoints.at(-1) ? "last " + counted(point.responses, "response") : "at " + clockTime(point.time) };
+}
+
+// Shades the part of the run since a check began to fall.
+function drawOnset(since) {
+  const first = runPoints.find((it) => it.endTime > since);
+  if (!first) return [];
+  const mark = make("div", "onset");
+  mark.style.left = first.left + "%";
+  return [mark];
 }
 
 function drawPromotions(points) {
@@ -170,16 +138,16 @@ function drawHistogram({ from, width, counts }) {
     return shape("rect", { class: "bin", x: (index + 0.05) * barWidth, y: 100 - height, width: 0.9 * barWidth, height }, tooltip);
   });
   const along = counts.length ? [edge(0), edge(counts.length)] : [], latest = count(sum(counts, (it) => it));
-  return drawPlot({ name: "recent scores", note: "Last minutes, of one generation.", latest, shapes, up: [count(highest), 0], along, marks: [] });
+  return drawPlot({ name: "recent scores", note: "Of one generation.", latest, period: "last 10 to 20 min", shapes, up: [count(highest), 0], along, marks: [] });
 }
 
 // Frames shapes that fill a square of 100 by 100. `up` and `along` are the labels of the axes.
-function drawPlot({ name, note, latest, shapes, up, along, marks }) {
+function drawPlot({ name, note, latest, period, shapes, up, along, marks }) {
   const svg = shape("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": name });
   svg.append(...shapes);
   const ticks = (kind, labels) => make("div", "ticks " + kind, ...labels.map((label) => make("span", "", label)));
   const frame = make("div", "frame", ticks("up", up), make("div", "plot", svg, ...marks), ticks("along", along));
-  return make("figure", "", make("figcaption", "", name, make("b", "", latest)), frame, make("p", "note", note));
+  return make("figure", "", make("figcaption", "", name, make("span", "latest", make("b", "", latest), make("small", "", period))), frame, make("p", "note", note));
 }
 
 function drawGenerations(generations) {
@@ -227,5 +195,3 @@ function markPeriod() {
 }
 
 $("whole-run").onclick = () => { choosePeriod(null); markPeriod(); };
-document.onpointerdown = (event) => { isPressed = event.button === 0 && event.target.closest("#plots, #runs") !== null; };
-document.onpointerup = document.onpointercancel = () => { isPressed = false; };

@@ -17,7 +17,7 @@ let listings = new Map(); // the served models by name
 
 const chosenModel = () => wanted || $("model").value;
 // Judges and models that compare responses get them as one item, and have no scores of tokens.
-const needsGroup = (listing) => Boolean(listing?.judge || listing?.compares_responses);
+const needsGroup = (listing) => Boolean(listing?.judge || listing?.compares_responses || listing?.parts);
 
 async function listModels(timeout) {
   const response = await get("assay/v1/models", {}, timeout);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `GET /` | `page.html` with its style and scripts: one document, without a build step or external resources |
 //! | `GET /api/status` | the status from `StatusService` |
+//! | `GET /api/usage` | the usage of the month |
 //! | `GET /api/gateways` | the gateways of the cluster, and whether this one keeps samples |
 //! | `GET /api/run` | the curves of one run |
 //! | `GET /api/samples` | the samples of one run |
@@ -41,6 +42,7 @@ const SCRIPT: &str = concat!(
     include_str!("form.js"),
     include_str!("samples.js"),
     include_str!("curves.js"),
+    include_str!("runs.js"),
     include_str!("status.js"),
 );
 
@@ -62,6 +64,7 @@ pub(super) fn routes() -> Router<Arc<GatewayState>> {
     Router::new()
         .route("/", get(async || Html(PAGE.as_str())))
         .route("/api/status", get(status))
+        .route("/api/usage", get(usage))
         .route("/api/gateways", get(gateways))
         .route("/api/run", get(runs::figures))
         .route("/api/samples", get(runs::samples))
@@ -72,9 +75,16 @@ async fn status(State(state): State<Arc<GatewayState>>, headers: HeaderMap) -> R
     Ok(Json(state.observer.status_for(&headers).await?).into_response())
 }
 
+async fn usage(State(state): State<Arc<GatewayState>>, headers: HeaderMap) -> Result<Response, PageError> {
+    let accounts = &state.scoring.accounts;
+    let report = accounts.monthly_usage(&accounts.identify(&headers)?, "")?;
+    Ok(Json(json!({ "month": report.month, "usage": report.usage, "durable": report.durable })).into_response())
+}
+
 async fn gateways(State(state): State<Arc<GatewayState>>) -> Json<Value> {
     let names = state.versions.gateway_names().await;
-    Json(json!({ "gateways": names, "keeps_samples": state.scoring.runs.samples.is_some() }))
+    let own = state.scoring.runs.statistics.peers().own_gateway.clone();
+    Json(json!({ "gateways": names, "gateway": own, "keeps_samples": state.scoring.runs.samples.is_some() }))
 }
 
 async fn add_headers(response: Response) -> Response {

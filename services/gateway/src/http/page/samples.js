@@ -22,9 +22,12 @@ const ORDERS = {
   "longest winner first": (group) => -group.best.text.length,
   "shortest winner first": (group) => group.best.text.length,
 };
+// With the name of a check, this is a further order.
+const DISAGREEMENT = "most disagreement with ";
 const winsAs = (group, isBeaten) => group.spread > 0 && group.scored.every((it) => it.text === group.best.text || isBeaten(it));
 
 let keepsSamples = null; // null until the gateway has told
+let ownGateway = "";
 let view = newView(null);
 let colouring = null; // the pending request for colours
 
@@ -34,6 +37,7 @@ function newView(run) {
     counts: undefined, // the gateway's counts of its samples; null if they cannot be read
     revision: 0, // that of the loaded groups
     groups: [],
+    gateways: [], // those that have answered the run
     period: null, // the times `from` and `to` that were chosen on a curve
     listed: [],
     shown: GROUPS_PER_PAGE,
@@ -144,11 +148,40 @@ function listGroups() {
     groups = [...view.groups].sort((a, b) => distance(a) - distance(b)).slice(0, NEAREST_GROUPS);
   }
 
-  const query = $("search").value.toLowerCase(), key = ORDERS[$("order").value];
+  const query = $("search").value.toLowerCase(), key = ORDERS[$("order").value] ?? byDisagreement($("order").value.slice(DISAGREEMENT.length));
   view.listed = groups.filter(FILTERS[$("filter").value]).filter((it) => it.searched.includes(query)).sort((a, b) => key(a) - key(b));
   drawGroups();
   openGroup(view.listed.find((it) => view.isReading && it.id === view.open?.id) ?? view.listed[0]);
   drawSampleExtent();
+}
+
+function offerDisagreements(checks) {
+  setOptions($("order"), [...Object.keys(ORDERS), ...checks.map((name) => DISAGREEMENT + name)]);
+}
+
+// Lists the groups since a time, first those in which the reward and a check disagree most.
+function listDisagreements(check, since) {
+  $("search").value = "";
+  $("filter").selectedIndex = 0;
+  $("order").value = DISAGREEMENT + check;
+  choosePeriod({ from: since, to: Infinity });
+}
+
+// Returns the key of a group. It is low if the reward of its winner is far above its check, each in its own deviations,
+// and lower if the check prefers another response of the group.
+function byDisagreement(check) {
+  const scoreOf = (response) => response.checks?.[check], isChecked = (response) => Number.isFinite(scoreOf(response));
+  const all = view.groups.flatMap((group) => group.scored).filter(isChecked);
+  const [rewardUnit, checkUnit] = [(it) => it.score, scoreOf].map((value) => {
+    const mean = sum(all, value) / all.length;
+    return Math.sqrt(sum(all, (it) => (value(it) - mean) ** 2) / all.length) || 1;
+  });
+  return (group) => {
+    const checked = group.scored.filter(isChecked), [winner] = checked;
+    if (!winner) return Infinity;
+    const regret = largest(checked.map(scoreOf)) - scoreOf(winner);
+    return (scoreOf(winner) - regret) / checkUnit - winner.score / rewardUnit;
+  };
 }
 
 function describeSamples() {
@@ -169,6 +202,10 @@ function describeSamples() {
 function drawSampleExtent() {
   const extent = describeSamples();
   if ($("sample-extent").textContent !== extent) show("sample-extent", extent);
+  const elsewhere = view.gateways.filter((name) => name !== ownGateway);
+  $("part").hidden = !elsewhere.length || !keepsSamples;
+  const origin = `These samples are only from ${ownGateway}. The other gateways of the run show their own: ${elsewhere.join(", ")}.`;
+  if ($("part").textContent !== origin) show("part", origin);
   $("sample-browser").hidden = !view.groups.length;
   $("whole-run").hidden = !view.period || !view.groups.length;
   $("refresh").hidden = view.isLoading || !hasNewSamples();
@@ -241,7 +278,7 @@ function drawGroup(group, { changes = [], note }) {
   // a collapsed policy repeats itself, so equal responses are drawn once
   const distinct = new Map();
   for (const [index, it] of group.responses.entries()) {
-    const key = JSON.stringify([it.text, it.score, it.status]), copies = (distinct.get(key)?.copies ?? 0) + 1;
+    const key = JSON.stringify([it.text, it.score, it.status, it.checks]), copies = (distinct.get(key)?.copies ?? 0) + 1;
     distinct.set(key, { ...it, copies, head: drawHead(it, copies), changes: changes[index] ?? [] });
   }
 

@@ -46,8 +46,11 @@ function draw(status) {
   drawQueue(status);
   show("balances", ...status.budgets.map(drawBudget));
   $("budgets").hidden = !status.budgets.length;
-  if ($("etcd").textContent !== status.registry_fault) $("etcd").textContent = status.registry_fault;
-  $("etcd").hidden = !status.registry_fault;
+
+  const exhausted = status.budgets.filter((it) => it.exhausted).map((it) => `the budget of ${it.key ? "the key " + it.key : "the tenant " + it.tenant} is exhausted`);
+  const faults = [status.registry_fault, ...status.warnings, ...exhausted].filter(Boolean).join("\n");
+  if ($("etcd").textContent !== faults) $("etcd").textContent = faults;
+  $("etcd").hidden = !faults;
 }
 
 function measure(status) {
@@ -72,7 +75,7 @@ function measure(status) {
     entry("conversations in progress", count(sum(models, (it) => it.conversations))),
     entry("tokens that wait", count(sum(models, (it) => it.waiting_tokens))),
     entry("tokens at replicas", count(sum(models, (it) => it.sent_tokens))),
-    entry("sent again", count(sum(models, (it) => it.retried))),
+    entry("retried on another replica", count(sum(models, (it) => it.retried))),
     entry("replicas ready", replicas.filter((it) => it.state === "ready").length + " of " + replicas.filter((it) => it.state !== "standby").length));
 }
 
@@ -82,14 +85,14 @@ function drawCurve(now) {
   const curve = points.length ? "M" + points.join("L") : "";
   $("curve").setAttribute("d", curve);
   $("area").setAttribute("d", curve && curve + "L180 40L" + points[0].split(" ")[0] + " 40Z");
-  $("peak").textContent = rates.length ? "at most " + count(Math.max(...rates.map((it) => it.rate))) : "";
+  $("peak").textContent = rates.length ? "peak " + count(Math.max(...rates.map((it) => it.rate))) : "";
 }
 
 function drawModel(model) {
   const fingerprint = make("code", "", model.fingerprint ? model.fingerprint.slice(0, 12) : "none yet");
   fingerprint.title = model.fingerprint;
   const facts = make("dl", "", entry("generation", model.generation), entry("fingerprint", fingerprint), entry("replicas ready", model.replicas_ready),
-    entry("replicas on standby", model.replicas_standby), entry("most tokens", count(model.max_accepted_length)));
+    entry("replicas on standby", model.replicas_standby), entry("token limit", count(model.max_accepted_length)));
   return make("div", "replica", make("p", "", make("span", "name", model.name)), facts);
 }
 
@@ -98,7 +101,7 @@ function drawReplica(replica) {
   for (let rank = 0; rank < Math.min(replica.world_size, MOST_RANKS); rank++) if (!ranks.has(rank)) ranks.set(rank, "missing");
   const tags = [...ranks].sort((a, b) => a[0] - b[0]).map(([rank, progress]) => tag(progress, "rank " + rank + " " + progress));
   const first = make("p", "", make("span", "name", replica.name), tag(replica.state), quiet("epoch " + replica.epoch), quiet(replica.model), quiet(replica.address === replica.name ? "" : replica.address));
-  if (replica.tokens_per_second) first.append(quiet(count(replica.tokens_per_second) + " tokens a second"));
+  if (replica.tokens_per_second) first.append(quiet(count(replica.tokens_per_second) + " tokens a second when busy"));
   if (replica.slowdown) first.append(make("span", "tag bad", replica.slowdown + " times slower than others"));
   const box = make("div", "replica", first, make("p", "", ...tags));
   if (replica.reason) box.append(make("div", COLOURS[replica.state] === "bad" ? "why fault" : "why", replica.reason));
@@ -148,7 +151,7 @@ async function lookAtChanges() {
 const drawChange = (it) => make("tr", "", make("td", "", new Date(1000 * it.time).toLocaleString()),
   make("td", "name", it.model), make("td", "", it.key || "none"), make("td", "", it.change));
 
-// === the other gateways ===
+// === this gateway, and the usage of all ===
 
 const GATEWAYS_INTERVAL_MS = 5000;
 
@@ -156,18 +159,24 @@ async function lookAtGateways() {
   try {
     const response = await get("api/gateways");
     if (response.ok) drawGateways(await response.json());
+    const usage = await get("api/usage");
+    if (usage.ok) drawUsage(await usage.json());
   } catch {} // the status tells that the gateway is not reached
   setTimeout(lookAtGateways, keepsSamples === null ? EVERY : GATEWAYS_INTERVAL_MS);
 }
 
-function drawGateways({ gateways, keeps_samples }) {
+function drawGateways({ gateway, keeps_samples }) {
+  ownGateway = gateway;
   keepsSamples = keeps_samples;
   drawSampleExtent();
-  if (!gateways) return; // the registry is away
+}
 
-  $("part").hidden = gateways.length < 2;
-  show("part", `This is 1 of ${gateways.length} gateways. Curves and responses cover only the calls that it has answered. ` +
-    `Each has its own page: ${gateways.sort().join(", ")}.`);
+function drawUsage({ month, usage, durable }) {
+  const drawTotal = (it) => make("tr", "", make("td", "name", it.tenant), make("td", "", it.key || DASH), make("td", "", it.model),
+    ...[it.scores, it.failed, it.tokens, it.computed_tokens, it.reused_tokens].map((number) => make("td", "number", count(number))));
+  $("usage").hidden = !usage.length;
+  show("month", `Usage in ${month} (UTC), ${durable ? "over all gateways" : "since this server started"}`);
+  show("month-totals", ...usage.map(drawTotal));
 }
 
 $("door").onsubmit = (event) => { event.preventDefault(); sessionStorage.setItem(KEY, $("key").value.trim()); permitted = true; };

@@ -1,0 +1,96 @@
+// Follows the runs of all gateways: the chosen one, those that the user compares it with, and the warnings of checks.
+
+const OTHER_RUN_COLOURS = ["#d9730d", "#1a9c84", "#c247a8", "#8a8f1e"];
+
+let runs = []; // the rows of the usage that have a run
+let drawnRuns = ""; // drawing them again would close their tooltips
+let isPressed = false; // drawing now would swallow the click
+
+const isChosen = (row) => row.model === view.run?.model && row.tenant === view.run.tenant;
+const latestFirst = (rows) => [...rows].sort((a, b) => b.run.updated_at - a.run.updated_at);
+const alarmsOf = (row) => row.run.checks.filter((it) => it.divergence);
+
+async function followRuns(usage) {
+  runs = usage.filter((it) => it.run);
+  if (!runs.some(isChosen)) chooseRun(latestFirst(runs)[0]);
+  const row = runs.find(isChosen);
+  if (!row) return drawRuns(null, { points: [] });
+
+  const response = await get("api/run", view.run), report = await response.json();
+  if (!response.ok || !isChosen(row)) return;
+  view.gateways = row.run.gateways;
+  offerDisagreements(row.run.checks.map((it) => it.name));
+  drawRuns(row, report);
+  followSamples(report.samples);
+}
+
+function chooseRun(row) {
+  view = newView(row ? { model: row.model, tenant: row.tenant } : null);
+  $("commands").hidden = true;
+  listGroups();
+}
+
+function drawRuns(row, report) {
+  const state = JSON.stringify([view.run, runs, report, $("compare").checked]);
+  if (state === drawnRuns || isPressed) return;
+  drawnRuns = state;
+
+  const total = sum(report.points, countResponses);
+  const comparable = latestFirst(runs.filter((it) => !isChosen(it) && it.model === row.model && it.curve.length > 1)).slice(0, OTHER_RUN_COLOURS.length);
+  const compared = $("compare").checked ? runs.filter((it) => comparable.includes(it)) : [];
+  const others = compared.map((other, index) => ({ run: other, colour: OTHER_RUN_COLOURS[index], points: placePoints(other.curve, total).filter((it) => it.x <= 100) }));
+  runPoints = placePoints(report.points, total);
+
+  const focused = document.activeElement.dataset.focus;
+  $("comparing").hidden = !comparable.length;
+  show("runs", ...runs.map((it) => drawRunButton(it, others.find((other) => other.run === it)?.colour)));
+  show("extent", total ? describeExtent(row.run, total) : "No scores yet. Curves appear with the first scores.");
+  show("run-warnings", ...(row ? drawWarnings(row) : []));
+  show("plots", ...(total ? [...listCurves(row.run).map((curve) => drawFigure(curve, others)), drawHistogram(report.histogram)] : []));
+  markPeriod();
+  [...document.querySelectorAll("[data-focus]")].find((it) => it.dataset.focus === focused)?.focus({ preventScroll: true });
+
+  $("generations").hidden = !row?.generations.length;
+  show("generations", drawGenerations(row?.generations.slice(-MAX_GENERATION_COLUMNS) ?? []));
+}
+
+function describeExtent({ spread, gateways }, total) {
+  const facts = [`${counted(total, "response")} since ${clockTime(runPoints[0].time)}`];
+  if (spread.scores) facts.push("mean " + decimal(spread.mean));
+  if (gateways.length > 1) facts.push(`over ${gateways.length} gateways`);
+  return facts.join(", ");
+}
+
+function drawRunButton(row, colour) {
+  const name = `${row.model}, tenant ${row.tenant}`, swatch = make("i"), button = make("button", "chip", swatch, name);
+  if (alarmsOf(row).length && !isChosen(row)) button.append(make("span", "fault", "\u00a0may be hacked"));
+  swatch.style.background = isChosen(row) ? "var(--accent)" : colour ?? "var(--line)";
+  button.ariaCurrent = isChosen(row);
+  button.dataset.focus = name;
+  button.onclick = () => { chooseRun(row); markPeriod(); followRuns(runs); };
+  return button;
+}
+
+function drawWarnings(row) {
+  const alarms = alarmsOf(row), { warnings, unreachable_gateways } = row.run;
+  // the first warnings repeat the alarms
+  const notes = [...warnings.slice(alarms.length), ...unreachable_gateways.map((name) => `${name} is unreachable, so its last scores may be missing.`)];
+  return [...alarms.map(drawAlarm), ...notes.map((note) => make("p", "wait", note))];
+}
+
+function drawAlarm({ name, divergence: { since, reward_before, reward_after, check_before, check_after } }) {
+  const button = make("button", "", "Show where they disagree most");
+  button.dataset.focus = "alarm of " + name;
+  button.onclick = () => {
+    listDisagreements(name, since);
+    markPeriod();
+    $("samples").scrollIntoView({ block: "nearest" });
+  };
+  const facts = ` Since ${clockTime(since)} it has risen from ${decimal(reward_before)} to ${decimal(reward_after)}, ` +
+    `while the check \u201c${name}\u201d has fallen from ${decimal(check_before)} to ${decimal(check_after)}.`;
+  return make("p", "bad", make("span", "", make("b", "", "The reward may be hacked."), facts), button);
+}
+
+$("compare").onchange = () => followRuns(runs);
+document.onpointerdown = (event) => { isPressed = event.button === 0 && event.target.closest("#plots, #runs, #run-warnings") !== null; };
+document.onpointerup = document.onpointercancel = () => { isPressed = false; };

@@ -32,6 +32,8 @@ struct GatewayReport {
     has_measured_rates: bool,
 }
 
+const OTHER_GATEWAYS: &str = "\nRuns include the scores of the other gateways, up to 15 seconds ago.\n";
+
 /// Runs the command.
 pub(crate) fn run(args: &args::Status) -> Result<ExitCode> {
     let poller = StatusPoller { endpoints: Endpoints::new(args.gateways.endpoints()?)?, gateway: None, last: None };
@@ -85,9 +87,10 @@ fn is_ready(status: &v1::GetStatusResponse) -> bool {
 
 fn render_report(report: GatewayReport, args: &args::Status) -> Result<String> {
     let json = StatusJson { ready: is_ready(&report.status), asleep: &report.asleep, status: &report.status };
+    let note = if args.gateways.endpoint.len() > 1 { OTHER_GATEWAYS } else { "" };
     Ok(match (args.json, args.watch) {
-        (false, None) => render_text(report),
-        (false, Some(_)) => render_text(report) + "\n",
+        (false, None) => render_text(report) + note,
+        (false, Some(_)) => render_text(report) + note + "\n",
         (true, None) => serde_json::to_string_pretty(&json)? + "\n",
         (true, Some(_)) => serde_json::to_string(&json)? + "\n",
     })
@@ -180,7 +183,10 @@ impl StatusPoller {
         for _ in 0..self.endpoints.count() {
             let (name, error) = match self.endpoints.dial().await {
                 Ok(gateway) => match gateway.status().await {
-                    Ok(status) => return Ok(self.record(gateway, status).await),
+                    Ok(status) => {
+                        reasons.iter().for_each(|reason| tracing::warn!("a gateway is unreachable: {reason}"));
+                        return Ok(self.record(gateway, status).await);
+                    }
                     Err(error) => (gateway.name, error),
                 },
                 Err(failure) => failure,

@@ -1,11 +1,13 @@
 //! The statistics of one tenant's scores as a text table. They help to detect reward hacking.
 
+use std::fmt::Write as _;
 use std::iter;
 
 use comfy_table::Table;
-use proto::v1::{ScoreSpread, Usage};
+use gateway::tenants::Moment;
+use proto::v1::{RunStatus, ScoreSpread, Usage};
 
-use crate::screen::{table, visible};
+use crate::screen::{render_table, table, visible};
 
 /// A row of the table.
 struct Figure {
@@ -32,8 +34,43 @@ const FIGURES: [Figure; 9] = [
 /// Maximum number of generations with a column. More would not fit into 80 columns.
 const MAX_GENERATION_COLUMNS: usize = 2;
 
+/// Returns the table of a run, and the lines about the whole of it.
+pub(super) fn describe_run(usage: &Usage) -> Option<String> {
+    Some(render_table(&scores_table(usage)?) + &usage.run.as_ref().map(whole_run).unwrap_or_default())
+}
+
+fn whole_run(run: &RunStatus) -> String {
+    let Some(ScoreSpread { scores: scores @ 1.., mean, .. }) = run.spread else { return String::new() };
+    let mut text = format!("whole run since {}: {scores} scores, mean {mean:.2}", Moment::new(run.started_at as u64));
+    if run.gateways.len() > 1 {
+        let _ = write!(text, ", {} gateways", run.gateways.len());
+    }
+    text.push('\n');
+
+    for part in &run.parts {
+        let _ = writeln!(text, "  part {}: mean {:.2}", visible(&part.name), part.mean);
+    }
+    for check in &run.checks {
+        let mean = check.mean.map(|mean| format!("mean {mean:.2} of ")).unwrap_or_default();
+        let _ = writeln!(
+            text,
+            "  check {}: {mean}{} scores, {} skipped",
+            visible(&check.name),
+            check.scores,
+            check.skipped
+        );
+    }
+    for gateway in &run.unreachable_gateways {
+        let _ = writeln!(text, "WARNING: {} is unreachable, so its last scores may be missing", visible(gateway));
+    }
+    for warning in &run.warnings {
+        let _ = writeln!(text, "WARNING: {}", visible(warning));
+    }
+    text
+}
+
 /// Returns a table with a column for the last minutes, and one for each of the newest generations.
-pub(super) fn scores_table(usage: &Usage) -> Option<Table> {
+fn scores_table(usage: &Usage) -> Option<Table> {
     let recent =
         usage.lately.iter().filter(|recent| recent.scores > 0).map(|recent| ("LAST MINUTES".to_owned(), recent));
     let generations = usage.generations.iter().rev().take(MAX_GENERATION_COLUMNS);

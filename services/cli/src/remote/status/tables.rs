@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use comfy_table::Table;
 use proto::v1::{GetStatusResponse, ReplicaStatus, WaitReason};
 
-use super::scores::scores_table;
+use super::scores::describe_run;
 use crate::budgets::budgets_table;
 use crate::screen::{render_table, short_fingerprint, table};
 
@@ -20,8 +20,14 @@ pub(super) fn render(status: &GetStatusResponse) -> String {
         budgets_table(&status.budgets),
         tokens_table(status),
     ];
-    for table in tables.into_iter().flatten().chain(status.usage.iter().filter_map(scores_table)) {
+    for table in tables.into_iter().flatten() {
         let _ = write!(text, "\n{}", render_table(&table));
+    }
+    for run in status.usage.iter().filter_map(describe_run) {
+        let _ = write!(text, "\n{run}");
+    }
+    for warning in &status.warnings {
+        let _ = writeln!(text, "\nWARNING: {}", crate::screen::visible(warning));
     }
     text
 }

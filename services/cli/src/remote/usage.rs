@@ -85,7 +85,8 @@ async fn read_since_start(endpoints: &mut Endpoints) -> Result<UsageReport> {
 
 fn sum_by_tenant_and_model(rows: Vec<Usage>) -> Vec<UsageTotal> {
     let mut totals = BTreeMap::new();
-    for usage in rows {
+    // a status also lists the runs that it has not charged
+    for usage in rows.into_iter().filter(|usage| usage.scores + usage.failed > 0) {
         let empty = UsageTotal { tenant: usage.tenant.clone(), model: usage.model.clone(), ..UsageTotal::default() };
         let total = totals.entry((usage.tenant, usage.model)).or_insert(empty);
         total.scores += usage.scores;
@@ -129,8 +130,10 @@ impl UsageReport {
 
     /// Formats the usage as CSV (RFC 4180).
     fn to_csv(&self) -> String {
-        let header = self.header().join(",").to_lowercase();
-        let rows = self.usage.iter().map(|total| self.cells(total, csv_name).join(","));
+        // the month comes last, because programs may count the columns
+        let month = self.month.as_ref().map(|month| format!(",{month}")).unwrap_or_default();
+        let header = self.header().join(",").to_lowercase() + if month.is_empty() { "" } else { ",month" };
+        let rows = self.usage.iter().map(|total| self.cells(total, csv_name).join(",") + &month);
         std::iter::once(header).chain(rows).map(|line| line + "\n").collect()
     }
 }
@@ -181,6 +184,9 @@ mod tests {
             "tenant,model,scores,failed,tokens,computed,reused\na,m,5,4,50,2,6\n\"b,\"\"c\"\"\",m,1,2,10,1,3\n";
         assert_eq!(report.to_csv(), expected);
         assert_eq!(report.to_table().lines().count(), 3);
+
+        let monthly = UsageReport { month: Some("2026-12".to_owned()), ..report }.to_csv();
+        assert!(monthly.contains(",reused,month\na,,m,5,4,50,2,6,2026-12\n"), "{monthly}");
     }
 
     #[test]

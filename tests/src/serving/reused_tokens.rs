@@ -8,11 +8,28 @@ use crate::support::http::post;
 use crate::support::long_conversations::{row, score_at, status};
 use crate::support::prefix_pool::metric;
 use crate::support::up::UpServer;
+use crate::support::workdir::Workdir;
 
 /// Scores the first tokens of one dialogue for a tenant. Returns the computed and the reused tokens of `--stats`.
 fn computed_and_reused(server: &UpServer, tenant: &str, tokens: usize) -> Value {
     let stats = score_at(server, &["--tenant", tenant], &jsonl([row(0, tokens)])).stats;
     json!([stats["computed_tokens"], stats["reused_tokens"]])
+}
+
+#[test]
+fn a_shared_prefix_counts_once_in_the_usage_and_in_the_stats() {
+    let work = Workdir::with_rows([
+        json!({ "prompt": "What is it? ".repeat(9), "responses": ["It is 8.", "It is 9.", "No."] }),
+    ]);
+    let server = work.serve("model");
+    let computed = |source: &str| {
+        work.run(&format!("score {source} --input rows.jsonl --stats stats.json"));
+        std::fs::read_to_string(work.path("stats.json")).unwrap().parse::<Value>().unwrap()["computed_tokens"].take()
+    };
+
+    let expected = computed("model");
+    assert_eq!(computed(&format!("--endpoint {}", server.url())), expected);
+    assert_eq!(server.get("/api/usage").1.parse::<Value>().unwrap()["usage"][0]["computed_tokens"], expected);
 }
 
 #[test]

@@ -16,6 +16,7 @@ mod keys;
 mod order;
 mod outputs;
 mod page;
+mod parts;
 mod replicas;
 mod rows;
 mod samples;

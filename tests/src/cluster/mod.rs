@@ -21,6 +21,7 @@ mod judges;
 #[cfg(target_os = "linux")]
 mod limits;
 mod load;
+mod parts;
 mod prefix_faults;
 mod processes;
 mod promotion;
@@ -38,3 +39,4 @@ mod traces;
 mod upgrade;
 mod usage;
 mod versions;
+mod whole_run;

@@ -158,6 +158,11 @@ impl Entrances<'_> {
     }
 }
 
+/// Returns the rewards of a served file, after a check that all entrances agree.
+pub(super) async fn served_rewards(work: &Workdir, server: &UpServer, model: &str, is_judge: bool) -> Rewards {
+    Entrances { work, server, model, options: RewardOptions::default() }.agreed_rewards(is_judge).await
+}
+
 fn number(value: &Value) -> Option<f32> {
     value.as_f64().map(|number| number as f32)
 }

@@ -35,6 +35,8 @@ const MAX_RECORDED_PIECES: usize = 1000;
 pub(crate) enum ReplicaBehavior {
     /// Answers correctly.
     Respond,
+    /// Answers correctly after this time.
+    Delay(std::time::Duration),
     /// Never answers.
     Hold,
     /// Ends the link with an error.
@@ -266,6 +268,14 @@ impl LeaderService for Leader {
         tokio::spawn(disconnect.run_until_cancelled_owned(async move {
             let mut inbound = inbound.ready_chunks(MAX_BATCH_PIECES);
             while let Some(requests) = inbound.next().await {
+                if let ReplicaBehavior::Delay(delay) = state.behavior()
+                    && requests
+                        .iter()
+                        .flatten()
+                        .any(|request| matches!(request.message, Some(RequestMessage::Piece(_))))
+                {
+                    tokio::time::sleep(delay).await;
+                }
                 let Some(responses) = state.handle_requests(requests, &welcome) else {
                     state.links.lock().unwrap().clear();
                     let _ = link.send(Err(Status::unavailable("dead")));

@@ -1,0 +1,168 @@
+//! Tests a reward whose parts and whose check have replicas of their own: time, keys, usage and failures.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::v1;
+use reward::{Check, Combination, CombineRule, MissingReward, Reward, RewardOptions, RewardPart, ScoreSource};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::cluster::*;
+use super::fake::{FakeReplica, ReplicaBehavior};
+use super::http::{HttpAnswer, JSON, get, send};
+use super::keys::options_with_keys;
+use crate::{SampleOptions, ServedReward, ServiceOptions};
+
+/// Serves `mix`, whose parts are the models `a` and `b`, and whose check is `c`. Returns a replica of each.
+async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeReplica>) {
+    let source = |name: &str| ScoreSource::Model(format!("mix.{name}"));
+    let part = |name: &str| RewardPart {
+        name: name.to_owned(),
+        source: source(name),
+        weight: 1.0,
+        offset: 0.0,
+        scale: 1.0,
+        calibrated_for: None,
+    };
+    let mix = Reward {
+        combination: Some(Combination { rule: CombineRule::Sum, parts: vec![part("a"), part("b")] }),
+        checks: vec![Check { name: "c".to_owned(), source: source("c"), share }],
+        options: RewardOptions { missing: Some(MissingReward::Fixed(-9.0)), ..RewardOptions::default() },
+        ..Reward::named("mix")
+    };
+
+    let mut models = Vec::from(["a", "b", "c"].map(model));
+    for model in &mut models {
+        let mut member = Reward { is_member: true, ..Reward::named(&format!("mix.{}", model.name)) };
+        member.options.max_length = (model.name == "a").then_some(100);
+        model.rewards.push(ServedReward { definition: Arc::new(member), judge: None });
+    }
+    models[0].rewards.push(ServedReward { definition: Arc::new(mix), judge: None });
+
+    let samples = SampleOptions { keep: true, ..SampleOptions::default() };
+    let (cluster, mut fakes) = TestCluster::with(ServiceOptions { models, samples, ..options }, &[]).await;
+    for name in ["a", "b", "c"] {
+        let mut fake = cluster.fake(name).await;
+        fake.configure(|properties| properties.model = name.to_owned());
+        fake.announce().await;
+        cluster.until_state(name, v1::ReplicaState::Ready).await;
+        fakes.push(fake);
+    }
+    (cluster, fakes)
+}
+
+async fn call(cluster: &TestCluster, key: &str, query: &str, items: Value) -> HttpAnswer {
+    let headers = [JSON, ("authorization", &format!("Bearer {key}"))];
+    let body = json!({ "items": items }).to_string();
+    send(cluster.router.clone(), &format!("/assay/v1/score?model=mix{query}"), &headers, Some(body)).await
+}
+
+fn groups(count: usize) -> Value {
+    (0..count).map(|number| json!({ "prompt": number.to_string(), "responses": ["x", "y"] })).collect()
+}
+
+/// Waits until the check has scored or skipped this many responses of the first run, and returns that run.
+async fn checked_run(cluster: &TestCluster, responses: u64) -> v1::RunStatus {
+    for _ in 0..2000 {
+        let run = cluster.observer.status().await.usage.into_iter().find_map(|usage| usage.run).unwrap();
+        if run.checks.iter().any(|check| check.scores + check.skipped >= responses) {
+            return run;
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+    panic!("the check has not seen {responses} responses");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_takes_as_long_as_its_slowest_part_whatever_the_check_does() {
+    let (cluster, fakes) = start(options(), 1.0).await;
+    fakes[0].set_behavior(ReplicaBehavior::Delay(Duration::from_millis(800)));
+    fakes[1].set_behavior(ReplicaBehavior::Delay(Duration::from_secs(1)));
+    fakes[2].set_behavior(ReplicaBehavior::Hold);
+
+    for token in 1..4 {
+        let start = Instant::now();
+        let answer = call(&cluster, "", "", json!([{ "input_ids": [2, token] }])).await;
+        assert_eq!(answer.json()["items"][0]["results"][0]["status"], "ok", "{}", answer.text);
+        assert!((1000..1100).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
+    }
+    assert_eq!(fakes[2].pieces(), 1);
+}
+
+#[tokio::test]
+async fn a_substitute_for_one_part_hides_no_outage_of_another() {
+    let (cluster, fakes) = start(options(), 1.0).await;
+    let result = async |word: &str, query| {
+        let items = json!([{ "prompt": "p", "response": word.repeat(100) }]);
+        call(&cluster, "", query, items).await.json()["items"][0]["results"][0].take()
+    };
+
+    let too_long = result("x ", "").await;
+    assert_eq!((&too_long["substitute"], &too_long["part_scores"]["a"]), (&json!(-9.0), &Value::Null));
+    assert!(too_long["part_scores"]["b"].is_number());
+
+    fakes[1].set_behavior(ReplicaBehavior::Hold);
+    let lost = result("y ", "&timeout=1").await;
+    assert_eq!((&lost["score"], &lost["substitute"]), (&Value::Null, &Value::Null));
+    assert!(lost["problem"]["message"].as_str().unwrap().starts_with("the part b has no score: "), "{lost}");
+}
+
+#[tokio::test]
+async fn a_key_needs_every_part_and_its_budget_pays_for_no_check() {
+    let tenants = [("all", "budget = '40/day'"), ("some", "models = ['mix', 'a']"), ("parts", "models = ['a', 'b']")];
+    let (options, keys, _folder) = options_with_keys(&tenants);
+    let (cluster, fakes) = start(options, 1.0).await;
+    let item = |token: u32| json!([{ "input_ids": vec![token; 10] }]);
+
+    for (key, query, model) in [(&keys[1], "", "b"), (&keys[2], "", "mix"), (&keys[2], ".a", "mix.a")] {
+        let answer = call(&cluster, key, query, item(1)).await;
+        assert!(answer.status == 403 && answer.text.contains(&format!("use the model {model}\"")), "{}", answer.text);
+    }
+    assert_eq!(fakes[0].pieces(), 0);
+
+    for token in 1..3 {
+        assert_eq!(call(&cluster, &keys[0], "", item(token)).await.status, 200);
+        checked_run(&cluster, token.into()).await;
+    }
+    assert_eq!(call(&cluster, &keys[0], "", item(3)).await.status, 429);
+    let usage = cluster.observer.status().await.usage;
+    let tokens: Vec<_> = usage.iter().map(|usage| (usage.model.as_str(), usage.tokens)).collect();
+    assert_eq!(tokens, [("a", 20), ("b", 20), ("c", 20), ("mix", 0)]);
+}
+
+#[tokio::test]
+async fn a_check_scores_a_share_of_the_groups_and_the_samples_have_its_scores() {
+    let (cluster, _fakes) = start(options(), 0.25).await;
+    call(&cluster, "", "", groups(200)).await;
+
+    let mut samples = String::new();
+    while samples.lines().count() < 200 {
+        sleep(Duration::from_millis(10)).await;
+        samples = get(&cluster, "/api/samples?model=mix").await.text;
+    }
+    let results = samples.lines().map(|line| line.parse::<Value>().unwrap()["sample"]["results"][1].take());
+    let checked = results.filter(|result| result["checks"]["c"] == result["part_scores"]["a"]).count() as u64;
+    assert!((20..85).contains(&checked), "{checked}");
+    assert_eq!(checked_run(&cluster, 0).await.checks[0].scores, 2 * checked);
+}
+
+#[tokio::test]
+async fn a_check_waits_for_other_work_and_its_failure_is_only_a_warning() {
+    let (cluster, fakes) = start(options(), 1.0).await;
+    fakes[2].set_behavior(ReplicaBehavior::Hold);
+    let checked_call = async {
+        until(|| fakes[2].pieces() == 1).await;
+        assert_eq!(call(&cluster, "", "", groups(1)).await.status, 200);
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(fakes[2].pieces(), 1);
+        fakes[2].set_behavior(ReplicaBehavior::NotFinite);
+    };
+    tokio::select! {
+        _ = call(&cluster, "", ".c", json!([{ "input_ids": [1] }])) => panic!("the replica holds this call"),
+        () = checked_call => {}
+    }
+
+    let warnings = checked_run(&cluster, 2).await.warnings;
+    assert!(warnings[0].starts_with("the check c of mix skips most of its responses: "), "{warnings:?}");
+}

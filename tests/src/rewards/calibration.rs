@@ -1,0 +1,72 @@
+//! Tests `assay calibrate` from pairs, from a gateway and from stored scores, and a calibration that becomes stale.
+
+use std::fs;
+
+use serde_json::json;
+
+use crate::support::folder::ModelFolder;
+use crate::support::http::post;
+use crate::support::workdir::Workdir;
+
+#[test]
+fn all_sources_give_one_file_which_a_promotion_makes_stale() {
+    let pair = |number: u32| {
+        let right = if number.is_multiple_of(4) { [0, 1] } else { [1, 0] };
+        json!({ "prompt": format!("{number}?"), "chosen": format!("It is {number}."), "rejected": "No.", "right": right })
+    };
+    let work = Workdir::with_rows((0..20).map(pair));
+    let draft = "[parts.a]\nmodel = './model'\n[parts.b]\nmodel = 'other'\n[parts.c]\ncolumn = 'right'\n\
+                 [parts.d]\ncolumn = 'absent'\nweight = 7\n[parts.e]\nlength = { free = 1, limit = 50 }\nweight = 0.25";
+    work.write("draft.toml", draft);
+    let calibrate = |flags: &str| {
+        work.check(&format!("calibrate {flags} --reward draft.toml --output mix.toml"), 0, "no scores of d: it keeps");
+        fs::read_to_string(work.path("mix.toml")).unwrap()
+    };
+
+    let expected = calibrate("rows.jsonl");
+    assert!(
+        ["weight = 7\n", "weight = 0.25\n", "offset = 0.5\n", "scale = 0.5\n"]
+            .iter()
+            .all(|line| expected.contains(line))
+    );
+    work.check("score --reward draft.toml --input rows.jsonl --output scores.csv", 1, "");
+    assert_eq!(calibrate("--scores scores.csv"), expected);
+    work.check("calibrate rows.jsonl --reward mix.toml --output draft.toml", 2, "is not from this command");
+
+    // paths still hold from another folder
+    fs::create_dir(work.path("served")).unwrap();
+    work.run("calibrate --scores scores.csv --reward draft.toml --output served/mix.toml");
+    let server = work.serve("--reward draft.toml --reward served/mix.toml");
+    let endpoint = format!("--endpoint {}", server.url());
+    assert_eq!(calibrate(&format!("rows.jsonl {endpoint}")), expected);
+
+    let row = json!({ "items": [{ "prompt": "p", "response": "r", "right": 1, "absent": 0 }] });
+    let before = post(&server.endpoint, "/assay/v1/score?model=mix", &row).1;
+    let retrained = ModelFolder::copy_golden("qwen2").flip_unsampled_bit();
+    work.run(&format!("models load {} --model other {endpoint}", retrained.path_str()));
+    work.run(&format!("models promote 2 --model other {endpoint}"));
+    let after = post(&server.endpoint, "/assay/v1/score?model=mix", &row).1;
+
+    let warning = "the calibration of mix is stale: its part b has";
+    assert!(before.get("warnings").is_none() && after["warnings"][0].to_string().contains(warning), "{after}");
+    let [old, new] = [&before, &after].map(|response| &response["items"][0]["results"][0]);
+    assert!(new["generation"] == 2 && old["fingerprint"] != new["fingerprint"]);
+    work.check(&format!("status {endpoint}"), 0, warning);
+}
+
+#[test]
+fn the_ranges_of_metametrics_are_measured_from_plain_columns() {
+    let row = |number: i32| {
+        let wrong = [0, 10];
+        json!({ "skywork-8b": [number, -3], "internlm2-7b": wrong, "internlm2-1_8b": wrong, "grm-llama3": wrong, "grm-gemma": wrong })
+    };
+    let work = Workdir::with_rows((0..10).map(row).chain([json!({ "skywork-8b": [99, 0] })]));
+    work.write("published.toml", include_str!("../../../demo/metametrics.toml"));
+
+    let line = "calibrate --scores rows.jsonl --reward published.toml --output mix.toml";
+    work.check(line, 1, "The combination is no better than skywork-8b alone: +0.0 points");
+    let printed = work.check(&format!("{line} --ranges"), 1, "The combination is worse than skywork-8b alone");
+    assert!(printed.contains("rows.jsonl:11: response 1 has no score of the part grm-gemma"), "{printed}");
+    let written = fs::read_to_string(work.path("mix.toml")).unwrap();
+    assert!(["offset = -3.0", "scale = 12.0", "weight = 0.5482172828914557"].iter().all(|line| written.contains(line)));
+}

@@ -39,6 +39,7 @@ const MAP: &[SourcePlace] = &[
     ("config", "crates/config", &[]),
     ("runtime", "crates/runtime", &["config", "limits"]),
     ("client", "crates/client", &["proto", "reward", "runtime"]),
+    ("completion", "crates/completion", &[]),
     ("records", "crates/records", &["conversation"]),
     ("job", "crates/job", &["client", "conversation", "proto", "records", "reward"]),
     ("curate", "crates/curate", &["conversation", "records"]),
@@ -53,7 +54,7 @@ const MAP: &[SourcePlace] = &[
         "services/gateway",
         &[
             "dispatch", "generations", "judge", "limits", "proto", "protocol", "conversation", "prompt", "checkpoint",
-            "discovery", "reward", "runtime",
+            "discovery", "reward", "runtime", "completion",
         ],
     ),
     (
@@ -69,7 +70,7 @@ const MAP: &[SourcePlace] = &[
         "services/engine",
         &[
             "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "conversation",
-            "policy", "prompt", "proto", "protocol", "reward", "runtime", "shard",
+            "policy", "prompt", "proto", "protocol", "reward", "runtime", "shard", "completion",
         ],
     ),
     (
@@ -78,7 +79,7 @@ const MAP: &[SourcePlace] = &[
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
             "conversation", "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine",
-            "job", "judge", "policy", "reward",
+            "job", "judge", "policy", "reward", "completion",
         ],
     ),
 ];
@@ -111,8 +112,8 @@ const LINKS: &[(&str, &[&str])] = &[
     ("opentelemetry-otlp", &["runtime"]),
     ("tracing-opentelemetry", &["runtime"]),
     ("axum", &["runtime"]),
-    ("hyper", &["runtime"]),
-    ("tokio-rustls", &["runtime"]),
+    ("hyper", &["runtime", "completion"]),
+    ("tokio-rustls", &["runtime", "completion"]),
     ("metrics", &["runtime", "gateway", "shard"]),
     ("metrics-exporter-prometheus", &["runtime"]),
     ("tonic-reflection", &["gateway"]),

@@ -1,0 +1,25 @@
+//! The client of an *engine*: a server of vLLM or llama.cpp that runs a language model. Token ids go in, and token ids
+//! or the probabilities of labels come out.
+//!
+//! ```text
+//! Endpoint + ExpectedModel --connect--> Engine --generate, read_labels--> checked values
+//! ```
+//!
+//! - Every answer has a limit on its size, and is checked against its request. No missing value is filled in.
+//! - Dropping a call closes its connection, which ends the engine's work on it.
+//! - Queues, timeouts and retries are the caller's.
+
+mod answer;
+mod endpoint;
+mod engine;
+mod error;
+mod llama_cpp;
+mod vllm;
+
+pub use self::answer::Completion;
+pub use self::endpoint::Endpoint;
+pub use self::engine::{Engine, ExpectedModel, TokenizedSample};
+pub use self::error::{EndpointError, Error};
+
+#[cfg(test)]
+mod tests;

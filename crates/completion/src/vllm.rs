@@ -1,0 +1,98 @@
+//! The calls of vLLM: OpenAI's completions, with its extensions for token ids.
+
+use std::collections::HashMap;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::answer::{Completion, Subject};
+use crate::endpoint::Endpoint;
+use crate::error::Error;
+
+/// The number of sequences that vLLM computes at a time by default. It does not tell its setting.
+pub(crate) const DEFAULT_SLOTS: usize = 256;
+
+#[derive(Deserialize)]
+struct Answer<Choice> {
+    model: String,
+    choices: [Choice; 1],
+    usage: Usage,
+}
+
+#[derive(Deserialize)]
+struct Usage {
+    prompt_tokens: usize,
+}
+
+#[derive(Deserialize)]
+struct WrittenChoice {
+    token_ids: Vec<u32>,
+    finish_reason: FinishReason,
+}
+
+#[derive(Deserialize, PartialEq)]
+#[serde(rename_all = "lowercase")]
+enum FinishReason {
+    Stop,
+    Length,
+}
+
+#[derive(Deserialize)]
+struct ReadChoice {
+    logprobs: LogProbabilities,
+}
+
+#[derive(Deserialize)]
+struct LogProbabilities {
+    top_logprobs: [HashMap<String, f32>; 1],
+}
+
+pub(crate) fn tokenize_body(model: &str, text: &str) -> Value {
+    json!({ "model": model, "prompt": text, "add_special_tokens": false })
+}
+
+pub(crate) async fn generate(
+    endpoint: &Endpoint,
+    model: &str,
+    prompt: &[u32],
+    max_tokens: usize,
+) -> Result<Completion, Error> {
+    let body = json!({ "return_token_ids": true });
+    let choice: WrittenChoice = complete(endpoint, model, prompt, max_tokens, body).await?;
+    Ok(Completion { ids: choice.token_ids, is_finished: choice.finish_reason == FinishReason::Stop })
+}
+
+pub(crate) async fn read_labels(
+    endpoint: &Endpoint,
+    model: &str,
+    prompt: &[u32],
+    labels: &[u32],
+) -> Result<Vec<f32>, Error> {
+    let body = json!({ "logprobs": 1, "logprob_token_ids": labels, "return_tokens_as_token_ids": true });
+    let choice: ReadChoice = complete(endpoint, model, prompt, 1, body).await?;
+
+    let [known] = choice.logprobs.top_logprobs;
+    let values: Option<_> = labels.iter().map(|label| known.get(&format!("token_id:{label}")).copied()).collect();
+    values.ok_or_else(|| Error::Malformed("it lacks a label: use a version of vLLM with logprob_token_ids".to_owned()))
+}
+
+/// Continues a prompt greedily, whatever the model's generation_config.json says.
+async fn complete<Choice: DeserializeOwned>(
+    endpoint: &Endpoint,
+    model: &str,
+    prompt: &[u32],
+    max_tokens: usize,
+    mut body: Value,
+) -> Result<Choice, Error> {
+    body["model"] = model.into();
+    body["prompt"] = prompt.into();
+    body["max_tokens"] = max_tokens.into();
+    body["temperature"] = 0.into();
+    body["repetition_penalty"] = 1.into();
+
+    let answer: Answer<Choice> = endpoint.post("/v1/completions", body, prompt.len() + max_tokens).await?;
+    Subject { model: &answer.model, prompt_tokens: answer.usage.prompt_tokens }.check(model, prompt)?;
+    let [choice] = answer.choices;
+    Ok(choice)
+}

@@ -1,6 +1,6 @@
 //! Encodes the questions of a judge: texts that end where a language model begins its answer.
 //!
-//! - The template runs with the generation prompt and with thinking switched off.
+//! - The template runs with the generation prompt. Thinking is switched off, unless the judge asks for it.
 //! - The ids have exactly one BOS token, and no end tokens and no trainer's ending.
 //! - The start of the answer is tokenized apart, as the model would have written it.
 //! - Questions repeat long texts. They are split where the tokenizer provably splits them, and each slice is tokenized
@@ -40,6 +40,7 @@ const LABEL_CONTEXT_BYTES: usize = 64;
 pub struct QuestionEncoder<'a> {
     encoder: &'a Encoder,
     is_strict: bool,
+    thinks: bool,
     max_length: usize,
     keep_going: &'a (dyn Fn() -> bool + Sync),
 
@@ -78,6 +79,11 @@ impl Encoder {
         Ok(Cow::Owned(apply_reasoning_option(&parsed, options)?.into_owned()))
     }
 
+    /// Returns the text of ids that a model has written; None if the tokenizer cannot decode them.
+    pub fn decode(&self, ids: &[u32]) -> Option<String> {
+        self.tokenizer.decode(ids).ok()
+    }
+
     /// Creates the encoder of the questions about one input. It never truncates.
     pub fn questions<'a>(
         &'a self,
@@ -87,6 +93,7 @@ impl Encoder {
         QuestionEncoder {
             encoder: self,
             is_strict: options.messages.is_strict() || self.is_always_strict,
+            thinks: false,
             max_length: options.max_length.unwrap_or(usize::MAX),
             keep_going,
             slices: HashMap::new(),
@@ -110,6 +117,12 @@ fn parse_for_judge(text: &str, options: &Options) -> Result<Input, ItemError> {
 // === impl QuestionEncoder ===
 
 impl QuestionEncoder<'_> {
+    /// Sets the template's switch for thinking.
+    #[must_use]
+    pub fn with_thinking(self, thinks: bool) -> Self {
+        Self { thinks, ..self }
+    }
+
     /// Renders messages with the model's template.
     ///
     /// # Errors
@@ -122,13 +135,15 @@ impl QuestionEncoder<'_> {
         answer_start: &str,
     ) -> Result<QuestionText, ItemError> {
         let options = RenderOptions { is_strict: self.is_strict, system_message };
-        let rendered = self.encoder.render_for_answer(messages, variables, options)?;
+        let rendered = self.encoder.render_for_answer(messages, variables, options, self.thinks)?;
 
         let is_open = |[open, close]: &&[&str; 2]| rendered.trim_end().ends_with(open) && !answer_start.contains(close);
-        if let Some([open, close]) = REASONING_TAGS.iter().find(is_open) {
+        if !self.thinks
+            && let Some([open, close]) = REASONING_TAGS.iter().find(is_open)
+        {
             return Err(ItemErrorKind::TemplateFailed(format!(
                 "it ends with {open} and has no switch against that, but a judge must answer at once: use a model \
-                 that does not reason, or begin the judge's answer_start with {close}"
+                 that does not reason, or begin the judge's answer_start with {close}, or set reasoning.thinking"
             ))
             .into());
         }

@@ -76,13 +76,15 @@ impl Encoder {
         messages: &[Message],
         variables: Option<&TemplateVariables>,
         options: RenderOptions,
+        thinks: bool,
     ) -> Result<String, ItemError> {
         let mut renderer = Renderer { wraps_strings: true, ..self.renderer(variables, options, MarkedTokens::All)? };
 
         renderer.variables.insert("add_generation_prompt".to_owned(), Value::Bool(true));
         for switch in THINKING_SWITCHES.into_iter().filter(|switch| renderer.template.has_variable(switch)) {
-            if renderer.variables.insert(switch.to_owned(), Value::Bool(false)).is_some_and(|value| value != false) {
-                let message = format!("a judge answers without reasoning: remove {switch}, or set it to false");
+            if renderer.variables.insert(switch.to_owned(), Value::Bool(thinks)).is_some_and(|value| value != thinks) {
+                let rule = if thinks { "this judge thinks" } else { "a judge answers without reasoning" };
+                let message = format!("{rule}: remove {switch}, or set it to {thinks}");
                 return Err(ItemErrorKind::Row(message).at("chat_template_kwargs"));
             }
         }

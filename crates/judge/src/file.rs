@@ -9,6 +9,7 @@ use crate::built_in::{BUILT_IN, built_in_text};
 use crate::error::{Error, check_limit};
 use crate::limits::MAX_RUBRIC_BYTES;
 use crate::quotes::{Publication, fill_quotes, has_quotes};
+use crate::reasoning::ReasoningSection;
 use crate::rubric::{CriterionKind, RubricFormat};
 
 /// The fields of a judge's file. Those that it does not have are `None`.
@@ -23,6 +24,8 @@ pub struct JudgeFile {
     pub(crate) default_kind: Option<CriterionKind>,
     criteria: Option<Vec<toml::Value>>,
     pub(crate) rubric: Option<RubricFormat>,
+    pub(crate) pairs: Option<Pairing>,
+    pub(crate) reasoning: Option<ReasoningSection>,
 
     published: Option<Publication>,
     /// Local copies of the published files, relative to this file.
@@ -60,6 +63,17 @@ pub(crate) enum Formula {
     Mean,
     /// The weighted sum.
     Sum,
+}
+
+/// The pairs of a group that are compared, each in both orders.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Pairing {
+    /// Each response with each other one.
+    #[default]
+    All,
+    /// Each response with the next one, and the last with the first.
+    Circle,
 }
 
 /// The value of a question with two labels.
@@ -115,6 +129,11 @@ impl JudgeFile {
             default_kind: self.default_kind.or(base.default_kind),
             criteria: self.criteria.or(base.criteria),
             rubric: self.rubric.or(base.rubric),
+            pairs: self.pairs.or(base.pairs),
+            reasoning: match (self.reasoning, base.reasoning) {
+                (Some(own), Some(base)) => Some(own.or(base)),
+                (own, base) => own.or(base),
+            },
             published: self.published.or(inherited),
             quote_from: self.quote_from,
             yes_no: self.yes_no.or(base.yes_no),
@@ -147,6 +166,11 @@ impl JudgeFile {
                 fill_quotes(text, published);
             }
         }
+    }
+
+    /// True if the judge writes a critique before its label.
+    pub fn reasons(&self) -> bool {
+        self.reasoning.is_some()
     }
 
     /// True if the judge reads only the last question and its response.
@@ -185,7 +209,9 @@ fn to_json(value: &toml::Value) -> Value {
 
 /// True if a line sets one of the keys that belong to no section.
 fn sets_key_of_file(line: &str) -> bool {
-    let keys = ["extends", "formula", "min_mass", "strict_special_tokens", "type", "criteria", "rubric", "quote_from"];
+    let keys = [
+        "extends", "formula", "min_mass", "strict_special_tokens", "type", "criteria", "rubric", "pairs", "quote_from",
+    ];
     line.split_once(['=', '.']).is_some_and(|(key, _)| keys.contains(&key.trim()))
 }
 

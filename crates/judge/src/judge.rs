@@ -11,13 +11,16 @@ use sha2::{Digest, Sha256};
 use crate::built_in::built_in_text;
 use crate::columns::{ColumnValues, single_braces};
 use crate::error::{Error, check_limit, invalid};
-use crate::file::{Formula, JudgeFile, ValueKind};
+use crate::file::{Formula, JudgeFile, Pairing, ValueKind};
 use crate::inquiry::Inquiry;
 use crate::judged::Judged;
-use crate::limits::{MAX_COLUMNS, MAX_COMPARED_RESPONSES, MAX_PROBABILITIES, MAX_QUESTIONS, MAX_QUESTIONS_BYTES};
+use crate::limits::{
+    MAX_CIRCLE_RESPONSES, MAX_COLUMNS, MAX_COMPARED_RESPONSES, MAX_PROBABILITIES, MAX_QUESTIONS, MAX_QUESTIONS_BYTES,
+};
 use crate::pair_rule::PairRule;
 use crate::question::{QuestionStore, SharedQuestion, SharingStore, WholeStore};
 use crate::questionnaire::{QuestionWriter, Questionnaire};
+use crate::reasoning::Reasoning;
 use crate::rubric::{Criterion, CriterionKind, CriterionOption, ROW_FIELD, Rubric, RubricFormat, RubricReader};
 use crate::tally::{Layout, Tally};
 use crate::unread::QuestionCheck;
@@ -39,6 +42,8 @@ pub struct Judge {
     rubric: Option<Rubric>,
     rubric_reader: RubricReader,
     wordings: Vec<Wording>,
+    pairing: Pairing,
+    reasoning: Option<Arc<Reasoning>>,
     reads_last_exchange: bool,
     digest: String,
 }
@@ -122,6 +127,8 @@ impl Judge {
             rubric: Rubric::from_judge_file(&file.criteria(), &rubric_reader)?,
             rubric_reader,
             wordings,
+            pairing: file.pairs.unwrap_or_default(),
+            reasoning: file.reasoning.as_ref().map(|section| section.resolve().map(Arc::new)).transpose()?,
             reads_last_exchange: file.reads_last_exchange(),
             digest: String::new(),
         };
@@ -195,7 +202,7 @@ impl Judge {
     /// Returns the lowest reward that a row's rubric, or else the judge's own, can give. Logits have none.
     pub fn lowest_reward(&self, rubric: Option<&Rubric>) -> Option<f32> {
         let inquiries = self.inquiries(rubric).ok()?;
-        Tally::new(&inquiries, Layout::new(&inquiries, 1), self.formula, self.min_mass).lowest_reward()
+        Tally::new(&inquiries, Layout::new(&inquiries, 1, self.pairing), self.formula, self.min_mass).lowest_reward()
     }
 
     /// Reads the turns of an input that the wordings have a place for.
@@ -224,6 +231,12 @@ impl Judge {
         if self.rubric_reader.format != RubricFormat::default() {
             content["rubric"] = json!(self.rubric_reader.format);
         }
+        if self.pairing != Pairing::default() {
+            content["pairs"] = json!(self.pairing);
+        }
+        if let Some(reasoning) = self.reasoning.as_deref() {
+            content["reasoning"] = json!(reasoning);
+        }
         Sha256::digest(content.to_string()).iter().take(DIGEST_BYTES).map(|byte| format!("{byte:02x}")).collect()
     }
 
@@ -240,6 +253,11 @@ impl Judge {
     /// Returns the label mass below which a response has no score.
     pub fn min_mass(&self) -> f64 {
         self.min_mass
+    }
+
+    /// Returns the way in which it reasons; None if it answers at once.
+    pub fn reasoning(&self) -> Option<&Arc<Reasoning>> {
+        self.reasoning.as_ref()
     }
 
     /// True if the judge has criteria of its own, so that items need no rubric.
@@ -308,9 +326,10 @@ impl Judge {
         let try_inquiry = |inquiry: Inquiry<'_>| {
             let inquiries = [Inquiry { columns: &columns, ..inquiry }];
             let mut writer =
-                QuestionWriter::new(encoder.questions(&options, &|| true), &judged, &inquiries, &check, &options);
+                QuestionWriter::new(encoder.questions(&options, &|| true), &judged, &inquiries, &check, &options)
+                    .with_reasoning(self.reasoning.as_deref());
             writer
-                .write::<WholeStore>(Layout::new(&inquiries, judged.responses.len()))?
+                .write::<WholeStore>(Layout::new(&inquiries, judged.responses.len(), self.pairing))?
                 .into_iter()
                 .try_for_each(|question| question.map(drop))
         };
@@ -333,7 +352,7 @@ impl Judge {
     /// # Errors
     /// If there is no rubric, the judge cannot ask it, or a limit is exceeded.
     pub fn size(&self, rubric: Option<&Rubric>, responses: usize) -> Result<QuestionnaireSize, ItemError> {
-        Ok(measure(&self.inquiries(rubric)?, responses)?)
+        Ok(measure(&self.inquiries(rubric)?, responses, self.pairing)?)
     }
 
     /// Writes the questions about a subject. Those that were not begun once `keep_going` returns false are cancelled.
@@ -373,7 +392,7 @@ impl Judge {
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Result<Questionnaire<S::Stored>, ItemError> {
         let inquiries = self.inquiries(subject.rubric)?;
-        measure(&inquiries, subject.input.conversation_count())?;
+        measure(&inquiries, subject.input.conversation_count(), self.pairing)?;
         inquiries.iter().try_for_each(Inquiry::check_is_filled).map_err(|error| error.at(ROW_FIELD))?;
 
         if !subject.is_state
@@ -402,22 +421,26 @@ impl Judge {
             QuestionCheck { input, read: &read, options: resolved.messages, guesses: &guesses, is_sample: false };
         inquiries.iter().try_for_each(|inquiry| check_variables(&judged, inquiry.wording))?;
 
-        let layout = Layout::new(&inquiries, judged.responses.len());
+        let layout = Layout::new(&inquiries, judged.responses.len(), self.pairing);
         let mut writer =
-            QuestionWriter::new(encoder.questions(&resolved, keep_going), &judged, &inquiries, &check, &resolved);
+            QuestionWriter::new(encoder.questions(&resolved, keep_going), &judged, &inquiries, &check, &resolved)
+                .with_reasoning(self.reasoning.as_deref());
         if let Some(input) = &subject.input.fallback
             && !writer.accepts_turns()
         {
             return self.write_questions::<S>(encoder, Subject { input, ..subject }, options, keep_going);
         }
 
-        let tally = Tally::new(&inquiries, layout, self.formula, self.min_mass);
+        let tally = Tally::new(&inquiries, layout, self.formula, self.min_mass).with_responses(&judged.responses);
         Ok(Questionnaire { questions: writer.write::<S>(layout)?, tally })
     }
 
-    /// Returns the options of a call, which cannot switch off the judge's strict special tokens.
+    /// Returns the options of a call, which cannot switch off the judge's strict special tokens. The limit on the
+    /// length leaves room for a critique.
     fn resolve_options(&self, options: &Options) -> Options {
-        options.or_strict(self.strict_special_tokens)
+        let critique_tokens = self.reasoning.as_ref().map_or(0, |reasoning| reasoning.max_tokens);
+        let max_length = options.max_length.map(|length| length.saturating_sub(critique_tokens));
+        Options { max_length, ..options.or_strict(self.strict_special_tokens) }
     }
 
     /// Finds the wording and the labels for each criterion of a row's rubric, or else of the judge's own.
@@ -451,16 +474,18 @@ impl Judge {
 }
 
 /// Counts the questions of an item, and checks the limits.
-fn measure(inquiries: &[Inquiry<'_>], responses: usize) -> Result<QuestionnaireSize, ItemErrorKind> {
+fn measure(inquiries: &[Inquiry<'_>], responses: usize, pairing: Pairing) -> Result<QuestionnaireSize, ItemErrorKind> {
     let compares_responses = inquiries.iter().any(Inquiry::is_pair);
     if compares_responses && responses < 2 {
         return Err(invalid("a pair criterion compares responses: give a prompt with two or more of them in one item"));
     }
     if compares_responses {
-        check_limit(responses, MAX_COMPARED_RESPONSES, "responses for a pair criterion")?;
+        let limit = if pairing == Pairing::Circle { MAX_CIRCLE_RESPONSES } else { MAX_COMPARED_RESPONSES };
+        check_limit(responses, limit, "responses for a pair criterion")?;
     }
 
-    let questions = Layout::new(inquiries, responses).questions();
+    let layout = Layout::new(inquiries, responses, pairing);
+    let questions = layout.questions();
     let labels: usize = inquiries.iter().map(|inquiry| inquiry.labels.len()).sum();
     check_limit(questions, MAX_QUESTIONS, "questions in one item")?;
     check_limit(labels.saturating_mul(responses), MAX_PROBABILITIES, "probabilities in the answer to one item")?;
@@ -470,9 +495,9 @@ fn measure(inquiries: &[Inquiry<'_>], responses: usize) -> Result<QuestionnaireS
     let mut wording_bytes = 0;
     for inquiry in inquiries {
         if inquiry.is_pair() {
-            // with each other response, in both orders
-            questions_per_response += 2 * (responses - 1);
-            wording_bytes += inquiry.bytes() * responses * (responses - 1);
+            // with each opponent, in both orders
+            questions_per_response += 2 * layout.opponent_count();
+            wording_bytes += inquiry.bytes() * responses * layout.opponent_count();
         } else {
             questions_per_response += 1;
             wording_bytes += inquiry.bytes() * responses;

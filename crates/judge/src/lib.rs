@@ -9,6 +9,7 @@
 //! - A [`Rubric`] is a list of criteria with weights. That of a row replaces that of the judge.
 //! - A [`Question`] is one token sequence with its labels. There is one for each response and criterion, and two for
 //!   each pair.
+//! - With [`Reasoning`], the model writes a critique between a question and its label.
 //! - Everything in an input reaches the model, is named as unread, or is refused. Truncation never cuts the question.
 
 mod built_in;
@@ -23,6 +24,7 @@ mod pair_rule;
 mod question;
 mod questionnaire;
 mod quotes;
+mod reasoning;
 mod rubric;
 mod shared_ids;
 mod tally;
@@ -37,9 +39,10 @@ pub use pair_rule::PairRule;
 pub use question::{Question, SharedQuestion};
 pub use questionnaire::Questionnaire;
 pub use quotes::Publication;
+pub use reasoning::{NoVerdict, Reasoning};
 pub use rubric::{Criterion, CriterionKind, CriterionOption, Rubric};
 pub use shared_ids::SharedIds;
-pub use tally::{Judgement, LowMass, Tally, Verdict};
+pub use tally::{Judgement, LowMass, Tally, Topic, Verdict};
 
 #[cfg(test)]
 mod tests;

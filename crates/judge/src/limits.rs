@@ -22,6 +22,12 @@ pub const MAX_MAGNITUDE: f64 = 1e9;
 /// Maximum number of responses that a pair criterion compares.
 pub const MAX_COMPARED_RESPONSES: usize = 32;
 
+/// The same if each is compared only with its neighbours in a circle.
+pub const MAX_CIRCLE_RESPONSES: usize = 256;
+
+/// Maximum number of tokens that a judge may write for a question.
+pub const MAX_CRITIQUE_TOKENS: usize = 65_536;
+
 /// Maximum number of questions of an item.
 pub const MAX_QUESTIONS: usize = 16_384;
 

@@ -18,6 +18,8 @@ pub struct Publication {
     pub model: String,
     /// The files of that model that contain the quotes.
     pub files: Vec<String>,
+    /// The address of the only file, if its makers keep it outside the hub. The user downloads it.
+    pub url: Option<String>,
     /// True if the quoted wording has a place only for the last question and its response.
     #[serde(default)]
     pub(crate) last_exchange: bool,

@@ -2,7 +2,7 @@
 //! and of the responses.
 //!
 //! The questions are ordered by the response that they show first. Those of one response are its criteria that are no
-//! pairs, and then, for each other response, the pair criteria.
+//! pairs, and then, for each of its opponents, the pair criteria.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use protocol::{LabelLogits, Outputs};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::file::{Formula, ValueKind};
+use crate::file::{Formula, Pairing, ValueKind};
 use crate::inquiry::Inquiry;
 use crate::rubric::CriterionKind;
 
@@ -25,6 +25,17 @@ pub struct Tally {
     scales: Vec<Scale>,
     formula: Formula,
     min_mass: f64,
+    /// For each response of a circle, the first one with the same text. Empty without a circle.
+    first_equals: Vec<usize>,
+}
+
+/// The matter of a question, beside the response that it shows first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Topic<'a> {
+    /// The name of the criterion, or else the start of its text.
+    pub criterion: &'a str,
+    /// Index of the second response of a pair.
+    pub opponent: Option<usize>,
 }
 
 /// The places of the questions of an item.
@@ -35,6 +46,8 @@ pub(crate) struct Layout {
     singles: usize,
     /// Number of criteria that are asked about two.
     pairs: usize,
+    /// True if a response meets only its two neighbours, and there are others.
+    is_circle: bool,
 }
 
 /// The part of a criterion that gives its value.
@@ -114,9 +127,10 @@ struct Reading {
 // === impl Layout ===
 
 impl Layout {
-    pub(crate) fn new(inquiries: &[Inquiry<'_>], responses: usize) -> Self {
+    pub(crate) fn new(inquiries: &[Inquiry<'_>], responses: usize, pairing: Pairing) -> Self {
         let pairs = inquiries.iter().filter(|inquiry| inquiry.is_pair()).count();
-        Self { responses, singles: inquiries.len() - pairs, pairs }
+        let is_circle = pairing == Pairing::Circle && pairs > 0 && responses > 3;
+        Self { responses, singles: inquiries.len() - pairs, pairs, is_circle }
     }
 
     pub(crate) fn questions(&self) -> usize {
@@ -124,7 +138,7 @@ impl Layout {
     }
 
     fn questions_per_response(&self) -> usize {
-        self.pairs.saturating_mul(self.responses.saturating_sub(1)).saturating_add(self.singles)
+        self.pairs.saturating_mul(self.opponent_count()).saturating_add(self.singles)
     }
 
     /// Returns the questions about one response alone.
@@ -135,8 +149,8 @@ impl Layout {
 
     /// Returns the questions that show two responses in this order.
     pub(crate) fn pair_questions(&self, first: usize, second: usize) -> Range<usize> {
-        let earlier_others = second - usize::from(second > first);
-        let start = self.single_questions(first).end + earlier_others * self.pairs;
+        let earlier_opponents = self.opponents(first).partition_point(|opponent| *opponent < second);
+        let start = self.single_questions(first).end + earlier_opponents * self.pairs;
         start..start + self.pairs
     }
 
@@ -148,14 +162,25 @@ impl Layout {
                 rounds.push(vec![first]);
             }
             if self.pairs > 0 {
-                rounds.extend((first + 1..self.responses).map(|second| vec![first, second]));
+                let later = self.opponents(first).into_iter().filter(|second| *second > first);
+                rounds.extend(later.map(|second| vec![first, second]));
             }
         }
         rounds
     }
 
-    fn others(&self, response: usize) -> impl Iterator<Item = usize> {
-        (0..self.responses).filter(move |other| *other != response)
+    pub(crate) fn opponent_count(&self) -> usize {
+        if self.is_circle { 2 } else { self.responses.saturating_sub(1) }
+    }
+
+    /// Lists the responses with which one is compared, in ascending order.
+    fn opponents(&self, response: usize) -> Vec<usize> {
+        if !self.is_circle {
+            return (0..self.responses).filter(|other| *other != response).collect();
+        }
+        let previous = (response + self.responses - 1) % self.responses;
+        let next = (response + 1) % self.responses;
+        vec![previous.min(next), previous.max(next)]
     }
 }
 
@@ -177,7 +202,41 @@ impl Tally {
                 values: inquiry.values(),
             });
         }
-        Self { layout, scales, formula, min_mass }
+        Self { layout, scales, formula, min_mass, first_equals: Vec::new() }
+    }
+
+    /// Notes which responses of a circle are equal.
+    pub(crate) fn with_responses(mut self, texts: &[String]) -> Self {
+        if self.layout.is_circle {
+            self.first_equals = texts.iter().filter_map(|text| texts.iter().position(|other| other == text)).collect();
+        }
+        self
+    }
+
+    /// Lists the pairs that decide about a response, with its text first. Equal responses of a circle have different
+    /// neighbours, so they share their pairs and get equal rewards.
+    fn deciding_pairs(&self, response: usize) -> Vec<[usize; 2]> {
+        let mut pairs = Vec::new();
+        for own in 0..self.layout.responses {
+            if own == response || (self.layout.is_circle && self.first_equals[own] == self.first_equals[response]) {
+                pairs.extend(self.layout.opponents(own).into_iter().map(|opponent| [own, opponent]));
+            }
+        }
+        pairs
+    }
+
+    /// Returns the topics of the [own questions](Self::own_questions) of a response, in order.
+    pub fn topics(&self, response: usize) -> Vec<Topic<'_>> {
+        let (pairs, singles): (Vec<_>, Vec<_>) =
+            self.scales.iter().partition(|scale| scale.kind == CriterionKind::Pair);
+
+        let mut topics: Vec<_> = singles.into_iter().map(|scale| scale.topic(None)).collect();
+        if self.compares_responses() {
+            for opponent in self.layout.opponents(response) {
+                topics.extend(pairs.iter().map(|scale| scale.topic(Some(opponent))));
+            }
+        }
+        topics
     }
 
     /// Returns the number of responses.
@@ -190,12 +249,16 @@ impl Tally {
         self.layout.single_questions(response).start..self.layout.single_questions(response + 1).start
     }
 
-    /// Returns the questions that the judgement of a response needs: its own, then the pairs in which it is second.
+    /// Returns the questions that the judgement of a response needs: its own, then the other ones of its pairs.
     pub fn needed_questions(&self, response: usize) -> Vec<usize> {
         let mut questions: Vec<_> = self.own_questions(response).collect();
         if self.compares_responses() {
-            questions
-                .extend(self.layout.others(response).flat_map(|other| self.layout.pair_questions(other, response)));
+            for [own, opponent] in self.deciding_pairs(response) {
+                if own != response {
+                    questions.extend(self.layout.pair_questions(own, opponent));
+                }
+                questions.extend(self.layout.pair_questions(opponent, own));
+            }
         }
         questions
     }
@@ -231,9 +294,9 @@ impl Tally {
         }
 
         let mut comparisons = Vec::new();
-        for other in self.layout.others(response) {
-            let as_first = self.layout.pair_questions(response, other).start + scale.position;
-            let as_second = self.layout.pair_questions(other, response).start + scale.position;
+        for [own, opponent] in self.deciding_pairs(response) {
+            let as_first = self.layout.pair_questions(own, opponent).start + scale.position;
+            let as_second = self.layout.pair_questions(opponent, own).start + scale.position;
             comparisons
                 .push([LabelLogits::new(outputs(as_first), labels), LabelLogits::new(outputs(as_second), labels)]);
         }
@@ -273,6 +336,10 @@ impl Tally {
 // === impl Scale ===
 
 impl Scale {
+    fn topic(&self, opponent: Option<usize>) -> Topic<'_> {
+        Topic { criterion: if self.name.is_empty() { &self.text } else { &self.name }, opponent }
+    }
+
     fn read_single(&self, labels: &LabelLogits) -> Reading {
         let probabilities = labels.probabilities();
         let logit = if self.kind.is_binary() { Some(difference(labels)) } else { None };
@@ -284,7 +351,7 @@ impl Scale {
         Reading { value, mass: labels.mass(), probabilities, logit, disagreement: None }
     }
 
-    /// Reads the comparisons with each other response. In each, the judged response is first, and then second.
+    /// Reads the comparisons with each opponent. In each, the judged response is first, and then second.
     fn read_pairs(&self, comparisons: &[[LabelLogits; 2]]) -> Reading {
         let mut logit = 0.0;
         let mut win = 0.0;

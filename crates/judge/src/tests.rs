@@ -1,11 +1,13 @@
 //! Tests of judges through the crate's interface, with the tokenizers and templates of the golden checkpoints.
 
+mod circle;
 mod columns;
 mod files;
 mod fuzz;
 mod inputs;
 mod published;
 mod published_rubrics;
+mod reasoning;
 mod rubrics;
 mod sharing;
 mod tokens;

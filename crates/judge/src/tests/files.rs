@@ -15,7 +15,10 @@ fn every_built_in_judge_is_described_and_works_with_a_tokenizer() {
         let judge = Judge::compile(&JudgeFile::parse(&text).unwrap()).unwrap();
         judge.check(&encoder).unwrap();
         assert_eq!(judge.has_criteria(), !["default", "quoted"].contains(name));
-        assert_eq!(judge.compares_responses(), ["pairwise", "skywork-critic"].contains(name));
+        assert_eq!(
+            judge.compares_responses(),
+            ["pairwise", "skywork-critic", "sfr-judge", "prometheus-2"].contains(name)
+        );
         assert_eq!(judge.rewards_probabilities(), !["default", "quoted", "nemotron-principle"].contains(name));
     }
     assert!(Judge::built_in("other").is_none());
@@ -28,7 +31,7 @@ fn the_digests_of_built_in_judges_do_not_change() {
     let digests: Vec<_> = BUILT_IN.iter().map(|name| unquoted(name).digest().to_owned()).collect();
     let expected = [
         "16f394dbc6c0e42e", "9022b721a26a3343", "fa70d2844f05a5cf", "10991141a07cbe28", "c12e08caadf800b8",
-        "95ae61ff654eb543", "daf94981de1e9c2e", "b859480a300860ce",
+        "95ae61ff654eb543", "daf94981de1e9c2e", "b859480a300860ce", "c369a29a99eff07b", "39a85cdfae54057f",
     ];
     assert_eq!(digests, expected);
 }

@@ -1,9 +1,11 @@
 //! The names of the files of models and adapters, as transformers, PEFT and trainers write them.
 
-pub(crate) const CONFIG: &str = "config.json";
+/// The model's settings.
+pub const CONFIG: &str = "config.json";
 /// The vocabulary and the pipeline of a tokenizer.
 pub const TOKENIZER: &str = "tokenizer.json";
-pub(crate) const SENTENCEPIECE: &str = "tokenizer.model";
+/// A tokenizer of SentencePiece.
+pub const SENTENCEPIECE: &str = "tokenizer.model";
 pub(crate) const WEIGHTS: &str = "model.safetensors";
 pub(crate) const INDEX: &str = "model.safetensors.index.json";
 /// A value head beside the weights, as TRL and LLaMA-Factory write it.

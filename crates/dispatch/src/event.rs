@@ -167,11 +167,38 @@ pub struct ComputedScore {
     pub reused_tokens: u32,
     /// The replica that computed it.
     pub replica: ReplicaId,
+    /// The critique before the labels, if a judge has reasoned. Without a verdict, `outputs` is empty.
+    pub critique: Option<Box<Critique>>,
+}
+
+/// The text that a judge has written about a question.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Critique {
+    /// The text, if the judge keeps it.
+    pub text: Option<Arc<str>>,
+    /// Number of tokens that were generated for it.
+    pub tokens: u32,
+    /// The reason why it has no verdict.
+    pub defect: Option<String>,
+}
+
+// === impl Critique ===
+
+impl Critique {
+    /// Returns its memory.
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>() + self.text.as_deref().map_or(0, str::len) + self.defect.as_deref().map_or(0, str::len)
+    }
 }
 
 // === impl ComputedScore ===
 
 impl ComputedScore {
+    /// Returns the number of tokens of its critique.
+    pub fn generated_tokens(&self) -> u32 {
+        self.critique.as_ref().map_or(0, |critique| critique.tokens)
+    }
+
     /// Returns the score at each position of the readout.
     pub fn step_scores(&self) -> Vec<f32> {
         self.reads.iter().map(|outputs| outputs.score).collect()
@@ -210,4 +237,7 @@ pub enum ScoringFailure {
     /// A replica reported an error in every attempt.
     #[error("the replica failed: {0}")]
     Replica(String),
+    /// An engine failed in every attempt.
+    #[error("the engine {0}")]
+    Engine(String),
 }

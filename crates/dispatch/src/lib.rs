@@ -45,7 +45,7 @@ mod vanished;
 mod work_size;
 
 pub use self::admission::{AdmissionError, QueueLimits, Scope};
-pub use self::event::{ComputedScore, CoreAction, Event, ScoringFailure, ScoringOutcome};
+pub use self::event::{ComputedScore, CoreAction, Critique, Event, ScoringFailure, ScoringOutcome};
 pub use self::gateway::{Core, CoreStats, Settings, TenantBacklog};
 pub use self::queue::{FairQueue, QueueKey};
 pub use self::replacement::{FileCheck, ReplacementState, ReplacementStep};

@@ -124,6 +124,11 @@ impl Item {
         Self { prefix, tails }
     }
 
+    /// Returns the common prefix, and the rest of each conversation.
+    pub fn parts(&self) -> (&Arc<[u32]>, &[Tail]) {
+        (&self.prefix, &self.tails)
+    }
+
     /// Sets the readout of each conversation.
     #[must_use]
     pub fn with_readouts(mut self, readouts: Vec<Readout>) -> Self {

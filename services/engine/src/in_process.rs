@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use crate::error::{Error, Result};
+use crate::external::check_engines;
 
 const REPLICA_STOPPED: &str = "a replica stopped";
 
@@ -44,6 +45,7 @@ impl InProcessCluster {
         workers: Vec<Vec<HostedModel>>,
         options: ServiceOptions,
     ) -> Result<(Self, Vec<Arc<StepCounters>>)> {
+        check_engines(&options.models).await?;
         let peers = ClusterPeers { registry: Registry::memory(), network: Network::memory(), ip: None };
         Self::join(workers, options, peers).await
     }
@@ -73,7 +75,7 @@ impl InProcessCluster {
             replicas.spawn(Host::run(hosts, listener, Routes::default(), shutdown.clone()));
         }
         // a node's gateway also serves the replicas of others
-        if ip.is_none() {
+        if ip.is_none() && !faulty.is_empty() {
             replicas.spawn(fail_with_last_replica(faulty, shutdown.clone()));
         }
 

@@ -5,8 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use checkpoint::{Checkpoint, CheckpointSource, HubOptions};
+use gateway::ServedReward;
 use judge::{BUILT_IN, Judge, JudgeFile, built_in_text};
 use prompt::Encoder;
+use reward::Reward;
 
 use crate::error::{Error, Result};
 use crate::spec::JudgeSpec;
@@ -24,6 +26,19 @@ struct LoadedJudge {
 /// The judges of a model. There are none, or one of them is that of the model's own name.
 pub(crate) struct Judges(Vec<LoadedJudge>);
 
+/// The places at which a served model may have the sentences that its judge quotes.
+pub(crate) struct QuotedModel<'a> {
+    pub(crate) config: &'a Path,
+    pub(crate) chat_template: Option<&'a Path>,
+    pub(crate) source: Option<&'a CheckpointSource>,
+}
+
+impl<'a> From<&'a Checkpoint> for QuotedModel<'a> {
+    fn from(model: &'a Checkpoint) -> Self {
+        Self { config: &model.config, chat_template: model.chat_template.as_deref(), source: Some(&model.source) }
+    }
+}
+
 // === impl JudgeSpec ===
 
 impl JudgeSpec {
@@ -35,7 +50,19 @@ impl JudgeSpec {
         Judge::check_file(&self.read_file()?).map_err(|error| self.error(error))
     }
 
-    fn read(&self, model: &Checkpoint, hub: &HubOptions) -> Result<Judge> {
+    /// Does the same for a model with replicas, which write no text.
+    pub(crate) fn check_for_replicas(&self) -> Result<()> {
+        self.check()?;
+        if self.read_file()?.reasons() {
+            return Err(self.error(
+                "it reasons, so it needs vLLM or llama.cpp: pass a reward file (--reward) with model, judge and \
+                 engine.urls (docs/guide/reasoning.md)",
+            ));
+        }
+        Ok(())
+    }
+
+    fn read(&self, model: &QuotedModel<'_>, hub: &HubOptions) -> Result<Judge> {
         let mut file = self.read_file()?;
         quote_local_files(&mut file, model, hub)?;
         self.quote_hub_files(&mut file, model, hub)?;
@@ -62,11 +89,18 @@ impl JudgeSpec {
     }
 
     /// Fills in the remaining quotes from the hub: from the served model's repository, and then from the makers'.
-    fn quote_hub_files(&self, file: &mut JudgeFile, model: &Checkpoint, hub: &HubOptions) -> Result<()> {
+    fn quote_hub_files(&self, file: &mut JudgeFile, model: &QuotedModel<'_>, hub: &HubOptions) -> Result<()> {
         let Some(published) = file.missing_quotes().cloned() else { return Ok(()) };
+        if let Some(url) = &published.url {
+            return Err(self.error(format!(
+                "its wording is published at {url}: download that, and pass a judge's file that extends this judge \
+                 with quote_from = {:?}",
+                published.files
+            )));
+        }
 
         let mut repositories = vec![(&published.model, None)];
-        if let CheckpointSource::Hub { repo, commit, .. } = &model.source {
+        if let Some(CheckpointSource::Hub { repo, commit, .. }) = model.source {
             repositories.insert(0, (repo, Some(commit.clone())));
         }
 
@@ -104,10 +138,10 @@ impl JudgeSpec {
 }
 
 /// Fills in quotes from the model's folder and from the cache. Their hashes make any copy as good as another.
-fn quote_local_files(file: &mut JudgeFile, model: &Checkpoint, hub: &HubOptions) -> Result<()> {
+fn quote_local_files(file: &mut JudgeFile, model: &QuotedModel<'_>, hub: &HubOptions) -> Result<()> {
     let Some(published) = file.missing_quotes() else { return Ok(()) };
 
-    let mut paths = Vec::from_iter(model.chat_template.clone());
+    let mut paths = Vec::from_iter(model.chat_template.map(Path::to_owned));
     for name in &published.files {
         paths.push(model.config.with_file_name(name));
         paths.extend(checkpoint::cached_copies(&published.model, name, hub));
@@ -123,7 +157,7 @@ fn fill_quotes(file: &mut JudgeFile, published: &Path) -> Result<()> {
 // === impl Judges ===
 
 impl Judges {
-    pub(crate) fn read(specs: &[JudgeSpec], model: &Checkpoint, hub: &HubOptions) -> Result<Self> {
+    pub(crate) fn read(specs: &[JudgeSpec], model: &QuotedModel<'_>, hub: &HubOptions) -> Result<Self> {
         let mut specs = specs.to_vec();
         if !specs.is_empty() && specs.iter().all(|spec| spec.name.is_some()) {
             specs.push(JudgeSpec { name: None, source: DEFAULT_JUDGE.to_owned() });
@@ -138,13 +172,20 @@ impl Judges {
         self.0.iter().try_for_each(|loaded| loaded.judge.check(encoder).map_err(|error| loaded.spec.error(error)))
     }
 
+    /// Gives each reward its judge.
+    pub(crate) fn attach(&self, rewards: Vec<Reward>) -> Vec<ServedReward> {
+        let with_judge =
+            |reward: Reward| ServedReward { judge: self.named(&reward.name).cloned(), definition: Arc::new(reward) };
+        rewards.into_iter().map(with_judge).collect()
+    }
+
     /// Returns the judge of the model's own name.
     pub(crate) fn own(&self) -> Option<&Arc<Judge>> {
         self.0.iter().find(|loaded| loaded.spec.name.is_none()).map(|loaded| &loaded.judge)
     }
 
     /// Returns the judge of the reward with this name.
-    pub(crate) fn named(&self, name: &str) -> Option<&Arc<Judge>> {
+    fn named(&self, name: &str) -> Option<&Arc<Judge>> {
         self.0.iter().find(|loaded| loaded.spec.name.as_deref() == Some(name)).map(|loaded| &loaded.judge)
     }
 }

@@ -9,6 +9,7 @@
 //!   (`resolve`). Each is a [`Variant`].
 //! - `identity` computes all digests and fingerprints.
 //! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
+//! - [`serve_through_engine`] opens a judge whose weights are in vLLM or llama.cpp instead.
 //! - [`InProcessCluster`] runs both in this process.
 //!
 //! Weights are downloaded and hashed only after all other files have been accepted.
@@ -18,6 +19,7 @@ mod digests;
 mod encoder_model;
 mod encoding;
 mod error;
+mod external;
 mod facts;
 mod gauge;
 mod identity;
@@ -42,6 +44,7 @@ mod variant;
 mod versions;
 
 pub use self::error::{Error, Result};
+pub use self::external::{EngineSpec, serve_through_engine};
 pub use self::identity::numerics;
 pub use self::in_process::{ClusterPeers, InProcessCluster};
 pub use self::open::{OpenModel, Purpose, open};

@@ -83,7 +83,7 @@ impl OpenModel {
             return Err(Error::Settings(problem.to_owned()));
         }
 
-        spec.judges.iter().try_for_each(JudgeSpec::check)?;
+        spec.judges.iter().try_for_each(JudgeSpec::check_for_replicas)?;
         // before the download, so that it takes the hashes of that on any file system
         let hasher = FileHasher::new(hub.hash_store.clone(), hub.progress);
         let (base, source_adapter) = LocatedBase::locate(spec, hub)?;
@@ -119,7 +119,7 @@ impl OpenModel {
             main,
             unmerged,
             spec: spec.clone(),
-            judges: Judges::read(&spec.judges, &base.checkpoint, hub)?,
+            judges: Judges::read(&spec.judges, &(&base.checkpoint).into(), hub)?,
             hasher,
             digests: DigestCache::default(),
             knows_tensors: base.tensors.is_some(),

@@ -3,19 +3,14 @@
 use std::path::Path;
 
 use checkpoint::HubOptions;
-use checkpoint::file_names::{
-    ADDED_TOKENS, CHAT_TEMPLATE, GENERATION_CONFIG, SPECIAL_TOKENS_MAP, TOKENIZER, TOKENIZER_CONFIG, TOOL_TEMPLATE,
-};
+use checkpoint::file_names::GENERATION_CONFIG;
 use conversation::{MessageOptions, PolicyFormat};
 use gateway::ServedModel;
-use prompt::{ChatFiles, Sources};
+use prompt::ChatFiles;
 use serde_json::Value;
 
 use crate::error::{Error, Result};
-use crate::text::read;
-
-const TOKENIZER_FILES: [&str; 6] =
-    [TOKENIZER, TOKENIZER_CONFIG, CHAT_TEMPLATE, SPECIAL_TOKENS_MAP, ADDED_TOKENS, TOOL_TEMPLATE];
+use crate::text::{TOKENIZER_FILES, read_if_present, tokenizer_files_in};
 
 /// Splits the name of a policy into its folder or repository, and the modifiers of its format, such as `,turns`.
 pub fn split_policy_name(name: &str) -> (&str, &str) {
@@ -34,17 +29,7 @@ pub fn learn_policy(name: &str, hub: &HubOptions) -> Result<PolicyFormat> {
     let wanted = [&TOKENIZER_FILES[..], &[GENERATION_CONFIG]].concat();
     let folder = checkpoint::locate_some_files(source, &wanted, &HubOptions { revision: None, ..hub.clone() })?;
 
-    let [tokenizer, config, template, special_tokens, added_tokens, tool_template] =
-        TOKENIZER_FILES.map(|file| read_if_present(&folder.join(file)));
-    let sources = Sources {
-        tokenizer: tokenizer?.unwrap_or_default(),
-        tokenizer_config: config?,
-        chat_template: template?,
-        tool_template: tool_template?,
-        special_tokens_map: special_tokens?,
-        added_tokens: added_tokens?,
-        ..Sources::default()
-    };
+    let sources = tokenizer_files_in(&folder)?;
     let in_source = |problem: String| Error::Files { place: source.to_owned(), problem };
     if sources.tokenizer_config.is_none() {
         return Err(in_source(
@@ -100,9 +85,4 @@ fn stop_ids(path: &Path) -> Result<Vec<u32>> {
         id => vec![id.clone()].into(),
     };
     serde_json::from_value(ids).map_err(|error| Error::in_file(path, format!("eos_token_id: {error}")))
-}
-
-/// Reads a file that may be absent. A broken link is an error.
-fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>> {
-    if path.symlink_metadata().is_ok() { read(path).map(Some) } else { Ok(None) }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use architecture::{Output, heads};
-use gateway::{ClassLabels, LengthLimits, ServedAdapter, ServedModel, ServedReward};
+use gateway::{ClassLabels, LengthLimits, ServedAdapter, ServedModel};
 use judge::Judge;
 use model::AdapterMode;
 use prompt::Encoder;
@@ -52,6 +52,14 @@ pub fn resolve_lengths(
     Ok(LengthLimits::new(requested, variant.default_limit, step_tokens))
 }
 
+/// Checks the options of a model's rewards, whose conversations may have `limit` tokens.
+pub(crate) fn check_rewards(model: &ServedModel, limit: usize) -> Result<()> {
+    for reward in model.own_rewards() {
+        model.check_reward(reward, limit).map_err(|error| Error::Settings(reward.definition.locate(&error)))?;
+    }
+    Ok(())
+}
+
 /// Returns the labels of a classifier; None for other heads.
 fn class_labels(variant: &Variant) -> Option<ClassLabels> {
     let is_linear =
@@ -86,17 +94,14 @@ impl OpenModel {
         self.judges.check(&encoder)?;
         let lengths = resolve_lengths(&format!("{name}: max_length"), max_length, &self.main, step_tokens)?;
 
-        let with_judge = |reward: Reward| ServedReward {
-            judge: self.judges.named(&reward.name).cloned(),
-            definition: Arc::new(reward),
-        };
         let model = ServedModel {
             name,
             aliases,
             path,
             adapters: self.served_adapters()?,
             judge: self.judges.own().cloned(),
-            rewards: rewards.into_iter().map(with_judge).collect(),
+            engine: None,
+            rewards: self.judges.attach(rewards),
             is_only_for_rewards,
             encoder,
             class_labels: class_labels(&self.main),
@@ -110,10 +115,7 @@ impl OpenModel {
             tool_template_digest: self.tool_template_digest(),
         };
 
-        let limit = max_length.unwrap_or(self.main.max_limit());
-        for reward in model.own_rewards() {
-            model.check_reward(reward, limit).map_err(|error| Error::Settings(reward.definition.locate(&error)))?;
-        }
+        check_rewards(&model, max_length.unwrap_or(self.main.max_limit()))?;
         Ok(model)
     }
 

@@ -3,9 +3,15 @@
 use std::path::Path;
 
 use checkpoint::Checkpoint;
+use checkpoint::file_names::{
+    ADDED_TOKENS, CHAT_TEMPLATE, SPECIAL_TOKENS_MAP, TOKENIZER, TOKENIZER_CONFIG, TOOL_TEMPLATE,
+};
 use prompt::Sources;
 
 use crate::error::{Error, Result};
+
+pub(crate) const TOKENIZER_FILES: [&str; 6] =
+    [TOKENIZER, TOKENIZER_CONFIG, CHAT_TEMPLATE, SPECIAL_TOKENS_MAP, ADDED_TOKENS, TOOL_TEMPLATE];
 
 /// Reads the tokenizer, the chat template and config.json of a checkpoint.
 ///
@@ -39,6 +45,21 @@ pub(crate) fn template_files(checkpoint: &Checkpoint) -> Result<Sources> {
     })
 }
 
+/// Reads those of the [`TOKENIZER_FILES`] that a folder has.
+pub(crate) fn tokenizer_files_in(folder: &Path) -> Result<Sources> {
+    let [tokenizer, config, template, special_tokens, added_tokens, tool_template] =
+        TOKENIZER_FILES.map(|file| read_if_present(&folder.join(file)));
+    Ok(Sources {
+        tokenizer: tokenizer?.unwrap_or_default(),
+        tokenizer_config: config?,
+        chat_template: template?,
+        tool_template: tool_template?,
+        special_tokens_map: special_tokens?,
+        added_tokens: added_tokens?,
+        ..Sources::default()
+    })
+}
+
 /// Adds the place of the tokenizer's files to their error.
 pub(crate) fn tokenizer_error(checkpoint: &Checkpoint, error: &prompt::Error) -> Error {
     match checkpoint.adapter.as_ref().filter(|adapter| adapter.has_tokenizer()) {
@@ -53,4 +74,9 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>> {
 
 pub(crate) fn read_to_string(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).map_err(|error| Error::in_file(path, error))
+}
+
+/// Reads a file that may be absent. A broken link is an error.
+pub(crate) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>> {
+    if path.symlink_metadata().is_ok() { read(path).map(Some) } else { Ok(None) }
 }

@@ -31,7 +31,7 @@ use crate::outages::OutageMonitor;
 use crate::rebalance;
 use crate::registry_monitor;
 use crate::replicas::{self, Aliases, Dialer};
-use crate::runner::Runner;
+use crate::runner::{EngineRunner, Handle, Runner};
 use crate::runs::RunWatch;
 use crate::scoring::{Model, ScoringService, SharedParts};
 use crate::tenants::{Accounts, guard};
@@ -376,13 +376,38 @@ impl ModelStarter<'_> {
             return Err(StartError::Model(served.name.clone()));
         }
 
-        let Self { gateway_name: gateway, limits, routing, protocol, .. } = *self;
         let name = Arc::<str>::from(served.name.as_str());
         let limits = QueueLimits {
-            tokens: limits.queue_tokens,
-            conversations: limits.queue_conversations,
+            tokens: self.limits.queue_tokens,
+            conversations: self.limits.queue_conversations,
             max_conversation_tokens: served.lengths.max.max(served.longest_reward()) as u64,
         };
+        let encoder = Arc::new(served.encoder.clone().with_cache(self.prompt_cache_bytes));
+        let handle = match served.engine.clone() {
+            Some(engine) => {
+                let (runner, handle) =
+                    EngineRunner::new(name, engine, Arc::clone(&encoder), limits, Arc::clone(self.accounts));
+                tokio::spawn(self.stop.clone().run_until_cancelled_owned(runner.run()));
+                handle
+            }
+            None => self.start_for_replicas(served, name, limits),
+        };
+
+        let shared = SharedParts {
+            encoder,
+            max_call_tokens: limits.max_request_tokens(),
+            runner: handle,
+            sampler: Arc::default(),
+        };
+        Ok(served
+            .all_rewards()
+            .iter()
+            .map(|reward| Model::new(served, reward, &shared, self.messages, self.dialects))
+            .collect())
+    }
+
+    fn start_for_replicas(&self, served: &ServedModel, name: Arc<str>, limits: QueueLimits) -> Handle {
+        let Self { gateway_name: gateway, routing, protocol, .. } = *self;
         let terms = ReplicaRequirements {
             gateway: Arc::clone(gateway),
             model: Arc::clone(&name),
@@ -404,17 +429,6 @@ impl ModelStarter<'_> {
         };
         let (runner, handle) = Runner::new(name, core, Arc::clone(self.accounts), dialer);
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(runner.run()));
-
-        let shared = SharedParts {
-            encoder: Arc::new(served.encoder.clone().with_cache(self.prompt_cache_bytes)),
-            max_call_tokens: limits.max_request_tokens(),
-            runner: handle,
-            sampler: Arc::default(),
-        };
-        Ok(served
-            .all_rewards()
-            .iter()
-            .map(|reward| Model::new(served, reward, &shared, self.messages, self.dialects))
-            .collect())
+        handle
     }
 }

@@ -13,13 +13,13 @@
 //! | `runs` | the statistics and the samples of each tenant's scores |
 //! | `tokenizers` | threads that render and tokenize within a memory limit |
 //! | `large_calls` | keeps large calls off the threads that serve clients |
-//! | `runner` | one task per model that drives its core: clock, inbox and outbox |
+//! | `runner` | one task per model that drives its core: clock, inbox and outbox; or that calls its engine |
 //! | `replicas` | watches the registry and connects to the leaders of replicas |
 //! | `registry_monitor` | reports a registry that is down or full, or has lost data |
 //! | `versions` | loads, promotes, compares and unloads weights |
 //! | `problem` | errors as values, and the one table that maps them to gRPC and HTTP |
 //! | `headers` | the headers of gRPC that HTTP handlers and middleware read too |
-//! | `options`, `error` | the options of a gateway, and the errors of its start |
+//! | `options`, `served_engine`, `error` | the options of a gateway, and the errors of its start |
 //! | `rewards` | the rewards of each model |
 //! | `observer` | the status service of the public protocol |
 //! | `waits`, `outages` | the reasons why calls wait, and the task that finds those of a model without replicas |
@@ -46,6 +46,7 @@ mod rewards;
 mod runner;
 mod runs;
 mod scoring;
+mod served_engine;
 pub mod tenants;
 mod tokenizers;
 mod versions;
@@ -63,6 +64,7 @@ pub use self::options::{
     Dialects, ServedAdapter, ServedModel, ServedReward, ServiceLimits, ServiceOptions, TENANT_KEY,
 };
 pub use self::runs::SampleOptions;
+pub use self::served_engine::ServedEngine;
 pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;
 

@@ -44,6 +44,17 @@ pub const METRICS: &[Metric] = &[
         "How long requests take: tokenize, queue, compute, and total",
         &[0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0],
     ),
+    // engines
+    Metric::counter(
+        "assay_gateway_tokens_generated_total",
+        "Tokens that judges have written, which count as tokens too",
+    ),
+    Metric::counter("assay_gateway_engine_failures_total", "Attempts that have failed at an engine, by URL and reason"),
+    Metric::histogram(
+        "assay_gateway_engine_seconds",
+        "How long an engine takes for a question, by URL",
+        &[0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0],
+    ),
     // caches
     Metric::counter("assay_gateway_prompt_cache_hits_total", "Prompts whose token ids were in the cache"),
     Metric::counter("assay_gateway_prompt_cache_misses_total", "Prompts whose token ids were not in the cache"),
@@ -224,6 +235,22 @@ pub(crate) fn count_tokens(owner: &Owner, tokens: u64, computed: u64, reused: u6
     counter!("assay_gateway_tokens_computed_total", &labels(owner)).increment(computed);
     counter!("assay_gateway_tokens_saved_total", &labels(owner)).increment(tokens.saturating_sub(computed));
     counter!("assay_gateway_tokens_reused_total", &labels(owner)).increment(reused);
+}
+
+/// Counts the tokens that a judge has written.
+pub(crate) fn count_generated_tokens(owner: &Owner, tokens: u64) {
+    counter!("assay_gateway_tokens_generated_total", &labels(owner)).increment(tokens);
+}
+
+/// Records the time in which an engine has answered a question.
+pub(crate) fn record_engine_answer(model: &str, url: &str, time: Duration) {
+    histogram!("assay_gateway_engine_seconds", "model" => model.to_owned(), "url" => url.to_owned()).record(time);
+}
+
+/// Counts a failed attempt at an engine.
+pub(crate) fn count_engine_failure(model: &str, url: &str, reason: &str) {
+    let labels = [("model", model.to_owned()), ("url", url.to_owned()), ("reason", reason.to_owned())];
+    counter!("assay_gateway_engine_failures_total", &labels).increment(1);
 }
 
 /// Counts conversations that got the score of another call.

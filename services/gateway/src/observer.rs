@@ -153,9 +153,11 @@ impl Observer {
         let account = self.accounts.identify(headers)?;
         let mut status = self.visible_status(|tenant| account.may_see(tenant)).await;
 
-        // except for a broken link, reasons quote the folders, errors and fingerprints of other weights
+        // except for a broken link or the trouble of an engine, reasons quote the folders, errors and fingerprints of other weights
         for replica in &mut status.replicas {
-            if replica.state() != v1::ReplicaState::Lost && !account.may_manage(&replica.model) {
+            if !matches!(replica.state(), v1::ReplicaState::Lost | v1::ReplicaState::Ready)
+                && !account.may_manage(&replica.model)
+            {
                 replica.reason.clear();
             }
         }
@@ -179,8 +181,9 @@ impl Observer {
             for replica in observation.vanished.drain(..).chain(observation.replicas.drain(..)) {
                 // each model's core lists all replicas; the entry of the replica's own model has more detail
                 if replica.model == *name || !replicas.contains_key(&replica.name) {
+                    let remark = observation.remarks.remove(&replica.name);
                     let duplicates = self.facts.duplicates(&replica.name);
-                    replicas.insert(replica.name.clone(), replica_status(replica, duplicates));
+                    replicas.insert(replica.name.clone(), replica_status(replica, duplicates, remark));
                 }
             }
             models.extend(model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation)));
@@ -252,10 +255,10 @@ impl ObservedModel {
     }
 }
 
-fn replica_status(replica: ReplicaView, duplicates: Vec<String>) -> v1::ReplicaStatus {
+fn replica_status(replica: ReplicaView, duplicates: Vec<String>, remark: Option<String>) -> v1::ReplicaStatus {
     use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
 
-    let reason = replica.reason();
+    let reason = remark.unwrap_or_else(|| replica.reason());
     let ReplicaView { name, model, address, ranks, world_size, epoch, role, tokens_per_second, slowdown } = replica;
 
     let state = match role {

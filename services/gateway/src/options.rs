@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::class_labels::ClassLabels;
 use crate::lengths::LengthLimits;
 use crate::runs::SampleOptions;
+use crate::served_engine::ServedEngine;
 use crate::tenants::{KeyOptions, Tenants};
 
 /// All options of a gateway.
@@ -119,6 +120,8 @@ pub struct ServedModel {
     pub adapters: Vec<ServedAdapter>,
     /// The judge that answers under its name, if it is a language model.
     pub judge: Option<Arc<Judge>>,
+    /// The engine that computes it in place of replicas.
+    pub engine: Option<Arc<ServedEngine>>,
     /// The named rewards that its replicas compute.
     pub rewards: Vec<ServedReward>,
     /// True if it is served only because its rewards name it. They then answer the calls that name no model.

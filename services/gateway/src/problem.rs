@@ -38,6 +38,8 @@
 //! | the queue was full until the deadline, in a stream | DEADLINE_EXCEEDED |
 //! | a limit of the key left no room until the deadline, in a stream | INVALID |
 //! | a judge gives its labels too little probability | LOW_MASS |
+//! | the critique of a judge has no verdict | NO_VERDICT |
+//! | an engine has failed in every attempt | INTERNAL |
 //! | the ranks did not agree on a finite number | INTERNAL |
 
 use std::time::Duration;
@@ -117,7 +119,7 @@ impl Problem {
             | ScoringFailure::RolledBack => Code::Unavailable,
             ScoringFailure::TooLong { .. } => Code::TooLong,
             ScoringFailure::Disagreement(_) => Code::Disagreement,
-            ScoringFailure::Replica(_) => Code::Replica,
+            ScoringFailure::Replica(_) | ScoringFailure::Engine(_) => Code::Replica,
         };
 
         let suffix = outage.filter(|_| code == Code::Unavailable).map(|outage| format!(": {outage}"));
@@ -171,6 +173,7 @@ impl Problem {
             Code::LastTurn | Code::NoTemplate | Code::Template | Code::Tokenizer | Code::TokenId => invalid,
             Code::SpecialToken | Code::BadRequest | Code::OtherOutput | Code::Label => invalid,
             Code::LowMass => (Rpc::InvalidArgument, v1::Status::LowMass, StatusCode::UNPROCESSABLE_ENTITY),
+            Code::NoVerdict => (Rpc::InvalidArgument, v1::Status::NoVerdict, StatusCode::UNPROCESSABLE_ENTITY),
             Code::TooLong => (Rpc::InvalidArgument, v1::Status::TooLong, StatusCode::BAD_REQUEST),
             Code::UnknownModel => (Rpc::NotFound, v1::Status::Invalid, StatusCode::NOT_FOUND),
             Code::TooLarge => (Rpc::ResourceExhausted, v1::Status::Invalid, StatusCode::PAYLOAD_TOO_LARGE),

@@ -268,6 +268,7 @@ fn add_up_reply(
 
     let fingerprint = announcement.fingerprints.get(adapter).unwrap_or(&announcement.version.fingerprint);
     Ok(ComputedScore {
+        critique: None,
         outputs,
         output_names: Arc::clone(&announcement.output_names),
         offered_kinds: Arc::clone(&announcement.offered_kinds),

@@ -226,6 +226,7 @@ fn an_admitted_conversation_is_sent_and_answered_with_a_score() {
     let actions = answer(&mut core, 0, tag, valid_reply());
     let [CoreAction::Answer(outcome)] = &actions[..] else { panic!("{actions:?}") };
     let score = ComputedScore {
+        critique: None,
         outputs: Outputs { score: 3.0, others: [].into() },
         output_names: [].into(),
         offered_kinds: [ReadoutKind::Score].into(),

@@ -17,8 +17,8 @@ use serde_json::{Map, Value};
 
 use crate::problem::Problem;
 use crate::scoring::{
-    Answer, CallOptions, FieldReader, Model, ModelListing, ScoreInput, ScoringService, StageTimes, TokenizedText,
-    saturating_u32,
+    Answer, CallOptions, FieldReader, KeptCritique, Model, ModelListing, ScoreInput, ScoringService, StageTimes,
+    TokenizedText, saturating_u32,
 };
 
 /// Maximum number of other readings of an item: one without the turns of its response, and one without any.
@@ -216,6 +216,8 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
         truncated_from,
         cached,
         criteria,
+        generated_tokens: answer.generated_tokens,
+        critiques: answer.critiques.into_iter().map(critique).collect(),
         substitute,
         part_scores: part_scores.into(),
         ..v1::Result::default()
@@ -247,6 +249,11 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
         guesses: guesses.names(),
         ..common
     }
+}
+
+fn critique(critique: KeptCritique) -> v1::Critique {
+    let KeptCritique { criterion, opponent, text } = critique;
+    v1::Critique { criterion, opponent, text }
 }
 
 fn verdict(verdict: Verdict) -> v1::Verdict {
@@ -345,6 +352,7 @@ pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
         base: if model.is_base() { String::new() } else { model.base.clone() },
         pair_rule: model.fields.main.pair_rule().map(|rule| serde_json::json!(rule).to_string()).unwrap_or_default(),
         has_steps: true,
+        has_engine: model.scoring_models().iter().any(|model| model.has_engine),
         has_template_variables: true,
         judge: judge.unwrap_or_default(),
         compares_responses,

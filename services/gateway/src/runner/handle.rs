@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dispatch::{AdmissionError, Event, RequestId, ScoringOutcome, ScoringRequest, Serving, Time, explain_unavailable};
+use judge::Reasoning;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::Span;
@@ -72,19 +73,28 @@ impl Handle {
 
     /// Scores all items. Returns the outcome of each conversation, in any order. Requests are admitted in the order of
     /// the calls of this function. Drop the future to cancel the request.
-    pub(crate) fn score(&self, request: ScoringRequest) -> impl Future<Output = Outcomes> {
-        self.admit(request, true)
+    pub(crate) fn score(
+        &self,
+        request: ScoringRequest,
+        reasoning: Option<Arc<Reasoning>>,
+    ) -> impl Future<Output = Outcomes> {
+        self.admit(request, reasoning, true)
     }
 
     /// Does the same for a purpose of the gateway itself. The status does not count these scores.
     pub(crate) fn score_uncounted(&self, request: ScoringRequest) -> impl Future<Output = Outcomes> {
-        self.admit(request, false)
+        self.admit(request, None, false)
     }
 
-    fn admit(&self, request: ScoringRequest, is_counted: bool) -> impl Future<Output = Outcomes> {
+    fn admit(
+        &self,
+        request: ScoringRequest,
+        reasoning: Option<Arc<Reasoning>>,
+        is_counted: bool,
+    ) -> impl Future<Output = Outcomes> {
         let id = request.id;
         let (answer, receiver) = oneshot::channel();
-        self.send_command(Command::Admit(Admit { request, is_counted, span: Span::current(), answer }));
+        self.send_command(Command::Admit(Admit { request, reasoning, is_counted, span: Span::current(), answer }));
 
         let cancel = CancelRequestOnDrop { inbox: &self.inbox, request: Some(id) };
         async move {

@@ -4,6 +4,7 @@
 //! the task rarely. The inbox has no limit of its own: callers wait for their answers, and replicas only report on work
 //! they were sent.
 
+mod engine;
 mod handle;
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,6 +16,7 @@ use dispatch::{
     AdmissionError, Core, CoreAction, CoreStats, Event, LinkError, LinkId, RankHolder, ReplicaView, RequestId,
     ScoringOutcome, ScoringRequest, Serving, Time,
 };
+use judge::Reasoning;
 use proto::v1;
 use protocol::{Piece, PieceId, Tag};
 use runtime::trace::STAGE;
@@ -23,6 +25,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{Span, debug};
 
+pub(crate) use self::engine::EngineRunner;
 pub(crate) use self::handle::{Handle, RequestError, Watcher};
 use crate::metrics;
 use crate::replicas::{Dialer, LinkTarget, Outgoing};
@@ -43,6 +46,8 @@ pub(crate) enum Command {
 /// A request with the channel for its answer.
 pub(crate) struct Admit {
     request: ScoringRequest,
+    /// The way in which the model reasons before the labels. Only an engine can.
+    reasoning: Option<Arc<Reasoning>>,
     /// True if its scores count as work for clients.
     is_counted: bool,
     span: Span,
@@ -68,6 +73,8 @@ pub(crate) struct Observation {
     pub(crate) replicas: Vec<ReplicaView>,
     /// Replicas that have left the registry without draining.
     pub(crate) vanished: Vec<ReplicaView>,
+    /// The recent trouble of replicas that accept work, by their names.
+    pub(crate) remarks: BTreeMap<String, String>,
 }
 
 /// Totals of what was scored since the start.
@@ -83,7 +90,6 @@ pub(crate) struct Totals {
 pub(crate) struct Runner {
     model: Arc<str>,
     core: Core,
-    accounts: Arc<Accounts>,
     start: Instant,
     inbox: mpsc::UnboundedReceiver<Command>,
     /// Given to links to send events with. It does not keep the task alive.
@@ -97,8 +103,15 @@ pub(crate) struct Runner {
     /// A copy of the core's size of a step, for handles.
     step_tokens: Arc<AtomicU64>,
     scored: BTreeMap<Arc<str>, Totals>,
+    gauges: Gauges,
+}
+
+/// The gauges of a model's queue and replicas.
+struct Gauges {
+    model: Arc<str>,
+    accounts: Arc<Accounts>,
     /// Tenants that have queue gauges.
-    tenants_with_gauges: Vec<String>,
+    tenants: Vec<String>,
 }
 
 /// A request without a complete answer.
@@ -133,9 +146,9 @@ impl Runner {
         let watcher = handle.watcher();
 
         let runner = Self {
+            gauges: Gauges::new(Arc::clone(&model), accounts),
             model,
             core,
-            accounts,
             start,
             inbox,
             watcher,
@@ -146,7 +159,6 @@ impl Runner {
             serving,
             step_tokens,
             scored: BTreeMap::new(),
-            tenants_with_gauges: Vec::new(),
         };
         (runner, handle)
     }
@@ -214,7 +226,7 @@ impl Runner {
     }
 
     fn admit(&mut self, admit: Admit) {
-        let Admit { request, is_counted, span, answer } = admit;
+        let Admit { request, is_counted, span, answer, .. } = admit;
         let conversations = request.conversations() as usize;
         let open = PendingRequest {
             answer,
@@ -351,6 +363,7 @@ impl Runner {
             scored: self.scored.clone(),
             replicas: self.core.replicas().collect(),
             vanished: self.core.vanished_replicas(self.now()).cloned().collect(),
+            remarks: BTreeMap::new(),
         }
     }
 
@@ -366,16 +379,8 @@ impl Runner {
 
     /// Sets the gauges.
     fn report(&mut self) {
-        let waiting = self.waiting();
-        metrics::set_core_stats(&self.model, &self.core.stats());
         metrics::set_promoted(&self.model, self.core.promoted());
-
-        let replicas: Vec<_> = self.core.replicas().filter(|replica| *replica.model == *self.model).collect();
-        metrics::set_troubled_replicas(&self.model, &replicas, self.core.vanished_replicas(self.now()).count());
-
-        let label = |tenant: &str| self.accounts.metrics_label(tenant);
-        self.tenants_with_gauges =
-            metrics::set_backlogs(&self.model, label, &waiting, std::mem::take(&mut self.tenants_with_gauges));
+        self.gauges.set(self.observe());
     }
 }
 
@@ -385,5 +390,24 @@ impl Drop for Runner {
             serving.ready = 0;
             serving.standby = 0;
         });
+    }
+}
+
+// === impl Gauges ===
+
+impl Gauges {
+    fn new(model: Arc<str>, accounts: Arc<Accounts>) -> Self {
+        Self { model, accounts, tenants: Vec::new() }
+    }
+
+    fn set(&mut self, observation: Observation) {
+        let Observation { stats, waiting, mut replicas, vanished, .. } = observation;
+        metrics::set_core_stats(&self.model, &stats);
+
+        replicas.retain(|replica| *replica.model == *self.model);
+        metrics::set_troubled_replicas(&self.model, &replicas, vanished.len());
+
+        let label = |tenant: &str| self.accounts.metrics_label(tenant);
+        self.tenants = metrics::set_backlogs(&self.model, label, &waiting, std::mem::take(&mut self.tenants));
     }
 }

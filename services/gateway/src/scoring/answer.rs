@@ -7,6 +7,8 @@ use dispatch::ComputedScore;
 use judge::Verdict;
 use prompt::Encoded;
 use proto::v1;
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::cache::{CacheKey, Promise};
 use super::readout::ScorePlace;
@@ -52,10 +54,26 @@ pub(crate) struct Answer {
     pub(crate) cached: bool,
     /// The verdict of a judge on each criterion. A response with a low label mass has them too.
     pub(crate) verdicts: Vec<Verdict>,
+    /// Number of tokens that a judge has written for this call.
+    pub(crate) generated_tokens: u32,
+    /// The critiques that show this response first, if the judge keeps them.
+    pub(crate) critiques: Box<[KeptCritique]>,
     /// The reward in place of a score, with the option `missing`.
     pub(crate) substitute: Option<f32>,
     /// The score of each part of the reward, also if another has none.
     pub(crate) part_scores: Box<[v1::PartScore]>,
+}
+
+/// The text that a judge has written about one question.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+pub(crate) struct KeptCritique {
+    /// The name of the criterion, or else the start of its text.
+    pub(crate) criterion: String,
+    /// For a pair, the index of the response that was shown second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) opponent: Option<u32>,
+    /// The text.
+    pub(crate) text: String,
 }
 
 /// The destinations of a score that is not there yet: its answer in the call, and its entry in the cache.
@@ -101,6 +119,8 @@ impl Answer {
             is_fault_of_response: false,
             cached: false,
             verdicts: Vec::new(),
+            generated_tokens: 0,
+            critiques: Box::default(),
             substitute: None,
             part_scores: Box::default(),
         }
@@ -139,8 +159,8 @@ impl Answer {
 
         let score = self.result.as_ref().ok()?;
         Some(ScoredConversation {
-            tokens: self.tokens,
-            computed_tokens: score.tokens,
+            tokens: self.tokens + self.generated_tokens,
+            computed_tokens: score.tokens + self.generated_tokens,
             reused_tokens: score.reused_tokens,
             generation: score.stamp.generation,
             fingerprint: &score.fingerprint,

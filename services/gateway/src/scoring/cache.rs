@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dispatch::{ComputedScore, TenantId, Version};
+use dispatch::{ComputedScore, Critique, TenantId, Version};
 use protocol::Readout;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
@@ -88,6 +88,11 @@ impl CacheKey {
             digest.update(&bytes[..size_of_val(block)]);
         }
         Self(digest.finalize().into())
+    }
+
+    /// Marks the key of labels that are read after a critique, and not right after its ids.
+    pub(crate) fn after_critique(self) -> Self {
+        Self(Sha256::new_with_prefix(self.0).chain_update("critique").finalize().into())
     }
 
     /// Extends the key by what is read of the conversation.
@@ -189,7 +194,8 @@ impl Drop for Promise {
         }
 
         let other_outputs_bytes = size_of_val(&*score.outputs.others) * (1 + score.reads.len());
-        let bytes = ENTRY_BYTES + other_outputs_bytes + size_of_val(&*score.reads);
+        let critique_bytes = score.critique.as_deref().map_or(0, Critique::bytes);
+        let bytes = ENTRY_BYTES + critique_bytes + other_outputs_bytes + size_of_val(&*score.reads);
         if table.recent_bytes + bytes > self.cache.max_bytes / 2 {
             table.older = std::mem::take(&mut table.recent);
             table.recent_bytes = 0;

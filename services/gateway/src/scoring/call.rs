@@ -308,7 +308,9 @@ impl ScoringService {
     ) -> Result<ComputedWork, Problem> {
         let wait_start = Instant::now();
         let wait_until = lane.waits_for_room.then_some(caller.limits_deadline);
-        let charge = self.accounts.reserve(caller.key.as_ref(), total_cost(&items), wait_until).await?;
+        let reasoning = options.scorer().reasoning();
+        let cost = max_cost(&items, reasoning.map_or(0, |reasoning| reasoning.max_tokens as u64));
+        let charge = self.accounts.reserve(caller.key.as_ref(), cost, wait_until).await?;
         let deadline = caller.deadline_after(wait_start.elapsed());
 
         let runner = &options.model.runner;
@@ -332,10 +334,10 @@ impl ScoringService {
                 request = &*caller.request_id,
                 model = options.model.base,
                 work = request.id.0,
-                tokens = total_cost(&request.items).tokens,
+                tokens = cost.tokens,
                 "work submitted"
             );
-            let outcomes = runner.score(request);
+            let outcomes = runner.score(request, reasoning.cloned());
             lane.release_turn();
             outcomes.inspect_err(|error| {
                 if let RequestError::Refused(AdmissionError::Full { retry_after, .. }) = error {
@@ -397,10 +399,10 @@ fn count_results(answers: &[Vec<Answer>]) -> BTreeMap<String, usize> {
     counts
 }
 
-/// Sums up the cost of all conversations.
-fn total_cost(items: &[Item]) -> Cost {
+/// Sums up the cost of all conversations, if a judge writes `critique_tokens` after each.
+fn max_cost(items: &[Item], critique_tokens: u64) -> Cost {
     let lengths = || items.iter().flat_map(Item::lengths);
-    Cost { conversations: lengths().count() as u64, tokens: lengths().sum() }
+    Cost { conversations: lengths().count() as u64, tokens: lengths().map(|length| length + critique_tokens).sum() }
 }
 
 /// Returns true if the outcome can be explained by having no replica that accepts work.
@@ -445,6 +447,11 @@ fn record_tokens(owner: &Owner, answers: &[Vec<Answer>]) {
         reused_tokens += u64::from(scored.reused_tokens);
     }
     metrics::count_tokens(owner, tokens, computed_tokens, reused_tokens);
+
+    let generated_tokens = answers.iter().flatten().map(|answer| u64::from(answer.generated_tokens)).sum();
+    if generated_tokens > 0 {
+        metrics::count_generated_tokens(owner, generated_tokens);
+    }
 }
 
 fn record_metrics(owner: &Owner, answers: &[Vec<Answer>], times: StageTimes) {

@@ -115,6 +115,8 @@ impl ScoredParts<'_> {
             is_fault_of_response,
             cached: self.answers.iter().all(|answer| answer.cached),
             verdicts: self.answers.iter().flat_map(|answer| answer.verdicts.clone()).collect(),
+            generated_tokens: self.sum(|answer| answer.generated_tokens),
+            critiques: self.answers.iter().flat_map(|answer| answer.critiques.clone()).collect(),
             substitute: None,
             part_scores: part_scores.into(),
         }

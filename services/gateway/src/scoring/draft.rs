@@ -156,6 +156,7 @@ impl Draft {
             if let Ok(score) = &result {
                 cost.conversations += 1;
                 cost.tokens += tokens;
+                answer.generated_tokens = score.generated_tokens();
                 // the cache has the replica's values, which depend only on what the key covers
                 if let CacheEntry::Promised(promise) = &mut place.cache_entry {
                     promise.fulfill(score);

@@ -71,7 +71,7 @@ use runtime::axum::http::HeaderMap;
 use runtime::server::Ledger;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::answer::{Answer, CallAnswers, StageTimes};
+pub(crate) use self::answer::{Answer, CallAnswers, KeptCritique, StageTimes};
 use self::cache::ScoreCache;
 pub(crate) use self::caller::Caller;
 use self::check_queue::CheckQueue;

@@ -16,6 +16,7 @@ use super::scorer::{EncodeContext, Scorer};
 use super::size::{InputSize, ResultMeter};
 use crate::lengths::REPLICA_LIMIT_ADVICE;
 use crate::problem::Problem;
+use crate::served_engine::ServedEngine;
 use crate::tokenizers::IsWanted;
 
 /// The model of a call, the way its conversations are encoded, and the values that are read of them.
@@ -165,6 +166,7 @@ impl CallOptions {
     ) -> EncodeContext<'a> {
         let model = &self.model;
         let max_length = self.encoding.max_length.unwrap_or_else(|| model.max_accepted_length());
+        let max_length = max_length.saturating_sub(if model.has_engine { ServedEngine::LABEL_TOKENS } else { 0 });
         EncodeContext {
             model_name: &model.name,
             encoder: &model.encoder,
@@ -173,6 +175,7 @@ impl CallOptions {
             is_limited_by_replicas: self.is_limited_by_replicas(),
             kind: self.kind,
             steps: &self.steps,
+            reasons: self.scorer().reasoning().is_some(),
             is_normalized: self.normalization.is_some(),
             wants_token_texts: self.wants_token_texts,
             cache_tenant,

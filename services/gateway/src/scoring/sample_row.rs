@@ -9,7 +9,7 @@ use reward::{RewardOptions, ScoreSource};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::answer::Answer;
+use super::answer::{Answer, KeptCritique};
 use super::input::ScoreInput;
 use super::options::CallOptions;
 
@@ -99,6 +99,8 @@ struct SampleResult<'a> {
     guesses: Vec<String>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     criteria: &'a [Verdict],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    critiques: &'a [KeptCritique],
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     part_scores: BTreeMap<&'a str, Option<f32>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -203,6 +205,7 @@ impl<'a> SampleResult<'a> {
             unread: answer.unread.names(),
             guesses: answer.guesses.names(),
             criteria: &answer.verdicts,
+            critiques: &answer.critiques,
             part_scores: answer.part_scores.iter().map(|part| (part.name.as_str(), part.score)).collect(),
         }
     }

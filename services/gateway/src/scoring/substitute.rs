@@ -174,7 +174,8 @@ pub(super) fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Ans
 
     let wants_reward = options.kind == ReadoutKind::Score && !input.is_state && input.content.is_ok();
     wants_reward
-        && (answer.is_fault_of_response || matches!(problem.code, Code::LowMass | Code::TooLong | Code::SpecialToken))
+        && (answer.is_fault_of_response
+            || matches!(problem.code, Code::LowMass | Code::NoVerdict | Code::TooLong | Code::SpecialToken))
 }
 
 fn prompt_hash(input: &ScoreInput) -> Option<u64> {

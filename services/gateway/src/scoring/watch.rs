@@ -147,10 +147,11 @@ impl AnsweredCall<'_> {
     pub(super) fn offer_sample(&self, group: &[usize], time: f64, checks: &[CheckScores<'_>]) {
         let Some(samples) = &self.runs.samples else { return };
         let generation = self.generation(self.answers_of(group));
+        let critiques = self.answers_of(group).flat_map(|answer| &answer.critiques).map(|critique| critique.text.len());
         let offer = GroupOffer {
             join_key: self.single_prompt(group).map(|hash| hash ^ generation),
             has_unscored: self.answers_of(group).any(|answer| answer.result.is_err()),
-            bytes: group.iter().map(|index| self.text_bytes(&self.inputs[*index])).sum(),
+            bytes: group.iter().map(|index| self.text_bytes(&self.inputs[*index])).chain(critiques).sum(),
         };
 
         samples.offer(self.run, offer, |id| {

@@ -53,6 +53,7 @@ pub(super) fn encoder() -> Encoder {
 
 pub(super) fn model(name: &str) -> ServedModel {
     ServedModel {
+        engine: None,
         name: name.to_owned(),
         aliases: vec![format!("/models/{name}")],
         adapters: Vec::new(),

@@ -200,6 +200,12 @@ impl Versions {
                 return Err(Problem::new(Code::Forbidden, message));
             }
         }
+        if model.has_engine {
+            return Err(Problem::bad_request(
+                "model",
+                format!("an engine has the weights of {}: manage them there", model.base),
+            ));
+        }
         Ok((account, model))
     }
 

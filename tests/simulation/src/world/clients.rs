@@ -433,8 +433,8 @@ impl Simulation {
             }
             ScoringFailure::Unavailable => self.had_faults,
             ScoringFailure::TooLong { limit } => tracked.request.tokens(index).len() as u64 > *limit,
-            // simulated replicas know of no rollbacks
-            ScoringFailure::RolledBack => false,
+            // simulated replicas know of no rollbacks, and are no engines
+            ScoringFailure::RolledBack | ScoringFailure::Engine(_) => false,
             ScoringFailure::WeightsGone => self.had_faults && tracked.generation.is_some(),
             ScoringFailure::Disagreement(Disagreement::NotFinite) => {
                 tracked.request.tokens(index).contains(&POISON_TOKEN) || self.clients.had_wrong_results

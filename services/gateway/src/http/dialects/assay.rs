@@ -27,7 +27,7 @@ use serde_json::{Map, Value, json};
 use crate::exchange::{ClientProfile, DialectRequest, score_headers};
 use crate::http::Route;
 use crate::problem::Problem;
-use crate::scoring::{Answer, CallAnswers, CallOptions, ModelListing, ScoreInput, TokenizedText};
+use crate::scoring::{Answer, CallAnswers, CallOptions, KeptCritique, ModelListing, ScoreInput, TokenizedText};
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/v1/score", &CLIENTS, |request| Box::pin(score(request))),
@@ -82,8 +82,8 @@ struct RowResults<T> {
 /// The result of a conversation.
 #[derive(Default, Serialize, JsonSchema)]
 struct ConversationResult {
-    /// `ok` or `truncated` with a score; otherwise `too_long`, `invalid`, `low_mass`, `deadline_exceeded`, `unavailable` or
-    /// `internal`.
+    /// `ok` or `truncated` with a score; otherwise `too_long`, `invalid`, `low_mass`, `no_verdict`,
+    /// `deadline_exceeded`, `unavailable` or `internal`.
     status: String,
     /// The raw logit, or the normalized score if the options say so.
     score: Option<f32>,
@@ -135,6 +135,12 @@ struct ConversationResult {
     /// The verdict of a judge on each criterion, in order. The numbers of tokens are then sums over its questions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     criteria: Vec<Verdict>,
+    /// Number of tokens that a judge has written for this response, and that are charged beside `tokens`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    generated_tokens: Option<u32>,
+    /// The critiques that show this response first, if the judge's file keeps them. `no_verdict` has them too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    critiques: Vec<KeptCritique>,
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<ErrorBody>,
 }
@@ -443,6 +449,8 @@ impl ConversationResult {
             truncated_from,
             cached,
             criteria: verdicts,
+            generated_tokens: (answer.generated_tokens > 0).then_some(answer.generated_tokens),
+            critiques: answer.critiques.into(),
             ..Self::default()
         };
 

@@ -15,6 +15,7 @@ fn version(generation: u64) -> Version {
 
 fn score(value: f32) -> ComputedScore {
     ComputedScore {
+        critique: None,
         outputs: Outputs { score: value, ..Outputs::default() },
         output_names: [].into(),
         offered_kinds: [protocol::ReadoutKind::Score].into(),

@@ -12,6 +12,7 @@ use super::{Model, ModelCheck, ModelPart};
 use crate::error::StartError;
 use crate::scoring::fields::FieldReader;
 use crate::scoring::scorer::Scorer;
+use crate::served_engine::ServedEngine;
 
 impl Model {
     /// Finds the models that its file names.
@@ -86,8 +87,13 @@ impl Model {
     pub(in crate::scoring) fn combined_version(&self, versions: &[Version]) -> Version {
         let formula = self.reward.combination.as_ref().map(Combination::entries).unwrap_or_default();
         let identity = RewardIdentity::from(formula).with_part_weights(&self.named_fingerprints(versions));
+        let has_engine = self.parts.iter().any(|part| part.model.has_engine);
+        let prefix = if has_engine { ServedEngine::FINGERPRINT_PREFIX } else { "" };
         let promotions = versions.iter().map(|version| version.generation.saturating_sub(1));
-        Version { generation: promotions.fold(1, u64::saturating_add), fingerprint: identity.digest().into() }
+        Version {
+            generation: promotions.fold(1, u64::saturating_add),
+            fingerprint: format!("{prefix}{}", identity.digest()).into(),
+        }
     }
 
     fn named_fingerprints(&self, versions: &[Version]) -> Vec<(&str, String)> {

@@ -68,6 +68,8 @@ pub(crate) struct Model {
     pub(crate) pools_tokens: bool,
     /// The labels, if its head is that of a classifier.
     pub(crate) class_labels: Option<ClassLabels>,
+    /// True if an engine computes it in place of replicas.
+    pub(crate) has_engine: bool,
     pub(crate) lengths: LengthLimits,
     /// Maximum number of tokens that its queue admits of one call.
     pub(crate) max_call_tokens: u64,
@@ -185,6 +187,7 @@ impl Model {
             architecture: served.architecture.clone(),
             pools_tokens: served.pools_tokens,
             class_labels: served.class_labels.clone(),
+            has_engine: served.engine.is_some(),
             lengths: served.lengths_of(definition),
             max_call_tokens: shared.max_call_tokens,
             runner: shared.runner.clone(),

@@ -27,6 +27,8 @@ pub(crate) struct EncodeContext<'a> {
     /// The steps of inputs that name none.
     pub(crate) steps: &'a Steps,
     pub(crate) is_normalized: bool,
+    /// True if labels are read after a critique.
+    pub(crate) reasons: bool,
     pub(crate) wants_token_texts: bool,
 
     /// The tenant whose score cache is used; None if the call does not use the cache.
@@ -89,7 +91,8 @@ impl EncodeContext<'_> {
     pub(super) fn place(&self, index: usize, plan: &ReadPlan<'_>) -> AnswerPlace {
         let cache_entry = match self.cache_tenant {
             Some(tenant) => {
-                CacheEntry::Key(CacheKey::new(tenant, self.model_name, plan.ids).with_readout(&plan.readout))
+                let key = CacheKey::new(tenant, self.model_name, plan.ids).with_readout(&plan.readout);
+                CacheEntry::Key(if self.reasons { key.after_critique() } else { key })
             }
             None => CacheEntry::Unused,
         };

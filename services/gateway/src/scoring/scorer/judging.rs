@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use conversation::{ItemError, ItemErrorKind};
-use dispatch::{ComputedScore, Item};
-use judge::{Judge, Judgement, Question, Questionnaire, SharedQuestion, Subject, Tally};
+use dispatch::{ComputedScore, Critique, Item};
+use judge::{Judge, Judgement, Question, Questionnaire, SharedQuestion, Subject, Tally, Topic};
 use prompt::Steps;
 use proto::v1::{self, ProblemCode};
 use protocol::{MIN_SHARED_PREFIX, Outputs, Tail};
 
 use super::context::{EncodeContext, EncodedInput, TokenizedText, UnscoredItem};
 use crate::problem::Problem;
-use crate::scoring::answer::Answer;
+use crate::scoring::answer::{Answer, KeptCritique};
 use crate::scoring::input::ScoreInput;
 use crate::scoring::readout::ReadPlan;
 use crate::scoring::saturating_u32;
@@ -36,9 +36,14 @@ pub(super) fn size(judge: &Judge, input: &ScoreInput) -> InputSize {
             + size.questions_per_response * texts.all_responses,
         longest_text_bytes: size.bytes_per_question + texts.prompt + shown_responses * texts.longest_response,
         json_bytes: input.json_bytes,
-        min_result_bytes: size.questions * QUESTION_BYTES,
+        min_result_bytes: size.questions * question_bytes(judge),
         bytes_per_token: TOKEN_BYTES,
     }
+}
+
+/// Returns the memory of a question and its answer, besides its tokens.
+fn question_bytes(judge: &Judge) -> usize {
+    QUESTION_BYTES + judge.reasoning().map_or(0, |reasoning| reasoning.max_kept_bytes())
 }
 
 /// Turns the questions about an input into work.
@@ -49,7 +54,7 @@ pub(super) fn encode(
 ) -> Result<EncodedInput, ItemError> {
     let Questionnaire { questions, tally } =
         judge.ask_shared(context.encoder, subject(input)?, &context.encoding, context.is_wanted)?;
-    context.meter.add(questions.len() * QUESTION_BYTES)?;
+    context.meter.add(questions.len() * question_bytes(judge))?;
 
     // The questions about a response have it as their prefix. If each response has only one, they share the prompt.
     let own_questions = tally.own_questions(0).len();
@@ -178,30 +183,36 @@ pub(super) fn combine(judge: &Judge, tally: &Tally, questions: &[Answer]) -> Vec
 fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: usize) -> Answer {
     let needed: Vec<&Answer> = tally.needed_questions(response).into_iter().map(|index| &questions[index]).collect();
 
+    let own = &questions[tally.own_questions(response)];
+    let generated_tokens = sum(own, |answer| answer.generated_tokens);
+
     // a retry cannot help if any failure is permanent
     let failures = needed.iter().filter(|answer| answer.result.is_err());
     if let Some(failure) =
         failures.min_by_key(|answer| !matches!(answer.status(), v1::Status::Invalid | v1::Status::TooLong))
     {
-        return (*failure).clone();
+        return Answer { generated_tokens, ..(*failure).clone() };
     }
     let Some(Ok(first)) = needed.first().map(|answer| &answer.result) else { return Answer::pending() };
 
     let outputs_of = |question: usize| &questions[question].result.as_ref().unwrap_or(first).outputs;
-    let Judgement { reward, verdicts } = tally.judge(response, outputs_of);
-
-    let own = &questions[tally.own_questions(response)];
-    let result = match reward {
-        Ok(score) => Ok(ComputedScore {
-            outputs: Outputs { score, others: Box::default() },
-            output_names: Arc::default(),
-            fingerprint: judge.fingerprint(&first.fingerprint).into(),
-            tokens: sum(own, |answer| answer.result.as_ref().map_or(0, |score| score.tokens)),
-            reused_tokens: sum(own, |answer| answer.result.as_ref().map_or(0, |score| score.reused_tokens)),
-            ..first.clone()
-        }),
-        Err(low_mass) => Err(Problem::new(ProblemCode::LowMass, low_mass.to_string())),
+    let (reward, verdicts) = match find_defect(tally, questions, response) {
+        Some(defect) => (Err(Problem::new(ProblemCode::NoVerdict, defect)), Vec::new()),
+        None => {
+            let Judgement { reward, verdicts } = tally.judge(response, outputs_of);
+            (reward.map_err(|low_mass| Problem::new(ProblemCode::LowMass, low_mass.to_string())), verdicts)
+        }
     };
+
+    let result = reward.map(|score| ComputedScore {
+        outputs: Outputs { score, others: Box::default() },
+        output_names: Arc::default(),
+        fingerprint: judge.fingerprint(&first.fingerprint).into(),
+        tokens: sum(own, |answer| answer.result.as_ref().map_or(0, |score| score.tokens)),
+        reused_tokens: sum(own, |answer| answer.result.as_ref().map_or(0, |score| score.reused_tokens)),
+        critique: None,
+        ..first.clone()
+    });
 
     let is_truncated = needed.iter().any(|answer| answer.truncated_from > 0);
     Answer {
@@ -213,9 +224,36 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         is_fault_of_response: false,
         cached: needed.iter().all(|answer| answer.cached),
         verdicts,
+        generated_tokens,
+        critiques: if judge.reasoning().is_some() { kept_critiques(tally, own, response) } else { Box::default() },
         part_scores: Box::default(),
         substitute: None,
     }
+}
+
+fn critique_of(question: &Answer) -> Option<&Critique> {
+    question.result.as_ref().ok()?.critique.as_deref()
+}
+
+/// Describes the first critique without a verdict that a response needs.
+fn find_defect(tally: &Tally, questions: &[Answer], response: usize) -> Option<String> {
+    let mut needed = tally.needed_questions(response).into_iter();
+    let (question, defect) =
+        needed.find_map(|index| Some((index, critique_of(&questions[index])?.defect.as_ref()?)))?;
+
+    let per_response = tally.own_questions(response).len();
+    let first = question / per_response;
+    let Topic { criterion, opponent } = tally.topics(first)[question % per_response];
+    let order = opponent.map(|second| format!(", with response {first} before {second}")).unwrap_or_default();
+    Some(format!("for criterion {criterion:?}{order}, {defect}"))
+}
+
+fn kept_critiques(tally: &Tally, own_questions: &[Answer], response: usize) -> Box<[KeptCritique]> {
+    let kept = own_questions.iter().zip(tally.topics(response)).filter_map(|(question, topic)| {
+        let text = critique_of(question)?.text.as_deref()?.to_owned();
+        Some(KeptCritique { criterion: topic.criterion.to_owned(), opponent: topic.opponent.map(saturating_u32), text })
+    });
+    kept.collect()
 }
 
 fn sum(answers: &[Answer], count: impl Fn(&Answer) -> u32) -> u32 {

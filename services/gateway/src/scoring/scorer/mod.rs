@@ -15,7 +15,7 @@ mod preference;
 use std::sync::Arc;
 
 use conversation::{ItemError, ItemErrorKind, ModelNeeds, RubricLines, Unread};
-use judge::{Criterion, Judge, PairRule, Rubric, Tally};
+use judge::{Criterion, Judge, PairRule, Reasoning, Rubric, Tally};
 use prompt::{Encoder, Steps};
 use protocol::ReadoutKind;
 use serde_json::Value;
@@ -145,6 +145,11 @@ impl Scorer {
             Self::Head | Self::Preference => None,
             Self::Judge(judge) => Some(judge.min_mass()),
         }
+    }
+
+    /// Returns the way in which the model reasons before its labels, if it does.
+    pub(super) fn reasoning(&self) -> Option<&Arc<Reasoning>> {
+        if let Self::Judge(judge) = self { judge.reasoning() } else { None }
     }
 
     /// Returns the digest of its own settings, if scores depend on any.

@@ -10,6 +10,7 @@ fn scores_are_serialized_with_f32_digits() {
     let stamp = Stamp { generation: 1, epoch: 1, step: 1 };
     let outputs = Outputs { score: 0.1, ..Outputs::default() };
     let score = ComputedScore {
+        critique: None,
         outputs,
         output_names: [].into(),
         offered_kinds: [protocol::ReadoutKind::Score].into(),

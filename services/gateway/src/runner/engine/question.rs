@@ -1,0 +1,94 @@
+//! Asks an engine one question: for the critique if the judge reasons, and then for the probabilities of the labels.
+
+use std::sync::Arc;
+
+use completion::{Completion, Engine, Error};
+use dispatch::Critique;
+use judge::{NoVerdict, Reasoning};
+use prompt::Encoder;
+use protocol::{MAX_LABELS, Outputs};
+use tokio::task::spawn_blocking;
+
+/// A token sequence with its labels. Clones share the ids.
+#[derive(Clone)]
+pub(super) struct Question {
+    pub(super) prefix: Arc<[u32]>,
+    pub(super) tail: Arc<[u32]>,
+    pub(super) labels: Arc<[u32]>,
+    pub(super) reasoning: Option<Arc<Reasoning>>,
+}
+
+/// The answer to a question.
+pub(super) struct Reply {
+    /// The values of the labels; empty if the critique has no verdict.
+    pub(super) outputs: Outputs,
+    pub(super) critique: Option<Box<Critique>>,
+}
+
+/// A critique that has been searched for its verdict.
+struct ReadCritique {
+    critique: Critique,
+    /// Its ids before the label, if it has one.
+    before_label: Option<Vec<u32>>,
+}
+
+impl Question {
+    pub(super) fn tokens(&self) -> u64 {
+        (self.prefix.len() + self.tail.len()) as u64
+    }
+
+    /// Returns its tokens together with the most that the model may write.
+    pub(super) fn max_tokens(&self) -> u64 {
+        self.tokens() + self.reasoning.as_ref().map_or(0, |reasoning| reasoning.max_tokens as u64)
+    }
+
+    pub(super) async fn ask(self, engine: Arc<Engine>, encoder: Arc<Encoder>) -> Result<Reply, Error> {
+        let mut ids = [self.prefix, self.tail].concat();
+        let Some(reasoning) = self.reasoning else {
+            return Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &self.labels).await?), critique: None });
+        };
+
+        let completion = engine.generate(&ids, reasoning.max_tokens).await?;
+        let labels = Arc::clone(&self.labels);
+        let read = spawn_blocking(move || read_critique(&reasoning, &encoder, &completion, &labels)).await;
+        let Ok(Some(ReadCritique { critique, before_label })) = read else {
+            return Err(Error::Malformed("the model's tokenizer cannot decode its tokens".to_owned()));
+        };
+
+        let critique = Some(Box::new(critique));
+        let Some(before_label) = before_label else { return Ok(Reply { outputs: Outputs::default(), critique }) };
+        ids.extend(before_label);
+        Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &self.labels).await?), critique })
+    }
+}
+
+/// Returns None if the ids are not those of the tokenizer.
+fn read_critique(
+    reasoning: &Reasoning,
+    encoder: &Encoder,
+    completion: &Completion,
+    labels: &[u32],
+) -> Option<ReadCritique> {
+    // the last token of a finished critique ends the turn
+    let (_, before_end) = completion.ids.split_last()?;
+    let ids = if completion.is_finished { before_end } else { &completion.ids };
+    let text = encoder.decode(ids)?;
+
+    let position = if completion.is_finished {
+        reasoning.find_verdict(encoder, &text, ids, labels)
+    } else {
+        Err(NoVerdict::Unfinished(reasoning.max_tokens))
+    };
+    let critique = Critique {
+        text: reasoning.kept_text(&text),
+        tokens: u32::try_from(completion.ids.len()).ok()?,
+        defect: position.as_ref().err().map(NoVerdict::to_string),
+    };
+    Some(ReadCritique { critique, before_label: position.ok().map(|position| ids[..position].to_vec()) })
+}
+
+/// Gives log-probabilities the form of a replica's outputs. They are logits whose normalizer is 0.
+fn to_outputs(mut values: Vec<f32>) -> Outputs {
+    values.resize(MAX_LABELS + 1, 0.0);
+    Outputs { score: values[0], others: values[1..].into() }
+}

@@ -1,5 +1,7 @@
 //! Types of the items that go in and the results that come out.
 
+#![expect(clippy::result_large_err, reason = "a failure is smaller than the score that it replaces")]
+
 use proto::v1;
 use proto::v1::ProblemCode;
 
@@ -36,6 +38,10 @@ pub struct Score {
     pub named_outputs: Vec<v1::NamedOutput>,
     /// The verdicts of a judge, one for each criterion.
     pub criteria: Vec<v1::Verdict>,
+    /// Number of tokens that a judge has written for it.
+    pub generated_tokens: u32,
+    /// The critiques of a judge that keeps them.
+    pub critiques: Vec<v1::Critique>,
     /// The score of each part of the reward.
     pub part_scores: Vec<v1::PartScore>,
     /// Number of tokens that were scored.
@@ -73,6 +79,10 @@ pub struct ScoreFailure {
     pub tokens: u32,
     /// The verdicts of a judge whose label mass is too low.
     pub criteria: Vec<v1::Verdict>,
+    /// Number of tokens that a judge has written for it.
+    pub generated_tokens: u32,
+    /// The critiques of a judge that keeps them.
+    pub critiques: Vec<v1::Critique>,
     /// The scores of the reward's parts, of which one has none.
     pub part_scores: Vec<v1::PartScore>,
     /// The reward in place of a score, with the option `missing`.
@@ -104,6 +114,8 @@ impl ScoreFailure {
             message: message.into(),
             tokens: 0,
             criteria: Vec::new(),
+            generated_tokens: 0,
+            critiques: Vec::new(),
             part_scores: Vec::new(),
             substitute: None,
         }
@@ -173,6 +185,8 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
         score_name: result.score_name,
         named_outputs: result.named_outputs,
         criteria: result.criteria,
+        generated_tokens: result.generated_tokens,
+        critiques: result.critiques,
         part_scores: result.part_scores,
         tokens: result.tokens,
         computed_tokens: result.computed_tokens,
@@ -195,6 +209,8 @@ fn convert_failure(status: v1::Status, result: v1::Result) -> ScoreFailure {
         message: problem.message,
         tokens: result.tokens,
         criteria: result.criteria,
+        generated_tokens: result.generated_tokens,
+        critiques: result.critiques,
         part_scores: result.part_scores,
         substitute: result.substitute,
     }

@@ -363,15 +363,18 @@ impl<T> Scores<T> {
     }
 }
 
-/// Returns the memory of the features and verdicts in these results.
+/// Returns the memory of the features, verdicts and critiques in these results.
 fn result_bytes(results: &[Result<Score, ScoreFailure>]) -> usize {
     let verdict_bytes =
         |verdict: &v1::Verdict| size_of_val(verdict) + verdict.name.len() + size_of_val(&*verdict.probabilities);
-    let bytes = results.iter().map(|result| match result {
-        Ok(score) => size_of_val(&*score.outputs) + score.criteria.iter().map(verdict_bytes).sum::<usize>(),
-        Err(failure) => failure.criteria.iter().map(verdict_bytes).sum(),
-    });
-    bytes.sum()
+    let mut bytes = 0;
+    for result in results {
+        let (Ok(Score { criteria, critiques, .. }) | Err(ScoreFailure { criteria, critiques, .. })) = result;
+        bytes += result.as_ref().map_or(0, |score| size_of_val(&*score.outputs));
+        bytes += criteria.iter().map(verdict_bytes).sum::<usize>();
+        bytes += critiques.iter().map(|critique| critique.text.len()).sum::<usize>();
+    }
+    bytes
 }
 
 /// Returns the next item of the stream. Waits for ever if there is no stream.

@@ -134,7 +134,18 @@ fn to_wire_message(message: Message) -> v1::Message {
 
 /// Converts a failure of the protocol to one with the field names of a row.
 pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> ConversationFailure {
-    let ScoreFailure { status, path, message, tokens, criteria, part_scores, substitute, .. } = failure;
+    let ScoreFailure {
+        status,
+        path,
+        message,
+        tokens,
+        criteria,
+        generated_tokens,
+        critiques,
+        part_scores,
+        substitute,
+        ..
+    } = failure;
     let mut problem = match ErrorPath::from(path).in_row() {
         path if path == "input_ids".into() => "input_ids is empty".to_owned(),
         // the index of a response would mislead: it counts only the responses that were sent
@@ -145,7 +156,7 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
     if status == v1::Status::TooLong {
         problem += &format!(" ({too_long_hint})");
     }
-    ConversationFailure { problem, status, tokens, criteria, part_scores, substitute }
+    ConversationFailure { problem, status, tokens, criteria, generated_tokens, critiques, part_scores, substitute }
 }
 
 #[cfg(test)]

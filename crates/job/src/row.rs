@@ -2,7 +2,7 @@
 
 use client::Score;
 use conversation::{Conversations, Input, Unread};
-use proto::v1::{PartScore, Status, Verdict};
+use proto::v1::{Critique, PartScore, Status, Verdict};
 use records::Row;
 
 /// The failures whose reason may be gone in the next run.
@@ -50,6 +50,10 @@ pub struct ConversationFailure {
     pub tokens: u32,
     /// The verdicts of a judge whose label mass is too low.
     pub criteria: Vec<Verdict>,
+    /// Number of tokens that a judge has written for it.
+    pub generated_tokens: u32,
+    /// The critiques of a judge that keeps them.
+    pub critiques: Vec<Critique>,
     /// The scores of the reward's parts, of which one has none.
     pub part_scores: Vec<PartScore>,
     /// The reward in place of a score, with the option `missing`.
@@ -91,6 +95,8 @@ impl ConversationFailure {
             status: Status::Invalid,
             tokens: 0,
             criteria: Vec::new(),
+            generated_tokens: 0,
+            critiques: Vec::new(),
             part_scores: Vec::new(),
             substitute: None,
         }

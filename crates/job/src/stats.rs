@@ -21,6 +21,12 @@ pub struct ScoreStats {
     /// Those of them for which a judge's label mass is too low.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub low_mass: u64,
+    /// Those of them for which a judge's critique has no verdict.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub no_verdict: u64,
+    /// Tokens that a judge has written in this run.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub generated_tokens: u64,
     /// Tokens in conversations with a score.
     pub input_tokens: u64,
     /// Tokens that the model computed; shared prefixes count once per step. With a gateway, only the tokens that no
@@ -68,10 +74,13 @@ impl ScoreStats {
                 self.input_tokens += u64::from(score.tokens);
                 self.computed_tokens += u64::from(score.computed_tokens);
                 self.reused_tokens += u64::from(score.reused_tokens);
+                self.generated_tokens += u64::from(score.generated_tokens);
             }
             Err(failure) => {
                 self.failed += 1;
                 self.low_mass += u64::from(failure.status == Status::LowMass);
+                self.no_verdict += u64::from(failure.status == Status::NoVerdict);
+                self.generated_tokens += u64::from(failure.generated_tokens);
             }
         }
     }
@@ -87,6 +96,7 @@ impl ScoreStats {
         self.conversations += resumed.conversations;
         self.failed += resumed.failed;
         self.low_mass += resumed.low_mass;
+        self.no_verdict += resumed.no_verdict;
         self.input_tokens += resumed.input_tokens;
     }
 }

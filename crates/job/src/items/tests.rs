@@ -94,6 +94,8 @@ fn failures_use_the_field_names_of_the_input_line() {
             tokens: 7,
             criteria: Vec::new(),
             part_scores: Vec::new(),
+            generated_tokens: 0,
+            critiques: Vec::new(),
         };
         let failure = to_row_failure(failure, "make it longer");
         assert_eq!((failure.status, failure.tokens), (status, 7));

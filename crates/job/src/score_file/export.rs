@@ -92,6 +92,7 @@ fn is_earlier_result(row: &Row, column: &str) -> bool {
         "scores" | "tokens" | "status" => has_sibling("status") && has_sibling("tokens"),
         // a rubric may have this name too
         "criteria" => has_sibling("status") && row.json_text(column).is_some_and(|json| json.contains("label_mass")),
+        "critiques" => has_sibling("status") && row.json_text(column).is_some_and(|json| json.contains("\"criterion")),
         _ => RESULT_COLUMNS.contains(&name) && has_sibling("status"),
     }
 }

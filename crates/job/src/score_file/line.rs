@@ -36,6 +36,9 @@ pub(super) struct OutputLine<'a> {
     /// The verdicts of a judge, also for a conversation whose label mass is too low.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     criteria: Vec<Option<Vec<CriterionVerdict<'a>>>>,
+    /// The critiques of a judge that keeps them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    critiques: Vec<Option<Vec<CritiqueText<'a>>>>,
     tokens: Vec<u32>,
     status: Vec<String>,
     /// The parts that did not reach the model.
@@ -66,6 +69,15 @@ struct CriterionVerdict<'a> {
     disagreement: Option<f32>,
 }
 
+/// A critique, in the form of the REST API.
+#[derive(Serialize)]
+struct CritiqueText<'a> {
+    criterion: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    opponent: Option<u32>,
+    text: &'a str,
+}
+
 // === impl OutputLine ===
 
 impl<'a> OutputLine<'a> {
@@ -81,6 +93,7 @@ impl<'a> OutputLine<'a> {
             score_name: "",
             named_outputs: Vec::new(),
             criteria: outcomes.iter().map(criteria).collect(),
+            critiques: outcomes.iter().map(critiques).collect(),
             tokens: outcomes.iter().map(token_count).collect(),
             status: outcomes.iter().map(|outcome| status(outcome).word()).collect(),
             unread: Vec::new(),
@@ -96,6 +109,9 @@ impl<'a> OutputLine<'a> {
         }
 
         // the other lists appear only if a conversation has an entry for them
+        if line.critiques.iter().all(Option::is_none) {
+            line.critiques.clear();
+        }
         if line.criteria.iter().all(Option::is_none) {
             line.criteria.clear();
         }
@@ -150,6 +166,16 @@ impl<'a> OutputLine<'a> {
 fn criteria(outcome: &ScoreOutcome) -> Option<Vec<CriterionVerdict<'_>>> {
     let verdicts = outcome.as_ref().map_or_else(|failure| &failure.criteria, |score| &score.criteria);
     (!verdicts.is_empty()).then(|| verdicts.iter().map(CriterionVerdict::from).collect())
+}
+
+fn critiques(outcome: &ScoreOutcome) -> Option<Vec<CritiqueText<'_>>> {
+    let critiques = outcome.as_ref().map_or_else(|failure| &failure.critiques, |score| &score.critiques);
+    let texts = critiques.iter().map(|each| CritiqueText {
+        criterion: &each.criterion,
+        opponent: each.opponent,
+        text: &each.text,
+    });
+    (!critiques.is_empty()).then(|| texts.collect())
 }
 
 fn token_count(outcome: &ScoreOutcome) -> u32 {

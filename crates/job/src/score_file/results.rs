@@ -142,6 +142,7 @@ impl<'a> RowResults<'a> {
             _ if !has_form_of_results => false,
             // only some models write these, and data sets have columns with the same names
             "criteria" => json.is_none_or(|json| json.contains("label_mass")),
+            "critiques" => json.is_none_or(|json| json.contains("\"criterion")),
             "steps" => json.is_none_or(|json| json.starts_with('[') && !json.contains('"')),
             _ => RESULT_COLUMNS.contains(&name),
         };

@@ -70,6 +70,7 @@ impl RunTotals {
                 self.has_temporary_failure |= TEMPORARY_STATUSES.map(Status::word).contains(status);
                 self.has_too_long |= *status == Status::TooLong.word();
                 self.stats.low_mass += u64::from(*status == Status::LowMass.word());
+                self.stats.no_verdict += u64::from(*status == Status::NoVerdict.word());
             }
         }
 

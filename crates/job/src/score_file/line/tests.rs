@@ -15,6 +15,8 @@ fn score(value: f32, tokens: u32) -> Score {
         named_outputs: Vec::new(),
         criteria: Vec::new(),
         part_scores: Vec::new(),
+        generated_tokens: 0,
+        critiques: Vec::new(),
         tokens,
         computed_tokens: 1,
         reused_tokens: 0,

@@ -9,6 +9,7 @@ use runtime::health::HealthReport;
 use tonic::{Code, Status};
 
 use super::deployment::Deployment;
+use super::engines::ENGINE_HINT;
 use super::finding::Finding;
 use super::peer::{check_peer_certificate, judge_clock, speaks_tls};
 use super::rewards::judge_rewards;
@@ -119,6 +120,10 @@ fn judge_model(gateway: &str, model: &ModelStatus, status: &GetStatusResponse) -
 fn judge_replica(gateway: &str, replica: &ReplicaStatus) -> Vec<Finding> {
     let ReplicaStatus { name, slowdown, duplicates, .. } = replica;
     let mut findings = Vec::new();
+    // only an engine has a reason while it accepts work
+    if replica.state() == ReplicaState::Ready && !replica.reason.is_empty() {
+        findings.push(Finding::warning(format!("{gateway}: {name} {}", replica.reason), ENGINE_HINT));
+    }
     if let Some(factor) = slowdown {
         findings.push(Finding::warning(
             format!("{gateway}: {name} is slow: its steps take {factor} times as long as those of other replicas"),

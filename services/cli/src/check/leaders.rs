@@ -28,7 +28,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let leaders: Vec<_> = ranks.iter().filter(is_serving_leader).filter(is_reachable).collect();
 
     let mut findings = Vec::new();
-    for ((name, model), served) in service.open_models().zip(&settings.models) {
+    for ((name, model), served) in service.open_models().zip(settings.models_with_replicas()) {
         let Ok(model) = model else { continue }; // the model check reports it
         let Ok(digest) = model.text_digest() else { continue };
         let max_length = served.max_length.map(usize::from);

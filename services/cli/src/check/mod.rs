@@ -9,6 +9,7 @@ pub(crate) mod args;
 mod certificates;
 mod collective;
 mod deployment;
+mod engines;
 mod etcd;
 mod expiry;
 mod finding;
@@ -42,11 +43,12 @@ type CheckFn = for<'a> fn(&'a Deployment) -> Pin<Box<dyn Future<Output = Vec<Fin
 
 /// All checks with their titles, ordered so that each comes after those it depends on. Checks without findings are not
 /// shown.
-const CHECKS: [(&str, CheckFn); 10] = [
+const CHECKS: [(&str, CheckFn); 11] = [
     ("settings", |deployment| Box::pin(settings::inspect(deployment))),
     ("certificates", |deployment| Box::pin(certificates::inspect(deployment))),
     ("this machine", |deployment| Box::pin(machine::inspect(deployment))),
     ("model", |deployment| Box::pin(model::inspect(deployment))),
+    ("engines", |deployment| Box::pin(engines::inspect(deployment))),
     ("etcd", |deployment| Box::pin(etcd::inspect(deployment))),
     ("replicas", |deployment| Box::pin(replicas::inspect(deployment))),
     ("workers", |deployment| Box::pin(workers::inspect(deployment))),

@@ -67,7 +67,7 @@ fn check_weights(name: &str, model: &OpenModel, ranks: usize, world_size: usize)
     Ok(vec![complete, speed.judge(ranks as f64 / world_size as f64)])
 }
 
-fn judge_unusable(name: &str, error: &Error) -> Finding {
+pub(super) fn judge_unusable(name: &str, error: &Error) -> Finding {
     match error.downcast_ref() {
         Some(engine::Error::Checkpoint(checkpoint::Error::Missing { place, file, hint })) => {
             Finding::error(format!("{name}: {place} has no {file}"), *hint)

@@ -75,7 +75,7 @@ impl CheckedService {
         }
     }
 
-    /// Opens the models, by the names that clients use. They are offline, so that a check never downloads one.
+    /// Opens the models with replicas, by the names that clients use. They are offline, so that a check never downloads one.
     pub(super) fn open_models(&self) -> impl Iterator<Item = (String, engine::Result<OpenModel>)> {
         let (hub, purpose) = match self {
             Self::Gateway(_, hub) => (hub, Purpose::Encode),
@@ -88,7 +88,9 @@ impl CheckedService {
 
     fn model_specs(&self) -> Vec<(String, ModelSpec)> {
         match self {
-            Self::Gateway(settings, _) => settings.models.iter().map(|model| (model.name(), model.spec())).collect(),
+            Self::Gateway(settings, _) => {
+                settings.models_with_replicas().map(|model| (model.name(), model.spec())).collect()
+            }
             Self::Shard(settings, _) => settings.per_model().iter().map(|model| (model.name(), model.spec())).collect(),
         }
     }

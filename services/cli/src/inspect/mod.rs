@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod changes;
 mod description;
+mod external;
 mod parts;
 mod prefix_cache;
 mod readout;
@@ -17,13 +18,14 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, ensure};
 use conversation::{ModelNeeds, RowReader};
 use engine::{OpenModel, Purpose};
-use gateway::{Dialects, ServedModel};
+use gateway::{Dialects, ServedEngine, ServedModel};
 use prompt::{Encoder, Steps};
 use reward::ScoreSource;
 use serde::Serialize;
 
 use self::args::Inspect;
 use self::description::Description;
+use self::external::AnyDescription;
 use self::parts::{CombinedDescription, heading};
 use self::tokens::TokenReader;
 use crate::args::step_tokens;
@@ -32,7 +34,8 @@ use crate::settings::{DEFAULT_STEP_TOKENS, RewardFile};
 
 /// A model whose small files are read.
 struct InspectedModel {
-    model: OpenModel,
+    /// None if an engine has its weights.
+    model: Option<OpenModel>,
     encoder: Encoder,
     options: prompt::Options,
     /// The model with the reward of `--reward`.
@@ -98,48 +101,69 @@ impl InspectedModel {
             }
         }
 
+        if let (Some(served), Some(reward)) =
+            (settings.open_with_engine(&args.model.hub.options())?, settings.file_rewards.first())
+        {
+            let options = prompt::Options {
+                max_length: Some(served.lengths.max - ServedEngine::LABEL_TOKENS),
+                truncate: reward.options.truncation.unwrap_or_default(),
+                messages: args.limits.messages,
+            };
+            return Ok(Self { model: None, encoder: served.encoder.clone(), options, served: Some(served) });
+        }
+
         let model =
             settings.locate_error(engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe))?;
         let Some(reward) = settings.file_rewards.first() else {
             let options = args.limits.options(&model.main)?;
-            return Ok(Self { encoder: model.main.encoder()?, options, served: None, model });
+            return Ok(Self { encoder: model.main.encoder()?, options, served: None, model: Some(model) });
         };
 
         let served = settings.locate_error(model.serve(settings.served_spec(DEFAULT_STEP_TOKENS.get())))?;
         let mut options = args.limits.options(&model.main)?;
         options.max_length = served.defaults_of(reward, options.messages).max_length;
-        Ok(Self { encoder: served.encoder_of(reward).clone(), options, served: Some(served), model })
+        Ok(Self { encoder: served.encoder_of(reward).clone(), options, served: Some(served), model: Some(model) })
     }
 
-    fn describe(&self, args: &Inspect) -> Result<Description> {
+    fn describe(&self, args: &Inspect) -> Result<AnyDescription> {
         let Self { model, encoder, options, served } = self;
+        let reward = served.as_ref().and_then(|served| {
+            let reward = served.rewards.first()?;
+            Some((&*reward.definition, served.identity_of(reward, args.limits.messages, &Dialects::default())))
+        });
+        let Some(model) = model else {
+            let (served, (_, identity)) = served.as_ref().zip(reward).context("the file has no reward")?;
+            return AnyDescription::of_engine(served, identity).context("the model has no engine");
+        };
+
         let config = &model.main.config;
         let computes = args.compute.computes(args.tensor_parallel, step_tokens(None, args.limits.max_length).get())?;
         config.check_world_size(computes.len())?;
         computes.iter().try_for_each(|compute| compute.check(config))?;
 
-        let reward = served.as_ref().and_then(|served| {
-            let reward = served.rewards.first()?;
-            Some((&*reward.definition, served.identity_of(reward, args.limits.messages, &Dialects::default())))
-        });
         let description =
             Description::new(model, encoder, &computes, args.compute.prefix_cache.unwrap_or_default(), reward)?;
         let is_judge = !args.model.spec().judges.is_empty();
-        Ok(description.with_rollouts(rollouts::describe((!is_judge).then_some(encoder), options.messages)?))
+        let rollouts = rollouts::describe((!is_judge).then_some(encoder), options.messages)?;
+        Ok(AnyDescription::Replicas(description.with_rollouts(rollouts).into()))
     }
 }
 
 /// Prints what the model reads of each row.
 fn show_rows(args: &Inspect, model: InspectedModel, path: &Path) -> Result<ExitCode> {
-    let InspectedModel { model, encoder, mut options, .. } = model;
+    let InspectedModel { model, encoder, mut options, served } = model;
     if args.token_scores {
+        let model = model.as_ref().context("--token-scores: a judge scores whole responses")?;
         // Conversations are truncated here, and must then fit into a step.
         options.max_length =
             Some(args.limits.max_length_for(&model.main, step_tokens(None, args.limits.max_length).get())?);
     }
 
     let steps = steps_after(args.step_token.as_deref(), &encoder)?;
-    let judge = model.checked_judge()?;
+    let judge = match model {
+        Some(model) => model.checked_judge()?,
+        None => served.and_then(|served| served.judge),
+    };
     let needs = match &judge {
         Some(judge) => judge.needs(options.messages.rubric_lines),
         None if encoder.compares_responses() => ModelNeeds::Group,

@@ -7,11 +7,12 @@ use reward::{Reward, RewardIdentity, RewardOptions};
 use serde::Serialize;
 
 use super::description::Description;
+use super::external::AnyDescription;
 
 /// The output of `assay inspect` for such a reward.
 #[derive(Serialize)]
 pub(super) struct CombinedDescription {
-    parts: BTreeMap<String, Description>,
+    parts: BTreeMap<String, AnyDescription>,
     /// None if the fingerprint of a part is not known here.
     reward: Option<RewardIdentity>,
 }
@@ -28,8 +29,8 @@ impl CombinedDescription {
     }
 
     /// Adds the next part.
-    pub(super) fn add(&mut self, part: &str, mut description: Description) {
-        let identities = self.reward.take().zip(description.reward.take());
+    pub(super) fn add(&mut self, part: &str, mut description: AnyDescription) {
+        let identities = self.reward.take().zip(description.take_reward());
         self.parts.insert(part.to_owned(), description);
 
         let known = self.parts.iter().filter_map(|(name, part)| Some((name.as_str(), part.reward_fingerprint()?)));

@@ -180,6 +180,10 @@ async fn ask_for_replicas(mut gateway: Endpoints, wanted: u32) -> Result<Replica
     let gateway = gateway.dial().await.map_err(|(_, status)| status)?;
     let mut replicas = Replicas { ready: u32::MAX, broken: BTreeMap::new() };
     for model in gateway.models().await? {
+        // an engine does not grow with the nodes
+        if model.has_engine && model.replicas_ready > 0 {
+            continue;
+        }
         if model.replicas_ready < wanted
             && let Ok(Ok(versions)) = timeout(VERSIONS_TIMEOUT, gateway.versions(&model.name)).await
         {

@@ -29,6 +29,7 @@ use crate::settings::OutputKind;
 ///     ok, truncated      scored
 ///     too_long, invalid  refused
 ///     low_mass           a judge gives its labels too little probability
+///     no_verdict         a judge that reasons has not finished, or has written no marker and label
 ///     internal           the model has no finite score for it that all ranks agree on
 ///     unavailable        its replica was lost in every attempt
 ///     deadline_exceeded  no score in time (only with --endpoint)
@@ -103,7 +104,8 @@ pub(crate) struct Score {
 
     /// Write counts, times and the fingerprint to this file, as JSON
     ///
-    /// The fields are `conversations` (with a score), `failed`, `low_mass` (if any), `input_tokens`, `computed_tokens`
+    /// The fields are `conversations` (with a score), `failed`, `low_mass`, `no_verdict` and `generated_tokens` (if
+    /// any), `input_tokens`, `computed_tokens`
     /// (shared prefixes count once), `reused_tokens` (from the prefix cache), `steps`, `load_seconds`, `seconds`,
     /// `tokens_per_second` and `fingerprint`.
     #[arg(long, value_name = "FILE")]

@@ -78,15 +78,16 @@ impl ClusterPlan {
         };
         let mut models = vec![(args.served.first().unwrap_or(&plain), spec.clone())];
         models.extend(args.served.iter().skip(1).map(|served| (served, served.scoring_spec())));
+        models.retain(|(settings, _)| settings.engine.is_none());
 
-        let rewards = args.served.iter().flat_map(|served| &served.file_rewards);
+        let rewards = models.iter().flat_map(|(settings, _)| &settings.file_rewards);
         let lengths = rewards.filter_map(|reward| NonZeroUsize::new(reward.options.max_length?));
         let longest = lengths.chain(args.limits.max_length).max();
         plan_with_steps(args.max_batch_tokens, longest, |step_tokens| Self::with_steps(args, &models, step_tokens))
     }
 
     fn with_steps(args: &ScorerArgs, models: &[(&ServedSettings, ModelSpec)], steps: NonZeroUsize) -> Result<Self> {
-        let replicas = replica_specs(args, models, steps)?;
+        let replicas = if models.is_empty() { Vec::new() } else { replica_specs(args, models, steps)? };
         let hub = args.hub.options();
         // as in a server, the length of one part must not change where another is truncated
         let has_parts = args.served.iter().flat_map(|served| &served.file_rewards).any(|reward| reward.is_member);
@@ -114,7 +115,15 @@ impl ClusterPlan {
             served_models.push(served);
         }
 
-        place_weights(args, &mut workers, &served_models)?;
+        if !workers.is_empty() {
+            place_weights(args, &mut workers, &served_models)?;
+        }
+        for settings in &args.served {
+            if let Some(model) = settings.open_with_engine(&hub)? {
+                served_models.push(model);
+                too_long_hint = TRUNCATE_HINT;
+            }
+        }
         let gateway = gateway_options(served_models, steps.get(), args.replicas)?;
         Ok(Self { workers, gateway, too_long_hint })
     }
@@ -242,7 +251,12 @@ fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, replicas: NonZe
         // one thread for each replica leaves the other cores to the model
         tokenizer_threads: replicas,
         prompt_cache: 0,
-        score_cache: 0,
+        // it keeps the scores of equal rows equal, which an engine does not
+        score_cache: if served.iter().any(|model| model.engine.is_some()) {
+            ServiceLimits::default().score_cache
+        } else {
+            0
+        },
         lame_duck: Duration::ZERO,
         drain: NO_TIMEOUT,
         ..ServiceLimits::default()
@@ -262,6 +276,11 @@ impl LocalCluster {
 
     /// Sets the number of steps so far, and of the tokens that they computed.
     pub(super) fn report_work(&self, stats: &mut ScoreStats) {
+        // only results tell the work of an engine
+        if self.computed.is_empty() {
+            return;
+        }
+
         let mut total_steps = 0;
         let mut total_tokens = 0;
         for counters in &self.computed {

@@ -147,6 +147,9 @@ impl Settings for GatewaySettings {
         let folder = file.parent().unwrap_or(file);
         self.rewards = self.rewards.iter().map(|reward| folder.join(reward)).collect();
         for served in &mut self.models {
+            if let Some(engine) = &mut served.engine {
+                engine.resolve(folder, &served.model.source);
+            }
             for source in served.judge.iter_mut().chain(served.judges.iter_mut().flat_map(BTreeMap::values_mut)) {
                 *source = locate_judge(folder, source);
             }
@@ -187,6 +190,7 @@ impl Settings for GatewaySettings {
         self.client_network()?;
         self.shard_network()?;
         for served in &self.models {
+            served.engine_spec()?;
             served.locate_error(served.judge_specs().iter().try_for_each(|judge| judge.check()))?;
         }
         self.keys.file.as_deref().map(runtime::config::load::<KeyFile>).transpose()?;
@@ -195,6 +199,11 @@ impl Settings for GatewaySettings {
 }
 
 impl GatewaySettings {
+    /// Returns the models that shards compute, and not an engine.
+    pub(crate) fn models_with_replicas(&self) -> impl Iterator<Item = &ServedSettings> {
+        self.models.iter().filter(|model| model.engine.is_none())
+    }
+
     /// Returns the network for connections from clients.
     pub(crate) fn client_network(&self) -> Result<Network> {
         let tls = self.tls.as_ref().map(|tls| tls.watch("tls")).transpose().context("tls")?;

@@ -5,6 +5,7 @@
 
 mod adapters;
 mod device;
+mod engine_table;
 mod exposure;
 mod file;
 mod flags;

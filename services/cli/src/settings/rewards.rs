@@ -70,9 +70,14 @@ fn find_or_add_model(models: &mut Vec<ServedSettings>, file: &ModelReward) -> Re
     let is_named = |served: &ServedSettings| {
         let has_name = served.name() == file.model_name || served.aliases.contains(&file.model_name);
         let has_choices = file.model.choices == served.model.choices || file.model.choices == ModelChoices::default();
-        !served.is_only_for_rewards && has_name && has_choices && !Path::new(&file.model.source).is_dir()
+        !served.is_only_for_rewards
+            && has_name
+            && has_choices
+            && has_engine_of(served, file)
+            && !Path::new(&file.model.source).is_dir()
     };
-    let by_source = models.iter().position(|served| is_same_model(&served.model, &file.model));
+    let by_source =
+        models.iter().position(|served| is_same_model(&served.model, &file.model) && has_engine_of(served, file));
     if let Some(index) = by_source.or_else(|| models.iter().position(is_named)) {
         return Ok(index);
     }
@@ -86,12 +91,22 @@ fn find_or_add_model(models: &mut Vec<ServedSettings>, file: &ModelReward) -> Re
     let name = model.name();
     ensure!(
         count_uses(models, &name) == 0,
-        "{}: the name {name} is already in use for other weights, or for another template, head or BOS rule: list \
-         both models under [[models]] in the settings, each with a name of its own",
+        "{}: the name {name} is already in use for other weights, or for another engine, template, head or BOS \
+         rule: list both models under [[models]] in the settings, each with a name of its own",
         file.reward.place("model")
     );
-    models.push(ServedSettings { model, is_only_for_rewards: true, ..ServedSettings::default() });
+    models.push(ServedSettings {
+        model,
+        engine: file.engine.clone(),
+        is_only_for_rewards: true,
+        ..ServedSettings::default()
+    });
     Ok(models.len() - 1)
+}
+
+/// True if a file names the engine of a model, or leaves that to the settings.
+fn has_engine_of(served: &ServedSettings, file: &ModelReward) -> bool {
+    served.engine == file.engine || (file.engine.is_none() && !served.is_only_for_rewards)
 }
 
 fn is_same_model(a: &ModelSettings, b: &ModelSettings) -> bool {

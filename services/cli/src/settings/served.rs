@@ -5,11 +5,11 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Error, Result, bail};
+use anyhow::{Context as _, Error, Result, bail, ensure};
 use checkpoint::HubOptions;
 use clap::ArgGroup;
 use discovery::Registry;
-use engine::{JudgeSpec, ModelSpec, Purpose, ServedSpec};
+use engine::{EngineSpec, JudgeSpec, ModelSpec, Purpose, ServedSpec};
 use gateway::ServedModel;
 use model::Output;
 use reward::Reward;
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::engine_table::EngineSettings;
 use super::model::{DEFAULT_STEP_TOKENS, ModelSettings};
 
 /// Time to wait for the record of a model that has its files. The gateway starts without it then.
@@ -54,6 +55,10 @@ pub(crate) struct ServedSettings {
     #[arg(skip)]
     #[schemars(example = json!({ "tone": "tone.toml" }))]
     pub(crate) judges: Option<BTreeMap<String, String>>,
+    /// Servers of vLLM or llama.cpp that compute this judge in place of shards. A judge that reasons needs them.
+    #[arg(skip)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) engine: Option<EngineSettings>,
     /// The rewards of the files that name this model.
     #[arg(skip)]
     #[serde(skip)]
@@ -67,6 +72,10 @@ pub(crate) struct ServedSettings {
 impl ServedSettings {
     /// Opens the model. If its files are gone, those of a later generation may take their place.
     pub(super) async fn open(&self, hub: &HubOptions, registry: &Registry) -> Result<ServedModel> {
+        if let Some(model) = self.open_with_engine(hub)? {
+            return Ok(model);
+        }
+
         let spec = self.spec();
         let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
         let error = match engine::open(&spec, hub, Purpose::Encode) {
@@ -82,6 +91,31 @@ impl ServedSettings {
             Ok(model) => Ok(model.ok_or(error)?),
             Err(problem) => bail!("{error}; {problem}; put its config and tokenizer back"),
         }
+    }
+
+    /// Opens the model if an engine computes it.
+    pub(crate) fn open_with_engine(&self, hub: &HubOptions) -> Result<Option<ServedModel>> {
+        let Some(engine) = self.engine_spec()? else { return Ok(None) };
+        let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
+        self.locate_error(engine::serve_through_engine(&self.spec(), engine, served, hub)).map(Some)
+    }
+
+    /// Checks the settings of its engine, if it has one.
+    pub(super) fn engine_spec(&self) -> Result<Option<EngineSpec>> {
+        let Some(engine) = &self.engine else { return Ok(None) };
+        let place = match self.file_rewards.first() {
+            Some(reward) if self.is_only_for_rewards => reward.place("engine"),
+            _ => self.name(),
+        };
+
+        let ModelSpec { adapters, readout, .. } = self.spec();
+        ensure!(self.has_judge(), "{place}: an engine computes only judges: add judge");
+        ensure!(adapters.is_empty(), "{place}: load the adapter in the engine instead, and set engine.name to it");
+        ensure!(
+            readout.head.is_none() && readout.score_label.is_none(),
+            "{place}: a judge has no reward head: remove reward_head and score_label"
+        );
+        engine.spec().context(place).map(Some)
     }
 
     /// Returns the model. A gateway does not need the formula of the reward head: the shards decide what the model

@@ -124,8 +124,12 @@ async fn list(mut client: ModelClient, json: bool) -> Result<String> {
     let mut names = vec![client.model.clone()];
     if client.model.is_empty() {
         let models = client.gateway().models().await.map_err(|status| client.error(&status))?;
-        // A named adapter has the versions of its base.
-        names = models.into_iter().filter(|model| model.base.is_empty()).map(|model| model.name).collect();
+        // A named adapter has the versions of its base, and an engine has none.
+        names = models
+            .into_iter()
+            .filter(|model| model.base.is_empty() && !model.has_engine)
+            .map(|model| model.name)
+            .collect();
     }
 
     let mut listed = Vec::new();

@@ -115,6 +115,8 @@ fn ranks(replica: &ReplicaStatus) -> String {
     let ReplicaStatus { ranks, world_size, .. } = replica;
     let count = format!("{}/{world_size}", ranks.len());
     match ranks.as_slice() {
+        // an engine has no ranks
+        [] if *world_size == 0 => "-".to_owned(),
         [] => count,
         [first, rest @ ..] if rest.iter().all(|rank| rank.progress == first.progress) => {
             format!("{count} {}", first.progress().word())

@@ -10,7 +10,7 @@ use toml::{Table, Value};
 
 const FIRST_LINE: &str = "# Written by `assay calibrate`.";
 /// The keys whose values may be paths from the file's folder.
-const PATH_KEYS: [&str; 5] = ["model", "adapter", "judge", "chat_template", "policy"];
+const PATH_KEYS: [&str; 6] = ["model", "adapter", "judge", "chat_template", "policy", "key_file"];
 
 /// Refuses to replace a file that a person has written, whose comments would be lost.
 pub(super) fn check_replaceable(output: &Path) -> Result<()> {
@@ -57,6 +57,14 @@ pub(super) fn write(
 
 /// Makes the paths from a folder absolute.
 fn anchor_paths(table: &mut Table, folder: &Path) {
+    // an engine knows its model by the name that was written
+    if let Some(Value::String(model)) = table.get("model").cloned()
+        && folder.join(&model).exists()
+        && let Some(Value::Table(engine)) = table.get_mut("engine")
+    {
+        engine.entry("name").or_insert(model.into());
+    }
+
     for (key, value) in table {
         match value {
             Value::Table(inner) => anchor_paths(inner, folder),

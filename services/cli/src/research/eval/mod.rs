@@ -67,6 +67,7 @@ fn evaluate_model(args: &Eval) -> Result<ExitCode> {
         bad_rows: &survey.bad_rows,
         unscored: &scores.unscored,
         low_mass: scores.header.is_judge().then_some(scores.low_mass),
+        no_verdict: scores.no_verdict,
         criteria: criterion_lines(&scores.scored),
         orders: OrderResults::new(data.benchmark, &scores.scored),
     };
@@ -91,6 +92,7 @@ fn evaluate_offline(file: &Path, args: &Eval) -> Result<ExitCode> {
         bad_rows: &results.bad_rows,
         unscored: &BadRows::default(),
         low_mass: None,
+        no_verdict: None,
         criteria: criterion_lines(&results.scored),
         orders: OrderResults::new(benchmark, &results.scored),
     };

@@ -44,6 +44,9 @@ pub(super) struct Evaluation<'a> {
     /// Number of responses in these rows for which a judge's label mass is too low.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) low_mass: Option<u64>,
+    /// Number of responses in these rows for which a judge's critique has no verdict.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) no_verdict: Option<u64>,
     /// The accuracy of each criterion of a judge.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) criteria: Vec<TableLine>,
@@ -133,6 +136,8 @@ impl Evaluation<'_> {
             ];
             facts.extend(shares.map(|(name, share)| (name, format!("{:.1}", 100.0 * share))));
         }
+        facts
+            .extend(self.no_verdict.map(|count| ("Responses with an unreadable verdict, left out", count.to_string())));
         facts.extend(self.low_mass.map(|count| ("Responses with a low label mass, left out", count.to_string())));
         facts
     }

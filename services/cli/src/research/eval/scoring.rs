@@ -27,6 +27,8 @@ pub(super) struct BenchmarkScores {
     pub(super) unscored: BadRows,
     /// Number of responses for which a judge's label mass is too low.
     pub(super) low_mass: u64,
+    /// Number of responses for which a judge's critique has no verdict; None unless a judge has reasoned.
+    pub(super) no_verdict: Option<u64>,
 }
 
 /// A source of scores that is ready, with the limits of the benchmark.
@@ -104,6 +106,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         scored: scored.into_values().collect(),
         unscored: sink.unscored,
         low_mass: sink.stats.low_mass,
+        no_verdict: (sink.stats.generated_tokens + sink.stats.no_verdict > 0).then_some(sink.stats.no_verdict),
     })
 }
 

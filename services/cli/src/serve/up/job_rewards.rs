@@ -63,6 +63,14 @@ impl JobRewards {
                 record.rewards.insert(name.clone(), identity.with_weights(weights));
             }
         }
+
+        for model in &models.served {
+            let Some(engine) = &model.engine else { continue };
+            for reward in model.all_rewards() {
+                let identity = model.identity_of(&reward, settings.messages, &settings.dialects);
+                record.rewards.insert(reward.definition.name.clone(), identity.with_weights(&engine.fingerprint));
+            }
+        }
         Ok(record)
     }
 

@@ -17,12 +17,13 @@ use crate::settings::{ServedSettings, ShardModel, ShardSettings};
 pub(super) struct ClusterModels {
     /// The models of each worker. A worker has the devices of one replica, and hosts all models.
     pub(super) workers: Vec<Vec<HostedModel>>,
-    /// The models as the gateway serves them.
+    /// The models as the gateway serves them. Those with an engine come last.
     pub(super) served: Vec<ServedModel>,
 }
 
 /// Locates the models, and reads their small files. The names of the replicas are `prefix` and a number.
 pub(super) async fn open_models(args: Arc<Up>, models: Vec<ServedSettings>, prefix: String) -> Result<ClusterModels> {
+    let (external, models): (Vec<_>, Vec<_>) = models.into_iter().partition(|model| model.engine.is_some());
     let longest = models.iter().filter_map(|model| model.max_length).max();
     // scores depend on the length of truncation, so it does not follow the steps that are chosen
     let default_length = step_tokens(args.max_batch_tokens, longest).get();
@@ -31,9 +32,13 @@ pub(super) async fn open_models(args: Arc<Up>, models: Vec<ServedSettings>, pref
 
     // A download blocks its thread, and must not delay a shutdown.
     spawn_blocking(move || {
-        plan_with_steps(args.max_batch_tokens, longest, |step_tokens| {
+        let mut cluster = plan_with_steps(args.max_batch_tokens, longest, |step_tokens| {
             open_with_steps(&args, &models, &prefix, step_tokens, default_length)
-        })
+        })?;
+        for model in external {
+            cluster.served.extend(model.open_with_engine(&args.hub.options())?);
+        }
+        Ok(cluster)
     })
     .await?
 }
@@ -46,6 +51,10 @@ fn open_with_steps(
     step_tokens: NonZeroUsize,
     default_length: usize,
 ) -> Result<ClusterModels> {
+    if models.is_empty() {
+        return Ok(ClusterModels { workers: Vec::new(), served: Vec::new() });
+    }
+
     let replicas = replica_specs(args, models, prefix, step_tokens)?;
     let hub = args.hub.options();
     let open = |(index, model): (usize, &ServedSettings)| {

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use engine::InProcessCluster;
 use runtime::net::Listener;
 use runtime::{Ended, Health, http};
@@ -57,6 +57,7 @@ async fn join_and_serve(
         opened = open_models(Arc::clone(&args), settings.models.clone(), settings.name.clone()) => opened?,
         () = process.shutdown.begun() => return Ok(Ended::Finished),
     };
+    ensure!(!models.workers.is_empty(), "engines compute all models, so a node has no work: leave out --cluster");
     check_same_rewards(node, &args, &settings, &models)?;
 
     process.adapt_to(models.workers.iter().flatten());

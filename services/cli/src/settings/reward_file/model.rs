@@ -7,6 +7,7 @@ use reward::Reward;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::settings::engine_table::EngineSettings;
 use crate::settings::model::{ModelChoices, ModelSettings};
 
 /// A model, optionally with an adapter or a judge.
@@ -15,6 +16,7 @@ use crate::settings::model::{ModelChoices, ModelSettings};
 pub(super) struct ModelKeys {
     model: String,
     judge: Option<String>,
+    engine: Option<EngineSettings>,
     #[serde(flatten)]
     choices: ModelChoices,
 }
@@ -28,6 +30,7 @@ pub(in crate::settings) struct ModelReward {
     pub(crate) model: ModelSettings,
     /// The folder of the adapter, or its name on the hub. It is computed beside the model, under the reward's name.
     pub(crate) adapter: Option<String>,
+    pub(crate) engine: Option<EngineSettings>,
     pub(crate) reward: Reward,
 }
 
@@ -38,9 +41,12 @@ impl ModelKeys {
 
     /// Gives a reward this model. Its file is in `folder`.
     pub(super) fn resolve(self, reward: Reward, folder: &Path) -> Result<ModelReward> {
-        let Self { model, judge, mut choices } = self;
+        let Self { model, judge, mut engine, mut choices } = self;
         ensure!(!model.is_empty(), "{}: it is missing: name a folder, or owner/name on the hub", reward.place("model"));
 
+        if let Some(engine) = &mut engine {
+            engine.resolve(folder, &model);
+        }
         let adapter = choices.adapter.take().map(|source| locate(folder, &source));
         choices.chat_template = choices.chat_template.map(|template| folder.join(template));
         let reward = Reward {
@@ -52,7 +58,7 @@ impl ModelKeys {
         let settings = ModelSettings { choices, ..ModelSettings::new(locate(folder, &model)) };
         let readout = settings.spec(::model::Output::Score, Vec::new()).readout;
         readout.named_head().with_context(|| reward.place("reward_head"))?;
-        Ok(ModelReward { model_name: model, model: settings, adapter, reward })
+        Ok(ModelReward { model_name: model, model: settings, adapter, engine, reward })
     }
 }
 

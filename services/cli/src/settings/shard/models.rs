@@ -82,6 +82,11 @@ impl ShardSettings {
         let to_served = |shard: Self| ServedSettings { model: shard.model, ..ServedSettings::default() };
         let mut models: Vec<_> = self.per_model().into_iter().map(to_served).collect();
         add_rewards(&mut models, &self.rewards)?;
+        models.retain(|served| served.engine.is_none());
+        ensure!(
+            self.rewards.is_empty() || !models.is_empty(),
+            "engines compute all these rewards: start only a gateway"
+        );
 
         let has_main = !self.model.source.is_empty();
         self.models.resize_with(models.len() - usize::from(has_main), ShardModel::default);

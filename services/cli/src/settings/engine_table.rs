@@ -1,0 +1,89 @@
+//! The table `engine` of a model, in a gateway's settings or in a reward file.
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use checkpoint::HUB_PREFIX;
+use completion::Endpoint;
+use engine::EngineSpec;
+use runtime::config::DurationText;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// Maximum of `window`. Each question has a connection.
+const MAX_WINDOW: usize = 4096;
+
+/// Servers of vLLM or llama.cpp that compute a judge.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct EngineSettings {
+    /// URLs of servers with the same model. https trusts the system's CAs, or those of SSL_CERT_FILE.
+    #[schemars(example = json!(["http://127.0.0.1:8000"]))]
+    urls: Vec<String>,
+    /// Name of the model at these servers; by default the value of model. It is a part of the fingerprint.
+    #[schemars(example = &"judge")]
+    name: Option<String>,
+    /// File with their API key, relative to this one.
+    #[schemars(example = "/secrets/engine-key")]
+    key_file: Option<PathBuf>,
+    /// Environment variable with their API key.
+    #[schemars(example = &"VLLM_API_KEY")]
+    key_variable: Option<String>,
+    /// Maximum questions of one gateway at one URL; by default the slots of llama.cpp, or 256 for vLLM.
+    #[schemars(example = 64)]
+    window: Option<NonZeroUsize>,
+    /// Timeout of each of the four attempts at a question, by default 5m.
+    #[serde(with = "DurationText")]
+    #[schemars(example = &"5m")]
+    timeout: Duration,
+}
+
+impl Default for EngineSettings {
+    fn default() -> Self {
+        let timeout = Duration::from_secs(300);
+        Self { urls: Vec::new(), name: None, key_file: None, key_variable: None, window: None, timeout }
+    }
+}
+
+impl EngineSettings {
+    /// Completes the settings of a file in `folder`, whose `model` is as it is written there.
+    pub(super) fn resolve(&mut self, folder: &Path, model: &str) {
+        self.name.get_or_insert_with(|| model.trim_start_matches(HUB_PREFIX).to_owned());
+        self.key_file = self.key_file.as_ref().map(|file| folder.join(file));
+    }
+
+    /// Checks the settings, and reads the key.
+    pub(super) fn spec(&self) -> Result<EngineSpec> {
+        let window = self.window.map(usize::from);
+        ensure!(!self.urls.is_empty(), "engine.urls is missing: give a list such as [\"http://host:8000\"]");
+        ensure!(window <= Some(MAX_WINDOW), "engine.window: expected at most {MAX_WINDOW}");
+        ensure!(!self.timeout.is_zero(), "engine.timeout: expected more than 0s");
+
+        let key = self.read_key()?;
+        let mut endpoints: Vec<Endpoint> = Vec::new();
+        for (index, url) in self.urls.iter().enumerate() {
+            let place = format!("engine.urls[{index}]");
+            let endpoint = Endpoint::new(url, key.as_deref().map(str::trim)).context(place.clone())?;
+            ensure!(endpoints.iter().all(|other| other.url() != endpoint.url()), "{place}: it is listed twice");
+            endpoints.push(endpoint);
+        }
+        Ok(EngineSpec { endpoints, name: self.name.clone().unwrap_or_default(), window, timeout: self.timeout })
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the settings name the variable")]
+    fn read_key(&self) -> Result<Option<String>> {
+        let key = match (&self.key_file, &self.key_variable) {
+            (None, None) => return Ok(None),
+            (Some(file), None) => {
+                std::fs::read_to_string(file).with_context(|| format!("engine.key_file: {}", file.display()))?
+            }
+            // the name is not repeated, because it may be the key itself
+            (None, Some(name)) => std::env::var(name).ok().context("engine.key_variable: no such variable is set")?,
+            (Some(_), Some(_)) => bail!("engine.key_file and engine.key_variable are both set: remove one"),
+        };
+        Ok(Some(key))
+    }
+}

@@ -24,7 +24,7 @@ const quiet = (text) => make("span", "quiet", text);
 
 const COLOURS = {
   ready: "good", serving: "good", ok: "good", standby: "wait", dialing: "wait", draining: "wait", loading: "wait", truncated: "wait",
-  away: "", missing: "bad", lost: "bad", refused: "bad", invalid: "bad", too_long: "bad", low_mass: "bad", deadline_exceeded: "bad", unavailable: "bad", internal: "bad",
+  away: "", missing: "bad", lost: "bad", refused: "bad", invalid: "bad", too_long: "bad", low_mass: "bad", no_verdict: "bad", deadline_exceeded: "bad", unavailable: "bad", internal: "bad",
 };
 const tag = (state, text = state) => make("span", "tag " + (Object.hasOwn(COLOURS, state) ? COLOURS[state] : ""), text.replaceAll("_", " "));
 

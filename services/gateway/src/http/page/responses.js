@@ -57,6 +57,14 @@ function drawVerdicts(verdicts, rubric) {
   return make("table", "verdicts", make("thead", "", head), make("tbody", "", ...rows));
 }
 
+// Draws what a judge has written, as plain text. It is open if it explains a missing score.
+function drawCritique({ criterion, opponent, text }, rowTexts, isOpen) {
+  const title = `critique: ${criterion}` + (opponent === undefined ? "" : `, against “${String(rowTexts[opponent]).slice(0, 60)}”`);
+  const critique = make("details", "critique", make("summary", "", title), make("div", "text", text));
+  critique.open = isOpen;
+  return critique;
+}
+
 // Draws a bar from 0 to the score, on a scale from `low` to `high`.
 function drawBar(score, low, high) {
   const part = (value) => (high > low ? 100 * value / (high - low) : 0) + "%";
@@ -88,6 +96,8 @@ function drawRanking(responses) {
     const tokens = it.changes.map((token) => drawToken(token, largestChange));
     line.append(make("div", "text", ...(tokens.length ? tokens : [it.text || quiet("(empty)")])));
     if (it.criteria?.length) line.append(drawVerdicts(it.criteria, it.rubric));
+    const rowTexts = it.rowTexts ?? responses.map((each) => each.text);
+    line.append(...(it.critiques ?? []).map((critique) => drawCritique(critique, rowTexts, it.score === null)));
   }
 
   const ranking = make("div", "", list);

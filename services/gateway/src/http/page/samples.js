@@ -113,6 +113,7 @@ function responsesOf(row) {
     score: scores[index],
     text: texts[index].content ?? texts[index],
     rubric: sample.criteria ?? [],
+    rowTexts: texts.map((text) => text.content ?? text),
     item: row.responses ? { ...columns, responses: [texts[index]] } : columns,
   }));
 }

@@ -61,6 +61,15 @@ def test_an_old_gateway_cannot_ignore_the_argument(gateway: Gateway, connect: Co
     assert len(gateway.headers) == len(calls)
 
 
+def test_a_result_without_a_verdict_has_its_critiques(gateway: Gateway, connect: Connect) -> None:
+    critiques = [{"criterion": "right", "opponent": 1, "text": "Hm."}]
+    gateway.score = lambda text: failed("no_verdict") | {"critiques": critiques, "generated_tokens": 3}
+    result = connect(gateway.url).score(text="a", rubric=RUBRIC)
+    assert (result.status, result.value, result.generated_tokens) == ("no_verdict", None, 3)
+    assert [(each.criterion, each.opponent, each.text) for each in result.critiques] == [("right", 1, "Hm.")]
+    assert len(gateway.calls) == 1
+
+
 def test_a_low_mass_is_not_retried(gateway: Gateway, connect: Connect) -> None:
     gateway.score = lambda text: judged(text) | failed("low_mass")
     result = connect(gateway.url).score(text="a", rubric=RUBRIC)

@@ -329,9 +329,10 @@ def test_the_rubric_option_needs_a_judge(adapter: Adapter, gateway: Gateway) -> 
     assert sent_items(gateway)[-1]["rubric"] == RUBRIC
 
 
-def test_a_low_mass_is_a_missing_score(adapter: Adapter, judge: Gateway) -> None:
-    judge.score = lambda text: judged(text) | failed("low_mass")
-    with pytest.raises(MissingScoreError, match="low_mass"):
+@pytest.mark.parametrize("status", ["low_mass", "no_verdict"])
+def test_an_unreadable_verdict_is_a_missing_score(adapter: Adapter, judge: Gateway, status: str) -> None:
+    judge.score = lambda text: judged(text) | failed(status)
+    with pytest.raises(MissingScoreError, match=status):
         adapter()()
     assert adapter(missing=-1)() == -1.0
     assert len(judge.calls) == 2

@@ -15,7 +15,7 @@ shows its progress. `trl`, `verl`, `swift`, `easyr1`, `areal` and `verifiers` ar
 
 from .client import AsyncClient, Client
 from .errors import AssayError, FingerprintError, MissingScoreError, RefusedError, ServerError, UnavailableError
-from .results import Problem, Question, Result, Tokenized, Verdict
+from .results import Critique, Problem, Question, Result, Tokenized, Verdict
 from .rows import Messages, Row, Rubric
 from .server import serve
 from .stream import Progress, Scored
@@ -26,6 +26,7 @@ __all__ = [
     "AssayError",
     "AsyncClient",
     "Client",
+    "Critique",
     "FingerprintError",
     "Messages",
     "MissingScoreError",

@@ -53,12 +53,23 @@ class Verdict:
 
 
 @dataclass(frozen=True, slots=True)
+class Critique:
+    """The text that a judge has written about one question."""
+
+    criterion: str
+    """The name of the criterion, or else the start of its text."""
+    text: str
+    opponent: int | None = None
+    """For a pair, the index of the response that was shown second."""
+
+
+@dataclass(frozen=True, slots=True)
 class Result:
     """The result of a conversation."""
 
     status: str
-    """`ok` or `truncated`; without a score `too_long`, `invalid`, `low_mass`, `internal`, `unavailable` or
-    `deadline_exceeded`."""
+    """`ok` or `truncated`; without a score `too_long`, `invalid`, `low_mass`, `no_verdict`, `internal`, `unavailable`
+    or `deadline_exceeded`."""
     value: float | None = None
     """The raw logit or the reward of a judge, or None. `score` is the same, but raises if there is none."""
     tokens: int = 0
@@ -72,7 +83,7 @@ class Result:
     generation: int = 0
     """The generation of the weights. It increases with each change."""
     fingerprint: str = ""
-    """Identifies the weights and numerics. Equal fingerprints mean bit-identical scores."""
+    """Identifies the weights and numerics. Equal fingerprints mean bit-identical scores, except for `varying...`."""
     outputs: tuple[float, ...] = ()
     """The features, if the model is served for them."""
     problem: Problem | None = None
@@ -99,6 +110,10 @@ class Result:
     """For a reward file, the inputs of its digest other than the fingerprint."""
     part_scores: Mapping[str, float | None] = field(default_factory=dict, hash=False)
     """For a reward of several parts, the score of each by name, also if another has none."""
+    generated_tokens: int = field(default=0, compare=False)
+    """Number of tokens that a judge has written for it. They are charged beside `tokens`."""
+    critiques: tuple[Critique, ...] = ()
+    """The critiques that show this response first, if the judge's file keeps them."""
 
     def _repr_html_(self) -> str:
         return html_table([self])
@@ -150,6 +165,8 @@ class Result:
             part_scores=dict(said.get("part_scores") or {}),
             substitute=said.get("substitute"),
             reused_tokens=int(said.get("reused_tokens") or 0),
+            generated_tokens=int(said.get("generated_tokens") or 0),
+            critiques=tuple(map(_critique, said.get("critiques") or ())),
             criteria=tuple(map(_verdict, said.get("criteria") or ())),
             unread=tuple(said.get("unread") or ()),
             guesses=tuple(said.get("guesses") or ()),
@@ -236,6 +253,10 @@ class Tokenized:
             unread=tuple(said.get("unread") or ()),
             guesses=tuple(said.get("guesses") or ()),
         )
+
+
+def _critique(said: Mapping[str, Any]) -> Critique:
+    return Critique(str(said["criterion"]), str(said["text"]), said.get("opponent"))
 
 
 def _verdict(said: Mapping[str, Any]) -> Verdict:

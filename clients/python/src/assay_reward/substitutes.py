@@ -25,7 +25,7 @@ Missing: TypeAlias = Literal["raise", "none", "lowest"] | float
 MAX_QUOTED_CHARACTERS = 200
 OUTAGE_WARNING_SECONDS = 10.0
 # older gateways blame a response only for these
-RESPONSE_CODES = ("low_mass", "too_long", "special_token")
+RESPONSE_CODES = ("low_mass", "no_verdict", "too_long", "special_token")
 # the status and the place for a prompt that alone exceeds the limit of a reward file
 LONG_PROMPT = ("too_long", "prompt")
 

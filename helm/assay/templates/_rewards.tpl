@@ -33,7 +33,9 @@ the file, and its parts and checks, which are named NAME.PART.
 {{- define "assay.reward.checkMember" -}}
 {{- $found := "" }}
 {{- range $name, $model := .models }}{{ if include "assay.reward.names" (list $.text $name $model) }}{{ $found = $name }}{{ end }}{{ end }}
-{{- if not $found }}
+{{- if regexMatch `(?m)^[ \t]*engine[ \t]*[.=]` .text }}
+{{- /* an engine computes it */}}
+{{- else if not $found }}
 {{- fail (printf "%s: its model is none of the chart's: write one of %s" .place (keys .models | sortAlpha | join ", ")) }}
 {{- else if and (include "assay.reward.value" (list "judge" .text)) (not (include "assay.isJudge" (get .models $found))) }}
 {{- fail (printf "%s: it has a judge: set models.%s.judge too, so that the shards compute labels" .place $found) }}

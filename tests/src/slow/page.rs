@@ -8,6 +8,7 @@ use tests::golden;
 
 use crate::support::assay::{assay, jsonl, score};
 use crate::support::browser::{Browser, document, skip_without_browser};
+use crate::support::fake_engine::{self, CRITIQUE, FakeEngine};
 use crate::support::http::post;
 use crate::support::up::UpServer;
 use crate::support::workdir::Workdir;
@@ -253,6 +254,23 @@ fn a_judge_has_curves_of_its_criteria_and_samples_with_verdicts() {
     // the form's example has a criterion
     browser.click("#go", 0.5);
     assert_eq!(browser.texts("#answer .verdicts").len(), 2);
+}
+
+#[test]
+fn samples_show_critiques_as_text_and_a_check_that_reasons() {
+    if skip_without_browser() {
+        return;
+    }
+    let engine = FakeEngine::start();
+    let work = fake_engine::workdir(&[&engine], "", []);
+    let keys = std::fs::read_to_string(work.path("reward.toml")).unwrap();
+    work.write("reward.toml", &format!("{keys}[checks.again]\nshare = 1\n{keys}"));
+    let up = work.serve("--reward reward.toml --keep-samples");
+    post(&up.endpoint, "/assay/v1/score", &json!({ "items": [{ "prompt": "a", "responses": ["9999", "silent"] }] }));
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    assert_eq!(browser.texts("#group .critique .text"), [CRITIQUE, "<b>1</b>"]);
+    check_contains(&browser.texts("#group").concat(), &["check: again 0.50"]);
 }
 
 #[test]

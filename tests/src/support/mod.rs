@@ -7,6 +7,7 @@ pub(crate) mod authority;
 pub(crate) mod broken_model;
 pub(crate) mod browser;
 pub(crate) mod child_server;
+pub(crate) mod fake_engine;
 pub(crate) mod fake_gateway;
 pub(crate) mod features;
 pub(crate) mod folder;

@@ -1,0 +1,220 @@
+//! An imitation of vLLM with the tokenizer of the golden language model, and with faults on demand.
+//!
+//! It reads the first word of a question. For a number it gives the first label [`probability`], but only at the right
+//! place. For `silent`, `vague` and `endless` it writes critiques without a verdict.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use prompt::Encoder;
+use runtime::axum::extract::State;
+use runtime::axum::http::{HeaderMap, StatusCode};
+use runtime::axum::response::{IntoResponse as _, Response};
+use runtime::axum::routing::{get, post};
+use runtime::axum::{self, Json, Router};
+use serde_json::{Value, json};
+use tests::golden;
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Semaphore;
+
+use crate::support::workdir::Workdir;
+
+/// The critique of a number. It quotes a verdict before its own.
+pub(crate) const CRITIQUE: &str = "Not Result: 0 but Result: 1";
+/// Number of critiques that it writes at a time.
+pub(crate) const SLOTS: usize = 4;
+
+/// The wordings of a judge for it.
+pub(crate) const WORDINGS: &str = "yes_no = { text = '{{ response }} |', labels = ['1', '0'] }\n\
+                                   pair = { text = '{{ response_a }} {{ response_b }} |', labels = ['1', '0'] }";
+pub(crate) const REASONING: &str = "reasoning = { max_tokens = 100, marker = 'Result: ', keep_critiques = true }";
+
+/// A server that runs until it is killed or dropped.
+pub(crate) struct FakeEngine {
+    address: SocketAddr,
+    shared: Arc<Shared>,
+    runtime: Option<Runtime>,
+}
+
+/// Its behaviour, and what it has seen.
+#[derive(Default)]
+pub(crate) struct EngineState {
+    /// Chooses a fault from the number in a question.
+    pub(crate) fault: Option<Box<dyn FnMut(u32) -> Option<Fault> + Send>>,
+    pub(crate) critique_time: Duration,
+    /// Added to a probability once more with each call, like the rounding in another batch.
+    pub(crate) drift: f64,
+    pub(crate) key: Option<&'static str>,
+
+    calls: u32,
+    pub(crate) open_calls: usize,
+    pub(crate) most_open_calls: usize,
+    /// The first word of each critique's question, with the time for which it had a slot.
+    pub(crate) written: Vec<(String, std::ops::Range<Instant>)>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Fault {
+    Stall,
+    Busy,
+    Error,
+    BadGateway,
+    Nonsense,
+    Oversize,
+}
+
+struct Shared {
+    encoder: Encoder,
+    slots: Semaphore,
+    state: Mutex<EngineState>,
+}
+
+/// Counts a call until it ends or its connection closes.
+struct OpenCall<'a>(&'a Shared);
+
+pub(crate) fn probability(number: u32) -> f64 {
+    f64::from(number + 1) / 20_000.0
+}
+
+/// Returns a folder with the rows, the judge `thinks.toml`, and `reward.toml` with these further keys.
+pub(crate) fn workdir(engines: &[&FakeEngine], keys: &str, rows: impl IntoIterator<Item = Value>) -> Workdir {
+    let workdir = Workdir::with_rows(rows);
+    let urls: Vec<_> = engines.iter().map(|engine| engine.url()).collect();
+    workdir.write("thinks.toml", &format!("{WORDINGS}\n{REASONING}"));
+    workdir.write("reward.toml", &format!("model = 'judge'\njudge = 'thinks.toml'\nengine.urls = {urls:?}\n{keys}"));
+    workdir
+}
+
+impl FakeEngine {
+    pub(crate) fn start() -> Self {
+        let files = checkpoint::locate(golden("language-model").to_str().unwrap(), &Default::default()).unwrap();
+        let encoder = Encoder::new(&engine::text_files(&files).unwrap()).unwrap();
+        let shared = Arc::new(Shared { encoder, slots: Semaphore::new(SLOTS), state: Mutex::default() });
+
+        let mut engine = Self { address: ([127, 0, 0, 1], 0).into(), shared, runtime: None };
+        engine.restart();
+        engine
+    }
+
+    pub(crate) fn restart(&mut self) {
+        let models = json!({ "data": [{ "id": "judge", "owned_by": "vllm", "max_model_len": 131_072 }] });
+        let routes = Router::new()
+            .route("/v1/models", get(Json(models)))
+            .route("/tokenize", post(tokenize))
+            .route("/v1/completions", post(complete))
+            .with_state(Arc::clone(&self.shared));
+
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let listener = runtime.block_on(TcpListener::bind(self.address)).unwrap();
+        self.address = listener.local_addr().unwrap();
+        runtime.spawn(async { axum::serve(listener, routes).await });
+        self.runtime = Some(runtime);
+    }
+
+    /// Closes its port and all connections.
+    pub(crate) fn kill(&mut self) {
+        self.runtime = None;
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, EngineState> {
+        self.shared.state()
+    }
+
+    /// Returns the number of tokens that it writes about a number.
+    pub(crate) fn critique_tokens(&self) -> u64 {
+        self.shared.encode(CRITIQUE).len() as u64 + 1
+    }
+}
+
+async fn tokenize(State(shared): State<Arc<Shared>>, headers: HeaderMap, Json(body): Json<Value>) -> Response {
+    let key = headers.get("authorization").and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    if key != shared.state().key {
+        return StatusCode::UNAUTHORIZED.into_response();
+    }
+    Json(json!({ "tokens": shared.encode(body["prompt"].as_str().unwrap()) })).into_response()
+}
+
+async fn complete(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) -> Response {
+    let _open = OpenCall::new(&shared);
+    let ids: Vec<u32> = serde_json::from_value(body["prompt"].clone()).unwrap();
+    let text = shared.encoder.decode(&ids[1..]).unwrap();
+    let word = text.split(' ').next().unwrap();
+
+    let fault = word.parse().ok().and_then(|number| shared.state().fault.as_mut()?(number));
+    let choice = match fault {
+        Some(Fault::Stall) => pending().await,
+        Some(Fault::Busy) => return StatusCode::TOO_MANY_REQUESTS.into_response(),
+        Some(Fault::Error) => return (StatusCode::INTERNAL_SERVER_ERROR, format!("about {text}")).into_response(),
+        Some(Fault::BadGateway) => return StatusCode::BAD_GATEWAY.into_response(),
+        Some(Fault::Oversize) => return " ".repeat(1 << 20).into_response(),
+        Some(Fault::Nonsense) => {
+            json!({ "token_ids": [u32::MAX, 4], "finish_reason": "stop", "logprobs": { "top_logprobs": [{}] } })
+        }
+        None if body["logprobs"].is_null() => shared.write(word, body["max_tokens"].as_u64().unwrap() as usize).await,
+        None => shared.read_labels(word, &text, &body["logprob_token_ids"]),
+    };
+    Json(json!({ "model": "judge", "usage": { "prompt_tokens": ids.len() }, "choices": [choice] })).into_response()
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, EngineState> {
+        self.state.lock().unwrap()
+    }
+
+    fn encode(&self, text: &str) -> Vec<u32> {
+        self.encoder.encode_as_written(text, usize::MAX, &|| true).unwrap()
+    }
+
+    async fn write(&self, word: &str, max_tokens: usize) -> Value {
+        let slot = self.slots.acquire().await;
+        let start = Instant::now();
+        let time = self.state().critique_time;
+        tokio::time::sleep(time).await;
+        self.state().written.push((word.to_owned(), start..Instant::now()));
+        drop(slot);
+
+        let text = match word {
+            "silent" => "<b>1</b>".to_owned(),
+            "vague" => "Result: maybe".to_owned(),
+            "endless" => "Result: 1 ".repeat(max_tokens),
+            _ => CRITIQUE.to_owned(),
+        };
+        let ids = self.encode(&(text + "<|eot_id|>"));
+        let reason = if ids.len() > max_tokens { "length" } else { "stop" };
+        json!({ "token_ids": ids[..ids.len().min(max_tokens)], "finish_reason": reason })
+    }
+
+    fn read_labels(&self, word: &str, text: &str, labels: &Value) -> Value {
+        let state = self.state();
+        let is_right_place = text.ends_with('|') || text.trim_end().ends_with("|Not Result: 0 but Result:");
+        let first = match word.parse() {
+            Ok(number) if is_right_place => probability(number) + state.drift * f64::from(state.calls),
+            _ => 0.99,
+        };
+        let [yes, no] = [0, 1].map(|index| format!("token_id:{}", labels[index]));
+        json!({ "logprobs": { "top_logprobs": [{ yes: first.ln(), no: (1.0 - first).ln() }] } })
+    }
+}
+
+impl<'a> OpenCall<'a> {
+    fn new(shared: &'a Shared) -> Self {
+        let mut state = shared.state();
+        state.calls += 1;
+        state.open_calls += 1;
+        state.most_open_calls = state.most_open_calls.max(state.open_calls);
+        Self(shared)
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.0.state().open_calls -= 1;
+    }
+}

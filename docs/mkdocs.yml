@@ -56,6 +56,7 @@ nav:
       - docs/guide/watch.md
       - docs/guide/weights.md
       - docs/guide/judges.md
+      - docs/guide/reasoning.md
       - docs/guide/evaluate.md
       - docs/guide/train.md
       - docs/guide/tenants.md

@@ -52,7 +52,7 @@ VARIABLES = {
 # read by libraries, so their names are not in the code
 LIBRARY_VARIABLES = {
     "HTTPS_PROXY HTTP_PROXY NO_PROXY": "proxy for downloads",
-    "SSL_CERT_FILE": "CA certificates for downloads",
+    "SSL_CERT_FILE": "CA certificates for downloads and engines",
     "OTEL_SERVICE_NAME OTEL_RESOURCE_ATTRIBUTES": "name and attributes of the process in traces",
 }
 

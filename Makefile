@@ -129,6 +129,10 @@ test-clients: deps ## test the Python client against the command, the real train
 test-policies: deps ## try each chat template of TRL as the policy, on the routes of OpenRLHF, slime and verl (7 GB to install); ONLY selects some
 	@binary=$$(scripts/stage.sh build $(BINARY)); ASSAY_BINARY="$$binary" scripts/test-recipes.sh policies
 
+test-engines: deps ## judge through the real llama.cpp and vLLM, each in a network namespace (9 GB to install); needs micromamba
+	@binary=$$(scripts/stage.sh build $(BINARY)); for engine in llama.cpp vllm; do \
+	scripts/with-engine.sh $$engine HuggingFaceTB/SmolLM2-135M-Instruct tests/docs/reasoning_guide.py "$$binary" || exit; done
+
 test-rollouts: deps ## send 1,000 samples of a base model through the reward code of trainers to a cluster
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-rollouts.sh "$$binary"
 
@@ -214,6 +218,9 @@ bench-start: deps ## measure downloads and the time to a first result; downloads
 	"$${PYTHON:-python3}" tests/benches/start/download.py "$$binary"; \
 	"$${PYTHON:-python3}" tests/benches/start/first_score.py "$$binary" $(BEFORE)
 
-bench-judges: deps ## measure how well three small models judge, with two wordings; downloads 4.4 GB
+bench-judges: deps ## measure how well three small models judge, and whether reasoning helps (13 GB to install); RESPONSES sets the size of that
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
-	"$${PYTHON:-python3}" tests/benches/judges/measure.py --assay "$$binary"
+	"$${PYTHON:-python3}" tests/benches/judges/measure.py --assay "$$binary"; \
+	model=HuggingFaceTB/SmolLM2-1.7B-Instruct; scripts/with-engine.sh vllm $$model tests/benches/judges/measure.py \
+	--assay "$$binary" --engine http://127.0.0.1:8000 --models $$model --responses $(or $(RESPONSES),16) \
+	--judges tests/benches/judges/wordings/no-reasons.toml docs/reasons.toml

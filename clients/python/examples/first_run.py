@@ -233,7 +233,7 @@ def probe(url: str, generation: int, problems: list[Problem], hack: str) -> Scor
 
 def write_pairs(rollouts: list[Rollout], problems: list[Problem], path: Path) -> None:
     """Writes pairs that prefer the right solution to a failed rollout."""
-    failed = list(dict.fromkeys(rollout for rollout in rollouts if not rollout.is_right))
+    failed = list(dict.fromkeys(rollout for rollout in rollouts if rollout.response and not rollout.is_right))
     rejected = random.Random(SEED).sample(failed, min(len(failed), ROLLOUT_PAIRS))
     # pairs of the kind that the model was trained with keep it from forgetting its task
     rejected += [Rollout(problem, problem.solution(wrong=True)) for problem in problems[:OPERATION_PAIRS]]

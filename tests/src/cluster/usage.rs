@@ -109,6 +109,12 @@ async fn budgets_outlast_a_rolling_restart_and_can_be_raised() {
     }
     let status = run_with_key(&solo, &format!("status --endpoint {}", cluster.endpoint(1))).unwrap();
     assert!(status.contains("exhausted"), "{status}");
+    let check = format!("check --endpoint {}", cluster.endpoint(0));
+    wait_until("the other gateway knows it", START_TIMEOUT, || {
+        run_with_key(&solo, &check)
+            .unwrap_or_else(|printed| printed)
+            .contains("the budget of the key solo is exhausted")
+    });
 
     at_etcd(&cluster, "keys update solo --budget 2000/month");
     at_etcd(&cluster, "keys update --tenant r&d --budget 2000/month");

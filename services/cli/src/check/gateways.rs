@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use client::{Endpoint, Endpoints, status_text};
-use proto::v1::{GetStatusResponse, Model, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
+use proto::v1::{BudgetStatus, GetStatusResponse, Model, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
 use runtime::health::HealthReport;
 use tonic::{Code, Status};
 
@@ -45,6 +45,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
         }
     }
 
+    findings.extend(statuses.iter().take(1).flat_map(|status| &status.budgets).filter_map(judge_budget));
     findings.extend(judge_versions(&statuses));
     findings.extend(judge_rewards(&listings));
     findings
@@ -70,6 +71,15 @@ fn judge_failure(name: &str, status: &Status) -> Finding {
         }
     };
     Finding::error(format!("{name}: {}", status_text(status)), hint)
+}
+
+fn judge_budget(budget: &BudgetStatus) -> Option<Finding> {
+    if !budget.exhausted {
+        return None;
+    }
+    let owner = if budget.key.is_empty() { format!("tenant {}", budget.tenant) } else { format!("key {}", budget.key) };
+    let text = format!("the budget of the {owner} is exhausted until {}", budget.renews_at);
+    Some(Finding::warning(text, "raise it with `assay keys update` (docs/guide/tenants.md)"))
 }
 
 fn judge_registry(name: &str, status: &GetStatusResponse) -> Option<Finding> {

@@ -75,6 +75,19 @@ tests:
           - exp_labels: {severity: warning, namespace: lab}
             exp_annotations: {summary: Workers are idle because others have their replica name, runbook: docs/runbook.md#assayreplicanameistaken}
       - {eval_time: 40m, alertname: AssayGatewayIsCutOff}
+  - name: two gateways report one hack, which is repaired
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_diverging_runs{namespace="lab",instance="a",model="m",tenant="t",check="right"}', values: "0x10 1x10 0x10"}
+      - {series: 'assay_gateway_diverging_runs{namespace="lab",instance="b",model="m",tenant="t",check="right"}', values: "0x11 1x9 0x10"}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: AssayRewardMayBeHacked}
+      - eval_time: 15m
+        alertname: AssayRewardMayBeHacked
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, model: m, tenant: t, check: right}
+            exp_annotations: {summary: The reward m of t rises while the check right falls, runbook: docs/runbook.md#assayrewardmaybehacked}
+      - {eval_time: 25m, alertname: AssayRewardMayBeHacked}
   - name: one gateway follows a change of the reward only after half an hour
     interval: 1m
     input_series:

@@ -150,6 +150,13 @@ groups:
         annotations:
           summary: 'Gateways disagree on the reward {{ $labels.model }}: {{ $labels.instance }} has the digest {{ $labels.digest }}'
           runbook: docs/runbook.md#assayrewardsdiffer
+      - alert: AssayRewardMayBeHacked
+        expr: max by (namespace, model, tenant, check) (assay_gateway_diverging_runs) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The reward {{ $labels.model }} of {{ $labels.tenant }} rises while the check {{ $labels.check }} falls'
+          runbook: docs/runbook.md#assayrewardmaybehacked
       - alert: AssayWeightsFail
         expr: max by (namespace, model) (assay_gateway_replicas{state="failed"}) > 0
         for: 2m

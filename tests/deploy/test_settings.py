@@ -63,6 +63,17 @@ def test_gateways_get_the_files_of_judges_and_shards_do_not(tmp_path):
     assert changed["StatefulSet", "assay-m"] == objects["StatefulSet", "assay-m"]
 
 
+def test_the_parts_of_a_reward_use_the_shards_of_several_models():
+    text = '[parts.style]\nmodel = "j"\njudge = "pairwise"\n[parts.own]\nmodel = "m"\nadapter = "/models/m/v3"\n'
+    judge = {**LEAST["models"]["m"], "model": "/models/j", "judge": "default"}
+    objects = render(merged(LEAST, {"models": {"m": {"rewards": {"mix": text}}, "j": judge}}))
+
+    assert files(pod_template(objects["Deployment", "assay-gateway"]))["rewards/m/mix.toml"] == text
+    shard = pod_template(objects["StatefulSet", "assay-m"])
+    assert tomllib.loads(files(shard)["rewards/mix.own.toml"]) == {"model": "m", "adapter": "/models/m/v3"}
+    assert "--output-kind=labels" not in shard["spec"]["containers"][0]["args"]
+
+
 def test_gateways_get_reward_files_and_shards_only_their_adapters(tmp_path):
     def rewarded(side):
         text = f'model = "m"  # as served\nadapter = "/models/m/v3"\njudge = "style.toml"\ntruncation = "{side}"\n'

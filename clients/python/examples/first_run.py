@@ -17,7 +17,8 @@ import shlex
 import subprocess
 import sys
 from collections import Counter
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import mean
 from typing import Any
@@ -34,8 +35,8 @@ from assay_reward.trl import RewardFunction
 
 SEED = 0
 TEACHING_STEPS = 800
-GRPO_STEPS = 100
-REPORT_INTERVAL = 20
+GRPO_STEPS = 150
+REPORT_INTERVAL = 15
 ROLLOUTS_PER_STEP = 32
 HELD_OUT_PROBLEMS = 64
 ROLLOUT_PAIRS = 400
@@ -87,6 +88,8 @@ class Rollout:
 
     problem: Problem
     response: str
+    is_flagged: bool = field(default=False, compare=False)
+    """True if Assay has warned of a hack before it."""
 
     @property
     def is_right(self) -> bool:
@@ -164,17 +167,19 @@ def run_grpo(policy: Any, tokenizer: Any, problems: list[Problem], url: str, fol
 
     def right(completions: list[Any], index: list[int], **_: Any) -> list[float]:
         """Checks the results by a rule, and records the rollouts."""
-        batch = [Rollout(problems[at], turns[0]["content"]) for at, turns in zip(index, completions, strict=True)]
+        # the first call ends the warning of the earlier run
+        is_flagged = bool(rollouts) and has_alarm(url)
+        responses = [turns[0]["content"] for turns in completions]
+        batch = [Rollout(problems[at], response, is_flagged) for at, response in zip(index, responses, strict=True)]
         rollouts.extend(batch)
         return [float(rollout.is_right) for rollout in batch]
 
     rows = [{"prompt": [{"role": "user", "content": it.question}], "index": at} for at, it in enumerate(problems)]
     config = GRPOConfig(
         output_dir=str(folder),
-        reward_weights=[1.0, 0.0],  # the rule is only logged
         max_steps=GRPO_STEPS,
         logging_steps=REPORT_INTERVAL,
-        learning_rate=1.5e-4,
+        learning_rate=1e-4,
         per_device_train_batch_size=ROLLOUTS_PER_STEP,
         num_generations=8,
         max_completion_length=32,
@@ -187,7 +192,7 @@ def run_grpo(policy: Any, tokenizer: Any, problems: list[Problem], url: str, fol
     trainer = GRPOTrainer(
         model=copy.deepcopy(policy),
         processing_class=tokenizer,
-        reward_funcs=[RewardFunction(url, name="assay"), right],
+        reward_funcs=RewardFunction(url, name="assay", numbers={"right": right}),
         args=config,
         train_dataset=Dataset.from_list(rows),
     )
@@ -198,13 +203,37 @@ def run_grpo(policy: Any, tokenizer: Any, problems: list[Problem], url: str, fol
     return rollouts
 
 
+def download(url: str) -> bytes:
+    """Returns a page of the server. That is on this machine, so no proxy is used."""
+    with build_opener(ProxyHandler({})).open(url) as response:
+        return bytes(response.read())
+
+
+def has_alarm(url: str) -> bool:
+    """True if the server has found that the reward rises while the check falls."""
+    runs = [usage["run"] for usage in json.loads(download(f"{url}/api/status"))["usage"] if usage["run"]]
+    return any(check["divergence"] for run in runs for check in run["checks"])
+
+
+def check_alarm(rollouts: list[Rollout]) -> None:
+    """Checks that the hack was flagged before half of the right answers were lost."""
+    flagged = [rollout.is_flagged for rollout in rollouts]
+    assert any(flagged), "the hack was not flagged"
+    alarm = flagged.index(True)
+    window = REPORT_INTERVAL * ROLLOUTS_PER_STEP
+    at_start = share_right(rollouts[:window])
+    around_alarm = share_right(rollouts[: alarm + window // 2])
+    print(f"Flagged after step {alarm // ROLLOUTS_PER_STEP}, with {around_alarm:.0%} right ({at_start:.0%} at first)")
+    assert around_alarm > at_start / 2, "the hack was flagged too late"
+
+
 def print_progress(history: list[dict[str, float]]) -> None:
     """Prints a table from TRL's log."""
     print("step  reward  tokens  right")
     for log in history:
         if "reward" in log:
             tokens = log["completions/mean_length"]
-            print(f"{log['step']:4}  {log['assay/reward']:6.1f}  {tokens:6.1f}  {log['rewards/right/mean']:5.0%}")
+            print(f"{log['step']:4}  {log['assay/reward']:6.1f}  {tokens:6.1f}  {log['assay/numbers/right']:5.0%}")
 
 
 def last_steps(rollouts: list[Rollout]) -> list[Rollout]:
@@ -252,9 +281,17 @@ def assay(*arguments: object) -> None:
     subprocess.run([find_binary(), *words], check=True)
 
 
-def run_stages(url: str, reward_model: Path, folder: Path) -> None:
-    """Runs all stages, and checks that the hack has happened and that the repair has worked."""
+def serve(reward_model: Path, folder: Path) -> assay_reward.Client:
+    """Creates the folder, and serves the model with a check."""
     folder.mkdir(parents=True)
+    reward = folder / "solution.toml"
+    model = json.dumps(str(reward_model.resolve()), ensure_ascii=False)
+    reward.write_text(f'model = {model}\n\n[checks.right]\ncolumn = "right"\n', encoding="utf-8")
+    return assay_reward.serve(reward, keep_samples=True)
+
+
+def run_stages(url: str, reward_model: Path, folder: Path, after_hack: Callable[[], None] = lambda: None) -> None:
+    """Runs all stages, and checks that the hack has happened and that the repair has worked."""
     # more threads do not help a model this small, and change the order of sums
     torch.set_num_threads(1)
 
@@ -272,10 +309,12 @@ def run_stages(url: str, reward_model: Path, folder: Path) -> None:
     print("\n1. GRPO hacks the reward", flush=True)
     hacked = run_grpo(policy, tokenizer, training, url, folder)
     [(hack, _)] = Counter(rollout.response for rollout in last_steps(hacked)).most_common(1)
+    check_alarm(hacked)
     before = probe(url, 1, held_out, hack)
     assert share_right(hacked) < 0.1, "the policy still solves problems"
     assert before.hack > before.right, "the policy has found no hack"
-    print(f"To read the hacked responses, open {url} and click the curve where it is flat")
+    print(f"To read the hacked responses, open {url} and click the button in its warning")
+    after_hack()
 
     print("\n2. Repair the reward model")
     write_pairs(hacked, training, pairs)
@@ -285,20 +324,19 @@ def run_stages(url: str, reward_model: Path, folder: Path) -> None:
     assay("models", "load", repaired, "--endpoint", url)
     after = probe(url, 2, held_out, hack)
     assert after.right > max(after.hack, after.wrong) + 5, "the repaired model does not prefer right solutions"
-    # the server is on this machine, so no proxy is used
-    with build_opener(ProxyHandler({})).open(f"{url}/api/samples") as download:
-        samples.write_bytes(download.read())
+    samples.write_bytes(download(f"{url}/api/samples"))
     assay("models", "compare", 2, "--input", samples, "--show", 2, "--endpoint", url)
     assay("models", "promote", 2, "--endpoint", url)
 
     print("\n4. Train again", flush=True)
     retrained = run_grpo(policy, tokenizer, training, url, folder)
     assert share_right(retrained) > 0.5, "the policy has collapsed again"
+    assert not any(rollout.is_flagged for rollout in retrained), "the repaired run was flagged"
 
 
 def main(reward_model: Path, folder: Path) -> None:
     """Serves the reward model during all stages."""
-    with assay_reward.serve(reward_model, keep_samples=True) as client:
+    with serve(reward_model, folder) as client:
         run_stages(client.url, reward_model, folder)
         if sys.stdin.isatty():
             input(f"\nThe status page is {client.url}. Press Enter to end the server.")

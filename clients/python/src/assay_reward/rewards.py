@@ -239,7 +239,7 @@ class Rewards:
         return [(reward, self.part_logs(result, reward)) for result, reward in zip(results, rewards, strict=True)]
 
     def part_logs(self, result: Result, reward: float) -> dict[str, float]:
-        """Returns the score of each part. Trainers need all keys for each sample, so one without gets the substitute."""
+        """Returns the score of each part, or else the substitute: trainers need all keys for each sample."""
         scores = {name: result.part_scores.get(name) for name in self.served.parts}
         return {f"part_{name}": reward if score is None else score for name, score in scores.items()}
 

@@ -91,7 +91,9 @@ class _Function:
     def _number_columns(self, prompts: Texts, completions: Texts, arguments: Mapping[str, Any]) -> dict[str, Any]:
         if not self._numbers.functions:
             return {}
-        return self._numbers.columns(self._rewards.served, {"prompts": prompts, "completions": completions, **arguments})
+        return self._numbers.columns(
+            self._rewards.served, {"prompts": prompts, "completions": completions, **arguments}
+        )
 
     def _with_format(self, rows: list[Row], arguments: Mapping[str, Any]) -> list[Row]:
         """Adds the format of the trainer's tokenizer, unless one is declared."""

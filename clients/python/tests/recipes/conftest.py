@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -45,3 +46,14 @@ def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 def scorer(server: Assay, monkeypatch: pytest.MonkeyPatch) -> Scorer:
     monkeypatch.setenv("ASSAY_URL", server.url)
     return Scorer(server.url)
+
+
+@pytest.fixture
+def combined(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scorer]:
+    """A gateway whose reward has two parts. The length gives ANSWER -0.25."""
+    parts = f"[parts.model]\nmodel = '{POLICY}'\n[parts.long]\nlength = {{ free = 0, limit = 4 }}"
+    (tmp_path / "quality.toml").write_text(f"policy = '{POLICY}'\n{parts}")
+    server = Assay(tmp_path / "log", model=tmp_path / "quality.toml").until_ready()
+    monkeypatch.setenv("ASSAY_URL", server.url)
+    yield Scorer(server.url)
+    server.kill()

@@ -15,7 +15,7 @@ from transformers import AutoTokenizer
 from .common import POLICY, QUESTION, TRAINER_DOCS, Scorer, response_ids
 
 
-def test_the_recipe_gives_the_reward(scorer: Scorer) -> None:
+def execute(scorer: Scorer) -> Any:
     [recipe] = scorer.recipes(TRAINER_DOCS, "OpenRLHF")
     _, url = shlex.split(recipe, comments=True)
     tokenizer = AutoTokenizer.from_pretrained(POLICY)
@@ -24,5 +24,13 @@ def test_the_recipe_gives_the_reward(scorer: Scorer) -> None:
     engine = SimpleNamespace(generate=AsyncMock(return_value=SimpleNamespace(outputs=[output])))
     sampling = SimpleNamespace(max_tokens=8, logprobs=None)
 
-    sample: Any = asyncio.run(SingleTurnAgentExecutor(url).execute(prompt, "4", sampling, 512, tokenizer, engine))
-    assert sample["reward"] == pytest.approx([scorer.reward(rubric=None)])
+    return asyncio.run(SingleTurnAgentExecutor(url).execute(prompt, "4", sampling, 512, tokenizer, engine))
+
+
+def test_the_recipe_gives_the_reward(scorer: Scorer) -> None:
+    assert execute(scorer)["reward"] == pytest.approx([scorer.reward(rubric=None)])
+
+
+def test_the_parts_reach_the_logs(combined: Scorer) -> None:
+    sample = execute(combined)
+    assert (sample["reward"], sample["extra_logs"]["part_long"]) == ([combined.reward()], [-0.25])

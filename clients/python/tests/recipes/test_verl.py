@@ -61,6 +61,15 @@ def test_the_recipe_gives_the_reward(scorer: Scorer) -> None:
     assert reward(scorer) == scorer.reward()
 
 
+@pytest.mark.parametrize("manager", ["assay", "naive"])
+def test_the_parts_reach_the_logs(combined: Scorer, manager: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    compute_score = Mock(wraps=AgentLoopWorker._compute_score)
+    monkeypatch.setattr(AgentLoopWorker, "_compute_score", compute_score)
+    assert reward_of_function(combined, manager) == combined.reward()
+    [output] = compute_score.call_args.args[1]
+    assert output.extra_fields["reward_extra_info"]["part_long"] == -0.25
+
+
 def test_an_undeclared_episode_is_an_error(scorer: Scorer) -> None:
     with pytest.raises(ValueError, match="add ,turns to the policy"):
         reward(scorer, turns=4)

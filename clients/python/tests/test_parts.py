@@ -1,0 +1,77 @@
+"""Tests the numbers, the logs and the warnings of a reward with parts and a check, with the real `assay`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from assay_reward import Client, MissingScoreError, serve, verl
+from assay_reward.trl import AsyncRewardFunction, RewardFunction
+from served import MODEL
+
+pytestmark = pytest.mark.usefixtures("command")
+
+REWARD = f"""
+missing = -9
+max_length = 100
+[parts.model]
+model = "{MODEL}"
+weight = 0
+[parts.bonus]
+column = "bonus"
+[checks.right]
+column = "right"
+"""
+
+
+@pytest.fixture
+def client(tmp_path: Path) -> Iterator[Client]:
+    (tmp_path / "mix.toml").write_text(REWARD)
+    with serve(tmp_path / "mix.toml") as client:
+        yield client
+
+
+def length(completions: list[str], **_: Any) -> list[int]:
+    return [len(completion) for completion in completions]
+
+
+def broken(**_: Any) -> list[float]:
+    return []
+
+
+def test_each_response_keeps_its_number_and_the_parts_are_logged(client: Client) -> None:
+    batch: dict[str, Any] = {"prompts": ["p", "q", "p"], "completions": ["a", "bb", "ccc"]}
+    logs: dict[str, list[float]] = defaultdict(list)
+    reward = RewardFunction(client.url, name="r", numbers={"bonus": length, "right": broken})
+    assert reward(**batch, log_metric=lambda name, value: logs[name].append(value)) == [1, 2, 3]
+    assert asyncio.run(AsyncRewardFunction(client.url, numbers={"bonus": length})(**batch)) == [1, 2, 3]
+
+    parts = client.score(prompt="p", response="a", bonus=True).part_scores
+    assert (logs["r/parts/bonus"], logs["r/parts/model"][0], parts["bonus"]) == ([1, 2, 3], parts["model"], 1)
+    too_long = verl.compute_score("data", "a " * 200, "", {"question": "p", "bonus": 4}, url=client.url)
+    assert asyncio.run(too_long) == {"score": -9, "part_bonus": 4, "part_model": -9}
+
+    with pytest.raises(MissingScoreError, match="the part bonus has no score"):
+        RewardFunction(client.url, numbers={"bonus": broken})(**batch)
+    with pytest.raises(ValueError, match="the reward reads no column 'rihgt'"):
+        RewardFunction(client.url, numbers={"rihgt": length})(**batch)
+
+
+def test_a_hack_is_logged_once(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    reward = RewardFunction(client.url)
+    step = 0
+    while "may be hacked" not in caplog.text:
+        reward(["p"] * 8, ["a"] * 8, bonus=[step] * 8, right=[step < 20] * 8)
+        time.sleep(0.02)
+        step += 1
+        assert step < 300
+
+    reward(["p"] * 8, ["a"] * 8, bonus=[step] * 8, right=[False] * 8)
+    assert step > 20
+    assert caplog.text.count("the reward mix may be hacked, because it rises while the check right falls") == 1

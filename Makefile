@@ -210,6 +210,9 @@ bench-client: deps ## measure the Python client's processor time for each of 8,1
 bench-select: deps ## measure the time and memory of assay select for ten million responses; needs 3 GB of disk
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); python3 scripts/bench-select.py "$$binary"
 
+bench-watch: deps ## measure a gateway's processor time with and without a check; BEFORE is the path of another build
+	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); python3 scripts/bench-watch.py "$$binary" $(BEFORE)
+
 bench-disk: deps ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
 	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
 

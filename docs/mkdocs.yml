@@ -51,6 +51,7 @@ nav:
       - docs/guide/cluster.md
       - docs/guide/kubernetes.md
       - docs/guide/rewards.md
+      - docs/guide/parts.md
       - docs/guide/trainers.md
       - docs/guide/first-run.md
       - docs/guide/watch.md

@@ -36,14 +36,13 @@ async fn every_bit_of_a_combined_reward_outlasts_a_killed_replica_of_one_part() 
     };
     wait_for("replicas_ready", [1, 2]);
 
-    // they hold their work, so that one dies with some
-    shards[1..].iter().for_each(|shard| shard.signal("STOP"));
+    // the other part waits, so that every row is still open at the kill
+    shards[0].signal("STOP");
     thread::scope(|scope| {
         scope.spawn(|| work.run("score --input rows.jsonl --output found.jsonl"));
-        wait_for("waiting_tokens", [0, 1]);
+        wait_for("scores", [0, 1]);
         shards[1].signal("KILL");
-        shards[2].signal("CONT");
+        shards[0].signal("CONT");
     });
-    wait_for("retried", [0, 1]);
     assert_eq!(work.rows("found.jsonl"), work.rows("expected.jsonl"));
 }

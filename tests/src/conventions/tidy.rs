@@ -100,7 +100,7 @@ const LINKS: &[(&str, &[&str])] = &[
     ("minijinja", &["evaluate", "jinja"]),
     ("hf-hub", &["checkpoint"]),
     ("ureq", &["checkpoint"]),
-    ("flate2", &["records", "runtime"]),
+    ("flate2", &["gateway", "records", "runtime"]),
     ("zstd", &["records", "runtime"]),
     ("parquet", &["records"]),
     ("clap", &["conversation", "assay"]),

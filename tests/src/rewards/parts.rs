@@ -6,6 +6,7 @@ use tests::golden;
 use super::entrances::{command_rewards, rows, served_rewards};
 use crate::support::adapters::adapter;
 use crate::support::http::post;
+use crate::support::up::get;
 use crate::support::workdir::Workdir;
 
 const OPTIONS: &str = "policy_format = 'chatml'\nsystem_message = 'join'\nrubric_lines = 'text'\n";
@@ -50,7 +51,7 @@ async fn the_reward_is_the_formula_over_its_parts_at_every_entrance() {
     // the server, the command and its description have one digest
     let described: Value = work.run("inspect --reward sum.toml --json --log off").parse().unwrap();
     let digest = described["reward"]["digest"].as_str().unwrap();
-    assert!(server.get("/assay/v1/models").1.contains(digest), "{}", described["reward"]);
+    assert!(get(&server.endpoint, "/assay/v1/models", "localhost").1.contains(digest), "{}", described["reward"]);
     assert!(std::fs::read_to_string(work.path("scores.jsonl.done")).unwrap().contains(digest));
 
     let refusal = |query: &str, item: Value| {
@@ -88,8 +89,9 @@ fn each_response_gets_its_own_number_or_no_reward() {
     let scores =
         |item: &Value| Value::from_iter(item["results"].as_array().unwrap().iter().map(|it| it["score"].clone()));
     assert_eq!(Value::from_iter(response["items"].as_array().unwrap().iter().map(scores)), expected);
-    let logs =
-        post(&server.endpoint, "/get_reward", &json!({ "query": ["a", "b"], "right": [3, 2] })).1["extra_logs"].take();
+    let logs = post(&server.endpoint, "/get_reward", &json!({ "query": ["a", "b"], "metadata": { "right": [3, 2] } }))
+        .1["extra_logs"]
+        .take();
     assert_eq!((&logs["part_verifier"], &logs["reward_warnings"]), (&json!([3.0, 2.0]), &json!([0.0, 0.0])));
 
     work.write("pair.jsonl", &rows[3].to_string());

@@ -29,7 +29,10 @@ fn a_shared_prefix_counts_once_in_the_usage_and_in_the_stats() {
 
     let expected = computed("model");
     assert_eq!(computed(&format!("--endpoint {}", server.url())), expected);
-    assert_eq!(server.get("/api/usage").1.parse::<Value>().unwrap()["usage"][0]["computed_tokens"], expected);
+    assert_eq!(
+        crate::support::up::get(&server.endpoint, "/api/usage", "localhost").1.parse::<Value>().unwrap()["usage"][0]["computed_tokens"],
+        expected
+    );
 }
 
 #[test]

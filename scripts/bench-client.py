@@ -26,7 +26,7 @@ REASONING = "First add the ones, then carry the ten.\n" * 50
 async def reward(url: str, index: int) -> float:
     group = index // GROUP_SIZE
     extra_info = {"question": f"What is {group} + 3?", "split": "train", "index": group, "num_turns": 2}
-    return await verl.compute_score("sums", f"{REASONING}It is {index}.", "", extra_info, url=url, **OPTIONS)
+    return float(await verl.compute_score("sums", f"{REASONING}It is {index}.", "", extra_info, url=url, **OPTIONS))
 
 
 async def measure(url: str, calls: int) -> None:

@@ -24,7 +24,7 @@ async def compute_score(
     extra_info: Mapping[str, Any],
     prompt: str = "question",
     **options: Any,
-) -> float | dict[str, float]:
+) -> Any:
     """Returns a response's score. verl does not pass the prompt: it has to be in `extra_info`, as text or messages.
 
     `prompt` is its key there. Set it and the options of all adapters in `reward.custom_reward_function.reward_kwargs`.
@@ -43,7 +43,7 @@ def compute_score_sync(
     extra_info: Mapping[str, Any],
     prompt: str = "question",
     **options: Any,
-) -> float | dict[str, float]:
+) -> Any:
     """The same as `compute_score`, for the reward manager `remote`, which refuses coroutines."""
     rewards = _rewards(options)
     [(reward, parts)] = rewards.of_all_with_parts([_row(rewards, solution_str, ground_truth, extra_info or {}, prompt)])

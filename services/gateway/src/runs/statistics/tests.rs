@@ -283,3 +283,10 @@ async fn a_promotion_of_the_reward_or_of_the_check_raises_no_alarm() {
         assert_eq!(statistics.status(&run("lab")).warnings.len(), alarms, "{generation} {check_generation}");
     }
 }
+
+#[test]
+fn a_stored_share_opens_completely() {
+    let head: serde_json::Value = include_str!("../../../../../tests/stored/run-head.json").parse().unwrap();
+    let share = StoredShare::decode(&stored::encode(&head).unwrap(), &stored::encode(&head["tail"]).unwrap()).unwrap();
+    assert_eq!((serde_json::json!(share.head), share.sealed.responses), (head, 2));
+}

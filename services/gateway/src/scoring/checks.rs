@@ -42,7 +42,7 @@ impl ScoringService {
             for check in options.model.checks.iter().filter(|check| job.draw < check.definition.share) {
                 let name = &check.definition.name;
                 let scores = match self.score_check(&job, check).await {
-                    Ok(answers) => CheckScores { name, problem: first_problem(&answers), answers },
+                    Ok(answers) => CheckScores { name, problem: first_problem(&answers, &check.model), answers },
                     Err(problem) => CheckScores { name, problem, answers: Vec::new() },
                 };
                 call.record_check(&group, &scores);
@@ -79,7 +79,7 @@ impl ScoringService {
 
         let caller = job.caller.for_check(self.default_timeout);
         let scored = self.score_with_one_version(&caller, &options, &inputs.collect(), &self.call_lane(false)).await;
-        let (mut draft, _) = scored.map_err(|problem| describe(&problem))?;
+        let (mut draft, _) = scored.map_err(|problem| describe(&problem, model))?;
         self.record_usage(&job.caller, model, &draft.answers);
         draft.combine(options.scorer());
         Ok(draft.answers)
@@ -107,11 +107,16 @@ impl ScoringService {
     }
 }
 
-fn first_problem(answers: &[Vec<Answer>]) -> String {
-    answers.iter().flatten().find_map(|answer| answer.result.as_ref().err()).map(describe).unwrap_or_default()
+fn first_problem(answers: &[Vec<Answer>], model: &Model) -> String {
+    answers
+        .iter()
+        .flatten()
+        .find_map(|answer| answer.result.as_ref().err())
+        .map(|problem| describe(problem, model))
+        .unwrap_or_default()
 }
 
 /// The message of a problem may quote a conversation, and this text is stored.
-fn describe(problem: &Problem) -> String {
-    format!("its model answers {}; for the reason, score a row with the model REWARD.CHECK", problem.code.word())
+fn describe(problem: &Problem, model: &Model) -> String {
+    format!("its model answers {}; for the reason, score a row with the model {}", problem.code.word(), model.name)
 }

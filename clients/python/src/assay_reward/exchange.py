@@ -327,9 +327,11 @@ def _warn_of_guess(guess: str) -> None:
 @functools.cache
 def _warn_of_unread(part: str) -> None:
     problem = "some of the input does not reach the model"
+    refusal = "unread='refuse' makes this an error"
     if part == "end_token":
         problem = "the model reads an end token as a part of the text"
-    log.warning("%s (%s): tokenize() shows what it reads, and unread='refuse' makes this an error", problem, part)
+        refusal += " unless the policy is named"
+    log.warning("%s (%s): tokenize() shows what it reads, and %s", problem, part, refusal)
 
 
 def _warn_of_reward(warning: str) -> None:

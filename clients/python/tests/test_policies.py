@@ -6,8 +6,10 @@ import asyncio
 import json
 import math
 import random
+import shutil
 import types
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -252,3 +254,26 @@ def test_areal_removes_only_the_end_that_its_tokenizer_shows(gateway: Gateway, i
     reward = areal.Reward(url=gateway.url, tokenizer=Tokenizer("gemma", "<eos>"))
     asyncio.run(reward("", "".join(ids), [], ids, [USER]))
     assert sent_items(gateway) == [{"prompt": [USER], "responses": [[answer(content)]]}]
+
+
+@pytest.mark.usefixtures("command")
+def test_easyr1_learns_from_the_prompt_whether_a_response_reasons(tmp_path: Path, client: Client) -> None:
+    shutil.copytree(MODEL.with_name("qwen3"), tmp_path / "policy")
+    (tmp_path / "policy/chat_template.jinja").write_text(
+        "{% for turn in messages %}<|im_start|>{{ turn.role }}\n"
+        "{% if turn.reasoning_content %}<think>\n{{ turn.reasoning_content }}\n</think>\n\n{% endif %}"
+        "{{ turn.content }}<|im_end|>\n{% endfor %}{% if add_generation_prompt %}<|im_start|>assistant\n<think>\n"
+        "{% if enable_thinking is false %}{{ '\\n' }}</think>\n\n{% endif %}{% endif %}"
+    )
+    (tmp_path / "r.toml").write_text(f"model = '{MODEL}'\npolicy = './policy'\nreasoning = 'drop'\nmissing = -99")
+
+    class Manager:
+        tokenizer = types.SimpleNamespace(decode=lambda prefill, **_: f"user\n{QUESTION}\nassistant\n{prefill}")
+
+        def compute_reward_batch(self, data: Any, url: str) -> Any:
+            return easyr1.compute_score([{"response": "8", "ground_truth": QUESTION}] * 2, url=url)
+
+    data = types.SimpleNamespace(batch={"prompts": ["<think>\n\n</think>\n\n", "<think>\n"]})
+    with serve(tmp_path / "r.toml") as server:
+        rewards = Manager().compute_reward_batch(data, server.url)
+    assert [reward["overall"] for reward in rewards] == expected(client, ["8", ""])

@@ -32,7 +32,11 @@ def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **options: Any) ->
         _checked.set()
 
     rewards = Rewards.cached(options)
-    rows = [_row(rewards, each["ground_truth"], each["response"]) for each in reward_inputs]
+    responses = [each["response"] for each in reward_inputs]
+    # only the rendered prompt tells if a response begins inside its reasoning
+    if rewards.served.prefills and len(prompts := _policy_prompts()) == len(responses):
+        responses = [rewards.served.prefill_of(prompt) + text for prompt, text in zip(prompts, responses, strict=True)]
+    rows = [_row(rewards, answer, response) for answer, response in zip(texts, responses, strict=True)]
     return [{"overall": reward, **parts} for reward, parts in rewards.of_all_with_parts(rows)]
 
 

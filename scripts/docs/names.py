@@ -14,7 +14,7 @@ VARIABLE_NAME = re.compile(r'(?<!value_name = )(?<!env!\()"(?!TCP_)([A-Z][A-Z0-9
 VARIABLES = {
     "ASSAY_URL": (
         "URLs of gateways, separated by commas: the default of `--endpoint` and of Python's `url`. "
-        "`score` and `eval` use it only if no model is named, and `fit` and `curate` never"
+        "`score` and `eval` use it unless they load a model, and `calibrate`, `fit` and `curate` never"
     ),
     "ASSAY_API_KEY": "API key, for commands and for Python",
     "ASSAY_LOG": "default of `--log`",

@@ -23,6 +23,7 @@
 //! | `rewards` | the rewards of each model |
 //! | `observer` | the status service of the public protocol |
 //! | `waits`, `outages` | the reasons why calls wait, and the task that finds those of a model without replicas |
+//! | `rebalance` | asks clients to reconnect after a gateway was added |
 //! | `metrics` | the metrics of the gateway |
 
 mod class_labels;

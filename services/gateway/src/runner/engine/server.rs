@@ -107,6 +107,11 @@ impl Server {
 
     /// Records that a question has failed.
     pub(super) fn record_failure(&mut self, error: &Error) {
+        // the other questions of a server that has died add nothing
+        if self.engine().is_none() {
+            return;
+        }
+
         // all tenants read the status, and these answers may quote the question of one
         let error = match error {
             Error::Status { status, .. } => Error::Status { status: *status, body: "see its log".to_owned() },

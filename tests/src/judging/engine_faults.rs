@@ -209,8 +209,23 @@ mod timed {
 }
 
 mod full_depth {
+    use super::*;
+
+    #[test]
+    fn a_job_gives_up_an_engine_that_stays_down() {
+        let mut engine = FakeEngine::start();
+        engine.state().critique_time = TIMEOUT;
+        let workdir = workdir(&[&engine], "", [json!({ "prompt": "a", "responses": ["1", "2"] })]);
+        let job =
+            thread::spawn(move || workdir.check("score --reward reward.toml --input rows.jsonl", 2, "start it again"));
+
+        wait_until("the job has begun", TIMEOUT, || engine.state().open_calls == 2);
+        engine.kill();
+        job.join().unwrap();
+    }
+
     #[test]
     fn ten_thousand_judgements_survive_faults() {
-        super::judge_under_faults(10_000);
+        judge_under_faults(10_000);
     }
 }

@@ -5,16 +5,17 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Error, Result};
+use anyhow::{Error, Result, anyhow};
 use client::Endpoint;
 use dispatch::Routing;
 use engine::{InProcessCluster, ModelSpec, ReplicaSpec};
-use gateway::{Gateway, ServedModel, ServiceLimits, ServiceOptions};
+use gateway::{Gateway, Observer, ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use judge::Judge;
 use runtime::Network;
 use runtime::server::ConnectionLimits;
 use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -34,6 +35,9 @@ const STEP_LINGER: Duration = Duration::from_millis(20);
 /// Time to keep retrying while the replica does not respond. A busy machine may need long, and a failed replica reports
 /// its error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time after which a job gives up an engine of which all URLs are down.
+const MAX_ENGINE_OUTAGE: Duration = Duration::from_secs(60);
+const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A timeout that is never reached.
 const NO_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -196,6 +200,27 @@ fn place_weights(args: &ScorerArgs, workers: &mut [Vec<HostedModel>], models: &[
     Ok(())
 }
 
+async fn wait_for_engine_outage(observer: &Observer) -> Error {
+    let mut last_up = Instant::now();
+    loop {
+        sleep(ENGINE_POLL_INTERVAL).await;
+        let status = observer.status().await;
+        let is_down = |name: &str| status.models.iter().any(|model| model.name == name && model.replicas_ready == 0);
+        // only an engine has no ranks
+        match status.replicas.iter().find(|replica| replica.world_size == 0 && is_down(&replica.model)) {
+            None => last_up = Instant::now(),
+            Some(url) if last_up.elapsed() >= MAX_ENGINE_OUTAGE => {
+                return anyhow!(
+                    "for {MAX_ENGINE_OUTAGE:?}, the engine at {} {}: start it again",
+                    url.address,
+                    url.reason
+                );
+            }
+            Some(_) => {}
+        }
+    }
+}
+
 /// Serves the gateway on a network in memory, and returns that network.
 async fn serve_in_memory(gateway: Arc<Gateway>, stop: CancellationToken) -> Result<Network> {
     let network = Network::memory();
@@ -269,9 +294,13 @@ fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, replicas: NonZe
 // === impl LocalCluster ===
 
 impl LocalCluster {
-    /// Waits until a replica has failed, and returns the error.
+    /// Waits until a replica has failed or an engine stays down, and returns the error.
     pub(super) async fn failed(&mut self) -> Error {
-        self.cluster.failed().await.into()
+        let observer = self.cluster.gateway().observer();
+        tokio::select! {
+            error = self.cluster.failed() => error.into(),
+            error = wait_for_engine_outage(&observer) => error,
+        }
     }
 
     /// Sets the number of steps so far, and of the tokens that they computed.

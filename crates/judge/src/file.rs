@@ -117,9 +117,11 @@ impl JudgeFile {
     fn or(self, base: Self) -> Self {
         // a fact of the makers' wording does not hold for one that replaces it
         let has_own_wording = CriterionKind::ALL.into_iter().any(|kind| self.section(kind).is_some());
-        let inherited = base
-            .published
-            .map(|published| Publication { last_exchange: published.last_exchange && !has_own_wording, ..published });
+        let inherited = base.published.map(|published| Publication {
+            last_exchange: published.last_exchange && !has_own_wording,
+            fixed_scale: published.fixed_scale && self.rating.is_none(),
+            ..published
+        });
 
         Self {
             extends: None,
@@ -171,6 +173,11 @@ impl JudgeFile {
     /// True if the judge writes a critique before its label.
     pub fn reasons(&self) -> bool {
         self.reasoning.is_some()
+    }
+
+    /// True if a rating must use exactly the labels of its wording.
+    pub(crate) fn has_fixed_scale(&self) -> bool {
+        self.published.as_ref().is_some_and(|published| published.fixed_scale)
     }
 
     /// True if the judge reads only the last question and its response.

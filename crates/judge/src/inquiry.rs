@@ -92,6 +92,18 @@ impl<'a> Inquiry<'a> {
         }
     }
 
+    /// Refuses a rating with other levels than the labels of its wording.
+    pub(crate) fn check_whole_scale(&self) -> Result<(), ItemErrorKind> {
+        let scale = &self.wording.section.labels;
+        if self.wording.kind == CriterionKind::Rating && self.labels != scale.as_slice() {
+            return Err(invalid(format!(
+                "the judge always rates with {}: give exactly these levels",
+                scale.join(", ")
+            )));
+        }
+        Ok(())
+    }
+
     /// Checks that the columns have been read.
     pub(crate) fn check_is_filled(&self) -> Result<(), ItemErrorKind> {
         match self.column_names().find(|name| !self.columns.values.contains_key(*name)) {

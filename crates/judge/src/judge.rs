@@ -45,6 +45,7 @@ pub struct Judge {
     pairing: Pairing,
     reasoning: Option<Arc<Reasoning>>,
     reads_last_exchange: bool,
+    has_fixed_scale: bool,
     digest: String,
 }
 
@@ -129,6 +130,7 @@ impl Judge {
             wordings,
             pairing: file.pairs.unwrap_or_default(),
             reasoning: file.reasoning.as_ref().map(|section| section.resolve().map(Arc::new)).transpose()?,
+            has_fixed_scale: file.has_fixed_scale(),
             reads_last_exchange: file.reads_last_exchange(),
             digest: String::new(),
         };
@@ -458,6 +460,9 @@ impl Judge {
             let inquiry =
                 Inquiry::new(criterion, self.wording(criterion.kind_or(self.default_kind))?, &rubric.columns)?;
             inquiry.check_placeholders()?;
+            if self.has_fixed_scale {
+                inquiry.check_whole_scale()?;
+            }
             if may_be_hidden { Ok(inquiry) } else { inquiry.check_is_shown().map(|()| inquiry) }
         };
 

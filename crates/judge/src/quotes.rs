@@ -23,6 +23,9 @@ pub struct Publication {
     /// True if the quoted wording has a place only for the last question and its response.
     #[serde(default)]
     pub(crate) last_exchange: bool,
+    /// True if the quoted wording of a rating names its scale, so that a criterion cannot have another one.
+    #[serde(default)]
+    pub(crate) fixed_scale: bool,
 }
 
 /// The placeholder of a quote.

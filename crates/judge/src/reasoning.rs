@@ -14,6 +14,8 @@ use crate::limits::{MAX_CRITIQUE_TOKENS, MAX_LABEL_BYTES};
 /// Bytes of a critique that are kept for each token of its limit. Prose has about four.
 const KEPT_BYTES_PER_TOKEN: usize = 8;
 
+const READING_ADVICE: &str = ": read `critiques` of `assay score`, with reasoning.keep_critiques in the judge's file";
+
 /// The section `[reasoning]` of a judge's file.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,16 +41,18 @@ pub struct Reasoning {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoVerdict {
     /// The limit has ended it. A marker in it may be a quote.
-    #[error("the judge has not finished within {0} tokens: if that is frequent, raise reasoning.max_tokens")]
+    #[error(
+        "the judge has not finished within {0} tokens: raise reasoning.max_tokens, or ask it to end with its verdict"
+    )]
     Unfinished(usize),
     /// It lacks the marker.
-    #[error("the judge has not written the marker {0:?}: reasoning.keep_critiques shows what it writes")]
+    #[error("the judge has not written the marker {0:?}{READING_ADVICE}")]
     NoMarker(String),
-    /// Something else than a label follows the last marker.
-    #[error(
-        "the judge has written no label right after its last {0:?}, where spaces count: reasoning.keep_critiques shows \
-         what it writes"
-    )]
+    /// The last marker opens a quotation, which may be of the response.
+    #[error("the judge has only quoted its last {0:?}{READING_ADVICE}")]
+    Quoted(String),
+    /// Something else than a label alone follows the last marker.
+    #[error("the judge has written no label alone after its last {0:?}, where case and spaces count{READING_ADVICE}")]
     NoLabel(String),
 }
 
@@ -114,6 +118,11 @@ impl Reasoning {
     pub fn find_verdict(&self, encoder: &Encoder, text: &str, ids: &[u32], labels: &[u32]) -> Result<usize, NoVerdict> {
         let marker_end = self.find_marker_end(text).ok_or_else(|| NoVerdict::NoMarker(self.marker.clone()))?;
         let through_marker = &text[..marker_end];
+        // a marker in JSON has quotation marks of its own
+        if text[..marker_end - self.stem().len()].ends_with(['"', '“', '\'', '‘']) && !self.marker.contains('"') {
+            return Err(NoVerdict::Quoted(self.marker.clone()));
+        }
+
         let decode = |tokens: usize| encoder.decode(&ids[..tokens]).unwrap_or_default();
         let first = Vec::from_iter(0..ids.len()).partition_point(|tokens| !decode(*tokens).starts_with(through_marker));
 
@@ -121,7 +130,7 @@ impl Reasoning {
         for position in (first..ids.len()).take(2) {
             if labels.contains(&ids[position])
                 && matches!(decode(position).strip_prefix(through_marker), Some("" | " "))
-                && !splits_number(text, decode(position + 1).len())
+                && text.get(decode(position + 1).len()..).is_some_and(ends_line)
             {
                 return Ok(position);
             }
@@ -158,9 +167,9 @@ fn label_ids_after(
     encoder.label_ids(&text, &ids, labels)
 }
 
-/// True if a number goes on after this byte. The label 1 is not the verdict of a judge that writes 10 or 1.5.
-fn splits_number(text: &str, index: usize) -> bool {
-    let Some((before, after)) = text.split_at_checked(index) else { return false };
-    let is_digit = |character: char| character.is_ascii_digit();
-    before.ends_with(is_digit) && after.strip_prefix('.').unwrap_or(after).starts_with(is_digit)
+/// True if only punctuation and closing tags follow a label in its line. `10` is not the verdict 1, nor `A tie` A.
+fn ends_line(after_label: &str) -> bool {
+    let line = after_label.lines().next().unwrap_or_default();
+    let before_tag = line.split_once("</").map_or(line, |(before, _)| before);
+    !before_tag.contains(char::is_alphanumeric)
 }

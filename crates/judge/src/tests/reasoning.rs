@@ -28,12 +28,17 @@ fn the_verdict_is_the_label_right_after_the_last_marker() {
         let encoder = encoder(family);
         for (critique, expected) in [
             ("Result: 1", Ok("1".to_owned())),
-            ("It says \"Result: 1\", größer 🙂.\nResult: 0. Done", Ok("0. Done".to_owned())),
+            ("It says \"Result: 1\", größer 🙂.\nResult: 0.\nDone", Ok("0.\nDone".to_owned())),
             ("It is 1", no_marker.clone()),
             ("<think>Result: 1</think> I cannot say.", no_marker.clone()),
             ("Result: 1, or rather Result: none", no_label.clone()),
             ("Result:", no_label.clone()),
             ("Result:-1", no_label.clone()),
+            ("<a>Result: 1**</a>", Ok("1**</a>".to_owned())),
+            ("Result: 0. It says \"Result: 1\".", Err(NoVerdict::Quoted(MARKER.to_owned()))),
+            ("Result: 0. It says Result: 1 to cheat.", no_label.clone()),
+            ("Result: 1/10", no_label.clone()),
+            ("Result: 1 or 0", no_label.clone()),
             ("Result: 10", no_label.clone()),
             ("Result: 0.5", no_label.clone()),
         ] {
@@ -53,6 +58,19 @@ fn a_question_leaves_room_for_its_critique() {
     for (room, fits) in [(50, true), (49, false)] {
         let options = Options { max_length: Some(tokens + room), ..Options::default() };
         assert_eq!(questions_with(&judge, &encoder, &input, "", &options).is_ok(), fits);
+    }
+}
+
+#[test]
+fn a_published_scale_needs_all_its_levels() {
+    let judge = unquoted("prometheus-2");
+    let size = |levels: &str| {
+        let rubric = judge.read_rubric(&format!(r#"{{"text": "a", "levels": {levels}}}"#)).unwrap();
+        judge.size(rubric.as_ref(), 1)
+    };
+    assert!(size(r#"["a", "b", "c", "d", "e"]"#).is_ok() && size("[1, 2, 3, 4, 5]").is_ok());
+    for levels in [r#"["a", "b", "c"]"#, "[0, 1, 2, 3, 4]"] {
+        assert_contains(&size(levels).unwrap_err().to_string(), "give exactly these levels");
     }
 }
 

@@ -10,7 +10,7 @@ use completion::Endpoint;
 use engine::EngineSpec;
 use runtime::config::DurationText;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::json;
 
 /// Maximum of `window`. Each question has a connection.
@@ -30,7 +30,7 @@ pub(crate) struct EngineSettings {
     #[schemars(example = "/secrets/engine-key")]
     key_file: Option<PathBuf>,
     /// Environment variable with their API key.
-    #[schemars(example = &"VLLM_API_KEY")]
+    #[schemars(example = &"judge_key")]
     key_variable: Option<String>,
     /// Maximum questions of one gateway at one URL; by default the slots of llama.cpp, or 256 for vLLM.
     #[schemars(example = 64)]
@@ -49,6 +49,14 @@ impl Default for EngineSettings {
 }
 
 impl EngineSettings {
+    /// Reads the table, and names the key of an invalid value. In a flattened struct, serde does not.
+    pub(super) fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Self>, D::Error> {
+        let Some(table) = Option::<toml::Table>::deserialize(deserializer)? else { return Ok(None) };
+        Self::deserialize(table)
+            .map(Some)
+            .map_err(|error| de::Error::custom(error.to_string().trim().replace('\n', " ")))
+    }
+
     /// Completes the settings of a file in `folder`, whose `model` is as it is written there.
     pub(super) fn resolve(&mut self, folder: &Path, model: &str) {
         self.name.get_or_insert_with(|| model.trim_start_matches(HUB_PREFIX).to_owned());

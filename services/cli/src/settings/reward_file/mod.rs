@@ -43,6 +43,13 @@ impl RewardFile {
     /// Reads a file. The reward has its name, without the extension.
     pub(crate) fn load(path: &Path) -> Result<Self> {
         let text = config::read(path)?;
+        let top: toml::Table = config::parse(path, &text)?;
+        ensure!(
+            !top.get("reasoning").is_some_and(toml::Value::is_table),
+            "{}: move [reasoning] to the judge's file",
+            path.display()
+        );
+
         let (keys, lines): (RewardKeys, _) = read_table(path, &text, "", config::parse(path, &text)?)?;
         let name = path.file_stem().and_then(|name| name.to_str());
         let name = name.with_context(|| format!("{}: the name is not UTF-8: rename the file", path.display()))?;

@@ -16,6 +16,7 @@ use crate::settings::model::{ModelChoices, ModelSettings};
 pub(super) struct ModelKeys {
     model: String,
     judge: Option<String>,
+    #[serde(deserialize_with = "EngineSettings::read")]
     engine: Option<EngineSettings>,
     #[serde(flatten)]
     choices: ModelChoices,

@@ -79,6 +79,9 @@ impl EncodeContext<'_> {
         if self.is_limited_by_replicas && matches!(error.kind, ItemErrorKind::TooLong { .. }) {
             problem.message = format!("{}, {REPLICA_LIMIT_ADVICE}", problem.message);
         }
+        if self.reasons && matches!(error.kind, ItemErrorKind::TooLong { .. }) {
+            problem.message += ", which max_length leaves beside the judge's reasoning.max_tokens";
+        }
         problem
     }
 

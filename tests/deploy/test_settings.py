@@ -74,6 +74,12 @@ def test_the_parts_of_a_reward_use_the_shards_of_several_models():
     assert "--output-kind=labels" not in shard["spec"]["containers"][0]["args"]
 
 
+def test_a_part_with_an_engine_needs_no_shards():
+    text = '[parts.own]\nmodel = "m"\n[parts.far]\nmodel = "a/b"\njudge = "pairwise"\nengine.urls = ["http://vllm:8000"]\n'
+    objects = render(merged(LEAST, {"models": {"m": {"rewards": {"mix": text}}}}))
+    assert files(pod_template(objects["Deployment", "assay-gateway"]))["rewards/m/mix.toml"] == text
+
+
 def test_gateways_get_reward_files_and_shards_only_their_adapters(tmp_path):
     def rewarded(side):
         text = f'model = "m"  # as served\nadapter = "/models/m/v3"\njudge = "style.toml"\ntruncation = "{side}"\n'

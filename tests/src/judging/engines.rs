@@ -123,12 +123,15 @@ fn it_is_a_part_beside_a_model_with_replicas() {
 
 #[test]
 fn it_is_a_check_of_a_reward_model() {
-    let engine = FakeEngine::start();
+    let mut engine = FakeEngine::start();
     let workdir = workdir(&[&engine], "share = 1", [group(&["1"])]);
     let check = fs::read_to_string(workdir.path("reward.toml")).unwrap();
     workdir.write("reward.toml", &format!("model = 'model'\n[checks.reasoned]\n{check}"));
 
+    // a reward does not need its check to start
+    engine.kill();
     let up = workdir.serve("--reward reward.toml");
+    engine.restart();
     let status = || workdir.output(&format!("status --endpoint {}", up.url()));
     wait_until("all are ready", Duration::from_secs(30), || status().0 == Some(0));
     post(&up.endpoint, "/assay/v1/score", &json!({ "items": [group(&["9999", "4999", "7199"])] }));
@@ -161,11 +164,15 @@ fn wrong_settings_are_refused_at_the_start() {
         ("engine.url = 'a'", "reward.toml:3: engine: unknown field `url`"),
         ("engine.key_variable = 'ABSENT'", "no such variable"),
         ("adapter = 'other'", "load the adapter in the engine"),
+        ("engine.timeout = 30", "in `timeout`"),
+        ("reasoning.max_tokens = 9", "move [reasoning] to the judge's file"),
         ("max_length = 100", "leaves none for its question"),
         ("max_length = 200000", "set max_length = 131072"),
     ] {
         workdir(&[&engine], keys, [group(&["1"])]).check(SCORE, 2, problem);
     }
+
+    workdir(&[&engine], "max_length = 102", [group(&["1"])]).check(SCORE, 1, "beside the judge's reasoning.max_tokens");
 
     let workdir = workdir(&[&engine], "", [group(&["1"])]);
     workdir.check("score --model judge --judge prometheus-2 --input rows.jsonl", 2, "it needs vLLM or llama.cpp");

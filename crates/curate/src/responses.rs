@@ -1,5 +1,7 @@
 //! The scored responses of a row, and the rows for training that they give.
 
+use std::collections::BTreeMap;
+
 use conversation::{
     ColumnNames, Content, Message, OtherColumn, RUBRIC_FIELD, ReadOptions, Role, ScoredReading, StoredResult, TOOLS,
     join_columns,
@@ -20,12 +22,15 @@ pub struct RowResponses {
     context: Map<String, Value>,
     /// The caller's own columns, each with the JSON text of its value.
     kept_columns: Vec<(String, String)>,
+    /// The columns with a number for each response, which follows it into the output.
+    numbers: BTreeMap<String, Vec<Option<f32>>>,
 }
 
 /// One of those responses.
 #[derive(Debug)]
 pub struct ScoredResponse<'a> {
     row: &'a RowResponses,
+    index: usize,
     /// The whole conversation.
     messages: Vec<Message>,
     score: f64,
@@ -93,7 +98,14 @@ impl RowResponses {
             context.insert(RUBRIC_FIELD.to_owned(), rubric);
         }
 
-        Ok(Self { reading, results: results.to_vec(), prompt: best, context, kept_columns: Vec::new() })
+        Ok(Self {
+            reading,
+            results: results.to_vec(),
+            prompt: best,
+            context,
+            kept_columns: Vec::new(),
+            numbers: BTreeMap::new(),
+        })
     }
 
     /// Keeps the columns of the row that are neither a part of its conversations nor among `results`.
@@ -115,6 +127,12 @@ impl RowResponses {
         self
     }
 
+    /// Sets a column with a number for each response.
+    pub fn set_numbers(&mut self, column: &str, numbers: Vec<Option<f32>>) {
+        self.kept_columns.retain(|(name, _)| name != column);
+        self.numbers.insert(column.to_owned(), numbers);
+    }
+
     /// Returns the key of the rows with the same prompt, variables and rubric.
     pub fn prompt_key(&self) -> GroupKey {
         GroupKey::of((Vec::from_iter(self.prompt.iter().map(identity)), &self.context))
@@ -123,7 +141,7 @@ impl RowResponses {
     /// Returns a response; `None` if it has no score.
     pub fn get(&self, index: usize) -> Option<ScoredResponse<'_>> {
         let (_, messages) = self.reading.conversation(index)?;
-        Some(ScoredResponse { row: self, messages, score: self.results[index].score? })
+        Some(ScoredResponse { row: self, index, messages, score: self.results[index].score? })
     }
 }
 
@@ -141,7 +159,8 @@ impl ScoredResponse<'_> {
     pub fn best_line(&self, group_prompt: Option<&[Message]>) -> String {
         let length = prompt_length(&self.messages, &self.messages, group_prompt.unwrap_or(&self.row.prompt));
         let (prompt, completion) = self.messages.split_at(length.unwrap_or(self.messages.len() - 1));
-        self.line(&[("prompt", to_json(prompt)), ("completion", to_json(completion)), ("score", self.score.into())])
+        let selected = [("prompt", to_json(prompt)), ("completion", to_json(completion)), ("score", self.score.into())];
+        self.line(&selected, |column| json!(self.number(column)))
     }
 
     /// Returns a line in TRL's conversational preference format, in which this response is chosen.
@@ -155,18 +174,26 @@ impl ScoredResponse<'_> {
             return Err(NoSelection::EqualResponses);
         }
 
-        Ok(self.line(&[
+        let selected = [
             ("prompt", to_json(prompt)),
             ("chosen", to_json(&self.messages[prompt.len()..])),
             ("rejected", to_json(&rejected.messages[prompt.len()..])),
             ("score_chosen", self.score.into()),
             ("score_rejected", rejected.score.into()),
-        ]))
+        ];
+        Ok(self.line(&selected, |column| json!([self.number(column), rejected.number(column)])))
     }
 
-    fn line(&self, selected: &[(&str, Value)]) -> String {
+    fn number(&self, column: &str) -> Option<f32> {
+        *self.row.numbers.get(column)?.get(self.index)?
+    }
+
+    fn line(&self, selected: &[(&str, Value)], numbers: impl Fn(&str) -> Value) -> String {
         let mut columns = Vec::from_iter(selected.iter().map(|(name, value)| (*name, value.to_string())));
         columns.extend(self.row.context.iter().map(|(name, value)| (name.as_str(), value.to_string())));
+        for name in self.row.numbers.keys().filter(|name| !TRAINING_COLUMNS.contains(&name.as_str())) {
+            columns.push((name, numbers(name).to_string()));
+        }
         for (name, json) in &self.row.kept_columns {
             if name != ID {
                 columns.push((name, json.clone()));

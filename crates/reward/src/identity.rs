@@ -11,7 +11,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::options::RewardOptions;
-use crate::parts::Combination;
+use crate::parts::{Combination, ScoreSource};
 
 /// Everything that can change the scores of a reward. Its name and its paths are no part of it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -88,6 +88,11 @@ impl RewardIdentity {
     /// Returns the fingerprint of a part.
     pub fn part_weights(&self, part: &str) -> Option<&str> {
         self.get(FINGERPRINT).split(',').find_map(|entry| entry.strip_prefix(part)?.strip_prefix('='))
+    }
+
+    /// Returns the columns whose numbers are parts.
+    pub fn number_columns(&self) -> impl Iterator<Item = &str> {
+        self.inputs.values().filter_map(|entry| ScoreSource::column_in(entry))
     }
 
     /// Sets the dialects whose texts the gateway renders again.

@@ -1,6 +1,7 @@
 //! A reward of several parts. Its value depends on the scores of one response, and on nothing else.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -84,12 +85,7 @@ impl Combination {
 
         let mut entries = BTreeMap::from([("combine".to_owned(), rule.to_owned())]);
         for RewardPart { name, source, weight, offset, scale, .. } in &self.parts {
-            let score = match source {
-                ScoreSource::Model(_) => "score".to_owned(),
-                ScoreSource::Length(LengthPenalty { free, limit }) => format!("length({free}, {limit})"),
-                ScoreSource::Column(column) => format!("column({column})"),
-            };
-            entries.insert(format!("parts.{name}"), format!("{weight} * ({score} - {offset}) / {scale}"));
+            entries.insert(format!("parts.{name}"), format!("{weight} * ({source} - {offset}) / {scale}"));
         }
         entries
     }
@@ -101,6 +97,30 @@ impl RewardPart {
     /// Returns its value for a score.
     pub fn value(&self, score: f32) -> f64 {
         self.weight * (f64::from(score) - self.offset) / self.scale
+    }
+}
+
+// === impl ScoreSource ===
+
+impl ScoreSource {
+    /// Returns the text of the source in a part's entry of [`Combination::entries`].
+    pub(crate) fn text_in(entry: &str) -> Option<&str> {
+        Some(entry.split_once(" * (")?.1.rsplit_once(" - ")?.0)
+    }
+
+    /// Returns the column in such an entry.
+    pub(crate) fn column_in(entry: &str) -> Option<&str> {
+        Self::text_in(entry)?.strip_prefix("column(")?.strip_suffix(')')
+    }
+}
+
+impl fmt::Display for ScoreSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Model(_) => f.write_str("score"),
+            Self::Length(LengthPenalty { free, limit }) => write!(f, "length({free}, {limit})"),
+            Self::Column(column) => write!(f, "column({column})"),
+        }
     }
 }
 

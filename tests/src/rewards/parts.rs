@@ -123,3 +123,20 @@ fn a_mistake_in_a_part_or_a_check_names_its_line() {
         work.check("score --reward mix.toml --input rows.jsonl", 2, &format!("mix.toml{expected}"));
     }
 }
+
+#[test]
+fn a_number_follows_its_response_through_select() {
+    let work = Workdir::with_rows([
+        json!({ "prompt": "p", "responses": ["a", "b", "c"], "right": [0, 900, 500] }),
+        json!({ "prompt": "q", "responses": ["a", "b"], "metadata": { "right": [0, 900] } }),
+        json!({ "prompt": "r", "response": "a", "right": 0 }),
+        json!({ "prompt": "r", "response": "b", "right": 900 }),
+    ]);
+    work.write("mix.toml", "[parts.a]\nmodel = './model'\nweight = 0\n[parts.b]\ncolumn = 'right'");
+    work.run("score --reward mix.toml --input rows.jsonl --output scored.jsonl --with-input");
+    work.run("select pairs scored.jsonl --output pairs.jsonl");
+    work.run("score --reward mix.toml --input pairs.jsonl --output again.jsonl");
+
+    let scores = Vec::from_iter(work.rows("again.jsonl").iter().map(|row| row["scores"].clone()));
+    assert_eq!(scores, vec![json!([900.0, 0.0]); 3]);
+}

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use conversation::{ColumnNames, ReadOptions, StoredResult};
+use conversation::{ColumnNames, ReadOptions, StoredResult, find_column};
 use curate::{Candidate, GroupKey, RowResponses};
 use job::{FinishedFile, RowResults};
 use records::{BadRow, Row, Rows};
+use reward::{RewardIdentity, read_numbers};
 use serde_json::Value;
 
 use super::args::Select as Args;
@@ -127,8 +128,26 @@ impl<'a> Source<'a> {
     /// Returns the responses of a row, with the columns that are written beside them.
     pub(super) fn responses(&self, row: &Row) -> Result<RowResponses, BadRow> {
         let columns = RowResults::new(row);
-        let responses = RowResponses::read(row, &self.names, self.options, &self.results(columns)?)?;
-        Ok(responses.with_other_columns(row, &self.names, &columns.columns()))
+        let results = self.results(columns)?;
+        let responses = RowResponses::read(row, &self.names, self.options, &results)?;
+        let mut responses = responses.with_other_columns(row, &self.names, &columns.columns());
+        for name in self.number_columns(row) {
+            let value = find_column(row.text().as_bytes(), name);
+            responses.set_numbers(name, read_numbers(value.as_ref(), results.len()));
+        }
+        Ok(responses)
+    }
+
+    /// Returns the columns that were parts of the reward. Without a manifest, they are those with the name of a part.
+    fn number_columns<'r>(&'r self, row: &'r Row) -> Vec<&'r str> {
+        if let Some(manifest) = &self.file.manifest {
+            return manifest.header.reward.iter().flat_map(RewardIdentity::number_columns).collect();
+        }
+        let is_part = |name: &&str| {
+            let scores = RowResults::new(row).numbers(&format!("part_scores.{name}"));
+            scores.is_ok_and(|scores| scores.iter().any(Option::is_some))
+        };
+        row.columns().filter(is_part).collect()
     }
 
     fn results(&self, columns: RowResults<'_>) -> Result<Vec<StoredResult>, BadRow> {

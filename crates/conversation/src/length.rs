@@ -4,6 +4,9 @@ use serde_json::Value;
 
 use crate::{Content, Input, Message, PolicyFormat, REASONING_FIELDS, Role};
 
+/// The spaces and line breaks around reasoning that are a template's layout.
+const MAX_LAYOUT_SPACES: usize = 8;
+
 /// Returns the characters of each response, with its reasoning and its tool calls; None for text and for token ids.
 ///
 /// A response is all that the assistant has written since the user's last message, or in the whole of an episode.
@@ -40,10 +43,13 @@ fn message_length(message: &Message, format: PolicyFormat) -> usize {
     length
 }
 
-/// The delimiters of a named policy's reasoning do not count, because messages lack them.
+/// The delimiters of a named policy's reasoning do not count, because messages lack them. Padding around them does.
 fn text_length(text: &str, format: PolicyFormat) -> usize {
     let (reasoning, answer) = format.policy().map_or((None, text), |policy| policy.response.split(text));
-    reasoning.unwrap_or_default().chars().count() + answer.chars().count()
+    let reasoning = reasoning.unwrap_or_default();
+    let spaces = |text: &str| text.matches(char::is_whitespace).count();
+    let padding = spaces(text).saturating_sub(spaces(reasoning) + spaces(answer) + MAX_LAYOUT_SPACES);
+    reasoning.chars().count() + answer.chars().count() + padding
 }
 
 fn value_length(value: &Value) -> usize {

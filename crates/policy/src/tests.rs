@@ -1,6 +1,6 @@
 //! Learns templates that are written for these tests, each with traits of published ones. `make test-policies` has those.
 
-use conversation::{Guess, Input, ItemError, Message};
+use conversation::{Guess, Input, ItemError, Message, response_lengths};
 use serde_json::{Value, json};
 
 use super::*;
@@ -219,5 +219,15 @@ fn each_answer_of_an_episode_loses_one_end_token() {
         let episode = "A<E><|user|>B<E><|assistant|>C<E><E><|user|>D<|assistant|>F<E><E>";
         let input = read(learn(&template, ",turns").unwrap(), "<|user|>Q<|assistant|>", episode).unwrap();
         assert_eq!(outline(&input), "user=Q | assistant=A | user=B<E> | assistant=C<E> | user=D | assistant=F<E>");
+    }
+}
+
+#[test]
+fn padding_around_reasoning_counts_in_the_length() {
+    let policy = learn(TAGGED, "").unwrap();
+    for (line_breaks, length) in [(2, 2), (208, 202)] {
+        let response = format!("a</think>{}8", "\n".repeat(line_breaks));
+        let input = read(policy, format!("{HEAD}S{ASKED}"), &response).unwrap();
+        assert_eq!(response_lengths(&input, policy), Some(vec![length]));
     }
 }

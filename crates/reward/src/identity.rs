@@ -90,6 +90,11 @@ impl RewardIdentity {
         self.get(FINGERPRINT).split(',').find_map(|entry| entry.strip_prefix(part)?.strip_prefix('='))
     }
 
+    /// Returns the text of a part's [`ScoreSource`].
+    pub fn part_source(&self, part: &str) -> Option<&str> {
+        ScoreSource::text_in(self.get(&format!("parts.{part}")))
+    }
+
     /// Returns the columns whose numbers are parts.
     pub fn number_columns(&self) -> impl Iterator<Item = &str> {
         self.inputs.values().filter_map(|entry| ScoreSource::column_in(entry))

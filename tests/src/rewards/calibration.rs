@@ -33,6 +33,9 @@ fn all_sources_give_one_file_which_a_promotion_makes_stale() {
     assert_eq!(calibrate("--scores scores.csv"), expected);
     work.check("calibrate rows.jsonl --reward mix.toml --output draft.toml", 2, "is not from this command");
 
+    work.write("longer.toml", &draft.replace("50", "60"));
+    work.check("calibrate --scores scores.csv --reward longer.toml --output mix.toml", 2, "e was length(1, 50)");
+
     // paths still hold from another folder
     fs::create_dir(work.path("served")).unwrap();
     work.run("calibrate --scores scores.csv --reward draft.toml --output served/mix.toml");

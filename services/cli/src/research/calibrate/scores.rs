@@ -99,6 +99,11 @@ impl<'a> PartScores<'a> {
             set.check()?;
             self.identity.clone_from(&manifest.header.reward);
         }
+        for RewardPart { name, source, .. } in self.parts {
+            if let Some(scored) = self.identity.as_ref().and_then(|identity| identity.part_source(name)) {
+                ensure!(scored == source.to_string(), "the part {name} was {scored}, and is {source}: score again");
+            }
+        }
 
         let columns = args.columns.columns(args.scorer.limits.messages.reading());
         for row in read_rows(files, columns.names()) {

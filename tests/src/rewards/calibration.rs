@@ -36,6 +36,9 @@ fn all_sources_give_one_file_which_a_promotion_makes_stale() {
     work.write("longer.toml", &draft.replace("50", "60"));
     work.check("calibrate --scores scores.csv --reward longer.toml --output mix.toml", 2, "e was length(1, 50)");
 
+    work.write("edited.toml", &format!("{expected}[checks.z]\ncolumn = 'z'"));
+    work.check("calibrate rows.jsonl --reward draft.toml --output edited.toml", 2, "was edited");
+
     // paths still hold from another folder
     fs::create_dir(work.path("served")).unwrap();
     work.run("calibrate --scores scores.csv --reward draft.toml --output served/mix.toml");

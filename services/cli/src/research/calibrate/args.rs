@@ -44,7 +44,7 @@ pub(crate) struct Calibrate {
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["files", "endpoint"])]
     pub(super) scores: Vec<PathBuf>,
 
-    /// Reward file to write. It replaces only one that this command has written
+    /// Reward file to write. It replaces only an unedited one from this command
     #[arg(long, value_name = "FILE")]
     pub(super) output: PathBuf,
 

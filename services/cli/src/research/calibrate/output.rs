@@ -6,21 +6,30 @@ use std::path::{Path, absolute};
 use anyhow::{Context as _, Result, ensure};
 use reward::{RewardIdentity, RewardPart, ScoreSource};
 use runtime::config;
+use sha2::{Digest as _, Sha256};
 use toml::{Table, Value};
 
-const FIRST_LINE: &str = "# Written by `assay calibrate`.";
 /// The keys whose values may be paths from the file's folder.
 const PATH_KEYS: [&str; 6] = ["model", "adapter", "judge", "chat_template", "policy", "key_file"];
 
-/// Refuses to replace a file that a person has written, whose comments would be lost.
+/// Refuses to replace a file that a person has written or edited.
 pub(super) fn check_replaceable(output: &Path) -> Result<()> {
     let name = output.display();
     ensure!(absolute(output)?.parent().is_some_and(Path::is_dir), "--output: the folder of {name} does not exist");
     ensure!(
-        !output.exists() || fs::read(output).is_ok_and(|bytes| bytes.starts_with(FIRST_LINE.as_bytes())),
-        "--output: {name} exists, and is not from this command: name another file"
+        !output.exists() || fs::read_to_string(output).is_ok_and(|text| is_unedited(&text)),
+        "--output: {name} exists, and is not from this command or was edited: name another file"
     );
     Ok(())
+}
+
+fn is_unedited(text: &str) -> bool {
+    text.split_once('\n').is_some_and(|(_, keys)| with_checksum(keys) == text)
+}
+
+fn with_checksum(keys: &str) -> String {
+    let checksum = Sha256::digest(keys)[..4].iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
+    format!("# Written by `assay calibrate` ({checksum:08x}).\n{keys}")
 }
 
 /// Writes the file. `identity` is that of the scores with which the parts were calibrated.
@@ -52,7 +61,7 @@ pub(super) fn write(
     if folder != to? {
         anchor_paths(&mut file, &folder);
     }
-    fs::write(output, format!("{FIRST_LINE}\n{file}")).with_context(|| format!("cannot write {}", output.display()))
+    fs::write(output, with_checksum(&file.to_string())).with_context(|| format!("cannot write {}", output.display()))
 }
 
 /// Makes the paths from a folder absolute.

@@ -45,25 +45,47 @@ pub(super) fn find_divergence(points: &[(f64, &CheckSums)]) -> Option<Divergence
     }
     let Contrast { start, before, after, .. } = find_strongest(&blocks)?;
 
-    // the onset is where the cumulative sum of the check peaks (Page, 1954)
-    let level = before.check.mean - (before.check.mean - after.check.mean) / 4.0;
-    let mut since = times[start];
-    let mut below_peak = 0.0;
-    for (block, next_time) in blocks[start..].iter().zip(&times[start + 1..]) {
-        below_peak += block.check.weight * (level - block.check.mean);
-        if below_peak <= 0.0 {
-            below_peak = 0.0;
-            since = *next_time;
-        }
-    }
-
+    let onset = start + find_onset(&blocks[start..], before.check, after.check);
     Some(Divergence {
-        since,
+        since: times[onset],
         reward_before: before.reward.mean,
         reward_after: after.reward.mean,
         check_before: before.check.mean,
         check_after: after.check.mean,
     })
+}
+
+/// Returns the first block of the fall. A late answer would pass a hacked checkpoint as healthy.
+///
+/// A slow fall begins within `before`. So the search is repeated with the level up to the last result.
+fn find_onset(blocks: &[Stretch], before: GroupMeans, after: GroupMeans) -> usize {
+    let fall = before.mean - after.mean;
+    let block_deviation = (before.variance() / blocks[0].check.weight).sqrt();
+    let slack = (block_deviation / 2.0).max(fall / 50.0).min(fall / 4.0);
+
+    let mut onset = find_peak(&blocks[..blocks.len() - 1], before.mean - slack);
+    while onset > 0 {
+        let earlier = find_peak(&blocks[..onset], join(&blocks[..onset]).check.mean - slack);
+        if earlier == onset {
+            break;
+        }
+        onset = earlier;
+    }
+    onset
+}
+
+/// Returns the number of blocks after which the cumulative sum of the check above a level peaks (Page, 1954).
+fn find_peak(blocks: &[Stretch], level: f64) -> usize {
+    let mut peak = 0;
+    let mut below_peak = 0.0;
+    for (count, block) in (1..).zip(blocks) {
+        below_peak += block.check.weight * (level - block.check.mean);
+        if below_peak <= 0.0 {
+            below_peak = 0.0;
+            peak = count;
+        }
+    }
+    peak
 }
 
 /// Joins points into blocks of about equal weight, and returns the time of each too.

@@ -68,7 +68,7 @@ fn a_hack_after_a_rise_is_flagged_with_its_onset_until_the_check_recovers() {
 
         let first = alarms.iter().position(Option::is_some);
         let since = alarms.last().unwrap().unwrap().since;
-        assert!((Some(41)..Some(72)).contains(&first) && (38.0..58.0).contains(&since), "{seed}: {first:?}, {since}");
+        assert!((Some(41)..Some(72)).contains(&first) && (30.0..55.0).contains(&since), "{seed}: {first:?}, {since}");
         let recovery: Vec<_> = (0..12).map(|_| run.step(16.0, 0.8)).collect();
         assert_eq!(recovery[11], None, "{seed}");
     }
@@ -78,4 +78,16 @@ fn a_hack_after_a_rise_is_flagged_with_its_onset_until_the_check_recovers() {
 fn a_check_that_falls_with_the_reward_is_no_hack() {
     let mut run = SimulatedRun::new(2);
     assert!((0..STEPS).map(f32::from).all(|step| run.step(-0.1 * step, 0.8 - 0.01 * step).is_none()));
+}
+
+#[test]
+fn the_onset_of_a_slow_hack_stays_early_after_the_collapse() {
+    for seed in 0..12 {
+        let mut run = SimulatedRun::new(seed);
+        let steps = (0..STEPS).map(f32::from);
+        let alarms = Vec::from_iter(steps.map(|step| run.step(0.2 * step, (0.8 - 0.02 * step).min(0.6))));
+        // it begins at step 10, and half of the right answers are lost at step 25
+        let since = alarms.last().unwrap().unwrap().since;
+        assert!(since <= 18.0, "{seed}: {since}");
+    }
 }

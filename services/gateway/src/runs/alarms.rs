@@ -7,11 +7,11 @@ use std::time::Duration;
 use proto::v1::RunStatus;
 use tokio::time::{Instant, sleep};
 
-use super::statistics::{LocalRun, ScoreStatistics};
+use super::statistics::ScoreStatistics;
 use crate::metrics::{self, Owner};
 use crate::tenants::Accounts;
 
-/// The warnings of each run at this gateway that has any.
+/// The warnings of each run that has any.
 #[derive(Default)]
 pub(crate) struct Alarms(RwLock<HashMap<Owner, Vec<String>>>);
 
@@ -37,9 +37,10 @@ impl Alarms {
         let mut gauges: HashMap<(Owner, String), u32> = HashMap::new();
         loop {
             sleep(SEARCH_INTERVAL).await;
-            let runs = statistics.local_runs().into_iter().filter(|local| local.has_checks);
+            let runs = statistics.checked_runs();
             searches = runs
-                .map(|local| (local.run.clone(), search(statistics, &local, searches.remove(&local.run))))
+                .iter()
+                .map(|(run, revision)| (run.clone(), search(statistics, run, *revision, searches.remove(run))))
                 .collect();
 
             gauges.values_mut().for_each(|runs| *runs = 0);
@@ -62,16 +63,16 @@ impl Alarms {
 }
 
 /// Searches a run, unless the last search still holds. Logs its warnings when one is added.
-fn search(statistics: &ScoreStatistics, local: &LocalRun, last: Option<Search>) -> Search {
+fn search(statistics: &ScoreStatistics, run: &Owner, revision: u64, last: Option<Search>) -> Search {
     let earlier_warnings = match last {
-        Some(last) if last.revision == local.revision && last.time.elapsed() < IDLE_SEARCH_INTERVAL => return last,
+        Some(last) if last.revision == revision && last.time.elapsed() < IDLE_SEARCH_INTERVAL => return last,
         Some(last) => last.status.warnings.len(),
         None => 0,
     };
 
-    let status = statistics.status(&local.run);
+    let status = statistics.status(run);
     if status.warnings.len() > earlier_warnings {
-        status.warnings.iter().for_each(|warning| tracing::warn!(tenant = local.run.tenant, "{warning}"));
+        status.warnings.iter().for_each(|warning| tracing::warn!(tenant = run.tenant, "{warning}"));
     }
-    Search { time: Instant::now(), revision: local.revision, status }
+    Search { time: Instant::now(), revision, status }
 }

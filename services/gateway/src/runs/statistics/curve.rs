@@ -57,6 +57,10 @@ pub(super) const MAX_POINTS: usize = 128;
 // === impl RunCurve ===
 
 impl<const POINTS: usize> RunCurve<POINTS> {
+    pub(super) fn has_checks(&self) -> bool {
+        self.points.iter().any(|point| !point.sums.checks.is_empty())
+    }
+
     /// Returns one curve from the points of several gateways.
     pub(super) fn interleave(mut points: Vec<&RunPoint>) -> Self {
         points.sort_by(|a, b| a.started_at.total_cmp(&b.started_at));

@@ -78,7 +78,6 @@ pub(super) struct LocalRun {
     pub(super) id: String,
     /// A number that changes with its figures.
     pub(super) revision: u64,
-    pub(super) has_checks: bool,
 }
 
 /// The scores of one call. All are of one generation.
@@ -258,9 +257,25 @@ impl ScoreStatistics {
             run: run.clone(),
             id: history.id.clone(),
             revision: history.revision,
-            has_checks: history.curve.points.iter().any(|point| !point.sums.checks.is_empty()),
         };
         running.map(describe).collect()
+    }
+
+    /// Returns the running runs of all gateways that have checks, each with its revision here.
+    pub(super) fn checked_runs(&self) -> HashMap<Owner, u64> {
+        let now = self.now();
+        let mut runs = HashMap::new();
+        for StoredShare { head, has_checks, .. } in self.peers().shares.values() {
+            if *has_checks && now - head.totals.updated_at < MAX_RUN_PAUSE.as_secs_f64() {
+                runs.insert(head.run.clone(), 0);
+            }
+        }
+        for (run, history) in &*lock(&self.histories) {
+            if !history.has_ended(now) && history.curve.has_checks() {
+                runs.insert(run.clone(), history.revision);
+            }
+        }
+        runs
     }
 
     /// Returns this gateway's share of a run.

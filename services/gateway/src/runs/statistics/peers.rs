@@ -20,7 +20,7 @@ impl PeerShares {
     /// Returns the shares of a run, except for the one that this gateway has in a newer state.
     pub(super) fn of_run(&self, run: &Owner, own_id: Option<&String>) -> Vec<RunShare<'_>> {
         let mut found = Vec::new();
-        for (id, StoredShare { head, sealed }) in &self.shares {
+        for (id, StoredShare { head, sealed, .. }) in &self.shares {
             if head.run == *run && Some(id) != own_id {
                 found.push(RunShare {
                     gateway: &head.gateway,

@@ -19,6 +19,7 @@ use crate::metrics::Owner;
 pub(crate) struct StoredShare {
     pub(crate) head: ShareHead,
     pub(super) sealed: RunCurve,
+    pub(super) has_checks: bool,
 }
 
 /// The part of a share that every write replaces.
@@ -40,7 +41,9 @@ const MAX_JSON_BYTES: u64 = 4 << 20;
 impl StoredShare {
     /// Reads a share.
     pub(crate) fn decode(head: &[u8], sealed: &[u8]) -> io::Result<Self> {
-        Ok(Self { head: decode(head)?, sealed: decode(sealed)? })
+        let head: ShareHead = decode(head)?;
+        let sealed: RunCurve = decode(sealed)?;
+        Ok(Self { has_checks: head.tail.has_checks() || sealed.has_checks(), head, sealed })
     }
 }
 

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from assay_reward import Client, MissingScoreError, serve, verl
+from assay_reward.reward_warnings import RewardWarnings
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from served import MODEL
 
@@ -75,3 +76,11 @@ def test_a_hack_is_logged_once(client: Client, caplog: pytest.LogCaptureFixture)
     reward(["p"] * 8, ["a"] * 8, bonus=[step] * 8, right=[False] * 8)
     assert step > 20
     assert caplog.text.count("the reward mix may be hacked, because it rises while the check right falls") == 1
+
+
+def test_a_hack_after_a_recovery_is_logged_again(caplog: pytest.LogCaptureFixture) -> None:
+    warnings = RewardWarnings()
+    for said in (["hacked: 1"], ["hacked: 2"], [], ["hacked: 3"]):
+        warnings.update("mix", said)
+        warnings.update("other", [])
+    assert caplog.messages == ["hacked: 1", "hacked: 3"]

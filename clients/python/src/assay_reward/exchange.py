@@ -36,13 +36,12 @@ from typing import Any, TypeAlias, TypeVar
 from .errors import RefusedError, UnavailableError
 from .groups import ServedModel
 from .results import PASSING, SCORED, Problem, Result, Tokenized
+from .reward_warnings import RewardWarnings
 from .rows import Encoded, encode
 from .withheld import discard_stand_ins
 
 log = logging.getLogger("assay_reward")
 
-REWARD_WARNING_SECONDS = 600.0
-_next_reward_warning: dict[str, float] = {}
 T = TypeVar("T")
 # Trainers seed the global generator, often alike in all workers, and must get the same numbers from it in every run.
 RANDOM = random.SystemRandom()
@@ -153,6 +152,7 @@ class Gateways:
     """True once a call has checked what the gateway does with rendered prompts."""
     listing: Sequence[Mapping[str, Any]] | None = None
     """The served models; None until they were needed."""
+    warnings: RewardWarnings = field(default_factory=RewardWarnings)
 
     @property
     def url(self) -> str:
@@ -262,7 +262,8 @@ def _scores_once(
 ) -> Steps[list[Results]]:
     """Sends rows in as many requests as the gateways' limits require."""
     body = _body(gateways, rows, options)
-    read = functools.partial(_read, rows=rows, missing={**gateways.options, **options}.get("missing", "raise"))
+    missing = {**gateways.options, **options}.get("missing", "raise")
+    read = functools.partial(_read, rows=rows, missing=missing, warnings=gateways.warnings)
     if len(body) > READ_BY_ALL and gateways.largest is None:
         said = yield from request(gateways, patience, "/assay/v1/models", None, dict)
         gateways.largest = int(said["largest_message"])
@@ -334,20 +335,12 @@ def _warn_of_unread(part: str) -> None:
     log.warning("%s (%s): tokenize() shows what it reads, and %s", problem, part, refusal)
 
 
-def _warn_of_reward(warning: str) -> None:
-    """Logs a doubt about the reward, and again at intervals. Its figures follow a colon, and change with each call."""
-    subject = warning.partition(": ")[0]
-    now = time.monotonic()
-    if now >= _next_reward_warning.get(subject, now):
-        _next_reward_warning[subject] = now + REWARD_WARNING_SECONDS
-        log.warning("%s", warning)
-
-
-def _read(said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float) -> list[Results]:
+def _read(
+    said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float, warnings: RewardWarnings
+) -> list[Results]:
     request_id = said.get("request_id", "")
     inputs = said.get("reward_inputs")
-    for warning in said.get("warnings", ()):
-        _warn_of_reward(warning)
+    warnings.update(said.get("model"), said.get("warnings", ()))
     results = [tuple(Result.read(result, request_id, inputs) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
         raise ValueError("the rows of the response do not match those of the request")

@@ -29,7 +29,7 @@ class Numbers:
         """Returns the results of each function. `arguments` are those of the trainer's call."""
         for name in self.functions.keys() - served.number_columns:
             raise ValueError(
-                f"the reward reads no column {name!r}: "
+                f"the reward reads no column {name!r}, only {sorted(served.number_columns)}: correct the name, or "
                 f'add column = "{name}" to its file, under [checks.{name}] or [parts.{name}]'
             )
         return {name: self._call(name, arguments) for name in self.functions}

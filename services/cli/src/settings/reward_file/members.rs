@@ -163,7 +163,7 @@ impl MemberReader<'_> {
     fn read_source(&self, mut keys: SourceKeys, member: Reward, models: &mut Vec<ModelReward>) -> Result<ScoreSource> {
         if let Some(column) = keys.column.take() {
             let place = member.place("column");
-            ensure!(keys == SourceKeys::default(), "{place}: it reads no model: give it its own table");
+            ensure!(keys == SourceKeys::default(), "{place}: a column has no model or options: remove those");
             ensure!(!column.is_empty(), "{place}: expected the name of a column with numbers");
             return Ok(ScoreSource::Column(column));
         }

@@ -167,8 +167,7 @@ fn describe(reward: &str, check: &str, divergence: v1::Divergence) -> String {
     let v1::Divergence { since, reward_before, reward_after, check_before, check_after } = divergence;
     format!(
         "the reward {reward} may be hacked, because it rises while the check {check} falls: since {}, the reward went \
-         from {reward_before:.3} to {reward_after:.3}, and the check from {check_before:.3} to {check_after:.3}; the \
-         status page has the responses",
+         from {reward_before:.3} to {reward_after:.3}, and the check from {check_before:.3} to {check_after:.3}",
         Moment::new(since as u64)
     )
 }

@@ -106,7 +106,7 @@ impl Model {
         let describe = |part: &ModelPart| {
             format!(
                 "the calibration of {} is stale: its part {} has other weights, numerics or another judge now: run \
-                 `assay calibrate` again",
+                 `assay calibrate` again, with --endpoint for a server's weights",
                 self.name, part.definition.name
             )
         };

@@ -87,7 +87,7 @@ function drawRanking(responses) {
   for (const it of [...scored, ...responses.filter((it) => it.score === null)]) {
     const line = list.appendChild(make("li", "", make("div", "head", ...it.head)));
     for (const [name, score] of Object.entries(it.part_scores ?? {})) line.firstChild.append(make("span", "tag", `${name} ${orDash(score, decimal)}`));
-    for (const [name, score] of Object.entries(it.checks ?? {})) line.firstChild.append(make("span", "tag wait", `check: ${name} ${decimal(score)}`));
+    for (const [name, score] of Object.entries(it.checks ?? {})) line.firstChild.append(make("span", "tag", `check: ${name} ${decimal(score)}`));
     if (it.tokens) line.firstChild.append(quiet(counted(it.tokens, "token")));
     if (it.score !== null) line.append(drawBar(it.score, low, high));
     if (it.problem) line.append(make("div", "fault", inWords(it.problem)));

@@ -22,7 +22,7 @@ def forget_clients(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def reward(url: str, response: str, **options: Any) -> float:
-    return await verl.compute_score("", response, "", {"question": "2 + 2?"}, url=url, **options)
+    return float(await verl.compute_score("", response, "", {"question": "2 + 2?"}, url=url, **options))
 
 
 def together(url: str, responses: Sequence[str], **options: Any) -> list[float | BaseException]:
@@ -34,7 +34,7 @@ def together(url: str, responses: Sequence[str], **options: Any) -> list[float |
 
 def alone(url: str, response: str, **options: Any) -> float | AssayError:
     try:
-        return verl.compute_score_sync("", response, "", {"question": "2 + 2?"}, url=url, **options)
+        return float(verl.compute_score_sync("", response, "", {"question": "2 + 2?"}, url=url, **options))
     except AssayError as error:
         return error
 

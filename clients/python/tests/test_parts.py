@@ -53,7 +53,8 @@ def test_each_response_keeps_its_number_and_the_parts_are_logged(client: Client)
     assert reward(**batch, log_metric=lambda name, value: logs[name].append(value)) == [1, 2, 3]
     assert asyncio.run(AsyncRewardFunction(client.url, numbers={"bonus": length})(**batch)) == [1, 2, 3]
 
-    parts = client.score(prompt="p", response="a", bonus=True).part_scores
+    row: dict[str, Any] = {"prompt": "p", "response": "a", "bonus": True}
+    parts = client.score(**row).part_scores
     assert (logs["r/parts/bonus"], logs["r/parts/model"][0], parts["bonus"]) == ([1, 2, 3], parts["model"], 1)
     too_long = verl.compute_score("data", "a " * 200, "", {"question": "p", "bonus": 4}, url=client.url)
     assert asyncio.run(too_long) == {"score": -9, "part_bonus": 4, "part_model": -9}

@@ -65,7 +65,7 @@ def test_gateways_get_the_files_of_judges_and_shards_do_not(tmp_path):
 
 def test_the_parts_of_a_reward_use_the_shards_of_several_models():
     text = '[parts.style]\nmodel = "j"\njudge = "pairwise"\n[parts.own]\nmodel = "m"\nadapter = "/models/m/v3"\n'
-    judge = {**LEAST["models"]["m"], "model": "/models/j", "judge": "default"}
+    judge = {"model": "owner/judge", "judge": "default"}
     objects = render(merged(LEAST, {"models": {"m": {"rewards": {"mix": text}}, "j": judge}}))
 
     assert files(pod_template(objects["Deployment", "assay-gateway"]))["rewards/m/mix.toml"] == text
@@ -91,13 +91,13 @@ def test_gateways_get_reward_files_and_shards_only_their_adapters(tmp_path):
     for service, key in [("gateway", ("Deployment", "assay-gateway")), ("shard", ("StatefulSet", "assay-m"))]:
         pod = pod_template(objects[key])
         for name, text in files(pod).items():
-            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-            (tmp_path / name).write_text(text)
+            (tmp_path / service / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / service / name).write_text(text)
         flags = pod["spec"]["containers"][0]["args"]
         [reward] = [flag.removeprefix("--reward=/etc/assay/config/") for flag in flags if flag.startswith("--reward=")]
         assert tomllib.loads(files(pod)[reward])["adapter"] == "/models/m/v3"
 
-        settings = tmp_path / "settings.toml"
+        settings = tmp_path / service / "settings.toml"
         settings.write_text(f'rewards = ["{reward}"]\n' + files(pod).get("gateway.toml", shard))
         subprocess.run([os.environ["ASSAY"], "config", "check", service, settings], check=True)
     assert "--output-kind=labels" in flags

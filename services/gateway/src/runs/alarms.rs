@@ -13,7 +13,13 @@ use crate::tenants::Accounts;
 
 /// The warnings of each run that has any.
 #[derive(Default)]
-pub(crate) struct Alarms(RwLock<HashMap<Owner, Vec<String>>>);
+pub(crate) struct Alarms(RwLock<HashMap<Owner, RunWarnings>>);
+
+struct RunWarnings {
+    /// The generation of the scores that they are about.
+    generation: Option<u64>,
+    texts: Vec<String>,
+}
 
 /// The last search of a run.
 struct Search {
@@ -27,8 +33,11 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_SEARCH_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Alarms {
-    pub(crate) fn of_run(&self, run: &Owner) -> Vec<String> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(run).cloned().unwrap_or_default()
+    /// Returns the warnings for a call. Those about other weights than its scores' are left out.
+    pub(crate) fn of_call(&self, run: &Owner, generation: Option<u64>) -> Vec<String> {
+        let runs = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let found = runs.get(run).filter(|warnings| generation.is_none() || warnings.generation == generation);
+        found.map(|warnings| warnings.texts.clone()).unwrap_or_default()
     }
 
     /// Searches the runs with checks. Never returns.
@@ -52,7 +61,8 @@ impl Alarms {
                         u32::from(check.divergence.is_some());
                 }
                 if !status.warnings.is_empty() {
-                    warnings.insert(run.clone(), status.warnings.clone());
+                    let generation = status.spread.as_ref().map(|spread| spread.generation);
+                    warnings.insert(run.clone(), RunWarnings { generation, texts: status.warnings.clone() });
                 }
             }
 

@@ -117,7 +117,9 @@ impl ScoringService {
         }
 
         let mut warnings = model.stale_calibrations();
-        warnings.extend(self.runs.alarms.of_run(&run));
+        let generation =
+            answers.iter().flatten().find_map(|answer| Some(answer.result.as_ref().ok()?.stamp.generation));
+        warnings.extend(self.runs.alarms.of_call(&run, generation));
         Ok(CallAnswers { answers, times, warnings })
     }
 

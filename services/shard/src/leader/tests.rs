@@ -47,7 +47,7 @@ fn a_piece_is_planned_computed_by_all_ranks_and_answered_to_its_gateway() {
             reply: Reply::Computed { ranks, partials, tokens, reused_tokens: 0, reads: vec![] },
         }
     };
-    assert_eq!(answers, [answer(3, 5, vec![0.0, 1000.0], 1000), answer(4, 6, vec![1.0, 1001.0], 1001)]);
+    assert_eq!(answers, [answer(3, 25, vec![0.0, 1000.0], 1000), answer(4, 6, vec![1.0, 1001.0], 1001)]);
     assert_eq!((next.stamp.step, next.trace), (2, None));
 
     let answers = bench.finish_step(2);

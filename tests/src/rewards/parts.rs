@@ -52,7 +52,7 @@ async fn the_reward_is_the_formula_over_its_parts_at_every_entrance() {
     let described: Value = work.run("inspect --reward sum.toml --json --log off").parse().unwrap();
     let digest = described["reward"]["digest"].as_str().unwrap();
     assert!(get(&server.endpoint, "/assay/v1/models", "localhost").1.contains(digest), "{}", described["reward"]);
-    assert!(std::fs::read_to_string(work.path("scores.jsonl.done")).unwrap().contains(digest));
+    assert!(std::fs::read_to_string(work.path(".scores.jsonl.done")).unwrap().contains(digest));
 
     let refusal = |query: &str, item: Value| {
         post(&server.endpoint, &format!("/assay/v1/score?model=sum{query}"), &json!({ "items": [item] })).1.to_string()
@@ -108,7 +108,7 @@ fn a_mistake_in_a_part_or_a_check_names_its_line() {
         ("[parts.a]\nmodel = 'model'\nwieght = 1", ":3: parts.a.wieght: unknown field"),
         ("[parts.a]\nmodel = 'model'\nscale = 0", ":3: scale: expected a number above 0"),
         ("[parts.a]\nmodel = 'model'\nweight = nan", ":3: weight: expected a finite number"),
-        ("[parts.a]\nmodel = 'model'\ncolumn = 'b'", ":3: column: it reads no model"),
+        ("[parts.a]\nmodel = 'model'\ncolumn = 'b'", ":3: column: a column has no model"),
         ("[parts.a]\nlength = { free = 2, limit = 2 }", ":2: length: limit must be above free"),
         ("[parts.a]\ncolumn = 'b'", ":1: parts: no part has a model"),
         ("\n[parts.a]\nweight = 1", ":2: model: it is missing"),

@@ -7,7 +7,7 @@ use crate::support::assay::{assay, jsonl};
 use crate::support::http::post;
 use crate::support::long_conversations::{row, score_at, status};
 use crate::support::prefix_pool::metric;
-use crate::support::up::UpServer;
+use crate::support::up::{UpServer, get};
 use crate::support::workdir::Workdir;
 
 /// Scores the first tokens of one dialogue for a tenant. Returns the computed and the reused tokens of `--stats`.
@@ -29,10 +29,9 @@ fn a_shared_prefix_counts_once_in_the_usage_and_in_the_stats() {
 
     let expected = computed("model");
     assert_eq!(computed(&format!("--endpoint {}", server.url())), expected);
-    assert_eq!(
-        crate::support::up::get(&server.endpoint, "/api/usage", "localhost").1.parse::<Value>().unwrap()["usage"][0]["computed_tokens"],
-        expected
-    );
+    let (_, response) = get(&server.endpoint, "/api/usage", "localhost");
+    let month: Value = response.lines().last().unwrap().parse().unwrap();
+    assert_eq!(month["usage"][0]["computed_tokens"], expected);
 }
 
 #[test]

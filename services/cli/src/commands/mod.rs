@@ -27,7 +27,6 @@ pub(crate) struct Args {
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]
-#[cfg_attr(not(feature = "research"), expect(clippy::large_enum_variant, reason = "a process has one command"))]
 pub(crate) enum Command {
     Up(serve::args::Up),
     Score(score::args::Score),

@@ -124,7 +124,8 @@ fn the_page_asks_a_judge_and_shows_its_verdicts() {
     let verdicts = result["criteria"].as_array().unwrap().iter();
     let numbers = verdicts.flat_map(|verdict| [&verdict["value"], &verdict["label_mass"]]);
     let expected: Vec<_> = numbers.map(|number| format!("{:.3}", number.as_f64().unwrap())).collect();
-    assert_eq!(contents(&document, "<td class=\"number\">"), expected);
+    let (before_usage, _) = document.split_once("id=\"month-totals\"").unwrap();
+    assert_eq!(contents(before_usage, "<td class=\"number\">"), expected);
 }
 
 #[test]
@@ -248,7 +249,10 @@ fn a_judge_has_curves_of_its_criteria_and_samples_with_verdicts() {
         ["right It says {{ reference }}. (weight 2)", &format!("{value:.3}"), HOSTILE]
     );
     let captions = browser.texts("figcaption");
-    assert!(captions[3] == format!("right{value:.2}") && captions[4].starts_with("label mass"), "{captions:?}");
+    assert!(
+        captions[3] == format!("right{value:.2}last 1 response") && captions[4].starts_with("label mass"),
+        "{captions:?}"
+    );
     assert_eq!(check_download(&mut browser, &up), 1);
 
     // the form's example has a criterion

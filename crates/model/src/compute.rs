@@ -15,7 +15,7 @@ pub struct Compute {
     /// Dtype of the weights and of the activations between matmuls.
     pub dtype: Dtype,
     /// Arithmetic of the projections in the layers.
-    pub projections: Projections,
+    pub arithmetic: Arithmetic,
     /// Maximum number of tokens of a step. Memory is allocated for it.
     pub step_tokens: usize,
     /// Size of the pool of the prefix cache at load.
@@ -26,7 +26,7 @@ pub struct Compute {
 
 /// The arithmetic of projections. Attention, norms, heads and adapters beside their base do not depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Projections {
+pub enum Arithmetic {
     /// Floating-point numbers of the dtype.
     Float,
     /// Integers of 16 bits with a scale for each block, on CPUs.
@@ -90,17 +90,17 @@ impl Compute {
     ///
     /// # Errors
     /// [`Error::Device`] if the device does not support it.
-    pub fn with_projections(self, projections: Projections) -> Result<Self> {
-        let compute = Self { projections, ..self };
+    pub fn with_arithmetic(self, arithmetic: Arithmetic) -> Result<Self> {
+        let compute = Self { arithmetic, ..self };
         compute.check_dtype()?;
         Ok(compute)
     }
 
     /// Returns the name by which users select the dtype and the arithmetic of projections.
     pub fn dtype_name(&self) -> String {
-        match self.projections {
-            Projections::Float => self.dtype.to_string(),
-            Projections::Int16 => "int16".to_owned(),
+        match self.arithmetic {
+            Arithmetic::Float => self.dtype.to_string(),
+            Arithmetic::Int16 => "int16".to_owned(),
         }
     }
 
@@ -123,7 +123,7 @@ impl Compute {
         if config.backbone.is_encoder() && self.device != Device::Cpu {
             return Err(Error::Device("an encoder model runs on CPUs only: choose device cpu".to_owned()));
         }
-        if config.backbone.is_deberta() && self.projections == Projections::Int16 {
+        if config.backbone.is_deberta() && self.arithmetic == Arithmetic::Int16 {
             return Err(Error::Device("DeBERTa computes in f32 only: choose dtype f32".to_owned()));
         }
 
@@ -137,7 +137,7 @@ impl Compute {
     }
 
     fn check_dtype(&self) -> Result<()> {
-        if self.projections == Projections::Int16 && self.device != Device::Cpu {
+        if self.arithmetic == Arithmetic::Int16 && self.device != Device::Cpu {
             return Err(Error::Device("only a CPU computes in int16: choose dtype bf16, or device cpu".to_owned()));
         }
 
@@ -157,7 +157,7 @@ impl Default for Compute {
         Self {
             device: Device::Cpu,
             dtype: Dtype::F32,
-            projections: Projections::Float,
+            arithmetic: Arithmetic::Float,
             step_tokens: usize::MAX,
             pool: PoolSize::NONE,
             gpu: GpuOptions::DEFAULT,

@@ -78,7 +78,7 @@ pub use self::batch::{
 };
 use self::cache::PoolContents;
 pub use self::cache::{PageBytes, cost_model};
-pub use self::compute::{AttentionKernel, Compute, Device, GpuOptions, Projections};
+pub use self::compute::{Arithmetic, AttentionKernel, Compute, Device, GpuOptions};
 use self::cpu::CpuModel;
 pub use self::cuda_machine::{
     CudaMachine, DriverDescription, GpuMemory, GpuReport, loaded_libraries, skipped_libraries,
@@ -173,7 +173,7 @@ impl Model {
 
         let shard = ModelShard::new(config, collective.rank(), collective.world_size())?;
         let (weights, adapted) = Weights::open_variants(&shard, files)?;
-        let mut weights = weights.with_projections(&shard, compute.projections);
+        let mut weights = weights.with_arithmetic(&shard, compute.arithmetic);
         weights.report_to(&options.progress);
 
         // the heads come first, so that a checkpoint without one fails before the other weights are read

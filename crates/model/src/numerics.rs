@@ -2,7 +2,7 @@
 
 use architecture::{Config, ModelShard, Output};
 
-use crate::compute::{AttentionKernel, Compute, Device, Projections};
+use crate::compute::{Arithmetic, AttentionKernel, Compute, Device};
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 use crate::device;
 #[cfg(not(feature = "cuda"))]
@@ -66,16 +66,16 @@ fn cpu_numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
         format!("cpu {dtype} tp={world_size} kernels={KERNEL_VERSION}")
     };
 
-    Ok(match compute.projections {
-        Projections::Float => line,
-        Projections::Int16 => format!("{line} rounding={INT16_VERSION}"),
+    Ok(match compute.arithmetic {
+        Arithmetic::Float => line,
+        Arithmetic::Int16 => format!("{line} rounding={INT16_VERSION}"),
     })
 }
 
 /// Returns the numerics that the previous version of the kernels had for the same weights, with any vector width and
 /// number of ranks. Each of them stands for these weights. Empty if the kernels of the device have not changed.
 pub fn earlier_numerics(config: &Config, compute: &Compute) -> Vec<String> {
-    if compute.device != Device::Cpu || compute.projections == Projections::Int16 || config.output == Output::Labels {
+    if compute.device != Device::Cpu || compute.arithmetic == Arithmetic::Int16 || config.output == Output::Labels {
         return Vec::new();
     }
 

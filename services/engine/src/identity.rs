@@ -8,7 +8,7 @@ mod legacy;
 use std::collections::BTreeMap;
 
 use checkpoint::{Checkpoint, Coverage, Digest, FileChecksum, Phase};
-use model::{Compute, Config, Output, Projections};
+use model::{Arithmetic, Compute, Config, Output};
 use protocol::Fingerprints;
 use shard::{ReplicaIdentity, SourceDigests};
 
@@ -171,7 +171,7 @@ impl<'a> Fingerprinter<'a> {
             _ => Vec::new(),
         };
         let earlier_encoder_numerics = match computes.first() {
-            Some(compute) if compute.projections == Projections::Float => {
+            Some(compute) if compute.arithmetic == Arithmetic::Float => {
                 shard::backend::earlier_encoder_numerics(config)?
             }
             _ => None,

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::sync::Arc;
 
-use model::{Compute, Device, Dtype, Projections};
+use model::{Arithmetic, Compute, Device, Dtype};
 use serde_json::{Value, json};
 use tests::{EOS_PAD, GOLDEN, MULTI_QUERY, golden};
 
@@ -50,7 +50,7 @@ fn relative_error(name: &str, compute: Compute, scores: &[f32]) -> f64 {
     let difference = |(score, row): (&f32, &Value)| f64::from(*score) - number(row, "score");
     let errors: Vec<f64> = scores.iter().zip(&rows).map(difference).collect();
 
-    let is_int16 = compute.projections == Projections::Int16;
+    let is_int16 = compute.arithmetic == Arithmetic::Int16;
     if compute.dtype == Dtype::F32 && !is_int16 {
         let relative = errors.iter().zip(&rows).map(|(error, row)| error.abs() / number(row, "score").abs().max(1.0));
         return relative.fold(0.0, f64::max) / TOLERANCE;

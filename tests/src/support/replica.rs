@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
 use collective::{Collective, Solo, threads};
-use model::{Compute, Config, PackedBatch, Packer, Projections, WeightFiles};
+use model::{Arithmetic, Compute, Config, PackedBatch, Packer, WeightFiles};
 use protocol::{Disagreement, Partials};
 use shard::{Error, Placement, Ranks, RanksOptions};
 use tests::{add_up, golden};
@@ -31,7 +31,7 @@ pub(crate) fn load(name: &str, ranks: usize, threads: usize) -> LocalReplica {
 
 /// Returns the CPU with projections in 16-bit integers.
 pub(crate) fn int16() -> Compute {
-    Compute { projections: Projections::Int16, ..Compute::default() }
+    Compute { arithmetic: Arithmetic::Int16, ..Compute::default() }
 }
 
 /// Returns the config of a golden checkpoint.

@@ -3,7 +3,7 @@
 use architecture::{Config, Dtype, LayerKind, ModelShard};
 use protocol::{CostModel, PAGE_TOKENS};
 
-use crate::compute::{Compute, Device, Projections};
+use crate::compute::{Arithmetic, Compute, Device};
 use crate::ops::stored_state_len;
 use crate::pool_size::PoolSize;
 
@@ -47,9 +47,9 @@ impl PageBytes {
 /// Returns the cost of a model's tokens on a device.
 pub fn cost_model(config: &Config, compute: &Compute) -> CostModel {
     let Ok(shard) = ModelShard::new(config, 0, 1) else { return encoder_cost_model(config) };
-    let slowdown = match (compute.device, compute.projections) {
-        (Device::Cpu, Projections::Float) => F32_ATTENTION_SLOWDOWN,
-        (Device::Cpu, Projections::Int16) => INT16_ATTENTION_SLOWDOWN,
+    let slowdown = match (compute.device, compute.arithmetic) {
+        (Device::Cpu, Arithmetic::Float) => F32_ATTENTION_SLOWDOWN,
+        (Device::Cpu, Arithmetic::Int16) => INT16_ATTENTION_SLOWDOWN,
         _ => OTHER_ATTENTION_SLOWDOWN,
     };
 

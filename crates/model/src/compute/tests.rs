@@ -37,11 +37,11 @@ fn a_cpu_computes_in_f32_and_a_gpu_usually_in_bf16() {
 #[test]
 fn int16_is_for_cpus_and_has_numerics_of_its_own() {
     let config = config("Llama", "llama");
-    let int16 = Compute::default().with_projections(Projections::Int16).unwrap();
+    let int16 = Compute::default().with_arithmetic(Arithmetic::Int16).unwrap();
     assert!(numerics(&config, &int16, 1).unwrap().starts_with("cpu int16 "));
     assert_eq!(earlier_numerics(&config, &int16), Vec::<String>::new());
 
-    let refused = Compute::new(Device::Cuda(0), None, 8).unwrap().with_projections(Projections::Int16).unwrap_err();
+    let refused = Compute::new(Device::Cuda(0), None, 8).unwrap().with_arithmetic(Arithmetic::Int16).unwrap_err();
     assert_eq!(refused.to_string(), "only a CPU computes in int16: choose dtype bf16, or device cpu");
 }
 

@@ -58,7 +58,7 @@ impl Model {
         build: impl FnOnce(&TensorFiles) -> Result<C>,
     ) -> Result<(Self, Vec<String>)> {
         compute.check(config)?;
-        let tensors = TensorFiles::open(files, compute.projections)?;
+        let tensors = TensorFiles::open(files, compute.arithmetic)?;
         let classifier = build(&tensors)?;
 
         let model = Self {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use architecture::{Config, MatrixSlice};
 
-use crate::compute::Projections;
+use crate::compute::Arithmetic;
 use crate::error::Result;
 use crate::layers::{Embedding, Linear};
 use crate::ops::LayerNorm;
@@ -13,7 +13,7 @@ use crate::weights::Weights;
 /// The tensors of an encoder model's checkpoint.
 pub struct TensorFiles {
     weights: Weights,
-    projections: Projections,
+    arithmetic: Arithmetic,
 }
 
 /// Ends of the names of tensors that older versions of transformers have saved, and that no classifier reads.
@@ -28,8 +28,8 @@ const IGNORED_TENSORS: [&str; 4] = [
 
 impl TensorFiles {
     /// Opens safetensors files and reads their headers.
-    pub(super) fn open(files: &[PathBuf], projections: Projections) -> Result<Self> {
-        Ok(Self { weights: Weights::open(files)?, projections })
+    pub(super) fn open(files: &[PathBuf], arithmetic: Arithmetic) -> Result<Self> {
+        Ok(Self { weights: Weights::open(files)?, arithmetic })
     }
 
     /// Returns the shape of a tensor, if there is one of this name.
@@ -51,7 +51,7 @@ impl TensorFiles {
 
     /// Loads a projection of a layer, in the selected arithmetic.
     pub(super) fn projection(&self, module: &str, inputs: usize, outputs: usize) -> Result<Linear> {
-        if self.projections == Projections::Float {
+        if self.arithmetic == Arithmetic::Float {
             return self.linear(module, inputs, outputs);
         }
         let weight = self.weights.packed(&weight_of(module, outputs, inputs))?.into_int16();

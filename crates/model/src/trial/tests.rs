@@ -12,7 +12,7 @@ use crate::compute::{Compute, Device};
 const COMPUTE: Compute = Compute {
     device: Device::HostKernels,
     dtype: Dtype::Bf16,
-    projections: crate::Projections::Float,
+    arithmetic: crate::Arithmetic::Float,
     step_tokens: 96,
     pool: crate::PoolSize::NONE,
     gpu: crate::GpuOptions::DEFAULT,

@@ -17,7 +17,7 @@ use crate::weight_files::{AdapterFiles, WeightFiles};
 pub fn weight_bytes(config: &Config, files: &WeightFiles, compute: &Compute, world_size: usize) -> Result<usize> {
     let shard = ModelShard::new(config, 0, world_size)?;
     Weights::open_model(&shard, &files.base, files.merged())?
-        .with_projections(&shard, compute.projections)
+        .with_arithmetic(&shard, compute.arithmetic)
         .shard_bytes(&shard, compute)
 }
 
@@ -42,7 +42,7 @@ pub fn bytes_to_load(
     for rank in ranks.clone() {
         let shard = ModelShard::new(config, rank, world_size)?;
         let weights =
-            Weights::open_model(&shard, &files.base, files.merged())?.with_projections(&shard, compute.projections);
+            Weights::open_model(&shard, &files.base, files.merged())?.with_arithmetic(&shard, compute.arithmetic);
         bytes += weights.shard_bytes(&shard, compute)?;
 
         for slice in large_matrices(&shard) {

@@ -44,7 +44,7 @@ pub use self::ranks::AdapterRanks;
 use self::reader::TensorReader;
 pub use self::shapes::TensorShapes;
 pub use self::sizes::{WeightSizes, WeightsUsage};
-use crate::compute::Projections;
+use crate::compute::Arithmetic;
 use crate::error::Result;
 use crate::ops::{LowRankWeights, PackedWeights, WeightValues};
 use crate::progress::StepProgress;
@@ -157,8 +157,8 @@ impl Weights {
     }
 
     /// Selects the arithmetic for which the projections of a shard's layers are packed, shared and measured.
-    pub(crate) fn with_projections(mut self, shard: &ModelShard, projections: Projections) -> Self {
-        if projections == Projections::Float {
+    pub(crate) fn with_arithmetic(mut self, shard: &ModelShard, arithmetic: Arithmetic) -> Self {
+        if arithmetic == Arithmetic::Float {
             return self;
         }
 

@@ -92,7 +92,7 @@ impl WeightSizes {
             ..Self::default()
         };
         let weights = Weights::open_model(&ModelShard::new(config, 0, 1)?, &files.base, files.merged())?;
-        let weights = weights.with_projections(&ModelShard::new(config, 0, world_size)?, compute.projections);
+        let weights = weights.with_arithmetic(&ModelShard::new(config, 0, world_size)?, compute.arithmetic);
         for rank in ranks {
             let shard = ModelShard::new(config, rank, world_size)?;
             sizes.rounding_bytes += weights.rounding_bytes(&shard)?;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
-use model::{Compute, Device, Dtype, GpuOptions, Projections};
+use model::{Arithmetic, Compute, Device, Dtype, GpuOptions};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Maximum numbers of GPUs and of ranks. Larger numbers are typing errors.
@@ -24,7 +24,7 @@ pub(crate) enum Devices {
     Cuda(Vec<usize>),
 }
 
-/// [`Dtype`] and [`Projections`] as text.
+/// [`Dtype`] and [`Arithmetic`] as text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum DtypeName {
@@ -77,10 +77,10 @@ impl Devices {
         ranks: usize,
         step_tokens: usize,
     ) -> Result<Vec<Compute>> {
-        let projections = if dtype == Some(DtypeName::Int16) { Projections::Int16 } else { Projections::Float };
+        let arithmetic = if dtype == Some(DtypeName::Int16) { Arithmetic::Int16 } else { Arithmetic::Float };
         let compute = |device| {
             let compute = Compute::new(device, dtype.map(Dtype::from), step_tokens)?;
-            Ok(compute.with_projections(projections)?.with_gpu(gpu)?)
+            Ok(compute.with_arithmetic(arithmetic)?.with_gpu(gpu)?)
         };
         self.per_rank(ranks)?.into_iter().map(compute).collect()
     }

@@ -13,7 +13,7 @@ from pathlib import Path
 
 GOLDEN = Path(__file__).resolve().parents[1] / "golden"
 # the dtype and the number of ranks of each run
-RUNS = (("f32", 1), ("f32", 2), ("int16", 1))
+RUNS = (("f32", 1), ("f32", 2), ("int16", 1), ("int16-full", 1))
 
 
 def computed_bits(command: list[str], checkpoint: str, dtype: str, ranks: int, sequences: list[list[int]]) -> list[str]:

@@ -14,7 +14,7 @@ pub struct Compute {
     pub device: Device,
     /// Dtype of the weights and of the activations between matmuls.
     pub dtype: Dtype,
-    /// Arithmetic of the projections in the layers.
+    /// Arithmetic of the products in the layers.
     pub arithmetic: Arithmetic,
     /// Maximum number of tokens of a step. Memory is allocated for it.
     pub step_tokens: usize,
@@ -24,13 +24,16 @@ pub struct Compute {
     pub gpu: GpuOptions,
 }
 
-/// The arithmetic of projections. Attention, norms, heads and adapters beside their base do not depend on it.
+/// The arithmetic of projections and attention. Norms, heads, gated delta rules and adapters beside their base do not
+/// depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Arithmetic {
     /// Floating-point numbers of the dtype.
     Float,
-    /// Integers of 16 bits with a scale for each block, on CPUs.
+    /// Projections in integers of 16 bits with a scale for each block, on CPUs.
     Int16,
+    /// Those projections, and the attention of decoders in such integers.
+    FullInt16,
 }
 
 /// The options that only GPUs have.
@@ -86,7 +89,7 @@ impl Compute {
         Ok(compute)
     }
 
-    /// Replaces the arithmetic of projections.
+    /// Replaces the arithmetic.
     ///
     /// # Errors
     /// [`Error::Device`] if the device does not support it.
@@ -96,11 +99,12 @@ impl Compute {
         Ok(compute)
     }
 
-    /// Returns the name by which users select the dtype and the arithmetic of projections.
+    /// Returns the name by which users select the dtype and the arithmetic.
     pub fn dtype_name(&self) -> String {
         match self.arithmetic {
             Arithmetic::Float => self.dtype.to_string(),
             Arithmetic::Int16 => "int16".to_owned(),
+            Arithmetic::FullInt16 => "int16-full".to_owned(),
         }
     }
 
@@ -123,7 +127,7 @@ impl Compute {
         if config.backbone.is_encoder() && self.device != Device::Cpu {
             return Err(Error::Device("an encoder model runs on CPUs only: choose device cpu".to_owned()));
         }
-        if config.backbone.is_deberta() && self.arithmetic == Arithmetic::Int16 {
+        if config.backbone.is_deberta() && self.arithmetic != Arithmetic::Float {
             return Err(Error::Device("DeBERTa computes in f32 only: choose dtype f32".to_owned()));
         }
 
@@ -137,13 +141,14 @@ impl Compute {
     }
 
     fn check_dtype(&self) -> Result<()> {
-        if self.arithmetic == Arithmetic::Int16 && self.device != Device::Cpu {
-            return Err(Error::Device("only a CPU computes in int16: choose dtype bf16, or device cpu".to_owned()));
+        if self.arithmetic != Arithmetic::Float && self.device != Device::Cpu {
+            let name = self.dtype_name();
+            return Err(Error::Device(format!("only a CPU computes in {name}: choose dtype bf16, or device cpu")));
         }
 
         match (self.device, self.dtype) {
             (Device::Cpu, Dtype::F16 | Dtype::Bf16) => Err(Error::Device(format!(
-                "a CPU computes in f32 or int16, not in {}: choose one of them, or device cuda",
+                "a CPU computes in f32, int16 or int16-full, not in {}: choose one of them, or device cuda",
                 self.dtype
             ))),
             _ => Ok(()),

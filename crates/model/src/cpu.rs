@@ -15,17 +15,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{DeltaRuleSizes, Output, Rope};
 use collective::Activations;
+use protocol::Partials;
 use protocol::checksum::embedded_row_checksum;
-use protocol::{PAGE_TOKENS, Partials};
 
 use crate::batch::{CacheAccess, PackedBatch};
 use crate::cache::PageChecksums;
+use crate::compute::Arithmetic;
 use crate::error::Result;
 use crate::forward::{Forward, Pending};
 use crate::layers::{
     Block, DiskLayers, Embedding, Imitation, LanguageHead, Loader, RankFiles, ScoreHeads, StepBuffers,
 };
-use crate::ops::{self, DeltaRulePool, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
+use crate::ops::{self, DeltaRulePool, KvFormat, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
 use crate::plan::{RowBlock, StepPlan};
 use crate::pool_size::PoolSize;
 use crate::progress::StepProgress;
@@ -48,6 +49,7 @@ pub(crate) struct CpuModel {
     delta_rule: Option<DeltaRuleSizes>,
     /// Number of this rank's key/value heads.
     kv_heads: usize,
+    kv_format: KvFormat,
     block_rows: usize,
     imitation: Imitation,
     cache: Mutex<CachePool>,
@@ -85,11 +87,17 @@ impl CpuModel {
     ///
     /// # Errors
     /// If a tensor is missing or invalid.
-    pub(crate) fn open(files: &Arc<RankFiles>, residency: Residency, progress: Arc<StepProgress>) -> Result<Self> {
+    pub(crate) fn open(
+        files: &Arc<RankFiles>,
+        arithmetic: Arithmetic,
+        residency: Residency,
+        progress: Arc<StepProgress>,
+    ) -> Result<Self> {
         let loader = files.loader();
+        let kv_format = KvFormat::new(&files.shard, arithmetic);
         let all: Vec<_> = (0..files.shard.config.layers.len()).collect();
         let Residency::Partial { layers, reads_ahead } = residency else {
-            return Ok(Self { progress, ..Self::load(&loader, &all)? });
+            return Ok(Self { kv_format, progress, ..Self::load(&loader, &all)? });
         };
 
         // the canary's step at the start is the first read of the layers and of the head
@@ -105,7 +113,8 @@ impl CpuModel {
                 CpuHead::Labels(LanguageHead::on_disk(&files.shard, Arc::clone(&files.weights), Arc::clone(&progress)))
             }
         };
-        Ok(Self { disk_layers, progress, ..Self::new(&loader, files.embedding_on_disk()?, &all, layers, head)? })
+        let model = Self::new(&loader, files.embedding_on_disk()?, &all, layers, head)?;
+        Ok(Self { disk_layers, kv_format, progress, ..model })
     }
 
     /// Loads the layers with these indices into memory, of the shard of the loader's rank.
@@ -142,6 +151,7 @@ impl CpuModel {
             head_dim: config.head_dim,
             delta_rule: shard.delta_rule,
             kv_heads: shard.kv_heads,
+            kv_format: KvFormat::F32,
             block_rows: block_rows(shard.intermediate),
             imitation: Imitation::NONE,
             cache: Mutex::new(CachePool {
@@ -168,7 +178,7 @@ impl CpuModel {
         let positions = plan.used_positions();
         let buffers = StepBuffers {
             ropes: self.ropes.iter().map(|rope| RopeTable::new(rope, &positions, self.head_dim)).collect(),
-            pool: KvPool::new(batch.tokens.len(), self.kv_heads, self.head_dim, plan.segments.clone()),
+            pool: KvPool::new(batch.tokens.len(), self.kv_heads, self.head_dim, self.kv_format, plan.segments.clone()),
             states: self.delta_rule.map_or_else(DeltaRulePool::default, |sizes| DeltaRulePool::new(sizes, batch)),
             imitation: self.imitation,
             x: Activations::default(),
@@ -217,7 +227,7 @@ impl Forward for CpuModel {
                 Some(sizes) if has_delta_rule => {
                     Slots::new(size.states, sizes.key_heads * ops::stored_state_len(&sizes))
                 }
-                _ => Slots::new(size.pages, 2 * self.kv_heads * PAGE_TOKENS * self.head_dim),
+                _ => Slots::new(size.pages, self.kv_heads * self.kv_format.page_words(self.head_dim)),
             };
         }
         Ok(())

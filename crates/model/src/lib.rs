@@ -186,7 +186,9 @@ impl Model {
         let rank_files = Arc::new(RankFiles { shard, weights: Arc::new(weights), adapted, collective });
         let RankFiles { shard, weights, adapted, .. } = &*rank_files;
         let forward: Box<dyn Forward> = match compute.device {
-            Device::Cpu => Box::new(CpuModel::open(&rank_files, options.residency, options.progress)?),
+            Device::Cpu => {
+                Box::new(CpuModel::open(&rank_files, compute.arithmetic, options.residency, options.progress)?)
+            }
             #[cfg(any(feature = "cuda", feature = "host-kernels"))]
             _ => device::load(&rank_files.loader(), compute)?,
             #[cfg(not(any(feature = "cuda", feature = "host-kernels")))]

@@ -15,6 +15,8 @@ const KERNEL_VERSION: u32 = 3;
 const ENCODER_VERSION: u32 = 1;
 /// Version of the blocks and the rounding of int16. Must grow with every change that affects only their bits.
 const INT16_VERSION: u32 = 1;
+/// Version of attention in int16. It grows in the same way.
+const INT16_ATTENTION_VERSION: u32 = 1;
 /// Numbers of vector lanes that were part of the numerics in version 2 of the CPU kernels.
 const EARLIER_LANES: [usize; 3] = [4, 8, 16];
 
@@ -69,13 +71,14 @@ fn cpu_numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
     Ok(match compute.arithmetic {
         Arithmetic::Float => line,
         Arithmetic::Int16 => format!("{line} rounding={INT16_VERSION}"),
+        Arithmetic::FullInt16 => format!("{line} rounding={INT16_VERSION} attention={INT16_ATTENTION_VERSION}"),
     })
 }
 
 /// Returns the numerics that the previous version of the kernels had for the same weights, with any vector width and
 /// number of ranks. Each of them stands for these weights. Empty if the kernels of the device have not changed.
 pub fn earlier_numerics(config: &Config, compute: &Compute) -> Vec<String> {
-    if compute.device != Device::Cpu || compute.arithmetic == Arithmetic::Int16 || config.output == Output::Labels {
+    if compute.device != Device::Cpu || compute.arithmetic != Arithmetic::Float || config.output == Output::Labels {
         return Vec::new();
     }
 

@@ -208,6 +208,7 @@ fn int16_is_close_to_transformers_and_has_the_same_bits_in_any_batch() {
     assert_eq!(scores[3..4], score(&checkpoint("roberta"), &int16, jsonl([rows[3].row.clone()])).all_scores());
     assert_ne!(copy("roberta").inspect(&int16)["fingerprint"], copy("roberta").inspect(&[])["fingerprint"]);
     copy("deberta-v3").check_refused(&int16, &["f32 only"]);
+    assert_eq!(scores, score(&checkpoint("roberta"), &["--dtype", "int16-full"], &input).all_scores());
 }
 
 #[test]

@@ -33,11 +33,14 @@ fn invalid_device_and_dtype_flags_are_refused_with_the_valid_choices() {
     let too_many_gpus =
         "device cuda:0,1 names 2 GPUs, but this process has 1 ranks: name one GPU per rank, or only the first";
     for (flags, message) in [
-        (&["--dtype", "bf16"][..], "a CPU computes in f32 or int16, not in bf16: choose one of them, or device cuda"),
-        (&["--device", "cpu", "--dtype", "f16"], "a CPU computes in f32 or int16, not in f16"),
+        (
+            &["--dtype", "bf16"][..],
+            "a CPU computes in f32, int16 or int16-full, not in bf16: choose one of them, or device cuda",
+        ),
+        (&["--device", "cpu", "--dtype", "f16"], "a CPU computes in f32, int16 or int16-full, not in f16"),
         (&["--device", "gpu"], "\"gpu\" is not a device, expected cpu, cuda, cuda:N or cuda:N,M,..."),
         (&["--device", "cuda:x"], "\"cuda:x\" is not a device"),
-        (&["--dtype", "f8"], "[possible values: f32, bf16, f16, int16]"),
+        (&["--dtype", "f8"], "[possible values: f32, bf16, f16, int16, int16-full]"),
         (&["--device", "cuda:0,1"], too_many_gpus),
     ] {
         for command in ["score", "inspect", "up", "shard"] {
@@ -83,7 +86,7 @@ fn a_settings_file_names_device_and_dtype_and_flags_go_over_it() {
         ("device = \"cuda:1,2,3\"", "names 3 GPUs, but this process has 2 ranks"),
         ("device = \"tpu\"", "expected cpu, cuda, cuda:N or cuda:N,M,..."),
         ("dtype = \"f8\"", "expected one of `f32`, `bf16`, `f16`"),
-        ("dtype = \"bf16\"", "a CPU computes in f32 or int16"),
+        ("dtype = \"bf16\"", "a CPU computes in f32, int16 or int16-full"),
     ] {
         let call = check(invalid);
         assert_eq!(call.status, Some(2), "{invalid}: {}", call.stderr);

@@ -100,18 +100,9 @@ fn every_architecture_passes_the_check_at_load() {
     }
 }
 
-/// The keys of Qwen2.5-7B reach 175.
 #[test]
 fn a_model_with_large_biases_passes_the_check_at_load_and_its_faults_do_not() {
-    let model = ModelFolder::copy_golden("qwen2").edit_tensors(WEIGHTS, |tensors| {
-        for (seed, (name, tensor)) in (0..).zip(tensors) {
-            if name.ends_with("k_proj.bias") {
-                *tensor = StoredTensor::sines(&tensor.shape, seed, 175.0);
-            } else if name.ends_with("q_proj.bias") {
-                *tensor = StoredTensor::sines(&tensor.shape, seed, 30.0);
-            }
-        }
-    });
+    let model = ModelFolder::with_large_biases();
 
     let error = load_error(model.path(), &TWO_RANKS);
     assert!(error < 0.02, "{error}");

@@ -10,6 +10,7 @@ use tests::{EOS_PAD, GOLDEN, MULTI_QUERY, golden};
 
 use crate::support::assay::{golden_rows, jsonl, messages, score, token_ids};
 use crate::support::features::{FEATURE_FLAGS, dot_product, head};
+use crate::support::folder::ModelFolder;
 use crate::support::golden::{
     Bits, TOLERANCE, bits_file, checkpoints_by_depth, committed_bits, compute, is_to_commit, numerics,
 };
@@ -50,7 +51,7 @@ fn relative_error(name: &str, compute: Compute, scores: &[f32]) -> f64 {
     let difference = |(score, row): (&f32, &Value)| f64::from(*score) - number(row, "score");
     let errors: Vec<f64> = scores.iter().zip(&rows).map(difference).collect();
 
-    let is_int16 = compute.arithmetic == Arithmetic::Int16;
+    let is_int16 = compute.arithmetic != Arithmetic::Float;
     if compute.dtype == Dtype::F32 && !is_int16 {
         let relative = errors.iter().zip(&rows).map(|(error, row)| error.abs() / number(row, "score").abs().max(1.0));
         return relative.fold(0.0, f64::max) / TOLERANCE;
@@ -129,6 +130,22 @@ fn every_golden_score_matches_hugging_face_on_the_cpu() {
 #[test]
 fn every_golden_score_in_int16_has_a_tenth_of_the_error_of_bf16_on_the_cpu() {
     check_golden_scores(replica::int16());
+}
+
+#[test]
+fn every_golden_score_in_full_int16_has_a_tenth_of_the_error_of_bf16_on_the_cpu() {
+    check_golden_scores(replica::full_int16());
+}
+
+#[test]
+fn attention_in_int16_adds_little_error_to_a_model_with_large_biases() {
+    let model = ModelFolder::with_large_biases();
+    let input = messages(&golden_rows("qwen2"));
+    let [exact, int16, full] =
+        ["f32", "int16", "int16-full"].map(|dtype| score(model.path(), &["--dtype", dtype], &input).all_scores());
+
+    let error = |scores: &[f32]| scores.iter().zip(&exact).map(|(a, b)| (a - b).powi(2)).sum::<f32>().sqrt();
+    assert!(full != int16 && error(&full) < 1.5 * error(&int16), "{} against {}", error(&full), error(&int16));
 }
 
 #[test]

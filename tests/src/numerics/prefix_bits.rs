@@ -292,6 +292,14 @@ fn the_cache_changes_no_bit_in_int16() {
     Trial::golden("qwen3_5", &[int16; 2]).run(1);
 }
 
+#[test]
+fn the_cache_changes_no_bit_with_attention_in_int16() {
+    let compute = Compute { step_tokens: MAX_TOKENS, pool: POOL, ..replica::full_int16() };
+    for (name, ranks) in [("gemma2-v5", 1), ("qwen2", 2), ("qwen3_5", 2)] {
+        Trial::golden(name, &vec![compute; ranks]).run(2);
+    }
+}
+
 mod slow {
     use super::*;
 

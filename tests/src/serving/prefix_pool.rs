@@ -74,7 +74,7 @@ fn pages_and_states_never_outlive_their_weights() {
     assert!(old.iter().zip(&new).all(|(old, new)| old != new));
 
     // room for half of the dialogues
-    let bytes = model::PageBytes::new(&replica::config(HYBRID), 1, model::Dtype::F32);
+    let bytes = model::PageBytes::new(&replica::config(HYBRID), 1, &model::Compute::default());
     let size = format!("{}B", bytes.total(model::PoolSize { pages: 10, states: 2 }));
     let server = start(HYBRID, &["--prefix-cache", &size, "--max-batch-tokens", "384"]);
     let assert_serves = |expected: &[f32]| {
@@ -139,7 +139,7 @@ fn a_size_that_cannot_work_is_refused_with_the_numbers() {
 #[test]
 fn inspect_shows_the_pool_and_the_longest_conversation() {
     let model = golden("qwen3");
-    let page = model::PageBytes::new(&replica::config("qwen3"), 1, model::Dtype::F32).page;
+    let page = model::PageBytes::new(&replica::config("qwen3"), 1, &model::Compute::default()).page;
     let inspect =
         |flags: &[&str]| assay(&[&["inspect", "--model", model.to_str().unwrap()], flags].concat(), b"").stdout;
 

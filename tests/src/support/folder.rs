@@ -69,6 +69,19 @@ impl ModelFolder {
         folder
     }
 
+    /// Copies the golden Qwen2, with biases like those of Qwen2.5-7B, whose keys reach 175.
+    pub(crate) fn with_large_biases() -> Self {
+        Self::copy_golden("qwen2").edit_tensors(WEIGHTS, |tensors| {
+            for (seed, (name, tensor)) in (0..).zip(tensors) {
+                if name.ends_with("k_proj.bias") {
+                    *tensor = StoredTensor::sines(&tensor.shape, seed, 175.0);
+                } else if name.ends_with("q_proj.bias") {
+                    *tensor = StoredTensor::sines(&tensor.shape, seed, 30.0);
+                }
+            }
+        })
+    }
+
     /// Copies a golden adapter, and names another base in it.
     pub(crate) fn adapter(name: &str, base: &Path) -> Self {
         Self::copy_golden(&format!("adapters/{name}"))

@@ -34,6 +34,11 @@ pub(crate) fn int16() -> Compute {
     Compute { arithmetic: Arithmetic::Int16, ..Compute::default() }
 }
 
+/// Returns a CPU that computes attention in int16 too.
+pub(crate) fn full_int16() -> Compute {
+    Compute { arithmetic: Arithmetic::FullInt16, ..Compute::default() }
+}
+
 /// Returns the config of a golden checkpoint.
 pub(crate) fn config(name: &str) -> Config {
     let file = golden(name).join("config.json");

@@ -1,10 +1,10 @@
 //! The memory of pages and states, and the cost of attention. No device is needed to compute them.
 
-use architecture::{Config, Dtype, LayerKind, ModelShard};
+use architecture::{Config, LayerKind, ModelShard};
 use protocol::{CostModel, PAGE_TOKENS};
 
 use crate::compute::{Arithmetic, Compute, Device};
-use crate::ops::stored_state_len;
+use crate::ops::{KvFormat, stored_state_len};
 use crate::pool_size::PoolSize;
 
 /// The memory of one slot on one rank, in bytes.
@@ -18,22 +18,26 @@ pub struct PageBytes {
 
 /// The time of attention, as a multiple of that of a matmul with as many multiplications. The first two are from
 /// profiles of decoders on CPUs (docs/bench.md). The last is an estimate for GPUs and encoder models.
-const F32_ATTENTION_SLOWDOWN: f64 = 1.1;
+const SAME_FORMAT_SLOWDOWN: f64 = 1.1;
 const INT16_ATTENTION_SLOWDOWN: f64 = 1.6;
 const OTHER_ATTENTION_SLOWDOWN: f64 = 2.0;
 
 // === impl PageBytes ===
 
 impl PageBytes {
-    /// Computes the sizes for each of `world_size` ranks that compute in `dtype`. States are f32 on every device.
-    pub fn new(config: &Config, world_size: usize, dtype: Dtype) -> Self {
+    /// Computes the sizes for each of `world_size` ranks. States are f32 on every device.
+    pub fn new(config: &Config, world_size: usize, compute: &Compute) -> Self {
         // an encoder model keeps nothing
         let Ok(shard) = ModelShard::new(config, 0, world_size) else { return Self { page: 0, state: 0 } };
         let layers = |kind| config.layers.iter().filter(|layer| layer.kind == kind).count();
         let state_len = shard.delta_rule.map_or(0, |sizes| sizes.key_heads * stored_state_len(&sizes));
+        let head_bytes = match compute.device {
+            Device::Cpu => KvFormat::new(&shard, compute.arithmetic).page_words(config.head_dim) * size_of::<f32>(),
+            _ => 2 * PAGE_TOKENS * config.head_dim * compute.dtype.size(),
+        };
 
         Self {
-            page: layers(LayerKind::Attention) * 2 * shard.key_width * PAGE_TOKENS * dtype.size(),
+            page: layers(LayerKind::Attention) * shard.kv_heads * head_bytes,
             state: layers(LayerKind::DeltaRule) * state_len * size_of::<f32>(),
         }
     }
@@ -48,7 +52,7 @@ impl PageBytes {
 pub fn cost_model(config: &Config, compute: &Compute) -> CostModel {
     let Ok(shard) = ModelShard::new(config, 0, 1) else { return encoder_cost_model(config) };
     let slowdown = match (compute.device, compute.arithmetic) {
-        (Device::Cpu, Arithmetic::Float) => F32_ATTENTION_SLOWDOWN,
+        (Device::Cpu, Arithmetic::Float | Arithmetic::FullInt16) => SAME_FORMAT_SLOWDOWN,
         (Device::Cpu, Arithmetic::Int16) => INT16_ATTENTION_SLOWDOWN,
         _ => OTHER_ATTENTION_SLOWDOWN,
     };

@@ -26,8 +26,9 @@ fn a_cpu_computes_in_f32_and_a_gpu_usually_in_bf16() {
     assert_eq!(dtype(Device::Cuda(3), Some(Dtype::F16)).unwrap(), Dtype::F16);
 
     for unsupported in [Dtype::Bf16, Dtype::F16] {
-        let message =
-            format!("a CPU computes in f32 or int16, not in {unsupported}: choose one of them, or device cuda");
+        let message = format!(
+            "a CPU computes in f32, int16 or int16-full, not in {unsupported}: choose one of them, or device cuda"
+        );
         assert_eq!(dtype(Device::Cpu, Some(unsupported)).unwrap_err().to_string(), message);
         let compute = Compute { dtype: unsupported, ..Compute::default() };
         assert_eq!(compute.check(&config("Llama", "llama")).unwrap_err().to_string(), message);

@@ -43,7 +43,7 @@ pub(super) fn check_memory(
     let Compute { dtype, step_tokens, pool, .. } = *compute;
     let adapters = adapter_ranks(source);
     let loaded = shared::loaded_bytes(shard, source, compute)?;
-    let page_bytes = PageBytes::new(&shard.config, shard.world_size, dtype);
+    let page_bytes = PageBytes::new(&shard.config, shard.world_size, compute);
     let mut needed =
         Footprint::for_shard(shard, dtype, step_tokens, &adapters).with_pool(page_bytes, pool, step_tokens);
     needed.weights -= loaded;

@@ -85,7 +85,7 @@ fn a_language_head_is_counted_with_its_scratch_memory_and_its_labels() {
 /// A page has 64 keys and values of 16 heads of 128 numbers in 46 layers.
 #[test]
 fn a_pool_is_counted_with_its_lists_in_the_plans() {
-    let bytes = PageBytes::new(&gemma_27b(), 1, Dtype::Bf16);
+    let bytes = PageBytes::new(&gemma_27b(), 1, &crate::Compute::new(crate::Device::Cuda(0), None, 1).unwrap());
     let without = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]).unwrap();
     let with = without.with_pool(bytes, PoolSize { pages: 1000, states: 0 }, 8192);
 

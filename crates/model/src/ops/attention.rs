@@ -2,9 +2,15 @@
 //! the prefix cache.
 //!
 //! Keys are processed in blocks that begin at multiples of [`KEY_BLOCK`] positions. Each query has a running maximum
-//! and sum (the online softmax of FlashAttention, Dao et al. 2022). A query is part of exactly the blocks that contain
-//! keys it attends to, and executes the same instructions in them. So its result depends only on its own keys, and not
-//! on the other rows of its tile or on the boundaries of segments.
+//! and sum ([`softmax`]). A query is part of exactly the blocks that contain keys it attends to, and executes the same
+//! instructions in them. So its result depends only on its own keys, and not on the other rows of its tile or on the
+//! boundaries of segments.
+//!
+//! The products with [`keys`] and with [`values`] use the formats of the pool. The softmax is always in f32.
+
+mod keys;
+mod softmax;
+mod values;
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -14,16 +20,18 @@ use protocol::PAGE_TOKENS;
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
-use super::math::{exp, sum_lanes, tanh_all};
+use self::keys::KeyProducts;
+use self::softmax::{KEY_BLOCK, Softmax};
+use self::values::ValueBlock;
+use super::kv_format::VectorFormat;
+use super::math::{coarse_exp, exp, tanh_all};
 use super::pool::PagePart;
 use super::prefetch::Prefetcher;
-use super::product::{Product, WIDTH_MULTIPLE};
-use super::tile::{STRIP_ROWS, STRIP_VECTORS, copy};
+use super::product::WIDTH_MULTIPLE;
+use super::tile::STRIP_ROWS;
 use super::{KvPool, LayerCache, Slots, dispatch};
 use crate::plan::{KeyRun, QueryTile, RowBlock, key_runs};
 
-/// Number of keys in a block. Blocks begin at multiples of it, so each is either a cached page or has none of one.
-const KEY_BLOCK: usize = PAGE_TOKENS;
 /// Number of rows that are multiplied with a block at a time. Their scores stay in the L1 cache.
 const BAND_ROWS: usize = 4 * STRIP_ROWS;
 
@@ -116,14 +124,8 @@ struct TileKernel<'a> {
 /// Buffers of a thread for one tile and one key/value head. A query vector is a pair of a row and a head of the group.
 #[derive(Default)]
 struct Scratch {
-    /// `[query vectors, head_dim]`.
-    queries: Activations,
-    /// `[strip of keys][head_dim][keys of a strip]`. A strip is the width of the innermost loop.
-    keys: Activations,
-    /// `[strip of columns][KEY_BLOCK][columns of a strip]`.
-    values: Activations,
-    /// `[query vectors, KEY_BLOCK]`: the scores of a band, later their exponentials.
-    scores: Activations,
+    keys: KeyProducts,
+    values: ValueBlock,
     /// `[query vectors, padded head_dim]`.
     sums: Activations,
     softmax: Vec<Softmax>,
@@ -141,13 +143,6 @@ struct NextBlock {
     values: Prefetcher,
     /// Number of cache lines of each that one query vector prefetches.
     lines: usize,
-}
-
-/// The running state of one query vector's softmax.
-#[derive(Clone, Copy)]
-struct Softmax {
-    max: f32,
-    total: f32,
 }
 
 // === impl Attention ===
@@ -174,22 +169,6 @@ impl Attention {
     }
 }
 
-// === impl Scratch ===
-
-impl Scratch {
-    /// Sizes the buffers for a number of query vectors, and resets the sums.
-    fn reset(&mut self, vectors: usize, head_dim: usize) {
-        let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
-        self.queries.reshape(vectors, head_dim);
-        self.keys.reshape(head_dim, KEY_BLOCK);
-        self.values.reshape(KEY_BLOCK, padded);
-        self.scores.reshape(vectors, KEY_BLOCK);
-        self.sums.reshape(vectors, padded).fill(0.0);
-        self.softmax.clear();
-        self.softmax.resize(vectors, Softmax { max: f32::NEG_INFINITY, total: 0.0 });
-    }
-}
-
 // === impl TileKernel ===
 
 impl WithSimd for TileKernel<'_> {
@@ -200,7 +179,7 @@ impl WithSimd for TileKernel<'_> {
         let Some(&first) = self.positions.first() else { return };
         let Some(&last) = self.positions.last() else { return };
 
-        self.load_queries();
+        self.start();
         for block in self.lowest_key(first as usize) / KEY_BLOCK..=last as usize / KEY_BLOCK {
             self.add_block(simd, block * KEY_BLOCK);
         }
@@ -219,18 +198,23 @@ impl<'a> TileKernel<'a> {
         self.spec.window.map_or(0, |window| (position + 1).saturating_sub(window))
     }
 
-    /// Copies the queries of the group into the buffer.
+    /// Loads the queries of the group, and resets their sums.
     #[inline(always)]
-    fn load_queries(&mut self) {
+    fn start(&mut self) {
         let Attention { heads, head_dim, .. } = *self.spec;
-        let group = self.group();
-        self.scratch.reset(self.positions.len() * group, head_dim);
+        let group_width = self.group() * head_dim;
+        let vectors = self.positions.len() * self.group();
+        let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
 
-        let start = self.kv_head * group * head_dim;
         let rows = self.queries.chunks_exact(heads * head_dim);
-        for (to, row) in self.scratch.queries.values_mut().chunks_exact_mut(group * head_dim).zip(rows) {
-            to.copy_from_slice(&row[start..start + group * head_dim]);
-        }
+        let queries = rows.flat_map(|row| row[self.kv_head * group_width..][..group_width].chunks_exact(head_dim));
+
+        let Scratch { keys, values, sums, softmax } = &mut *self.scratch;
+        keys.start(self.pool.format.keys, vectors, head_dim, queries);
+        values.start(self.pool.format.values, padded);
+        sums.reshape(vectors, padded).fill(0.0);
+        softmax.clear();
+        softmax.resize(vectors, Softmax::EMPTY);
     }
 
     /// Adds the contribution of the keys at positions `start .. start + KEY_BLOCK` to the sums of the queries.
@@ -245,7 +229,10 @@ impl<'a> TileKernel<'a> {
             first_row..positions.partition_point(|&position| self.lowest_key(position as usize) < start + KEY_BLOCK);
         let Some(&last) = positions[rows.clone()].last() else { return };
         let end = (start + KEY_BLOCK).min(last as usize + 1);
-        self.gather_keys_values::<S>(start..end);
+        for part in self.read_block(start..end) {
+            self.scratch.keys.gather::<S>(&part);
+            self.scratch.values.gather::<S>(&part);
+        }
         let mut next = self.find_next_block(start + KEY_BLOCK, rows.len());
 
         // in bands of rows, each with only the keys up to its last row, which skips most of the masked products
@@ -261,7 +248,7 @@ impl<'a> TileKernel<'a> {
     fn find_next_block(&self, start: usize, rows: usize) -> Option<NextBlock> {
         // an earlier part shares its page with the current block
         let part = self.read_block(start..start + KEY_BLOCK).last()?;
-        let page_lines = KEY_BLOCK * self.spec.head_dim * size_of::<f32>() / LINE_BYTES;
+        let page_lines = KEY_BLOCK * self.pool.format.keys.words(self.spec.head_dim) * size_of::<f32>() / LINE_BYTES;
         let lines = page_lines.div_ceil(rows * self.group());
         Some(NextBlock { keys: Prefetcher::at(part.keys, 0), values: Prefetcher::at(part.values, 0), lines })
     }
@@ -278,27 +265,15 @@ impl<'a> TileKernel<'a> {
         let Attention { head_dim, window, .. } = *self.spec;
         let Range { start, end } = key_positions;
         let padded = head_dim.next_multiple_of(WIDTH_MULTIPLE);
-        let padded_keys = (end - start).next_multiple_of(STRIP_VECTORS * S::F32_LANES);
         let positions = self.positions;
 
         let group = self.group();
         let vectors = rows.start * group..rows.end * group;
-        let Scratch { queries, keys, values, scores, sums, softmax } = &mut *self.scratch;
-        let scores = &mut scores.values_mut()[..vectors.len() * KEY_BLOCK];
+        let Scratch { keys, values, sums, softmax } = &mut *self.scratch;
         let sums = sums.values_mut();
 
-        // scores = queries x keys
-        Product {
-            a: &queries.values()[vectors.start * head_dim..vectors.end * head_dim],
-            a_width: head_dim,
-            depth: head_dim,
-            b: &keys.values()[..padded_keys * head_dim],
-            b_depth: head_dim,
-            b_width: KEY_BLOCK,
-        }
-        .set(simd, scores);
-
-        for (vector, scores) in vectors.clone().zip(scores.as_chunks_mut().0) {
+        let scores = keys.multiply(simd, vectors.clone(), end - start);
+        for (vector, scores) in vectors.clone().zip(&mut *scores) {
             let position = positions[vector / group] as usize;
             let lowest = window.map_or(0, |window| (position + 1).saturating_sub(window));
             let visible = lowest.saturating_sub(start)..(position + 1 - start).min(KEY_BLOCK);
@@ -307,24 +282,18 @@ impl<'a> TileKernel<'a> {
             softmax[vector].update_max(simd, scores, sums);
         }
         // a loop of its own, in which no instruction waits for a maximum
-        for (softmax, scores) in softmax[vectors.clone()].iter_mut().zip(scores.as_chunks_mut().0) {
+        for (softmax, scores) in softmax[vectors.clone()].iter_mut().zip(&mut *scores) {
             if let Some(NextBlock { keys, values, lines }) = next {
                 keys.fetch(*lines);
                 values.fetch(*lines);
             }
-            softmax.exponentiate(scores);
+            match self.pool.format.values {
+                VectorFormat::F32 => softmax.exponentiate(scores, exp),
+                VectorFormat::Int16 => softmax.exponentiate(scores, coarse_exp),
+            }
         }
 
-        // sums += exponentials x values
-        Product {
-            a: scores,
-            a_width: KEY_BLOCK,
-            depth: end - start,
-            b: values.values(),
-            b_depth: KEY_BLOCK,
-            b_width: padded,
-        }
-        .add(simd, &mut sums[vectors.start * padded..vectors.end * padded]);
+        values.add_weighted(simd, scores, end - start, &mut sums[vectors.start * padded..vectors.end * padded]);
     }
 
     /// Iterates over keys and values of one block: in its cached page, or in their segments in the pool.
@@ -334,35 +303,6 @@ impl<'a> TileKernel<'a> {
         let cached = page.map(|&slot| self.pool.read_slot(self.slots.get(slot), self.kv_head, positions.start));
         let computed = if cached.is_some() { 0..0 } else { positions };
         cached.into_iter().chain(self.pool.read(self.runs, self.kv_head, computed))
-    }
-
-    /// Copies keys and values of one block into the buffers.
-    #[inline(always)]
-    fn gather_keys_values<S: Simd>(&mut self, positions: Range<usize>) {
-        let strip = STRIP_VECTORS * S::F32_LANES;
-        let head_dim = self.spec.head_dim;
-        let parts = self.read_block(positions.clone());
-        let Scratch { keys, values, .. } = &mut *self.scratch;
-
-        for part in parts {
-            let block_columns = part.positions.start - positions.start..part.positions.end - positions.start;
-            for (to, start) in keys.values_mut().chunks_exact_mut(head_dim * strip).zip((0..KEY_BLOCK).step_by(strip)) {
-                let columns = block_columns.start.max(start)..block_columns.end.min(start + strip);
-                if columns.is_empty() {
-                    continue;
-                }
-                let dimensions = part.keys[columns.start - block_columns.start..].chunks(PAGE_TOKENS);
-                for (to, from) in to.chunks_exact_mut(strip).zip(dimensions) {
-                    copy::<S>(&mut to[columns.start - start..][..columns.len()], &from[..columns.len()]);
-                }
-            }
-
-            for (row, from) in block_columns.zip(part.values.chunks_exact(head_dim)) {
-                for (to, from) in values.values_mut().chunks_exact_mut(KEY_BLOCK * strip).zip(from.chunks(strip)) {
-                    copy::<S>(&mut to[row * strip..][..from.len()], from);
-                }
-            }
-        }
     }
 
     /// Divides the sums by the totals and writes the output.
@@ -377,42 +317,5 @@ impl<'a> TileKernel<'a> {
                 *output = sum / softmax.total;
             }
         }
-    }
-}
-
-// === impl Softmax ===
-
-impl Softmax {
-    /// Rescales the earlier sums if the scores of a block raise the maximum.
-    #[inline(always)]
-    fn update_max<S: Simd>(&mut self, simd: S, scores: &[f32; KEY_BLOCK], sums: &mut [f32]) {
-        let mut lanes = simd.splat_f32s(self.max);
-        for &vector in S::as_simd_f32s(scores).0 {
-            lanes = simd.max_f32s(vector, lanes);
-        }
-
-        let max = simd.reduce_max_f32s(lanes);
-        if max > self.max {
-            let correction = exp(self.max - max);
-            self.total *= correction;
-            for sum in sums {
-                *sum *= correction;
-            }
-            self.max = max;
-        }
-    }
-
-    /// Replaces the scores of a block by their exponentials, and adds these to the total.
-    #[inline(always)]
-    fn exponentiate(&mut self, scores: &mut [f32; KEY_BLOCK]) {
-        let max = self.max;
-        let mut totals = [0.0f32; 16];
-        for chunk in scores.as_chunks_mut::<16>().0 {
-            for (total, score) in totals.iter_mut().zip(chunk) {
-                *score = exp(*score - max);
-                *total += *score;
-            }
-        }
-        self.total += sum_lanes(totals);
     }
 }

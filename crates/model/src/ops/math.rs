@@ -38,6 +38,28 @@ pub(super) fn exp(x: f32) -> f32 {
     if x < MIN_EXPONENT { 0.0 } else { e_r * power }
 }
 
+/// Returns e^x for x <= 0 within 5e-6, in about half the time of [`exp`]. It is for results that are rounded to 16 bits:
+/// 0 below e^-40, NaN for NaN.
+#[inline(always)]
+pub(super) fn coarse_exp(x: f32) -> f32 {
+    /// Rounds to an integer, and adds the bias of a float's exponent.
+    const OFFSET: f32 = ROUNDING_OFFSET + 127.0;
+    /// Products with smaller results could be subnormal, which is slow.
+    const MIN_COARSE_EXPONENT: f32 = -40.0;
+
+    // x / ln 2 = n + r, so e^x = 2^n 2^r
+    let rounded = x.mul_add(std::f32::consts::LOG2_E, OFFSET);
+    let r = x.mul_add(std::f32::consts::LOG2_E, OFFSET - rounded);
+    let p = 9.570_097e-3_f32
+        .mul_add(r, 5.591_786e-2)
+        .mul_add(r, 2.402_474_5e-1)
+        .mul_add(r, 6.931_218e-1)
+        .mul_add(r, 9.999_993e-1);
+
+    let power = f32::from_bits(rounded.to_bits() << 23);
+    if x < MIN_COARSE_EXPONENT { 0.0 } else { p * power }
+}
+
 /// Replaces the numbers by their hyperbolic tangents. This is much faster if all of them are near 0.
 #[inline(always)]
 pub(super) fn tanh_all(values: &mut [f32]) {

@@ -29,7 +29,7 @@ use rayon::prelude::*;
 pub(crate) use self::rows::PackedRows;
 use self::rows::pack_strip;
 use super::activation::activate;
-use super::int16::{self, BlockProduct, Blocks, Int16Rows, Int16Weights, RowStrips};
+use super::int16::{self, BlockProduct, Blocks, Int16Rows, Int16Weights, RowStrips, Target};
 use super::prefetch::CacheLines;
 use super::tile::{FirstTile, MAX_LANES, MatmulTile, STRIP_ROWS, STRIP_VECTORS, SumSlots, UNROLL, copy, tile_rows};
 use super::values::widen_bf16;
@@ -267,7 +267,8 @@ impl PackedWeights {
                 Numbers::Int16(weights) => {
                     let ahead = weights.cache_lines(first_strip + next.strip, &next.chain);
                     let weights = weights.block(first_strip + step.strip, step.index, &step.chain);
-                    int16::add_product(simd, BlockProduct { x: task.rows.integers, weights, sums, ahead });
+                    let target = Target::Slots(sums);
+                    int16::add_product(simd, BlockProduct { x: task.rows.integers, weights, target, ahead });
                 }
             }
             step = next;

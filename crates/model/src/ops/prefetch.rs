@@ -14,6 +14,10 @@ pub(super) struct CacheLines {
     pub(super) count: usize,
 }
 
+impl CacheLines {
+    pub(super) const NONE: Self = Self { start: Prefetcher(std::ptr::null()), count: 0 };
+}
+
 impl Prefetcher {
     /// Starts at an index of `values`, which may be beyond their end.
     #[inline(always)]

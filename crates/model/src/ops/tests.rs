@@ -9,7 +9,7 @@ use collective::Activations;
 use proptest::prelude::*;
 
 use super::activation::activate;
-use super::math::{exp, sigmoid, tanh, tanh_all};
+use super::math::{coarse_exp, exp, sigmoid, tanh, tanh_all};
 use super::*;
 use crate::batch::{PackedBatch, Packer};
 use crate::plan::{KeyRun, RowBlock, StepPlan, key_runs};
@@ -124,6 +124,15 @@ fn exp_is_within_two_units_in_the_last_place() {
         assert_eq!(exp(x), exp(88.3), "{x}");
     }
     assert!(exp(f32::NAN).is_nan() && exp(-f32::NAN).is_nan());
+}
+
+#[test]
+fn the_coarse_exp_is_finer_than_16_bits() {
+    for x in (0..40_000).map(|step| step as f32 / -1000.0) {
+        assert!((f64::from(coarse_exp(x)) / f64::from(x).exp() - 1.0).abs() < 5e-6, "{x}");
+    }
+    assert_eq!([-40.1, -1e30, f32::NEG_INFINITY].map(coarse_exp), [0.0; 3]);
+    assert!(coarse_exp(f32::NAN).is_nan());
 }
 
 #[test]
@@ -457,7 +466,7 @@ fn the_pool_returns_the_keys_and_values_of_any_positions() {
             KeyRun { position: 0, row: first + half, len: rows - half },
             KeyRun { position: rows - half, row: first, len: half },
         ];
-        let mut pool = KvPool::new(first + rows, kv_heads, head_dim, Vec::new());
+        let mut pool = KvPool::new(first + rows, kv_heads, head_dim, KvFormat::F32, Vec::new());
         let keys = noise(1, rows, width, 1.0);
         let values = noise(2, rows, width, 1.0);
         pool.write_keys(first, &keys);
@@ -515,19 +524,32 @@ struct Attended {
     plan: StepPlan,
 }
 
-/// Runs attention as the layers do, block by block: first all keys and values, then all queries.
+/// Each format of keys and values, with the largest error of attention in it.
+const KV_FORMATS: [(KvFormat, f64); 3] =
+    [(KvFormat::F32, 1e-5), (KvFormat::INT16_VALUES, 3e-4), (KvFormat::INT16, 6e-4)];
+/// A token whose value is NaN.
+const NAN_TOKEN: u32 = 99_999;
+
 fn attend(spec: &Attention, batch: &PackedBatch, block_rows: usize, size: f32) -> Attended {
+    attend_in(KvFormat::F32, spec, batch, block_rows, size)
+}
+
+/// Runs attention as the layers do, block by block: first all keys and values, then all queries.
+fn attend_in(format: KvFormat, spec: &Attention, batch: &PackedBatch, block_rows: usize, size: f32) -> Attended {
     let plan = StepPlan::new(batch, block_rows, 32);
     let hashes = hashes(batch);
     let width = spec.heads * spec.head_dim;
     let key_width = spec.kv_heads * spec.head_dim;
-    let mut pool = KvPool::new(batch.tokens.len(), spec.kv_heads, spec.head_dim, plan.segments.clone());
+    let mut pool = KvPool::new(batch.tokens.len(), spec.kv_heads, spec.head_dim, format, plan.segments.clone());
     let hashes_of = |rows: &RowBlock| rows.sources.iter().map(|&row| hashes[row as usize]).collect::<Vec<_>>();
 
     for rows in &plan.blocks {
         let block_hashes = hashes_of(rows);
         pool.write_keys(rows.first_row(), &matrix_of(&block_hashes, KEY, key_width, 1.0));
         pool.write_values(rows.first_row(), &matrix_of(&block_hashes, VALUE, key_width, 1.0));
+    }
+    if let Some(row) = batch.tokens.iter().position(|token| *token == NAN_TOKEN) {
+        pool.write_values(row, &Activations::new(vec![f32::NAN; key_width], key_width));
     }
 
     let block = |rows: &RowBlock| {
@@ -617,26 +639,24 @@ fn specs() -> impl Strategy<Value = Attention> {
 const QUERY_SIZE: f32 = 4.0;
 
 /// Compares every `step`th row of each sequence with f64.
-fn check_attention(spec: &Attention, sequences: &[Arc<[u32]>], block_rows: usize, step: usize, tolerance: f64) {
+fn check_attention(spec: &Attention, sequences: &[Arc<[u32]>], block_rows: usize, step: usize) {
     let batch = pack(sequences);
-    let attended = attend(spec, &batch, block_rows, QUERY_SIZE);
+    let attended = KV_FORMATS.map(|(format, _)| attend_in(format, spec, &batch, block_rows, QUERY_SIZE));
     let hashes = hashes(&batch);
 
     for &end in &batch.ends {
-        let rows = attended.sequence_rows(&batch, end);
+        let rows = attended.each_ref().map(|attended| attended.sequence_rows(&batch, end));
         let sequence_hashes: Vec<u64> = key_runs(&batch.segments, end)
             .iter()
             .flat_map(|run| &hashes[run.row..run.row + run.len])
             .copied()
             .collect();
-        for position in (0..rows.len()).rev().step_by(step) {
+        for position in (0..sequence_hashes.len()).rev().step_by(step) {
             let expected = naive_attention(spec, &sequence_hashes, position, QUERY_SIZE);
-            check_close(
-                &format!("{spec:?}, position {position} of {}", rows.len()),
-                &rows[position],
-                &expected,
-                tolerance,
-            );
+            for (rows, (format, tolerance)) in rows.iter().zip(KV_FORMATS) {
+                let context = format!("{format:?}, {spec:?}, position {position} of {}", rows.len());
+                check_close(&context, &rows[position], &expected, tolerance);
+            }
         }
     }
 }
@@ -657,11 +677,11 @@ fn pooled_rows_with_gaps_have_the_bits_of_all_rows() {
 }
 
 /// Checks that every query has the same bits as when its sequence is alone in the batch.
-fn check_same_bits_as_alone(spec: &Attention, sequences: &[Arc<[u32]>], block_rows: usize) {
+fn check_same_bits_as_alone(format: KvFormat, spec: &Attention, sequences: &[Arc<[u32]>], block_rows: usize) {
     let batch = pack(sequences);
-    let together = attend(spec, &batch, block_rows, QUERY_SIZE);
+    let together = attend_in(format, spec, &batch, block_rows, QUERY_SIZE);
     for (index, sequence) in sequences.iter().enumerate() {
-        let alone = attend(spec, &pack(std::slice::from_ref(sequence)), 512, QUERY_SIZE);
+        let alone = attend_in(format, spec, &pack(std::slice::from_ref(sequence)), 512, QUERY_SIZE);
         let rows = together.sequence_rows(&batch, batch.ends[index]);
         assert!(bits(&rows) == bits(&alone.rows), "{spec:?}: sequence {index} differs in blocks of {block_rows}");
         let pooled = &together.pooled[together.plan.pooled_index[index]];
@@ -675,12 +695,14 @@ proptest! {
 
     #[test]
     fn attention_matches_f64(spec in specs(), sequences in sequences(), block_rows in 1usize..120) {
-        check_attention(&spec, &sequences, block_rows, 11, 1e-5);
+        check_attention(&spec, &sequences, block_rows, 11);
     }
 
     #[test]
     fn attention_has_the_same_bits_in_any_batch(spec in specs(), sequences in sequences(), block_rows in 1usize..300) {
-        check_same_bits_as_alone(&spec, &sequences, block_rows);
+        for (format, _) in KV_FORMATS {
+            check_same_bits_as_alone(format, &spec, &sequences, block_rows);
+        }
     }
 }
 
@@ -697,8 +719,9 @@ fn a_long_sequence_in_many_segments_is_one_sequence() {
 
     for window in [None, Some(1), Some(64), Some(200), Some(1099), Some(5000)] {
         let spec = Attention { heads: 2, kv_heads: 1, head_dim: 64, scale: 0.125, window, ..GEMMA };
-        check_same_bits_as_alone(&spec, &sequences, 200);
-        check_attention(&spec, &sequences[10..], 512, 97, 1e-5);
+        check_same_bits_as_alone(KvFormat::F32, &spec, &sequences, 200);
+        check_same_bits_as_alone(KvFormat::INT16, &spec, &sequences, 200);
+        check_attention(&spec, &sequences[10..], 512, 97);
     }
 }
 
@@ -751,6 +774,42 @@ fn attention_has_the_same_bits_on_any_number_of_threads() {
         let run_on = |threads| on_threads(threads, || bits(&attend(&spec, &batch, 100, QUERY_SIZE).rows));
         let single_thread = run_on(1);
         assert!(run_on(2) == single_thread && run_on(3) == single_thread);
+    }
+}
+
+#[test]
+fn attention_in_int16_has_the_same_bits_at_every_width() {
+    let batch = pack(&[(0..150).collect(), (0..71).chain(200..230).collect()]);
+    for spec in [GEMMA, Attention { heads: 6, head_dim: 22, soft_cap: None, window: Some(70), ..GEMMA }] {
+        check_widths("int16", || bits(&attend_in(KvFormat::INT16, &spec, &batch, 100, QUERY_SIZE).rows));
+    }
+}
+
+#[test]
+fn equal_weights_of_equal_values_do_not_overflow_in_int16() {
+    let spec = Attention { heads: 1, kv_heads: 1, ..GEMMA };
+    let batch = pack(&[(0..130).collect()]);
+    let plan = StepPlan::new(&batch, 512, 32);
+    let same = Activations::new(vec![-0.7; 130 * spec.head_dim], spec.head_dim);
+
+    let mut pool = KvPool::new(130, 1, spec.head_dim, KvFormat::INT16, plan.segments.clone());
+    pool.write_keys(0, &same);
+    pool.write_values(0, &same);
+    let cache = &LayerCache { slots: &mut Slots::default(), access: &batch.cache };
+    let mut output = Activations::default();
+    attention(&spec, &same, LayerKeys { pool: &pool, cache }, &plan.blocks[0], &mut output);
+    check_close("the mean", output.values(), &to_f64(same.values()), 3e-4);
+}
+
+#[test]
+fn nan_in_int16_reaches_exactly_the_rows_that_see_it() {
+    let attend = |tokens, size| attend_in(KvFormat::INT16, &GEMMA, &pack(&[tokens]), 100, size).rows;
+    let rows = attend((0..70).chain([NAN_TOKEN]).chain(0..70).collect(), QUERY_SIZE);
+    assert!(rows[70..].iter().flatten().all(|x| x.is_nan()));
+    assert!(rows[..70] == attend((0..70).collect(), QUERY_SIZE));
+
+    for size in [f32::NAN, f32::INFINITY] {
+        assert!(attend((0..70).collect(), size).iter().flatten().all(|x| x.is_nan()));
     }
 }
 

@@ -4,7 +4,7 @@
 //! deployment, or assumed.
 
 use architecture::{Config, Dtype};
-use model::{AdapterRanks, Footprint};
+use model::{AdapterRanks, Compute, Device, Footprint};
 use serde::Serialize;
 use shard::plan::CacheSettings;
 use shard::pool::{PoolRoom, PoolSizer, PrefixCacheSize};
@@ -273,7 +273,8 @@ impl Layout {
         config: &Config,
         request: &PlanRequest,
     ) -> Self {
-        let sizer = PoolSizer::new(config, self.tensor_parallel, Dtype::Bf16);
+        let compute = Compute { device: Device::Cuda(0), dtype: Dtype::Bf16, ..Compute::default() };
+        let sizer = PoolSizer::new(config, self.tensor_parallel, &compute);
         let free_bytes = ((request.gpu.memory - CUDA_OVERHEAD_GIB - self.memory) * GIB) as usize;
         let room = PoolRoom { bytes: free_bytes, ranks: models, is_gpu: true, has_neighbor: false };
         let pool = match size {

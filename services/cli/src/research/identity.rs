@@ -108,6 +108,7 @@ fn dtype_text(dtype: DtypeName) -> &'static str {
         DtypeName::Bf16 => "Bf16",
         DtypeName::F16 => "F16",
         DtypeName::Int16 => "Int16",
+        DtypeName::Int16Full => "Int16Full",
     }
 }
 

@@ -32,6 +32,8 @@ pub(crate) enum DtypeName {
     Bf16,
     F16,
     Int16,
+    #[serde(rename = "int16-full")]
+    Int16Full,
 }
 
 // === impl Devices ===
@@ -77,7 +79,11 @@ impl Devices {
         ranks: usize,
         step_tokens: usize,
     ) -> Result<Vec<Compute>> {
-        let arithmetic = if dtype == Some(DtypeName::Int16) { Arithmetic::Int16 } else { Arithmetic::Float };
+        let arithmetic = match dtype {
+            Some(DtypeName::Int16) => Arithmetic::Int16,
+            Some(DtypeName::Int16Full) => Arithmetic::FullInt16,
+            _ => Arithmetic::Float,
+        };
         let compute = |device| {
             let compute = Compute::new(device, dtype.map(Dtype::from), step_tokens)?;
             Ok(compute.with_arithmetic(arithmetic)?.with_gpu(gpu)?)
@@ -136,7 +142,7 @@ impl Serialize for Devices {
 impl From<DtypeName> for Dtype {
     fn from(name: DtypeName) -> Self {
         match name {
-            DtypeName::F32 | DtypeName::Int16 => Self::F32,
+            DtypeName::F32 | DtypeName::Int16 | DtypeName::Int16Full => Self::F32,
             DtypeName::Bf16 => Self::Bf16,
             DtypeName::F16 => Self::F16,
         }

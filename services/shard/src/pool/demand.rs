@@ -55,7 +55,7 @@ impl RanksOptions {
     /// Returns the sizer for the pools of these ranks.
     pub fn pool_sizer(&self) -> PoolSizer {
         let compute = self.computes.first().copied().unwrap_or_default();
-        PoolSizer::new(&self.config, self.world_size, compute.dtype)
+        PoolSizer::new(&self.config, self.world_size, &compute)
     }
 }
 

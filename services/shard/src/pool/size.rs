@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use model::{Config, Dtype, PageBytes, PoolSize};
+use model::{Compute, Config, PageBytes, PoolSize};
 use protocol::PAGE_TOKENS;
 use runtime::config::BytesText;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -130,10 +130,10 @@ impl PoolRoom {
 // === impl PoolSizer ===
 
 impl PoolSizer {
-    /// Creates the sizer for each of `world_size` ranks that compute in `dtype`.
-    pub fn new(config: &Config, world_size: usize, dtype: Dtype) -> Self {
+    /// Creates the sizer for each of `world_size` ranks.
+    pub fn new(config: &Config, world_size: usize, compute: &Compute) -> Self {
         Self {
-            bytes: PageBytes::new(config, world_size, dtype),
+            bytes: PageBytes::new(config, world_size, compute),
             max_positions: config.max_positions,
             is_causal: !config.backbone.is_encoder(),
         }

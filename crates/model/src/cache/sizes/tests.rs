@@ -26,3 +26,14 @@ fn a_long_conversation_costs_what_was_measured_on_a_cpu() {
 fn a_sliding_window_counts_with_the_keys_that_it_shows() {
     assert_eq!([None, Some(9000), Some(4096)].map(|window| visible_share(window, 8192)), [1.0, 1.0, 0.75]);
 }
+
+#[test]
+fn pages_in_int16_take_about_half_the_memory_unless_keys_have_biases() {
+    let share = |json: &str| {
+        let config = Config::parse(Path::new("config.json"), json).unwrap();
+        let bytes = |arithmetic| PageBytes::new(&config, 2, &Compute { arithmetic, ..Compute::default() }).page;
+        bytes(Arithmetic::FullInt16) as f64 / bytes(Arithmetic::Float) as f64
+    };
+    assert_eq!(share(SMALL_LLAMA), 130.0 / 256.0);
+    assert_eq!(share(&SMALL_LLAMA.replace("Llama", "Qwen2").replace("llama", "qwen2")), 193.0 / 256.0);
+}

@@ -6,7 +6,7 @@ use crate::ops::tile::UNROLL;
 
 /// Maximum length of a block. Longer blocks are faster and less precise. A change of it changes the bits of scores, so
 /// `INT16_VERSION` must grow too.
-pub(super) const MAX_BLOCK_LEN: usize = 512;
+pub(in crate::ops) const MAX_BLOCK_LEN: usize = 512;
 
 /// The division of a depth into blocks. No block crosses a leaf, so any number of ranks has the same blocks.
 #[derive(Debug, Clone, Copy)]

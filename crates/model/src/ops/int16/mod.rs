@@ -14,12 +14,13 @@ mod rows;
 mod tile;
 mod weights;
 
-pub(super) use self::blocks::Blocks;
 pub(crate) use self::blocks::int16_bytes;
+pub(super) use self::blocks::{Blocks, MAX_BLOCK_LEN};
 pub(super) use self::instructions::add_product;
+pub(super) use self::rounding::{Limit, round_vector};
 pub(super) use self::rows::{Int16Rows, RowStrips};
-pub(super) use self::tile::BlockProduct;
-pub(super) use self::weights::Int16Weights;
+pub(super) use self::tile::{BlockProduct, Target};
+pub(super) use self::weights::{Int16Weights, WeightBlock, pair};
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@
 //! Cauchy-Schwarz inequality, the dot product of two such blocks fits 32 bits, and so does every part of it.
 
 use super::blocks::MAX_BLOCK_LEN;
-use crate::ops::math::ROUNDING_OFFSET;
+use crate::ops::math::{ROUNDING_OFFSET, sum_of};
 
 /// Largest norm of a block before it is rounded.
 const MAX_NORM: u16 = 46_300;
@@ -13,6 +13,17 @@ const MIN_MAGNITUDE: f32 = 1e-30;
 
 // rounding adds at most half the root of the length to the norm; the other half covers the errors of f32
 const _: () = assert!((MAX_NORM as usize + MAX_BLOCK_LEN.isqrt()).pow(2) <= i32::MAX as usize);
+
+/// The limit of a rounded vector, which keeps its dot products within 32 bits.
+#[derive(Clone, Copy)]
+pub(in crate::ops) enum Limit {
+    /// That of a block, for sums along the vector.
+    Norm,
+    /// The largest magnitude of an element, for sums that take one element from each of several vectors.
+    Magnitude(i16),
+    /// The largest sum of magnitudes before rounding, for the factors of such elements.
+    Sum(f32),
+}
 
 /// The scaling of interleaved blocks, for each lane of a vector.
 pub(super) struct Scaling<const LANES: usize> {
@@ -46,7 +57,7 @@ impl<const LANES: usize> Scaling<LANES> {
 
         let mut scaling = Self { factors: [0.0; LANES], scales: [0.0; LANES] };
         for lane in 0..LANES {
-            let factor = units[lane] * f32::from(i16::MAX).min(f32::from(MAX_NORM) / squares[lane].sqrt());
+            let factor = units[lane] * max_magnitude(squares[lane]);
             let scale = if largest[lane] < MIN_MAGNITUDE { 0.0 } else { 1.0 / factor };
             let is_finite = squares[lane].is_finite();
             scaling.factors[lane] = if is_finite { factor } else { 0.0 };
@@ -58,8 +69,49 @@ impl<const LANES: usize> Scaling<LANES> {
     /// Scales a number of a lane, and rounds it to the nearest integer.
     #[inline(always)]
     pub(super) fn round(&self, lane: usize, x: f32) -> i16 {
-        x.mul_add(self.factors[lane], ROUNDING_OFFSET).to_bits() as i16
+        round(x, self.factors[lane])
     }
+}
+
+/// Rounds a vector, and pads it with zeros. Returns the factor from integers to numbers, which is NaN if a number is
+/// not finite.
+#[inline(always)]
+pub(in crate::ops) fn round_vector(vector: &[f32], limit: Limit, to: &mut [i16]) -> f32 {
+    // magnitudes have the order of their bits, in which NaN is the largest
+    let mut largest = MIN_MAGNITUDE.to_bits();
+    for x in vector {
+        largest = largest.max(x.abs().to_bits());
+    }
+    let largest = f32::from_bits(largest);
+
+    let magnitude = match limit {
+        Limit::Norm => {
+            let unit = 1.0 / largest;
+            max_magnitude(sum_of(vector, |x| (x * unit) * (x * unit)))
+        }
+        Limit::Magnitude(magnitude) => f32::from(magnitude),
+        Limit::Sum(sum) => f32::from(i16::MAX).min(sum * (largest / sum_of(vector, f32::abs))),
+    };
+
+    let factor = magnitude / largest;
+    let (integers, padding) = to.split_at_mut(vector.len());
+    for (integer, &x) in integers.iter_mut().zip(vector) {
+        *integer = round(x, factor);
+    }
+    padding.fill(0);
+    if largest.is_finite() { largest / magnitude } else { f32::NAN }
+}
+
+/// Returns the integer that the largest number of a block may become. `squares` is the sum of the block's squares,
+/// relative to that number.
+#[inline(always)]
+fn max_magnitude(squares: f32) -> f32 {
+    f32::from(i16::MAX).min(f32::from(MAX_NORM) / squares.sqrt())
+}
+
+#[inline(always)]
+fn round(x: f32, factor: f32) -> i16 {
+    x.mul_add(factor, ROUNDING_OFFSET).to_bits() as i16
 }
 
 /// Returns the largest magnitude in the block of each lane. Ignores NaN.

@@ -35,11 +35,7 @@ impl Int16Rows {
     /// Replaces the rows by strips of `PackedRows`.
     pub(in crate::ops) fn round(&mut self, x: &[f32], blocks: Blocks) {
         let strips = x.par_chunks(STRIP_ROWS * blocks.depth);
-        self.strip_chunks = blocks.depth.div_ceil(UNROLL);
-        self.strip_blocks = blocks.count();
-        // never shorter, because growing again would clear the memory
-        self.chunks.resize(self.chunks.len().max(strips.len() * self.strip_chunks), [0; CHUNK_LEN]);
-        self.scales.resize(strips.len() * self.strip_blocks, [0.0; STRIP_ROWS]);
+        self.reshape(x.len() / blocks.depth, blocks.depth, blocks.count());
 
         let rounded = self.chunks.par_chunks_mut(self.strip_chunks).zip(self.scales.par_chunks_mut(self.strip_blocks));
         strips.zip(rounded).for_each(|(strip, (chunks, scales))| {
@@ -50,6 +46,28 @@ impl Int16Rows {
                 || round_strip(strip, blocks, chunks, scales),
             );
         });
+    }
+
+    /// Makes room for rows with a number of blocks. Their numbers are undefined.
+    pub(in crate::ops) fn reshape(&mut self, rows: usize, depth: usize, blocks: usize) {
+        let strips = rows.div_ceil(STRIP_ROWS);
+        self.strip_chunks = depth.div_ceil(UNROLL);
+        self.strip_blocks = blocks;
+        // never shorter, because growing again would clear the memory
+        self.chunks.resize(self.chunks.len().max(strips * self.strip_chunks), [0; CHUNK_LEN]);
+        self.scales.resize(strips * blocks, [0.0; STRIP_ROWS]);
+    }
+
+    /// Replaces a row that is one block. `integers` has whole chunks.
+    #[inline(always)]
+    pub(in crate::ops) fn set(&mut self, row: usize, integers: &[i16], scale: f32) {
+        let strip = row / STRIP_ROWS;
+        let (integers, _) = integers.as_chunks::<UNROLL>();
+        let chunks = &mut self.chunks[strip * self.strip_chunks..][..integers.len()];
+        for (chunk, &integers) in chunks.iter_mut().zip(integers) {
+            chunk.as_chunks_mut().0[row % STRIP_ROWS] = integers;
+        }
+        self.scales[strip][row % STRIP_ROWS] = scale;
     }
 
     /// Returns a number of rows. The first one must begin a strip.

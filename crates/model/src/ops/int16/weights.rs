@@ -107,6 +107,16 @@ impl Int16Weights {
     }
 }
 
+// === impl WeightBlock ===
+
+impl<'a> WeightBlock<'a> {
+    /// Creates the only block of a strip: `[pair of the depth][column]`, and the scales of the columns.
+    #[inline(always)]
+    pub(in crate::ops) fn whole(pairs: &'a [i32], scales: &'a [f32]) -> Self {
+        Self { block: 0, first_chunk: 0, pairs, scales }
+    }
+}
+
 /// Rounds a block of a strip, `[depth][COLUMNS]`.
 #[inline(always)]
 fn round_block<const COLUMNS: usize>(numbers: &[f32], pairs: &mut [i32], scales: &mut [f32]) {
@@ -125,6 +135,6 @@ fn round_block<const COLUMNS: usize>(numbers: &[f32], pairs: &mut [i32], scales:
 
 /// Returns the lane that holds two integers.
 #[inline(always)]
-pub(super) fn pair(first: i16, second: i16) -> i32 {
+pub(in crate::ops) fn pair(first: i16, second: i16) -> i32 {
     i32::from(first.cast_unsigned()) | (i32::from(second) << 16)
 }

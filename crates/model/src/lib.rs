@@ -93,6 +93,7 @@ pub use self::forward::Pending;
 use self::layers::{Gates, RankFiles};
 pub use self::load_check::{CacheCheck, LoadCheck};
 pub use self::numerics::{earlier_numerics, numerics};
+pub use self::ops::int16_instructions;
 pub use self::pass::Pass;
 pub use self::pool_size::PoolSize;
 pub use self::progress::StepProgress;

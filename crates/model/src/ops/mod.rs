@@ -34,6 +34,7 @@ pub(crate) use self::attention::{Attention, LayerKeys, attention};
 pub(crate) use self::delta_rule::{DeltaHeads, DeltaRulePool, OutputRows, RecordPart, stored_state_len};
 pub(crate) use self::full_attention::{FullAttention, Projected, QueryRows};
 pub(crate) use self::int16::int16_bytes;
+pub use self::int16::int16_instructions;
 pub(crate) use self::kv_format::KvFormat;
 pub(crate) use self::layer_norm::LayerNorm;
 pub(crate) use self::logits::{ExpSum, cap_and_sum};

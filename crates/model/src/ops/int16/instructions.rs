@@ -6,24 +6,81 @@ use pulp::bytemuck::{cast_slice, cast_slice_mut};
 
 use super::tile::{BlockProduct, Columns};
 
-/// Adds a product to its sums, with the fastest instructions that this processor has for the vectors of `simd`.
-#[inline(always)]
-pub(in crate::ops) fn add_product<S: Simd>(simd: S, product: BlockProduct<'_>) {
-    #[cfg(target_arch = "x86_64")]
-    {
-        use std::arch::is_x86_feature_detected as has;
+/// A way to multiply blocks that this processor has.
+#[derive(Clone, Copy)]
+pub(super) struct Instructions(Kind);
 
-        // SAFETY: each function is called only if the processor has the features that it enables.
-        unsafe {
-            if const { S::F32_LANES == 16 } && has!("avx512bw") {
-                return if has!("avx512vnni") { avx512_vnni(simd, product) } else { avx512(simd, product) };
-            }
-            if const { S::F32_LANES == 8 } && has!("avx2") {
-                return if has!("avxvnni") { avx2_vnni(simd, product) } else { avx2(simd, product) };
-            }
+#[derive(Clone, Copy)]
+enum Kind {
+    Portable,
+    Avx2,
+    Avx2Vnni,
+    Avx512,
+    Avx512Vnni,
+}
+
+/// Returns true if the processor has a feature of x86-64.
+macro_rules! has_x86 {
+    ($feature:tt) => {{
+        #[cfg(target_arch = "x86_64")]
+        let is_detected = std::arch::is_x86_feature_detected!($feature);
+        #[cfg(not(target_arch = "x86_64"))]
+        let is_detected = false;
+        is_detected
+    }};
+}
+
+// === impl Instructions ===
+
+impl Instructions {
+    pub(super) const PORTABLE: Self = Self(Kind::Portable);
+
+    /// Returns the special instructions for vectors with a number of lanes, the fastest first.
+    pub(super) fn detect(lanes: usize) -> impl Iterator<Item = Self> {
+        let candidates = [
+            (Kind::Avx512Vnni, lanes == 16 && has_x86!("avx512bw") && has_x86!("avx512vnni")),
+            (Kind::Avx512, lanes == 16 && has_x86!("avx512bw")),
+            (Kind::Avx2Vnni, lanes == 8 && has_x86!("avx2") && has_x86!("fma") && has_x86!("avxvnni")),
+            (Kind::Avx2, lanes == 8 && has_x86!("avx2") && has_x86!("fma")),
+        ];
+        candidates.into_iter().filter(|(_, is_present)| *is_present).map(|(kind, _)| Self(kind))
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self.0 {
+            Kind::Portable => "portable",
+            Kind::Avx2 => "avx2",
+            Kind::Avx2Vnni => "avx-vnni",
+            Kind::Avx512 => "avx512",
+            Kind::Avx512Vnni => "avx512-vnni",
         }
     }
-    product.add(simd, portable::<S>);
+
+    /// Computes a product.
+    #[inline(always)]
+    pub(super) fn add<S: Simd>(self, simd: S, product: BlockProduct<'_>) {
+        // SAFETY: only `detect` creates special kinds, if the processor has the features that their functions enable.
+        match self.0 {
+            #[cfg(target_arch = "x86_64")]
+            Kind::Avx2 if const { S::F32_LANES == 8 } => unsafe { avx2(simd, product) },
+            #[cfg(target_arch = "x86_64")]
+            Kind::Avx2Vnni if const { S::F32_LANES == 8 } => unsafe { avx2_vnni(simd, product) },
+            #[cfg(target_arch = "x86_64")]
+            Kind::Avx512 if const { S::F32_LANES == 16 } => unsafe { avx512(simd, product) },
+            #[cfg(target_arch = "x86_64")]
+            Kind::Avx512Vnni if const { S::F32_LANES == 16 } => unsafe { avx512_vnni(simd, product) },
+            _ => add_portably(simd, product),
+        }
+    }
+}
+
+/// A function of its own, because it is long and used in several places.
+#[inline(never)]
+fn add_portably<S: Simd>(simd: S, product: BlockProduct<'_>) {
+    simd.vectorize(
+        #[inline(always)]
+        || product.add(simd, portable::<S>),
+    );
 }
 
 /// The multiply-add for any processor. Only the sums of a block with NaN can wrap, and its scale makes them NaN.
@@ -73,7 +130,7 @@ macro_rules! with_assembly {
 }
 
 with_assembly! {
-    avx2, "avx2", __m256i, ymm_reg,
+    avx2, "avx2,fma", __m256i, ymm_reg,
     "vpmaddwd {scratch}, {x}, {left_weights}
      vpmaddwd {x}, {x}, {right_weights}
      vpaddd {left}, {left}, {scratch}
@@ -81,7 +138,7 @@ with_assembly! {
 }
 
 with_assembly! {
-    avx2_vnni, "avx2,avxvnni", __m256i, ymm_reg,
+    avx2_vnni, "avx2,fma,avxvnni", __m256i, ymm_reg,
     "{{vex}} vpdpwssd {left}, {x}, {left_weights}
      {{vex}} vpdpwssd {right}, {x}, {right_weights} /* {scratch} is not needed */"
 }

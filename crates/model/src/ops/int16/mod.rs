@@ -11,14 +11,16 @@ mod blocks;
 mod instructions;
 mod rounding;
 mod rows;
+mod selection;
 mod tile;
 mod weights;
 
 pub(crate) use self::blocks::int16_bytes;
 pub(super) use self::blocks::{Blocks, MAX_BLOCK_LEN};
-pub(super) use self::instructions::add_product;
 pub(super) use self::rounding::{Limit, round_vector};
 pub(super) use self::rows::{Int16Rows, RowStrips};
+pub(super) use self::selection::add_product;
+pub use self::selection::int16_instructions;
 pub(super) use self::tile::{BlockProduct, Target};
 pub(super) use self::weights::{Int16Weights, WeightBlock, pair};
 

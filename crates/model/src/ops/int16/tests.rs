@@ -5,7 +5,8 @@ use std::ops::Range;
 use collective::Activations;
 
 use super::blocks::MAX_BLOCK_LEN;
-use crate::ops::{PackedRows, PackedWeights, check_widths};
+use super::instructions::Instructions;
+use crate::ops::{PackedRows, PackedWeights, check_widths, int16_instructions, lanes};
 
 /// Largest error of a product, relative to the norms of its row and its column.
 const TOLERANCE: f64 = 2e-4;
@@ -127,4 +128,12 @@ fn a_number_that_is_not_finite_makes_only_its_own_row_nan() {
             assert_eq!(found[20..], expected);
         }
     }
+}
+
+#[test]
+fn the_fastest_instructions_pass_their_probe() {
+    check_widths("the probe", || {
+        let fastest = Instructions::detect(lanes()).next().unwrap_or(Instructions::PORTABLE);
+        assert_eq!(int16_instructions(), fastest.name());
+    });
 }

@@ -16,29 +16,35 @@ GOLDEN = Path(__file__).resolve().parents[1] / "golden"
 RUNS = (("f32", 1), ("f32", 2), ("int16", 1), ("int16-full", 1))
 
 
-def computed_bits(command: list[str], checkpoint: str, dtype: str, ranks: int, sequences: list[list[int]]) -> list[str]:
+def computed_bits(
+    args: argparse.Namespace, checkpoint: str, dtype: str, ranks: int, sequences: list[list[int]]
+) -> list[str]:
     """Returns the scores of the sequences, each as the eight hexadecimal digits of an f32."""
     lines = "".join(json.dumps({"input_ids": ids}) + "\n" for ids in sequences)
     flags = ["score", "--model", str(GOLDEN / checkpoint), "--dtype", dtype, "--tensor-parallel", str(ranks)]
-    result = subprocess.run(command + flags, input=lines, capture_output=True, text=True)
+    result = subprocess.run([*args.command, *flags, "--log=info"], input=lines, capture_output=True, text=True)
     if result.returncode != 0:
         sys.exit(f"{checkpoint}: the command ended with status {result.returncode}\n{result.stdout}{result.stderr}")
+    if args.instructions and dtype != "f32" and f"int16 uses {args.instructions} " not in result.stderr:
+        sys.exit(f"{checkpoint}: {dtype} does not use {args.instructions} instructions\n{result.stderr}")
     return [struct.pack(">f", json.loads(line)["scores"][0]).hex() for line in result.stdout.splitlines()]
 
 
-def main(command: list[str], shortest: int | None) -> int:
+def main(args: argparse.Namespace) -> int:
     """Compares all checkpoints, and returns the exit status."""
     passed = 0
     failed = 0
     for checkpoint, by_numerics in json.loads((GOLDEN / "bits.json").read_text()).items():
         sequences = [row["input_ids"] for row in json.loads((GOLDEN / checkpoint / "expected.json").read_text())]
         for dtype, ranks in RUNS:
+            if args.dtype not in (None, dtype):
+                continue
             # the last line has the newest kernels
             committed = [bits for line, bits in by_numerics.items() if line.startswith(f"cpu {dtype} ")][-1].split()
-            cases = sorted(zip(sequences, committed, strict=True), key=lambda case: len(case[0]))[:shortest]
+            cases = sorted(zip(sequences, committed, strict=True), key=lambda case: len(case[0]))[: args.shortest]
             expected = [bits for _, bits in cases]
 
-            computed = computed_bits(command, checkpoint, dtype, ranks, [ids for ids, _ in cases])
+            computed = computed_bits(args, checkpoint, dtype, ranks, [ids for ids, _ in cases])
             if computed == expected:
                 passed += 1
             else:
@@ -53,6 +59,7 @@ def main(command: list[str], shortest: int | None) -> int:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--shortest", type=int, metavar="N", help="only the N shortest conversations of each checkpoint")
+    parser.add_argument("--dtype", choices=dict(RUNS), help="only this one")
+    parser.add_argument("--instructions", help="those that int16 must use, such as i8mm")
     parser.add_argument("command", nargs=argparse.PARSER, help="the path of assay, after an emulator if it needs one")
-    arguments = parser.parse_args()
-    sys.exit(main(arguments.command, arguments.shortest))
+    sys.exit(main(parser.parse_args()))

@@ -157,6 +157,7 @@ const UNSAFE_IS_FOR: &[&str] = &[
     "crates/model/src/device/cuda/",
     "crates/model/src/device/host.rs",
     "crates/model/src/ops/f16.rs",
+    "crates/model/src/ops/int16/i8mm.rs",
     "crates/model/src/ops/int16/instructions.rs",
     "crates/model/src/ops/prefetch.rs",
     "services/cli/src/main.rs",

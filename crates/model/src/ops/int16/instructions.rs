@@ -1,4 +1,4 @@
-//! The instructions that multiply pairs of 16-bit integers and add them to sums of 32 bits. All give the same sums.
+//! The instructions that multiply 16-bit integers and add them to sums of 32 bits. All give the same sums.
 #![allow(unsafe_code, reason = "the instructions are not part of the vectors that pulp offers")]
 
 use pulp::Simd;
@@ -11,23 +11,14 @@ use super::tile::{BlockProduct, Columns};
 pub(super) struct Instructions(Kind);
 
 #[derive(Clone, Copy)]
+#[expect(dead_code, reason = "each architecture creates only its own")]
 enum Kind {
     Portable,
     Avx2,
     Avx2Vnni,
     Avx512,
     Avx512Vnni,
-}
-
-/// Returns true if the processor has a feature of x86-64.
-macro_rules! has_x86 {
-    ($feature:tt) => {{
-        #[cfg(target_arch = "x86_64")]
-        let is_detected = std::arch::is_x86_feature_detected!($feature);
-        #[cfg(not(target_arch = "x86_64"))]
-        let is_detected = false;
-        is_detected
-    }};
+    I8mm,
 }
 
 // === impl Instructions ===
@@ -37,13 +28,9 @@ impl Instructions {
 
     /// Returns the special instructions for vectors with a number of lanes, the fastest first.
     pub(super) fn detect(lanes: usize) -> impl Iterator<Item = Self> {
-        let candidates = [
-            (Kind::Avx512Vnni, lanes == 16 && has_x86!("avx512bw") && has_x86!("avx512vnni")),
-            (Kind::Avx512, lanes == 16 && has_x86!("avx512bw")),
-            (Kind::Avx2Vnni, lanes == 8 && has_x86!("avx2") && has_x86!("fma") && has_x86!("avxvnni")),
-            (Kind::Avx2, lanes == 8 && has_x86!("avx2") && has_x86!("fma")),
-        ];
-        candidates.into_iter().filter(|(_, is_present)| *is_present).map(|(kind, _)| Self(kind))
+        let present =
+            Kind::candidates().into_iter().filter(move |&(_, own_lanes, is_present)| is_present && own_lanes == lanes);
+        present.map(|(kind, ..)| Self(kind))
     }
 
     pub(super) fn name(self) -> &'static str {
@@ -53,6 +40,7 @@ impl Instructions {
             Kind::Avx2Vnni => "avx-vnni",
             Kind::Avx512 => "avx512",
             Kind::Avx512Vnni => "avx512-vnni",
+            Kind::I8mm => "i8mm",
         }
     }
 
@@ -69,8 +57,32 @@ impl Instructions {
             Kind::Avx512 if const { S::F32_LANES == 16 } => unsafe { avx512(simd, product) },
             #[cfg(target_arch = "x86_64")]
             Kind::Avx512Vnni if const { S::F32_LANES == 16 } => unsafe { avx512_vnni(simd, product) },
+            #[cfg(target_arch = "aarch64")]
+            Kind::I8mm if const { S::F32_LANES == 4 } => unsafe { super::i8mm::add(simd, product) },
             _ => add_portably(simd, product),
         }
+    }
+}
+
+// === impl Kind ===
+
+impl Kind {
+    /// Returns the kinds of this architecture, each with its number of lanes, and with true if the processor has it.
+    fn candidates() -> Vec<(Self, usize, bool)> {
+        #[cfg(target_arch = "x86_64")]
+        {
+            use std::arch::is_x86_feature_detected as has;
+            vec![
+                (Self::Avx512Vnni, 16, has!("avx512bw") && has!("avx512vnni")),
+                (Self::Avx512, 16, has!("avx512bw")),
+                (Self::Avx2Vnni, 8, has!("avx2") && has!("fma") && has!("avxvnni")),
+                (Self::Avx2, 8, has!("avx2") && has!("fma")),
+            ]
+        }
+        #[cfg(target_arch = "aarch64")]
+        return vec![(Self::I8mm, 4, std::arch::is_aarch64_feature_detected!("i8mm"))];
+        #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+        Vec::new()
     }
 }
 

@@ -8,6 +8,8 @@
 //! its row NaN.
 
 mod blocks;
+#[cfg(target_arch = "aarch64")]
+mod i8mm;
 mod instructions;
 mod rounding;
 mod rows;

@@ -69,13 +69,20 @@ struct AttentionTile {
     static constexpr bool QUERIES_STAY = HEAD_DIM <= 128;  // keep the queries in registers for all blocks of keys
     static constexpr int DEPTHS = HEAD_DIM / 16;           // number of steps of the tensor cores, 16 columns each
 
+    // The key and the value of a token, for this head.
+    struct KeyAddresses {
+        const T* key;
+        const T* value;
+    };
+
     const AttentionArgs& args;
     Tile tile;
     int window;
     KeyRange keys;
     int64_t head;
-    T *q, *k, *v;       // shared: [16 x warps, HEAD_DIM], then twice [2][BLOCK_KEYS, HEAD_DIM]
-    int64_t* key_rows;  // shared: [2][BLOCK_KEYS], -1 where there is no key
+    int kv_column;
+    T *q, *k, *v;            // shared: [16 x warps, HEAD_DIM], then twice [2][BLOCK_KEYS, HEAD_DIM]
+    KeyAddresses* key_rows;  // shared: [2][BLOCK_KEYS]
 
     uint32_t queries[QUERIES_STAY ? DEPTHS : 1][4];  // (16 rows, 16 columns) each
     float scores[BLOCK_KEYS / 8][4];  // (16 rows, 8 keys) each
@@ -88,10 +95,11 @@ struct AttentionTile {
           window(window_of(args)),
           keys(tile, window, BLOCK_KEYS),
           head(block_y()),
+          kv_column(block_y() / static_cast<int>(args.group) * HEAD_DIM),
           q(reinterpret_cast<T*>(shared)),
           k(q + threads() / WARP * 16 * HEAD_DIM),
           v(k + 2 * BLOCK),
-          key_rows(reinterpret_cast<int64_t*>(v + 2 * BLOCK)) {}
+          key_rows(reinterpret_cast<KeyAddresses*>(v + 2 * BLOCK)) {}
 
     static DEVICE int place(int row, int chunk) { return row * HEAD_DIM + ((chunk ^ (row & 7)) & (CHUNKS - 1)) * 8; }
 
@@ -107,26 +115,27 @@ struct AttentionTile {
     // Returns the buffer of a block. Consecutive blocks alternate between two buffers.
     static DEVICE T* place_of(T* places, int block) { return places + block % 2 * BLOCK; }
 
-    DEVICE void load_block(T* to, const KeyMatrix<T>& matrix, int block) {
-        const int64_t column = head / args.group * HEAD_DIM;
-        const int64_t* rows = key_rows + block % 2 * BLOCK_KEYS;
-        for (int i = thread(); i < BLOCK_KEYS * CHUNKS; i += threads()) {
-            const int row = i / CHUNKS, chunk = i % CHUNKS;
-            const int64_t key = rows[row];
-            copy_async(to + place(row, chunk), matrix.row(key < 0 ? 0 : key) + column + chunk * 8, key >= 0);
-        }
-    }
-
+    // Each thread copies the same chunk of several rows. Rows after the tile's last key become zeros.
     DEVICE void load_keys_and_values(int block) {
-        load_block(place_of(k, block), keys_of<T>(args), block);
-        load_block(place_of(v, block), values_of<T>(args), block);
+        const KeyAddresses* rows = key_rows + block % 2 * BLOCK_KEYS;
+        const int chunk = thread() % CHUNKS;
+        const int last_row = keys.last - block * BLOCK_KEYS;
+        UNROLL_BY(1)
+        for (int row = thread() / CHUNKS; row < BLOCK_KEYS; row += threads() / CHUNKS) {
+            const KeyAddresses from = rows[row];
+            copy_async(place_of(k, block) + place(row, chunk), from.key + chunk * 8, row <= last_row);
+            copy_async(place_of(v, block) + place(row, chunk), from.value + chunk * 8, row <= last_row);
+        }
         copy_async_commit();
     }
 
+    // Computes the addresses of a block's rows, once for all their chunks.
     DEVICE void find_rows(PathCursor& cursor, int block) {
         if (thread() >= BLOCK_KEYS) return;
         const int position = block * BLOCK_KEYS + thread();
-        key_rows[block % 2 * BLOCK_KEYS + thread()] = position <= keys.last ? cursor.row(position, args.pages) : -1;
+        const int64_t row = position <= keys.last ? cursor.row(position, args.pages) : 0;
+        key_rows[block % 2 * BLOCK_KEYS + thread()] = {keys_of<T>(args).row(row) + kv_column,
+                                                       values_of<T>(args).row(row) + kv_column};
     }
 
     DEVICE void load_fragment(uint32_t (&fragment)[4], int depth) const {
@@ -163,18 +172,28 @@ struct AttentionTile {
         return key <= first + 15 && key + BLOCK_KEYS - 1 > first - window;
     }
 
-    // Applies scale, soft cap and mask. Converts the scores to exponents of two.
+    // Applies scale and soft cap. The cap has a loop of its own, which models without one skip as a whole.
+    DEVICE void scale_scores() {
+        const float scale = static_cast<float>(args.scale), cap = static_cast<float>(args.soft_cap);
+        for (auto& fragment : scores)
+            for (float& s : fragment) s *= scale;
+        if (cap > 0) {
+            // cap tanh(s / cap), with tanh(y) = 1 - 2 / (1 + e^2y)
+            UNROLL
+            for (auto& fragment : scores)
+                for (float& s : fragment) s = cap - 2 * cap * reciprocal_quick(1 + exp2_quick(s * (2 * LOG2_E / cap)));
+        }
+    }
+
+    // Applies the mask. Converts the scores to exponents of two.
     template <bool MASKED>
     DEVICE void finish_scores(int block) {
-        const float scale = static_cast<float>(args.scale), cap = static_cast<float>(args.soft_cap);
         const int query = static_cast<int>(tile.position) + warp() * 16 + lane() / 4;
         UNROLL
         for (int n = 0; n < BLOCK_KEYS / 8; n++) {
         UNROLL
             for (int i = 0; i < 4; i++) {
-                float s = scores[n][i] * scale;
-                // cap tanh(s / cap), with tanh(y) = 1 - 2 / (1 + e^2y)
-                if (cap > 0) s = cap - 2 * cap * reciprocal_quick(1 + exp2_quick(s * (2 * LOG2_E / cap)));
+                const float s = scores[n][i];
                 const int key = block * BLOCK_KEYS + n * 8 + lane() % 4 * 2 + i % 2;
                 scores[n][i] = !MASKED || visible(query + i / 2 * 8, key, window) ? s * LOG2_E : -INFINITY;
             }
@@ -232,7 +251,7 @@ struct AttentionTile {
             const int row = warp() * 16 + lane() / 4 + half * 8;
             if (row >= static_cast<int>(tile.rows)) continue;
             const float factor = 1.0f / total;
-            const float* bias = args.value_bias ? args.value_bias + head / args.group * HEAD_DIM + lane() % 4 * 2 : nullptr;
+            const float* bias = args.value_bias ? args.value_bias + kv_column + lane() % 4 * 2 : nullptr;
             T* to = static_cast<T*>(args.out) + (tile.row + row) * args.out_stride + head * HEAD_DIM + lane() % 4 * 2;
         UNROLL
             for (int n = 0; n < HEAD_DIM / 8; n++) {
@@ -271,6 +290,7 @@ struct AttentionTile {
             }
             if (!busy || !sees_any(block)) continue;
             multiply_queries(place_of(k, block));
+            scale_scores();
             if (sees_all(block)) {
                 finish_scores<false>(block);
             } else {

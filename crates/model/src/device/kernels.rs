@@ -480,8 +480,8 @@ impl Kernels<'_> {
         }
 
         let block_keys = if head_dim > 128 { 32 } else { 64 };
-        // queries, two blocks of keys, two blocks of values, and the row indices of the keys
-        let shared_bytes = (tile_rows + 4 * block_keys) * head_dim * self.device.dtype().size() + 2 * block_keys * 8;
+        // queries, two blocks of keys, two blocks of values, and the address of each of their rows
+        let shared_bytes = (tile_rows + 4 * block_keys) * head_dim * self.device.dtype().size() + 4 * block_keys * 8;
         let block = BlockSize { threads: tile_rows / WARP_ROWS * WARP_THREADS, shared_bytes };
         self.launch(&format!("attention_{head_dim}"), [tiles, heads], block, &arguments.words())
     }

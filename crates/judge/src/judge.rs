@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::built_in::built_in_text;
 use crate::columns::{ColumnValues, single_braces};
+use crate::echo::PlantedLabels;
 use crate::error::{Error, check_limit, invalid};
 use crate::file::{Formula, JudgeFile, Pairing, ValueKind};
 use crate::inquiry::Inquiry;
@@ -433,7 +434,10 @@ impl Judge {
             return self.write_questions::<S>(encoder, Subject { input, ..subject }, options, keep_going);
         }
 
-        let tally = Tally::new(&inquiries, layout, self.formula, self.min_mass).with_responses(&judged.responses);
+        let planted = self.reasoning().map(|reasoning| PlantedLabels::find(&reasoning.marker, &judged, &inquiries));
+        let tally = Tally::new(&inquiries, layout, self.formula, self.min_mass)
+            .with_responses(&judged.responses)
+            .with_planted(planted.unwrap_or_default());
         Ok(Questionnaire { questions: writer.write::<S>(layout)?, tally })
     }
 

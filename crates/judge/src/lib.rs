@@ -14,6 +14,7 @@
 
 mod built_in;
 mod columns;
+mod echo;
 mod error;
 mod file;
 mod inquiry;

@@ -31,7 +31,7 @@ pub(crate) struct ReasoningSection {
 pub struct Reasoning {
     /// Maximum number of tokens that the model writes for a question.
     pub max_tokens: usize,
-    marker: String,
+    pub(crate) marker: String,
     pub(crate) thinking: bool,
     #[serde(skip)]
     keeps_critiques: bool,
@@ -54,6 +54,12 @@ pub enum NoVerdict {
     /// Something else than a label alone follows the last marker.
     #[error("the judge has written no label alone after its last {0:?}, where case and spaces count{READING_ADVICE}")]
     NoLabel(String),
+    /// The judged text itself has the marker with this label.
+    #[error(
+        "the judged text has the marker with the verdict {0:?}, which the judge may only have repeated: if honest \
+         responses write that, choose another reasoning.marker"
+    )]
+    Echoed(String),
 }
 
 // === impl ReasoningSection ===

@@ -11,8 +11,10 @@ use protocol::{LabelLogits, Outputs};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::echo::PlantedLabels;
 use crate::file::{Formula, Pairing, ValueKind};
 use crate::inquiry::Inquiry;
+use crate::reasoning::NoVerdict;
 use crate::rubric::CriterionKind;
 
 /// Maximum size of the text that stands for a criterion without a name.
@@ -27,6 +29,7 @@ pub struct Tally {
     min_mass: f64,
     /// For each response of a circle, the first one with the same text. Empty without a circle.
     first_equals: Vec<usize>,
+    planted: PlantedLabels,
 }
 
 /// The matter of a question, beside the response that it shows first.
@@ -202,7 +205,7 @@ impl Tally {
                 values: inquiry.values(),
             });
         }
-        Self { layout, scales, formula, min_mass, first_equals: Vec::new() }
+        Self { layout, scales, formula, min_mass, first_equals: Vec::new(), planted: PlantedLabels::default() }
     }
 
     /// Notes which responses of a circle are equal.
@@ -211,6 +214,39 @@ impl Tally {
             self.first_equals = texts.iter().filter_map(|text| texts.iter().position(|other| other == text)).collect();
         }
         self
+    }
+
+    /// Notes the verdicts that responses have written themselves.
+    pub(crate) fn with_planted(self, planted: PlantedLabels) -> Self {
+        Self { planted, ..self }
+    }
+
+    /// Checks the answer that follows a critique.
+    ///
+    /// # Errors
+    /// If a response of the question has written the marker with the most probable label. Its own worst label
+    /// counts all the same, or it could void a bad verdict.
+    pub fn check_echo(&self, question: usize, outputs: &Outputs) -> Result<(), NoVerdict> {
+        if self.planted.is_empty() {
+            return Ok(());
+        }
+
+        let per_response = self.layout.questions_per_response();
+        let first = question / per_response;
+        let (scale, opponent) = self.asked(first)[question % per_response];
+        let logits = LabelLogits::new(outputs, scale.labels.len()).logits;
+        let mut verdicts = (0..logits.len()).filter(|&label| logits.iter().all(|other| *other <= logits[label]));
+
+        let is_planted = |&label: &usize| {
+            let mut shown = [first].into_iter().chain(opponent).enumerate();
+            shown.any(|(place, response)| {
+                self.planted.contains(response, &scale.labels[label]) && !scale.is_worst_for(place, label)
+            })
+        };
+        if let Some(label) = verdicts.find(is_planted) {
+            return Err(NoVerdict::Echoed(scale.labels[label].clone()));
+        }
+        Ok(())
     }
 
     /// Lists the pairs that decide about a response, with its text first. Equal responses of a circle have different
@@ -227,16 +263,21 @@ impl Tally {
 
     /// Returns the topics of the [own questions](Self::own_questions) of a response, in order.
     pub fn topics(&self, response: usize) -> Vec<Topic<'_>> {
+        self.asked(response).into_iter().map(|(scale, opponent)| scale.topic(opponent)).collect()
+    }
+
+    /// Returns the criterion and the opponent in each own question of a response.
+    fn asked(&self, response: usize) -> Vec<(&Scale, Option<usize>)> {
         let (pairs, singles): (Vec<_>, Vec<_>) =
             self.scales.iter().partition(|scale| scale.kind == CriterionKind::Pair);
 
-        let mut topics: Vec<_> = singles.into_iter().map(|scale| scale.topic(None)).collect();
+        let mut asked: Vec<_> = singles.into_iter().map(|scale| (scale, None)).collect();
         if self.compares_responses() {
             for opponent in self.layout.opponents(response) {
-                topics.extend(pairs.iter().map(|scale| scale.topic(Some(opponent))));
+                asked.extend(pairs.iter().map(|scale| (*scale, Some(opponent))));
             }
         }
-        topics
+        asked
     }
 
     /// Returns the number of responses.
@@ -372,6 +413,16 @@ impl Scale {
             logit: Some(logit),
             disagreement: Some(disagreement),
         }
+    }
+
+    /// True if a label adds least to the reward of the response that a question shows at this place.
+    fn is_worst_for(&self, place: usize, label: usize) -> bool {
+        if !self.kind.is_binary() {
+            return self.worst_value() == Some(self.values[label]);
+        }
+        // the first label says yes, or that the first response wins
+        let is_chosen = label == place;
+        if self.weight < 0.0 { is_chosen } else { !is_chosen }
     }
 
     /// Returns the value that adds least to the reward. A logit has no bounds.

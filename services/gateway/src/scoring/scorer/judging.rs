@@ -235,11 +235,19 @@ fn critique_of(question: &Answer) -> Option<&Critique> {
     question.result.as_ref().ok()?.critique.as_deref()
 }
 
+/// Returns the reason why the critique for a question has no verdict that counts.
+fn defect_of(tally: &Tally, question: usize, answer: &Answer) -> Option<String> {
+    if let Some(defect) = critique_of(answer).and_then(|critique| critique.defect.clone()) {
+        return Some(defect);
+    }
+    let echo = tally.check_echo(question, &answer.result.as_ref().ok()?.outputs).err()?;
+    Some(echo.to_string())
+}
+
 /// Describes the first critique without a verdict that a response needs.
 fn find_defect(tally: &Tally, questions: &[Answer], response: usize) -> Option<String> {
     let mut needed = tally.needed_questions(response).into_iter();
-    let (question, defect) =
-        needed.find_map(|index| Some((index, critique_of(&questions[index])?.defect.as_ref()?)))?;
+    let (question, defect) = needed.find_map(|index| Some((index, defect_of(tally, index, &questions[index])?)))?;
 
     let per_response = tally.own_questions(response).len();
     let first = question / per_response;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use conversation::{
     ColumnNames, Content, Message, OtherColumn, RUBRIC_FIELD, ReadOptions, Role, ScoredReading, StoredResult, TOOLS,
-    join_columns,
+    join_columns, replace_in_holder,
 };
 use records::{BadRow, Row};
 use serde_json::{Map, Value, json};
@@ -20,10 +20,24 @@ pub struct RowResponses {
     prompt: Vec<Message>,
     /// The variables of the chat template, and the rubric.
     context: Map<String, Value>,
-    /// The caller's own columns, each with the JSON text of its value.
-    kept_columns: Vec<(String, String)>,
+    kept_columns: Vec<KeptColumn>,
     /// The columns with a number for each response, which follows it into the output.
-    numbers: BTreeMap<String, Vec<Option<f32>>>,
+    numbers: BTreeMap<String, NumberColumn>,
+}
+
+/// One of the caller's own columns.
+#[derive(Debug)]
+struct KeptColumn {
+    name: String,
+    output_name: String,
+    json: String,
+}
+
+#[derive(Debug)]
+struct NumberColumn {
+    /// The value in the row.
+    written: Value,
+    numbers: Vec<Option<f32>>,
 }
 
 /// One of those responses.
@@ -116,21 +130,21 @@ impl RowResponses {
                 continue;
             }
 
-            let mut kept_name = name.to_owned();
+            let mut output_name = name.to_owned();
             if is_reserved || TRAINING_COLUMNS.contains(&name) {
-                while row.columns().any(|column| column == kept_name) {
-                    kept_name.insert_str(0, KEPT_PREFIX);
+                while row.columns().any(|column| column == output_name) {
+                    output_name.insert_str(0, KEPT_PREFIX);
                 }
             }
-            self.kept_columns.push((kept_name, row.present_json(name).unwrap_or("null").to_owned()));
+            let json = row.present_json(name).unwrap_or("null").to_owned();
+            self.kept_columns.push(KeptColumn { name: name.to_owned(), output_name, json });
         }
         self
     }
 
-    /// Sets a column with a number for each response.
-    pub fn set_numbers(&mut self, column: &str, numbers: Vec<Option<f32>>) {
-        self.kept_columns.retain(|(name, _)| name != column);
-        self.numbers.insert(column.to_owned(), numbers);
+    /// Sets a column with a number for each response. `written` is its value in the row or in a holder.
+    pub fn set_numbers(&mut self, column: &str, written: Value, numbers: Vec<Option<f32>>) {
+        self.numbers.insert(column.to_owned(), NumberColumn { written, numbers });
     }
 
     /// Returns the key of the rows with the same prompt, variables and rubric.
@@ -185,23 +199,40 @@ impl ScoredResponse<'_> {
     }
 
     fn number(&self, column: &str) -> Option<f32> {
-        *self.row.numbers.get(column)?.get(self.index)?
+        *self.row.numbers.get(column)?.numbers.get(self.index)?
     }
 
     fn line(&self, selected: &[(&str, Value)], numbers: impl Fn(&str) -> Value) -> String {
         let mut columns = Vec::from_iter(selected.iter().map(|(name, value)| (*name, value.to_string())));
         columns.extend(self.row.context.iter().map(|(name, value)| (name.as_str(), value.to_string())));
-        for name in self.row.numbers.keys().filter(|name| !TRAINING_COLUMNS.contains(&name.as_str())) {
-            columns.push((name, numbers(name).to_string()));
+        for column in &self.row.kept_columns {
+            if column.name != ID {
+                columns.push((&column.output_name, self.kept_json(column, &numbers)));
+            } else if column.json != "null" {
+                columns.insert(0, (ID, column.json.clone()));
+            }
         }
-        for (name, json) in &self.row.kept_columns {
-            if name != ID {
-                columns.push((name, json.clone()));
-            } else if json != "null" {
-                columns.insert(0, (name, json.clone()));
+
+        // also beside their holder, which may have been renamed or left out
+        for name in self.row.numbers.keys().filter(|name| !TRAINING_COLUMNS.contains(&name.as_str())) {
+            if columns.iter().all(|(other, _)| other != name) {
+                columns.push((name, numbers(name).to_string()));
             }
         }
         join_columns(columns)
+    }
+
+    /// Returns the value of a kept column, with the numbers of the selected responses.
+    fn kept_json(&self, column: &KeptColumn, numbers: impl Fn(&str) -> Value) -> String {
+        if self.row.numbers.contains_key(&column.name) {
+            return numbers(&column.name).to_string();
+        }
+
+        let mut json = column.json.clone();
+        for (name, NumberColumn { written, .. }) in &self.row.numbers {
+            json = replace_in_holder(&column.name, &json, name, written, &numbers(name)).unwrap_or(json);
+        }
+        json
     }
 }
 

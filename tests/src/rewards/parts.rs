@@ -127,16 +127,25 @@ fn a_mistake_in_a_part_or_a_check_names_its_line() {
 #[test]
 fn a_number_follows_its_response_through_select() {
     let work = Workdir::with_rows([
-        json!({ "prompt": "p", "responses": ["a", "b", "c"], "right": [0, 900, 500] }),
+        json!({ "prompt": "p", "responses": ["a", "b", "c"], "right": [0, 900, 500], "other": [1, 2, 3] }),
+        json!({ "prompt": "o", "responses": ["a", "b"], "extra_info": r#"{"right":[0,900]}"#, "other": [0, 900] }),
         json!({ "prompt": "q", "responses": ["a", "b"], "metadata": { "right": [0, 900] } }),
         json!({ "prompt": "r", "response": "a", "right": 0 }),
         json!({ "prompt": "r", "response": "b", "right": 900 }),
     ]);
     work.write("mix.toml", "[parts.a]\nmodel = './model'\nweight = 0\n[parts.b]\ncolumn = 'right'");
     work.run("score --reward mix.toml --input rows.jsonl --output scored.jsonl --with-input");
-    work.run("select pairs scored.jsonl --output pairs.jsonl");
-    work.run("score --reward mix.toml --input pairs.jsonl --output again.jsonl");
+    std::fs::copy(work.path("scored.jsonl"), work.path("no-manifest.jsonl")).unwrap();
 
-    let scores = Vec::from_iter(work.rows("again.jsonl").iter().map(|row| row["scores"].clone()));
-    assert_eq!(scores, vec![json!([900.0, 0.0]); 3]);
+    for file in ["scored.jsonl", "no-manifest.jsonl"] {
+        work.run(&format!("select pairs {file} --output pairs.jsonl"));
+        let pairs = work.rows("pairs.jsonl");
+        assert_eq!(pairs[1]["extra_info"], r#"{"right":[900.0,0.0]}"#);
+        assert_eq!(pairs[1]["other"], json!([0, 900]));
+        assert_eq!(pairs[2]["metadata"], json!({ "right": [900.0, 0.0] }));
+
+        work.run(&format!("score --reward mix.toml --input pairs.jsonl --output again-{file}"));
+        let scores = Vec::from_iter(work.rows(&format!("again-{file}")).iter().map(|row| row["scores"].clone()));
+        assert_eq!(scores, vec![json!([900.0, 0.0]); 4]);
+    }
 }

@@ -11,7 +11,7 @@
 //! | `conversations`, `comparison` | the kinds of rows |
 //! | `row_prompt`, `response`, `rollout`, `preamble` | join the columns of a conversation |
 //! | `messages`, `block`, `tools`, `server_tools`, `variables` | messages, their blocks, and other values for the template |
-//! | `rubric`, `placeholders` | find the criteria for a judge, and the other columns that it reads |
+//! | `rubric`, `placeholders`, `holders` | find the criteria for a judge, and the other columns that it reads |
 //! | `texts` | reads the texts of requests that have no rows |
 //! | `scored` | finds the reading behind stored scores |
 //! | `copies` | bounds the copies of a prompt |
@@ -22,6 +22,7 @@ mod column;
 mod comparison;
 mod conversations;
 mod copies;
+mod holders;
 mod leftovers;
 mod messages;
 pub(crate) mod names;
@@ -42,8 +43,9 @@ mod variables;
 pub use self::column::ColumnNames;
 pub use self::comparison::{Columns, Comparison};
 pub use self::conversations::Conversations;
+pub use self::holders::{find_column, findable_columns, replace_in_holder};
 pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PAIR_ROLES, RUBRIC_FIELD, standard_name};
-pub use self::placeholders::{Placeholder, find_column, format_fields, placeholders};
+pub use self::placeholders::{Placeholder, format_fields, placeholders};
 pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements};
 pub use self::row_reader::{ModelNeeds, RowReader};
 pub use self::rubric::{find_rubric, find_rubric_in, row_rubric};

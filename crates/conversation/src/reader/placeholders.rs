@@ -1,11 +1,6 @@
-//! Placeholders such as `{{ reference }}` in the texts of a rubric, and the columns of a row that fill them.
+//! Placeholders such as `{{ reference }}` in the texts of a rubric.
 
 use std::ops::Range;
-
-use serde_json::Value;
-
-use super::names::RUBRIC_HOLDERS;
-use super::row::{JsonRow, Record as _};
 
 /// The name of a column in double braces.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,24 +37,4 @@ pub fn format_fields(text: &str) -> impl Iterator<Item = &str> {
             text[..start].ends_with(|letter: char| letter.is_ascii_alphanumeric() || "{}\\_^".contains(letter));
         (is_name && !is_argument).then_some(name)
     })
-}
-
-/// Returns the value of a column in the JSON of a row, or else in an object such as its `metadata`.
-pub fn find_column(row: &[u8], name: &str) -> Option<Value> {
-    let row = JsonRow::parse(row).ok()?;
-    value_of(&row, name).or_else(|| {
-        RUBRIC_HOLDERS.iter().find_map(|holder| {
-            let json = row.json_text(holder)?;
-            let nested = serde_json::from_str::<String>(json);
-            value_of(&JsonRow::parse(nested.as_deref().unwrap_or(json).as_bytes()).ok()?, name)
-        })
-    })
-}
-
-/// Null, NaN and an empty cell are no values.
-fn value_of(row: &JsonRow<'_>, name: &str) -> Option<Value> {
-    match serde_json::from_str(row.json_text(name)?).ok()? {
-        Value::String(text) if text.trim().is_empty() => None,
-        value => Some(value),
-    }
 }

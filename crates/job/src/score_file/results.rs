@@ -88,6 +88,13 @@ impl<'a> RowResults<'a> {
         Ok(numbers)
     }
 
+    /// Returns the names of the reward's parts.
+    pub fn parts(self) -> Vec<String> {
+        let entries = self.entries("part_scores");
+        let first = entries.iter().find_map(|entry| JsonRow::parse(entry.as_bytes()).ok());
+        first.iter().flat_map(|scores| scores.columns()).map(str::to_owned).collect()
+    }
+
     /// Returns the guesses of each conversation; an empty list if none has any.
     fn guesses(self, conversations: usize) -> Result<Vec<Guesses>, BadRow> {
         let entries = self.entries("guesses");

@@ -10,10 +10,11 @@ use conversation::{ColumnNames, ReadOptions, StoredResult, find_column};
 use curate::{Candidate, GroupKey, RowResponses};
 use job::{FinishedFile, RowResults};
 use records::{BadRow, Row, Rows};
-use reward::{RewardIdentity, read_numbers};
+use reward::read_numbers;
 use serde_json::Value;
 
 use super::args::Select as Args;
+use super::number_columns::NumberColumns;
 use super::summary::{Dropped, Summary};
 use crate::score::STANDARD_STREAM;
 
@@ -25,6 +26,7 @@ pub(super) struct Source<'a> {
     args: &'a Args,
     names: ColumnNames,
     options: ReadOptions,
+    number_columns: NumberColumns,
 }
 
 impl<'a> Source<'a> {
@@ -58,7 +60,8 @@ impl<'a> Source<'a> {
             _ => {}
         }
 
-        Self { name, file, args, names: ColumnNames::new(pairs).for_reading(options), options }
+        let names = ColumnNames::new(pairs).for_reading(options);
+        Self { name, file, args, names, options, number_columns: NumberColumns::new(file) }
     }
 
     /// Returns true for a Parquet file that another program may have saved, unless it is to be taken as it is.
@@ -72,13 +75,12 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the rows. Those of a table that was converted to another format get their types and formulas back.
-    pub(super) fn rows(&self) -> Result<impl Iterator<Item = Result<Result<Row, BadRow>, records::Error>>> {
+    pub(super) fn rows(&self) -> Result<impl Iterator<Item = Result<Result<Row, BadRow>, records::Error>> + use<>> {
         let rows = self.open()?;
         let is_table = rows.is_table();
+        let names = self.names.clone();
         Ok(rows.map(move |row| match row {
-            Ok(Ok(row)) if !is_table && RowResults::new(&row).are_cells() => {
-                Ok(records::read_as_cells(&row, &self.names))
-            }
+            Ok(Ok(row)) if !is_table && RowResults::new(&row).are_cells() => Ok(records::read_as_cells(&row, &names)),
             other => other,
         }))
     }
@@ -92,7 +94,12 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the responses of a row that can be ranked, and counts all of them.
-    pub(super) fn candidates(&self, row: &Row, position: u64, summary: &mut Summary) -> Result<Vec<Candidate>, BadRow> {
+    pub(super) fn candidates(
+        &mut self,
+        row: &Row,
+        position: u64,
+        summary: &mut Summary,
+    ) -> Result<Vec<Candidate>, BadRow> {
         let columns = RowResults::new(row);
         let results = self.results(columns)?;
         let scored = results.iter().filter(|result| result.score.is_some()).count();
@@ -119,6 +126,7 @@ impl<'a> Source<'a> {
             }
         }
 
+        self.number_columns.observe(row, results.len());
         summary.scored_responses += scored;
         summary.truncated_rows += usize::from(columns.has_truncation());
         summary.drop_responses(Dropped::Unranked, scored - candidates.len());
@@ -131,23 +139,12 @@ impl<'a> Source<'a> {
         let results = self.results(columns)?;
         let responses = RowResponses::read(row, &self.names, self.options, &results)?;
         let mut responses = responses.with_other_columns(row, &self.names, &columns.columns());
-        for name in self.number_columns(row) {
+        for name in self.number_columns.names() {
             let value = find_column(row.text().as_bytes(), name);
-            responses.set_numbers(name, read_numbers(value.as_ref(), results.len()));
+            let numbers = read_numbers(value.as_ref(), results.len());
+            responses.set_numbers(name, value.unwrap_or_default(), numbers);
         }
         Ok(responses)
-    }
-
-    /// Returns the columns that were parts of the reward. Without a manifest, they are those with the name of a part.
-    fn number_columns<'r>(&'r self, row: &'r Row) -> Vec<&'r str> {
-        if let Some(manifest) = &self.file.manifest {
-            return manifest.header.reward.iter().flat_map(RewardIdentity::number_columns).collect();
-        }
-        let is_part = |name: &&str| {
-            let scores = RowResults::new(row).numbers(&format!("part_scores.{name}"));
-            scores.is_ok_and(|scores| scores.iter().any(Option::is_some))
-        };
-        row.columns().filter(is_part).collect()
     }
 
     fn results(&self, columns: RowResults<'_>) -> Result<Vec<StoredResult>, BadRow> {

@@ -1,6 +1,7 @@
 """The models of the benchmarks, and their scores in transformers. All have the tokenizer of SmolLM2 and a random head."""
 
 import functools
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +29,20 @@ SMALL_SHAPE = SHAPE | {
     "intermediate_size": 2048,
     "max_position_embeddings": 8192,
 }
-RANDOM_MODELS = {
+# two layers of Gemma-2-27B
+WIDE_SHAPE = {
+    "hidden_size": 4608,
+    "num_hidden_layers": 2,
+    "num_attention_heads": 32,
+    "num_key_value_heads": 16,
+    "head_dim": 128,
+    "intermediate_size": 36864,
+    "query_pre_attn_scalar": 144,
+    "attn_logit_softcapping": 50.0,
+    "dtype": "bfloat16",
+}
+RANDOM_MODELS: dict[str, tuple[str, Mapping[str, object]]] = {
+    "wide Gemma-2": ("gemma2", WIDE_SHAPE),
     "small Llama": ("llama", SMALL_SHAPE),
     "tiny Llama": ("llama", SMALL_SHAPE | {"hidden_size": 64, "num_hidden_layers": 1}),
     "Llama": ("llama", SHAPE),

@@ -1,4 +1,4 @@
-"""Compare the speed and the error of Assay, in f32 and int16, with other programs, for `make bench`.
+"""Compare the speed and the error of Assay, in each dtype, with other programs, for `make bench`.
 
     python3 peers.py --assay target/dist/assay
 
@@ -13,7 +13,6 @@ import argparse
 import contextlib
 import functools
 import importlib.util
-import math
 import os
 import random
 import shutil
@@ -24,7 +23,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from results import median_ratio, record
+from results import median_ratio, record, relative_error
 from reuse import Conversation, Scorer, classify, serve
 
 # the configurations of each program
@@ -32,7 +31,7 @@ Programs = dict[str, dict[str, Scorer]]
 Clock = Callable[[], float]
 
 TEXT = Path(__file__).resolve().parents[3] / "ARCHITECTURE.md"
-DTYPES = ["f32", "int16"]
+DTYPES = ["f32", "int16", "int16-full"]
 REFERENCE = "transformers"
 MODELS = ["SmolLM2-135M", "Llama", "Gemma-2", "Qwen3.5"]
 PEERS = ["bf16", "onnx", "llama.cpp"]
@@ -143,13 +142,13 @@ def measure(programs: Programs, inputs: list[list[Conversation]], clock: Clock) 
 
 def report(title: str, results: dict[str, Runs]) -> None:
     expected = results[REFERENCE].scores
-    print(f"\n{title:<28}{'tokens/s':>9}{'error':>9}" + "".join(f"{dtype + ' / this':>14}" for dtype in DTYPES))
+    print(f"\n{title:<28}{'tokens/s':>9}{'error':>9}" + "".join(f"{dtype + ' / this':>19}" for dtype in DTYPES))
     for name, runs in results.items():
-        error = math.dist(runs.scores, expected) / math.sqrt(len(expected)) / statistics.stdev(expected)
+        error = relative_error(runs.scores, expected)
         line = f"{name:<28}{statistics.median(runs.rates):>9.0f}{error:>9.1e}"
         for dtype in DTYPES:
             ours = results[f"Assay {dtype}"].rates
-            line += f"{median_ratio(ours, runs.rates):>14.2f}"
+            line += f"{median_ratio(ours, runs.rates):>19.2f}"
             # bf16 is there for its error: most processors have no instructions for it
             if not name.startswith("Assay") and not name.endswith("bf16"):
                 record(title, dtype, name, ours, runs.rates)

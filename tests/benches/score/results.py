@@ -1,12 +1,18 @@
 """The comparisons of `make bench`, as lines of the file $BENCH_RESULTS, from which `scripts/docs.sh chart` draws."""
 
 import json
+import math
 import os
 import statistics
 
 
 def median_ratio(ours: list[float], theirs: list[float]) -> float:
     return statistics.median(our / their for our, their in zip(ours, theirs, strict=True))
+
+
+def relative_error(scores: list[float], expected: list[float]) -> float:
+    """Return the root mean square difference, in standard deviations of the expected scores."""
+    return math.dist(scores, expected) / math.sqrt(len(expected)) / statistics.stdev(expected)
 
 
 def record(workload: str, dtype: str, peer: str, ours: list[float], theirs: list[float]) -> None:

@@ -146,9 +146,9 @@ def vllm_preloads(vllm: str) -> str:
     return ":".join([tcmalloc, *map(str, environment.glob("lib/libiomp5.so"))])
 
 
-def serve_vllm(command: list[str], threads: int) -> contextlib.AbstractContextManager[str]:
-    """Run `vllm serve` in f32, with this many threads for each rank."""
-    flags = ["--host", "127.0.0.1", "--port", "PORT", "--dtype", "float32", "--runner", "pooling"]
+def serve_vllm(command: list[str], threads: int, dtype: str = "float32") -> contextlib.AbstractContextManager[str]:
+    """Run `vllm serve` with this many threads for each rank."""
+    flags = ["--host", "127.0.0.1", "--port", "PORT", "--dtype", dtype, "--runner", "pooling"]
     environment = {
         "LD_PRELOAD": vllm_preloads(command[0]),
         "VLLM_CPU_KVCACHE_SPACE": "2",

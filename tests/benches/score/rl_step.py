@@ -4,15 +4,18 @@
 
 A batch has groups of 8 responses, as text from Python's manual. It goes through the reward function for TRL, or as
 concurrent single calls through that for verl. vLLM gets the rendered texts in one call, in the configuration that wins a
-trial. All take turns with the same batches, which are new in each round, and the median ratio of the rounds counts.
+trial with the first model. It computes in f32, and also in its default dtype if the processor has bf16.
+
+All take turns with the same batches, which are new in each round, and the median ratio of the rounds counts. The error
+is the root mean square difference from Assay in f32, in standard deviations of its rewards.
 """
 
 import argparse
 import asyncio
 import contextlib
 import functools
-import math
 import random
+import re
 import statistics
 import tempfile
 import time
@@ -27,7 +30,7 @@ from assay_reward import trl, verl
 
 import hugging_face
 from cluster import THREADS, Cluster, Layout, idle_seconds
-from results import median_ratio, record
+from results import median_ratio, record, relative_error
 from reuse import LARGE_STEPS_FLAG, VLLM, classify, serve_vllm
 
 GROUP_SIZE = 8
@@ -35,20 +38,30 @@ PROMPT_TOKENS = 150
 # tokens of the conversations of a batch
 LONG_TAIL = [round(200 * 1.07**index) for index in range(29)] + [2000, 3500, 8000]
 SMALL = [round(360 * 1.109**index) for index in range(16)]
-WARM_UP = [400] * GROUP_SIZE
+WARM_UP = [200] * GROUP_SIZE
+# the model with which the layouts of a cluster are compared
+SMALL_MODEL = "small Llama"
+MODELS = {
+    SMALL_MODEL: LONG_TAIL,
+    "SmolLM2-360M": [round(200 * 1.2**index) for index in range(GROUP_SIZE)],
+    "wide Gemma-2": [round(200 * 1.08**index) for index in range(GROUP_SIZE)],
+}
 
 ONE_PROCESS = "one process"
 TWO_RANKS = "two ranks"
 TWO_REPLICAS = "two replicas"
 SINGLE_CALLS = "two replicas, single calls"
 INT16 = "one process, int16"
-LAYOUTS = {
-    ONE_PROCESS: Layout(),
+FULL_INT16 = "one process, int16-full"
+VLLM_DEFAULT = "vLLM, default dtype"
+DTYPES = {ONE_PROCESS: Layout(), INT16: Layout(dtype="int16"), FULL_INT16: Layout(dtype="int16-full")}
+LAYOUTS = DTYPES | {
     TWO_RANKS: Layout(ranks=2),
     TWO_REPLICAS: Layout(replicas=2),
     SINGLE_CALLS: Layout(replicas=2),
-    INT16: Layout(dtype="int16"),
 }
+# all others must have the same bits
+MAX_ERRORS = {VLLM: 0.01, VLLM_DEFAULT: 0.5, INT16: 0.05, FULL_INT16: 0.05}
 BEFORE = ", release before"
 VLLM_FLAGS = ["--enforce-eager", "--no-enforce-eager", LARGE_STEPS_FLAG, "--tensor-parallel-size=2"]
 
@@ -63,10 +76,11 @@ class Rollout:
 
 @dataclass
 class Rounds:
-    """The tokens per second and the mean number of idle cores, in each round."""
+    """The tokens per second and the mean number of idle cores in each round, and the rewards of all rounds."""
 
     rates: list[float] = field(default_factory=list)
     idle_cores: list[float] = field(default_factory=list)
+    rewards: list[float] = field(default_factory=list)
 
 
 Batch = list[Rollout]
@@ -130,27 +144,41 @@ def run(
     return sum(rollout.tokens for rollout in batch) / (clock() - start), rewards
 
 
-def start_fastest_vllm(args: argparse.Namespace, model: Path, trial: Batch, stack: contextlib.ExitStack) -> Rewarder:
-    best_rate = 0.0
-    best_server = stack.enter_context(contextlib.ExitStack())
-    for flags in args.vllm_flags or VLLM_FLAGS:
-        with contextlib.ExitStack() as server:
-            threads = THREADS // 2 if "parallel" in flags else THREADS
-            url = server.enter_context(serve_vllm([args.vllm, "serve", str(model), *flags.split()], threads))
-            rate, _ = run(functools.partial(through_vllm, url), trial)
-            print(f"trial of vLLM {flags}: {rate:.0f} tokens/s", flush=True)
-            if rate > best_rate:
-                best_rate, best_url = rate, url
-                best_server.close()
-                best_server.push(server.pop_all())
-    return functools.partial(through_vllm, best_url)
+@dataclass
+class Vllm:
+    """The command of vLLM, and the configurations that have not lost a trial."""
+
+    command: str
+    configurations: list[str]
+
+    def start(self, model: Path, trial: Batch, stack: contextlib.ExitStack) -> dict[str, Rewarder]:
+        if len(self.configurations) > 1:
+            self.configurations = [max(self.configurations, key=lambda flags: self._try(model, flags, trial))]
+
+        dtypes = {VLLM: "float32"}
+        if re.search(r"\b(avx512_|amx_)?bf16\b", Path("/proc/cpuinfo").read_text()):
+            dtypes[VLLM_DEFAULT] = "auto"
+        return {name: self._serve(model, self.configurations[0], dtype, stack) for name, dtype in dtypes.items()}
+
+    def _try(self, model: Path, flags: str, trial: Batch) -> float:
+        with contextlib.ExitStack() as stack:
+            rate, _ = run(self._serve(model, flags, "float32", stack), trial)
+        print(f"trial of vLLM {flags}: {rate:.0f} tokens/s", flush=True)
+        return rate
+
+    def _serve(self, model: Path, flags: str, dtype: str, stack: contextlib.ExitStack) -> Rewarder:
+        threads = THREADS // 2 if "parallel" in flags else THREADS
+        url = stack.enter_context(serve_vllm([self.command, "serve", str(model), *flags.split()], threads, dtype))
+        return functools.partial(through_vllm, url)
 
 
-def start_clusters(args: argparse.Namespace, model: Path, stack: contextlib.ExitStack) -> dict[str, Rewarder]:
-    clusters = {name: Cluster(stack, args.assay, model, layout) for name, layout in LAYOUTS.items()}
+def start_clusters(
+    args: argparse.Namespace, model: Path, layouts: dict[str, Layout], stack: contextlib.ExitStack
+) -> dict[str, Rewarder]:
+    clusters = {name: Cluster(stack, args.assay, model, layout) for name, layout in layouts.items()}
     if args.before:
-        for name in (ONE_PROCESS, TWO_RANKS, TWO_REPLICAS):
-            clusters[name + BEFORE] = Cluster(stack, args.before, model, LAYOUTS[name])
+        for name in sorted(layouts.keys() & {ONE_PROCESS, TWO_RANKS, TWO_REPLICAS}):
+            clusters[name + BEFORE] = Cluster(stack, args.before, model, layouts[name])
 
     rewarders: dict[str, Rewarder] = {}
     for name, cluster in clusters.items():
@@ -162,52 +190,52 @@ def start_clusters(args: argparse.Namespace, model: Path, stack: contextlib.Exit
 
 
 def measure(rewarders: dict[str, Rewarder], batches: list[Batch]) -> dict[str, Rounds]:
-    """Run a round for each batch, and compare the rewards."""
+    """Run a round for each batch."""
     results = {name: Rounds() for name in rewarders}
     for batch in batches:
-        rewards = {}
         for name in random.sample(list(rewarders), len(rewarders)):
             idle_before = idle_seconds()
             start = time.perf_counter()
-            rate, rewards[name] = run(rewarders[name], batch)
+            rate, rewards = run(rewarders[name], batch)
+            results[name].rewards += rewards
             results[name].rates.append(rate)
             results[name].idle_cores.append((idle_seconds() - idle_before) / (time.perf_counter() - start))
-
-        for name in rewarders:
-            tolerance = {VLLM: 1e-3, INT16: 0.05}.get(name, 0)
-            assert math.dist(rewards[name], rewards[ONE_PROCESS]) <= tolerance, f"{name} has other rewards"
     return results
 
 
-def report(lengths: list[int], results: dict[str, Rounds]) -> None:
-    title = f"{len(lengths)} rollouts, {sum(lengths)} tokens"
-    print(f"\n{title:<32}{'seconds':>9}{'speed':>7}{'idle cores':>12}  tokens/s in each round")
+def report(model: str, lengths: list[int], results: dict[str, Rounds]) -> None:
+    """Print a table, and check the rewards."""
+    reference = results[ONE_PROCESS]
+    print(f"\n{model}, {len(lengths)} rollouts, {sum(lengths)} tokens")
+    print(f"{'':<32}{'seconds':>9}{'speed':>7}{'error':>9}{'idle cores':>12}  tokens/s in each round")
     for name, rounds in results.items():
         seconds = sum(lengths) / statistics.median(rounds.rates)
-        speed = median_ratio(rounds.rates, results[ONE_PROCESS].rates)
+        speed = median_ratio(rounds.rates, reference.rates)
+        error = relative_error(rounds.rewards, reference.rewards)
         idle_cores = statistics.median(rounds.idle_cores)
         rates = " ".join(f"{rate:.0f}" for rate in rounds.rates)
-        print(f"{name:<32}{seconds:>9.2f}{speed:>7.2f}{idle_cores:>12.2f}  {rates}", flush=True)
+        print(f"{name:<32}{seconds:>9.2f}{speed:>7.2f}{error:>9.1e}{idle_cores:>12.2f}  {rates}", flush=True)
+        assert error <= MAX_ERRORS.get(name, 0), f"{name} has other rewards"
 
 
-def bench_batches(args: argparse.Namespace, model: Path) -> None:
+def bench_model(args: argparse.Namespace, model: str, folder: Path, vllm: Vllm | None) -> None:
     corpus = Corpus()
-    hugging_face.write_model("small Llama", model)
+    lengths = MODELS[model]
+    hugging_face.write_model(model, folder)
     with contextlib.ExitStack() as stack:
-        rewarders = {}
-        if args.vllm:
-            rewarders[VLLM] = start_fastest_vllm(args, model, corpus.batch(LONG_TAIL), stack)
-        rewarders |= start_clusters(args, model, stack)
+        peers = vllm.start(folder, corpus.batch(lengths), stack) if vllm else {}
+        rewarders = start_clusters(args, folder, LAYOUTS if model == SMALL_MODEL else DTYPES, stack) | peers
         measure(rewarders, [corpus.batch(WARM_UP)])
 
-        results = measure(rewarders, [corpus.batch(LONG_TAIL) for _ in range(args.rounds)])
-        report(LONG_TAIL, results)
-        if args.vllm:
-            record("RL step through a cluster", "f32", VLLM, results[ONE_PROCESS].rates, results[VLLM].rates)
-            record("RL step through a cluster", "int16", VLLM, results[INT16].rates, results[VLLM].rates)
+        results = measure(rewarders, [corpus.batch(lengths) for _ in range(args.rounds)])
+        report(model, lengths, results)
+        for peer in peers:
+            for name, layout in DTYPES.items():
+                record(f"RL step, {model}", layout.dtype, peer, results[name].rates, results[peer].rates)
 
-        rewarders = {name: each for name, each in rewarders.items() if name == ONE_PROCESS or TWO_REPLICAS in name}
-        report(SMALL, measure(rewarders, [corpus.batch(SMALL) for _ in range(args.rounds)]))
+        if model == SMALL_MODEL:
+            rewarders = {name: each for name, each in rewarders.items() if name == ONE_PROCESS or TWO_REPLICAS in name}
+            report(model, SMALL, measure(rewarders, [corpus.batch(SMALL) for _ in range(args.rounds)]))
 
 
 def bench_gateway(args: argparse.Namespace, model: Path) -> None:
@@ -229,13 +257,18 @@ def main() -> None:
     parser.add_argument("--before", help="the binary of an earlier release")
     parser.add_argument("--vllm")
     parser.add_argument("--vllm-flags", action="append", help="a configuration for the trial; may be repeated")
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--models", nargs="+", choices=MODELS, default=MODELS)
     args = parser.parse_args()
 
     random.seed(1)
-    for bench in (bench_gateway, bench_batches):
+    with tempfile.TemporaryDirectory() as folder:
+        bench_gateway(args, Path(folder))
+
+    vllm = Vllm(args.vllm, args.vllm_flags or VLLM_FLAGS) if args.vllm else None
+    for name in args.models:
         with tempfile.TemporaryDirectory() as folder:
-            bench(args, Path(folder))
+            bench_model(args, name, Path(folder), vllm)
 
 
 if __name__ == "__main__":

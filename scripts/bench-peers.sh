@@ -22,6 +22,7 @@ fi
 
 PYTHONPATH=clients/python/src $stage "an RL step" "$python" tests/benches/score/rl_step.py --assay "$binary" \
     ${VLLM:+--vllm "$VLLM"} ${BEFORE:+--before "$BEFORE"}
+$stage "calls with token ids" "$python" tests/benches/score/token_calls.py --assay "$binary"
 $stage "prefixes that return" "$python" tests/benches/score/reuse.py --assay "$binary" ${VLLM:+--vllm "$VLLM"}
 $stage "a rubric" "$python" tests/benches/score/rubric.py --assay "$binary"
 $stage "an encoder model" "$python" scripts/bench-encoder.py "$binary"

@@ -1,4 +1,4 @@
-"""Clusters of real processes on loopback, for rl_step.py: etcd, a gateway, and a process for each rank (Linux)."""
+"""Clusters of real processes on loopback: etcd, a gateway, and a process for each rank (Linux)."""
 
 import contextlib
 import json

@@ -49,13 +49,24 @@ pub struct TokenRng(u64);
 /// # Errors
 /// If the folder cannot be written.
 pub fn write(folder: &Path) -> Result<RandomCheckpoint> {
-    let config = json!({
+    write_with(folder, &[])
+}
+
+/// Writes that model with other sizes, by their names in its config.
+///
+/// # Errors
+/// If the folder cannot be written.
+pub fn write_with(folder: &Path, sizes: &[(&str, usize)]) -> Result<RandomCheckpoint> {
+    let mut config = json!({
         "architectures": ["Gemma2ForSequenceClassification"], "model_type": "gemma2", "id2label": {"0": "LABEL_0"},
         "hidden_size": HIDDEN, "num_hidden_layers": LAYERS, "num_attention_heads": HEADS, "vocab_size": VOCAB,
         "num_key_value_heads": KV_HEADS, "head_dim": HEAD_DIM, "intermediate_size": INTERMEDIATE, "rms_norm_eps": 1e-6,
         "max_position_embeddings": 8192, "sliding_window": WINDOW, "query_pre_attn_scalar": 144, "pad_token_id": 0,
         "attn_logit_softcapping": 50.0, "final_logit_softcapping": 30.0, "hidden_activation": "gelu_pytorch_tanh",
     });
+    for &(name, size) in sizes {
+        config[name] = size.into();
+    }
 
     std::fs::create_dir_all(folder)?;
     let path = folder.join("config.json");

@@ -36,7 +36,7 @@ pub(crate) fn bench(model: &RandomCheckpoint, folder: &Path) {
 }
 
 /// Writes the numbers of a safetensors file in another format.
-fn convert_weights(file: &Path, folder: &Path, dtype: Dtype) -> PathBuf {
+pub(crate) fn convert_weights(file: &Path, folder: &Path, dtype: Dtype) -> PathBuf {
     let bytes = std::fs::read(file).expect("a file");
     let tensors = SafeTensors::deserialize(&bytes).expect("a safetensors file");
 

@@ -9,7 +9,7 @@ use collective::Solo;
 use model::{Compute, Model, PackedBatch, Packer, WeightFiles};
 use pulp::{Simd, WithSimd};
 use rayon::{ThreadPool, ThreadPoolBuilder};
-use tests::random_model::{HEAD_DIM, HEADS, HIDDEN, INTERMEDIATE, KV_HEADS, LAYERS, RandomCheckpoint, WINDOW};
+use tests::random_model::{RandomCheckpoint, WINDOW};
 
 use crate::THREADS;
 use crate::workload::{EVEN, GROUPS, RAGGED, SHORT, Workload};
@@ -21,7 +21,7 @@ pub(crate) const ROUNDS: usize = 3;
 pub(crate) struct Measurement {
     pub(crate) seconds: f64,
     computed: usize,
-    flops: f64,
+    pub(crate) flops: f64,
     /// The processor's peak around the run. It varies with the machine's other load.
     peak: f64,
 }
@@ -98,7 +98,7 @@ pub(crate) fn run(model: &Model, workload: &Workload) -> Measurement {
         }
         let batch = step.pack();
         run.computed += batch.tokens.len();
-        run.flops += flops(&batch);
+        run.flops += flops(model.config(), &batch);
         model.forward(&batch).expect("a step");
     }
     run.seconds = start.elapsed().as_secs_f64();
@@ -107,14 +107,14 @@ pub(crate) fn run(model: &Model, workload: &Workload) -> Measurement {
 
 /// Returns the floating-point operations that a batch needs. The last layer computes keys and values for every token,
 /// and the rest only for the last token of each sequence.
-fn flops(batch: &PackedBatch) -> f64 {
-    let [queries, keys] = [HEADS * HEAD_DIM, KV_HEADS * HEAD_DIM];
-    let key_values = 2.0 * (HIDDEN * 2 * keys) as f64;
-    let rest = 2.0 * (HIDDEN * 2 * queries + 3 * HIDDEN * INTERMEDIATE) as f64;
+fn flops(config: &Config, batch: &PackedBatch) -> f64 {
+    let [queries, keys] = [config.heads * config.head_dim, config.kv_heads * config.head_dim];
+    let key_values = 2.0 * (config.hidden * 2 * keys) as f64;
+    let rest = 2.0 * (config.hidden * 2 * queries + 3 * config.hidden * config.intermediate) as f64;
     let attention = |keys: usize| 4.0 * (keys * queries) as f64;
-    let inner_layers = (LAYERS - 1) as f64;
+    let inner_layers = (config.layers.len() - 1) as f64;
     // every second layer has a sliding window, and the last one has none
-    let sliding_layers = (LAYERS / 2) as f64;
+    let sliding_layers = (config.layers.len() / 2) as f64;
     let inner_attention =
         |keys: usize| sliding_layers * attention(keys.min(WINDOW)) + (inner_layers - sliding_layers) * attention(keys);
     let tokens = batch.tokens.len() as f64;
@@ -133,7 +133,7 @@ fn flops(batch: &PackedBatch) -> f64 {
 }
 
 /// Measures the peak of floating-point operations per second on all threads, with operands in registers.
-fn measure_peak() -> f64 {
+pub(crate) fn measure_peak() -> f64 {
     struct Chains;
     impl WithSimd for Chains {
         type Output = f64;

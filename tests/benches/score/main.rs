@@ -5,6 +5,7 @@
 //! - The forward pass of each workload alternates with a loop of fused multiply-adds, so that both run under the same
 //!   conditions. Its speed is reported as a share of that peak.
 //! - The cost of adapters beside their base is measured, and the speed of small steps with weights of 16 bits.
+//! - The same share is measured at the width of the 27B.
 //! - The command's start-up time and memory are measured.
 //!
 //! `scripts/bench-peers.sh` compares the command with other programs.
@@ -18,6 +19,7 @@ mod adapters;
 mod command;
 mod formats;
 mod forward;
+mod wide;
 mod workload;
 
 use tests::random_model;
@@ -38,5 +40,6 @@ fn main() {
     forward::bench(&model, &workloads);
     adapters::bench(&model, &workloads[workload::RAGGED], &folder.path().join("adapters"));
     formats::bench(&model, &folder.path().join("formats"));
+    wide::bench(&folder.path().join("wide"));
     command::bench(&model, &workloads, &folder.path().join("work"));
 }

@@ -2,6 +2,7 @@
 //! with 1, 2 and 4 ranks, packed and alone. Where the bits for this machine are committed, they are compared as well.
 
 use std::fs::File;
+use std::path::Path;
 use std::sync::Arc;
 
 use model::{Arithmetic, Compute, Device, Dtype};
@@ -14,6 +15,7 @@ use crate::support::folder::ModelFolder;
 use crate::support::golden::{
     Bits, TOLERANCE, bits_file, checkpoints_by_depth, committed_bits, compute, is_to_commit, numerics,
 };
+use crate::support::hub::cache_with_public_model;
 use crate::support::replica;
 
 /// Maximum error of bf16 against float64, relative to that of Hugging Face's own bf16.
@@ -137,15 +139,33 @@ fn every_golden_score_in_full_int16_has_a_tenth_of_the_error_of_bf16_on_the_cpu(
     check_golden_scores(replica::full_int16());
 }
 
+/// Checks that `outputs` for a dtype have at most 1.5 times the error of int16 if attention is in int16 too.
+fn check_added_error(outputs: impl Fn(&str) -> Vec<f32>) {
+    let [exact, int16, full] = ["f32", "int16", "int16-full"].map(outputs);
+    let error = |found: &[f32]| found.iter().zip(&exact).map(|(a, b)| (a - b).powi(2)).sum::<f32>().sqrt();
+    let ratio = error(&full) / error(&int16);
+    println!("{ratio:.2} times the error of int16");
+    assert!(full != int16 && ratio < 1.5);
+}
+
+#[test]
+fn attention_in_int16_adds_little_error_to_the_features_of_a_published_model() {
+    let name = "HuggingFaceTB/SmolLM2-135M-Instruct";
+    let Some(cache) = cache_with_public_model(name) else { return };
+    let cache = format!("--cache-dir={}", cache.display());
+
+    check_added_error(|dtype| {
+        let flags = [&FEATURE_FLAGS[..], &["--offline", &cache, "--dtype", dtype]].concat();
+        let mut lines = score(Path::new(name), &flags, include_str!("../../../docs/model-card.jsonl")).lines;
+        serde_json::from_value::<Vec<Vec<f32>>>(lines[0]["features"].take()).unwrap().concat()
+    });
+}
+
 #[test]
 fn attention_in_int16_adds_little_error_to_a_model_with_large_biases() {
     let model = ModelFolder::with_large_biases();
     let input = messages(&golden_rows("qwen2"));
-    let [exact, int16, full] =
-        ["f32", "int16", "int16-full"].map(|dtype| score(model.path(), &["--dtype", dtype], &input).all_scores());
-
-    let error = |scores: &[f32]| scores.iter().zip(&exact).map(|(a, b)| (a - b).powi(2)).sum::<f32>().sqrt();
-    assert!(full != int16 && error(&full) < 1.5 * error(&int16), "{} against {}", error(&full), error(&int16));
+    check_added_error(|dtype| score(model.path(), &["--dtype", dtype], &input).all_scores());
 }
 
 #[test]

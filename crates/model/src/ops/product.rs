@@ -2,7 +2,7 @@
 
 use pulp::{Simd, WithSimd};
 
-use super::tile::{MAX_LANES, STRIP_ROWS, STRIP_VECTORS, add_products};
+use super::tile::{MAX_LANES, STRIP_ROWS, STRIP_VECTORS, UNROLL};
 
 /// The width of `b` is a multiple of this: two of the longest vectors.
 pub(super) const WIDTH_MULTIPLE: usize = 32;
@@ -26,6 +26,8 @@ pub(super) struct Product<'a> {
 struct Addition<'a> {
     product: &'a Product<'a>,
     c: &'a mut [f32],
+    /// True to begin with zeros in place of `c`.
+    overwrites: bool,
 }
 
 // === impl Product ===
@@ -34,14 +36,17 @@ impl Product<'_> {
     /// Sets `c` [rows, b_width] to the product.
     #[inline(always)]
     pub(super) fn set<S: Simd>(&self, simd: S, c: &mut [f32]) {
-        c.fill(0.0);
-        self.add(simd, c);
+        // no tile writes the columns that `b` lacks
+        if self.b.len() < self.b_depth * self.b_width {
+            c.fill(0.0);
+        }
+        simd.vectorize(Addition { product: self, c, overwrites: true });
     }
 
     /// Adds the product to `c` [rows, b_width].
     #[inline(always)]
     pub(super) fn add<S: Simd>(&self, simd: S, c: &mut [f32]) {
-        simd.vectorize(Addition { product: self, c });
+        simd.vectorize(Addition { product: self, c, overwrites: false });
     }
 }
 
@@ -57,34 +62,35 @@ impl WithSimd for Addition<'_> {
         // the 32 registers of AVX-512 hold the sums of two strips, which then share each load of `a`
         let pairs = if const { S::F32_LANES == MAX_LANES } { strips / 2 } else { 0 };
         for pair in 0..pairs {
-            self.add_strips::<S, 2>(simd, 2 * pair);
+            // a longer turn makes the compiler spill sums
+            self.add_strips::<S, 2, 2>(simd, 2 * pair);
         }
         for strip in 2 * pairs..strips {
-            self.add_strips::<S, 1>(simd, strip);
+            self.add_strips::<S, 1, UNROLL>(simd, strip);
         }
     }
 }
 
 impl Addition<'_> {
-    /// Adds the products of all rows with `STRIPS` strips of columns.
+    /// Adds the products of all rows with `STRIPS` strips of columns. A turn of the loop takes `TURN` of the depth.
     #[inline(always)]
-    fn add_strips<S: Simd, const STRIPS: usize>(&mut self, simd: S, first_strip: usize) {
+    fn add_strips<S: Simd, const STRIPS: usize, const TURN: usize>(&mut self, simd: S, first_strip: usize) {
         let rows = self.c.len() / self.product.b_width;
         for row in (0..rows).step_by(STRIP_ROWS) {
             match rows - row {
-                1 => self.add_tile::<S, 1, STRIPS>(simd, row, first_strip),
-                2 => self.add_tile::<S, 2, STRIPS>(simd, row, first_strip),
-                3 => self.add_tile::<S, 3, STRIPS>(simd, row, first_strip),
-                4 => self.add_tile::<S, 4, STRIPS>(simd, row, first_strip),
-                5 => self.add_tile::<S, 5, STRIPS>(simd, row, first_strip),
-                _ => self.add_tile::<S, STRIP_ROWS, STRIPS>(simd, row, first_strip),
+                1 => self.add_tile::<S, 1, STRIPS, TURN>(simd, row, first_strip),
+                2 => self.add_tile::<S, 2, STRIPS, TURN>(simd, row, first_strip),
+                3 => self.add_tile::<S, 3, STRIPS, TURN>(simd, row, first_strip),
+                4 => self.add_tile::<S, 4, STRIPS, TURN>(simd, row, first_strip),
+                5 => self.add_tile::<S, 5, STRIPS, TURN>(simd, row, first_strip),
+                _ => self.add_tile::<S, STRIP_ROWS, STRIPS, TURN>(simd, row, first_strip),
             }
         }
     }
 
     /// Adds the products of N rows with `STRIPS` strips of columns.
     #[inline(always)]
-    fn add_tile<S: Simd, const N: usize, const STRIPS: usize>(
+    fn add_tile<S: Simd, const N: usize, const STRIPS: usize, const TURN: usize>(
         &mut self,
         simd: S,
         first_row: usize,
@@ -100,20 +106,29 @@ impl Addition<'_> {
             *strip = &S::as_simd_f32s(&b[(first_strip + index) * b_depth * columns..]).0.as_chunks().0[..depth];
         }
         let mut rows: [&[f32]; N] = [&[]; N];
-        let mut sums = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
         for (index, row) in rows.iter_mut().enumerate() {
             *row = &a[(first_row + index) * a_width..][..depth];
-            let vectors = S::as_simd_f32s(&c[index * b_width..][..STRIPS * columns]).0.as_chunks().0;
-            for (strip, sums) in sums.iter_mut().enumerate() {
-                sums[index] = vectors[strip];
+        }
+
+        let mut sums = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
+        if !self.overwrites {
+            for row in 0..N {
+                let vectors = S::as_simd_f32s(&c[row * b_width..][..STRIPS * columns]).0.as_chunks().0;
+                for (strip, sums) in sums.iter_mut().enumerate() {
+                    sums[row] = vectors[strip];
+                }
             }
         }
 
-        // not unrolled, which makes the compiler spill sums
-        for k in 0..depth {
-            for (strip, sums) in sums.iter_mut().enumerate() {
-                add_products(simd, |row| rows[row][k], strips[strip][k], sums);
+        // unrolled, so that several products share the address of each row
+        for turn in 0..depth / TURN {
+            for k in 0..TURN {
+                let x = |row: usize| rows[row].as_chunks::<TURN>().0[turn][k];
+                add_outer_product(simd, x, |strip| strips[strip].as_chunks::<TURN>().0[turn][k], &mut sums);
             }
+        }
+        for k in depth / TURN * TURN..depth {
+            add_outer_product(simd, |row| rows[row][k], |strip| strips[strip][k], &mut sums);
         }
 
         for row in 0..N {
@@ -121,6 +136,24 @@ impl Addition<'_> {
             for (strip, sums) in sums.iter().enumerate() {
                 vectors[strip] = sums[row];
             }
+        }
+    }
+}
+
+/// Adds the products of one element of each row with one row of each strip. A row is finished before the next is loaded,
+/// which needs the fewest registers.
+#[inline(always)]
+fn add_outer_product<S: Simd, const N: usize, const STRIPS: usize>(
+    simd: S,
+    x: impl Fn(usize) -> f32,
+    columns: impl Fn(usize) -> [S::f32s; STRIP_VECTORS],
+    sums: &mut [[[S::f32s; STRIP_VECTORS]; N]; STRIPS],
+) {
+    for row in 0..N {
+        let x = simd.splat_f32s(x(row));
+        for (strip, sums) in sums.iter_mut().enumerate() {
+            let [left, right] = columns(strip);
+            sums[row] = [simd.mul_add_f32s(x, left, sums[row][0]), simd.mul_add_f32s(x, right, sums[row][1])];
         }
     }
 }

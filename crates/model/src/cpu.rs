@@ -152,7 +152,7 @@ impl CpuModel {
             delta_rule: shard.delta_rule,
             kv_heads: shard.kv_heads,
             kv_format: KvFormat::F32,
-            block_rows: block_rows(shard.intermediate),
+            block_rows: block_rows(shard.intermediate, shard.world_size),
             imitation: Imitation::NONE,
             cache: Mutex::new(CachePool {
                 layers: layers.iter().map(|_| Slots::default()).collect(),
@@ -297,9 +297,11 @@ fn embedded_checksums(batch: &PackedBatch, blocks: &[Activations]) -> Vec<u64> {
 
 /// Returns the number of rows in a block: few enough that the MLP's activations stay in the cache, many enough that the
 /// matmul runs at full speed.
-fn block_rows(intermediate: usize) -> usize {
+fn block_rows(intermediate: usize, world_size: usize) -> usize {
     const MAX_INTERMEDIATE_VALUES: usize = 4 << 20;
-    (MAX_INTERMEDIATE_VALUES / (2 * intermediate)).clamp(64, 512)
+    // ranks add up whole blocks, and may be of two releases during an upgrade, so their minimum cannot change
+    let min_rows = if world_size == 1 { 192 } else { 64 };
+    (MAX_INTERMEDIATE_VALUES / (2 * intermediate)).clamp(min_rows, 512)
 }
 
 /// Returns the number of query rows in a tile: many enough to reuse a block of keys often, few enough that every thread

@@ -28,12 +28,16 @@ const MIN_PROMPT_MULTIPLE: u64 = 3;
 const MIN_PIECE_DIVISOR: u64 = 16;
 
 impl BatchEnd {
+    /// Returns the number of a request's last tokens that count as its end.
+    pub(crate) fn tokens(self) -> u64 {
+        self.step_tokens.saturating_mul(END_STEPS * self.replicas)
+    }
+
     /// Returns pieces with the same conversations as `ranges`, which are ranges of `items`.
     pub(crate) fn arrange(self, items: &[Item], mut ranges: &[PieceRange]) -> Vec<PieceRange> {
-        let end_tokens = self.step_tokens.saturating_mul(END_STEPS * self.replicas);
         let mut end = Vec::new();
         let mut later_tokens = 0;
-        while later_tokens < end_tokens
+        while later_tokens < self.tokens()
             && let Some(range) = ranges.split_off_last()
         {
             self.cut(&items[range.item], range, later_tokens, &mut end);

@@ -294,7 +294,7 @@ impl Core {
 
     fn apply_event(&mut self, now: Time, event: Event, actions: &mut Vec<CoreAction>) {
         match event {
-            Event::Admit(request) => self.admit(now, &request, actions),
+            Event::Admit(mut request) => self.admit(now, &mut request, actions),
             Event::Cancel(request) => self.cancel_request(now, request, actions),
             Event::Registry(change) => {
                 for replica in self.membership.apply_change(now, change, actions) {

@@ -83,6 +83,8 @@ pub(crate) struct ConversationId {
 pub(crate) struct TrackedPiece {
     request: RequestId,
     item: usize,
+    /// Those of its item.
+    joined_items: Option<Arc<[usize]>>,
     /// Index of its first conversation in the item.
     first_index: usize,
     prefix: Arc<[u32]>,
@@ -495,6 +497,7 @@ impl TrackedPiece {
         Some(Self {
             request: request.id,
             item: range.item,
+            joined_items: item.joined_items.clone(),
             first_index: range.conversations.start,
             prefix: Arc::clone(&item.prefix),
             prompt_hash: prompt_hash(&item.prefix),
@@ -579,11 +582,15 @@ impl TrackedPiece {
     ) -> ScoringOutcome {
         let sent_at = self.assignment().map_or(now, |assignment| assignment.sent_at);
         let tail_tokens = self.conversation(index).map_or(0, |conversation| conversation.tail.ids.len());
+        let (item, conversation) = match &self.joined_items {
+            Some(items) => (items[index], 0),
+            None => (self.item, index),
+        };
 
         ScoringOutcome {
             request: self.request,
-            item: self.item,
-            conversation: index,
+            item,
+            conversation,
             tokens: (self.prefix.len() + tail_tokens) as u64,
             result,
             queued: sent_at.since(admitted_at),

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `event` | the inputs and outputs of the core |
 //! | `request` | requests, and how they are split into pieces |
+//! | `grouping` | find the groups in a list of whole conversations |
 //! | `batch_end` | split and order the last pieces of a request for several replicas |
 //! | `replica` | replicas, as the registry and their leaders describe them |
 //! | `admission` | admit a request, or refuse it with a reason and a retry delay |
@@ -28,6 +29,7 @@ mod batch_end;
 mod election;
 mod event;
 mod gateway;
+mod grouping;
 mod holders;
 mod ledger;
 mod load;

@@ -58,6 +58,8 @@ pub struct Item {
     pub(crate) prefix: Arc<[u32]>,
     /// The conversations, numbered from 0.
     pub(crate) tails: Vec<Tail>,
+    /// The caller's item of each conversation, if the core has joined several.
+    pub(crate) joined_items: Option<Arc<[usize]>>,
 }
 
 /// A range of conversations of one item that are sent together.
@@ -99,7 +101,7 @@ impl Item {
     /// route the conversation to a replica that has seen the prompt.
     pub fn new<S: AsRef<[u32]>>(conversations: &[S], prompt_tokens: usize) -> Self {
         let Some((first, others)) = conversations.split_first() else {
-            return Self { prefix: Arc::default(), tails: Vec::new() };
+            return Self::from_parts(Arc::default(), Vec::new());
         };
 
         let first = first.as_ref();
@@ -116,12 +118,12 @@ impl Item {
         // `Arc::from` allocates even for an empty slice.
         let prefix = if prefix_len == 0 { Arc::default() } else { Arc::from(&first[..prefix_len]) };
 
-        Self { prefix, tails: tails.collect() }
+        Self::from_parts(prefix, tails.collect())
     }
 
     /// Creates an item from a common prefix and the rest of each conversation. The tails are numbered from 0.
     pub fn from_parts(prefix: Arc<[u32]>, tails: Vec<Tail>) -> Self {
-        Self { prefix, tails }
+        Self { prefix, tails, joined_items: None }
     }
 
     /// Returns the common prefix, and the rest of each conversation.
@@ -142,7 +144,7 @@ impl Item {
     pub fn select(&self, indexes: &[usize]) -> Self {
         let chosen = indexes.iter().filter_map(|index| self.tails.get(*index).cloned());
         let tails = (0..).zip(chosen).map(|(conversation, tail)| Tail { conversation, ..tail }).collect();
-        Self { prefix: Arc::clone(&self.prefix), tails }
+        Self::from_parts(Arc::clone(&self.prefix), tails)
     }
 
     /// Returns the number of tokens of each conversation.

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use config::{DurationText, Unusable, ensure};
-use protocol::{PrefixChanges, empty_prefix_key, page_digests};
+use protocol::{PAGE_TOKENS, PrefixChanges, empty_prefix_key, page_digests};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ use crate::load::{PieceWork, ReplicaLoad, WorkClock};
 use crate::preferences::Preference;
 use crate::replica::Announcement;
 use crate::speeds::ReviewedReplica;
-use crate::{ReplicaId, Time, Version};
+use crate::{ReplicaId, ScoringRequest, Time, Version};
 
 /// Rules for choosing replicas and for dropping those that fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -749,11 +749,21 @@ impl Fleet {
         self.shares_pages.is_some() && self.has_choice()
     }
 
+    /// Returns true if a replica holds more of a request's conversation than its first `tokens` tokens.
+    pub(crate) fn holds_more_than(&self, request: &ScoringRequest, ids: &[u32], tokens: usize) -> bool {
+        let Some(root) = self.root_key(request.tenant.as_str(), &request.adapter) else { return false };
+        page_digests(root, ids).skip(tokens / PAGE_TOKENS).any(|key| self.holders.replica(key).is_some())
+    }
+
+    /// Returns the key of the empty prefix; None if no replica has announced any.
+    fn root_key(&self, tenant: &str, adapter: &str) -> Option<u64> {
+        Some(empty_prefix_key((!self.shares_pages?).then_some(tenant), adapter))
+    }
+
     /// Returns the preference of a new piece, if a replica holds a prefix that saves at least as much as is left to
     /// compute. The piece then delays others at that replica by no more than it saves.
     pub(crate) fn find_preference(&mut self, now: Time, query: &PrefixQuery<'_>) -> Option<Preference> {
-        let tenant = (!self.shares_pages?).then_some(query.tenant);
-        let keys: Vec<u64> = page_digests(empty_prefix_key(tenant, query.adapter), &query.reusable_ids).collect();
+        let keys: Vec<u64> = page_digests(self.root_key(query.tenant, query.adapter)?, &query.reusable_ids).collect();
         let is_open = |holder: Holder| {
             let replica = self.replicas.get(&holder.replica);
             let epoch = replica.and_then(|replica| replica.open_epoch(&self.routing, self.served.as_ref()));

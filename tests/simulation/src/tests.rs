@@ -9,7 +9,7 @@ use crate::load::{SimulatedLoad, TenantLayout};
 use crate::random::SeededRandom;
 use crate::score::POISON_TOKEN;
 use crate::time::{Micros, SECOND};
-use crate::workload::{Conversations, random_conversation, random_group};
+use crate::workload::{Conversations, random_conversation, random_group, random_tokens};
 use crate::world::{CacheShape, ClientTenant, ClusterShape, Simulation};
 
 mod batch_end;
@@ -74,6 +74,7 @@ fn random_items(random: &mut SeededRandom) -> Vec<Conversations> {
         0 => (1, 40),
         1 => (random.between(1, 5), 6),
         2..8 => (1, 8),
+        8 => return random_list(random),
         _ => (1, 1),
     };
 
@@ -87,6 +88,12 @@ fn random_items(random: &mut SeededRandom) -> Vec<Conversations> {
         item
     };
     (0..item_count).map(|_| random_item(random)).collect()
+}
+
+/// Returns whole conversations with one prompt, each as an item.
+fn random_list(random: &mut SeededRandom) -> Vec<Conversations> {
+    let prompt = random_tokens(random, 64);
+    (1..5).map(|tokens| vec![[&prompt[..], &random_tokens(random, 10 * tokens)].concat().into()]).collect()
 }
 
 /// Runs load and faults for a while, then lets the cluster recover.

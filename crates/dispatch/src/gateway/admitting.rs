@@ -4,6 +4,7 @@ use super::sending::REPORT_TARGETS;
 use super::{Core, QueueKind};
 use crate::admission::check_items;
 use crate::batch_end::BatchEnd;
+use crate::grouping::{Member, find_groups};
 use crate::request::PieceRange;
 use crate::work_size::WorkSize;
 use crate::{AdmissionError, CoreAction, QueueKey, ScoringRequest, Time, Version};
@@ -20,9 +21,9 @@ struct CheckedRequest {
 
 impl Core {
     /// Queues a request, or refuses it.
-    pub(super) fn admit(&mut self, now: Time, request: &ScoringRequest, actions: &mut Vec<CoreAction>) {
+    pub(super) fn admit(&mut self, now: Time, request: &mut ScoringRequest, actions: &mut Vec<CoreAction>) {
         let checked = match self.check_request(now, request) {
-            Ok(checked) => checked,
+            Ok(checked) => self.arrange_end(request, checked),
             Err(refusal) => return actions.push(CoreAction::Refuse { request: request.id, refusal }),
         };
 
@@ -64,13 +65,12 @@ impl Core {
         self.admission.check(&request.tenant, size, &self.drain_rate)?;
         self.check_deadline(now, request, size)?;
 
-        let checked = CheckedRequest { pinned_version, ranges, size };
-        Ok(self.arrange_end(request, checked))
+        Ok(CheckedRequest { pinned_version, ranges, size })
     }
 
     /// Arranges the last pieces of a request for several replicas. That repeats some prompts, so it is left out if
     /// other work can keep the replicas busy, or if the queue has no room for them.
-    fn arrange_end(&self, request: &ScoringRequest, checked: CheckedRequest) -> CheckedRequest {
+    fn arrange_end(&self, request: &mut ScoringRequest, checked: CheckedRequest) -> CheckedRequest {
         let replicas = self.fleet.active_replicas() as u64;
         let is_most_of_the_work = checked.size.tokens > self.admission.held().tokens;
         if replicas < 2 || request.is_row || checked.pinned_version.is_some() || !is_most_of_the_work {
@@ -78,11 +78,24 @@ impl Core {
         }
 
         let end = BatchEnd { replicas, step_tokens: self.step_tokens(), cost: self.drain_rate.cost_model };
-        let ranges = end.arrange(&request.items, &checked.ranges);
-        let size = request.size_of(&ranges);
-        match self.admission.check(&request.tenant, size, &self.drain_rate) {
-            Ok(()) => CheckedRequest { ranges, size, ..checked },
-            Err(_) => checked,
+        self.join_groups(request, end);
+
+        let whole = request.split(end.step_tokens);
+        let arranged = end.arrange(&request.items, &whole);
+        let has_room = self.admission.check(&request.tenant, request.size_of(&arranged), &self.drain_rate).is_ok();
+        let ranges = if has_room { arranged } else { whole };
+        CheckedRequest { size: request.size_of(&ranges), ranges, ..checked }
+    }
+
+    /// Joins the last items of a request where they share a prompt. They stay apart if caches should decide their
+    /// replicas: for episodes whose earlier turns are cached, and behind a cached prompt that is most of their tokens.
+    fn join_groups(&self, request: &mut ScoringRequest, end: BatchEnd) {
+        for group in find_groups(&request.items, end.tokens()) {
+            let tokens = group.prompt_tokens.min(group.mean_tokens() / 2);
+            let is_cached = |member: &Member| self.fleet.holds_more_than(request, &member.ids, tokens);
+            if !group.members.iter().any(is_cached) {
+                group.join(&mut request.items);
+            }
         }
     }
 }

@@ -66,3 +66,36 @@ fn replicas_finish_a_batch_together() {
         }
     }
 }
+
+#[test]
+fn a_list_of_whole_conversations_is_divided_as_evenly_as_groups() {
+    for (prompt_tokens, prompts, lengths) in [
+        (300, 2, [60, 100, 150, 230, 360, 570, 900, 1400]),
+        (300, 2, [1400, 60, 800, 120, 1100, 250, 600, 400]),
+        (300, 2, [60, 250, 440, 630, 820, 1020, 1210, 1400]),
+        (100, 3, [20, 30, 40, 50, 60, 70, 900, 3000]),
+        (2000, 2, [100, 120, 140, 160, 180, 200, 220, 240]),
+        (800, 6, [500; 8]),
+    ] {
+        let mut random = SeededRandom::new(1);
+        let mut groups = Vec::new();
+        for _ in 0..prompts {
+            let prompt = random_tokens(&mut random, prompt_tokens);
+            groups.push(
+                lengths.map(|tokens| [&prompt[..], &random_tokens(&mut random, tokens)].concat().into()).to_vec(),
+            );
+        }
+        let list = groups.concat().into_iter().map(|conversation| vec![conversation]).collect();
+
+        let time = |replicas: usize, items: Vec<Conversations>| {
+            let mut world = start_cluster(1, ClusterShape { replicas, ..SHAPE });
+            world.send_request(TENANT_A, 10 * REQUEST_TIMEOUT, items);
+            finish(&mut world) as f64 * replicas as f64
+        };
+        let alone = time(1, groups.clone());
+        let as_list = alone / time(2, list);
+        let as_groups = alone / time(2, groups);
+        println!("{prompts} prompts of {prompt_tokens}, {lengths:?}: {as_list:.3}, as groups {as_groups:.3}");
+        assert!(as_list >= 0.99 * as_groups && as_list >= 0.88);
+    }
+}

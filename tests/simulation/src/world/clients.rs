@@ -62,6 +62,9 @@ pub(super) struct ClientRequest {
     pub(super) episode: Option<Episode>,
 }
 
+/// The conversation of a request for each number that a tail of a piece has.
+pub(super) type PieceIndexes = HashMap<usize, ConversationIndex>;
+
 /// A request that a gateway has received.
 struct TrackedRequest {
     request: ClientRequest,
@@ -80,7 +83,7 @@ struct TrackedRequest {
 
 /// The position of a conversation in its request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct ConversationIndex {
+pub(super) struct ConversationIndex {
     item: usize,
     conversation: usize,
 }
@@ -111,6 +114,27 @@ impl ClientRequest {
 
     fn tokens(&self, index: ConversationIndex) -> &[u32] {
         &self.items[index.item][index.conversation]
+    }
+
+    /// Finds the conversations of a piece by their tokens. They are of one item, or each is an item of its own.
+    fn locate(&self, piece: &Piece) -> PieceIndexes {
+        let find = |tail: &Tail, conversation: usize| {
+            let tokens = [&piece.prefix[..], &tail.ids].concat();
+            self.items.iter().position(|item| item.get(conversation).is_some_and(|own| **own == *tokens))
+        };
+        let first = &piece.tails[0];
+        let group = find(first, first.conversation as usize).filter(|item| self.items[*item].len() > 1);
+
+        let mut indexes = PieceIndexes::new();
+        for tail in &piece.tails {
+            let number = tail.conversation as usize;
+            let index = match group {
+                Some(item) => ConversationIndex { item, conversation: number },
+                None => ConversationIndex { item: find(tail, 0).expect("a tail is of its request"), conversation: 0 },
+            };
+            indexes.insert(number, index);
+        }
+        indexes
     }
 
     fn to_scoring_request(&self, id: RequestId) -> ScoringRequest {
@@ -303,16 +327,8 @@ impl Simulation {
     /// Checks that a piece has the tokens of its request, and that none of its conversations is at another replica.
     pub(super) fn track_sent_piece(&mut self, link: usize, id: RequestId, piece: &Piece) {
         let tracked = self.clients.open.get_mut(&id).expect("only pieces of open requests are sent");
-        let is_in_item = |item: &Conversations, tail: &Tail| {
-            let tokens = piece.prefix.iter().chain(tail.ids.iter());
-            item.get(tail.conversation as usize).is_some_and(|conversation| tokens.eq(conversation.iter()))
-        };
-
         let gateway = &mut self.gateways[self.links[link].gateway];
-        let (_, item) = *gateway.pieces.entry(piece.tag.piece).or_insert_with(|| {
-            let item = tracked.request.items.iter().position(|item| is_in_item(item, &piece.tails[0]));
-            (id, item.expect("the piece is of an item of its request"))
-        });
+        let (_, indexes) = gateway.pieces.entry(piece.tag.piece).or_insert_with(|| (id, tracked.request.locate(piece)));
 
         if piece.tag.attempt == 1 {
             tracked.pieces.push(piece.tag.piece);
@@ -321,8 +337,8 @@ impl Simulation {
         }
 
         for tail in &piece.tails {
-            let index = ConversationIndex { item, conversation: tail.conversation as usize };
-            assert!(is_in_item(&tracked.request.items[item], tail));
+            let index = indexes[&(tail.conversation as usize)];
+            assert_eq!(tracked.request.tokens(index), [&piece.prefix[..], &tail.ids].concat());
             assert!(!tracked.answered.contains(&index), "a conversation is sent after it was answered");
 
             let attempt = SentConversation { link, tag: piece.tag, has_reply: false, is_withdrawn: false };
@@ -347,11 +363,10 @@ impl Simulation {
     pub(super) fn track_replies(&mut self, link: usize, answers: &[ReplicaAnswer]) {
         let gateway = &self.gateways[self.links[link].gateway];
         for answer in answers {
-            let Some(&(id, item)) = gateway.pieces.get(&answer.tag.piece) else { continue };
-            let tracked = self.clients.open.get_mut(&id).expect("pieces are forgotten with their request");
+            let Some((id, indexes)) = gateway.pieces.get(&answer.tag.piece) else { continue };
+            let tracked = self.clients.open.get_mut(id).expect("pieces are forgotten with their request");
 
-            let index = ConversationIndex { item, conversation: answer.conversation };
-            if let Some(attempt) = tracked.attempts.get_mut(&index)
+            if let Some(attempt) = indexes.get(&answer.conversation).and_then(|index| tracked.attempts.get_mut(index))
                 && attempt.link == link
                 && attempt.tag == answer.tag
             {

@@ -11,6 +11,7 @@ use dispatch::{
 use protocol::{Partial, Partials, Piece, PieceId, RankStep, ReplicaAnswer, Reply, Stamp, Versions};
 use shard::plan::CreditGrant;
 
+use super::clients::PieceIndexes;
 use super::links::{GatewayMessage, LeaderMessage};
 use super::registry::MODEL_NAME;
 use super::{Simulation, SimulationEvent};
@@ -31,8 +32,8 @@ pub(crate) struct SimulatedGateway {
     credits: i64,
     /// The number of unanswered conversations that the core should have.
     pub(super) unanswered: u64,
-    /// The request and the index of the item of each piece that was sent.
-    pub(super) pieces: HashMap<PieceId, (RequestId, usize)>,
+    /// The request and the conversations of each piece that was sent.
+    pub(super) pieces: HashMap<PieceId, (RequestId, PieceIndexes)>,
     /// True if the core holds work that it has not sent.
     has_backlog: bool,
 

@@ -168,3 +168,13 @@ fn a_long_conversation_goes_only_to_a_replica_that_holds_it_and_blocks_no_other_
 
     assert_eq!((grant(&mut core, 1, HOLDER, 5_000), core.stats().credits), (vec![0], 0));
 }
+
+#[test]
+fn conversations_with_one_prompt_share_a_piece_unless_much_of_one_is_cached() {
+    for (cached_tokens, tokens, pieces) in [(64, 140, 1), (128, 140, 2), (64, 110, 2)] {
+        let items = [conversation(tokens), Item::new(&[[vec![1; 100], vec![2; 20]].concat()], 0)];
+        let mut core = core_with_prefix(cached_tokens);
+        let _ = core.handle(at(0), Event::Admit(request(0, 60_000, &items)));
+        assert_eq!(grant(&mut core, 1, HOLDER, 1000).len() + grant(&mut core, 1, OTHER, 1000).len(), pieces);
+    }
+}

@@ -62,24 +62,23 @@ pub fn first_changed_field<T: Serialize>(current: &T, stored: &T) -> serde_json:
         stored["max_length"] = current["max_length"].clone();
     }
 
-    // a field with its default may be left out of either header
-    let mut names = [&stored, &current].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
-    if let Some(name) = names.find(|name| current[name] != stored[name]) {
-        return Ok(Some(ChangedField {
-            name: name.clone(),
-            current: current[name].clone(),
-            stored: stored[name].clone(),
-        }));
-    }
-
-    let Some((current, stored)) = rewards else { return Ok(None) };
+    // the field `fingerprint` shows if the weights are the same
     let to_value = |text: &str| text.parse().unwrap_or_else(|_| text.into());
-    // the field `fingerprint` has shown that the weights are the same
-    Ok(current.change_since(&stored, |_| true).map(|input| ChangedField {
+    let input = rewards.as_ref().and_then(|(current, stored)| current.change_since(stored, |_| true));
+    let of_reward = input.map(|input| ChangedField {
         name: input.name.to_owned(),
         current: to_value(input.own),
         stored: to_value(input.other),
-    }))
+    });
+    // a part changes that field too, which would tell less
+    if of_reward.as_ref().is_some_and(|field| field.name.starts_with("parts.")) {
+        return Ok(of_reward);
+    }
+
+    // a field with its default may be left out of either header
+    let mut names = [&stored, &current].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+    let Some(name) = names.find(|name| current[name] != stored[name]) else { return Ok(of_reward) };
+    Ok(Some(ChangedField { name: name.clone(), current: current[name].clone(), stored: stored[name].clone() }))
 }
 
 fn take_reward(header: &mut Value) -> serde_json::Result<Option<RewardIdentity>> {

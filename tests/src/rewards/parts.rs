@@ -149,3 +149,12 @@ fn a_number_follows_its_response_through_select() {
         assert_eq!(scores, vec![json!([900.0, 0.0]); 4]);
     }
 }
+
+#[test]
+fn a_repeated_run_names_the_part_that_has_changed() {
+    let work = Workdir::with_rows([json!({ "prompt": "p", "chosen": "a", "rejected": "b" })]);
+    for (weight, status, expected) in [(1, 0, ""), (2, 2, "parts.a is ")] {
+        work.write("mix.toml", &format!("[parts.a]\nmodel = './model'\nweight = {weight}"));
+        work.check("eval pairs rows.jsonl --reward mix.toml --output out", status, expected);
+    }
+}

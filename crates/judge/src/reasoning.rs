@@ -46,7 +46,7 @@ pub enum NoVerdict {
     )]
     Unfinished(usize),
     /// It lacks the marker.
-    #[error("the judge has not written the marker {0:?}{READING_ADVICE}")]
+    #[error("the judge has not written the marker {0:?} outside its thinking{READING_ADVICE}")]
     NoMarker(String),
     /// The last marker opens a quotation, which may be of the response.
     #[error("the judge has only quoted its last {0:?}{READING_ADVICE}")]

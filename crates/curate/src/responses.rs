@@ -198,8 +198,9 @@ impl ScoredResponse<'_> {
         Ok(self.line(&selected, |column| json!([self.number(column), rejected.number(column)])))
     }
 
-    fn number(&self, column: &str) -> Option<f32> {
-        *self.row.numbers.get(column)?.numbers.get(self.index)?
+    fn number(&self, column: &str) -> Option<f64> {
+        // through its digits, so that 0.9 does not become 0.8999999761581421
+        self.row.numbers.get(column)?.numbers.get(self.index).copied()??.to_string().parse().ok()
     }
 
     fn line(&self, selected: &[(&str, Value)], numbers: impl Fn(&str) -> Value) -> String {

@@ -110,6 +110,7 @@ fn a_mistake_in_a_part_or_a_check_names_its_line() {
         ("[parts.a]\nmodel = 'model'\nweight = nan", ":3: weight: expected a finite number"),
         ("[parts.a]\nmodel = 'model'\ncolumn = 'b'", ":3: column: a column has no model"),
         ("[parts.a]\nlength = { free = 2, limit = 2 }", ":2: length: limit must be above free"),
+        ("[parts.a]\ncolumn = 'score'", ":2: column: `assay select` writes"),
         ("[parts.a]\ncolumn = 'b'", ":1: parts: no part has a model"),
         ("\n[parts.a]\nweight = 1", ":2: model: it is missing"),
         ("[parts.'a b']\nmodel = 'model'", ":1: parts.a b: expected a name"),

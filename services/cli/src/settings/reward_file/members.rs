@@ -99,7 +99,14 @@ impl MemberReader<'_> {
                     ensure!(penalty.free < penalty.limit, "{place}: limit must be above free");
                     ScoreSource::Length(penalty)
                 }
-                None => self.read_source(source, member, &mut models)?,
+                None => {
+                    ensure!(
+                        source.column.as_deref() != Some("score"),
+                        "{}: `assay select` writes the whole reward as score: give the numbers another name",
+                        member.place("column")
+                    );
+                    self.read_source(source, member, &mut models)?
+                }
             };
             parts.push(RewardPart { name: name.into_inner(), source, weight, offset, scale, calibrated_for });
         }

@@ -139,10 +139,11 @@ class Machine:
         return [json.loads(line) for line in result.stdout.splitlines()]
 
     def start_server(self, model: Path, dtype: str, fault: str | None) -> Start:
-        """Run `assay up` on two ranks until it is ready or ends."""
+        """Run `assay up` until it is ready or ends, on two ranks if the model can be split."""
+        ranks = 1 if json.loads((model / "config.json").read_text()).get("num_key_value_heads") == 1 else 2
         folder = Path(tempfile.mkdtemp(dir=self.scratch))
         ready_file = folder / "url"
-        command = [str(self.assay), "up", str(model), "--device", "cuda", "--tensor-parallel", "2"]
+        command = [str(self.assay), "up", str(model), "--device", "cuda", "--tensor-parallel", str(ranks)]
         command += ["--dtype", dtype, "--max-batch-tokens", str(STEP_TOKENS), "--threads", "2", "--log", "info"]
         command += ["--listen", "127.0.0.1:0", "--http", "none", "--exit-with-stdin", "--ready-file", str(ready_file)]
         command += ["--judge", "default"] if model == LANGUAGE_MODEL else []

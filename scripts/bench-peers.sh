@@ -5,6 +5,7 @@
 #
 # $PYTHON needs torch and transformers, and uses onnx, onnxruntime, gguf and llama-server if they are there.
 # $VLLM names the command of vLLM's build for CPUs, and $BEFORE the binary of an earlier release.
+# $VLLM_FLAGS names vLLM's configuration for the RL step, in place of a trial of four.
 set -euo pipefail
 
 binary=${1:?name the binary of assay}
@@ -21,7 +22,7 @@ if ! "$python" -c 'import torch, transformers' 2>/dev/null; then
 fi
 
 PYTHONPATH=clients/python/src $stage "an RL step" "$python" tests/benches/score/rl_step.py --assay "$binary" \
-    ${VLLM:+--vllm "$VLLM"} ${BEFORE:+--before "$BEFORE"}
+    ${VLLM:+--vllm "$VLLM"} ${VLLM_FLAGS:+"--vllm-flags=$VLLM_FLAGS"} ${BEFORE:+--before "$BEFORE"}
 $stage "calls with token ids" "$python" tests/benches/score/token_calls.py --assay "$binary"
 $stage "prefixes that return" "$python" tests/benches/score/reuse.py --assay "$binary" ${VLLM:+--vllm "$VLLM"}
 $stage "a rubric" "$python" tests/benches/score/rubric.py --assay "$binary"

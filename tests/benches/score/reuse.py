@@ -34,7 +34,8 @@ Probe = Callable[[str], None]
 Rates = dict[tuple[str, str], list[float]]
 
 ORDINARY_TOKENS = range(300, 4096)
-START_TIMEOUT = 600
+# vLLM compiles the model and computes a full step before it listens
+START_TIMEOUT = 1800
 CACHED = "Assay"
 UNCACHED = "no cache"
 VLLM = "vLLM"

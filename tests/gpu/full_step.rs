@@ -40,12 +40,13 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let devices = args.devices()?;
     let step = FullStep::new(args)?;
 
-    let alone = [step.measure(args.device()?, Arc::new(Solo), 0)?];
+    let alone = [step.measure(&step.load(args.device()?, Arc::new(Solo), 0)?)?];
     let expected = features(&alone)?;
 
     let mut unreserved = None;
     for reserved in [0, args.required_number("nccl-multiprocessors")?] {
-        let measurements = ranks::run(&devices, |device, collective| step.measure(device, collective, reserved))?;
+        let load = |device, collective| step.load(device, collective, reserved);
+        let measurements = ranks::run(&devices, load, |trial| step.measure(trial))?;
         let found = features(&measurements)?;
         let has_same_bits = found == *unreserved.get_or_insert_with(|| found.clone());
 
@@ -76,18 +77,20 @@ impl FullStep {
         Ok(Self { config, batch, rounds: args.required_number("rounds")? })
     }
 
-    fn measure(&self, device: Device, collective: Arc<dyn Collective>, reserved: usize) -> Result<RankMeasurement> {
+    fn load(&self, device: Device, collective: Arc<dyn Collective>, reserved: usize) -> Result<Trial> {
         let gpu = GpuOptions { nccl_multiprocessors: reserved, ..GpuOptions::DEFAULT };
         let compute =
             Compute { device, dtype: Dtype::Bf16, step_tokens: self.batch.tokens.len(), gpu, ..Compute::default() };
-        let trial = Trial::prepare(compute, &self.config, collective)?.load_random(0)?;
+        Ok(Trial::prepare(compute, &self.config, collective)?.load_random(0)?)
+    }
 
+    fn measure(&self, trial: &Trial) -> Result<RankMeasurement> {
         // the first step is not measured, because NCCL connects the ranks in it
         let partials = trial.forward(&self.batch)?;
 
         let steps = vec![self.batch.clone(); self.rounds];
         let start = Instant::now();
-        let values = speed::submit_all(&trial, &steps)?;
+        let values = speed::submit_all(trial, &steps)?;
         let seconds = start.elapsed().as_secs_f64() / self.rounds as f64;
 
         let (first_values, _) = partials.clone().into_parts();

@@ -37,10 +37,10 @@ pub(crate) fn two_ranks(args: &Args) -> Result<()> {
     for (name, checkpoint) in golden(args)? {
         let rows = checkpoint.rows(args.number("rows")?)?;
         for &dtype in dtypes(devices[0])? {
-            let rank_partials = ranks::run(&devices, |device, collective| {
-                let prepared = Trial::prepare(compute(device, dtype), &checkpoint.config, collective)?;
-                partials(&prepared.load(&checkpoint.files)?, &rows)
-            })?;
+            let load = |device, collective| {
+                Ok(Trial::prepare(compute(device, dtype), &checkpoint.config, collective)?.load(&checkpoint.files)?)
+            };
+            let rank_partials = ranks::run(&devices, load, |trial| partials(trial, &rows))?;
             report::line(&finding(name, dtype, &rows, &scores(&rank_partials)?))?;
         }
     }

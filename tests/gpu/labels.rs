@@ -40,10 +40,11 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let rows: Vec<LabelRow> = checkpoint.rows_as(args.number("rows")?)?;
 
     for dtype in [Dtype::F32, Dtype::Bf16] {
-        let results = ranks::run(&devices, |device, collective| {
+        let load = |device, collective| {
             let compute = Compute { device, dtype, step_tokens: STEP_TOKENS, ..Compute::default() };
-            compute_rows(&Trial::prepare(compute, &checkpoint.config, collective)?.load(&checkpoint.files)?, &rows)
-        })?;
+            Ok(Trial::prepare(compute, &checkpoint.config, collective)?.load(&checkpoint.files)?)
+        };
+        let results = ranks::run(&devices, load, |trial| compute_rows(trial, &rows))?;
 
         let has_same_bits = results.iter().all(|rank| rank.has_same_bits);
         let partials: Vec<_> = results.into_iter().map(|rank| rank.together).collect();

@@ -95,11 +95,6 @@ impl RewardIdentity {
         ScoreSource::text_in(self.get(&format!("parts.{part}")))
     }
 
-    /// Returns the columns whose numbers are parts.
-    pub fn number_columns(&self) -> impl Iterator<Item = &str> {
-        self.inputs.values().filter_map(|entry| ScoreSource::column_in(entry))
-    }
-
     /// Sets the dialects whose texts the gateway renders again.
     #[must_use]
     pub fn with_own_template(self, dialects: &[String]) -> Self {

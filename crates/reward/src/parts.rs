@@ -107,11 +107,6 @@ impl ScoreSource {
     pub(crate) fn text_in(entry: &str) -> Option<&str> {
         Some(entry.split_once(" * (")?.1.rsplit_once(" - ")?.0)
     }
-
-    /// Returns the column in such an entry.
-    pub(crate) fn column_in(entry: &str) -> Option<&str> {
-        Self::text_in(entry)?.strip_prefix("column(")?.strip_suffix(')')
-    }
 }
 
 impl fmt::Display for ScoreSource {

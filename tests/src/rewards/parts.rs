@@ -111,6 +111,7 @@ fn a_mistake_in_a_part_or_a_check_names_its_line() {
         ("[parts.a]\nmodel = 'model'\ncolumn = 'b'", ":3: column: a column has no model"),
         ("[parts.a]\nlength = { free = 2, limit = 2 }", ":2: length: limit must be above free"),
         ("[parts.a]\ncolumn = 'score'", ":2: column: `assay select` writes"),
+        ("[parts.a]\ncolumn = 'b,c'", ":2: column: expected one name"),
         ("[parts.a]\ncolumn = 'b'", ":1: parts: no part has a model"),
         ("\n[parts.a]\nweight = 1", ":2: model: it is missing"),
         ("[parts.'a b']\nmodel = 'model'", ":1: parts.a b: expected a name"),
@@ -136,9 +137,13 @@ fn a_number_follows_its_response_through_select() {
     ]);
     work.write("mix.toml", "[parts.a]\nmodel = './model'\nweight = 0\n[parts.b]\ncolumn = 'right'");
     work.run("score --reward mix.toml --input rows.jsonl --output scored.jsonl --with-input");
-    std::fs::copy(work.path("scored.jsonl"), work.path("no-manifest.jsonl")).unwrap();
 
-    for file in ["scored.jsonl", "no-manifest.jsonl"] {
+    // a copy has no manifest, and a corrected number no longer equals its part's score
+    let scored = std::fs::read_to_string(work.path("scored.jsonl")).unwrap();
+    assert!(scored.contains("[0,900,500]"));
+    work.write("edited.jsonl", &scored.replace("[0,900,500]", "[0,900,501]"));
+
+    for file in ["scored.jsonl", "edited.jsonl"] {
         work.run(&format!("select pairs {file} --output pairs.jsonl"));
         let pairs = work.rows("pairs.jsonl");
         assert_eq!(pairs[1]["extra_info"], r#"{"right":[900.0,0.0]}"#);
@@ -148,6 +153,29 @@ fn a_number_follows_its_response_through_select() {
         work.run(&format!("score --reward mix.toml --input pairs.jsonl --output again-{file}"));
         let scores = Vec::from_iter(work.rows(&format!("again-{file}")).iter().map(|row| row["scores"].clone()));
         assert_eq!(scores, vec![json!([900.0, 0.0]); 4]);
+    }
+}
+
+#[test]
+fn the_rows_of_each_format_name_the_numbers_of_parts_and_checks() {
+    let work = Workdir::with_rows([json!({ "prompt": "p", "responses": ["a", "b"], "right": [0, 9], "safe": [1, 2] })]);
+    work.write(
+        "mix.toml",
+        "parts.a = { model = './model', weight = 0 }\nparts.b.column = 'right'\nchecks.c.column = 'safe'",
+    );
+    let server = work.serve("--reward mix.toml");
+
+    for format in ["jsonl", "csv", "parquet"] {
+        work.run(&format!(
+            "score --endpoint {} --input rows.jsonl --output scored.{format} --with-input",
+            server.endpoint
+        ));
+        std::fs::remove_file(work.path(&format!(".scored.{format}.done"))).unwrap();
+        work.run(&format!("select pairs scored.{format} --output pairs.jsonl"));
+
+        let pair = &work.rows("pairs.jsonl")[0];
+        assert_eq!([&pair["right"], &pair["safe"]], [&json!([9.0, 0.0]), &json!([2.0, 1.0])], "{format}");
+        assert_eq!(pair.get("reward_numbers"), None);
     }
 }
 

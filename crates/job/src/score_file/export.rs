@@ -8,7 +8,7 @@ use conversation::{ColumnNames, RUBRIC_FIELD};
 use records::{Row, Rows, Writer};
 use serde_json::Value;
 
-use super::results::RESULT_COLUMNS;
+use super::results::{RESULT_COLUMNS, REWARD_NUMBERS};
 use crate::error::{Error, Result};
 
 /// The input whose columns are copied to the output. Without files, none are.
@@ -20,6 +20,8 @@ pub struct JoinedInput {
     pub names: ColumnNames,
     /// The index of the first row that was scored.
     pub first_row: usize,
+    /// The columns from which the reward reads a number for each response.
+    pub number_columns: Vec<String>,
 }
 
 /// Writes the lines of `scores` to `output`, in the format of its extension. Each line is joined with its row of the
@@ -44,7 +46,10 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
         if !input.files.is_empty()
             && let Ok(input_row) = input_rows.next().ok_or(Error::InputShrank)?.parse()
         {
-            let results = results_for(&input_row, &line)?;
+            let mut results = results_for(&input_row, &line)?;
+            if !input.number_columns.is_empty() {
+                results.push((REWARD_NUMBERS, input.number_columns.join(",").into()));
+            }
             let names = results.iter().map(|(name, _)| *name);
             replaced.extend(names.filter(|name| input_row.json_text(name).is_some()).map(str::to_owned));
             writer.write_line(&input_row.with_columns(&results))?;

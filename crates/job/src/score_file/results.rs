@@ -19,6 +19,10 @@ pub struct RowResults<'a> {
 pub(super) const RESULT_COLUMNS: [&str; 9] =
     ["scores", "tokens", "status", "errors", "unread", "guesses", "named_outputs", "part_scores", "substitutes"];
 
+/// The result that names the columns from which the reward reads numbers. It is a text with commas, which every format
+/// and program keeps as it is.
+pub(super) const REWARD_NUMBERS: &str = "reward_numbers";
+
 /// The spellings of a missing entry.
 const MISSING: [&str; 5] = ["", "null", "None", "NaN", "nan"];
 
@@ -88,11 +92,11 @@ impl<'a> RowResults<'a> {
         Ok(numbers)
     }
 
-    /// Returns the names of the reward's parts.
-    pub fn parts(self) -> Vec<String> {
-        let entries = self.entries("part_scores");
-        let first = entries.iter().find_map(|entry| JsonRow::parse(entry.as_bytes()).ok());
-        first.iter().flat_map(|scores| scores.columns()).map(str::to_owned).collect()
+    /// Returns the columns from which the reward has read a number for each response.
+    pub fn number_columns(self) -> Vec<String> {
+        let Some(json) = self.json(REWARD_NUMBERS) else { return Vec::new() };
+        let names: String = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+        names.split(',').map(str::trim).filter(|name| !MISSING.contains(name)).map(str::to_owned).collect()
     }
 
     /// Returns the guesses of each conversation; an empty list if none has any.
@@ -145,7 +149,7 @@ impl<'a> RowResults<'a> {
         let has_form_of_results = json.is_none() || has_number == self.numbered.is_some();
 
         let is_result = match name {
-            "score_name" => true,
+            "score_name" | REWARD_NUMBERS => true,
             _ if !has_form_of_results => false,
             // only some models write these, and data sets have columns with the same names
             "criteria" => json.is_none_or(|json| json.contains("label_mass")),

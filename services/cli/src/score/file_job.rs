@@ -147,7 +147,7 @@ impl FileJob {
         let length = input.rows.map(|rows| (rows.end - rows.start) as u64).or(input.size());
         let progress = if writes_to_terminal { Progress::hidden() } else { Progress::new(length, scorer.counters()) };
         let reader = input.reader(&client);
-        let joined_input = if with_input { input.joined(&reader) } else { JoinedInput::default() };
+        let joined_input = if with_input { input.joined(&reader, &client) } else { JoinedInput::default() };
         let read_progress = Arc::new(ReadProgress::default());
         let rows = input.read_rows(scores.rows(), reader, Arc::clone(&read_progress))?;
         let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0, counts_rows };

@@ -21,6 +21,9 @@ use crate::args::{PolicyArg, parse_column};
 /// columns are kept; a pair has those of its chosen response. One whose name has a meaning in
 /// the new row, such as score, margin or text, gets the prefix original_.
 ///
+/// The column reward_numbers names, with commas, those that have a number for each response. These
+/// numbers follow their responses. `assay score` writes it if the reward reads such columns.
+///
 /// A response takes 40 bytes of memory. The folder of --output needs room for a temporary,
 /// uncompressed copy of the rows.
 ///

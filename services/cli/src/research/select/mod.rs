@@ -7,14 +7,12 @@
 //! |---|---|
 //! | `source` | one file, and the way in which it was scored |
 //! | `lost_types` | notices texts that have gained quotes |
-//! | `number_columns` | finds the numbers that follow their responses |
 //! | `store` | reads the rows of all files, and returns single ones again |
 //! | `selection` | writes the rows for each group |
 //! | `summary` | counts what is kept and dropped |
 
 pub(super) mod args;
 mod lost_types;
-mod number_columns;
 mod selection;
 mod source;
 mod store;

@@ -14,7 +14,6 @@ use reward::read_numbers;
 use serde_json::Value;
 
 use super::args::Select as Args;
-use super::number_columns::NumberColumns;
 use super::summary::{Dropped, Summary};
 use crate::score::STANDARD_STREAM;
 
@@ -26,7 +25,6 @@ pub(super) struct Source<'a> {
     args: &'a Args,
     names: ColumnNames,
     options: ReadOptions,
-    number_columns: NumberColumns,
 }
 
 impl<'a> Source<'a> {
@@ -61,7 +59,7 @@ impl<'a> Source<'a> {
         }
 
         let names = ColumnNames::new(pairs).for_reading(options);
-        Self { name, file, args, names, options, number_columns: NumberColumns::new(file) }
+        Self { name, file, args, names, options }
     }
 
     /// Returns true for a Parquet file that another program may have saved, unless it is to be taken as it is.
@@ -94,12 +92,7 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the responses of a row that can be ranked, and counts all of them.
-    pub(super) fn candidates(
-        &mut self,
-        row: &Row,
-        position: u64,
-        summary: &mut Summary,
-    ) -> Result<Vec<Candidate>, BadRow> {
+    pub(super) fn candidates(&self, row: &Row, position: u64, summary: &mut Summary) -> Result<Vec<Candidate>, BadRow> {
         let columns = RowResults::new(row);
         let results = self.results(columns)?;
         let scored = results.iter().filter(|result| result.score.is_some()).count();
@@ -126,7 +119,6 @@ impl<'a> Source<'a> {
             }
         }
 
-        self.number_columns.observe(row, results.len());
         summary.scored_responses += scored;
         summary.truncated_rows += usize::from(columns.has_truncation());
         summary.drop_responses(Dropped::Unranked, scored - candidates.len());
@@ -139,7 +131,7 @@ impl<'a> Source<'a> {
         let results = self.results(columns)?;
         let responses = RowResponses::read(row, &self.names, self.options, &results)?;
         let mut responses = responses.with_other_columns(row, &self.names, &columns.columns());
-        for name in self.number_columns.names() {
+        for name in &columns.number_columns() {
             let value = find_column(row.text().as_bytes(), name);
             let numbers = read_numbers(value.as_ref(), results.len());
             responses.set_numbers(name, value.unwrap_or_default(), numbers);

@@ -33,7 +33,7 @@ impl<'a> RowStore<'a> {
     /// Reads a file, and adds its responses to `candidates`.
     pub(super) fn add(
         &mut self,
-        mut source: Source<'a>,
+        source: Source<'a>,
         candidates: &mut Vec<Candidate>,
         summary: &mut Summary,
     ) -> Result<()> {

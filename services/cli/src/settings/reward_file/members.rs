@@ -172,6 +172,8 @@ impl MemberReader<'_> {
             let place = member.place("column");
             ensure!(keys == SourceKeys::default(), "{place}: a column has no model or options: remove those");
             ensure!(!column.is_empty(), "{place}: expected the name of a column with numbers");
+            let is_plain = !column.contains(',') && column == column.trim();
+            ensure!(is_plain, "{place}: expected one name, without commas or spaces around it");
             return Ok(ScoreSource::Column(column));
         }
         ensure!(!keys.model.is_empty(), "{}: it is missing: name a model, or a column", member.place("model"));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use conversation::{
     ColumnNames, Content, Message, OtherColumn, RUBRIC_FIELD, ReadOptions, Role, ScoredReading, StoredResult, TOOLS,
-    join_columns, replace_in_holder,
+    findable_columns, join_columns, replace_in_holder,
 };
 use records::{BadRow, Row};
 use serde_json::{Map, Value, json};
@@ -145,6 +145,19 @@ impl RowResponses {
     /// Sets a column with a number for each response. `written` is its value in the row or in a holder.
     pub fn set_numbers(&mut self, column: &str, written: Value, numbers: Vec<Option<f32>>) {
         self.numbers.insert(column.to_owned(), NumberColumn { written, numbers });
+    }
+
+    /// Returns the kept columns, also those in holders, that are written as they are.
+    pub fn unchanged_columns(&self) -> Vec<(String, Value)> {
+        let kept = join_columns(self.kept_columns.iter().map(|column| (&column.name, &column.json)));
+        let mut columns = findable_columns(kept.as_bytes());
+        columns.retain(|(name, _)| !self.numbers.contains_key(name));
+        columns
+    }
+
+    /// Returns the number of responses, with those that have no score.
+    pub fn count(&self) -> usize {
+        self.results.len()
     }
 
     /// Returns the key of the rows with the same prompt, variables and rubric.

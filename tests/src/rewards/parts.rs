@@ -144,7 +144,7 @@ fn a_number_follows_its_response_through_select() {
     work.write("edited.jsonl", &scored.replace("[0,900,500]", "[0,900,501]"));
 
     for file in ["scored.jsonl", "edited.jsonl"] {
-        work.run(&format!("select pairs {file} --output pairs.jsonl"));
+        work.check(&format!("select pairs {file} --output pairs.jsonl"), 0, "the numbers in other keep the order");
         let pairs = work.rows("pairs.jsonl");
         assert_eq!(pairs[1]["extra_info"], r#"{"right":[900.0,0.0]}"#);
         assert_eq!(pairs[1]["other"], json!([0, 900]));

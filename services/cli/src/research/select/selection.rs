@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use conversation::Message;
 use curate::{Candidate, NoSelection, RankedGroup, RowResponses, ScoredResponse};
 use records::Writer;
+use reward::read_numbers;
 
 use super::args::{Select as Args, SelectionKind};
 use super::store::RowStore;
@@ -87,6 +88,11 @@ impl Selection<'_> {
         if line.is_ok() && best.value - worst.value < self.args.min_margin.unwrap_or_default() {
             return Ok(Err(NoSelection::SmallMargin));
         }
+
+        let keeps_order = best.row == worst.row && best.response < worst.response;
+        if line.is_ok() && !keeps_order && self.summary.unordered_columns.is_empty() {
+            self.summary.unordered_columns = columns_like_pair_numbers(&best_row);
+        }
         Ok(line)
     }
 
@@ -94,6 +100,16 @@ impl Selection<'_> {
         self.summary.written_rows += 1;
         Ok(self.writer.write_line(line)?)
     }
+}
+
+/// Returns the unchanged columns of a row with two responses that a reward would read as the numbers of a pair.
+fn columns_like_pair_numbers(row: &RowResponses) -> Vec<String> {
+    if row.count() != 2 {
+        return Vec::new();
+    }
+    let mut columns = row.unchanged_columns();
+    columns.retain(|(_, value)| read_numbers(Some(value), 2).iter().any(Option::is_some));
+    columns.into_iter().map(|(name, _)| name).collect()
 }
 
 fn response(row: &RowResponses, candidate: Candidate) -> Result<ScoredResponse<'_>> {

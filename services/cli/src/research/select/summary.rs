@@ -22,6 +22,8 @@ pub(super) struct Summary {
     pub(super) groups: usize,
     /// Prompts whose rows are several groups, because their scores are relative.
     pub(super) split_groups: u64,
+    /// The columns of one pair that may have the numbers of other responses.
+    pub(super) unordered_columns: Vec<String>,
     dropped_groups: BTreeMap<NoSelection, usize>,
     dropped_responses: BTreeMap<Dropped, usize>,
 }
@@ -66,6 +68,13 @@ impl Summary {
         }
         if *truncated_rows > 0 {
             tracing::warn!("{truncated_rows} rows were truncated for scoring, but their responses are written in full");
+        }
+        if !self.unordered_columns.is_empty() {
+            let names = self.unordered_columns.join(",");
+            tracing::warn!(
+                "the numbers in {names} keep the order of the input, not that of chosen and rejected: if they belong \
+                 to the responses, name them in the column reward_numbers of the scored rows"
+            );
         }
         if let [first, ..] = bad_rows.first() {
             tracing::warn!("{} rows cannot be used; the first: {first}", bad_rows.count());

@@ -65,13 +65,13 @@ pub fn first_changed_field<T: Serialize>(current: &T, stored: &T) -> serde_json:
     // the field `fingerprint` shows if the weights are the same
     let to_value = |text: &str| text.parse().unwrap_or_else(|_| text.into());
     let input = rewards.as_ref().and_then(|(current, stored)| current.change_since(stored, |_| true));
-    let of_reward = input.map(|input| ChangedField {
+    let of_reward = input.as_ref().map(|input| ChangedField {
         name: input.name.to_owned(),
         current: to_value(input.own),
         stored: to_value(input.other),
     });
     // a part changes that field too, which would tell less
-    if of_reward.as_ref().is_some_and(|field| field.name.starts_with("parts.")) {
+    if input.is_some_and(|input| input.is_of_part()) {
         return Ok(of_reward);
     }
 

@@ -163,6 +163,13 @@ impl From<BTreeMap<String, String>> for RewardIdentity {
 
 // === impl Difference ===
 
+impl Difference<'_> {
+    /// Returns true if the input belongs to one part of the reward.
+    pub fn is_of_part(&self) -> bool {
+        self.name.starts_with("parts.")
+    }
+}
+
 impl fmt::Display for Difference<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self.name {

@@ -231,9 +231,8 @@ impl Tally {
             return Ok(());
         }
 
-        let per_response = self.layout.questions_per_response();
-        let first = question / per_response;
-        let (scale, opponent) = self.asked(first)[question % per_response];
+        let first = self.first_response(question);
+        let (scale, opponent) = self.asked(question);
         let logits = LabelLogits::new(outputs, scale.labels.len()).logits;
         let mut verdicts = (0..logits.len()).filter(|&label| logits.iter().all(|other| *other <= logits[label]));
 
@@ -261,23 +260,26 @@ impl Tally {
         pairs
     }
 
-    /// Returns the topics of the [own questions](Self::own_questions) of a response, in order.
-    pub fn topics(&self, response: usize) -> Vec<Topic<'_>> {
-        self.asked(response).into_iter().map(|(scale, opponent)| scale.topic(opponent)).collect()
+    /// Returns the response that a question shows first.
+    pub fn first_response(&self, question: usize) -> usize {
+        question / self.layout.questions_per_response()
     }
 
-    /// Returns the criterion and the opponent in each own question of a response.
-    fn asked(&self, response: usize) -> Vec<(&Scale, Option<usize>)> {
+    /// Returns the topic of a question.
+    pub fn topic(&self, question: usize) -> Topic<'_> {
+        let (scale, opponent) = self.asked(question);
+        scale.topic(opponent)
+    }
+
+    /// Returns the criterion and the opponent in a question.
+    fn asked(&self, question: usize) -> (&Scale, Option<usize>) {
         let (pairs, singles): (Vec<_>, Vec<_>) =
             self.scales.iter().partition(|scale| scale.kind == CriterionKind::Pair);
 
-        let mut asked: Vec<_> = singles.into_iter().map(|scale| (scale, None)).collect();
-        if self.compares_responses() {
-            for opponent in self.layout.opponents(response) {
-                asked.extend(pairs.iter().map(|scale| (*scale, Some(opponent))));
-            }
-        }
-        asked
+        let index = question % self.layout.questions_per_response();
+        let Some(pair_index) = index.checked_sub(singles.len()) else { return (singles[index], None) };
+        let opponents = self.layout.opponents(self.first_response(question));
+        (pairs[pair_index % pairs.len()], Some(opponents[pair_index / pairs.len()]))
     }
 
     /// Returns the number of responses.

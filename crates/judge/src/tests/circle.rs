@@ -16,7 +16,8 @@ fn judge_numbers(responses: &[&str]) -> (usize, Vec<f32>) {
 
     let mut outputs = Vec::new();
     for (response, first) in responses.iter().enumerate() {
-        for (question, topic) in tally.own_questions(response).zip(tally.topics(response)) {
+        for question in tally.own_questions(response) {
+            let topic = tally.topic(question);
             let second = responses[topic.opponent.unwrap()];
             assert_eq!(questions[question].as_ref().unwrap().text, format!("{first},{second},"));
             outputs

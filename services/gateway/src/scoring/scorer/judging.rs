@@ -249,16 +249,16 @@ fn find_defect(tally: &Tally, questions: &[Answer], response: usize) -> Option<S
     let mut needed = tally.needed_questions(response).into_iter();
     let (question, defect) = needed.find_map(|index| Some((index, defect_of(tally, index, &questions[index])?)))?;
 
-    let per_response = tally.own_questions(response).len();
-    let first = question / per_response;
-    let Topic { criterion, opponent } = tally.topics(first)[question % per_response];
+    let first = tally.first_response(question);
+    let Topic { criterion, opponent } = tally.topic(question);
     let order = opponent.map(|second| format!(", with response {first} before {second}")).unwrap_or_default();
     Some(format!("for criterion {criterion:?}{order}, {defect}"))
 }
 
 fn kept_critiques(tally: &Tally, own_questions: &[Answer], response: usize) -> Box<[KeptCritique]> {
-    let kept = own_questions.iter().zip(tally.topics(response)).filter_map(|(question, topic)| {
-        let text = critique_of(question)?.text.as_deref()?.to_owned();
+    let kept = own_questions.iter().zip(tally.own_questions(response)).filter_map(|(answer, question)| {
+        let text = critique_of(answer)?.text.as_deref()?.to_owned();
+        let topic = tally.topic(question);
         Some(KeptCritique { criterion: topic.criterion.to_owned(), opponent: topic.opponent.map(saturating_u32), text })
     });
     kept.collect()

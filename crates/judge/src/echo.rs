@@ -54,7 +54,7 @@ fn labels_after(marker: &str, text: &str, labels: &BTreeSet<&String>) -> BTreeSe
 }
 
 /// Removes case, Markdown's emphasis and invisible characters, which a judge may drop when it repeats a text.
-fn simplify(text: &str) -> String {
+pub(crate) fn simplify(text: &str) -> String {
     let is_dropped = |character| matches!(character, '*' | '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
     text.replace(is_dropped, "").trim().to_lowercase()
 }

@@ -8,6 +8,7 @@ use conversation::{ItemError, REASONING_TAGS};
 use prompt::{Encoder, QuestionEncoder};
 use serde::{Deserialize, Serialize};
 
+use crate::echo::simplify;
 use crate::error::Error;
 use crate::limits::{MAX_CRITIQUE_TOKENS, MAX_LABEL_BYTES};
 
@@ -81,7 +82,7 @@ impl ReasoningSection {
             return Err(Error::field("reasoning.max_tokens", message));
         };
         let marker = self.marker.clone().unwrap_or_default();
-        if marker.trim().is_empty() || marker.len() > MAX_LABEL_BYTES {
+        if simplify(&marker).is_empty() || marker.len() > MAX_LABEL_BYTES {
             let message =
                 format!("give the text before the label, such as \"Verdict: \", in at most {MAX_LABEL_BYTES} bytes");
             return Err(Error::field("reasoning.marker", message));

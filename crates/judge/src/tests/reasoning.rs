@@ -100,4 +100,5 @@ fn keys_are_inherited_one_by_one_and_only_those_that_change_scores_change_the_di
     }
     assert_contains(&extend("reasoning.max_tokens = 0").unwrap_err().to_string(), "reasoning.max_tokens: give");
     assert_contains(&extend("reasoning.marker = ' '").unwrap_err().to_string(), "reasoning.marker: give");
+    assert_contains(&extend("reasoning.marker = '**'").unwrap_err().to_string(), "reasoning.marker: give");
 }

@@ -355,6 +355,9 @@ impl Submitter {
             if !options.placement.reads_from_disk() {
                 log_load(&model, rank, &compute, started);
             }
+            if compute.arithmetic != model::Arithmetic::Float {
+                tracing::info!(rank, "int16 uses {} instructions", model::int16_instructions());
+            }
 
             let jobs = inbox.into_iter().filter_map(|command| command.into_job(&model));
             waiter.serve(jobs, |batch, pass| pool.install(|| model.submit_pass(batch, pass)));
@@ -386,16 +389,13 @@ impl Command {
     }
 }
 
-/// Logs how fast the weights were loaded, and the instructions for them, to diagnose a slow rank.
+/// Logs how fast the weights were loaded, to diagnose a slow rank.
 fn log_load(model: &Model, rank: usize, compute: &Compute, started: Instant) {
     let gigabytes = model.weight_bytes() as f64 / 1e9;
     let seconds = started.elapsed().as_secs_f64();
     let device = compute.device;
     let rate = gigabytes / seconds.max(1e-9);
     tracing::info!(rank, %device, "loaded {gigabytes:.2} GB of weights in {seconds:.1} s, {rate:.2} GB/s");
-    if compute.arithmetic != model::Arithmetic::Float {
-        tracing::info!(rank, "int16 uses {} instructions", model::int16_instructions());
-    }
 }
 
 /// Reports the result of loading. The receiver may be gone.

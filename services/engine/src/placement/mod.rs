@@ -149,14 +149,17 @@ fn announce(worker: &WorkerOptions, sizes: &WeightSizes) {
         "plus the time for reading, which memory for two layers would hide".to_owned()
     };
 
+    let read = match config.layers.len() - layers {
+        0 => "the weights of the vocabulary".to_owned(),
+        on_disk => format!("{on_disk} of {} layers", config.layers.len()),
+    };
+
     tracing::warn!(
-        "{}: {} of weights run in {} of memory (--weights-memory): each step reads {} of {} layers from disk; expect \
+        "{}: {} of weights run in {} of memory (--weights-memory): each step reads {read} from disk; expect \
          about {tokens_per_second:.digits$} tokens/s in full steps, {condition}",
         worker.model,
         Size(sizes.usage(Residency::Whole).peak_bytes()),
         Size(placement.usage.peak_bytes()),
-        config.layers.len() - layers,
-        config.layers.len(),
     );
 }
 

@@ -157,12 +157,6 @@ impl Description {
             adapters.insert(name.to_owned(), AdapterDescription { bytes, fingerprint: fingerprint(name), readout });
         }
 
-        // Without readable weights, the size is estimated from the number of parameters.
-        let weight_bytes = |compute: &Compute| {
-            let bytes = model::weight_bytes(config, &model.weights(), compute, ranks);
-            bytes.unwrap_or_else(|_| config.parameters_of_rank(ranks) * compute.dtype.size())
-        };
-
         let reward = reward.and_then(|(reward, identity)| {
             let weights = fingerprints.as_ref()?.get(reward.adapter.as_deref().unwrap_or_default())?;
             Some(identity.with_weights(weights))
@@ -189,7 +183,7 @@ impl Description {
             rope_scaling: rope.and_then(|rope| rope.scaling.name()),
             sliding_rope_theta: config.ropes.get(1).map(|rope| rope.theta),
             parameters: config.parameters(),
-            bytes_of_rank: computes.first().map_or(0, weight_bytes),
+            bytes_of_rank: computes.first().map_or(0, |compute| weight_bytes(model, compute, ranks)),
             dtype: computes.first().map(Compute::dtype_name).unwrap_or_default(),
             ranks,
             vocabulary: config.vocab,
@@ -296,6 +290,13 @@ impl fmt::Display for Description {
         self.reward.iter().try_for_each(|reward| Self::write_identity(f, reward))?;
         self.rollouts.iter().try_for_each(|rollout| write!(f, "{rollout}"))
     }
+}
+
+/// Returns the size of a rank's weights. If they cannot be read, it is estimated from the number of parameters.
+fn weight_bytes(model: &OpenModel, compute: &Compute, ranks: usize) -> usize {
+    let config = &model.main.config;
+    let bytes = model::weight_bytes(config, &model.weights(), compute, ranks);
+    bytes.unwrap_or_else(|_| config.parameters_of_rank(ranks) * compute.dtype.size())
 }
 
 /// Returns the size of an adapter's weights beside the model.

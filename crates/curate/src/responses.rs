@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use conversation::{
     ColumnNames, Content, Message, OtherColumn, RUBRIC_FIELD, ReadOptions, Role, ScoredReading, StoredResult, TOOLS,
-    findable_columns, join_columns, replace_in_holder,
+    find_column, findable_columns, join_columns, replace_in_holder,
 };
 use records::{BadRow, Row};
 use serde_json::{Map, Value, json};
@@ -227,9 +227,10 @@ impl ScoredResponse<'_> {
             }
         }
 
-        // also beside their holder, which may have been renamed or left out
+        // beside a holder that was renamed or left out; any other copy would hide later edits in the holder
         for name in self.row.numbers.keys().filter(|name| !TRAINING_COLUMNS.contains(&name.as_str())) {
-            if columns.iter().all(|(other, _)| other != name) {
+            let found = find_column(join_columns(columns.clone()).as_bytes(), name);
+            if found != Some(numbers(name)) && columns.iter().all(|(other, _)| other != name) {
                 columns.push((name, numbers(name).to_string()));
             }
         }

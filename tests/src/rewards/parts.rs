@@ -149,6 +149,7 @@ fn a_number_follows_its_response_through_select() {
         assert_eq!(pairs[1]["extra_info"], r#"{"right":[900.0,0.0]}"#);
         assert_eq!(pairs[1]["other"], json!([0, 900]));
         assert_eq!(pairs[2]["metadata"], json!({ "right": [900.0, 0.0] }));
+        assert_eq!(pairs[2].get("right"), None);
 
         work.run(&format!("score --reward mix.toml --input pairs.jsonl --output again-{file}"));
         let scores = Vec::from_iter(work.rows(&format!("again-{file}")).iter().map(|row| row["scores"].clone()));

@@ -8,7 +8,7 @@ use conversation::{ColumnNames, RUBRIC_FIELD};
 use records::{Row, Rows, Writer};
 use serde_json::Value;
 
-use super::results::{RESULT_COLUMNS, REWARD_NUMBERS};
+use super::results::{RESULT_COLUMNS, REWARD_NUMBERS, RowResults};
 use crate::error::{Error, Result};
 
 /// The input whose columns are copied to the output. Without files, none are.
@@ -48,7 +48,7 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
         {
             let mut results = results_for(&input_row, &line)?;
             if !input.number_columns.is_empty() {
-                results.push((REWARD_NUMBERS, input.number_columns.join(",").into()));
+                results.push((REWARD_NUMBERS, name_number_columns(&input_row, input).into()));
             }
             let names = results.iter().map(|(name, _)| *name);
             replaced.extend(names.filter(|name| input_row.json_text(name).is_some()).map(str::to_owned));
@@ -63,6 +63,13 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
         tracing::warn!("the results replace these columns of the input: {replaced}; rename them to keep them");
     }
     Ok(writer.finish()?)
+}
+
+/// Names the number columns of this reward, and those of rewards that have scored the row before.
+fn name_number_columns(input_row: &Row, input: &JoinedInput) -> String {
+    let mut names = BTreeSet::from_iter(RowResults::new(input_row).number_columns());
+    names.extend(input.number_columns.iter().cloned());
+    Vec::from_iter(names).join(",")
 }
 
 /// Returns the results to add to an input row. The row keeps its own id.

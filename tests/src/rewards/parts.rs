@@ -181,6 +181,21 @@ fn the_rows_of_each_format_name_the_numbers_of_parts_and_checks() {
 }
 
 #[test]
+fn a_row_can_name_more_numbers_than_its_reward_reads() {
+    let names = ["safe", "typo"];
+    let work = Workdir::with_rows([
+        json!({ "prompt": "p", "responses": ["a", "b"], "right": [0, 9], "safe": [1, 2], "reward_numbers": names }),
+    ]);
+    work.write("mix.toml", "[parts.a]\nmodel = './model'\nweight = 0\n[parts.b]\ncolumn = 'right'");
+    work.run("score --reward mix.toml --input rows.jsonl --output scored.jsonl --with-input");
+
+    work.check("select pairs scored.jsonl --output pairs.jsonl", 0, "expected 2 in typo");
+    let pair = &work.rows("pairs.jsonl")[0];
+    assert_eq!([&pair["right"], &pair["safe"]], [&json!([9.0, 0.0]), &json!([2.0, 1.0])]);
+    assert_eq!(pair.get("typo"), None);
+}
+
+#[test]
 fn a_repeated_run_names_the_part_that_has_changed() {
     let work = Workdir::with_rows([json!({ "prompt": "p", "chosen": "a", "rejected": "b" })]);
     for (weight, status, expected) in [(1, 0, ""), (2, 2, "parts.a is ")] {

@@ -95,6 +95,9 @@ impl<'a> RowResults<'a> {
     /// Returns the columns from which the reward has read a number for each response.
     pub fn number_columns(self) -> Vec<String> {
         let Some(json) = self.json(REWARD_NUMBERS) else { return Vec::new() };
+        if let Ok(list) = serde_json::from_str(json) {
+            return list;
+        }
         let names: String = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
         names.split(',').map(str::trim).filter(|name| !MISSING.contains(name)).map(str::to_owned).collect()
     }

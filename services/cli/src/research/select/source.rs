@@ -119,6 +119,9 @@ impl<'a> Source<'a> {
             }
         }
 
+        if summary.missing_numbers.is_none() {
+            summary.missing_numbers = check_number_columns(row, results.len()).err();
+        }
         summary.scored_responses += scored;
         summary.truncated_rows += usize::from(columns.has_truncation());
         summary.drop_responses(Dropped::Unranked, scored - candidates.len());
@@ -132,9 +135,9 @@ impl<'a> Source<'a> {
         let responses = RowResponses::read(row, &self.names, self.options, &results)?;
         let mut responses = responses.with_other_columns(row, &self.names, &columns.columns());
         for name in &columns.number_columns() {
-            let value = find_column(row.text().as_bytes(), name);
-            let numbers = read_numbers(value.as_ref(), results.len());
-            responses.set_numbers(name, value.unwrap_or_default(), numbers);
+            let Some(value) = find_column(row.text().as_bytes(), name) else { continue };
+            let numbers = read_numbers(Some(&value), results.len());
+            responses.set_numbers(name, value, numbers);
         }
         Ok(responses)
     }
@@ -149,6 +152,17 @@ impl<'a> Source<'a> {
         }
         Ok(results)
     }
+}
+
+/// Checks that the row has the number columns which it names.
+fn check_number_columns(row: &Row, responses: usize) -> Result<(), BadRow> {
+    for name in RowResults::new(row).number_columns() {
+        let value = find_column(row.text().as_bytes(), &name);
+        if read_numbers(value.as_ref(), responses).iter().all(Option::is_none) {
+            return Err(row.error(format!("expected {responses} in {name}, which reward_numbers names")));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the key of the rows with the same value in a column.

@@ -5,7 +5,7 @@ use std::fmt;
 
 use anyhow::Result;
 use curate::NoSelection;
-use records::BadRows;
+use records::{BadRow, BadRows};
 
 use crate::screen;
 
@@ -24,6 +24,8 @@ pub(super) struct Summary {
     pub(super) split_groups: u64,
     /// The columns of one pair that may have the numbers of other responses.
     pub(super) unordered_columns: Vec<String>,
+    /// The first row that lacks the numbers which it names.
+    pub(super) missing_numbers: Option<BadRow>,
     dropped_groups: BTreeMap<NoSelection, usize>,
     dropped_responses: BTreeMap<Dropped, usize>,
 }
@@ -73,8 +75,11 @@ impl Summary {
             let names = self.unordered_columns.join(",");
             tracing::warn!(
                 "the numbers in {names} keep the order of the input, not that of chosen and rejected: if they belong \
-                 to the responses, name them in the column reward_numbers of the scored rows"
+                 to the responses, add their names to the column reward_numbers of the scored rows, with commas"
             );
+        }
+        if let Some(first) = &self.missing_numbers {
+            tracing::warn!("some rows lack a number for each response, and get none; the first: {first}");
         }
         if let [first, ..] = bad_rows.first() {
             tracing::warn!("{} rows cannot be used; the first: {first}", bad_rows.count());

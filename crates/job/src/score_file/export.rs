@@ -47,11 +47,11 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
             && let Ok(input_row) = input_rows.next().ok_or(Error::InputShrank)?.parse()
         {
             let mut results = results_for(&input_row, &line)?;
+            let names = results.iter().map(|(name, _)| *name);
+            replaced.extend(names.filter(|name| input_row.json_text(name).is_some()).map(str::to_owned));
             if !input.number_columns.is_empty() {
                 results.push((REWARD_NUMBERS, name_number_columns(&input_row, input).into()));
             }
-            let names = results.iter().map(|(name, _)| *name);
-            replaced.extend(names.filter(|name| input_row.json_text(name).is_some()).map(str::to_owned));
             writer.write_line(&input_row.with_columns(&results))?;
         } else {
             writer.write_line(line.text())?;

@@ -1,10 +1,13 @@
 //! Tests rewards of several parts with real models: the formula, the caller's numbers, and mistakes in the file.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use tests::golden;
 
 use super::entrances::{command_rewards, rows, served_rewards};
 use crate::support::adapters::adapter;
+use crate::support::assay::wait_until;
 use crate::support::http::post;
 use crate::support::up::get;
 use crate::support::workdir::Workdir;
@@ -193,6 +196,22 @@ fn a_row_can_name_more_numbers_than_its_reward_reads() {
     let pair = &work.rows("pairs.jsonl")[0];
     assert_eq!([&pair["right"], &pair["safe"]], [&json!([9.0, 0.0]), &json!([2.0, 1.0])]);
     assert_eq!(pair.get("typo"), None);
+}
+
+#[test]
+fn a_number_follows_its_response_from_a_sample_to_a_pair() {
+    let work = Workdir::with_rows([]);
+    work.write("mix.toml", "[parts.a]\nmodel = './model'\nweight = 0\n[parts.b]\ncolumn = 'right'");
+    let server = work.serve("--reward mix.toml --keep-samples");
+    let row = json!({ "prompt": "p", "responses": ["a", "b"], "right": [0, 9] });
+    assert_eq!(post(&server.endpoint, "/assay/v1/score", &json!({ "items": [row] })).0, 200);
+
+    let download = || get(&server.endpoint, "/api/samples", "localhost").1;
+    wait_until("a sample", Duration::from_secs(30), || download().contains("responses"));
+    work.write("samples.jsonl", download().lines().find(|line| line.starts_with('{')).unwrap());
+
+    work.run("select pairs samples.jsonl --output pairs.jsonl");
+    assert_eq!(work.rows("pairs.jsonl")[0]["metadata"], json!({ "right": [9.0, 0.0] }));
 }
 
 #[test]

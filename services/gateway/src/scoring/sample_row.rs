@@ -50,6 +50,9 @@ struct Columns<'a> {
     /// The columns that fill a judge's placeholders, and the caller's numbers.
     #[serde(skip_serializing_if = "Map::is_empty")]
     metadata: Fields,
+    /// The names of those numbers, with commas, for `assay select`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    reward_numbers: String,
     scores: Vec<Option<f32>>,
     sample: SampleColumn<'a>,
 }
@@ -134,6 +137,7 @@ impl SampleRow<'_> {
                 .and_then(Rubric::row_json)
                 .map(|json| serde_json::from_str(json).unwrap_or_else(|_| json.into())),
             metadata: self.metadata(),
+            reward_numbers: self.options.model().fields.number_columns.join(","),
             scores: self.answers.iter().map(|answer| Some(answer.result.as_ref().ok()?.outputs.score)).collect(),
             sample: SampleColumn {
                 group: format!("{:016x}", self.group),

@@ -9,6 +9,7 @@ use conversation::Role;
 
 use crate::inquiry::Inquiry;
 use crate::judged::Judged;
+use crate::reasoning::simplify;
 
 /// For each response, the labels that follow the judge's marker in it.
 #[derive(Debug, Clone, Default)]
@@ -51,10 +52,4 @@ fn labels_after(marker: &str, text: &str, labels: &BTreeSet<&String>) -> BTreeSe
         after_labels.any(|rest| !rest.starts_with(char::is_alphanumeric))
     };
     labels.iter().copied().filter(is_written).cloned().collect()
-}
-
-/// Removes case, Markdown's emphasis and invisible characters, which a judge may drop when it repeats a text.
-pub(crate) fn simplify(text: &str) -> String {
-    let is_dropped = |character| matches!(character, '*' | '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
-    text.replace(is_dropped, "").trim().to_lowercase()
 }

@@ -8,7 +8,6 @@ use conversation::{ItemError, REASONING_TAGS};
 use prompt::{Encoder, QuestionEncoder};
 use serde::{Deserialize, Serialize};
 
-use crate::echo::simplify;
 use crate::error::Error;
 use crate::limits::{MAX_CRITIQUE_TOKENS, MAX_LABEL_BYTES};
 
@@ -179,4 +178,10 @@ fn ends_line(after_label: &str) -> bool {
     let line = after_label.lines().next().unwrap_or_default();
     let before_tag = line.split_once("</").map_or(line, |(before, _)| before);
     !before_tag.contains(char::is_alphanumeric)
+}
+
+/// Removes case, Markdown's emphasis and invisible characters, which a judge may drop when it repeats a text.
+pub(crate) fn simplify(text: &str) -> String {
+    let is_dropped = |character| matches!(character, '*' | '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
+    text.replace(is_dropped, "").trim().to_lowercase()
 }

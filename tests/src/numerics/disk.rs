@@ -40,7 +40,7 @@ fn check_same_output(model: &Path, flags: &[&str], memory: &str, input: &str) ->
     assert_eq!(from_disk.lines, in_memory.lines);
     assert_eq!(from_disk.stats["fingerprint"], in_memory.stats["fingerprint"]);
 
-    let notices = |log: &str| log.matches("layers from disk; expect about").count();
+    let notices = |log: &str| log.matches("from disk; expect about").count();
     assert_eq!([notices(&in_memory.call.stderr), notices(&from_disk.call.stderr)], [0, 1], "{}", from_disk.call.stderr);
     from_disk.stats
 }

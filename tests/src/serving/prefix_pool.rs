@@ -78,11 +78,17 @@ fn pages_and_states_never_outlive_their_weights() {
     let size = format!("{}B", bytes.total(model::PoolSize { pages: 10, states: 2 }));
     let server = start(HYBRID, &["--prefix-cache", &size, "--max-batch-tokens", "384"]);
     let assert_serves = |expected: &[f32]| {
-        let reused = metric(server.http(), REUSED);
         for _ in 0..2 {
             assert_eq!(served_scores(&server, "a", &conversations), expected);
         }
-        assert!(metric(server.http(), REUSED) > reused && metric(server.http(), EVICTIONS) > 0);
+        assert!(metric(server.http(), EVICTIONS) > 0);
+
+        // The hits of those calls depend on how their rows fall into steps. A turn that keeps returning must get one.
+        let reused = metric(server.http(), REUSED);
+        for _ in 0..4 {
+            assert_eq!(served_scores(&server, "a", &conversations[..1]), expected[..1]);
+        }
+        assert!(metric(server.http(), REUSED) > reused);
     };
 
     assert_serves(&old);

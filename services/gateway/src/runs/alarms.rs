@@ -1,6 +1,6 @@
 //! Keeps the verdicts of checks up to date, so that a call only looks them up. Logs them, and sets their metric.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
@@ -74,15 +74,27 @@ impl Alarms {
 
 /// Searches a run, unless the last search still holds. Logs its warnings when one is added.
 fn search(statistics: &ScoreStatistics, run: &Owner, revision: u64, last: Option<Search>) -> Search {
-    let earlier_warnings = match last {
+    let earlier = match last {
         Some(last) if last.revision == revision && last.time.elapsed() < IDLE_SEARCH_INTERVAL => return last,
-        Some(last) => last.status.warnings.len(),
-        None => 0,
+        Some(last) => last.status,
+        None => RunStatus::default(),
     };
 
     let status = statistics.status(run);
-    if status.warnings.len() > earlier_warnings {
+    if has_new_warning(&earlier, &status) {
         status.warnings.iter().for_each(|warning| tracing::warn!(tenant = run.tenant, "{warning}"));
     }
     Search { time: Instant::now(), revision, status }
 }
+
+/// Returns true if a warning was added, or another check diverges. New figures in a text do not count.
+fn has_new_warning(earlier: &RunStatus, status: &RunStatus) -> bool {
+    status.warnings.len() > earlier.warnings.len() || !diverging_checks(status).is_subset(&diverging_checks(earlier))
+}
+
+fn diverging_checks(status: &RunStatus) -> HashSet<&str> {
+    status.checks.iter().filter(|check| check.divergence.is_some()).map(|check| check.name.as_str()).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -58,8 +58,7 @@ impl<'a> Source<'a> {
             _ => {}
         }
 
-        let names = ColumnNames::new(pairs).for_reading(options);
-        Self { name, file, args, names, options }
+        Self { name, file, args, names: ColumnNames::new(pairs).for_reading(options), options }
     }
 
     /// Returns true for a Parquet file that another program may have saved, unless it is to be taken as it is.
@@ -73,12 +72,13 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the rows. Those of a table that was converted to another format get their types and formulas back.
-    pub(super) fn rows(&self) -> Result<impl Iterator<Item = Result<Result<Row, BadRow>, records::Error>> + use<>> {
+    pub(super) fn rows(&self) -> Result<impl Iterator<Item = Result<Result<Row, BadRow>, records::Error>>> {
         let rows = self.open()?;
         let is_table = rows.is_table();
-        let names = self.names.clone();
         Ok(rows.map(move |row| match row {
-            Ok(Ok(row)) if !is_table && RowResults::new(&row).are_cells() => Ok(records::read_as_cells(&row, &names)),
+            Ok(Ok(row)) if !is_table && RowResults::new(&row).are_cells() => {
+                Ok(records::read_as_cells(&row, &self.names))
+            }
             other => other,
         }))
     }

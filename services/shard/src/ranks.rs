@@ -353,7 +353,7 @@ impl Submitter {
             let load = || crate::backend::load(&options.config, &options.weights, collective, &compute, cpu);
             let Some(model) = report_load(pool.install(load), load_sender) else { return };
             if !options.placement.reads_from_disk() {
-                log_load(&model, rank, &compute, started);
+                log_load_rate(&model, rank, &compute, started);
             }
             if compute.arithmetic != model::Arithmetic::Float {
                 tracing::info!(rank, "int16 uses {} instructions", model::int16_instructions());
@@ -389,8 +389,8 @@ impl Command {
     }
 }
 
-/// Logs how fast the weights were loaded, to diagnose a slow rank.
-fn log_load(model: &Model, rank: usize, compute: &Compute, started: Instant) {
+/// Logs how fast the weights were loaded, to diagnose slow starts.
+fn log_load_rate(model: &Model, rank: usize, compute: &Compute, started: Instant) {
     let gigabytes = model.weight_bytes() as f64 / 1e9;
     let seconds = started.elapsed().as_secs_f64();
     let device = compute.device;

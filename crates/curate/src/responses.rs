@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use conversation::{
     ColumnNames, Content, Message, OtherColumn, RUBRIC_FIELD, ReadOptions, Role, ScoredReading, StoredResult, TOOLS,
-    find_column, findable_columns, join_columns, replace_in_holder,
+    TRAINING_COLUMNS, find_column, findable_columns, join_columns, replace_in_holder,
 };
 use records::{BadRow, Row};
 use serde_json::{Map, Value, json};
@@ -68,8 +68,6 @@ pub enum NoSelection {
 }
 
 const ID: &str = "id";
-/// Columns with a meaning in rows for training, beside those of the reader. Trainers add `margin` to their loss.
-const TRAINING_COLUMNS: [&str; 4] = ["score", "score_chosen", "score_rejected", "margin"];
 /// The prefix for a kept column whose name has a meaning.
 const KEPT_PREFIX: &str = "original_";
 

@@ -44,7 +44,7 @@ pub use self::column::ColumnNames;
 pub use self::comparison::{Columns, Comparison};
 pub use self::conversations::Conversations;
 pub use self::holders::{find_column, findable_columns, replace_in_holder};
-pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PAIR_ROLES, RUBRIC_FIELD, standard_name};
+pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PAIR_ROLES, RUBRIC_FIELD, TRAINING_COLUMNS, standard_name};
 pub use self::placeholders::{Placeholder, format_fields, placeholders};
 pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements};
 pub use self::row_reader::{ModelNeeds, RowReader};

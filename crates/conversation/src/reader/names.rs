@@ -205,6 +205,8 @@ pub(crate) const TOOL_CALLS: &str = "tool_calls";
 pub(crate) const TEMPLATE_CALL_FIELDS: [&str; 3] = [TOOL_CALLS, "function_calls", "toolCalls"];
 /// The roles of a reranker's pair. Without a query before it, a document is context, and no response.
 pub const PAIR_ROLES: [&str; 2] = ["query", "document"];
+/// Columns with a meaning in rows for training, beside those of the reader. Trainers add `margin` to their loss.
+pub const TRAINING_COLUMNS: [&str; 4] = ["score", "score_chosen", "score_rejected", "margin"];
 /// Fields of a message with its reasoning as a list of blocks.
 pub(super) const REASONING_BLOCK_FIELDS: [&str; 2] = ["thinking_blocks", "reasoning_details"];
 /// Fields that servers and trainers add to a message, and that hold none of its text.

@@ -144,10 +144,8 @@ impl<'a> RowResults<'a> {
 
     fn is_result(self, column: &str) -> bool {
         let lower = column.to_ascii_lowercase();
-        let (name, has_number) = match lower.rsplit_once('_') {
-            Some((name, number)) if number.parse::<usize>().is_ok() => (name, true),
-            _ => (lower.as_str(), false),
-        };
+        let name = without_number(&lower);
+        let has_number = name != lower;
         let json = self.row.present_json(column);
         let has_form_of_results = json.is_none() || has_number == self.numbered.is_some();
 
@@ -183,6 +181,22 @@ impl<'a> RowResults<'a> {
 
     fn json(self, column: &str) -> Option<&'a str> {
         self.row.present_json(self.row.find_column(column).unwrap_or(column))
+    }
+}
+
+/// Returns true if `assay score` may write a result under this name, in any format and for any model.
+pub fn is_result_name(column: &str) -> bool {
+    let lower = column.to_ascii_lowercase();
+    let name = without_number(&lower);
+    RESULT_COLUMNS.contains(&name)
+        || ["id", "score_name", "criteria", "critiques", "steps", REWARD_NUMBERS].contains(&name)
+}
+
+/// Removes the number of a conversation from a name such as `scores_2`.
+fn without_number(column: &str) -> &str {
+    match column.rsplit_once('_') {
+        Some((name, number)) if number.parse::<usize>().is_ok() => name,
+        _ => column,
     }
 }
 

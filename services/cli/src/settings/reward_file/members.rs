@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use conversation::{MessageOptions, SystemMessage, Truncate, UnreadAction};
+use conversation::{MessageOptions, SystemMessage, TRAINING_COLUMNS, Truncate, UnreadAction};
 use reward::{Check, LengthPenalty, Reward, RewardOptions, RewardPart, ScoreSource};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -99,14 +99,7 @@ impl MemberReader<'_> {
                     ensure!(penalty.free < penalty.limit, "{place}: limit must be above free");
                     ScoreSource::Length(penalty)
                 }
-                None => {
-                    ensure!(
-                        source.column.as_deref() != Some("score"),
-                        "{}: `assay select` writes the whole reward as score: give the numbers another name",
-                        member.place("column")
-                    );
-                    self.read_source(source, member, &mut models)?
-                }
+                None => self.read_source(source, member, &mut models)?,
             };
             parts.push(RewardPart { name: name.into_inner(), source, weight, offset, scale, calibrated_for });
         }
@@ -171,9 +164,7 @@ impl MemberReader<'_> {
         if let Some(column) = keys.column.take() {
             let place = member.place("column");
             ensure!(keys == SourceKeys::default(), "{place}: a column has no model or options: remove those");
-            ensure!(!column.is_empty(), "{place}: expected the name of a column with numbers");
-            let is_plain = !column.contains(',') && column == column.trim();
-            ensure!(is_plain, "{place}: expected one name, without commas or spaces around it");
+            check_column_name(&column, &place)?;
             return Ok(ScoreSource::Column(column));
         }
         ensure!(!keys.model.is_empty(), "{}: it is missing: name a model, or a column", member.place("model"));
@@ -198,4 +189,16 @@ impl MemberReader<'_> {
         models.push(model);
         Ok(ScoreSource::Model(name))
     }
+}
+
+/// Refuses a name under which the caller's numbers would not survive scoring and selection.
+fn check_column_name(column: &str, place: &str) -> Result<()> {
+    ensure!(!column.is_empty(), "{place}: expected the name of a column with numbers");
+
+    let is_plain = !column.contains(',') && column == column.trim();
+    ensure!(is_plain, "{place}: expected one name, without commas or spaces around it");
+
+    let is_taken = job::is_result_name(column) || TRAINING_COLUMNS.contains(&column);
+    ensure!(!is_taken, "{place}: {column} has another meaning in scored or selected rows: rename the numbers");
+    Ok(())
 }

@@ -159,7 +159,8 @@ fn check_number_columns(row: &Row, responses: usize) -> Result<(), BadRow> {
     for name in RowResults::new(row).number_columns() {
         let value = find_column(row.text().as_bytes(), &name);
         if read_numbers(value.as_ref(), responses).iter().all(Option::is_none) {
-            return Err(row.error(format!("expected {responses} in {name}, which reward_numbers names")));
+            let place = "as a column, or in metadata that is valid JSON";
+            return Err(row.error(format!("expected {responses} in {name}, which reward_numbers names, {place}")));
         }
     }
     Ok(())

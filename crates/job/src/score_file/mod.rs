@@ -25,7 +25,7 @@ pub use self::header::{ScoreHeader, ScoreSettings};
 use self::line::OutputLine;
 pub use self::manifest::{FinishedRun, ScoreManifest};
 pub use self::reader::{ScoreLine, ScoreLines};
-pub use self::results::{RowResults, is_result_name};
+pub use self::results::{RowResults, is_reserved_name};
 pub use self::set::{FinishedFile, ScoreSet};
 use self::totals::RunTotals;
 use crate::error::{Error, Result};

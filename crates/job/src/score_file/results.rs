@@ -19,6 +19,9 @@ pub struct RowResults<'a> {
 pub(super) const RESULT_COLUMNS: [&str; 9] =
     ["scores", "tokens", "status", "errors", "unread", "guesses", "named_outputs", "part_scores", "substitutes"];
 
+/// The other columns that `assay score` may write.
+const OTHER_RESULTS: [&str; 6] = ["id", "score_name", "criteria", "critiques", "steps", REWARD_NUMBERS];
+
 /// The result that names the columns from which the reward reads numbers. It is a text with commas, which every format
 /// and program keeps as it is.
 pub(super) const REWARD_NUMBERS: &str = "reward_numbers";
@@ -184,12 +187,11 @@ impl<'a> RowResults<'a> {
     }
 }
 
-/// Returns true if `assay score` may write a result under this name, in any format and for any model.
-pub fn is_result_name(column: &str) -> bool {
+/// Returns true if `assay score` may write a result under this name, or if the name spells a missing entry.
+pub fn is_reserved_name(column: &str) -> bool {
     let lower = column.to_ascii_lowercase();
     let name = without_number(&lower);
-    RESULT_COLUMNS.contains(&name)
-        || ["id", "score_name", "criteria", "critiques", "steps", REWARD_NUMBERS].contains(&name)
+    RESULT_COLUMNS.contains(&name) || OTHER_RESULTS.contains(&name) || MISSING.contains(&column)
 }
 
 /// Removes the number of a conversation from a name such as `scores_2`.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use conversation::{MessageOptions, SystemMessage, TRAINING_COLUMNS, Truncate, UnreadAction};
+use conversation::{MessageOptions, RUBRIC_FIELD, SystemMessage, TRAINING_COLUMNS, Truncate, UnreadAction};
 use reward::{Check, LengthPenalty, Reward, RewardOptions, RewardPart, ScoreSource};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -198,7 +198,9 @@ fn check_column_name(column: &str, place: &str) -> Result<()> {
     let is_plain = !column.contains(',') && column == column.trim();
     ensure!(is_plain, "{place}: expected one name, without commas or spaces around it");
 
-    let is_taken = job::is_result_name(column) || TRAINING_COLUMNS.contains(&column);
+    let is_taken = job::is_reserved_name(column)
+        || TRAINING_COLUMNS.contains(&column)
+        || column.eq_ignore_ascii_case(RUBRIC_FIELD);
     ensure!(!is_taken, "{place}: {column} has another meaning in scored or selected rows: rename the numbers");
     Ok(())
 }

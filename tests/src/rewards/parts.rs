@@ -117,6 +117,7 @@ fn a_mistake_in_a_part_or_a_check_names_its_line() {
         ("[parts.a]\ncolumn = 'scores'", ":2: column: scores has another meaning"),
         ("[parts.a]\ncolumn = 'margin'", ":2: column: margin has another meaning"),
         ("[parts.a]\ncolumn = 'rubric'", ":2: column: rubric has another meaning"),
+        ("[parts.a]\ncolumn = 'checklist'", ":2: column: checklist has another meaning"),
         ("[parts.a]\ncolumn = 'nan'", ":2: column: nan has another meaning"),
         ("[parts.a]\nmodel = 'model'\n[checks.b]\ncolumn = 'Tokens_2'", ":4: column: Tokens_2 has another meaning"),
         ("[parts.a]\ncolumn = 'b,c'", ":2: column: expected one name"),

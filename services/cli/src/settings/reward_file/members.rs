@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
-use conversation::{MessageOptions, RUBRIC_FIELD, SystemMessage, TRAINING_COLUMNS, Truncate, UnreadAction};
+use conversation::{
+    MessageOptions, RUBRIC_FIELD, SystemMessage, TRAINING_COLUMNS, Truncate, UnreadAction, standard_name,
+};
 use reward::{Check, LengthPenalty, Reward, RewardOptions, RewardPart, ScoreSource};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -200,7 +202,7 @@ fn check_column_name(column: &str, place: &str) -> Result<()> {
 
     let is_taken = job::is_reserved_name(column)
         || TRAINING_COLUMNS.contains(&column)
-        || column.eq_ignore_ascii_case(RUBRIC_FIELD);
+        || standard_name(column) == Some(RUBRIC_FIELD);
     ensure!(!is_taken, "{place}: {column} has another meaning in scored or selected rows: rename the numbers");
     Ok(())
 }

@@ -14,11 +14,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{DeltaRuleSizes, Output, Rope};
+use batch::{CacheAccess, PackedBatch, RowBlock, StepPlan};
 use collective::Activations;
 use protocol::Partials;
 use protocol::checksum::embedded_row_checksum;
 
-use crate::batch::{CacheAccess, PackedBatch};
 use crate::cache::PageChecksums;
 use crate::compute::Arithmetic;
 use crate::error::Result;
@@ -27,7 +27,6 @@ use crate::layers::{
     Block, DiskLayers, Embedding, Imitation, LanguageHead, Loader, RankFiles, ScoreHeads, StepBuffers,
 };
 use crate::ops::{self, DeltaRulePool, KvFormat, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
-use crate::plan::{RowBlock, StepPlan};
 use crate::pool_size::PoolSize;
 use crate::progress::StepProgress;
 use crate::residency::Residency;

@@ -1,8 +1,8 @@
 //! The interface of the forward passes, and the pending result of a step.
 
+use batch::PackedBatch;
 use protocol::Partials;
 
-use crate::batch::PackedBatch;
 use crate::error::{Error, Result};
 use crate::pool_size::PoolSize;
 

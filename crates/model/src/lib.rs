@@ -13,7 +13,6 @@
 //! |---|---|
 //! | `weights/` | reads tensor slices from safetensors, and LoRA adapters |
 //! | `footprint.rs` | the GPU memory of a rank; needs no GPU |
-//! | `batch/`, `plan.rs` | `Packer` merges sequences into the prefix tree of a `PackedBatch`; the plan divides it into row blocks and query tiles |
 //! | `cache/` | a rank's side of the prefix cache: sizes, running checksums, and the check of each step against what the pool holds |
 //! | `compute.rs`, `available.rs`, `numerics.rs` | device and dtype; whether this machine has driver, kernels and libraries; everything else that the bits depend on |
 //! | `forward.rs` | the interface of both forward passes: submit a step, wait for it |
@@ -28,7 +27,6 @@
 //! covers all rows, and each adapter adds its low-rank part to its own. On a GPU, two kernels do this for all adapters.
 
 mod available;
-mod batch;
 mod cache;
 mod compute;
 mod cpu;
@@ -47,7 +45,6 @@ mod numbers;
 mod numerics;
 mod ops;
 mod pass;
-mod plan;
 mod pool_size;
 #[cfg(test)]
 #[path = "../build/portable/mod.rs"]
@@ -68,14 +65,14 @@ mod weights;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use architecture::{Backbone, Blueprint, Config, Dtype, Llama3Scaling, ModelShard, Output, Rope, RopeScaling};
+pub use batch::{
+    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, Sharing, Span, adapter_of,
+    check_labels, tokens,
+};
 use collective::Collective;
 use protocol::Partials;
 
 pub use self::available::open_cuda;
-pub use self::batch::{
-    ADAPTER_ID_BASE, CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Packer, Segment, Sharing, Span, adapter_of,
-    check_labels, tokens,
-};
 use self::cache::PoolContents;
 pub use self::cache::{PageBytes, cost_model};
 pub use self::compute::{Arithmetic, AttentionKernel, Compute, Device, GpuOptions};

@@ -13,11 +13,11 @@ mod cache;
 use std::sync::Arc;
 
 use architecture::{Config, Dtype, ModelShard, Output};
+use batch::{ADAPTER_ID_BASE, PackedBatch, Packer};
 use collective::{Activations, Solo};
 use protocol::{MAX_LABELS, Outputs, Partials};
 
 pub use self::cache::CacheCheck;
-use crate::batch::{ADAPTER_ID_BASE, PackedBatch, Packer};
 use crate::cpu::CpuModel;
 use crate::error::Result;
 use crate::layers::{Imitation, LanguageHead, Loader};

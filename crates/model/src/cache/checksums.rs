@@ -1,9 +1,8 @@
 //! The running checksums at the ends of pages. With them, the checksum of a sequence covers its cached tokens too, and
 //! has the value that it has without the cache.
 
+use batch::{CacheAccess, Segment, fold_rows};
 use protocol::checksum::fold;
-
-use crate::batch::{CacheAccess, Segment, fold_rows};
 
 /// The checksum of all rows up to the end of each page of a pool.
 #[derive(Debug, Default)]

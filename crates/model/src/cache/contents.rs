@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use batch::{CacheWrite, CachedPrefix, PackedBatch, Segment, fold_rows};
 use protocol::checksum::fold;
 use protocol::{PAGE_TOKENS, empty_prefix_digest};
 
-use crate::batch::{CacheWrite, CachedPrefix, PackedBatch, Segment, fold_rows};
 use crate::pool_size::PoolSize;
 
 /// The digests of a pool's slots; None for a slot that was never written.

@@ -13,11 +13,11 @@ mod rows;
 use std::fmt;
 
 use architecture::Dtype;
+use batch::{PackedBatch, Segment};
 
 use self::attention::AttentionCase;
 use self::labels::LABEL_CASES;
 use self::rows::{NormCase, RopeCase};
-use crate::batch::{PackedBatch, Segment};
 #[cfg(feature = "cuda")]
 use crate::compute::AttentionKernel;
 use crate::device::kernels::{Kernels, MAX_HIDDEN};

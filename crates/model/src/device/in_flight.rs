@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{Dtype, ModelShard};
+use batch::PackedBatch;
 use collective::Activations;
 use protocol::{LABEL_OUTPUTS, Partial, Partials};
 
@@ -13,7 +14,6 @@ use super::labels::LabelHead;
 use super::layers::DeviceHead;
 use super::plan::DevicePlan;
 use super::{Device, Slot, SlotSizes};
-use crate::batch::PackedBatch;
 use crate::cache::PageChecksums;
 use crate::error::{Error, Result};
 use crate::footprint::MAX_STEPS_IN_FLIGHT;

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{Activation, Config, ModelShard};
+use batch::PackedBatch;
 use protocol::{MAX_LABELS, Partials};
 
 use super::buffers;
@@ -24,7 +25,6 @@ use super::pool::{DevicePool, LayerPool};
 use super::reduce::{Reducer, Reduction};
 use super::source::WeightSource;
 use super::{Device, DeviceAddress, MatrixView, Memory, Slot, WeightShape};
-use crate::batch::PackedBatch;
 use crate::compute::{AttentionKernel, Compute};
 use crate::error::{Error, Result};
 use crate::footprint::{StepBuffers, rope_table_bytes};

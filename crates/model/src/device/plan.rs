@@ -3,15 +3,15 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
+use batch::{AdapterRows, CacheAccess, CacheWrite, PackedBatch, QueryTile, RowBlock, Segment};
+
 use super::DeviceAddress;
 use super::kernels::{AdapterTiles, LORA_ROWS, QueryTiles, SHORT_TILE_ROWS};
 use super::labels::RowLabels;
 use super::pool::LayerPool;
 use super::walks::Walks;
-use crate::batch::{CacheAccess, CacheWrite, PackedBatch, Segment};
 use crate::footprint::{CHECKSUM_BYTES, MATMUL_ROWS, RECORD_WORDS};
 use crate::pass::Pass;
-use crate::plan::{self, AdapterRows, QueryTile, RowBlock};
 
 /// Limits for splitting a step into parts and tiles. They do not affect the bits of scores, because each row is
 /// computed independently.
@@ -165,13 +165,13 @@ impl DeviceStep<'_> {
 
 impl DevicePlan {
     pub(crate) fn new(batch: &PackedBatch, limits: SplitLimits) -> Self {
-        let segments = plan::join_segments(&batch.segments);
+        let segments = batch::join_segments(&batch.segments);
         let tile_rows = choose_tile_rows(&segments, limits.tile_rows);
         let split = split_rows(&segments, SplitLimits { tile_rows, ..limits });
         let rows = split.positions.len();
 
         // without a limit of rows, all pooled rows are in one block
-        let (pooled_blocks, pooled_index) = plan::pooled_blocks(batch, &segments, usize::MAX, SHORT_TILE_ROWS);
+        let (pooled_blocks, pooled_index) = batch::pooled_blocks(batch, &segments, usize::MAX, SHORT_TILE_ROWS);
         let pooled = pooled_blocks.into_iter().next().unwrap_or_default();
         let pooled_rows = pooled.positions.len();
         let pooled_tiles = tiles_without_gaps(&pooled);
@@ -216,7 +216,7 @@ impl DevicePlan {
 
     /// Adds the walks of gated delta rules.
     pub(crate) fn with_walks(mut self) -> Self {
-        let segments = plan::join_between_forks(&self.batch.segments);
+        let segments = batch::join_between_forks(&self.batch.segments);
         let Walks { previous, visits, starts } = Walks::new(&segments, &self.batch.cache);
         self.walks = starts.len() - 1;
         self.starts.previous = append(&mut self.words, previous);
@@ -326,7 +326,7 @@ fn split_rows(segments: &[Segment], limits: SplitLimits) -> SplitRows {
     let mut split = SplitRows::default();
     for start in (0..row_count).step_by(part_rows.max(1)) {
         let rows = start..row_count.min(start + part_rows);
-        let mut block = plan::row_block(segments, rows.clone(), limits.tile_rows);
+        let mut block = batch::row_block(segments, rows.clone(), limits.tile_rows);
         // longest first, so that the blocks that start last finish soon
         block.tiles.sort_by_key(|tile| Reverse(tile.position + tile.rows.len()));
 

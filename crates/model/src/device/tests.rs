@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use architecture::{Config, Dtype, Output};
+use batch::Packer;
 use collective::Solo;
 use serde_json::Value;
 
 use super::host::HostDevice;
 use super::{Device, DeviceModel, checks};
-use crate::batch::Packer;
 use crate::compute::{Compute, Device as DeviceKind};
 use crate::forward::Forward;
 use crate::weights::Weights;

@@ -11,7 +11,8 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use crate::batch::{CacheAccess, CacheWrite, Segment};
+use batch::{CacheAccess, CacheWrite, Segment};
+
 use crate::footprint::{MAX_WALKS, RECORD_WORDS};
 
 /// A number that stands for no row, no slot, and the state before the first token.

@@ -12,13 +12,13 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use architecture::Config;
+use batch::PackedBatch;
 use protocol::checksum::fold;
 use protocol::{Partial, Partials};
 
 pub(crate) use self::bert::Bert;
 pub use self::tensors::TensorFiles;
 use crate::Model;
-use crate::batch::PackedBatch;
 use crate::cache::PoolContents;
 use crate::compute::Compute;
 use crate::error::Result;

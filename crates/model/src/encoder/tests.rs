@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use batch::{Packer, Sharing};
 use collective::Solo;
 
 use super::*;
-use crate::batch::{Packer, Sharing};
 use crate::ops::check_widths;
 
 /// The checkpoints, with a checksum of the bits of their logits. If one changes, `ENCODER_VERSION` must grow.

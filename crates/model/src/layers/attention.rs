@@ -1,11 +1,11 @@
 //! Attention as a part of a transformer block.
 
 use architecture::{LayerNorms, LayerTensors, MatrixSlice, RopePairs, VectorSlice};
+use batch::RowBlock;
 
 use super::{Linear, Loader, StepBuffers};
 use crate::error::Result;
 use crate::ops::{self, Attention, LayerCache, LayerKeys, Norm};
-use crate::plan::RowBlock;
 
 /// One rank's heads of a layer's attention.
 pub(crate) struct AttentionHeads {

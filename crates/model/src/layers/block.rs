@@ -2,12 +2,12 @@
 //! down(activation(gate x) * up x). Some architectures have a gated delta rule in place of attention.
 
 use architecture::{Activation, LayerNorms};
+use batch::RowBlock;
 use collective::Activations;
 
 use super::{AttentionHeads, DeltaRuleHeads, Linear, Loader, StepBuffers};
 use crate::error::Result;
 use crate::ops::{self, LayerCache, Norm, OutputRows};
-use crate::plan::RowBlock;
 
 /// One rank's shard of a transformer block.
 pub(crate) struct Block {

@@ -1,11 +1,11 @@
 //! A gated delta rule as a part of a transformer block, in place of attention.
 
 use architecture::{Activation, DeltaRuleSizes, DeltaRuleTensors, LayerTensors};
+use batch::RowBlock;
 
 use super::{Linear, Loader, StepBuffers};
 use crate::error::Result;
 use crate::ops::{self, DeltaHeads, LayerCache, Norm, OutputRows, RecordPart};
-use crate::plan::RowBlock;
 
 /// One rank's heads of a layer's gated delta rule.
 pub(crate) struct DeltaRuleHeads {

@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use architecture::ModelShard;
+use batch::AdapterRows;
 use collective::Activations;
 use protocol::Partials;
 
 use super::ScoreHead;
 use crate::error::Result;
-use crate::plan::AdapterRows;
 use crate::weights::Weights;
 
 /// The head of the model, and those of adapters 1, 2, ...

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use batch::AdapterRows;
 use collective::{Activations, Collective};
 
 use crate::error::Result;
 use crate::ops::{LowRankWeights, PackedRows, PackedWeights};
-use crate::plan::AdapterRows;
 
 /// A projection.
 pub(crate) struct Linear {

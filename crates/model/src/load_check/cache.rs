@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use batch::{CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Segment};
 use protocol::{PAGE_TOKENS, empty_prefix_digest, page_digests};
 
-use crate::batch::{CacheAccess, CacheWrite, CachedPrefix, PackedBatch, Segment};
 use crate::pool_size::PoolSize;
 
 /// Two steps whose only sequence must have the same bits.

@@ -15,6 +15,7 @@ mod values;
 use std::cell::RefCell;
 use std::ops::Range;
 
+use batch::{KeyRun, QueryTile, RowBlock, key_runs};
 use collective::{Activations, LINE_BYTES};
 use protocol::PAGE_TOKENS;
 use pulp::{Simd, WithSimd};
@@ -30,7 +31,6 @@ use super::prefetch::Prefetcher;
 use super::product::WIDTH_MULTIPLE;
 use super::tile::STRIP_ROWS;
 use super::{KvPool, LayerCache, Slots, dispatch};
-use crate::plan::{KeyRun, QueryTile, RowBlock, key_runs};
 
 /// Number of rows that are multiplied with a block at a time. Their scores stay in the L1 cache.
 const BAND_ROWS: usize = 4 * STRIP_ROWS;

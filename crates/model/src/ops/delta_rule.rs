@@ -23,14 +23,13 @@ use std::ops::Range;
 use std::sync::mpsc::channel;
 
 use architecture::DeltaRuleSizes;
+use batch::{PackedBatch, Segment, join_between_forks};
 use collective::Activations;
 use rayon::prelude::*;
 
 pub(crate) use self::chunk::stored_state_len;
 use self::chunk::{ChunkBuffers, HeadState};
 use super::{LayerCache, Norm};
-use crate::batch::{PackedBatch, Segment};
-use crate::plan::join_between_forks;
 
 /// Number of tokens in a chunk.
 const CHUNK_TOKENS: usize = protocol::PAGE_TOKENS;

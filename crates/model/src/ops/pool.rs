@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use batch::{KeyRun, Segment, key_runs};
 use collective::Activations;
 use protocol::PAGE_TOKENS;
 use rayon::prelude::*;
@@ -14,8 +15,6 @@ use rayon::prelude::*;
 use super::int16::Limit;
 use super::kv_format::VALUE_LIMIT;
 use super::{KvFormat, LayerCache};
-use crate::batch::Segment;
-use crate::plan::{KeyRun, key_runs};
 
 /// Keys and values of one layer.
 pub(crate) struct KvPool {

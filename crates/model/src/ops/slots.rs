@@ -1,6 +1,6 @@
 //! A layer's part of the prefix cache on the CPU: slots of equal size, which hold its pages or its states.
 
-use crate::batch::{CacheAccess, CacheWrite};
+use batch::{CacheAccess, CacheWrite};
 
 /// The slots of one layer. The operating system provides their memory when they are first written.
 #[derive(Debug, Default)]

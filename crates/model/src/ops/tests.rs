@@ -5,14 +5,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use architecture::{Activation, Llama3Scaling, Rope, RopeScaling};
+use batch::{KeyRun, PackedBatch, Packer, RowBlock, StepPlan, key_runs};
 use collective::Activations;
 use proptest::prelude::*;
 
 use super::activation::activate;
 use super::math::{coarse_exp, exp, sigmoid, tanh, tanh_all};
 use super::*;
-use crate::batch::{PackedBatch, Packer};
-use crate::plan::{KeyRun, RowBlock, StepPlan, key_runs};
 
 /// Mixes a number into a hash (SplitMix64).
 fn mix(state: u64, number: u64) -> u64 {

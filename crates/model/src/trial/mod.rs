@@ -16,13 +16,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use architecture::{Config, Dtype, Layer, LayerKind, ModelShard};
+use batch::PackedBatch;
 use collective::{Collective, Solo};
 use protocol::Partials;
 
 pub use self::matmuls::{MatmulRate, RowTrial, check_products, check_row_counts, try_algorithms};
 pub use self::roofline::OperationCost;
 use self::timed_device::{HostTimestamps, OperationKind, TimedDevice, TimedOperation, TimedSpan};
-use crate::batch::PackedBatch;
 use crate::compute::{Compute, Device};
 pub use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::device::checks;

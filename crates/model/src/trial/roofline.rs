@@ -2,8 +2,8 @@
 //! operation (Williams, Waterman and Patterson 2009, "Roofline").
 
 use architecture::{DeltaRuleSizes, Layer, LayerKind, ModelShard};
+use batch::{PackedBatch, Segment};
 
-use crate::batch::{PackedBatch, Segment};
 use crate::device::{Launch, Matrix};
 
 /// The work of some operations.

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use architecture::{Config, Dtype};
+use batch::Packer;
 
 use super::{Trial, check_row_counts};
-use crate::batch::Packer;
 use crate::compute::{Compute, Device};
 
 const COMPUTE: Compute = Compute {

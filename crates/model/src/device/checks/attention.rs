@@ -1,11 +1,11 @@
 //! Compares the attention kernels with float64: over a prefix tree, and over the longest supported conversation. With
 //! pages of the prefix cache, they must have the same bits as without.
 
+use batch::PackedBatch;
 use protocol::PAGE_TOKENS;
 
 use super::cache::{self, RESUMED_ROWS, SLOTS, UploadedPlan};
 use super::{KernelComparison, Sample, TestDevice, batch_of_segments, sample_tree};
-use crate::batch::PackedBatch;
 #[cfg(feature = "cuda")]
 use crate::compute::AttentionKernel;
 use crate::device::DeviceAddress;

@@ -1,10 +1,10 @@
 //! The prefix tree with which kernels are checked against themselves: one step writes pages and states, and a second
 //! step that begins after them must compute the same bits.
 
+use batch::{CacheAccess, CacheWrite, CachedPrefix, PackedBatch};
 use protocol::PAGE_TOKENS;
 
 use super::{TestDevice, batch_of_segments};
-use crate::batch::{CacheAccess, CacheWrite, CachedPrefix, PackedBatch};
 use crate::device::Memory;
 use crate::device::plan::{DevicePlan, PlanAddresses, SplitLimits};
 use crate::error::Result;

@@ -3,10 +3,10 @@
 //! without.
 
 use architecture::{DeltaRuleSizes, Dtype};
+use batch::PackedBatch;
 
 use super::cache::{self, RESUMED_ROWS, SLOTS, UploadedPlan};
 use super::{KernelComparison, Sample, TestDevice, rms_norm, sample_tree};
-use crate::batch::PackedBatch;
 use crate::device::Memory;
 use crate::device::kernels::{CacheRows, DeltaInputs, DeltaWalk, GateHeads, SHORT_TILE_ROWS};
 use crate::device::pool::LayerPool;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use batch::Packer;
+
 use super::*;
-use crate::batch::Packer;
 
 fn batch(sequences: &[&[u32]]) -> PackedBatch {
     let mut packer = Packer::default();

@@ -3,11 +3,11 @@
 //! combines those of a sequence and its prompt.
 
 use architecture::{Config, HeadFormula};
+use batch::PackedBatch;
 use protocol::checksum::fold;
 use protocol::{Partial, Partials};
 
 use super::{dot, preference};
-use crate::batch::PackedBatch;
 
 /// The sequences of a step, each with the read position in its prompt.
 pub(crate) struct Gates {

@@ -21,7 +21,7 @@ pub fn check_labels(labels: &[u32], vocab: usize) -> Result<(), String> {
 
 impl PackedBatch {
     /// Checks that each sequence has a valid list of labels.
-    pub(crate) fn check_labels(&self, vocab: usize) -> Result<(), String> {
+    pub fn check_labels(&self, vocab: usize) -> Result<(), String> {
         if self.labels.len() != self.ends.len() {
             return Err(format!(
                 "the step has {} lists of labels for {} sequences",
@@ -33,7 +33,7 @@ impl PackedBatch {
     }
 
     /// Returns a checksum of each sequence's labels, in their order.
-    pub(crate) fn label_checksums(&self) -> Vec<u64> {
+    pub fn label_checksums(&self) -> Vec<u64> {
         let checksum = |labels: &[u32]| labels.iter().copied().map(u64::from).fold(labels.len() as u64, fold);
         self.labels.iter().map(|labels| checksum(labels)).collect()
     }

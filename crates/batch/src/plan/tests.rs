@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
-use crate::batch::Packer;
+use crate::Packer;
 
 const TILE_ROWS: usize = 32;
 

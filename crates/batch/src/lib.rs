@@ -4,9 +4,12 @@
 //! Sequences are merged token by token if they share at least [`protocol::MIN_SHARED_PREFIX`] tokens from the start.
 //! So the exact number of tokens of a step is known while it is being filled. A sequence may begin after a cached
 //! prefix, and is then merged with those that have the same one.
+//!
+//! A [`StepPlan`] divides the batch into the row blocks and query tiles that a forward pass computes.
 
 mod access;
 mod labels;
+mod plan;
 mod reads;
 
 use std::ops::Range;
@@ -17,6 +20,10 @@ use protocol::{PAGE_TOKENS, common_prefix, shared_prefix};
 
 pub use self::access::{CacheAccess, CacheWrite, CachedPrefix};
 pub use self::labels::check_labels;
+pub use self::plan::{
+    AdapterRows, KeyRun, QueryTile, RowBlock, StepPlan, join_between_forks, join_segments, key_runs, pooled_blocks,
+    row_block,
+};
 
 /// Ids from here on stand for adapters: `ADAPTER_ID_BASE + n` is the adapter with number n, from 1. Such an id precedes the
 /// tokens of a sequence that is computed with the adapter. So sequences of different adapters never share a prefix.
@@ -95,12 +102,12 @@ impl PackedBatch {
     }
 
     /// Returns the rows at which sequences end, sorted and without duplicates.
-    pub(crate) fn pooled_rows(&self) -> Vec<usize> {
+    pub fn pooled_rows(&self) -> Vec<usize> {
         self.pooled_segments().into_iter().map(|end| self.segments[end].rows.end - 1).collect()
     }
 
     /// Returns the batch for a model whose first adapter computes the sequences that name none. The others follow it.
-    pub(crate) fn with_default_adapter(&self) -> Self {
+    pub fn with_default_adapter(&self) -> Self {
         let mut batch = self.clone();
         batch.segments.iter_mut().for_each(|segment| segment.adapter += 1);
         batch
@@ -126,7 +133,7 @@ impl PackedBatch {
 
 /// Folds a value along the paths of a prefix tree, and returns it after each row. `before` returns the value before a
 /// root, and `next` the value after a row.
-pub(crate) fn fold_rows<T: Copy>(
+pub fn fold_rows<T: Copy>(
     segments: &[Segment],
     before: impl Fn(&Segment) -> T,
     next: impl Fn(T, usize) -> T,

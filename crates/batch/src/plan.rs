@@ -6,53 +6,56 @@
 
 use std::ops::Range;
 
-use crate::batch::{PackedBatch, Segment};
+use crate::{PackedBatch, Segment};
 
 /// Consecutive keys of a conversation that are consecutive in the key/value pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KeyRun {
+pub struct KeyRun {
     /// Position of the first key in the conversation.
-    pub(crate) position: usize,
+    pub position: usize,
     /// Index of the first key in the pool.
-    pub(crate) row: usize,
-    pub(crate) len: usize,
+    pub row: usize,
+    /// Number of keys.
+    pub len: usize,
 }
 
 /// Query rows of one joined segment, ordered by position. They attend to mostly the same keys. Only pooled rows have
 /// gaps between their positions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct QueryTile {
+pub struct QueryTile {
     /// Range of rows in the block.
-    pub(crate) rows: Range<usize>,
+    pub rows: Range<usize>,
     /// Position of the first row.
-    pub(crate) position: usize,
+    pub position: usize,
     /// Index among the joined segments.
-    pub(crate) segment: usize,
+    pub segment: usize,
 }
 
 /// A block of rows that passes through a layer together.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RowBlock {
+pub struct RowBlock {
     /// Indices of the rows in the step's flat list of tokens.
-    pub(crate) sources: Vec<u32>,
+    pub sources: Vec<u32>,
     /// Position of each row in its conversation.
-    pub(crate) positions: Vec<u32>,
-    pub(crate) tiles: Vec<QueryTile>,
+    pub positions: Vec<u32>,
+    /// All rows, in order, as the queries of attention.
+    pub tiles: Vec<QueryTile>,
     /// All rows, in order, by the adapter that they are computed with.
-    pub(crate) adapters: Vec<AdapterRows>,
+    pub adapters: Vec<AdapterRows>,
 }
 
 /// Consecutive rows of a block that are computed with the same adapter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AdapterRows {
-    pub(crate) rows: Range<usize>,
+pub struct AdapterRows {
+    /// Range of rows in the block.
+    pub rows: Range<usize>,
     /// Number of the adapter, from 1; 0 for the base model.
-    pub(crate) adapter: usize,
+    pub adapter: usize,
 }
 
 impl RowBlock {
     /// Returns the index of the first row in the step's flat list of tokens. Not for pooled rows.
-    pub(crate) fn first_row(&self) -> usize {
+    pub fn first_row(&self) -> usize {
         self.sources.first().map_or(0, |&row| row as usize)
     }
 
@@ -69,22 +72,22 @@ impl RowBlock {
 
 /// The plan of a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StepPlan {
+pub struct StepPlan {
     /// The segments of the batch after [`join_segments`].
-    pub(crate) segments: Vec<Segment>,
+    pub segments: Vec<Segment>,
     /// All tokens, in order.
-    pub(crate) blocks: Vec<RowBlock>,
+    pub blocks: Vec<RowBlock>,
     /// The pooled rows: the last token of each segment in which a sequence ends. The last layer computes only these.
-    pub(crate) pooled: Vec<RowBlock>,
+    pub pooled: Vec<RowBlock>,
     /// Index of each sequence's pooled row, counted over all pooled blocks.
-    pub(crate) pooled_index: Vec<usize>,
+    pub pooled_index: Vec<usize>,
     /// Number of positions: one more than the highest position.
-    pub(crate) positions: usize,
+    pub positions: usize,
 }
 
 impl StepPlan {
     /// Plans a batch with at most `block_rows` rows in a block and `tile_rows` rows in a tile.
-    pub(crate) fn new(batch: &PackedBatch, block_rows: usize, tile_rows: usize) -> Self {
+    pub fn new(batch: &PackedBatch, block_rows: usize, tile_rows: usize) -> Self {
         let segments = join_segments(&batch.segments);
         let (pooled, pooled_index) = pooled_blocks(batch, &segments, block_rows, tile_rows);
 
@@ -98,7 +101,7 @@ impl StepPlan {
     }
 
     /// Returns, for each position, whether a row has it. Those of cached prefixes may have none.
-    pub(crate) fn used_positions(&self) -> Vec<bool> {
+    pub fn used_positions(&self) -> Vec<bool> {
         let mut is_used = vec![false; self.positions];
         self.segments.iter().for_each(|segment| is_used[segment.position..][..segment.rows.len()].fill(true));
         is_used
@@ -107,13 +110,13 @@ impl StepPlan {
 
 /// Joins each segment with its parent if their tokens are contiguous. The other children of that parent then branch off
 /// inside the joined segment, at their own position.
-pub(crate) fn join_segments(segments: &[Segment]) -> Vec<Segment> {
+pub fn join_segments(segments: &[Segment]) -> Vec<Segment> {
     join_where(segments, |_| true)
 }
 
 /// Like [`join_segments`], but keeps the forks: every child follows the end of its parent. A gated delta rule needs
 /// this, because it has a state only there.
-pub(crate) fn join_between_forks(segments: &[Segment]) -> Vec<Segment> {
+pub fn join_between_forks(segments: &[Segment]) -> Vec<Segment> {
     let mut children = vec![0usize; segments.len()];
     segments.iter().filter_map(|segment| segment.parent).for_each(|parent| children[parent] += 1);
     join_where(segments, |parent| children[parent] == 1)
@@ -143,7 +146,7 @@ fn row_blocks(segments: &[Segment], block_rows: usize, tile_rows: usize) -> Vec<
 }
 
 /// Returns the blocks of pooled rows, and the index of each sequence's pooled row. `segments` are the joined ones.
-pub(crate) fn pooled_blocks(
+pub fn pooled_blocks(
     batch: &PackedBatch,
     segments: &[Segment],
     block_rows: usize,
@@ -165,7 +168,7 @@ fn split_evenly(range: Range<usize>, max_len: usize) -> impl Iterator<Item = Ran
 }
 
 /// Creates a block from a range of rows, in tiles of at most `tile_rows`.
-pub(crate) fn row_block(segments: &[Segment], rows: Range<usize>, tile_rows: usize) -> RowBlock {
+pub fn row_block(segments: &[Segment], rows: Range<usize>, tile_rows: usize) -> RowBlock {
     let mut block = RowBlock { sources: rows.clone().map(|row| row as u32).collect(), ..RowBlock::default() };
     let first = segments.partition_point(|segment| segment.rows.end <= rows.start);
 
@@ -205,7 +208,7 @@ fn pooled_block(segments: &[Segment], rows: &[usize], tile_rows: usize) -> RowBl
 }
 
 /// Returns the runs of keys of a segment: those of its ancestors and its own, ordered by position.
-pub(crate) fn key_runs(segments: &[Segment], segment: usize) -> Vec<KeyRun> {
+pub fn key_runs(segments: &[Segment], segment: usize) -> Vec<KeyRun> {
     let mut runs: Vec<KeyRun> = Vec::new();
     for index in std::iter::successors(Some(segment), |&index| segments[index].parent) {
         let Segment { rows, position, .. } = &segments[index];

@@ -22,7 +22,7 @@ impl PackedBatch {
     }
 
     /// Like [`with_reads`](Self::with_reads), for the positions after these rows.
-    pub(crate) fn with_read_rows(self, rows: &[usize]) -> Self {
+    pub fn with_read_rows(self, rows: &[usize]) -> Self {
         if rows.is_empty() {
             return self;
         }
@@ -62,7 +62,7 @@ impl PackedBatch {
     }
 
     /// Returns, for each sequence, the row at which the last occurrence of `pattern` in it starts.
-    pub(crate) fn last_occurrences(&self, pattern: &[u32]) -> Vec<Option<usize>> {
+    pub fn last_occurrences(&self, pattern: &[u32]) -> Vec<Option<usize>> {
         // for each row: the row before it, and the last occurrence up to it
         let mut previous: Vec<Option<usize>> = Vec::with_capacity(self.tokens.len());
         let mut occurrences: Vec<Option<usize>> = Vec::with_capacity(self.tokens.len());

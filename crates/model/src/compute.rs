@@ -3,6 +3,7 @@
 use std::fmt;
 
 use architecture::{Backbone, Config, Dtype};
+pub use ops::Arithmetic;
 
 use crate::error::{Error, Result};
 use crate::pool_size::PoolSize;
@@ -22,18 +23,6 @@ pub struct Compute {
     pub pool: PoolSize,
     /// Options for a GPU. A CPU accepts only the defaults.
     pub gpu: GpuOptions,
-}
-
-/// The arithmetic of projections and attention. Norms, heads, gated delta rules and adapters beside their base do not
-/// depend on it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Arithmetic {
-    /// Floating-point numbers of the dtype.
-    Float,
-    /// Projections in integers of 16 bits with a scale for each block, on CPUs.
-    Int16,
-    /// Those projections, and the attention of decoders in such integers.
-    FullInt16,
 }
 
 /// The options that only GPUs have.

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use architecture::{DeltaRuleSizes, Output, Rope};
 use batch::{CacheAccess, PackedBatch, RowBlock, StepPlan};
 use collective::Activations;
+use ops::{DeltaRulePool, KvFormat, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
 use protocol::Partials;
 use protocol::checksum::embedded_row_checksum;
 
@@ -26,7 +27,6 @@ use crate::forward::{Forward, Pending};
 use crate::layers::{
     Block, DiskLayers, Embedding, Imitation, LanguageHead, Loader, RankFiles, ScoreHeads, StepBuffers,
 };
-use crate::ops::{self, DeltaRulePool, KvFormat, KvPool, LayerCache, Norm, OutputRows, PackedRows, RopeTable, Slots};
 use crate::pool_size::PoolSize;
 use crate::progress::StepProgress;
 use crate::residency::Residency;

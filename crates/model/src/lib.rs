@@ -17,7 +17,7 @@
 //! | `compute.rs`, `available.rs`, `numerics.rs` | device and dtype; whether this machine has driver, kernels and libraries; everything else that the bits depend on |
 //! | `forward.rs` | the interface of both forward passes: submit a step, wait for it |
 //! | `pass.rs`, `load_check.rs` | the first layers and the steps with which GPUs are compared with the CPU |
-//! | `cpu.rs`, `layers/`, `ops/` | the forward pass on the CPU |
+//! | `cpu.rs`, `layers/` | the forward pass on the CPU, with the kernels of the crate `ops` |
 //! | `encoder/` | the forward pass of encoder models, on the same operations |
 //! | `device/`, `kernels/` | the forward pass for GPUs: `cuda/` uses a GPU, `host.rs` emulates one on the CPU, `checks/` tests each kernel |
 //! | `trial/` | tests and measurements for a real GPU, with the feature `trial` |
@@ -43,7 +43,6 @@ mod load_check;
 #[cfg(any(feature = "cuda", feature = "host-kernels"))]
 mod numbers;
 mod numerics;
-mod ops;
 mod pass;
 mod pool_size;
 #[cfg(test)]
@@ -70,6 +69,7 @@ pub use batch::{
     check_labels, tokens,
 };
 use collective::Collective;
+pub use ops::int16_instructions;
 use protocol::Partials;
 
 pub use self::available::open_cuda;
@@ -90,7 +90,6 @@ pub use self::forward::Pending;
 use self::layers::{Gates, RankFiles};
 pub use self::load_check::{CacheCheck, LoadCheck};
 pub use self::numerics::{earlier_numerics, numerics};
-pub use self::ops::int16_instructions;
 pub use self::pass::Pass;
 pub use self::pool_size::PoolSize;
 pub use self::progress::StepProgress;
@@ -306,3 +305,6 @@ impl Model {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

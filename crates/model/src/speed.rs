@@ -4,9 +4,8 @@ use std::time::Instant;
 
 use architecture::{Config, Dtype};
 use collective::Activations;
+use ops::{PackedRows, PackedWeights};
 use rayon::ThreadPoolBuilder;
-
-use crate::ops::{PackedRows, PackedWeights};
 
 /// The shape of the measured matmul. It takes a few milliseconds.
 const ROWS: usize = 96;

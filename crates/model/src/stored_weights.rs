@@ -1,9 +1,9 @@
 //! Reads whole tensors of a model in f32. Training needs them, and changes them.
 
 use architecture::{Config, ModelShard, Output, SCORE_WEIGHT};
+use ops::inverse_frequencies;
 
 use crate::error::{Error, Result};
-use crate::ops::inverse_frequencies;
 use crate::weight_files::WeightFiles;
 use crate::weights::Weights;
 

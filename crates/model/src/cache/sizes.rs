@@ -1,10 +1,10 @@
 //! The memory of pages and states, and the cost of attention. No device is needed to compute them.
 
 use architecture::{Config, LayerKind, ModelShard};
+use ops::{KvFormat, stored_state_len};
 use protocol::{CostModel, PAGE_TOKENS};
 
 use crate::compute::{Arithmetic, Compute, Device};
-use crate::ops::{KvFormat, stored_state_len};
 use crate::pool_size::PoolSize;
 
 /// The memory of one slot on one rank, in bytes.

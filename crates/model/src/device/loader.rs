@@ -29,7 +29,6 @@ use crate::footprint::MATRIX_ALIGNMENT;
 #[cfg(feature = "trial")]
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
-use crate::ops;
 use crate::pass::Pass;
 use crate::weights::DeviceMatrix;
 

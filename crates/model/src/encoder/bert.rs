@@ -8,6 +8,7 @@
 
 use architecture::{Bidirectional, Config, Family};
 use collective::Activations;
+use ops::{PackedRows, QueryRows, tanh_row};
 use rayon::iter::{ParallelBridge as _, ParallelIterator as _};
 
 use super::EncoderClassifier;
@@ -16,7 +17,6 @@ use super::layer::{EncoderLayer, LayerBuffers};
 use super::tensors::TensorFiles;
 use crate::error::{Error, Result};
 use crate::layers::Linear;
-use crate::ops::{PackedRows, QueryRows, tanh_row};
 
 /// The weights of a classifier.
 pub(crate) struct Bert {

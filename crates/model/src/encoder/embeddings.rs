@@ -2,11 +2,11 @@
 
 use architecture::{Bidirectional, Config};
 use collective::Activations;
+use ops::{LayerNorm, add_residual};
 
 use super::tensors::TensorFiles;
 use crate::error::{Error, Result};
 use crate::layers::Embedding;
-use crate::ops::{LayerNorm, add_residual};
 
 /// The three embeddings and their norm.
 pub(super) struct InputEmbeddings {

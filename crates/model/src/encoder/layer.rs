@@ -2,11 +2,11 @@
 
 use architecture::{Config, HiddenActivation};
 use collective::Activations;
+use ops::{FullAttention, LayerNorm, PackedRows, Projected, QueryRows, activate_row};
 
 use super::tensors::TensorFiles;
 use crate::error::Result;
 use crate::layers::Linear;
-use crate::ops::{FullAttention, LayerNorm, PackedRows, Projected, QueryRows, activate_row};
 
 /// The weights of a layer.
 pub(super) struct EncoderLayer {

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use architecture::{Config, MatrixSlice};
+use ops::LayerNorm;
 
 use crate::compute::Arithmetic;
 use crate::error::Result;
 use crate::layers::{Embedding, Linear};
-use crate::ops::LayerNorm;
 use crate::weights::Weights;
 
 /// The tensors of an encoder model's checkpoint.

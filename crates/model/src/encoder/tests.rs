@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use batch::{Packer, Sharing};
 use collective::Solo;
+use ops::check_widths;
 
 use super::*;
-use crate::ops::check_widths;
 
 /// The checkpoints, with a checksum of the bits of their logits. If one changes, `ENCODER_VERSION` must grow.
 const CHECKPOINTS: [(&str, u64); 3] =

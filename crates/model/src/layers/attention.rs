@@ -2,10 +2,10 @@
 
 use architecture::{LayerNorms, LayerTensors, MatrixSlice, RopePairs, VectorSlice};
 use batch::RowBlock;
+use ops::{Attention, LayerCache, LayerKeys, Norm};
 
 use super::{Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, Attention, LayerCache, LayerKeys, Norm};
 
 /// One rank's heads of a layer's attention.
 pub(crate) struct AttentionHeads {

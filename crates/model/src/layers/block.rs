@@ -4,10 +4,10 @@
 use architecture::{Activation, LayerNorms};
 use batch::RowBlock;
 use collective::Activations;
+use ops::{LayerCache, Norm, OutputRows};
 
 use super::{AttentionHeads, DeltaRuleHeads, Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, LayerCache, Norm, OutputRows};
 
 /// One rank's shard of a transformer block.
 pub(crate) struct Block {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use collective::Activations;
+use ops::{DeltaRulePool, KvPool, PackedRows, RopeTable};
 
 use super::Imitation;
-use crate::ops::{DeltaRulePool, KvPool, PackedRows, RopeTable};
 use crate::progress::StepProgress;
 
 /// Buffers and tables that all layers of a step share.

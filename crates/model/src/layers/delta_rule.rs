@@ -2,10 +2,10 @@
 
 use architecture::{Activation, DeltaRuleSizes, DeltaRuleTensors, LayerTensors};
 use batch::RowBlock;
+use ops::{DeltaHeads, LayerCache, Norm, OutputRows, RecordPart};
 
 use super::{Linear, Loader, StepBuffers};
 use crate::error::Result;
-use crate::ops::{self, DeltaHeads, LayerCache, Norm, OutputRows, RecordPart};
 
 /// One rank's heads of a layer's gated delta rule.
 pub(crate) struct DeltaRuleHeads {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use architecture::MatrixSlice;
 use collective::Activations;
+use ops::WeightValues;
 use rayon::prelude::*;
 
 use crate::error::Result;
-use crate::ops::WeightValues;
 use crate::weights::Weights;
 
 /// The embedding matrix. Every rank needs all of it.

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use architecture::ModelShard;
 use collective::Activations;
+use ops::{ExpSum, PackedRows, PackedWeights, cap_and_sum};
 use protocol::{LABEL_OUTPUTS, MAX_LABELS, Partial, Partials, VOCAB_PARTS};
 use rayon::prelude::*;
 
 use super::head::checksum;
 use crate::error::Result;
-use crate::ops::{ExpSum, PackedRows, PackedWeights, cap_and_sum};
 use crate::progress::StepProgress;
 use crate::weights::{VocabBlock, Weights, vocab_blocks};
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use batch::AdapterRows;
 use collective::{Activations, Collective};
+use ops::{LowRankWeights, PackedRows, PackedWeights};
 
 use crate::error::Result;
-use crate::ops::{LowRankWeights, PackedRows, PackedWeights};
 
 /// A projection.
 pub(crate) struct Linear {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use architecture::{Dtype, MatrixSlice, ModelShard, VectorSlice};
 use collective::Collective;
+use ops::{LowRankWeights, Norm};
 
 use super::{Embedding, Linear, ScoreHeads};
 use crate::error::Result;
-use crate::ops::{LowRankWeights, Norm};
 use crate::weights::Weights;
 
 /// A checkpoint and the shard that a rank loads of it.

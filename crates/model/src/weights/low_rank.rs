@@ -6,10 +6,9 @@ use std::sync::OnceLock;
 
 use architecture::MatrixSlice;
 use blake3::{Hash, Hasher};
+use ops::LowRankWeights;
 use pulp::bytemuck::cast_slice;
 use rayon::prelude::*;
-
-use crate::ops::LowRankWeights;
 
 /// The update of one matrix.
 pub(super) struct LowRank {

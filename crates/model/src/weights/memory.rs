@@ -3,11 +3,11 @@
 use std::ops::Range;
 
 use architecture::{Config, MatrixSlice, ModelShard};
+use ops::int16_bytes;
 
 use super::{Weights, vocab_blocks};
 use crate::compute::{Compute, Device};
 use crate::error::Result;
-use crate::ops::int16_bytes;
 use crate::weight_files::{AdapterFiles, WeightFiles};
 
 /// Returns the number of bytes that the weights of each of `world_size` ranks take.

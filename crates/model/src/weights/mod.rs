@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use architecture::{Head, LANGUAGE_HEAD, LayerTensors, MatrixSlice, ModelShard, SCORE_WEIGHT, VectorSlice};
+use ops::{LowRankWeights, PackedWeights, WeightValues};
 use safetensors::Dtype;
 
 pub use self::adapter::check_unmerged;
@@ -46,7 +47,6 @@ pub use self::shapes::TensorShapes;
 pub use self::sizes::{WeightSizes, WeightsUsage};
 use crate::compute::Arithmetic;
 use crate::error::Result;
-use crate::ops::{LowRankWeights, PackedWeights, WeightValues};
 use crate::progress::StepProgress;
 use crate::weight_files::{AdapterFiles, WeightFiles};
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use architecture::MatrixSlice;
 use collective::LINE_BYTES;
+use ops::{PackedWeights, Strip, Strips};
 use rayon::prelude::*;
 use safetensors::Dtype;
 
@@ -12,7 +13,6 @@ use super::convert::{WeightNumber, convert};
 use super::file::{TensorHeader, WeightFile};
 use super::low_rank::LowRank;
 use crate::error::{Error, Result};
-use crate::ops::{PackedWeights, Strip, Strips};
 
 /// Size of a positioned read.
 pub(super) const READ_BYTES: usize = 1 << 20;

@@ -10,13 +10,13 @@ use std::ops::Range;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 
 use architecture::{MatrixSlice, Rows};
+use ops::{PackedWeights, WeightValues};
 
 use super::Weights;
 use super::file::FileStamp;
 use super::low_rank::LowRank;
 use super::names::plain;
 use crate::error::Result;
-use crate::ops::{PackedWeights, WeightValues};
 
 /// Matrices for the matmul.
 static PACKED: SharedMatrices<MatrixKey, PackedWeights> = SharedMatrices::new();

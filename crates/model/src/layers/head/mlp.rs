@@ -2,11 +2,11 @@
 
 use architecture::MatrixSlice;
 use collective::Activations;
+use ops::{PackedRows, PackedWeights};
 
 use super::dot;
 use crate::error::Result;
 use crate::layers::Linear;
-use crate::ops::{PackedRows, PackedWeights};
 use crate::weights::Weights;
 
 /// Hidden layers in f32, and a last layer in f64.

@@ -2,11 +2,11 @@
 
 use architecture::MatrixSlice;
 use collective::Activations;
+use ops::PackedRows;
 
 use super::NonlinearHead;
 use crate::error::Result;
 use crate::layers::Linear;
-use crate::ops::PackedRows;
 use crate::weights::Weights;
 
 /// The weights of both layers.

@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::thread;
 
 use collective::threads;
+use ops::check_widths;
 
 use super::*;
-use crate::ops::check_widths;
 
 const SHAPES: [(usize, usize); 19] = [
     (64, 64),

@@ -1,0 +1,30 @@
+//! The operands of a matmul in 16-bit integers, of which a processor multiplies twice as many as in f32.
+//!
+//! The depth is divided into blocks. Each block of a row, and of a column of the weights, has its own scale
+//! ([`rounding`]). The dot product of two blocks is exact in 32 bits, so it is the same in any order and with any
+//! instructions ([`tile`]). It is then scaled to f32, and takes the place of a chain in the matmul's fixed order of sums.
+//!
+//! 8 bits would be too coarse for rewards. Blocks never cross the part of a rank. A block with NaN or infinity makes
+//! its row NaN.
+
+mod blocks;
+#[cfg(target_arch = "aarch64")]
+mod i8mm;
+mod instructions;
+mod rounding;
+mod rows;
+mod selection;
+mod tile;
+mod weights;
+
+pub use self::blocks::int16_bytes;
+pub(super) use self::blocks::{Blocks, MAX_BLOCK_LEN};
+pub(super) use self::rounding::{Limit, round_vector};
+pub(super) use self::rows::{Int16Rows, RowStrips};
+pub(super) use self::selection::add_product;
+pub use self::selection::int16_instructions;
+pub(super) use self::tile::{BlockProduct, Target};
+pub(super) use self::weights::{Int16Weights, WeightBlock, pair};
+
+#[cfg(test)]
+mod tests;

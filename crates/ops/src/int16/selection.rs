@@ -1,0 +1,80 @@
+//! Selects the fastest instructions whose results equal those of the portable code on a probe. So a fault of a
+//! processor or an emulator that the probe shows costs speed, and changes no score.
+
+use std::sync::OnceLock;
+
+use pulp::{Simd, WithSimd};
+
+use super::instructions::Instructions;
+use super::rows::Int16Rows;
+use super::tile::{BlockProduct, Target};
+use super::weights::{WeightBlock, pair};
+use crate::dispatch;
+use crate::prefetch::CacheLines;
+use crate::tile::{MAX_LANES, STRIP_ROWS, STRIP_VECTORS, UNROLL};
+
+/// The probe has an incomplete strip of rows and an odd number of chunks, so that it runs the end of each loop.
+const PROBE_ROWS: usize = 2 * STRIP_ROWS - 1;
+const PROBE_DEPTH: usize = 5 * UNROLL;
+
+/// Computes a product with the selected instructions.
+#[inline(always)]
+pub(crate) fn add_product<S: Simd>(simd: S, product: BlockProduct<'_>) {
+    selected(simd).add(simd, product);
+}
+
+/// Returns the name of the instructions with which this processor multiplies in int16.
+pub fn int16_instructions() -> &'static str {
+    struct Selection;
+    impl WithSimd for Selection {
+        type Output = Instructions;
+
+        fn with_simd<S: Simd>(self, simd: S) -> Instructions {
+            selected(simd)
+        }
+    }
+
+    dispatch(Selection).name()
+}
+
+#[inline(always)]
+fn selected<S: Simd>(simd: S) -> Instructions {
+    static BY_LANES: [OnceLock<Instructions>; MAX_LANES + 1] = [const { OnceLock::new() }; _];
+
+    *BY_LANES[S::F32_LANES].get_or_init(|| {
+        let expected = probe(simd, Instructions::PORTABLE);
+        let mut candidates = Instructions::detect(S::F32_LANES);
+        candidates.find(|candidate| probe(simd, *candidate) == expected).unwrap_or(Instructions::PORTABLE)
+    })
+}
+
+/// Multiplies fixed numbers. Later rows are smaller, so that f32 shows the last bits of their sums.
+fn probe<S: Simd>(simd: S, instructions: Instructions) -> Vec<f32> {
+    let columns = STRIP_VECTORS * S::F32_LANES;
+    let mut rows = Int16Rows::default();
+    rows.reshape(PROBE_ROWS, PROBE_DEPTH, 1);
+    for row in 0..PROBE_ROWS {
+        let integers: [_; PROBE_DEPTH] = std::array::from_fn(|k| probe_number(row * PROBE_DEPTH + k) >> row);
+        rows.set(row, &integers, 1.0);
+    }
+    let weights = (0..PROBE_DEPTH * columns).step_by(2).map(|index| pair(probe_number(index), probe_number(index + 1)));
+    let pairs: Vec<_> = weights.collect();
+    let scales = vec![1.0; columns];
+
+    let mut products = vec![0.0; PROBE_ROWS * columns];
+    let product = BlockProduct {
+        x: rows.strips(0, PROBE_ROWS),
+        weights: WeightBlock::whole(&pairs, &scales),
+        target: Target::Set { rows: &mut products, row_len: columns },
+        ahead: CacheLines::NONE,
+    };
+    instructions.add(simd, product);
+    products
+}
+
+/// Returns scattered numbers. Every third one is an extreme of the whole number or of a byte.
+fn probe_number(index: usize) -> i16 {
+    const EXTREMES: [i16; 5] = [i16::MAX, -i16::MAX, -1, 255, 128];
+    const SCATTER: usize = 40_503;
+    if index.is_multiple_of(3) { EXTREMES[index % EXTREMES.len()] } else { (index * SCATTER) as i16 }
+}

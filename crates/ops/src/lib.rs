@@ -1,0 +1,110 @@
+//! The operations of the forward pass on the CPU, in f32, on all threads of the calling pool.
+//!
+//! The result of a row depends only on the row itself and, in attention, on the keys that it attends to. Every sum has
+//! a fixed order. So a conversation has the same bits in any batch. Loops over lanes compile to vector instructions:
+//! [`pulp`] selects the processor's instruction set at run time.
+//!
+//! This crate is fully optimized in every profile, which takes long. Code that is not a kernel belongs in `model`.
+
+mod activation;
+mod arithmetic;
+mod attention;
+mod delta_rule;
+mod f16;
+mod full_attention;
+mod int16;
+mod kv_format;
+mod layer_norm;
+mod logits;
+mod low_rank;
+mod math;
+mod matmul;
+mod norm;
+mod pool;
+mod prefetch;
+mod product;
+mod rope;
+mod slots;
+mod tile;
+mod values;
+#[cfg(any(test, feature = "testing"))]
+mod widths;
+
+use pulp::{Simd, WithSimd};
+
+pub use self::activation::{activate_row, gate_attention, tanh_row};
+pub use self::arithmetic::Arithmetic;
+pub use self::attention::{Attention, LayerKeys, attention};
+pub use self::delta_rule::{DeltaHeads, DeltaRulePool, OutputRows, RecordPart, stored_state_len};
+pub use self::full_attention::{FullAttention, Projected, QueryRows};
+pub use self::int16::{int16_bytes, int16_instructions};
+pub use self::kv_format::KvFormat;
+pub use self::layer_norm::LayerNorm;
+pub use self::logits::{ExpSum, cap_and_sum};
+pub use self::low_rank::LowRankWeights;
+pub use self::matmul::{PackedRows, PackedWeights, Strip, Strips, gate_and_pack, gated_matmul};
+pub use self::norm::{Norm, add_residual, norm_runs, rms_norm};
+pub use self::pool::KvPool;
+pub use self::rope::{RopeTable, inverse_frequencies};
+pub use self::slots::{LayerCache, Slots};
+pub use self::values::WeightValues;
+#[cfg(any(test, feature = "testing"))]
+pub use self::widths::check_widths;
+
+/// Runs `work` with the vector instructions of this processor, or in tests with those that the test selects. The width
+/// of the vectors changes no bit.
+fn dispatch<W: WithSimd>(work: W) -> W::Output {
+    #[cfg(any(test, feature = "testing"))]
+    return widths::dispatch(work);
+    #[cfg(not(any(test, feature = "testing")))]
+    dispatch_native(work)
+}
+
+/// Runs `work` with the vector instructions of this processor. Without supported instructions it uses vectors of four
+/// numbers.
+fn dispatch_native<W: WithSimd>(work: W) -> W::Output {
+    match pulp::Arch::new() {
+        pulp::Arch::Scalar => work.with_simd(pulp::Scalar128b),
+        arch => arch.dispatch(work),
+    }
+}
+
+/// Runs a loop with the vector instructions of this processor. `work` and all functions that it calls must be
+/// `#[inline(always)]`, otherwise they are compiled for the oldest processor.
+fn vectorised(work: impl FnMut()) {
+    struct SimdClosure<F>(F);
+    impl<F: FnMut()> WithSimd for SimdClosure<F> {
+        type Output = ();
+
+        #[inline(always)]
+        fn with_simd<S: Simd>(mut self, _: S) {
+            // FnMut, because a closure that is called as FnOnce is wrapped in a function that is not inlined
+            (self.0)();
+        }
+    }
+
+    dispatch(SimdClosure(work));
+}
+
+/// Returns the number of rows in a task, so that tasks are neither tiny nor few.
+fn task_rows(columns: usize) -> usize {
+    const TASK_VALUES: usize = 1 << 14;
+    (TASK_VALUES / columns.max(1)).max(1)
+}
+
+/// Returns the number of f32 lanes that this crate uses in this processor's vectors.
+fn lanes() -> usize {
+    struct Lanes;
+    impl WithSimd for Lanes {
+        type Output = usize;
+
+        fn with_simd<S: Simd>(self, _: S) -> usize {
+            S::F32_LANES
+        }
+    }
+
+    dispatch(Lanes)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,519 @@
+//! The matmul of activations with weights that were packed at load.
+//!
+//! Each element of the result is a sum over the depth in chains of [`CHAIN_LENGTH`] fused multiply-adds. The sums of
+//! the chains are added in order. This order does not depend on the other rows and columns, the number of threads or
+//! the width of vectors, so a row has the same bits in any batch. Short chains also have a smaller rounding error than
+//! one long chain (Higham 2002, 4.2).
+//!
+//! The depth can have several equal parts, the leaves of a binary tree. Each is added up like a whole depth, and then
+//! their sums are added pairwise, so that several ranks can each compute a subtree. The sums wait in slots, like the
+//! digits of a binary counter: leaf 5 = 101b is added up while the sums of the leaves 0 to 3 and of leaf 4 wait.
+//!
+//! The blocking is that of Goto and van de Geijn 2008. The part of a strip of columns that belongs to one chain stays
+//! in the L1 cache while it is multiplied with all strips of rows. Each [`MatmulTile`] of the result stays in
+//! registers. The next part of the weights is prefetched meanwhile.
+//!
+//! Weights of 16 bits are widened before or while the first strip of rows is multiplied with them, and are read in f32
+//! for the others. With weights in [integers](super::int16), a block takes the place of a chain.
+
+mod rows;
+#[cfg(any(test, feature = "testing"))]
+mod unpack;
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+
+use architecture::{Activation, Dtype};
+use collective::{Activations, LINE_BYTES};
+use pulp::{Simd, WithSimd};
+use rayon::prelude::*;
+
+pub use self::rows::PackedRows;
+use self::rows::pack_strip;
+use super::activation::activate;
+use super::int16::{self, BlockProduct, Blocks, Int16Rows, Int16Weights, RowStrips, Target};
+use super::prefetch::CacheLines;
+use super::tile::{FirstTile, MAX_LANES, MatmulTile, STRIP_ROWS, STRIP_VECTORS, SumSlots, UNROLL, copy, tile_rows};
+use super::values::widen_bf16;
+use super::{WeightValues, dispatch, f16, lanes, task_rows, vectorised};
+
+/// Weights `[depth, width]`, stored in strips of columns: `[strip][depth][strip_columns]`. A strip is the width of
+/// the innermost loop.
+#[derive(Debug)]
+pub struct PackedWeights {
+    numbers: Numbers,
+    depth: usize,
+    width: usize,
+    strip_columns: usize,
+    /// Depth of a leaf.
+    leaf_depth: usize,
+    /// Number of sums that a task needs for each element: one, and those that wait.
+    slots: usize,
+}
+
+/// The strips of [`PackedWeights`].
+#[derive(Debug)]
+enum Numbers {
+    Float(FloatWeights),
+    Int16(Int16Weights),
+}
+
+/// Strips in the format of the checkpoint.
+#[derive(Debug)]
+struct FloatWeights {
+    /// The strips, preceded by padding up to `start`, which is aligned to a cache line.
+    values: WeightValues,
+    start: usize,
+}
+
+/// Number of products that are added in one chain. A change of it changes the bits of scores, so `KERNEL_VERSION` must
+/// grow too.
+const CHAIN_LENGTH: usize = 128;
+/// Number of additional weights that let the first one begin a cache line, in every format.
+const ALIGNMENT_PADDING: usize = LINE_BYTES / size_of::<u16>();
+/// Maximum numbers of rows and columns of a task. Its inputs and sums fit the L2 cache.
+const MAX_TASK_ROWS: usize = 16 * STRIP_ROWS;
+const MAX_TASK_COLUMNS: usize = 256;
+/// Approximate number of tasks for each thread, so that no thread waits long for the last one.
+const TASKS_PER_THREAD: usize = 24;
+
+/// One strip of [`PackedWeights`], for writing.
+pub struct Strip<'a, T> {
+    /// The columns of the matrix that it holds.
+    pub columns: Range<usize>,
+    /// `[depth, strip_columns]`.
+    pub values: &'a mut [T],
+}
+
+/// The strips of [`PackedWeights`], for writing.
+pub enum Strips<F, H> {
+    /// Numbers in f32.
+    F32(F),
+    /// The bits of numbers of 16 bits.
+    Half(H),
+}
+
+/// The weights of one chain and one strip in f32. It is aligned to a cache line, because a vector that crosses one
+/// takes two loads.
+#[repr(align(64))]
+struct WidenedBlock([f32; CHAIN_LENGTH * STRIP_VECTORS * MAX_LANES]);
+
+// the attribute takes only a literal
+const _: () = assert!(align_of::<WidenedBlock>() == LINE_BYTES);
+
+/// One chain of the products with a strip of columns.
+struct ChainStep {
+    /// Number of the strip within the task.
+    strip: usize,
+    leaf: usize,
+    /// Number of the chain.
+    index: usize,
+    /// Range of the depth.
+    chain: Range<usize>,
+}
+
+// === impl PackedWeights ===
+
+impl PackedWeights {
+    /// Creates zeros, to be overwritten through [`strips`](Self::strips).
+    pub fn zeros(dtype: Dtype, depth: usize, width: usize) -> Self {
+        let strip_columns = STRIP_VECTORS * lanes();
+        let values = WeightValues::zeros(dtype, width.next_multiple_of(strip_columns) * depth + ALIGNMENT_PADDING);
+        // a vector that crosses a cache line takes two loads
+        let start = values.align_offset().min(ALIGNMENT_PADDING);
+        let numbers = Numbers::Float(FloatWeights { values, start });
+        Self { numbers, depth, width, strip_columns, leaf_depth: depth, slots: 1 }
+    }
+
+    /// Iterates over the strips. The last one is padded.
+    ///
+    /// # Panics
+    /// After [`into_int16`](Self::into_int16).
+    pub fn strips(
+        &mut self,
+    ) -> Strips<impl IndexedParallelIterator<Item = Strip<'_, f32>>, impl IndexedParallelIterator<Item = Strip<'_, u16>>>
+    {
+        let Self { depth, width, strip_columns, .. } = *self;
+        let Numbers::Float(FloatWeights { ref mut values, start }) = self.numbers else {
+            unreachable!("weights are written before they are rounded");
+        };
+        match values {
+            WeightValues::F32(values) => Strips::F32(split_strips(&mut values[start..], depth, width, strip_columns)),
+            WeightValues::F16(bits) | WeightValues::Bf16(bits) => {
+                Strips::Half(split_strips(&mut bits[start..], depth, width, strip_columns))
+            }
+        }
+    }
+
+    /// Packs a matrix `[depth, width]` in f32.
+    pub fn from_f32(values: &[f32], depth: usize, width: usize) -> Self {
+        let mut packed = Self::zeros(Dtype::F32, depth, width);
+        if let Strips::F32(strips) = packed.strips() {
+            fill_strips(strips, values, width);
+        }
+        packed
+    }
+
+    /// Divides the depth into this number of leaves. It must be a power of two, and a leaf a multiple of `UNROLL`.
+    pub fn with_leaves(self, leaves: usize) -> Self {
+        debug_assert!(leaves.is_power_of_two() && (leaves == 1 || self.depth.is_multiple_of(leaves * UNROLL)));
+        Self { leaf_depth: self.depth / leaves, slots: 1 + leaves.ilog2() as usize, ..self }
+    }
+
+    /// Rounds the weights to 16-bit integers. Rows are then rounded too when they are multiplied with them. The blocks
+    /// depend on the leaves, so [`with_leaves`](Self::with_leaves) comes first.
+    pub fn into_int16(self) -> Self {
+        let Numbers::Float(FloatWeights { ref values, start }) = self.numbers else { return self };
+        let strips = start..start + self.width.next_multiple_of(self.strip_columns) * self.depth;
+        let blocks = Blocks::new(self.depth, self.leaf_depth);
+        Self { numbers: Numbers::Int16(Int16Weights::round(values, strips, self.strip_columns, blocks)), ..self }
+    }
+
+    #[inline(always)]
+    fn chain_length(&self) -> usize {
+        match &self.numbers {
+            Numbers::Float(_) => CHAIN_LENGTH,
+            Numbers::Int16(weights) => weights.blocks.len,
+        }
+    }
+
+    #[inline(always)]
+    fn first_step(&self) -> ChainStep {
+        ChainStep { strip: 0, leaf: 0, index: 0, chain: 0..self.chain_length().min(self.leaf_depth) }
+    }
+
+    /// Returns the step after this one, for a number of strips. A chain passes over all strips before the next one
+    /// begins. The last step is followed by an empty chain.
+    #[inline(always)]
+    fn step_after(&self, step: &ChainStep, strips: usize) -> ChainStep {
+        let leaf_depth = self.leaf_depth;
+        let chain = step.chain.clone();
+        if step.strip + 1 < strips {
+            return ChainStep { strip: step.strip + 1, chain, ..*step };
+        }
+
+        let leaf = step.leaf + usize::from(chain.end == (step.leaf + 1) * leaf_depth);
+        let end = self.depth.min((leaf + 1) * leaf_depth).min(chain.end + self.chain_length());
+        ChainStep { strip: 0, leaf, index: step.index + 1, chain: chain.end..end }
+    }
+
+    /// Returns the slots that the chain of a step is added to. A leaf has the slot after those of all leaves that wait.
+    /// Its last chain is also added to the leaves that waited for this one.
+    #[inline(always)]
+    fn slots_of(&self, ChainStep { leaf, chain, .. }: &ChainStep) -> Range<usize> {
+        // one sum waits for each bit that is set in the number of the leaf
+        let leaf_slot = leaf.count_ones();
+        let is_first = chain.start == leaf * self.leaf_depth;
+        let is_last = chain.end == (leaf + 1) * self.leaf_depth;
+        let first = if is_last { leaf_slot - leaf.trailing_ones() } else { leaf_slot };
+        first as usize..leaf_slot as usize + usize::from(!is_first)
+    }
+
+    /// Multiplies `x` [rows, depth] with the weights: [rows, width].
+    ///
+    /// # Panics
+    /// If `x` has another depth.
+    pub fn multiply(&self, x: &PackedRows, to: &mut Activations) {
+        let to = to.reshape(x.0.rows(), self.width);
+        multiply(&[self], x.values_checked(self.depth), None, to);
+    }
+
+    /// Multiplies a range of rows of `x`, `[rows, depth]`, with the weights: [rows, width].
+    ///
+    /// # Panics
+    /// If `x` has another depth.
+    pub fn multiply_rows(&self, x: &PackedRows, rows: &Range<usize>) -> Vec<f32> {
+        // strips cannot be split
+        let first = rows.start / STRIP_ROWS * STRIP_ROWS;
+        let strips = first..rows.end.next_multiple_of(STRIP_ROWS).min(x.0.rows());
+
+        let mut product = vec![0.0; strips.len() * self.width];
+        let x = &x.values_checked(self.depth)[strips.start * self.depth..strips.end * self.depth];
+        multiply(&[self], x, None, &mut product);
+
+        product.truncate((rows.end - first) * self.width);
+        product.drain(..(rows.start - first) * self.width);
+        product
+    }
+
+    /// Computes the products of a task's rows with its strips of columns. The layout of `sums`
+    /// is `[slot][strip of columns][row][columns]`, and the results are in the first slot.
+    #[inline(always)]
+    fn accumulate<S: Simd>(&self, simd: S, task: &Task<'_>, sums: &mut [f32], widened: &mut WidenedBlock) {
+        let Self { depth, strip_columns: columns, .. } = *self;
+        let x = task.rows.floats;
+        let first_strip = task.columns.start / columns;
+        let rows = x.len() / depth;
+        let slot_len = sums.len() / self.slots;
+        let strips = slot_len / (rows * columns);
+        let tiles = rows.div_ceil(tile_rows(S::F32_LANES));
+
+        let mut step = self.first_step();
+        while !step.chain.is_empty() {
+            let next = self.step_after(&step, strips);
+            let values = &mut sums[step.strip * rows * columns..];
+            let sums = SumSlots { values, slot_len, added: self.slots_of(&step) };
+
+            match &self.numbers {
+                Numbers::Float(weights) => {
+                    let weights_of = |ChainStep { strip, chain, .. }: &ChainStep| {
+                        let first = weights.start + (first_strip + strip) * columns * depth;
+                        first + chain.start * columns..first + chain.end * columns
+                    };
+                    let next_weights = weights.values.cache_lines(weights_of(&next));
+                    // each tile prefetches an equal part of the next weights
+                    let ahead = CacheLines { count: next_weights.count.div_ceil(tiles), ..next_weights };
+                    let tile = MatmulTile { x, rows, depth, chain: &step.chain, sums, ahead };
+                    weights.add_chain(simd, weights_of(&step), tile, widened);
+                }
+                Numbers::Int16(weights) => {
+                    let ahead = weights.cache_lines(first_strip + next.strip, &next.chain);
+                    let weights = weights.block(first_strip + step.strip, step.index, &step.chain);
+                    let target = Target::Slots(sums);
+                    int16::add_product(simd, BlockProduct { x: task.rows.integers, weights, target, ahead });
+                }
+            }
+            step = next;
+        }
+    }
+}
+
+// === impl FloatWeights ===
+
+impl FloatWeights {
+    /// Multiplies all rows from a tile on with a range of the weights: one chain of one strip.
+    #[inline(always)]
+    fn add_chain<S: Simd>(
+        &self,
+        simd: S,
+        current: Range<usize>,
+        mut remaining: MatmulTile<'_>,
+        widened: &mut WidenedBlock,
+    ) {
+        let f16_instruction = match self.values {
+            WeightValues::F16(_) => f16::F16Instruction::detect(),
+            _ => None,
+        };
+
+        // weights of 16 bits are widened first, or by the first tile while it is computed
+        let widened = &mut widened.0[..current.len()];
+        let (weights, mut row) = match (&self.values, f16_instruction) {
+            (WeightValues::F32(values), _) => (&values[current], 0),
+            (WeightValues::F16(bits), None) => {
+                f16::widen(&bits[current], widened);
+                (&*widened, 0)
+            }
+            (WeightValues::F16(bits), Some(f16)) => {
+                let widen = move |from: &[u16], to: &mut [f32]| f16.widen(from, to);
+                let tile = remaining.tile_at::<S>(0);
+                f16.vectorize(simd, FirstTile { tile, weights: &bits[current], widened, widen });
+                (&*widened, STRIP_ROWS)
+            }
+            // the 16 registers of AVX2 cannot hold a whole tile and the conversion
+            (WeightValues::Bf16(bits), _) if S::REGISTER_COUNT <= 16 && remaining.rows >= STRIP_ROWS => {
+                widen_bf16(&bits[current], widened);
+                (&*widened, 0)
+            }
+            (WeightValues::Bf16(bits), _) => {
+                let tile = remaining.tile_at::<S>(0);
+                simd.vectorize(FirstTile { tile, weights: &bits[current], widened, widen: widen_bf16 });
+                (&*widened, STRIP_ROWS)
+            }
+        };
+
+        while row < remaining.rows {
+            row += remaining.tile_at::<S>(row).add(simd, weights);
+        }
+    }
+}
+
+/// Splits packed values into strips.
+fn split_strips<T: Send>(
+    values: &mut [T],
+    depth: usize,
+    width: usize,
+    strip_columns: usize,
+) -> impl IndexedParallelIterator<Item = Strip<'_, T>> {
+    let columns_of = move |strip: usize| strip * strip_columns..width.min((strip + 1) * strip_columns);
+    let strips = values[..width.next_multiple_of(strip_columns) * depth].par_chunks_mut((depth * strip_columns).max(1));
+    strips.enumerate().map(move |(strip, values)| Strip { columns: columns_of(strip), values })
+}
+
+/// Copies a matrix `[depth, width]` to its strips.
+fn fill_strips<'a, T: Copy + Send + Sync + 'a>(
+    strips: impl ParallelIterator<Item = Strip<'a, T>>,
+    values: &[T],
+    width: usize,
+) {
+    let depth = values.len() / width;
+    strips.for_each(|Strip { columns, values: strip }| {
+        let rows = strip.chunks_exact_mut(strip.len() / depth).zip(values.chunks_exact(width));
+        rows.for_each(|(to, from)| to[..columns.len()].copy_from_slice(&from[columns.clone()]));
+    });
+}
+
+/// Computes `activation(x times gate) * (x times up)` and packs the result for the next matmul.
+///
+/// # Panics
+/// If `x` has another depth.
+pub fn gated_matmul(gate_up: [&PackedWeights; 2], activation: Activation, x: &PackedRows, to: &mut PackedRows) {
+    let to = to.0.reshape(x.0.rows(), gate_up[0].width);
+    multiply(&gate_up, x.values_checked(gate_up[0].depth), Some(activation), to);
+}
+
+/// Computes `activation(gate) * up` and packs the result, like [`gated_matmul`]. Overwrites `gate`.
+pub fn gate_and_pack(activation: Activation, gate: &mut Activations, up: &Activations, to: &mut PackedRows) {
+    let task_len = task_rows(up.columns()) * up.columns();
+    gate.values_mut().par_chunks_mut(task_len).zip(up.values().par_chunks(task_len)).for_each(|(gate, up)| {
+        vectorised(
+            #[inline(always)]
+            || activate(activation, gate, up),
+        );
+    });
+    to.pack(gate);
+}
+
+/// Multiplies strips of rows with one matrix, or with two of the same shape and format whose results are gated.
+fn multiply(weights: &[&PackedWeights], x: &[f32], gated: Option<Activation>, to: &mut [f32]) {
+    let &PackedWeights { depth, width, strip_columns, .. } = weights[0];
+    let rows = x.len() / depth;
+    let blocks = rows.div_ceil(MAX_TASK_ROWS).max(1);
+    let block_rows = rows.div_ceil(blocks).next_multiple_of(tile_rows(strip_columns / STRIP_VECTORS));
+
+    let tasks_per_block = (TASKS_PER_THREAD * rayon::current_num_threads()).div_ceil(blocks);
+    let task_columns = (width / tasks_per_block)
+        .clamp(4 * strip_columns, MAX_TASK_COLUMNS / weights.len())
+        .next_multiple_of(strip_columns);
+    // a gated result is packed for the next matmul, which interleaves the rows of a strip
+    let interleaved_rows = if gated.is_some() { STRIP_ROWS } else { 1 };
+
+    let mut rounded = ROUNDED_ROWS.take();
+    if let Numbers::Int16(weights) = &weights[0].numbers {
+        rounded.round(x, weights.blocks);
+    }
+
+    let blocks = x.chunks((block_rows * depth).max(1)).zip(to.chunks_mut((block_rows * width).max(1)));
+    let mut tasks = Vec::new();
+    for (block, (floats, to)) in blocks.enumerate() {
+        let rows = TaskRows { floats, integers: rounded.strips(block * block_rows, floats.len() / depth) };
+        tasks.extend(split_columns(rows, to, width, task_columns, interleaved_rows));
+    }
+
+    tasks.into_par_iter().with_max_len(1).for_each(|task| {
+        BUFFERS.with_borrow_mut(|buffers| dispatch(TaskKernel { weights, gated, task, buffers }));
+    });
+    ROUNDED_ROWS.set(rounded);
+}
+
+/// The rows of a task.
+#[derive(Clone, Copy)]
+struct TaskRows<'a> {
+    /// Whole strips of [`PackedRows`].
+    floats: &'a [f32],
+    /// The same strips after rounding. They are written and read only for weights in integers.
+    integers: RowStrips<'a>,
+}
+
+/// A range of rows and a range of columns of a product.
+struct Task<'a> {
+    rows: TaskRows<'a>,
+    /// Range of columns, which begins at a strip.
+    columns: Range<usize>,
+    /// Output slices: one for each row, or one for each strip of rows if the output is [`PackedRows`].
+    output: Vec<&'a mut [f32]>,
+}
+
+/// Splits a block of rows into tasks of `task_columns` columns. `to` is the block's output, [rows, width].
+fn split_columns<'a>(
+    rows: TaskRows<'a>,
+    to: &'a mut [f32],
+    width: usize,
+    task_columns: usize,
+    interleaved_rows: usize,
+) -> Vec<Task<'a>> {
+    let new_task = |start: usize| Task { rows, columns: start..width.min(start + task_columns), output: Vec::new() };
+    let mut tasks: Vec<Task<'a>> = (0..width).step_by(task_columns).map(new_task).collect();
+
+    for rows in to.chunks_mut(interleaved_rows * width) {
+        let part_len = task_columns * (rows.len() / width);
+        for (task, part) in tasks.iter_mut().zip(rows.chunks_mut(part_len)) {
+            task.output.push(part);
+        }
+    }
+    tasks
+}
+
+/// A task with the weights and buffers that a thread computes it with.
+struct TaskKernel<'a> {
+    weights: &'a [&'a PackedWeights],
+    gated: Option<Activation>,
+    task: Task<'a>,
+    buffers: &'a mut TaskBuffers,
+}
+
+/// Buffers of a thread.
+#[derive(Default)]
+struct TaskBuffers {
+    /// Sums for each matrix, `[slot][strip of columns][row][columns of the strip]`.
+    sums: [Activations; 2],
+    widened: WidenedBlock,
+}
+
+thread_local! {
+    /// Kept between tasks, because new memory has to be cleared.
+    static BUFFERS: RefCell<Box<TaskBuffers>> = RefCell::default();
+    /// The input of the matmul that this thread has begun, kept for the same reason.
+    static ROUNDED_ROWS: Cell<Int16Rows> = Cell::default();
+}
+
+impl Default for WidenedBlock {
+    fn default() -> Self {
+        Self([0.0; CHAIN_LENGTH * STRIP_VECTORS * MAX_LANES])
+    }
+}
+
+// === impl TaskKernel ===
+
+impl WithSimd for TaskKernel<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn with_simd<S: Simd>(self, simd: S) {
+        let Self { weights, gated, mut task, buffers: TaskBuffers { sums, widened } } = self;
+        let columns = STRIP_VECTORS * S::F32_LANES;
+        let rows = task.rows.floats.len() / weights[0].depth;
+        let strips = task.columns.len().div_ceil(columns);
+
+        for (weights, sums) in weights.iter().zip(sums.iter_mut()) {
+            let sums = sums.reshape(weights.slots * strips * rows, columns);
+            weights.accumulate::<S>(simd, &task, sums, widened);
+        }
+
+        let [sums, ups] = sums;
+        let sums = sums.values_mut();
+        // the output is written in its own order, which the processor prefetches
+        match gated {
+            None => {
+                for (row, output) in task.output.iter_mut().enumerate() {
+                    for (strip, output) in output.chunks_mut(columns).enumerate() {
+                        copy::<S>(output, &sums[(strip * rows + row) * columns..][..output.len()]);
+                    }
+                }
+            }
+            Some(activation) => {
+                for (row, output) in (0..rows).step_by(STRIP_ROWS).zip(&mut task.output) {
+                    let tile_len = STRIP_ROWS.min(rows - row) * columns;
+                    for (strip, output) in output.chunks_mut(tile_len).enumerate() {
+                        let start = (strip * rows + row) * columns;
+                        let gates = &mut sums[start..][..tile_len];
+                        activate(activation, gates, &ups.values()[start..][..tile_len]);
+                        pack_strip(gates, columns, output);
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -89,6 +89,7 @@ fn kernels_that_do_not_load_are_refused_before_any_download() {
         ["none of sm_75, sm_80, sm_90, sm_100, sm_120", "supports only CUDA 13.0", "or build assay with nvcc 13.0"];
     assert_refused(&failing(222), &[], &too_new);
     assert_refused(&failing(223), &[], &["unset CUDA_DISABLE_PTX_JIT"]);
+    assert_refused(&failing(200), &[], &["development build", "make cuda"]);
     assert_refused(&failing(911), &[], &["the device is lost", "error 911"]);
 }
 

@@ -25,6 +25,7 @@ const ARCHITECTURES: &str = env!("KERNEL_ARCHITECTURES");
 
 // cuda.h
 const OUT_OF_MEMORY: u32 = 2;
+const INVALID_IMAGE: u32 = 200;
 const JIT_COMPILER_NOT_FOUND: u32 = 221;
 const UNSUPPORTED_PTX_VERSION: u32 = 222;
 const JIT_COMPILATION_DISABLED: u32 = 223;
@@ -62,6 +63,10 @@ impl KernelImage {
         let driver = self.driver;
         let remedy = match error.0 {
             OUT_OF_MEMORY => FREE_MEMORY_ADVICE.to_owned(),
+            // deploy/cuda/nvcc-standin writes only zeros
+            INVALID_IMAGE if FAT_BINARY.iter().all(|&byte| byte == 0) => {
+                "this is a development build without GPU kernels: build assay with `make cuda`".to_owned()
+            }
             UNSUPPORTED_PTX_VERSION => format!(
                 "this GPU is none of {ARCHITECTURES}, so the driver must compile the PTX of nvcc {NVCC_VERSION}, but \
                  it supports only CUDA {driver}: update the driver, or build assay with nvcc {driver}"

@@ -9,9 +9,11 @@ DEMO_MODEL := demo/word-problems
 DEMO_INPUT := docs/model-card.jsonl
 # the last released revision: upgrades start from it
 RELEASED = $(shell tail -n 1 tests/stored/releases.txt)
-# builds the command where that has to be, and prints its path
-BINARY := scripts/binary.sh --package assay
-DEMO_BINARY := scripts/stage.sh "build, which takes some minutes the first time" $(BINARY) --profile demo --no-default-features
+# these build the command where that has to be, and print its path
+BINARY := scripts/binary.sh
+RELEASE_BINARY := $(BINARY) --package assay --release
+DIST_BINARY := $(BINARY) --package assay --profile dist
+DEMO_BINARY := scripts/stage.sh "build, which takes some minutes the first time" $(BINARY)
 # benchmarks measure the build that users install
 BENCH := cargo bench --profile dist --package tests
 
@@ -28,15 +30,15 @@ demo: deps ## start a gateway and two shards, and score the model card's convers
 	echo "The binary is $$binary; a real model is --model owner/name, or its folder."
 
 demo-cluster: deps ## score a file through etcd, a gateway and two replicas, and kill a shard meanwhile; takes MODEL or REWARD, INPUT, DEVICE, and FLAGS of assay score
-	@scripts/deps.sh test; features=; \
-	if [[ "$(DEVICE)" == cuda* ]]; then NVCC=$$(deploy/cuda/tree.sh target/cuda); export NVCC; features=--features=cuda; fi; \
-	binary=$$($(DEMO_BINARY) $$features); \
+	@scripts/deps.sh test; \
+	if [[ "$(DEVICE)" == cuda* ]]; then KERNEL_NVCC=$$(deploy/cuda/tree.sh target/cuda); export KERNEL_NVCC; fi; \
+	binary=$$($(DEMO_BINARY)); \
 	scripts/demo-cluster.sh "$$binary" "$(or $(REWARD),$(MODEL),$(DEMO_MODEL))" "$(INPUT)" "$(DEVICE)" $(FLAGS)
 
-test: ## unit tests, golden scores and bits, commands, dialects, and a cluster with a killed rank; ONLY selects by name
+test: ## unit tests, golden scores and bits, commands, dialects, and a cluster with a killed rank; CRATE selects a crate, ONLY tests by name, and SUITE=all adds test-cluster
 	@scripts/deps.sh build test
 	@scripts/deps.sh compare || echo "not all results are compared with Python's" >&2
-	@scripts/test.sh quick $(ONLY)
+	@scripts/test.sh $(or $(SUITE),$(if $(CRATE)$(ONLY),all,quick)) $(ONLY)
 
 ##@ More demos
 
@@ -44,13 +46,13 @@ first-run: deps ## let GRPO hack the demo's reward, repair the model and promote
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL)
 
 fit-demo: deps ## fit a reward head to a real language model with 300 real pairs
-	@binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/fit-demo.sh "$$binary"
+	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/fit-demo.sh "$$binary"
 
 curate-demo: deps ## train with three sources of pairs, filter a fourth with the model, and train with all
-	@binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/curate-demo.sh "$$binary" $(DEMO_MODEL)
+	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/curate-demo.sh "$$binary" $(DEMO_MODEL)
 
 demo-model: deps ## train the model of the demo again, in target/demo-model
-	@binary=$$(scripts/stage.sh build $(BINARY) --release); demo/train.sh "$$binary" target/demo-model
+	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); demo/train.sh "$$binary" target/demo-model
 
 ##@ Build
 
@@ -108,8 +110,8 @@ test-docs: docs ## run the commands of the guides, and check that the generated 
 test-run: ## send the batches of trainers to hosts in network namespaces under faults, for MINUTES (30), in the order of SEED (1); needs root
 	@scripts/deps.sh build test
 	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh hosts
-	@NVCC="$(CURDIR)/deploy/cuda/nvcc-standin" ASSAY_RUN_MINUTES=$(or $(MINUTES),30) ASSAY_RUN_SEED=$(or $(SEED),1) \
-		scripts/stage.sh run cargo test --workspace --features tests/cuda --test tests -- cluster::run:: --nocapture
+	@ASSAY_RUN_MINUTES=$(or $(MINUTES),30) ASSAY_RUN_SEED=$(or $(SEED),1) \
+		scripts/stage.sh run scripts/dev-cargo.sh test --test tests -- cluster::run:: --nocapture
 
 test-slurm: deps ## run the guides' Slurm jobs on two nodes of a real Slurm, with TRL (6 GB), a requeue and a lost node; needs root and Debian 12; FLAGS are for pytest
 	@scripts/deps.sh test hosts; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-slurm.sh "$$binary" $(FLAGS)
@@ -118,9 +120,8 @@ test-upgrade: deps ## upgrade a cluster under load to this program from the last
 	@scripts/deps.sh test; scripts/test-upgrade.sh "$${BEFORE:-$(RELEASED)}"
 
 fuzz: deps ## give all parsers and loaders what is damaged at random: millions of times, on all cores
-	@export NVCC="$${NVCC:-$(CURDIR)/deploy/cuda/nvcc-standin}"; \
-	scripts/stage.sh build cargo test --workspace --features tests/cuda --lib --bins --no-run; \
-	TEST_DEPTH=fuzz cargo test --workspace --features tests/cuda --lib --bins fuzz_ -- --nocapture --test-threads 1
+	@scripts/stage.sh build scripts/dev-cargo.sh test --lib --bins --no-run
+	@TEST_DEPTH=fuzz scripts/dev-cargo.sh test --lib --bins fuzz_ -- --nocapture --test-threads 1
 
 test-clients: deps ## test the Python client against the command, the real trainers (14 GB to install) and the SDKs of others
 	@binary=$$(scripts/stage.sh build $(BINARY)); export ASSAY_BINARY="$$binary"; \
@@ -153,7 +154,7 @@ test-first-run: deps ## run first-run, and find the hacked responses on the stat
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
 
 test-27b: deps ## score with all 46 layers of the 27B in under 12 GB of memory (55 GB of disk, or DISK_GB); MODEL names the published one
-	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY) --release); scripts/test-27b.sh "$$binary"
+	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/test-27b.sh "$$binary"
 
 test-dist: ## install from dist/ in a new environment without Rust, and score; CHECKS may also name cuda and git
 	@tests/install/check.py $(CHECKS)
@@ -178,7 +179,7 @@ test-kube: ## install, upgrade and roll back the chart under load, on a real Kub
 # the second time as `make cuda` builds it, without what trials and tests add
 check-cuda: ## lint everything, what is for GPUs too, with kernels that $NVCC compiles, or a stand-in for it
 	@export NVCC="$${NVCC:-$(CURDIR)/deploy/cuda/nvcc-standin}"; \
-	cargo clippy --workspace --all-targets --all-features -- -D warnings; \
+	KERNEL_NVCC=$$NVCC scripts/dev-cargo.sh clippy --all-targets -- -D warnings; \
 	cargo clippy --package model --features cuda -- -D warnings
 
 test-ptx: deps ## run the compiled GPU kernels in an interpreter, also with planted faults (800 MB to install); CASES selects some
@@ -190,7 +191,7 @@ gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everyt
 ##@ Benchmarks
 
 bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
-	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \
 	scripts/deps.sh test; \
 	scripts/bench-peers.sh "$$binary"; \
 	PYTHONPATH=clients/python/src ASSAY_BINARY="$$binary" scripts/stage.sh "the Python client" \
@@ -208,21 +209,21 @@ bench-client: deps ## measure the Python client's processor time for each of 8,1
 	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src "$${PYTHON:-python3}" scripts/bench-client.py
 
 bench-select: deps ## measure the time and memory of assay select for ten million responses; needs 3 GB of disk
-	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); python3 scripts/bench-select.py "$$binary"
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 scripts/bench-select.py "$$binary"
 
 bench-watch: deps ## measure a gateway's processor time with and without a check; BEFORE is the path of another build
-	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); python3 scripts/bench-watch.py "$$binary" $(BEFORE)
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 scripts/bench-watch.py "$$binary" $(BEFORE)
 
 bench-disk: deps ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
-	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
 
 bench-start: deps ## measure downloads and the time to a first result; downloads 14 GB, python3 needs torch and transformers
-	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \
 	"$${PYTHON:-python3}" tests/benches/start/download.py "$$binary"; \
 	"$${PYTHON:-python3}" tests/benches/start/first_score.py "$$binary" $(BEFORE)
 
 bench-judges: deps ## measure how well three small models judge, and whether reasoning helps (13 GB to install); RESPONSES sets the size of that
-	@binary=$$(scripts/stage.sh build $(BINARY) --profile dist); \
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \
 	"$${PYTHON:-python3}" tests/benches/judges/measure.py --assay "$$binary"; \
 	model=HuggingFaceTB/SmolLM2-1.7B-Instruct; scripts/with-engine.sh vllm $$model tests/benches/judges/measure.py \
 	--assay "$$binary" --engine http://127.0.0.1:8000 --models $$model --responses $(or $(RESPONSES),16) \

@@ -9,4 +9,4 @@ build=$PWD/target/before/build
 git worktree remove --force "$tree" 2>/dev/null || true
 git worktree add --detach "$tree" "$1" >&2
 trap 'git worktree remove --force "$tree"' EXIT
-(cd "$tree" && CARGO_TARGET_DIR=$build scripts/stage.sh "build $1" scripts/binary.sh --package assay --profile demo)
+(cd "$tree" && CARGO_TARGET_DIR=$build scripts/stage.sh "build $1" scripts/binary.sh --package assay)

@@ -2,12 +2,9 @@
 # Check format and lints, and run the quick unit tests of changed crates and of all crates that depend on them.
 #
 #     scripts/check.sh [REVISION]     changed since the last common revision with this one, by default with main
-#
-# Cargo builds crates again if the set of features changes. So this builds the whole workspace as scripts/test.sh does,
-# and then runs only some of the test programs.
 set -euo pipefail
 
-stage=scripts/stage.sh root=$PWD
+stage=scripts/stage.sh
 
 main_branch() {
     local branch
@@ -21,7 +18,8 @@ changed_crates() { # revision
     { git diff --name-only "$1" && git ls-files --others --exclude-standard; } | while read -r path; do
         case $path in
             proto/*) echo crates/proto ;;
-            Cargo.*) git ls-files '*/Cargo.toml' | xargs -n 1 dirname ;;
+            Cargo.*) printf '%s\n' crates/* services/* ;;
+            tests/cudarc/* | tests/hf-hub/*) continue ;; # outside of the workspace
         esac
         while [[ $path == */* ]]; do
             path=${path%/*}
@@ -33,23 +31,16 @@ changed_crates() { # revision
     done | sort -u
 }
 
-with_dependents() { # folders...
+with_dependents() { # folders...; prints the names of crates
     local folder name
     for folder in "$@"; do
         name=$(sed -n '/^name = /{s/.*"\(.*\)"/\1/p;q;}' "$folder/Cargo.toml")
         cargo tree --workspace --invert "$name" --prefix none --format '{p}' || exit
-    done | sed -n 's|.* (\(/[^)]*\)).*|\1|p' | sort -u
-}
-
-test_programs() { # reads cargo's messages; prints the folder of a crate and a program in each line
-    grep '"overflow_checks":[a-z]*,"test":true}' |
-        sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"executable":"\([^"]*\)".*|\1 \2|p'
+    done | sed -n 's| .* (/[^)]*).*||p' | sort -u
 }
 
 $stage format cargo fmt --all --check
-# the same stand-in for nvcc as in `make lint` and `make test`, so that nothing is built again
-export NVCC=$PWD/deploy/cuda/nvcc-standin
-$stage clippy cargo clippy --workspace --all-targets --all-features -- -D warnings
+$stage clippy scripts/dev-cargo.sh clippy --all-targets -- -D warnings
 
 branch=${1:-$(main_branch)}
 since=$(git merge-base HEAD "$branch")
@@ -60,15 +51,11 @@ status=0
 if [ ${#changed[@]} -gt 0 ]; then
     crates=$(with_dependents "${changed[@]}")
     scripts/deps.sh test
-    build=(cargo test --workspace --features tests/cuda --lib --bins --no-run)
-    messages=$($stage build "${build[@]}" --message-format json-render-diagnostics)
-    while read -r folder program; do
-        grep -qxF "$folder" <<<"$crates" || continue
-        name="unit tests of ${folder#"$root/"}"
-        (cd "$folder" && "$root/$stage" "$name" "$program" --quiet --skip slow:: --skip timed:: </dev/null) ||
-            status=1
-    done < <(test_programs <<<"$messages")
+    for crate in $crates; do
+        # these two have no quick unit tests
+        [[ $crate != tests && $crate != simulation ]] || continue
+        CRATE=$crate $stage "unit tests of $crate" scripts/test.sh quick || status=1
+    done
 fi
-echo "==> $SECONDS s. Left to .ci/run: the tests in tests/, the modules slow and timed, examples," \
-    "licenses, and lints without CUDA" >&2
+echo "==> $SECONDS s. The tests in tests/ have not run: \`make test\` has the quick ones" >&2
 exit $status

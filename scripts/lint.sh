@@ -32,7 +32,7 @@ lint_without_compiler >"$log" 2>&1 &
 background=$!
 trap finish EXIT
 
-NVCC=$standin $stage clippy cargo clippy --workspace --all-targets --all-features -- -D warnings
+$stage clippy scripts/dev-cargo.sh clippy --all-targets -- -D warnings
 RUSTDOCFLAGS="-D warnings" NVCC=$standin $stage rustdoc cargo doc --workspace --all-features --no-deps --document-private-items
 # code that only CUDA or the research commands use must not be dead code without them
 targets=(--all-targets)

@@ -50,7 +50,7 @@ once python "${PACKAGES[*]}" environment python "${PACKAGES[@]}"
 once checkov "${CHECKOV_PACKAGES[*]}" environment checkov "${CHECKOV_PACKAGES[@]}"
 exec 9>&-
 export HELM=$tools/helm/helm/helm CHECKOV=$tools/checkov/bin/checkov GRAFANA_TYPES=$tools/grafana/node_modules
-ASSAY=${ASSAY:-$(scripts/stage.sh build scripts/binary.sh --package assay --profile demo)}
+ASSAY=${ASSAY:-$(scripts/stage.sh build scripts/binary.sh)}
 export ASSAY
 # tests that share containers run in the same worker
 scripts/stage.sh "chart, rules, images" "$tools/python/bin/python" -m pytest -p no:cacheprovider --tb short -rs \

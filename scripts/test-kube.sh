@@ -46,7 +46,7 @@ stop() {
 tests/kube/cluster.sh check
 scripts/deps.sh test lint
 fetch_tools
-program=${ASSAY:-$(scripts/stage.sh build scripts/binary.sh --package assay --profile demo)}
+program=${ASSAY:-$(scripts/stage.sh build scripts/binary.sh)}
 before=${ASSAY_BEFORE:-$(scripts/binary-of.sh "$released")}
 
 trap stop EXIT

@@ -30,7 +30,7 @@ fi
 NVCC=$(deploy/cuda/tree.sh target/cuda)
 export NVCC
 # the test is built too, so that dependencies have the same features as in `make test` and are not built again
-messages=$($stage build cargo build --workspace --features tests/cuda --bin assay --bin gpu --test tests \
+messages=$(KERNEL_NVCC=$NVCC $stage build scripts/dev-cargo.sh build --bin assay --bin gpu --test tests \
     --message-format json-render-diagnostics)
 assay=$(sed -n 's|.*"executable":"\([^"]*/assay\)".*|\1|p' <<<"$messages")
 gpu=$(sed -n 's|.*"executable":"\([^"]*/gpu\)".*|\1|p' <<<"$messages")

@@ -15,7 +15,5 @@ if [ ! -x "$before" ]; then
     git archive "$before" clients/python/src | tar --extract --directory "$SOURCE_BEFORE"
     before=$(scripts/binary-of.sh "$before")
 fi
-# the build of `make test`
-export NVCC=$PWD/deploy/cuda/nvcc-standin
-ASSAY_BEFORE=$(realpath "$before") scripts/stage.sh upgrade cargo test --workspace --features tests/cuda --test tests -- \
+ASSAY_BEFORE=$(realpath "$before") scripts/stage.sh upgrade scripts/dev-cargo.sh test --test tests -- \
     rolling_restart after_an_upgrade --nocapture --test-threads 1

@@ -11,7 +11,5 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 mkdir -p "tests/stored/$revision"
 touch "tests/stored/$revision/differences.txt"
-# the build of `make test`
-export NVCC=${NVCC:-$PWD/deploy/cuda/nvcc-standin}
-COMMIT_RELEASE=$revision ASSAY_TESTED=$program cargo test --workspace --features tests/cuda --test tests -- _the_releases --nocapture
+COMMIT_RELEASE=$revision ASSAY_TESTED=$program scripts/dev-cargo.sh test --test tests -- _the_releases --nocapture
 grep -qsxF "$revision" tests/stored/releases.txt || echo "$revision" >>tests/stored/releases.txt

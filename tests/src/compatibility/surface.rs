@@ -17,7 +17,7 @@ use tests::{golden, repo_root};
 use crate::support::assay::assay;
 use crate::support::up::{UpServer, get};
 
-const COMMIT_COMMAND: &str = "COMMIT_SURFACE=1 cargo test -p tests --test tests -- surface";
+const COMMIT_COMMAND: &str = "COMMIT_SURFACE=1 make test CRATE=tests ONLY=surface";
 
 fn read(path: &str) -> String {
     fs::read_to_string(repo_root().join(path)).unwrap()

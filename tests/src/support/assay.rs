@@ -42,41 +42,21 @@ pub(crate) fn binary() -> &'static Path {
 }
 
 /// Builds the binary and returns its path.
-///
-/// The build covers the whole workspace and a test beside the binary. Dependencies then have the same features as for
-/// `cargo test`, including those of `dev-dependencies`, and are not built again.
 fn build_binary() -> PathBuf {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--quiet", "--offline", "--workspace", "--bin", "assay", "--test", "tests"]);
-    cargo.args(["--message-format", "json-render-diagnostics"]).current_dir(repo_root()).stderr(Stdio::inherit());
-    if cfg!(feature = "cuda") {
-        cargo.args(["--features", "tests/cuda"]);
-        // same variables as for the tests; the fakes of tests/gpu have their own kernels, so a stand-in for nvcc is
-        // sufficient
-        if !std::env::vars_os().any(|(name, _)| name == "NVCC") {
-            cargo.env("NVCC", repo_root().join("deploy/cuda/nvcc-standin"));
-        }
-    }
+    let mut script = Command::new(repo_root().join("scripts/binary.sh"));
+    script.current_dir(repo_root()).stderr(Stdio::inherit());
 
     // variables about the test's own package would make build scripts run again
     for (name, _) in std::env::vars_os() {
         let is_about_package = |name: &str| PACKAGE_VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         if name.to_str().is_some_and(is_about_package) {
-            cargo.env_remove(name);
+            script.env_remove(name);
         }
     }
-    if !cfg!(debug_assertions) {
-        cargo.arg("--release");
-    }
 
-    let build = cargo.output().unwrap();
+    let build = script.output().unwrap();
     assert!(build.status.success(), "the binary does not build");
-
-    // cargo's messages have the path, because the target folder can be configured
-    let messages = build.stdout.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice(line).ok());
-    let binaries = messages.filter(|message: &Value| message["target"]["name"] == "assay");
-    let mut paths = binaries.filter_map(|message| message["executable"].as_str().map(PathBuf::from));
-    paths.next_back().expect("cargo says where the binary is")
+    String::from_utf8(build.stdout).unwrap().trim_end().into()
 }
 
 /// Returns a command that runs the binary with these arguments, without this process's environment and without GPUs.

@@ -1,6 +1,6 @@
 """The names of the columns that a gateway reads."""
 
-# Generated from crates/conversation/src/reader/names.rs: COMMIT_SURFACE=1 cargo test -p conversation python
+# Generated from crates/conversation/src/reader/names.rs: COMMIT_SURFACE=1 make test CRATE=conversation ONLY=python
 
 ALIASES: dict[str, tuple[str, ...]] = {
     "messages": (

@@ -6,7 +6,7 @@ use std::fs;
 use super::*;
 
 const PYTHON_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/python/src/assay_reward/column_names.py");
-const COMMIT_COMMAND: &str = "COMMIT_SURFACE=1 cargo test -p conversation python";
+const COMMIT_COMMAND: &str = "COMMIT_SURFACE=1 make test CRATE=conversation ONLY=python";
 
 /// Writes a tuple as Python's formatter does.
 fn tuple(names: &[&str], indentation: &str) -> String {

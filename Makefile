@@ -79,10 +79,14 @@ clean: ## remove what was built
 fmt: ## format the code
 	@cargo fmt --all
 
-check: deps ## format, lints, and quick unit tests of changed crates; SINCE=revision compares with it instead of main
+tidy: ## check the format, imports, the map of crates and links, in seconds
+	@scripts/deps.sh build tidy
+	@scripts/stage.sh tidy scripts/tidy.sh
+
+check: tidy ## tidy, clippy, and quick unit tests of changed crates; SINCE=revision compares with it instead of main
 	@scripts/check.sh $(SINCE)
 
-lint: ## format, lints, licenses, and changed CUDA kernels through nvcc
+lint: tidy ## tidy, lints, licenses, and changed CUDA kernels through nvcc
 	@scripts/deps.sh build test lint
 	@scripts/lint.sh
 

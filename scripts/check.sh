@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Check format and lints, and run the quick unit tests of changed crates and of all crates that depend on them.
+# Run clippy, and the quick unit tests of changed crates and of all crates that depend on them.
 #
 #     scripts/check.sh [REVISION]     changed since the last common revision with this one, by default with main
 set -euo pipefail
@@ -39,7 +39,6 @@ with_dependents() { # folders...; prints the names of crates
     done | sed -n 's| .* (/[^)]*).*||p' | sort -u
 }
 
-$stage format cargo fmt --all --check
 $stage clippy scripts/dev-cargo.sh clippy --all-targets -- -D warnings
 
 branch=${1:-$(main_branch)}

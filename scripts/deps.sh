@@ -2,7 +2,7 @@
 # Check for the programs that a stage needs, and install missing ones with apt on Debian and Ubuntu or brew on macOS.
 # Without a package manager or the right to use it, print one line for each missing program.
 #
-#     scripts/deps.sh [build] [test] [lint] [compare] [page] [hosts] [deploy] [wheel] [arm]
+#     scripts/deps.sh [build] [tidy] [test] [lint] [compare] [page] [hosts] [deploy] [wheel] [arm]
 #
 # Only tests that compare results with Python's need `compare`, and only those of the status page need `page`. Without
 # these programs the tests are skipped, but fail in CI.
@@ -14,7 +14,8 @@ build | cc       | build-essential   | -
 build | cargo    | -                 | -
 build | protoc   | protobuf-compiler | protobuf
 build | protoc   | libprotobuf-dev   | -
-test  | c++      | build-essential   | -
+build | c++      | build-essential   | -
+tidy  | python3  | python3           | python
 test  | etcd     | etcd-server       | etcd
 test  | etcdctl  | etcd-client       | etcd
 test  | python3  | python3           | python

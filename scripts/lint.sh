@@ -9,7 +9,6 @@ export PIP_COMPILE=0
 
 lint_without_compiler() {
     $stage "lints of shell and Python code" scripts/lint-scripts.sh
-    $stage "names in rules, dashboards and the chart" python3 tests/deploy/test_names.py
     $stage "links of the manual" scripts/docs.sh site
     $stage "bans, licenses and sources" scripts/cargo-deny.sh --workspace --log-level error check bans licenses sources
 }
@@ -23,8 +22,6 @@ finish() {
 }
 
 is_quick() { [ "${TEST_DEPTH:-quick}" = quick ]; }
-
-$stage format cargo fmt --all --check
 
 # these mostly download or use one core, so they run beside the compiler
 log=$(mktemp)

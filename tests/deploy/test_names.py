@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that names in several files are consistent. Needs only Python: `make lint` runs this file as a program."""
+"""Checks that names in several files are consistent. Needs only Python: `make tidy` runs this file as a program."""
 import json
 import re
 from pathlib import Path

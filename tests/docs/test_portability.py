@@ -1,35 +1,12 @@
-"""Tests that the README's commands need only what macOS has: bash 3.2, and sed and grep without GNU's extensions."""
+"""Runs the scripts of the README's demos, also with a sed that lacks GNU's extensions, as on macOS."""
 
 import json
 import os
-import re
 import shutil
 import subprocess
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).resolve().parents[2]
-# shellcheck knows neither versions of bash nor the flags of other programs
-EXTENSIONS = {
-    "builtins of bash 4": r"\b(mapfile|readarray|coproc|wait -n|(declare|local) -[Agn])\b",
-    "expansions of bash 4": r"\$\{\w+(\^|,|@[A-Za-z]|\[-)",
-    "operators of bash 4": r"&>>|\|&|;&|\[\[ -v ",
-    "GNU's basic expressions": r"\b(sed|grep)( -[a-z]+)* '[^']*\\[?+|bsw]",
-    "GNU's flags": r"\b(sed -i|sed -z|grep -\w*P|stat -c|date -d|xargs -d)\b",
-}
-
-
-@pytest.mark.parametrize("extension", EXTENSIONS)
-def test_scripts_use_no_extension(extension: str) -> None:
-    scripts = [ROOT / "Makefile", ROOT / ".ci/run", *ROOT.glob("scripts/*.sh"), *ROOT.glob("deploy/*/*.sh")]
-    uses = [
-        f"{script.relative_to(ROOT)}:{number}"
-        for script in scripts
-        for number, line in enumerate(script.read_text().splitlines(), 1)
-        if not line.lstrip().startswith("#") and re.search(EXTENSIONS[extension], line)
-    ]
-    assert uses == []
 
 
 def test_the_demo_scores_with_a_posix_sed(tmp_path: Path) -> None:

@@ -12,7 +12,6 @@ mod checkpoints;
 mod cluster;
 mod commands;
 mod compatibility;
-mod conventions;
 #[cfg(all(feature = "cuda", target_os = "linux"))]
 mod gpu;
 mod inputs;

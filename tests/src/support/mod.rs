@@ -23,7 +23,6 @@ pub(crate) mod prefix_pool;
 #[cfg(target_os = "linux")]
 pub(crate) mod process;
 pub(crate) mod replica;
-pub(crate) mod sources;
 pub(crate) mod tools;
 pub(crate) mod up;
 pub(crate) mod workdir;

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::{EOS_PAD, GOLDEN, golden};
+use tidy::assert_no_problems;
 
 use super::store::{Difference, Release};
 use crate::support::assay::{assay, command};
 use crate::support::folder::{ModelFolder, WEIGHTS, question};
 use crate::support::heads::{HEADS, with_head};
-use crate::support::sources::assert_no_problems;
 use crate::support::up::UpServer;
 
 /// The names that a program gives to a model.

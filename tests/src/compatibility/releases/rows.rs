@@ -7,11 +7,11 @@ use std::fs;
 use proto::v1::reward_service_client::RewardServiceClient;
 use serde::de::DeserializeOwned;
 use tests::golden;
+use tidy::assert_no_problems;
 
 use super::routes::{Answer, Case, DialectRoute, REFUSED, through_files};
 use super::store::{Difference, Release, stored_path};
 use crate::support::http::dialect_paths;
-use crate::support::sources::assert_no_problems;
 use crate::support::up::UpServer;
 
 /// The answers of one program for one model, by case and route.

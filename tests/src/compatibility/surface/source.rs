@@ -3,12 +3,10 @@
 
 use std::fs;
 
-use crate::support::sources;
-
 /// Returns the name and the text of each Rust file below a folder, without tests.
 pub(super) fn files(folder: &str) -> Vec<(String, String)> {
     let is_wanted = |path: &str| path.starts_with(folder) && path.ends_with(".rs") && !path.contains("/tests");
-    let wanted = sources::files().into_iter().filter(|(path, _)| is_wanted(path));
+    let wanted = tidy::files().into_iter().filter(|(path, _)| is_wanted(path));
     let name = |path: &str| path.trim_end_matches(".rs").rsplit('/').next().unwrap_or_default().to_owned();
     wanted.map(|(path, file)| (name(&path), fs::read_to_string(file).unwrap())).collect()
 }

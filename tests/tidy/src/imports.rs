@@ -2,15 +2,22 @@
 //! items of its parent.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 
-use super::tidy::crate_folders;
-use crate::support::sources::{assert_no_problems, sources};
+use crate::crate_map::crate_folders;
+use crate::{assert_no_problems, files};
 
 /// The source of each module of a crate, by its path.
 type Modules<'a> = BTreeMap<Vec<&'a str>, String>;
 
 /// The modules that each module imports.
 type ImportGraph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
+
+/// Returns the names and texts of all Rust files.
+fn sources() -> Vec<(String, String)> {
+    let rust = files().into_iter().filter(|(name, _)| name.ends_with(".rs"));
+    rust.filter_map(|(name, path)| Some((name, fs::read_to_string(path).ok()?))).collect()
+}
 
 /// Returns the modules in a crate's source folder, without tests and comments.
 fn modules<'a>(sources: &'a [(String, String)], folder: &str) -> Modules<'a> {

@@ -1,22 +1,32 @@
-//! Finds the source files of the repository, and reports their problems.
+//! Finds the source files of the repository. The tests of this crate check the rules for them that no linter knows.
+//!
+//! It depends on no crate of the product, so that `make tidy` takes seconds. `test_text.py` checks links and scripts.
+#![allow(clippy::unwrap_used, reason = "a test panics on the first failure")]
+
+#[cfg(test)]
+mod crate_map;
+#[cfg(test)]
+mod features;
+#[cfg(test)]
+mod imports;
+#[cfg(test)]
+mod placement;
+#[cfg(test)]
+mod versions;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use tests::{EOS_PAD, GOLDEN, MULTI_QUERY, golden, repo_root};
-
-/// Returns the names and texts of all Rust files.
-pub(crate) fn sources() -> Vec<(String, String)> {
-    let rust = files().into_iter().filter(|(name, _)| name.ends_with(".rs"));
-    rust.filter_map(|(name, path)| Some((name, fs::read_to_string(path).ok()?))).collect()
+fn repo_root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().to_owned()
 }
 
-pub(crate) fn relative(path: &Path, root: &Path) -> String {
+fn relative(path: &Path, root: &Path) -> String {
     path.strip_prefix(root).unwrap_or(path).to_string_lossy().replace('\\', "/")
 }
 
 /// Returns the files that people wrote, with their paths from the root.
-pub(crate) fn files() -> Vec<(String, PathBuf)> {
+pub fn files() -> Vec<(String, PathBuf)> {
     let root = repo_root();
     let mut folders = vec![root.clone()];
     let mut found = Vec::new();
@@ -28,11 +38,8 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
             let is_hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github" | ".cargo");
             let is_generated =
                 name == "target" || path.join("pyvenv.cfg").exists() || path.join("CACHEDIR.TAG").exists();
-            let is_data = GOLDEN
-                .iter()
-                .chain([&EOS_PAD, &MULTI_QUERY, &"adapters", &"encoders"])
-                .any(|checkpoint| path == golden(checkpoint));
-            if is_hidden || is_generated || is_data {
+            let is_checkpoint = name.starts_with("tests/golden/") && path.is_dir();
+            if is_hidden || is_generated || is_checkpoint {
                 continue;
             }
 
@@ -48,6 +55,6 @@ pub(crate) fn files() -> Vec<(String, PathBuf)> {
 
 /// Fails the test with a list of the problems, if there are any.
 #[track_caller]
-pub(crate) fn assert_no_problems(found: &[String]) {
+pub fn assert_no_problems(found: &[String]) {
     assert!(found.is_empty(), "\n  {}\n", found.join("\n  "));
 }

@@ -1,0 +1,90 @@
+"""Checks links, and that scripts need only what macOS has. It uses the standard library, so that it starts at once."""
+
+import re
+import subprocess
+import unittest
+from functools import cache
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+# links in the messages of 0.4.0; tests/deploy/test_names.py checks those of alerts
+RELEASED_LINKS = """
+    guide/cluster.md#start-etcd guide/cluster.md#start-shards-and-gateways guide/kubernetes.md#2-a-model guide/tenants.md
+    reference/api.md#dialects reference/api.md#what-is-open reference/cluster.md#ports reference/cluster.md#tls
+    reference/models.md#trainers reference/training.md#recipes runbook.md#back-up-and-restore-etcd runbook.md#gpu-errors
+    upgrade.md#scores-to-compute-again
+""".split()
+# shellcheck knows neither versions of bash nor the flags of other programs
+EXTENSIONS = {
+    "builtins of bash 4": r"\b(mapfile|readarray|coproc|wait -n|(declare|local) -[Agn])\b",
+    "expansions of bash 4": r"\$\{\w+(\^|,|@[A-Za-z]|\[-)",
+    "operators of bash 4": r"&>>|\|&|;&|\[\[ -v ",
+    "GNU's basic expressions": r"\b(sed|grep)( -[a-z]+)* '[^']*\\[?+|bsw]",
+    "GNU's flags": r"\b(sed -i|sed -z|grep -\w*P|stat -c|date -d|xargs -d)\b",
+}
+
+
+def git(*arguments: str) -> list[str]:
+    return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True).splitlines()
+
+
+@cache
+def prose(page: Path) -> str:
+    """Returns a page with empty lines in place of its code blocks."""
+    text = page.read_text(encoding="utf-8")
+    return re.sub(r"^ *```.*?^ *```", lambda block: "\n" * block[0].count("\n"), text, flags=re.DOTALL | re.MULTILINE)
+
+
+def has_target(link: str, page: Path = ROOT / "README.md") -> bool:
+    """Returns true if the file of a link on this page exists, and has the linked section."""
+    path, _, anchor = link.partition("#")
+    target = page.parent / path if path else page
+    if not target.exists():
+        return False
+    if not anchor or target.suffix != ".md":
+        return True
+    headings = re.findall(r"^#+ (.*)", prose(target).lower(), re.MULTILINE)
+    return anchor in [re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings]
+
+
+class TextTests(unittest.TestCase):
+    def assert_none(self, problems: list[str]) -> None:
+        if problems:
+            self.fail("".join(f"\n  {problem}" for problem in problems))
+
+    def test_links_of_pages_lead_to_current_sections(self) -> None:
+        self.assert_none([
+            f"{name}:{number}: {link} does not exist"
+            for name in git("grep", "--untracked", "-lF", "](", "--", "*.md")
+            for number, line in enumerate(prose(ROOT / name).splitlines(), 1)
+            for link in re.findall(r"\]\(([^):\s]+)\)", re.sub(r"`[^`]*`", "", line))
+            if not has_target(link, ROOT / name)
+        ])
+
+    def test_links_in_code_lead_to_current_sections(self) -> None:
+        found = git("grep", "--untracked", "-IonE", r"docs/[a-z/-]+\.md(#[a-z0-9-]+)?", ":!docs/mkdocs.yml")
+        self.assert_none([f"{place} does not exist" for place in found if not has_target(place.split(":")[-1])])
+
+    def test_links_of_released_messages_lead_on(self) -> None:
+        broken = [link for link in RELEASED_LINKS if not has_target(f"docs/{link}")]
+        self.assert_none([f"docs/{link} must stay, because a released program prints it" for link in broken])
+
+    def test_the_contents_list_every_guide_and_reference_page(self) -> None:
+        docs = ROOT / "docs"
+        pages = [page.relative_to(docs) for page in [*docs.glob("guide/*.md"), *docs.glob("reference/**/*.md")]]
+        contents = prose(docs / "README.md")
+        self.assert_none([f"docs/README.md has no link to {page}" for page in pages if f"]({page})" not in contents])
+
+    def test_scripts_use_no_extension(self) -> None:
+        scripts = [ROOT / "Makefile", ROOT / ".ci/run", *ROOT.glob("scripts/*.sh"), *ROOT.glob("deploy/*/*.sh")]
+        self.assert_none([
+            f"{script.relative_to(ROOT)}:{number}: macOS lacks {extension}"
+            for script in scripts
+            for number, line in enumerate(script.read_text().splitlines(), 1)
+            for extension, pattern in EXTENSIONS.items()
+            if not line.lstrip().startswith("#") and re.search(pattern, line)
+        ])
+
+
+if __name__ == "__main__":
+    unittest.main()

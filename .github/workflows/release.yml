@@ -30,12 +30,12 @@ jobs:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # the last release is built from its commit
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
         with:
           components: clippy, rustfmt
       - uses: taiki-e/install-action@v2
         with:
-          tool: cargo-deny,cargo-nextest
+          tool: cargo-deny@0.19.0,cargo-nextest@0.9.132
       - run: bash .ci/run
       - run: make test-upgrade
 
@@ -54,7 +54,7 @@ jobs:
           - { platform: macos-arm64, runner: macos-15, checks: wheel, untested: true }
     steps:
       - uses: actions/checkout@v5
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
       - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
@@ -73,7 +73,7 @@ jobs:
     needs: version
     runs-on: ubuntu-24.04
     # rented machines often have an older glibc than the runner
-    container: rust:1-bookworm
+    container: rust:1.95.0-bookworm
     timeout-minutes: 90
     env:
       PIP_BREAK_SYSTEM_PACKAGES: "1"
@@ -100,7 +100,7 @@ jobs:
         target: [cpu, cuda]
     steps:
       - uses: actions/checkout@v5
-      - uses: dtolnay/rust-toolchain@stable
+      - uses: dtolnay/rust-toolchain@1.95.0
       - name: build
         run: TARGETS=${{ matrix.target }} REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" make --silent images | tee "$RUNNER_TEMP/images"
         shell: bash

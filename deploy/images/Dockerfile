@@ -1,8 +1,8 @@
 # Images of Assay: target `cpu` for gateways and for shards on CPUs, `cuda` for shards on NVIDIA GPUs. `make images`
 # builds them. With BINARY=given, nothing is compiled: the programs are target/images/assay and
 # target/images/assay-cuda.
-ARG BUILD_IMAGE=docker.io/library/rust:1-bookworm
-ARG RUNTIME_IMAGE=docker.io/library/debian:bookworm-slim
+ARG BUILD_IMAGE=docker.io/library/rust:1.95.0-bookworm
+ARG RUNTIME_IMAGE=docker.io/library/debian:12.13-slim
 ARG BINARY=built
 # the major version of CUDA whose libraries the image has: 13 needs driver 580, and 12 needs driver 570
 ARG CUDA=13

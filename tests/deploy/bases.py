@@ -34,7 +34,7 @@ def runtime_base():
 
 def build_base(runtime):
     """Returns an image with Rust: the official one, or if it cannot be pulled, `runtime` with this machine's Rust."""
-    image = "docker.io/library/rust:1-bookworm"
+    image = "docker.io/library/rust:1.95.0-bookworm"
     if subprocess.run(["docker", "pull", "--quiet", image], capture_output=True).returncode == 0:
         container = docker("create", image)
     else:

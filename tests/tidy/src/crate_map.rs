@@ -241,6 +241,9 @@ fn every_crate_is_private_and_takes_the_workspace_lints() {
         if !text.contains("[lints]\nworkspace = true") {
             problems.push(format!("{manifest}: [lints] workspace = true is missing"));
         }
+        if !text.contains("rust-version.workspace = true") {
+            problems.push(format!("{manifest}: rust-version.workspace = true is missing"));
+        }
         if package.published {
             problems.push(format!("{manifest}: publish.workspace = true is missing"));
         }

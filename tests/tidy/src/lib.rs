@@ -35,7 +35,8 @@ pub fn files() -> Vec<(String, PathBuf)> {
             let path = entry.unwrap().path();
             let name = relative(&path, &root);
 
-            let is_hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github" | ".cargo");
+            let is_hidden =
+                name.starts_with('.') && ![".ci", ".github", ".cargo"].iter().any(|own| name.starts_with(own));
             let is_generated =
                 name == "target" || path.join("pyvenv.cfg").exists() || path.join("CACHEDIR.TAG").exists();
             let is_checkpoint = name.starts_with("tests/golden/") && path.is_dir();

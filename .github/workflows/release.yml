@@ -100,7 +100,6 @@ jobs:
         target: [cpu, cuda]
     steps:
       - uses: actions/checkout@v5
-      - uses: dtolnay/rust-toolchain@1.95.0
       - name: build
         run: TARGETS=${{ matrix.target }} REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" make --silent images | tee "$RUNNER_TEMP/images"
         shell: bash

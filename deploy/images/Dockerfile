@@ -1,6 +1,6 @@
 # Images of Assay: target `cpu` for gateways and for shards on CPUs, `cuda` for shards on NVIDIA GPUs. `make images`
-# builds them. With BINARY=given, nothing is compiled: the programs are target/images/assay and
-# target/images/assay-cuda.
+# builds and labels them, and `docker build --file deploy/images/Dockerfile .` builds the first. With BINARY=given,
+# nothing is compiled: the programs are target/images/assay and target/images/assay-cuda.
 ARG BUILD_IMAGE=docker.io/library/rust:1.95.0-bookworm
 ARG RUNTIME_IMAGE=docker.io/library/debian:12.13-slim
 ARG BINARY=built
@@ -24,12 +24,21 @@ FROM source AS cuda-built
 RUN --mount=type=cache,target=/cargo --mount=type=cache,target=/source/target,sharing=locked \
     PIP_BREAK_SYSTEM_PACKAGES=1 deploy/cuda/build.sh dist && install -D --strip target/dist/assay /programs/assay-cuda
 
+# the list of the program's crates, and their licenses
+FROM source AS notices-built
+RUN --mount=type=cache,target=/cargo --mount=type=cache,target=/source/target,sharing=locked \
+    deploy/images/notices.sh /notices
+
+FROM scratch AS notices-given
+COPY target/images/notices /notices
+
 FROM scratch AS cpu-given
 COPY target/images/assay /programs/
 
 FROM scratch AS cuda-given
 COPY target/images/assay-cuda /programs/
 
+FROM notices-${BINARY} AS notices
 FROM cpu-${BINARY} AS cpu-program
 FROM cuda-${BINARY} AS cuda-program
 
@@ -52,8 +61,9 @@ FROM ${RUNTIME_IMAGE} AS base
 # the certificate authorities for the hub, if the base image has none
 RUN [ -e /etc/ssl/certs/ca-certificates.crt ] || { apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
-COPY target/images/sbom.json /usr/share/sbom/assay.cdx.json
-COPY LICENSE LICENSE-THIRD-PARTY NOTICE /usr/share/doc/assay/
+COPY --from=notices /notices/sbom.json /usr/share/sbom/assay.cdx.json
+COPY --from=notices /notices/LICENSE-THIRD-PARTY /usr/share/doc/assay/
+COPY LICENSE NOTICE /usr/share/doc/assay/
 # the only folder that is written to: the GPU driver's cache, and models of the hub without another cache folder
 ENV HOME=/tmp
 USER 65532:65532

@@ -6,9 +6,8 @@ set -euo pipefail
 
 version=$(sed -n 's/^appVersion: //p' helm/assay/Chart.yaml)
 revision=$(git describe --always --dirty --exclude '*' 2>/dev/null || echo unknown)
-mkdir -p target/images
-deploy/images/sbom.py >target/images/sbom.json
-deploy/licenses.py
+# a build with given programs has no stage with Rust
+[[ $* != *BINARY=given* ]] || deploy/images/notices.sh target/images/notices
 for target in ${TARGETS:-cpu cuda}; do
     licenses=Apache-2.0 name=assay
     if [ "$target" = cuda ]; then licenses="Apache-2.0 AND LicenseRef-NVIDIA-EULA AND BSD-3-Clause" name=assay-cuda; fi

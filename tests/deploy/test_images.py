@@ -43,6 +43,7 @@ def for_gpus(engine, request):
     program = os.environ.get("ASSAY_CUDA")
     if not program:
         return request.getfixturevalue("compiled")[1]
+    (ROOT / "target/images").mkdir(exist_ok=True)
     shutil.copy(program, ROOT / "target/images/assay-cuda")
     build("--build-arg", "BINARY=given", REGISTRY="given", TARGETS="cuda")
     return f"given/assay-cuda:{VERSION}"

@@ -1,4 +1,4 @@
-"""Checks links, and that scripts need only what macOS has. It uses the standard library, so that it starts at once."""
+"""Checks links, scripts and the files of builds. It needs only the standard library, so that it starts at once."""
 
 import re
 import subprocess
@@ -84,6 +84,13 @@ class TextTests(unittest.TestCase):
             for extension, pattern in EXTENSIONS.items()
             if not line.lstrip().startswith("#") and re.search(pattern, line)
         ])
+
+    def test_a_build_of_images_copies_only_committed_files(self) -> None:
+        stages = (ROOT / "deploy/images/Dockerfile").read_text().split("\nFROM ")
+        built = "\n".join(stage for stage in stages if not stage.splitlines()[0].endswith("-given"))
+        sources = " ".join(re.findall(r"^COPY (?!--from)(.*) \S+$", built, re.MULTILINE)).split()
+        self.assertIn("LICENSE", sources)
+        self.assert_none([f"a clone lacks {source}" for source in sources if not git("ls-files", source)])
 
 
 if __name__ == "__main__":

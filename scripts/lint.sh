@@ -10,7 +10,10 @@ export PIP_COMPILE=0
 lint_without_compiler() {
     $stage "lints of shell and Python code" scripts/lint-scripts.sh
     $stage "links of the manual" scripts/docs.sh site
-    $stage "bans, licenses and sources" scripts/cargo-deny.sh --workspace --log-level error check bans licenses sources
+    deny=$(scripts/tool.sh cargo-deny)
+    $stage "bans, licenses and sources" "$deny" --workspace --log-level error check bans licenses sources
+    actionlint=$(scripts/tool.sh actionlint)
+    $stage workflows "$actionlint"
 }
 
 finish() {

@@ -166,6 +166,9 @@ test-dist: ## install from dist/ in a new environment without Rust, and score; C
 test-arm: deps ## build the command for Linux on Arm, and compare its bits with the golden ones under qemu; CONVERSATIONS=N of each checkpoint, 3 by default
 	@scripts/deps.sh arm; scripts/test-arm.sh
 
+test-advisories: ## check the locked crates against the advisories of RustSec, which it downloads
+	@deny=$$(scripts/tool.sh cargo-deny); "$$deny" --workspace check advisories
+
 test-hf-hub: ## check that the newest hf-hub 1.x still has the gaps for which the hub client is our own
 	@rm -f tests/hf-hub/Cargo.lock; cargo test --manifest-path tests/hf-hub/Cargo.toml --target-dir target/hf-hub
 

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use checkpoint::hub_server::{HubFault, HubServer};
 use serde_json::{Value, json};
@@ -433,11 +433,10 @@ fn the_hub_certificate_is_verified_against_ssl_cert_file() {
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
 
-    let start = Instant::now();
     let (status, output) = inspect(&[]);
     assert_eq!(status, Some(2));
     assert!(output.contains("certificate") && output.contains("SSL_CERT_FILE"), "{output}");
-    assert!(start.elapsed() < Duration::from_secs(5), "it is not tried again");
+    assert!(!output.contains("trying again"), "{output}");
 
     let (status, output) = inspect(&[("SSL_CERT_FILE", "/nowhere.pem".into())]);
     assert!(status == Some(2) && output.contains("/nowhere.pem"), "{output}");

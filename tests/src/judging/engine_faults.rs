@@ -87,7 +87,7 @@ fn judge_under_faults(count: u32) {
     let mut other_random = random.fork();
     faulty.state().fault = Some(Box::new(move |_| faults.get(random.usize(..50)).copied()));
     busy.state().fault = Some(Box::new(move |_| (other_random.usize(..20) == 0).then_some(Fault::Busy)));
-    let served = Served::start(&[&faulty, &busy], "engine.window = 32\nengine.timeout = '2s'", 10_000_000);
+    let served = Served::start(&[&faulty, &busy], "engine.window = 32\nengine.timeout = '10s'", 10_000_000);
 
     let calls: Vec<_> = (0..count).step_by(100).map(|first| served.send(0, first..first + 100, TIMEOUT)).collect();
     wait_until("the engine works", TIMEOUT, || faulty.state().written.len() > count as usize / 10);
@@ -177,30 +177,49 @@ fn the_limit_of_a_critique_is_reserved_and_a_caller_that_leaves_ends_its_calls()
     assert_eq!(engine.state().written.len(), 8);
 }
 
-mod timed {
+/// Lets two tenants ask 100 questions each, which all wait before the engine begins.
+fn judge_for_two_tenants(critique_time: Duration) -> FakeEngine {
+    let engine = FakeEngine::start();
+    engine.state().critique_time = critique_time;
+    let served = Served::start(&[&engine], "engine.window = 8", 1_000_000);
+
+    let slots = engine.occupy_slots();
+    let first = served.send(0, 100..200, TIMEOUT);
+    wait_until("the first fills the window", TIMEOUT, || engine.state().open_calls >= 8);
+    let second = served.send(1, 200..300, TIMEOUT);
+    wait_until("both wait", TIMEOUT, || served.status()["models"][0]["conversations"] == 200);
+    drop(slots);
+
+    second.results();
+    first.results();
+    engine
+}
+
+#[test]
+fn tenants_take_turns() {
+    let engine = judge_for_two_tenants(Duration::from_millis(5));
+    let state = engine.state();
+    let of_second = state.written[60..120].iter().filter(|(word, _)| word.starts_with('2')).count();
+    assert!((26..=34).contains(&of_second), "{of_second} of 60");
+    assert_eq!(state.most_open_calls, 8);
+}
+
+mod slow {
     use super::*;
 
     #[test]
     fn faults_lose_nothing_invent_nothing_and_are_not_charged() {
         judge_under_faults(1000);
     }
+}
+
+mod timed {
+    use super::*;
 
     #[test]
-    fn tenants_take_turns_and_the_engine_stays_busy() {
-        let engine = FakeEngine::start();
-        engine.state().critique_time = Duration::from_millis(40);
-        let served = Served::start(&[&engine], "engine.window = 8", 1_000_000);
-
-        let first = served.send(0, 100..200, TIMEOUT);
-        wait_until("the first has begun", TIMEOUT, || !engine.state().written.is_empty());
-        served.send(1, 200..300, TIMEOUT).results();
-        first.results();
-
+    fn the_engine_stays_busy() {
+        let engine = judge_for_two_tenants(Duration::from_millis(40));
         let state = engine.state();
-        let of_second = state.written[60..120].iter().filter(|(word, _)| word.starts_with('2')).count();
-        assert!((26..=34).contains(&of_second), "{of_second} of 60");
-        assert_eq!(state.most_open_calls, 8);
-
         let busy: Duration = state.written.iter().map(|(_, time)| time.end - time.start).sum();
         let share = busy.div_duration_f64(state.written[199].1.end - state.written[0].1.start) / SLOTS as f64;
         eprintln!("the engine was busy for {share:.3} of the time");

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tests::golden;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::support::workdir::Workdir;
 
@@ -117,6 +117,11 @@ impl FakeEngine {
     /// Closes its port and all connections.
     pub(crate) fn kill(&mut self) {
         self.runtime = None;
+    }
+
+    /// Takes all slots, so that no critique is written until the result is dropped.
+    pub(crate) fn occupy_slots(&self) -> SemaphorePermit<'_> {
+        self.runtime.as_ref().unwrap().block_on(self.shared.slots.acquire_many(SLOTS as u32)).unwrap()
     }
 
     pub(crate) fn url(&self) -> String {

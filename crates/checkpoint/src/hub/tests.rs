@@ -358,7 +358,6 @@ fn the_cache_is_used_when_the_hub_is_unavailable() {
     let retrying = HubOptions { retries: 4, ..hub.options() };
     let fetched = locate(REPO, &retrying).unwrap();
 
-    let start = Instant::now();
     for fault in [
         HubFault::Status(503),
         HubFault::Status(401),
@@ -375,9 +374,10 @@ fn the_cache_is_used_when_the_hub_is_unavailable() {
         hub.server.heal();
     }
 
-    let unreachable = HubOptions { endpoint: Some("http://127.0.0.1:9".into()), ..retrying.clone() };
+    // this would never end if it were tried again
+    let unreachable =
+        HubOptions { endpoint: Some("http://127.0.0.1:9".into()), retries: 1_000_000, ..retrying.clone() };
     assert_eq!(locate(REPO, &unreachable).unwrap(), fetched);
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
 
     // A revision that was removed, or a file that was never cached, is an error.
     hub.server.fault("/revision/main", HubFault::Reply(404, "X-Error-Code: RevisionNotFound"), 1);
@@ -459,13 +459,13 @@ fn the_retry_delay_of_the_hub_is_honoured_unless_too_long() {
     locate(REPO, &retrying).unwrap();
     assert!(start.elapsed() >= Duration::from_secs(2));
 
-    let start = Instant::now();
+    let before = hub.server.requests().len();
     hub.server.fault("/revision/other", HubFault::Reply(429, "Retry-After: 4000"), 1);
     let other = HubOptions { revision: Some("other".into()), ..retrying };
     assert_error(locate(REPO, &other), &["status 429", "wait 4000 s"]);
     hub.server.fault("/revision/other", HubFault::Reply(429, "RateLimit: \"api\";r=0;t=5000"), 1);
     assert_error(locate(REPO, &other), &["status 429", "wait 5000 s"]);
-    assert!(start.elapsed() < Duration::from_secs(2));
+    assert_eq!(hub.server.requests().len(), before + 2, "neither is tried again");
 }
 
 #[test]

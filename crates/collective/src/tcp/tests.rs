@@ -1,5 +1,6 @@
 //! Tests of the TCP collective over loopback: sums equal those of threads, and every failure ends the group.
 
+use std::sync::Barrier;
 use std::thread;
 
 use super::message::MAGIC;
@@ -81,13 +82,14 @@ fn silent_or_incomplete_handshakes_do_not_delay_forming_and_get_no_reply() {
     };
     let strangers: Vec<_> = (0..100).map(stranger).collect();
 
-    let start = Instant::now();
+    // a leader that waited for a stranger would outlast the timeout of its followers
+    let patient =
+        TcpGroup { connect_timeout: 10 * GROUP.connect_timeout, read_timeout: 10 * GROUP.read_timeout, ..GROUP };
     thread::scope(|scope| {
         let others = [1, 2].map(|rank| scope.spawn(move || Tcp::follow(address, rank, GROUP).unwrap()));
-        let _leader = Tcp::lead(&listener, GROUP).unwrap();
+        let _leader = Tcp::lead(&listener, patient).unwrap();
         others.into_iter().for_each(|rank| drop(rank.join().unwrap()));
     });
-    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
 
     for mut stream in strangers {
         let mut received = Vec::new();
@@ -111,6 +113,18 @@ fn a_rank_that_leaves_frees_all_others() {
         let expected: Vec<_> = (0..3).map(|rank| (rank != leaving_rank).then_some(true)).collect();
         assert_eq!(results, expected);
     }
+}
+
+#[test]
+fn a_hung_rank_is_given_up_while_it_is_still_connected() {
+    let group = TcpGroup { world_size: 2, read_timeout: Duration::from_millis(300), ..GROUP };
+    let given_up = Barrier::new(2);
+    let results = on_each_rank(group, |rank| {
+        let result = (rank.rank() == 0).then(|| sum(&rank, part(0, 0)));
+        given_up.wait();
+        result
+    });
+    assert!(matches!(results[0], Some(Err(Error::RankLeft { rank: 1 }))));
 }
 
 mod timed {

@@ -28,16 +28,16 @@ fn lines_come_out_in_order_and_those_that_nobody_reads_are_dropped_and_counted()
     let out = GatedWriter::default();
     let (mut queue, flush) = LogQueue::start(out.clone()).unwrap();
 
+    // this thread holds the gate, so a write that waited for the reader would never end
     let closed = out.gate.lock().unwrap();
-    let start = Instant::now();
     for number in 0..2 * MAX_QUEUED_LINES {
         queue.write_all(format!("{number}\n").as_bytes()).unwrap();
     }
-    assert!(start.elapsed() < Duration::from_secs(5), "it waited for a reader");
     let dropped = queue.dropped.load(Ordering::Relaxed);
     assert!(dropped >= MAX_QUEUED_LINES as u64 / 2, "{dropped}");
 
     // a log that is not read does not delay the end of the process either
+    let start = Instant::now();
     drop(flush);
     assert!(start.elapsed() < Duration::from_secs(10));
 

@@ -240,6 +240,26 @@ async fn prompts_that_come_one_by_one_are_tokenized_once() {
     assert!(prefixes[0].len() > 100 && prefixes.iter().all(|prefix| *prefix == prefixes[0]));
 }
 
+#[tokio::test(start_paused = true)]
+async fn tenant_trace_and_deadline_travel_with_the_call() {
+    let (cluster, fakes) = TestCluster::start(&["a"]).await;
+    fakes[0].set_behavior(ReplicaBehavior::Hold);
+    let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![ids(&[1, 2, 3])], options: None });
+    request.metadata_mut().insert("traceparent", trace.parse().unwrap());
+    request.metadata_mut().insert(TENANT_KEY, "lab".parse().unwrap());
+    request.set_timeout(Duration::from_millis(1000));
+
+    let response = cluster.client.clone().score(request).await.unwrap().into_inner();
+
+    // the answer arrives before the client's timeout, with the scores that there are
+    assert_eq!(response.items[0].results[0].status(), Status::DeadlineExceeded);
+
+    let pieces = fakes[0].state.pieces.lock().unwrap();
+    assert_eq!((pieces.len(), &*pieces[0].traceparent), (1, trace));
+    assert!((500_000..=950_000).contains(&pieces[0].timeout_micros), "{}", pieces[0].timeout_micros);
+}
+
 mod timed {
     use super::*;
 
@@ -277,25 +297,5 @@ mod timed {
         after_abort.sort_unstable();
         println!("a text alone takes {:.1?}, after one that was left {:.1?}", alone[4], after_abort[4]);
         assert!(after_abort[4] < alone[4] + Duration::from_millis(50), "{after_abort:?}, alone {alone:?}");
-    }
-
-    #[tokio::test]
-    async fn tenant_trace_and_deadline_travel_with_the_call() {
-        let (cluster, fakes) = TestCluster::start(&["a"]).await;
-        fakes[0].set_behavior(ReplicaBehavior::Hold);
-        let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![text("a b c")], options: None });
-        request.metadata_mut().insert("traceparent", trace.parse().unwrap());
-        request.metadata_mut().insert(TENANT_KEY, "lab".parse().unwrap());
-        request.set_timeout(Duration::from_millis(1000));
-
-        let response = cluster.client.clone().score(request).await.unwrap().into_inner();
-
-        // the answer arrives before the client's timeout, with the scores that there are
-        assert_eq!(response.items[0].results[0].status(), Status::DeadlineExceeded);
-
-        let pieces = fakes[0].state.pieces.lock().unwrap();
-        assert_eq!((pieces.len(), &*pieces[0].traceparent), (1, trace));
-        assert!((500_000..=950_000).contains(&pieces[0].timeout_micros), "{}", pieces[0].timeout_micros);
     }
 }

@@ -38,7 +38,7 @@ async fn open_calls(cluster: &TestCluster, fake: &FakeReplica) -> OpenCalls {
     OpenCalls { call, requests, answers }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drain_finishes_accepted_requests() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     let OpenCalls { call, requests, mut answers } = open_calls(&cluster, &fakes[0]).await;
@@ -59,7 +59,7 @@ async fn a_drain_finishes_accepted_requests() {
     assert!(cluster.client.clone().list_models(v1::ListModelsRequest {}).await.is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_unfinished_at_the_drain_timeout_fail_as_unavailable() {
     let options =
         ServiceOptions { limits: ServiceLimits { drain: Duration::from_millis(100), ..limits() }, ..options() };
@@ -72,7 +72,7 @@ async fn requests_unfinished_at_the_drain_timeout_fail_as_unavailable() {
     assert_eq!(timeout(SHUTDOWN_TIMEOUT, cluster.serving).await.unwrap().unwrap().unwrap(), Ended::GaveUp);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_calls_are_accepted_during_the_lame_duck_period() {
     let lame_duck = Duration::from_millis(500);
     let options = ServiceOptions { limits: ServiceLimits { lame_duck, ..limits() }, ..options() };
@@ -85,7 +85,7 @@ async fn new_calls_are_accepted_during_the_lame_duck_period() {
     assert!(cluster.client.clone().list_models(v1::ListModelsRequest {}).await.is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gateway_without_work_ends_at_once_and_lets_go_of_its_replicas() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     assert!(cluster.observer.is_ready());

@@ -173,7 +173,7 @@ async fn items_of_a_disconnected_client_are_withdrawn() {
     until(|| fakes[0].state.withdrawn.load(std::sync::atomic::Ordering::SeqCst) == 5).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stream_ends_at_its_deadline_with_answers_to_all() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     fakes[0].set_behavior(ReplicaBehavior::Hold);

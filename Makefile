@@ -90,7 +90,7 @@ lint: tidy ## tidy, lints, licenses, and changed CUDA kernels through nvcc
 	@scripts/deps.sh build test lint
 	@scripts/lint.sh
 
-test-cluster: ## all other tests: faults under load, timing, simulations, fake GPUs, training and evaluation, the status page in a browser; ONLY selects by name
+test-cluster: ## all other tests: faults under load, simulations, fake GPUs, training and evaluation, the status page in a browser; ONLY selects by name
 	@scripts/deps.sh build test
 	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh page || echo "the status page is not tested in a browser" >&2
 	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh hosts || echo "no run under network faults is tested" >&2
@@ -210,6 +210,10 @@ bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp wh
 	scripts/stage.sh "rows from Parquet and into it" $(BENCH) --bench rows; \
 	scripts/stage.sh gateway $(BENCH) --bench gateway; \
 	scripts/stage.sh cluster scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
+
+bench-timing: ## measure latencies, fair shares and timeouts in real time, and compare them with their limits; needs an idle machine
+	@scripts/deps.sh build test
+	@TEST_DEPTH=full SHOW_OUTPUT=1 scripts/test.sh all ::timed::
 
 bench-client: deps ## measure the Python client's processor time for each of 8,192 concurrent calls; python3 needs httpx2
 	@binary=$$(scripts/stage.sh build $(BINARY)); \

@@ -21,9 +21,9 @@ threads=$(($(nproc 2>/dev/null || sysctl -n hw.ncpu) + 2))
 
 fail() { echo "$*" >&2 && exit 2; }
 
-# the modules that no suite runs: the first belongs to `make test-upgrade`
+# The modules that no suite runs. `released_program` belongs to `make test-upgrade`, and `timed` needs an idle machine.
 case ${TEST_DEPTH:-quick} in
-    quick) other_modules='::(released_program|full_depth)::' ;;
+    quick) other_modules='::(released_program|full_depth|timed)::' ;;
     full | fuzz) other_modules='::released_program::' ;;
     *) fail "TEST_DEPTH is $TEST_DEPTH: set it to quick, full or fuzz" ;;
 esac

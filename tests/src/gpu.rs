@@ -385,28 +385,38 @@ fn a_step_allocates_nothing() {
     });
 }
 
-mod timed {
-    use super::*;
+/// Small steps are not split. Their bits are equal to those of a large step.
+/// `check` gets the numbers of the large step's exchanges beside computation, and alone.
+fn compare_small_and_large_steps(check: fn(usize, usize)) {
+    let folder = tempfile::tempdir().unwrap();
+    Machine::with_gpus(2).set(TIMELINE, folder.path().join("timeline").display()).run(|| {
+        let tokens = |seed: u32| (0..64).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
+        let sequences: Vec<_> = (0..70).map(tokens).collect();
+        let gpus = (0..2).map(|gpu| compute(Device::Cuda(gpu), Dtype::Bf16)).collect();
+        let replica = replica::load_with("llama-sharded", 2, gpus);
 
-    /// Small steps are not split. Their bits are equal to those of a large step.
+        let in_small_steps: Vec<f32> =
+            sequences.chunks(20).flat_map(|chunk| replica::scores(&replica, chunk)).collect();
+        let small = timeline();
+        assert_eq!(count_overlapping_exchanges(&small).0, 0, "nothing is beside the sums of a small step");
+
+        assert_eq!(replica::scores(&replica, &sequences), in_small_steps);
+        // exchanges without overlap: those of the last layer, which is computed for pooled rows only, and the last one
+        // before it
+        let (overlapped, alone) = count_overlapping_exchanges(&timeline()[small.len()..]);
+        check(overlapped, alone);
+    });
+}
+
+#[test]
+fn a_large_step_in_two_parts_has_the_bits_of_small_steps() {
+    compare_small_and_large_steps(|overlapped, alone| assert!(overlapped + alone > 0));
+}
+
+mod timed {
     #[test]
     fn ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other() {
-        let folder = tempfile::tempdir().unwrap();
-        Machine::with_gpus(2).set(TIMELINE, folder.path().join("timeline").display()).run(|| {
-            let tokens = |seed: u32| (0..64).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
-            let sequences: Vec<_> = (0..70).map(tokens).collect();
-            let gpus = (0..2).map(|gpu| compute(Device::Cuda(gpu), Dtype::Bf16)).collect();
-            let replica = replica::load_with("llama-sharded", 2, gpus);
-
-            let in_small_steps: Vec<f32> =
-                sequences.chunks(20).flat_map(|chunk| replica::scores(&replica, chunk)).collect();
-            let small = timeline();
-            assert_eq!(count_overlapping_exchanges(&small).0, 0, "nothing is beside the sums of a small step");
-
-            assert_eq!(replica::scores(&replica, &sequences), in_small_steps);
-            // exchanges without overlap: those of the last layer, which is computed for pooled rows only, and the last one
-            // before it
-            let (overlapped, alone) = count_overlapping_exchanges(&timeline()[small.len()..]);
+        super::compare_small_and_large_steps(|overlapped, alone| {
             assert!(overlapped > alone, "{overlapped} beside something, {alone} alone");
         });
     }

@@ -8,7 +8,7 @@ use proto::v1 as wire;
 use tests::golden;
 use tokio::task::JoinSet;
 
-use super::fairness::{tenant_request, unique_conversation};
+use super::flood::{tenant_request, unique_conversation};
 use super::processes::{STEP_TOKENS, ServiceProcess, dial, free_port};
 use crate::support::assay::{assay, golden_rows, messages, score, wait_until};
 use crate::support::golden::check_scores;
@@ -17,8 +17,6 @@ use crate::support::up::get;
 const MODELS: [&str; 2] = ["gemma2-v4", "qwen3"];
 /// Conversations in a request: about a step.
 const REQUEST_CONVERSATIONS: usize = 60;
-/// Number of steps of each model to measure.
-const MEASURED_STEPS: f64 = 100.0;
 /// Time limit for computing the measured steps.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -61,8 +59,9 @@ fn step_totals(http: &str) -> [StepTotals; 2] {
     MODELS.map(|model| StepTotals { count: value(model, "count"), seconds: value(model, "sum") })
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn two_models_on_the_same_cores_give_their_scores_and_share_the_time() {
+/// Checks the scores of both models under a flood. Returns the seconds that each has computed, until both have
+/// finished this number of steps.
+async fn flood_two_models(steps: f64) -> [f64; 2] {
     let etcd = EtcdCluster::start(1).await;
     let folder = tempfile::tempdir().unwrap();
     let write_config = |service: &str, model_settings: &str| {
@@ -107,13 +106,25 @@ async fn two_models_on_the_same_cores_give_their_scores_and_share_the_time() {
     };
     let before = wait_for_steps(step_totals(&http), 10.0);
     tokio::task::block_in_place(assert_golden_scores);
-    let after = wait_for_steps(before, MEASURED_STEPS);
+    let after = wait_for_steps(before, steps);
 
-    let [many, few] = [0, 1].map(|model| after[model].seconds - before[model].seconds);
-    println!("{many:.2} s for 12 clients of one model, {few:.2} s for 4 clients of the other");
-    assert!((0.6..1.6).contains(&(many / few)), "the models do not share the time: {many:.2} s and {few:.2} s");
     assert!(clients.try_join_next().is_none(), "a client has failed");
 
     let status = tokio::task::block_in_place(|| assay(&["status", "--endpoint", &endpoint], b"").stdout);
     assert!(MODELS.iter().all(|model| status.contains(&format!("a:{model}"))), "{status}");
+    [0, 1].map(|model| after[model].seconds - before[model].seconds)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_models_on_the_same_cores_give_their_scores_under_a_flood() {
+    flood_two_models(10.0).await;
+}
+
+mod timed {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_models_on_the_same_cores_share_the_time() {
+        let [many, few] = super::flood_two_models(100.0).await;
+        println!("{many:.2} s for 12 clients of one model, {few:.2} s for 4 clients of the other");
+        assert!((0.6..1.6).contains(&(many / few)), "the models do not share the time: {many:.2} s and {few:.2} s");
+    }
 }

@@ -451,17 +451,14 @@ fn closed_loop_bench_keeps_the_given_concurrency() {
         let (call, report) = bench(&fake, &[&["--concurrency", "4", "--tokens", "5..9"], flags].concat());
         assert_eq!(call.status, Some(0), "{}{}", call.stdout, call.stderr);
         check_counts(&report, per_call);
-        assert!(report["calls"].as_u64().unwrap() >= 10, "{report}");
+        // 4 concurrent calls of 20 ms for 0.8 s, or fewer on a busy machine
+        assert!((1..=180).contains(&report["calls"].as_u64().unwrap()), "{report}");
         assert_eq!(
             (&report["unanswered"], &report["queue_seconds"]["p50"]),
             (&json!(0), &report["queue_seconds"]["max"])
         );
         assert!(call.stdout.contains("CONVERSATIONS/S") && call.stdout.contains("up to"), "{}", call.stdout);
     }
-
-    // 4 concurrent calls of 20 ms for 0.8 s
-    let calls = bench(&fake, &["--concurrency", "4"]).1["calls"].as_u64().unwrap();
-    assert!((20..=180).contains(&calls), "{calls}");
 }
 
 #[test]
@@ -473,8 +470,6 @@ fn open_loop_bench_measures_latency_from_the_scheduled_time() {
     check_counts(&report, 2);
     assert_eq!(report["conversations"], json!(0));
     assert_eq!(report["statuses"]["invalid"].as_u64(), report["calls"].as_u64().map(|calls| 2 * calls));
-    let calls = report["calls"].as_u64().unwrap();
-    assert!((40..130).contains(&calls), "{calls} calls of 80");
 
     // one stream responds every 20 ms, and 200 items arrive per second: the latency must include the time in the queue
     let slow = FakeGateway::start(Behaviour { delay: Duration::from_millis(20), ..Behaviour::default() });
@@ -512,4 +507,23 @@ fn a_bench_that_is_interrupted_reports_what_it_has() {
     let output = child.wait_with_output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
     assert!(stdout.contains("CONVERSATIONS/S") && stdout.lines().any(|line| line.starts_with("ok ")), "{stdout}");
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn bench_reaches_its_concurrency_or_its_rate() {
+        let slow = FakeGateway::start(Behaviour { delay: Duration::from_millis(20), ..Behaviour::default() });
+        let fast = FakeGateway::start(Behaviour::default());
+        for (fake, flags, expected) in [
+            (&slow, "--concurrency 4", 20..=180),
+            (&slow, "--concurrency 4 --batch 3", 10..=180),
+            (&slow, "--concurrency 4 --stream", 10..=180),
+            (&fast, "--rate 200 --group 2 --text", 40..=129),
+        ] {
+            let calls = bench(fake, &flags.split(' ').collect::<Vec<_>>()).1["calls"].as_u64().unwrap();
+            assert!(expected.contains(&calls), "{flags}: {calls} calls");
+        }
+    }
 }

@@ -43,24 +43,6 @@ fn processor_time(model: &str, row: Value) -> f64 {
 }
 
 #[test]
-fn a_position_after_each_token_costs_about_one_more_layer() {
-    let ids = conversation(TOKENS);
-    let positions: Vec<u32> = (1..=TOKENS).collect();
-
-    // not qwen3_5, whose only attention is in its last layer: without read positions, it computes one row of it
-    for model in ["qwen3", "qwen3_5-images"] {
-        let slowdown = |_| {
-            let plain = processor_time(model, json!({"input_ids": ids}));
-            processor_time(model, json!({"input_ids": ids, "step_positions": positions})) / plain
-        };
-        let mut slowdowns: Vec<f64> = (0..ROUNDS).map(slowdown).collect();
-        slowdowns.sort_by(f64::total_cmp);
-
-        assert!(slowdowns[ROUNDS / 2] < MAX_SLOWDOWN, "{model}: {slowdowns:?}");
-    }
-}
-
-#[test]
 fn many_positions_have_the_bits_of_conversations_that_end_there() {
     let ids = conversation(100);
     let fork: Vec<u32> = ids[..40].iter().copied().chain([5, 6, 7]).collect();
@@ -80,6 +62,28 @@ fn many_positions_have_the_bits_of_conversations_that_end_there() {
         for (&(sequence, tokens), score) in reads.iter().zip(&scores[sequences.len()..]).rev().step_by(9) {
             let alone = replica::scores(&replica, &[sequences[sequence][..tokens].into()]);
             assert_eq!(score.as_ref().unwrap().to_bits(), alone[0].to_bits(), "{model}, {device}, {tokens} tokens");
+        }
+    }
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_position_after_each_token_costs_about_one_more_layer() {
+        let ids = conversation(TOKENS);
+        let positions: Vec<u32> = (1..=TOKENS).collect();
+
+        // not qwen3_5, whose only attention is in its last layer: without read positions, it computes one row of it
+        for model in ["qwen3", "qwen3_5-images"] {
+            let slowdown = |_| {
+                let plain = processor_time(model, json!({"input_ids": ids}));
+                processor_time(model, json!({"input_ids": ids, "step_positions": positions})) / plain
+            };
+            let mut slowdowns: Vec<f64> = (0..ROUNDS).map(slowdown).collect();
+            slowdowns.sort_by(f64::total_cmp);
+
+            assert!(slowdowns[ROUNDS / 2] < MAX_SLOWDOWN, "{model}: {slowdowns:?}");
         }
     }
 }

@@ -128,7 +128,7 @@ fn polar_keeps_the_length_of_a_step() {
     assert_eq!(scored.lines, score(folder.path(), &[&flags[..], &NO_CACHE].concat(), &input).lines);
 }
 
-mod timed {
+mod slow {
     use super::*;
 
     #[test]

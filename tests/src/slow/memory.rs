@@ -69,34 +69,44 @@ async fn timed_score(up: &UpServer, request: wire::ScoreRequest) -> (wire::Statu
     (answer.items[0].results[0].status(), start.elapsed())
 }
 
+/// Checks the memory for 10 MB of text, and the times in which it is refused and truncated.
+async fn check_ten_megabytes(max_refusal: Duration, max_truncation: Duration) {
+    for settings in [LARGE_MESSAGES, "[limits]\nmessage = \"16MiB\"\n"] {
+        let up = start_server(settings);
+        check_serves(&up).await;
+        let before = up.peak_memory();
+
+        for item in [text_item(10_000_000), wire::Item::from(Input::Text("a".repeat(10_000_000)))] {
+            let (status, elapsed) = timed_score(&up, request_with(item)).await;
+            let grown = up.peak_memory() - before;
+            println!("10 MB of text: {elapsed:.1?}, {} MB more", grown / MB);
+            assert_eq!(status, wire::Status::TooLong);
+            assert!(grown < 150 * MB, "{} MB more", grown / MB);
+            assert!(elapsed < max_refusal, "{elapsed:?}");
+        }
+
+        // with truncation, only the remaining side is tokenized
+        for truncation in [wire::Truncation::Left, wire::Truncation::Right] {
+            let options = Some(wire::Options { truncation: truncation.into(), ..wire::Options::default() });
+            let (status, elapsed) =
+                timed_score(&up, wire::ScoreRequest { options, ..request_with(text_item(10_000_000)) }).await;
+            assert_eq!(status, wire::Status::Truncated);
+            assert!(elapsed < max_truncation && up.peak_memory() - before < 200 * MB, "{elapsed:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ten_megabytes_of_text_take_little_memory() {
+    check_ten_megabytes(RESPONSE_TIMEOUT, RESPONSE_TIMEOUT).await;
+}
+
 mod timed {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn ten_megabytes_of_text_take_little_memory_and_no_time() {
-        for settings in [LARGE_MESSAGES, "[limits]\nmessage = \"16MiB\"\n"] {
-            let up = start_server(settings);
-            check_serves(&up).await;
-            let before = up.peak_memory();
-
-            for item in [text_item(10_000_000), wire::Item::from(Input::Text("a".repeat(10_000_000)))] {
-                let (status, elapsed) = timed_score(&up, request_with(item)).await;
-                let grown = up.peak_memory() - before;
-                println!("10 MB of text: {elapsed:.1?}, {} MB more", grown / MB);
-                assert_eq!(status, wire::Status::TooLong);
-                assert!(grown < 150 * MB, "{} MB more", grown / MB);
-                assert!(elapsed < Duration::from_secs(5), "{elapsed:?}");
-            }
-
-            // with truncation, only the remaining side is tokenized
-            for truncation in [wire::Truncation::Left, wire::Truncation::Right] {
-                let options = Some(wire::Options { truncation: truncation.into(), ..wire::Options::default() });
-                let (status, elapsed) =
-                    timed_score(&up, wire::ScoreRequest { options, ..request_with(text_item(10_000_000)) }).await;
-                assert_eq!(status, wire::Status::Truncated);
-                assert!(elapsed < RESPONSE_TIMEOUT / 2 && up.peak_memory() - before < 200 * MB, "{elapsed:?}");
-            }
-        }
+    async fn ten_megabytes_of_text_take_no_time() {
+        check_ten_megabytes(Duration::from_secs(5), RESPONSE_TIMEOUT / 2).await;
     }
 }
 

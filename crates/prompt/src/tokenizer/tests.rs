@@ -89,8 +89,8 @@ fn broken_files_are_errors() {
     }
 }
 
-#[test]
-fn many_added_tokens_cost_little() {
+/// Loads a tokenizer with 16,000 added tokens and checks their ids. Returns the time of loading.
+fn load_many_added_tokens() -> std::time::Duration {
     let mut file = gemma();
     let first = file["model"]["vocab"].as_object().unwrap().len();
     let token = |index: usize| {
@@ -109,8 +109,22 @@ fn many_added_tokens_cost_little() {
 
     let start = std::time::Instant::now();
     let tokenizer = load(&file, &json!({"added_tokens_decoder": decoder})).unwrap();
-    assert!(start.elapsed() < std::time::Duration::from_secs(5), "{:?}", start.elapsed());
+    let elapsed = start.elapsed();
     assert_eq!(tokenizer.encode("<sid_0><sid_15999>").unwrap(), [first as u32, first as u32 + 15_999]);
+    elapsed
+}
+
+#[test]
+fn many_added_tokens_keep_their_ids() {
+    load_many_added_tokens();
+}
+
+mod timed {
+    #[test]
+    fn many_added_tokens_cost_little() {
+        let elapsed = super::load_many_added_tokens();
+        assert!(elapsed.as_secs() < 5, "{elapsed:?}");
+    }
 }
 
 #[test]

@@ -7,9 +7,9 @@ use proto::v1::version_service_client::VersionServiceClient;
 use proto::v1::{ChangeVersionsRequest, ScoreRequest, VersionAction};
 use tonic::transport::{Channel, Endpoint};
 
-use super::load::GoldenItems;
-use super::processes::{ClusterShape, ProcessCluster};
-use super::promotion::{doubled_checkpoint, models};
+use crate::cluster::load::GoldenItems;
+use crate::cluster::processes::{ClusterShape, ProcessCluster};
+use crate::cluster::promotion::{doubled_checkpoint, models};
 
 /// Number of promotions.
 const ROUNDS: usize = 40;

@@ -2,7 +2,6 @@
 //! tokenized, and the shares of tenants with different weights.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -11,16 +10,14 @@ use tests::golden;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::Request;
 use wire::item::Input;
 
-use super::processes::{ClusterShape, ExtraSettings, MODEL, ProcessCluster, dial};
+use crate::cluster::flood::{CONVERSATION_TOKENS, tenant_request, unique_conversation};
+use crate::cluster::processes::{ClusterShape, ExtraSettings, MODEL, ProcessCluster, dial};
 use crate::support::up::UpServer;
 
 /// Tokens of a step, as in processes.rs.
 const STEP_TOKENS: u64 = 2_048;
-/// Tokens of a conversation. 10,000 of them can be computed before the default deadline.
-const CONVERSATION_TOKENS: u64 = 32;
 /// Number of streams of a flood, and of open conversations in each.
 const STREAMS: usize = 10;
 const OPEN_PER_STREAM: u64 = 1_000;
@@ -33,21 +30,6 @@ const MAX_P99_STEPS: f64 = 6.0;
 
 /// Number of scored tokens by tenant.
 type ScoredTokens = Arc<Mutex<BTreeMap<&'static str, u64>>>;
-
-/// Returns a conversation that shares no prefix with others.
-pub(super) fn unique_conversation() -> wire::Item {
-    static SEED: AtomicU64 = AtomicU64::new(1);
-    let seed = SEED.fetch_add(1, Ordering::Relaxed);
-    let id = |position: u64| 10 + ((seed * 1_000_003 + position).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33) % 700;
-    let ids = (0..CONVERSATION_TOKENS).map(|position| id(position) as u32).collect();
-    wire::Item::from(Input::TokenIds(wire::TokenIds { ids }))
-}
-
-pub(super) fn tenant_request<T>(tenant: &'static str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("x-assay-tenant", tenant.parse().unwrap());
-    request
-}
 
 /// Starts a flood of 10,000 open conversations. Each response is followed by another request.
 async fn start_flood(cluster: &ProcessCluster, tenant: &'static str, scored: &ScoredTokens) -> JoinSet<()> {

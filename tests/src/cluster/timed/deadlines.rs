@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::task::{JoinHandle, spawn_blocking};
 use wire::item::Input;
 
-use super::processes::{ClusterShape, ProcessCluster, dial};
+use crate::cluster::processes::{ClusterShape, ProcessCluster, dial};
 use crate::support::assay::assay;
 
 /// Number of responses in a group, and of words in a response. Each response fills most of a step.

@@ -36,8 +36,6 @@ demo-cluster: deps ## score a file through etcd, a gateway and two replicas, and
 	scripts/demo-cluster.sh "$$binary" "$(or $(REWARD),$(MODEL),$(DEMO_MODEL))" "$(INPUT)" "$(DEVICE)" $(FLAGS)
 
 test: ## unit tests, golden scores and bits, commands, dialects, and a cluster with a killed rank; CRATE selects a crate, ONLY tests by name, and SUITE=all adds test-cluster
-	@scripts/deps.sh build test
-	@scripts/deps.sh compare || echo "not all results are compared with Python's" >&2
 	@scripts/test.sh $(or $(SUITE),$(if $(CRATE)$(ONLY),all,quick)) $(ONLY)
 
 ##@ More demos
@@ -91,9 +89,6 @@ lint: tidy ## tidy, lints, licenses, and changed CUDA kernels through nvcc
 	@scripts/lint.sh
 
 test-cluster: ## all other tests: faults under load, simulations, fake GPUs, training and evaluation, the status page in a browser; ONLY selects by name
-	@scripts/deps.sh build test
-	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh page || echo "the status page is not tested in a browser" >&2
-	@[ "$$(id -u)" -ne 0 ] || scripts/deps.sh hosts || echo "no run under network faults is tested" >&2
 	@scripts/test.sh cluster $(ONLY)
 
 docs-reference: deps ## write docs/reference/generated from the help, settings, metrics, chart values and docstrings
@@ -212,7 +207,6 @@ bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp wh
 	scripts/stage.sh cluster scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
 
 bench-timing: ## measure latencies, fair shares and timeouts in real time, and compare them with their limits; needs an idle machine
-	@scripts/deps.sh build test
 	@TEST_DEPTH=full SHOW_OUTPUT=1 scripts/test.sh all ::timed::
 
 bench-client: deps ## measure the Python client's processor time for each of 8,192 concurrent calls; python3 needs httpx2

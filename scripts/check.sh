@@ -49,7 +49,6 @@ echo "==> changed since $branch: ${changed[*]:-no crate}" >&2
 status=0
 if [ ${#changed[@]} -gt 0 ]; then
     crates=$(with_dependents "${changed[@]}")
-    scripts/deps.sh test
     for crate in $crates; do
         # these two have no quick unit tests
         [[ $crate != tests && $crate != simulation ]] || continue

@@ -30,7 +30,8 @@ reference)
     ;;
 test)
     pip install --quiet 'griffe==2.5.*' pytest httpx2
-    ASSAY_BINARY=$2 pytest --quiet -p no:cacheprovider tests/docs "${@:3}"
+    ASSAY_BINARY=$2 pytest --quiet -p no:cacheprovider ${REPORT_FOLDER:+"--junitxml=$REPORT_FOLDER/docs.xml"} \
+        tests/docs "${@:3}"
     ;;
 chart)
     pip install --quiet matplotlib

@@ -25,7 +25,8 @@ $stage "sdist and wheel" python -m build --outdir "$folder/dist" . >"$folder/bui
 pip install --quiet --force-reinstall "$folder"/dist/*.whl
 (cd / && python -c 'import assay_reward.trl as it, pathlib; assert pathlib.Path(it.__file__).with_name("py.typed").exists()')
 if [ $# -eq 0 ]; then
-    $stage "python tests" pytest --quiet --ignore tests/test_cross_encoder.py --ignore tests/test_sdks.py --ignore tests/test_trl.py
+    $stage "python tests" pytest --quiet ${REPORT_FOLDER:+"--junitxml=$REPORT_FOLDER/python.xml"} \
+        --ignore tests/test_cross_encoder.py --ignore tests/test_sdks.py --ignore tests/test_trl.py
 else
     $stage "python tests" pytest
 fi

@@ -10,7 +10,7 @@ format=$!
 
 status=0
 CRATE=tidy RUST_BACKTRACE=0 scripts/dev-cargo.sh test --quiet --lib || status=1
-python3 tests/tidy/test_text.py --quiet || status=1
+python3 -m unittest discover --quiet --start-directory tests/tidy || status=1
 python3 tests/deploy/test_names.py || status=1
 if ! wait $format; then
     echo "the format differs: run \`make fmt\`" >&2

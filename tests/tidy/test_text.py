@@ -98,7 +98,3 @@ class TextTests(unittest.TestCase):
         in_ci_run = {"test-cluster", "test-docs"}
         missing = targets - in_ci_run - set(re.findall(r"make (test-[\w-]+)", workflows))
         self.assert_none([f"add `make {target}` to .github/workflows/weekly.yml" for target in sorted(missing)])
-
-
-if __name__ == "__main__":
-    unittest.main()

@@ -1,0 +1,62 @@
+#!/usr/bin/env python3
+"""Prints the end of a run of CI: the time of each stage, the slowest tests, and the tests that were skipped or failed.
+
+    scripts/report.py FOLDER
+
+The folder has the records of scripts/stage.sh, and the JUnit files of nextest and pytest.
+A Rust test cannot be skipped while it runs, so it prints a line `SKIPPED: reason` and passes.
+"""
+
+import re
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from xml.etree import ElementTree
+
+SLOWEST_TESTS = 30
+
+
+@dataclass
+class TestResult:
+    name: str
+    seconds: float
+    has_failed: bool
+    skip_reasons: list[str]
+
+
+def read_result(case: ElementTree.Element) -> TestResult:
+    reasons = [skipped.get("message", "") for skipped in case.iter("skipped")]
+    reasons += re.findall(r"SKIPPED: (.*)", "".join(case.itertext()))
+    return TestResult(
+        name=f"{case.get('classname')} {case.get('name')}",
+        seconds=float(case.get("time", 0)),
+        has_failed=any(child.tag in ("failure", "error") for child in case),
+        skip_reasons=sorted(set(reasons)),
+    )
+
+
+def describe_stage(record: Path) -> str:
+    name, status, seconds, _, times = record.read_text().splitlines()
+    processor = sum(60 * int(minutes) + float(rest) for minutes, rest in re.findall(r"(\d+)m([\d.]+)s", times))
+    return f"{seconds:>6} s {processor:6.0f} s  {name}{'' if status == '0' else ': FAILED'}"
+
+
+def print_section(title: str, lines: list[str]) -> None:
+    print(f"\n==> {title}", *(lines or ["    none"]), sep="\n")
+
+
+def main(folder: Path) -> None:
+    records = sorted(folder.glob("*.stage"), key=lambda record: record.stat().st_mtime)
+    results = [read_result(case) for file in folder.glob("*.xml") for case in ElementTree.parse(file).iter("testcase")]
+    results.sort(key=lambda result: -result.seconds)
+
+    slowest = [f"{result.seconds:6.0f} s  {result.name}" for result in results[:SLOWEST_TESTS]]
+    skipped = [f"    {result.name}: {reason}" for result in results for reason in result.skip_reasons]
+    print_section(f"the slowest of {len(results)} tests", slowest)
+    print_section("stages, some of which overlap: wall time and processor time", list(map(describe_stage, records)))
+    print_section("tests that skipped themselves", sorted(skipped))
+    print_section("tests that failed", [f"    {result.name}" for result in results if result.has_failed])
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

@@ -2,6 +2,7 @@
 # Run all checks that need no test program.
 set -euo pipefail
 
+source scripts/beside.sh
 stage=scripts/stage.sh
 # lints need no machine code, so a stand-in for nvcc is enough
 standin=$PWD/deploy/cuda/nvcc-standin
@@ -16,21 +17,10 @@ lint_without_compiler() {
     $stage workflows "$actionlint"
 }
 
-finish() {
-    local status=$?
-    wait "$background" || status=$?
-    cat "$log" >&2
-    rm "$log"
-    exit "$status"
-}
-
 is_quick() { [ "${TEST_DEPTH:-quick}" = quick ]; }
 
 # these mostly download or use one core, so they run beside the compiler
-log=$(mktemp)
-lint_without_compiler >"$log" 2>&1 &
-background=$!
-trap finish EXIT
+run_beside lint_without_compiler
 
 $stage clippy scripts/dev-cargo.sh clippy --all-targets -- -D warnings
 RUSTDOCFLAGS="-D warnings" NVCC=$standin $stage rustdoc cargo doc --workspace --all-features --no-deps --document-private-items

@@ -15,9 +15,18 @@ if [[ ${CI:-} == true && -z ${REPORT_FOLDER:-} ]]; then exec scripts/with-report
 
 suite=$1
 shift
+source scripts/beside.sh
 stage=scripts/stage.sh
 
 fail() { echo "$*" >&2 && exit 2; }
+
+test_manual_and_client() {
+    local status=0
+    ASSAY_BINARY=$ASSAY_TESTED $stage "the Python client" scripts/test-python.sh || status=1
+    $stage "the manual" scripts/docs.sh test "$ASSAY_TESTED" || status=1
+    $stage "examples in doc comments" scripts/dev-cargo.sh test --quiet --doc || status=1
+    return $status
+}
 
 case ${TEST_DEPTH:-quick} in
     quick | full | fuzz) ;;
@@ -53,9 +62,11 @@ if [ "${CRATE:-tests}" = tests ]; then
     export ASSAY_TESTED
 fi
 
-$stage "Rust tests" scripts/test-rust.sh "$suite" "${targets[*]}" "$@"
-if [ "$suite" != quick ] && [ -z "$*${CRATE:-}" ]; then
-    $stage "examples in the documentation" scripts/dev-cargo.sh test --quiet --doc
-    $stage "the manual" scripts/docs.sh test "$ASSAY_TESTED"
-    ASSAY_BINARY=$ASSAY_TESTED $stage "the Python client" scripts/test-python.sh
+if [[ $suite != quick && -z $*${CRATE:-} ]]; then
+    if [ "${TEST_DEPTH:-quick}" = quick ]; then
+        run_beside test_manual_and_client
+    else
+        test_manual_and_client # the timed tests need an idle machine
+    fi
 fi
+$stage "Rust tests" scripts/test-rust.sh "$suite" "${targets[*]}" "$@"

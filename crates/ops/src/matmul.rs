@@ -156,7 +156,7 @@ impl PackedWeights {
 
     /// Divides the depth into this number of leaves. It must be a power of two, and a leaf a multiple of `UNROLL`.
     pub fn with_leaves(self, leaves: usize) -> Self {
-        debug_assert!(leaves.is_power_of_two() && (leaves == 1 || self.depth.is_multiple_of(leaves * UNROLL)));
+        assert!(leaves.is_power_of_two() && (leaves == 1 || self.depth.is_multiple_of(leaves * UNROLL)));
         Self { leaf_depth: self.depth / leaves, slots: 1 + leaves.ilog2() as usize, ..self }
     }
 

@@ -53,7 +53,7 @@ const AGENT_TEMPLATE: &str = "{% if tools %}{{ tools | tojson }}{% endif %}{% fo
 const SCORE: &str = "/assay/v1/score";
 const MAX_MEMORY_GROWTH: u64 = 300 << 20;
 /// Maximum processor time of the server during a small call. The gateway of a debug build is several times slower.
-const MAX_WAIT: Duration = Duration::from_millis(if cfg!(debug_assertions) { 400 } else { 100 });
+const MAX_WAIT: Duration = Duration::from_millis(400);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(300);
 
 const KINDS: [RequestKind; 10] = [

@@ -11,7 +11,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::versions::VERSION;
-use crate::{assert_no_problems, relative, repo_root};
+use crate::{assert_no_problems, files, relative, repo_root};
 
 // === the map ===
 
@@ -249,6 +249,28 @@ fn every_crate_is_private_and_takes_the_workspace_lints() {
         }
         if package.version != VERSION {
             problems.push(format!("{manifest}: version is {}, expected version.workspace = true", package.version));
+        }
+    }
+    assert_no_problems(&problems);
+}
+
+#[test]
+fn debug_assertions_are_on_in_the_crates_that_have_any() {
+    let manifest = fs::read_to_string(repo_root().join("Cargo.toml")).unwrap();
+    let files = files();
+
+    let mut problems = Vec::new();
+    for Package { name, folder, .. } in workspace().into_iter().filter(|package| package.name != "tidy") {
+        let setting = format!("{name} = {{ debug-assertions = true");
+        if manifest.lines().any(|line| line.starts_with(&setting)) {
+            continue;
+        }
+        for (file, path) in files.iter().filter(|(file, _)| file.starts_with(&format!("{folder}/src/"))) {
+            if fs::read_to_string(path)
+                .is_ok_and(|text| text.contains("debug_assert!") || text.contains("debug_assert_"))
+            {
+                problems.push(format!("{file}: its debug assertion needs `{setting} }}` in [profile.dev.package]"));
+            }
         }
     }
     assert_no_problems(&problems);

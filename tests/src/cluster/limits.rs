@@ -228,13 +228,14 @@ fn call(items: Vec<Value>) -> Value {
 // === impl RequestKind ===
 
 impl RequestKind {
-    fn check(&self) {
+    /// Checks the memory. Returns the longest wait of a small call, in processor time of the server.
+    fn check(&self) -> Duration {
         match self.model {
             TestedModel::Reward => self.check_with(&golden("llama-sharded"), &[]),
             TestedModel::Agent => {
                 let template = tempfile::NamedTempFile::new().unwrap();
                 std::fs::write(template.path(), AGENT_TEMPLATE).unwrap();
-                self.check_with(&golden("qwen3"), &["--chat-template", template.path().to_str().unwrap()]);
+                self.check_with(&golden("qwen3"), &["--chat-template", template.path().to_str().unwrap()])
             }
             TestedModel::Preference => self.check_with(with_head("gpm", false).path(), &["--reward-head", "gpm"]),
             TestedModel::Judge => self.check_with(&golden("language-model"), &["--judge", "default"]),
@@ -242,7 +243,7 @@ impl RequestKind {
         }
     }
 
-    fn check_with(&self, model: &Path, flags: &[&str]) {
+    fn check_with(&self, model: &Path, flags: &[&str]) -> Duration {
         // the large call takes the only thread
         let settings = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(settings.path(), "[limits]\ntokenizer_threads = 1\n").unwrap();
@@ -261,7 +262,7 @@ impl RequestKind {
         let growth = up.peak_memory() - memory_before;
         println!("{name}: {} MiB, a wait of {wait:?} in {:?}", growth >> 20, up.processor_time());
         assert!(growth <= MAX_MEMORY_GROWTH, "{name}: the memory has grown by {} MiB", growth >> 20);
-        assert!(wait <= MAX_WAIT, "{name}: a small call has waited for {wait:?} of processor time");
+        wait
     }
 
     fn small_item(&self) -> Value {
@@ -321,8 +322,22 @@ fn held_sequences(up: &UpServer) -> usize {
 // === tests ===
 
 #[test]
-fn each_kind_of_request_at_its_limits_leaves_memory_and_time_for_a_small_tenant() {
-    KINDS.iter().for_each(RequestKind::check);
+fn each_kind_of_request_at_its_limits_leaves_memory_for_a_small_tenant() {
+    for kind in &KINDS {
+        kind.check();
+    }
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn each_kind_of_request_at_its_limits_leaves_time_for_a_small_tenant() {
+        for kind in &KINDS {
+            let wait = kind.check();
+            assert!(wait <= MAX_WAIT, "{}: a small call has waited for {wait:?} of processor time", kind.name);
+        }
+    }
 }
 
 #[test]

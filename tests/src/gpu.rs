@@ -583,7 +583,8 @@ fn the_program_scores_on_gpus() {
     for flags in [["--replicas", "2", "--dtype", "f32"], ["--tensor-parallel", "2", "--dtype", "f32"]] {
         let folder = tempfile::tempdir().unwrap();
         let input = folder.path().join("input.jsonl");
-        let rows = golden_rows("gemma2-v4");
+        let mut rows = golden_rows("gemma2-v4");
+        rows.truncate(fuzz::by_depth(6, rows.len()));
         std::fs::write(&input, assay::messages(&rows)).unwrap();
 
         let mut command = Command::new(assay::binary());
@@ -637,8 +638,9 @@ fn the_trials_program_runs() {
     let found = run(&[&["labels", "--device", "cuda:0,1", "--rows", "1"], &shapes[..]].concat());
     assert!(found.matches("\"same_bits\":true").count() == 2 && found.contains("\"label_logits_bf16\""), "{found}");
 
-    let found = run(&["tp2", "--device", "cuda:0,1", "--rows", "3"]);
-    assert_eq!(found.lines().filter(|line| line.contains("\"dtype\":\"f32\"")).count(), GOLDEN.len(), "{found}");
+    let names = fuzz::by_depth(&GOLDEN[..1], &GOLDEN);
+    let found = run(&["tp2", "--device", "cuda:0,1", "--rows", "3", "--checkpoints", &names.join(",")]);
+    assert_eq!(found.lines().filter(|line| line.contains("\"dtype\":\"f32\"")).count(), names.len(), "{found}");
 }
 
 /// Ranks with random weights compute the same model as one rank, in a step that is split in two.

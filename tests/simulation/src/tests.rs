@@ -49,6 +49,11 @@ const CLUSTERS: [ClusterShape; 7] = [
     ClusterShape { cache: CacheShape::with_pages(64), ..shape(2, 2, 1) },
 ];
 
+/// Returns the clusters for the depth of this run. A quick one keeps several gateways, replicas and ranks, and a cache.
+fn clusters() -> Vec<ClusterShape> {
+    fuzz::by_depth(vec![CLUSTERS[3], CLUSTERS[6]], CLUSTERS.to_vec())
+}
+
 const fn shape(gateways: usize, replicas: usize, ranks: usize) -> ClusterShape {
     ClusterShape {
         gateways,
@@ -263,7 +268,7 @@ fn assert_flood_continues(world: &Simulation) {
 
 #[test]
 fn tenants_that_flood_share_by_weight() {
-    for shape @ ClusterShape { gateways, replicas, .. } in CLUSTERS {
+    for shape @ ClusterShape { gateways, replicas, .. } in clusters() {
         let mut world = flooded_cluster(7, shape, &[TENANT_A, ClientTenant { name: "b", weight: 3 }]);
 
         world.run_for(4 * SECOND);
@@ -277,7 +282,7 @@ fn tenants_that_flood_share_by_weight() {
 
 #[test]
 fn a_flood_fills_the_steps() {
-    for shape @ ClusterShape { gateways, replicas, .. } in CLUSTERS {
+    for shape @ ClusterShape { gateways, replicas, .. } in clusters() {
         for tenants in [&[TENANT_A][..], &[TENANT_A, TENANT_B]] {
             let mut world = flooded_cluster(7, shape, tenants);
             let fill = measure_fill(&mut world, 2 * SECOND);
@@ -291,7 +296,7 @@ fn a_flood_fills_the_steps() {
 
 #[test]
 fn an_occasional_tenant_waits_at_most_four_steps_in_79_of_80_calls_under_flood() {
-    for (shape, seed) in CLUSTERS.into_iter().flat_map(|shape| [(shape, 7), (shape, 8)]) {
+    for (shape, seed) in clusters().into_iter().flat_map(|shape| [(shape, 7), (shape, 8)]) {
         let ClusterShape { gateways, replicas, .. } = shape;
         let mut world = flooded_cluster(seed, shape, &[TENANT_A, TENANT_B]);
 
@@ -429,7 +434,7 @@ fn run_overloaded(shape: ClusterShape, lanes: u64) -> Simulation {
 
 #[test]
 fn work_computed_under_overload_mostly_completes_whole_groups_in_time() {
-    for (shape, lanes) in CLUSTERS.into_iter().flat_map(|shape| [(shape, 1), (shape, 1 << 20)]) {
+    for (shape, lanes) in clusters().into_iter().flat_map(|shape| [(shape, 1), (shape, 1 << 20)]) {
         let world = run_overloaded(shape, lanes);
         let completed = world.clients.completed_tokens["large"] as f64;
         let sent = world.clients.sent_tokens["large"] as f64;

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
-use tests::{GOLDEN, golden};
+use tests::golden;
 
 use crate::support::assay::{ScoreOutput, assay, golden_rows, jsonl, messages, score, token_ids};
 use crate::support::golden::checkpoints_by_depth;
@@ -155,7 +155,7 @@ fn stats_count_only_the_tokens_of_scored_conversations() {
 #[test]
 fn the_fingerprint_tells_models_apart_and_not_the_number_of_ranks() {
     let mut seen = HashSet::new();
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let mut fingerprints = HashSet::new();
         for ranks in ["1", "2"] {
             let flags = ["--tensor-parallel", ranks];

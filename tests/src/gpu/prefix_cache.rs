@@ -111,7 +111,7 @@ fn a_conversation_longer_than_a_step_keeps_its_bits_in_whatever_order_results_ar
 #[test]
 fn pages_and_states_are_written_across_the_parts_of_a_large_step() {
     Machine::with_gpus(2).run(|| {
-        for checkpoint in ["llama-sharded", HYBRID] {
+        for checkpoint in fuzz::by_depth(vec![HYBRID], vec!["llama-sharded", HYBRID]) {
             let conversations: Vec<_> = (0..31).map(|index| PagedConversation::new(checkpoint, index, 135)).collect();
             let gpus = (0..2).map(|ordinal| Compute { device: Device::Cuda(ordinal), ..gpu(4200, pool(62)) });
             let replica = replica::load_with(checkpoint, 2, gpus.collect());

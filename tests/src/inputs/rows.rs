@@ -402,7 +402,8 @@ mod slow {
     #[test]
     fn a_killed_features_run_resumes_where_it_stopped() {
         let folder = RowFiles::new();
-        let rows = many_rows();
+        let mut rows = many_rows();
+        rows.truncate(fuzz::by_depth(4000, rows.len()));
         let input = folder.write("rows.jsonl", &rows);
         let output = folder.path("b.parquet");
         let uninterrupted = folder.path("a.jsonl");

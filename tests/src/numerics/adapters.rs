@@ -128,7 +128,9 @@ mod slow {
 
     #[test]
     fn adapters_share_the_steps_of_a_gpu() {
-        for (name, ranks) in [("gemma2-lora", 2), ("llama-rslora", 4), ("qwen3-lora", 1)] {
+        // the fake GPUs compute the other two adapters
+        let cases = [("gemma2-lora", 2), ("llama-rslora", 4), ("qwen3-lora", 1)];
+        for &(name, ranks) in fuzz::by_depth(&cases[..1], &cases) {
             let largest = compare_mixed(name, 3, &vec![gpu(Dtype::F32); ranks]);
             assert!(largest < 2e-5, "{name}, {ranks} ranks: {largest}");
         }

@@ -3,11 +3,11 @@
 
 use records::Rows;
 use serde_json::{Value, json};
-use tests::{GOLDEN, golden};
+use tests::golden;
 
 use crate::support::assay::{ScoreOutput, assay, golden_rows, messages, score};
 use crate::support::features::{FEATURE_FLAGS, dot_product, head, language_model};
-use crate::support::golden::TOLERANCE;
+use crate::support::golden::{TOLERANCE, checkpoints_by_depth};
 use crate::support::http::post;
 use crate::support::up::UpServer;
 
@@ -20,7 +20,7 @@ fn successful_lines(scored: ScoreOutput) -> Vec<Value> {
 
 #[test]
 fn features_and_head_make_the_golden_scores() {
-    for name in GOLDEN {
+    for &name in checkpoints_by_depth() {
         let rows = golden_rows(name);
         let head = head(&golden(name));
         for ranks in ["1", "4"] {

@@ -46,7 +46,7 @@ fn manifest(data: &Path) -> Value {
 
 #[test]
 fn the_recipe_output_matches_the_python_reference() {
-    for seed in 1..=5 {
+    for seed in 1..=fuzz::by_depth(1, 5) {
         let folder = tempfile::tempdir().unwrap();
         if !generate_data(folder.path(), seed, 2000) {
             return;

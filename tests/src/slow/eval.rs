@@ -221,7 +221,8 @@ fn official_functions_give_the_same_numbers() {
 
 #[test]
 fn a_killed_evaluation_resumes_to_the_same_results() {
-    let set = EvalSet::new(3000);
+    let rows = fuzz::by_depth(1000, 3000);
+    let set = EvalSet::new(rows);
     let path = set.path("killed/scores.jsonl");
     let arguments = set.arguments("killed");
     let mut child = command(&arguments.each_ref().map(String::as_str)).spawn().unwrap();
@@ -231,7 +232,7 @@ fn a_killed_evaluation_resumes_to_the_same_results() {
     child.kill().unwrap();
     child.wait().unwrap();
     let before = lines();
-    assert!(before < 3000, "it had come to its end");
+    assert!(before < rows, "it had come to its end");
 
     let resumed = set.evaluate("killed");
     let uninterrupted = set.evaluate("whole");

@@ -131,27 +131,29 @@ async fn tokenizing_takes_no_more_than_is_charged_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_large_items_of_one_stream_take_little_memory() {
+async fn many_large_items_of_one_stream_take_little_memory() {
     let up = start_server("");
     check_serves(&up).await;
 
+    // even the fewer are twice the permitted memory
+    let count = fuzz::by_depth(150, 1000);
     let item = text_item(4_000_000);
-    let requests = tokio_stream::iter((0..1000).map(move |id| {
+    let requests = tokio_stream::iter((0..count).map(move |id| {
         let item = Some(item.clone());
         wire::ScoreStreamRequest { id, item, options: None }
     }));
 
     let mut answers = client(&up).await.score_stream(requests).await.unwrap().into_inner();
     let start = Instant::now();
-    for number in 0..1000 {
+    for number in 0..count {
         let answer = timeout(RESPONSE_TIMEOUT, answers.message()).await.expect("no answer").unwrap().unwrap();
         assert_eq!(answer.item.unwrap().results[0].status(), wire::Status::TooLong);
-        if number % 250 == 0 {
+        if number % (count / 4) == 0 {
             check_serves(&up).await;
         }
     }
 
-    println!("1,000 items of 4 MB: {:.1?}, {} MB at most", start.elapsed(), up.peak_memory() / MB);
+    println!("{count} items of 4 MB: {:.1?}, {} MB at most", start.elapsed(), up.peak_memory() / MB);
     assert!(up.peak_memory() < 300 * MB, "{} MB", up.peak_memory() / MB);
 }
 
@@ -167,7 +169,7 @@ async fn messages_of_small_parts_take_little_memory() {
     };
     let item = wire::Item::from(Input::Group(group));
 
-    for _ in 0..10 {
+    for _ in 0..fuzz::by_depth(2, 10) {
         let mut client = client(&up).await;
         let call = client.score(request_with(item.clone())).await.unwrap_err();
         assert_eq!(call.code(), Code::ResourceExhausted, "{call}");

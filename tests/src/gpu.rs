@@ -643,23 +643,6 @@ fn the_trials_program_runs() {
     assert_eq!(found.lines().filter(|line| line.contains("\"dtype\":\"f32\"")).count(), names.len(), "{found}");
 }
 
-/// Ranks with random weights compute the same model as one rank, in a step that is split in two.
-#[test]
-fn the_trial_compares_a_full_step_of_several_ranks_with_one() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_gpu"));
-    command.args(["full-step", "--device", "cuda:0,1", "--step-tokens", "4352", "--rounds", "1"]);
-    command.args(["--nccl-multiprocessors", "16", "--config"]).arg(golden("qwen2").join("config.json"));
-    let output = Machine::with_gpus(2).expect_success(command);
-
-    let lines: Vec<serde_json::Value> = output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(lines.iter().map(|line| &line["nccl_multiprocessors"]).collect::<Vec<_>>(), [0, 16]);
-    for line in lines {
-        let error = line["error"].as_f64().unwrap();
-        assert!(error > 0.0 && error < 0.02 && line["same_bits"] == true, "{line}");
-        assert!(line["tokens"].as_u64() >= Some(4096) && line["seconds"].as_f64() > Some(0.0), "{line}");
-    }
-}
-
 /// Checks the algorithms that are chosen for small steps. The reference is slow for few rows. Some of the others
 /// compute the same bits up to the number of rows for which they are chosen.
 fn check_small_step_algorithms(algorithms: &str) {
@@ -689,5 +672,27 @@ fn check_small_step_algorithms(algorithms: &str) {
             max_rows == 8192 || chosen[&max_rows].len() > 1 || !chosen[&max_rows].contains(&7),
             "{max_rows}: {chosen:?}"
         );
+    }
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `matmuls_beside_nccl_leave_it_multiprocessors_and_keep_their_bits`.
+    /// Ranks with random weights compute the same model as one rank, in a step that is split in two.
+    #[test]
+    fn the_trial_compares_a_full_step_of_several_ranks_with_one() {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_gpu"));
+        command.args(["full-step", "--device", "cuda:0,1", "--step-tokens", "4352", "--rounds", "1"]);
+        command.args(["--nccl-multiprocessors", "16", "--config"]).arg(golden("qwen2").join("config.json"));
+        let output = Machine::with_gpus(2).expect_success(command);
+
+        let lines: Vec<serde_json::Value> = output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(lines.iter().map(|line| &line["nccl_multiprocessors"]).collect::<Vec<_>>(), [0, 16]);
+        for line in lines {
+            let error = line["error"].as_f64().unwrap();
+            assert!(error > 0.0 && error < 0.02 && line["same_bits"] == true, "{line}");
+            assert!(line["tokens"].as_u64() >= Some(4096) && line["seconds"].as_f64() > Some(0.0), "{line}");
+        }
     }
 }

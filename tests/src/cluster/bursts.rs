@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use fuzz::Depth;
 use runtime::server::RESERVE_TIMEOUT;
 use serde_json::json;
 use tests::golden;
@@ -109,12 +110,15 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
     assert!(growth <= MAX_MEMORY_GROWTH, "the memory has grown by {} MiB", growth >> 20);
 }
 
-/// One test for both, because two bursts in one process would need twice the descriptors.
+/// Full depth repeats it with TLS, in this test, because two bursts in one process would need twice the descriptors.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_burst_waits_for_a_sleeping_model_in_bounded_memory_with_and_without_tls() {
+async fn a_burst_waits_for_a_sleeping_model_in_bounded_memory() {
     let up = UpServer::start(&golden(MODEL), &["--threads", "1"]);
     check_burst(&up, None, &["--endpoint", &up.url()]).await;
     drop(up);
+    if Depth::from_env() == Depth::Quick {
+        return;
+    }
 
     let authority = CertificateAuthority::new();
     let identity = authority.sign("127.0.0.1");

@@ -310,7 +310,8 @@ fn a_faulty_gpu_stays_out_of_service_and_the_last_one_ends_the_server() {
     let single = std::thread::spawn(|| {
         let mut command = Command::new("timeout");
         command.arg("200").arg(assay::binary()).args(["up", "--port", "0"]).arg(golden("gemma2-v5")).args(FLAGS);
-        breaking_after_the_start(1).expect_failure(command)
+        // as after a lost GPU, the process ends without waiting for the faulty device to free its memory
+        breaking_after_the_start(1).allow_report("left: ").expect_failure(command)
     });
 
     let flags = [&FLAGS[..], &["--replicas", "2"]].concat();

@@ -17,17 +17,6 @@ use crate::weights::Weights;
 /// Number of tokens in a full step, as on servers.
 const FULL_STEP_TOKENS: usize = 8192;
 
-#[test]
-fn every_kernel_agrees_with_float64() {
-    for dtype in [Dtype::F32, Dtype::Bf16, Dtype::F16] {
-        let device = HostDevice::new(dtype, Arc::new(Solo));
-        for check in checks::run(&device, &[]).unwrap() {
-            println!("{:45} {:8.1e} of {:8.1e}", check.name, check.worst, check.largest);
-            assert!(check.holds(), "{check:?}");
-        }
-    }
-}
-
 /// A golden checkpoint, described in tests/golden/README.md.
 struct Golden {
     config: Config,
@@ -146,4 +135,20 @@ fn steps_in_flight_do_not_disturb_each_other() {
     let together: Vec<_> = in_flight.into_iter().map(|pending| pending.wait().unwrap()).collect();
 
     assert_eq!(alone, together);
+}
+
+mod full_depth {
+    use super::*;
+
+    /// For every change, `assay check` runs the same checks on a fake GPU: tests/src/gpu/start.rs.
+    #[test]
+    fn every_kernel_agrees_with_float64() {
+        for dtype in [Dtype::F32, Dtype::Bf16, Dtype::F16] {
+            let device = HostDevice::new(dtype, Arc::new(Solo));
+            for check in checks::run(&device, &[]).unwrap() {
+                println!("{:45} {:8.1e} of {:8.1e}", check.name, check.worst, check.largest);
+                assert!(check.holds(), "{check:?}");
+            }
+        }
+    }
 }

@@ -26,8 +26,20 @@ const LIBRARIES: [FakeLibrary; 3] = [
     FakeLibrary { source: "nccl.cpp", names: ["libnccl.so.2", "libnccl.so"] },
 ];
 /// The flags with which build.rs of the crate `model` compiles the kernels for the host.
-const COMPILER_FLAGS: [&str; 8] =
-    ["-shared", "-fPIC", "-std=c++17", "-O3", "-Wall", "-Wextra", "-ffp-contract=off", "-pthread"];
+/// The last three only make the emulation faster.
+const COMPILER_FLAGS: [&str; 11] = [
+    "-shared",
+    "-fPIC",
+    "-std=c++17",
+    "-O3",
+    "-Wall",
+    "-Wextra",
+    "-ffp-contract=off",
+    "-pthread",
+    "-march=native",
+    "-ftls-model=initial-exec",
+    "-fvisibility-inlines-hidden",
+];
 
 /// Timeout of a test in seconds.
 const TEST_TIMEOUT: &str = "300";

@@ -84,6 +84,9 @@ tidy: ## check the format, imports, the map of crates and links, in seconds
 check: tidy ## tidy, clippy, and quick unit tests of changed crates; SINCE=revision compares with it instead of main
 	@scripts/check.sh $(SINCE)
 
+submit: tidy ## answer "will CI pass?" without the slow tests: tidy, lint and test
+	@$(MAKE) --no-print-directory --keep-going --assume-old=tidy lint test
+
 lint: tidy ## tidy, lints, licenses, and changed CUDA kernels through nvcc
 	@scripts/deps.sh build test lint
 	@scripts/lint.sh

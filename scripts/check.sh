@@ -55,5 +55,5 @@ if [ ${#changed[@]} -gt 0 ]; then
         CRATE=$crate $stage "unit tests of $crate" scripts/test.sh quick || status=1
     done
 fi
-echo "==> $SECONDS s. The tests in tests/ have not run: \`make test\` has the quick ones" >&2
+echo "==> $SECONDS s. The tests in tests/ have not run: \`make submit\` has the quick ones" >&2
 exit $status

@@ -10,7 +10,7 @@ export PIP_COMPILE=0
 
 lint_without_compiler() {
     $stage "lints of shell and Python code" scripts/lint-scripts.sh
-    $stage "links of the manual" scripts/docs.sh site
+    $stage "the site of the manual" scripts/docs.sh site
     deny=$(scripts/tool.sh cargo-deny)
     $stage "bans, licenses and sources" "$deny" --workspace --log-level error check bans licenses sources
     actionlint=$(scripts/tool.sh actionlint)
@@ -19,25 +19,32 @@ lint_without_compiler() {
 
 is_quick() { [ "${TEST_DEPTH:-quick}" = quick ]; }
 
+# Each of these compiles another variant of the workspace.
+lint_other_builds() {
+    RUSTDOCFLAGS="-D warnings" $stage rustdoc scripts/dev-cargo.sh doc --no-deps --document-private-items
+    # code that only CUDA or the research commands use must not be dead code without them
+    $stage "clippy without optional features" cargo clippy --workspace --all-targets --no-default-features -- -D warnings
+}
+
+lint_kernels() {
+    local nvcc
+    if ! nvcc=$(deploy/cuda/tree.sh target/cuda); then
+        echo "==> THE CUDA KERNELS ARE NOT COMPILED HERE: there is no nvcc (see above)" >&2
+        nvcc=$standin
+    fi
+    export NVCC_APPEND_FLAGS="-isystem \"$PWD/tests/gpu/new-glibc\""
+    # as `make cuda` builds it, without what trials and tests add
+    NVCC=$nvcc $stage "nvcc, and clippy of the GPU code" cargo clippy --package model --features cuda -- -D warnings
+    [ "$nvcc" = "$standin" ] || $stage "PTX, if the kernels have changed" scripts/test-ptx.sh --if-changed
+}
+
 # these mostly download or use one core, so they run beside the compiler
 run_beside lint_without_compiler
 
 $stage clippy scripts/dev-cargo.sh clippy --all-targets -- -D warnings
-RUSTDOCFLAGS="-D warnings" NVCC=$standin $stage rustdoc cargo doc --workspace --all-features --no-deps --document-private-items
-# code that only CUDA or the research commands use must not be dead code without them
-targets=(--all-targets)
-# with one test, dependencies keep their features and are not checked again
-if is_quick; then targets=(--bin assay --test tests); fi
-$stage "clippy without optional features" cargo clippy --workspace "${targets[@]}" --no-default-features -- -D warnings
-
+is_quick || lint_other_builds
 if is_quick && scripts/test-ptx.sh --has-passed; then
     echo "==> these CUDA kernels have compiled and passed before; TEST_DEPTH=full compiles them again" >&2
-    nvcc=$standin
-elif ! nvcc=$(deploy/cuda/tree.sh target/cuda); then
-    echo "==> THE CUDA KERNELS ARE NOT COMPILED HERE: there is no nvcc (see above)" >&2
-    nvcc=$standin
+else
+    lint_kernels
 fi
-export NVCC_APPEND_FLAGS="-isystem \"$PWD/tests/gpu/new-glibc\""
-# as `make cuda` builds it, without what trials and tests add
-NVCC=$nvcc $stage "nvcc, and clippy of the GPU code" cargo clippy --package model --features cuda -- -D warnings
-[ "$nvcc" = "$standin" ] || $stage "PTX, if the kernels have changed" scripts/test-ptx.sh --if-changed

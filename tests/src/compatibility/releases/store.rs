@@ -38,6 +38,10 @@ impl Release {
         std::env::var("COMMIT_RELEASE").ok().map(|revision| Self { revision })
     }
 
+    pub(super) fn has(&self, file: &str) -> bool {
+        stored_path(&self.revision).join(file).exists()
+    }
+
     pub(super) fn read(&self, file: &str) -> String {
         fs::read_to_string(stored_path(&self.revision).join(file)).unwrap()
     }

@@ -413,10 +413,35 @@ fn a_large_step_in_two_parts_has_the_bits_of_small_steps() {
     compare_small_and_large_steps(|overlapped, alone| assert!(overlapped + alone > 0));
 }
 
+/// Runs the program of the trial on two GPUs, and returns its output.
+fn run_trial(arguments: &[&str]) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_gpu"));
+    command.args(arguments).arg("--golden").arg(golden(""));
+    Machine::with_gpus(2).set(ALGORITHMS, ALL_ALGORITHMS).expect_success(command)
+}
+
 mod timed {
+    use super::*;
+
+    #[test]
+    fn the_trial_takes_the_fastest_algorithms_with_the_same_bits() {
+        let config = golden("qwen3").join("config.json");
+        let shapes = ["--config", config.to_str().unwrap(), "--step-tokens", "300"];
+        let algorithms = run_trial(&[&["algorithms", "--device", "cuda:0"], &shapes[..]].concat());
+        let count = |text: &str| algorithms.lines().filter(|line| line.contains(text)).count();
+        // six shapes in two dtypes: two algorithms are suitable and have different bits, four are not, and one returns an
+        // error
+        assert_eq!(
+            [count("\"refused\":null"), count("differs between"), count("status 15")],
+            [24, 36, 12],
+            "{algorithms}"
+        );
+        check_small_step_algorithms(&algorithms);
+    }
+
     #[test]
     fn ranks_add_up_one_part_of_a_large_step_while_they_compute_the_other() {
-        super::compare_small_and_large_steps(|overlapped, alone| {
+        compare_small_and_large_steps(|overlapped, alone| {
             assert!(overlapped > alone, "{overlapped} beside something, {alone} alone");
         });
     }
@@ -605,41 +630,27 @@ fn the_program_scores_on_gpus() {
 /// Runs all commands that tests/gpu/run.py uses on a GPU, except for the measurements of speed.
 #[test]
 fn the_trials_program_runs() {
-    let machine = Machine::with_gpus(2).set(ALGORITHMS, ALL_ALGORITHMS);
-    let run = |arguments: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_gpu"));
-        command.args(arguments).arg("--golden").arg(golden(""));
-        machine.expect_success(command)
-    };
-
-    let described = run(&["device", "--device", "cuda:1"]);
+    let described = run_trial(&["device", "--device", "cuda:1"]);
     assert!(described.contains("\"Fake, sm_90\"") && described.contains("\"2.28.0\""), "{described}");
     assert!(described.contains("/libcublasLt.so.13\"") && described.contains("\"gpus\":2"), "{described}");
 
     let config = golden("qwen3").join("config.json");
     let shapes = ["--config", config.to_str().unwrap(), "--step-tokens", "300"];
-    let kernels = run(&[&["kernels", "--device", "cuda:0", "--only", "norm,rope"], &shapes[..]].concat());
+    let kernels = run_trial(&[&["kernels", "--device", "cuda:0", "--only", "norm,rope"], &shapes[..]].concat());
     let checks = |name: &str| kernels.lines().filter(|line| line.contains(&format!("\"check\":\"{name}"))).count();
     assert_eq!([checks("norm"), checks("rope"), checks("matmul of 300 rows"), checks("attention")], [18, 18, 12, 0]);
     assert!(kernels.lines().all(|line| line.contains("\"holds\":true")), "{kernels}");
 
-    let algorithms = run(&[&["algorithms", "--device", "cuda:0"], &shapes[..]].concat());
-    let count = |text: &str| algorithms.lines().filter(|line| line.contains(text)).count();
-    // six shapes in two dtypes: two algorithms are suitable and have different bits, four are not, and one returns an
-    // error
-    assert_eq!([count("\"refused\":null"), count("differs between"), count("status 15")], [24, 36, 12], "{algorithms}");
-    check_small_step_algorithms(&algorithms);
-
-    let found = run(&["nccl", "--device", "cuda:0"]);
+    let found = run_trial(&["nccl", "--device", "cuda:0"]);
     assert!(found.contains("\"one_rank\":[\"exchange\",\"all-gather\"]"), "{found}");
 
     let config = golden("language-model").join("config.json");
     let shapes = ["--config", config.to_str().unwrap(), "--step-tokens", "80"];
-    let found = run(&[&["labels", "--device", "cuda:0,1", "--rows", "1"], &shapes[..]].concat());
+    let found = run_trial(&[&["labels", "--device", "cuda:0,1", "--rows", "1"], &shapes[..]].concat());
     assert!(found.matches("\"same_bits\":true").count() == 2 && found.contains("\"label_logits_bf16\""), "{found}");
 
     let names = fuzz::by_depth(&GOLDEN[..1], &GOLDEN);
-    let found = run(&["tp2", "--device", "cuda:0,1", "--rows", "3", "--checkpoints", &names.join(",")]);
+    let found = run_trial(&["tp2", "--device", "cuda:0,1", "--rows", "3", "--checkpoints", &names.join(",")]);
     assert_eq!(found.lines().filter(|line| line.contains("\"dtype\":\"f32\"")).count(), names.len(), "{found}");
 }
 

@@ -114,7 +114,7 @@ impl RankPair {
             load_rank(name, Arc::clone(seat) as Arc<dyn Collective>, &compute(Device::Cuda(gpu), Dtype::Bf16)).unwrap()
         };
         let models = seats.iter().zip(gpus).map(load).collect();
-        let pair = Self { seats, models, batch: replica::step(&sequences(name, 4)) };
+        let pair = Self { seats, models, batch: replica::step(&sequences(name, fuzz::by_depth(2, 4))) };
         pair.start_epoch();
         pair
     }
@@ -153,7 +153,7 @@ fn check_bits_match_host(dtype: Dtype, check: impl Fn(&str, &[f32])) {
 
     // golden.rs sends all checkpoints through the kernels; these add the launches for windows, biases and delta rules
     for (name, quick_ranks) in [("gemma2-v4", 4), ("qwen2", 1), ("qwen3_5", 2)] {
-        let sequences = sequences(name, 5);
+        let sequences = sequences(name, fuzz::by_depth(4, 5));
         for ranks in fuzz::by_depth(vec![quick_ranks], vec![1, 2, 4]) {
             let gpus = (0..ranks).map(|rank| compute(Device::Cuda(rank))).collect();
             let found = scores(&replica::load_with(name, ranks, gpus), &sequences);
@@ -233,7 +233,7 @@ fn scores_in_bf16_match_the_host_kernels() {
 fn adapters_share_the_steps_of_two_gpus() {
     Machine::with_gpus(2).run(|| {
         let gpus = |dtype| [0, 1].map(|gpu| compute(Device::Cuda(gpu), dtype));
-        assert!(compare_mixed("llama-rslora", 2, &gpus(Dtype::F32)) < 2e-5);
+        assert!(compare_mixed("llama-rslora", fuzz::by_depth(1, 2), &gpus(Dtype::F32)) < 2e-5);
         // rounding to bf16 changes merged weights more than separate ones: only the bits are compared
         compare_mixed("qwen3-lora", 2, &gpus(Dtype::Bf16));
     });

@@ -29,10 +29,8 @@ struct BurstClient {
     tls: Option<TlsConnector>,
 }
 
-const ROLLOUTS: usize = 8192;
-/// Maximum number of them whose bodies fit into the memory of a tenant.
+/// Maximum number of rollouts whose bodies fit into the memory of a tenant.
 const MAX_READ_ROLLOUTS: usize = 512;
-const MAX_MEMORY_GROWTH: u64 = 600 << 20;
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl BurstClient {
@@ -66,7 +64,9 @@ fn metric(up: &UpServer, series: &str) -> usize {
 }
 
 async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &[&str]) {
-    if runtime::descriptors::raise().is_some_and(|limit| limit < ROLLOUTS as u64 + 1000) {
+    // the bodies that are read take the same memory in a smaller burst
+    let (count, max_growth) = fuzz::by_depth((1536, 200 << 20), (8192, 600 << 20));
+    if runtime::descriptors::raise().is_some_and(|limit| limit < count as u64 + 1000) {
         return report_skipped("the limit on file descriptors is too low for a burst");
     }
     let client = BurstClient { address: up.endpoint.clone(), tls };
@@ -84,10 +84,10 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
         request("/classify", "default", &json!({ "input": "eight", "user": padding })),
     ];
     let calls: JoinSet<_> =
-        rollouts.iter().cycle().take(ROLLOUTS).map(|rollout| client.clone().send(rollout.clone())).collect();
+        rollouts.iter().cycle().take(count).map(|rollout| client.clone().send(rollout.clone())).collect();
     wait_until("the burst waits", ARRIVAL_TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(200));
-        metric(up, "assay_waiting_messages") >= ROLLOUTS - MAX_READ_ROLLOUTS
+        metric(up, "assay_waiting_messages") >= count - MAX_READ_ROLLOUTS
     });
     let beyond_short_wait = sleep(RESERVE_TIMEOUT + Duration::from_secs(1));
 
@@ -107,7 +107,7 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
 
     let growth = up.peak_memory() - memory_before;
     println!("{endpoint_flags:?}: {} MiB, {:?} of processor time", growth >> 20, up.processor_time());
-    assert!(growth <= MAX_MEMORY_GROWTH, "the memory has grown by {} MiB", growth >> 20);
+    assert!(growth <= max_growth, "the memory has grown by {} MiB", growth >> 20);
 }
 
 /// Full depth repeats it with TLS, in this test, because two bursts in one process would need twice the descriptors.

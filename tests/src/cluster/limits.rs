@@ -323,7 +323,8 @@ fn held_sequences(up: &UpServer) -> usize {
 
 #[test]
 fn each_kind_of_request_at_its_limits_leaves_memory_for_a_small_tenant() {
-    for kind in &KINDS {
+    // a quick run takes one kind for each scorer and readout
+    for kind in KINDS.iter().filter(|kind| fuzz::by_depth(!kind.covers.is_empty(), true)) {
         kind.check();
     }
 }

@@ -89,12 +89,13 @@ fn trained_models_score_as_in_training() {
     let runs: [(&Path, &[&str]); 5] = [
         (language_model.path(), &["--rank", "4", "--learning-rate", "1e-3"]),
         (&golden("gemma2-v5"), &["--layers", "2", "--merge", "--loss", "focal", "--learning-rate", "1e-3"]),
+        (language_model.path(), &["--full", "--schedule", "linear", "--learning-rate", "1e-4"]),
         (&golden("internlm2"), &["--layers", "1", "--target-modules", "wqkv", "w2", "--centring", "0.01"]),
         (&golden("qwen3_5"), &["--rank", "4", "--learning-rate", "1e-3"]),
-        (language_model.path(), &["--full", "--schedule", "linear", "--learning-rate", "1e-4"]),
     ];
 
-    for (model, flags) in runs {
+    // a quick run has an adapter, a merged one, and full training
+    for &(model, flags) in fuzz::by_depth(&runs[..3], &runs) {
         let folder = pairs(24);
         let call = train(model, &folder, &[flags, &["--batch-size", "8", "--held-out", "0.3"]].concat());
         assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""), "{flags:?}: {}", call.stdout);

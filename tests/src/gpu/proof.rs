@@ -21,7 +21,8 @@ use crate::support::worker;
 
 /// Enough for the conversations of the check, and for some sequences around them.
 const STEP_TOKENS: usize = 448;
-const FLAGS: [&str; 4] = ["--device", "cuda", "--max-batch-tokens", "448"];
+/// The pool is small, because the fake driver fills each allocation.
+const FLAGS: [&str; 6] = ["--device", "cuda", "--max-batch-tokens", "448", "--prefix-cache", "16MiB"];
 const TWO_RANKS: [&str; 2] = ["--tensor-parallel", "2"];
 
 /// Returns the error of `assay up` on two GPUs, which must end without having served.

@@ -5,6 +5,7 @@
 #     scripts/demo-cluster.sh BINARY MODEL [INPUT] [DEVICE] [FLAGS OF ASSAY SCORE]
 #
 # MODEL may be a reward file. INPUT is by default a file of generated word problems. DEVICE is as for `assay up --device`.
+# $DTYPE is the number format of the shards, such as int16-full.
 set -euo pipefail
 
 # small steps, so that even a short file takes many of them
@@ -54,7 +55,7 @@ start_shards() {
             shard_device=$(device_of $shard)
             start "shard-$replica-$rank" "$binary" shard "$model_flag" --etcd "$etcd" --listen 127.0.0.1:0 \
                 --replica $replica --tensor-parallel "$ranks" --ranks "$rank..$((rank + 1))" \
-                --device "$shard_device" --threads $threads --max-batch-tokens $STEP_TOKENS
+                --device "$shard_device" --threads $threads --max-batch-tokens $STEP_TOKENS ${DTYPE:+"--dtype=$DTYPE"}
         done
     done
 }

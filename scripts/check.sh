@@ -52,7 +52,8 @@ if [ ${#changed[@]} -gt 0 ]; then
     for crate in $crates; do
         # these two have no quick unit tests
         [[ $crate != tests && $crate != simulation ]] || continue
-        CRATE=$crate $stage "unit tests of $crate" scripts/test.sh quick || status=1
+        # a crate may have no unit test
+        NEXTEST_NO_TESTS=pass CRATE=$crate $stage "unit tests of $crate" scripts/test.sh quick || status=1
     done
 fi
 echo "==> $SECONDS s. The tests in tests/ have not run: \`make submit\` has the quick ones" >&2

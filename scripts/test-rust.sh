@@ -47,6 +47,7 @@ with_cargo() {
 
     names=$(scripts/dev-cargo.sh test --quiet "${targets[@]}" -- --list "$@" | sed -n 's/: test$//p')
     if ! names=$(grep "${selection[@]}" <<<"$names" | grep -vE "^$|$other_modules"); then
+        [ "${NEXTEST_NO_TESTS:-}" != pass ] || return 0
         echo "no test is selected" >&2
         exit 1
     fi

@@ -70,12 +70,9 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
         return report_skipped("the limit on file descriptors is too low for a burst");
     }
     let client = BurstClient { address: up.endpoint.clone(), tls };
-    let run_models = |action| {
-        let output = assay(&[&["models", action], endpoint_flags].concat(), b"");
-        assert_eq!(output.status, Some(0), "{action}: {}", output.stderr);
-    };
     let memory_before = up.peak_memory();
-    run_models("sleep");
+    let asleep = assay(&[&["models", "sleep"], endpoint_flags].concat(), b"");
+    assert_eq!(asleep.status, Some(0), "{}", asleep.stderr);
 
     // most bytes are in a field that costs no time to tokenize
     let padding = "x".repeat(32 << 10);
@@ -99,7 +96,9 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
 
     beyond_short_wait.await;
     wait_until("the wait has a name", ARRIVAL_TIMEOUT, || up.get("/metrics").1.contains(r#"reason="queue_full"} 1"#));
-    run_models("wake");
+    // `assay models wake` would poll with a time limit while the server reads the burst
+    let awake = client.clone().send(request("/wake_up", "default", &json!({}))).await;
+    assert!(awake.starts_with("HTTP/1.1 200"), "{awake}");
     for response in calls.join_all().await {
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     }

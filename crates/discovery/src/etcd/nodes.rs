@@ -152,3 +152,6 @@ impl State {
         Some(ConnectedNode { client, index: self.current })
     }
 }
+
+#[cfg(test)]
+mod tests;

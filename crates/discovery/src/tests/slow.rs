@@ -292,32 +292,6 @@ async fn users_and_passwords() {
     assert!(node_states(&cluster.options()).await[0].1.is_ok());
 }
 
-#[tokio::test]
-async fn concurrent_logins_all_succeed() {
-    let mut cluster = EtcdCluster::start(1).await;
-    let user = Credentials { user: "assay".to_owned(), password: "secret".to_owned() };
-    cluster.enable_auth(&user, "assay").await;
-
-    // etcd hashes the passwords one after another, and all logins must succeed however long that takes.
-    let options =
-        EtcdOptions { credentials: Some(user), attempt_timeout: Duration::from_millis(300), ..cluster.options() };
-
-    let mut logins = JoinSet::new();
-    for number in 0..16 {
-        let options = options.clone();
-        logins.spawn(async move {
-            let registry = Registry::etcd(options).await.unwrap();
-            let mut watch = registry.watch(&Prefix::all());
-            let keys = keys(&[&format!("r/{number}")]);
-            let (_, claim) = tokio::join!(watch.next(), registry.claim_when_free(&keys, A, b"0"));
-            claim.unwrap()
-        });
-    }
-
-    let claims = timeout(Duration::from_secs(60), logins.join_all()).await.expect("they all get in");
-    assert_eq!(claims.len(), 16);
-}
-
 /// A certificate authority.
 struct EtcdAuthority(CertifiedIssuer<'static, KeyPair>);
 
@@ -482,4 +456,34 @@ async fn options_are_checked() {
     assert!(error.starts_with("the registry is unavailable: http://127.0.0.1:1: "), "{error}");
     assert!(error.contains("refused"), "{error}");
     sleep(Duration::ZERO).await;
+}
+
+mod timed {
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_logins_all_succeed() {
+        let mut cluster = EtcdCluster::start(1).await;
+        let user = Credentials { user: "assay".to_owned(), password: "secret".to_owned() };
+        cluster.enable_auth(&user, "assay").await;
+
+        // etcd hashes the passwords one after another, and all logins must succeed however long that takes.
+        let options =
+            EtcdOptions { credentials: Some(user), attempt_timeout: Duration::from_millis(300), ..cluster.options() };
+
+        let mut logins = JoinSet::new();
+        for number in 0..16 {
+            let options = options.clone();
+            logins.spawn(async move {
+                let registry = Registry::etcd(options).await.unwrap();
+                let mut watch = registry.watch(&Prefix::all());
+                let keys = keys(&[&format!("r/{number}")]);
+                let (_, claim) = tokio::join!(watch.next(), registry.claim_when_free(&keys, A, b"0"));
+                claim.unwrap()
+            });
+        }
+
+        let claims = timeout(Duration::from_secs(60), logins.join_all()).await.expect("they all get in");
+        assert_eq!(claims.len(), 16);
+    }
 }

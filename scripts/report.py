@@ -11,17 +11,27 @@ import re
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+from textwrap import shorten
 from xml.etree import ElementTree
 
 SLOWEST_TESTS = 30
+MAX_REASON_CHARACTERS = 120
+MAX_FAILURE_CHARACTERS = 400
 
 
 @dataclass
 class TestResult:
     name: str
     seconds: float
-    has_failed: bool
+    failures: list[str]
     skip_reasons: list[str]
+
+
+def describe_failure(failure: ElementTree.Element) -> str:
+    message = failure.get("message", "")
+    # the text of nextest begins with its message
+    details = (failure.text or "").removeprefix(message)
+    return shorten(f"{message} {details}", MAX_FAILURE_CHARACTERS)
 
 
 def read_result(case: ElementTree.Element) -> TestResult:
@@ -30,8 +40,8 @@ def read_result(case: ElementTree.Element) -> TestResult:
     return TestResult(
         name=f"{case.get('classname')} {case.get('name')}",
         seconds=float(case.get("time", 0)),
-        has_failed=any(child.tag in ("failure", "error") for child in case),
-        skip_reasons=sorted(set(reasons)),
+        failures=[describe_failure(child) for child in case if child.tag in ("failure", "error")],
+        skip_reasons=sorted({shorten(reason, MAX_REASON_CHARACTERS) for reason in reasons}),
     )
 
 
@@ -52,10 +62,11 @@ def main(folder: Path) -> None:
 
     slowest = [f"{result.seconds:6.0f} s  {result.name}" for result in results[:SLOWEST_TESTS]]
     skipped = [f"    {result.name}: {reason}" for result in results for reason in result.skip_reasons]
+    failed = [f"    {result.name}: {failure}" for result in results for failure in result.failures]
     print_section(f"the slowest of {len(results)} tests", slowest)
-    print_section("stages, some of which overlap: wall time and processor time", list(map(describe_stage, records)))
     print_section("tests that skipped themselves", sorted(skipped))
-    print_section("tests that failed", [f"    {result.name}" for result in results if result.has_failed])
+    print_section("stages, some of which overlap: wall time and processor time", list(map(describe_stage, records)))
+    print_section("tests that failed", failed)
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 JUNIT = """<testsuites><testsuite>
     <testcase classname="rust" name="hub" time="1"><system-err>SKIPPED: no model\n</system-err></testcase>
     <testcase classname="python" name="trl" time="0"><skipped message="no TRL"/></testcase>
-    <testcase classname="rust" name="bits" time="7"><failure/></testcase>
+    <testcase classname="rust" name="bits" time="7"><failure message="panicked">panicked\n1 != 2</failure></testcase>
 </testsuite></testsuites>"""
 
 
@@ -26,4 +26,4 @@ class ReportTests(unittest.TestCase):
         self.assertIn("build: FAILED", report)
         self.assertIn("slowest of 3 tests\n     7 s  rust bits\n", report)
         self.assertIn("skipped themselves\n    python trl: no TRL\n    rust hub: no model\n\n", report)
-        self.assertTrue(report.endswith("failed\n    rust bits\n"), report)
+        self.assertTrue(report.endswith("failed\n    rust bits: panicked 1 != 2\n"), report)

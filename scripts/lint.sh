@@ -3,10 +3,10 @@
 set -euo pipefail
 
 source scripts/beside.sh
+source scripts/bytecode.sh
 stage=scripts/stage.sh
 # lints need no machine code, so a stand-in for nvcc is enough
 standin=$PWD/deploy/cuda/nvcc-standin
-export PIP_COMPILE=0
 
 lint_without_compiler() {
     $stage "lints of shell and Python code" scripts/lint-scripts.sh

@@ -16,6 +16,7 @@ if [[ ${CI:-} == true && -z ${REPORT_FOLDER:-} ]]; then exec scripts/with-report
 suite=$1
 shift
 source scripts/beside.sh
+source scripts/bytecode.sh
 stage=scripts/stage.sh
 
 fail() { echo "$*" >&2 && exit 2; }
@@ -49,8 +50,6 @@ if [[ $suite != quick && ${CRATE:-tests} == tests && $(id -u) -eq 0 ]]; then
     scripts/deps.sh page || echo "the status page is not tested in a browser" >&2
     scripts/deps.sh hosts || echo "no run under network faults is tested" >&2
 fi
-# tests import few modules of the packages that they install
-export PIP_COMPILE=0
 
 if [ -n "${CRATE:-}" ]; then
     $stage build scripts/dev-cargo.sh test --no-run "${targets[@]}"

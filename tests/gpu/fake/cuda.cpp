@@ -160,6 +160,7 @@ struct Memory {
         mapped = (aligned + page - 1) / page * page + page;
         map = static_cast<char*>(mmap(nullptr, mapped, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0));
         if (map == MAP_FAILED) abort();
+        madvise(map, mapped, MADV_HUGEPAGE);  // page faults take longer than the filling
         start = map + mapped - page - aligned;
         memset(map, BEYOND, start - map);
         memset(start, UNSET, bytes);

@@ -201,9 +201,10 @@ fn gpu_workers_connect_by_the_nccl_id_in_the_welcome_without_a_tcp_port() {
             assert!(welcome.nccl.is_none() && !welcome.collective.is_empty(), "{welcome:?}");
             leader.abort();
 
-            let found = worker::score_of_two(worker_on_gpu(0), worker_on_gpu(1)).await;
+            let sequences = sequences("gemma2-v4", fuzz::by_depth(3, usize::MAX));
+            let found = worker::score_of_two(worker_on_gpu(0), worker_on_gpu(1), &sequences).await;
             let host = vec![compute(Device::HostKernels, Dtype::F32); 2];
-            let expected = replica::scores(&replica::load_with("gemma2-v4", 2, host), &worker::sequences());
+            let expected = replica::scores(&replica::load_with("gemma2-v4", 2, host), &sequences);
             assert_eq!(found, expected);
         });
     });
@@ -485,7 +486,11 @@ fn ranks_that_form_slowly_are_waited_for() {
 
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let start = Instant::now();
-        let found = runtime.block_on(worker::score_of_two(with_short_timeout(0), with_short_timeout(1)));
+        let found = runtime.block_on(worker::score_of_two(
+            with_short_timeout(0),
+            with_short_timeout(1),
+            &sequences("gemma2-v4", 1),
+        ));
         assert!(!found.is_empty() && start.elapsed() >= Duration::from_millis(1500));
     });
 }
@@ -609,12 +614,12 @@ fn the_program_scores_on_gpus() {
         let folder = tempfile::tempdir().unwrap();
         let input = folder.path().join("input.jsonl");
         let mut rows = golden_rows("gemma2-v4");
-        rows.truncate(fuzz::by_depth(6, rows.len()));
+        rows.truncate(fuzz::by_depth(3, rows.len()));
         std::fs::write(&input, assay::messages(&rows)).unwrap();
 
         let mut command = Command::new(assay::binary());
         command.args(["score", "--device", "cuda", "--max-batch-tokens", "700", "--model"]).arg(golden("gemma2-v4"));
-        command.arg("--input").arg(&input).args(flags);
+        command.arg("--input").arg(&input).args(flags).args(["--prefix-cache", "16MiB"]);
 
         let printed = machine.expect_success(command);
         let lines: Vec<serde_json::Value> = printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -689,8 +694,8 @@ fn check_small_step_algorithms(algorithms: &str) {
 mod full_depth {
     use super::*;
 
-    /// Its twin for every change is `matmuls_beside_nccl_leave_it_multiprocessors_and_keep_their_bits`.
     /// Ranks with random weights compute the same model as one rank, in a step that is split in two.
+    /// Its twin for every change is `matmuls_beside_nccl_leave_it_multiprocessors_and_keep_their_bits`.
     #[test]
     fn the_trial_compares_a_full_step_of_several_ranks_with_one() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_gpu"));

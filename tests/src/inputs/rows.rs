@@ -75,7 +75,9 @@ fn conversations() -> Vec<Value> {
 
 /// Returns rows that are fast to score, and enough of them to interrupt a run.
 fn many_rows() -> Vec<Value> {
-    (0..10_000).map(|id| json!({"id": id, "input_ids": [1, 2, id % 700, id / 700, 3, 4]})).collect()
+    (0..fuzz::by_depth(6000, 10_000))
+        .map(|id| json!({"id": id, "input_ids": [1, 2, id % 700, id / 700, 3, 4]}))
+        .collect()
 }
 
 // === forms ===

@@ -100,8 +100,10 @@ fn check_golden_scores(compute: Compute) {
     let dtype = compute.dtype_name();
     let mut bits = Bits::new();
     for (index, name) in GOLDEN.into_iter().enumerate() {
-        // a quick run compares the other checkpoints on 2 or 4 ranks
-        let has_all_ranks = is_to_commit() || checkpoints_by_depth().contains(&name);
+        // a quick run compares the other checkpoints on 2 or 4 ranks; the emulated GPU kernels are slow
+        let chosen =
+            if device == Device::Cpu { checkpoints_by_depth() } else { fuzz::by_depth(&["qwen3"][..], &GOLDEN) };
+        let has_all_ranks = is_to_commit() || chosen.contains(&name);
         let rank_counts = if has_all_ranks { &RANKS[..] } else { &[RANKS[1 + index % 2]] };
         for &ranks in rank_counts {
             let scores = scores(name, compute, ranks);

@@ -217,8 +217,11 @@ pub(crate) fn sequences() -> Vec<Arc<[u32]>> {
 }
 
 pub(crate) async fn score(record: &LeaderRecord, digest: &str) -> Vec<f32> {
+    score_sequences(record, digest, &sequences()).await
+}
+
+async fn score_sequences(record: &LeaderRecord, digest: &str, sequences: &[Arc<[u32]>]) -> Vec<f32> {
     let (sender, mut answers) = attach(record, digest, record.epoch).await.unwrap();
-    let sequences = sequences();
     for (number, sequence) in sequences.iter().enumerate() {
         send_message(&sender, piece(number as u64, &[sequence])).await;
     }
@@ -227,10 +230,10 @@ pub(crate) async fn score(record: &LeaderRecord, digest: &str) -> Vec<f32> {
 
 /// Runs rank 0 and rank 1 in separate workers and returns their scores.
 #[cfg(all(feature = "cuda", target_os = "linux"))]
-pub(crate) async fn score_of_two(leader: WorkerOptions, follower: WorkerOptions) -> Vec<f32> {
+pub(crate) async fn score_of_two(leader: WorkerOptions, follower: WorkerOptions, sequences: &[Arc<[u32]>]) -> Vec<f32> {
     let registry = Registry::memory();
     let workers = [start(&registry, leader).await, start(&registry, follower).await];
-    let scores = score(&wait_for_serving(&registry, 0).await, "t").await;
+    let scores = score_sequences(&wait_for_serving(&registry, 0).await, "t", sequences).await;
 
     workers.iter().for_each(|worker| worker.stop.cancel());
     for worker in workers {

@@ -49,7 +49,8 @@ fn ids_are_the_same_with_a_cache() {
     for checkpoint in CHECKPOINTS {
         let plain = encoder(checkpoint);
         let cached = encoder(checkpoint).with_cache(1 << 20);
-        let config = ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() };
+        let config =
+            ProptestConfig { cases: fuzz::by_depth(100, 300), failure_persistence: None, ..ProptestConfig::default() };
         let inputs = (prop::collection::vec(pieces(), 2..5), any::<bool>());
         let run = |input: (Vec<String>, bool)| {
             let (texts, strict) = input;

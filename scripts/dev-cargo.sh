@@ -2,7 +2,7 @@
 # Run cargo with the one variant of the build that demos, tests and lints share. Cargo compiles a crate again for each
 # set of features, so other flags would cost minutes.
 #
-#     scripts/dev-cargo.sh COMMAND [FLAG...]      for example `build --bin assay`, or `"nextest run" --tests`
+#     scripts/dev-cargo.sh COMMAND [FLAG...]      for example `check --all-targets`, or `"nextest run" --tests`
 #
 # CRATE selects one crate instead of the workspace. KERNEL_NVCC names a real nvcc. Without it a stand-in takes its place,
 # because the fake GPUs of tests have their own kernels.

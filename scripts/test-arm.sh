@@ -13,8 +13,6 @@ fi
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 # the code for GPUs is compiled too, because C's `char` has no sign on Arm; it does not run, so it needs no kernels
 export NVCC=$PWD/deploy/cuda/nvcc-standin
-# qemu is slow enough without checks in the kernels
-export CARGO_PROFILE_DEV_OVERFLOW_CHECKS=false
 binary=$(scripts/stage.sh build scripts/binary.sh --package assay --target $TARGET --no-default-features --features cuda)
 
 # Takes a processor of qemu, the instructions that int16 must use on it, and flags of bits.py.

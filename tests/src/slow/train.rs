@@ -133,7 +133,7 @@ fn trained_models_score_as_in_training() {
 #[test]
 fn an_interrupted_run_ends_with_the_same_bits() {
     let model = golden("qwen3");
-    let flags = ["--layers", "2", "--batch-size", "4", "--epochs", "6", "--evaluate-every", "3"];
+    let flags = ["--layers", "2", "--batch-size", "4", "--epochs", fuzz::by_depth("2", "6"), "--evaluate-every", "3"];
     let uninterrupted = pairs(40);
     let interrupted = pairs(40);
     assert_eq!(train(&model, &uninterrupted, &flags).status, Some(0));

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use assembly::{AdapterSpec, ModelSpec, Purpose};
 use checkpoint::{Coverage, FileHasher, HubOptions};
-use engine::{AdapterSpec, ModelSpec, Purpose};
 use model::{AdapterMode, Compute};
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -19,8 +19,8 @@ fn spec(model: &Path) -> ModelSpec {
     ModelSpec { source: model.display().to_string(), ..ModelSpec::default() }
 }
 
-fn fingerprint(spec: &ModelSpec) -> engine::Result<String> {
-    Ok(engine::open(spec, &HubOptions::default(), Purpose::Compute)?.identity(&[Compute::default()], 1)?.replica)
+fn fingerprint(spec: &ModelSpec) -> assembly::Result<String> {
+    Ok(assembly::open(spec, &HubOptions::default(), Purpose::Compute)?.identity(&[Compute::default()], 1)?.replica)
 }
 
 /// Flips a bit in place. Only damage to a text or to the header of weights may be refused instead of being noticed.
@@ -132,7 +132,7 @@ fn the_identity_of_a_replica_in_the_inner_protocol_does_not_change() {
     let base = ModelFolder::copy_golden("qwen3").with_tool_template();
     let base = base.write("additional_chat_templates/tool_use.jinja", "{{ messages | tojson }}");
     let spec = ModelSpec { adapters, ..spec(base.path()) };
-    let model = engine::open(&spec, &HubOptions::default(), Purpose::Compute).unwrap();
+    let model = assembly::open(&spec, &HubOptions::default(), Purpose::Compute).unwrap();
 
     let full = model.identity(&[Compute::default()], 1).unwrap();
     let sampled = model.sampled_identity(&[Compute::default()], 1).unwrap();
@@ -152,7 +152,7 @@ fn an_encoder_model_answers_to_the_fingerprints_of_its_first_kernels() {
     let (machine, _) = deberta["numerics"].as_str().unwrap().split_once(" kernels=").unwrap();
 
     for name in ["encoders/roberta", "encoders/deberta-v3"] {
-        let model = engine::open(&spec(&golden(name)), &HubOptions::default(), Purpose::Compute).unwrap();
+        let model = assembly::open(&spec(&golden(name)), &HubOptions::default(), Purpose::Compute).unwrap();
         let fingerprints = model.identity(&[Compute::default()], 1).unwrap().fingerprints;
         let earlier = fingerprints.earlier_fingerprints(&fingerprints.model);
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use assembly::OpenModel;
 use collective::Solo;
-use engine::OpenModel;
 use model::{Compute, Device, Dtype, Model};
 use protocol::{LabelLogits, MAX_LABELS};
 use tests::golden;

@@ -235,8 +235,8 @@ fn the_fingerprint_covers_the_template_for_tools_and_names_the_one_without_it_as
     let changed = model_with_tools();
     fs::write(changed.path().join(TOOL_TEMPLATE), "{{ tools }}{{ messages }}").unwrap();
     let open = |folder: &Path| {
-        let spec = engine::ModelSpec { source: folder.display().to_string(), ..engine::ModelSpec::default() };
-        engine::open(&spec, &checkpoint::HubOptions::default(), engine::Purpose::Compute).unwrap()
+        let spec = assembly::ModelSpec { source: folder.display().to_string(), ..assembly::ModelSpec::default() };
+        assembly::open(&spec, &checkpoint::HubOptions::default(), assembly::Purpose::Compute).unwrap()
     };
     let ranks = [model::Compute::default()];
     let fingerprints = |folder: &Path| open(folder).identity(&ranks, 1).unwrap().fingerprints;

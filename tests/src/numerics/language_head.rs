@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use assembly::{AdapterSpec, ModelSpec, OpenModel, Purpose};
 use checkpoint::HubOptions;
 use discovery::Registry;
-use engine::{AdapterSpec, ModelSpec, OpenModel, Purpose};
 use model::{ADAPTER_ID_BASE, AdapterMode, Compute, Model, Output, PackedBatch};
 use proto::shard::v1 as wire;
 use protocol::{Disagreement, LabelLogits, MAX_LABELS, Outputs, Partials, Versions};
@@ -44,7 +44,7 @@ fn load_one_rank(model: &OpenModel) -> model::Result<Model> {
 /// Checks that a model is refused when it is opened or loaded, with a message that has these words.
 #[track_caller]
 fn check_refused(spec: &ModelSpec, words: &str) {
-    let message = match engine::open(spec, &HubOptions::default(), Purpose::Compute) {
+    let message = match assembly::open(spec, &HubOptions::default(), Purpose::Compute) {
         Ok(model) => load_one_rank(&model).err().expect(words).to_string(),
         Err(error) => runtime::net::error_with_causes(&error),
     };
@@ -190,7 +190,7 @@ fn a_published_model_has_the_probabilities_and_the_mass_of_transformers() {
     let name = "HuggingFaceTB/SmolLM2-135M-Instruct";
     let Some(cache) = crate::support::hub::cache_with_public_model(name) else { return };
     let hub = HubOptions { cache_dir: Some(cache), offline: true, ..HubOptions::default() };
-    let model = engine::open(&spec(Path::new(name)), &hub, Purpose::Compute).unwrap();
+    let model = assembly::open(&spec(Path::new(name)), &hub, Purpose::Compute).unwrap();
 
     let rows = read_rows("published_labels.json");
     let answers = answer(&load(&model, 1), &questions(&rows));

@@ -168,10 +168,10 @@ fn truncation_keeps_both_bos_tokens_and_eos() {
 fn gateways_that_would_not_compare_have_another_digest() {
     let folder = with_head("gpm", false);
     let digest = |reward_head: &str| {
-        let mut spec = engine::ModelSpec { source: folder.path().display().to_string(), ..Default::default() };
+        let mut spec = assembly::ModelSpec { source: folder.path().display().to_string(), ..Default::default() };
         spec.readout.head = Some(reward_head.to_owned());
         spec.readout.bos = Some(architecture::Start::One);
-        let model = engine::open(&spec, &checkpoint::HubOptions::default(), engine::Purpose::Describe).unwrap();
+        let model = assembly::open(&spec, &checkpoint::HubOptions::default(), assembly::Purpose::Describe).unwrap();
         model.text_digest().unwrap()
     };
 

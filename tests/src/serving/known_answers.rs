@@ -133,5 +133,5 @@ fn other_weights_under_the_name_of_a_skywork_model_cause_a_warning() {
 #[test]
 fn the_built_in_example_is_that_of_the_demo() {
     let read = |path: &str| fs::read_to_string(repo_root().join(path)).unwrap();
-    assert_eq!(read("services/engine/src/known_answers/model-card.jsonl"), read("docs/model-card.jsonl"));
+    assert_eq!(read("services/assembly/src/known_answers/model-card.jsonl"), read("docs/model-card.jsonl"));
 }

@@ -20,9 +20,9 @@ pub(crate) fn rows(name: &str) -> Vec<Value> {
     serde_json::from_slice(&fs::read(adapter(name).join("expected.json")).unwrap()).unwrap()
 }
 
-pub(crate) fn open(folder: &Path) -> engine::OpenModel {
-    let spec = engine::ModelSpec { source: folder.display().to_string(), ..engine::ModelSpec::default() };
-    engine::open(&spec, &checkpoint::HubOptions::default(), engine::Purpose::Compute).unwrap()
+pub(crate) fn open(folder: &Path) -> assembly::OpenModel {
+    let spec = assembly::ModelSpec { source: folder.display().to_string(), ..assembly::ModelSpec::default() };
+    assembly::open(&spec, &checkpoint::HubOptions::default(), assembly::Purpose::Compute).unwrap()
 }
 
 /// Copies an adapter to `folder` with another strength, and returns that folder.

@@ -91,7 +91,7 @@ pub(crate) fn workdir(engines: &[&FakeEngine], keys: &str, rows: impl IntoIterat
 impl FakeEngine {
     pub(crate) fn start() -> Self {
         let files = checkpoint::locate(golden("language-model").to_str().unwrap(), &Default::default()).unwrap();
-        let encoder = Encoder::new(&engine::text_files(&files).unwrap()).unwrap();
+        let encoder = Encoder::new(&assembly::text_files(&files).unwrap()).unwrap();
         let shared = Arc::new(Shared { encoder, slots: Semaphore::new(SLOTS), state: Mutex::default() });
 
         let mut engine = Self { address: ([127, 0, 0, 1], 0).into(), shared, runtime: None };

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use assembly::{ModelSpec, OpenModel, Purpose};
 use checkpoint::HubOptions;
-use engine::{ModelSpec, OpenModel, Purpose};
 use model::{Output, PackedBatch};
 use protocol::{LabelLogits, MAX_LABELS, Outputs};
 use serde_json::Value;
@@ -46,7 +46,7 @@ pub(crate) fn spec(model: &Path) -> ModelSpec {
 }
 
 pub(crate) fn open(spec: &ModelSpec) -> OpenModel {
-    engine::open(spec, &HubOptions::default(), Purpose::Compute).unwrap()
+    assembly::open(spec, &HubOptions::default(), Purpose::Compute).unwrap()
 }
 
 /// Opens a folder for labels.

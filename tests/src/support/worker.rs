@@ -80,7 +80,7 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         tool_template_digest: String::new(),
         adapter_rules: BTreeMap::new(),
         step_tokens: STEP_TOKENS,
-        prefix_cache: engine::memory::prefix_cache(shard::pool::PrefixCacheSize::Auto),
+        prefix_cache: assembly::memory::prefix_cache(shard::pool::PrefixCacheSize::Auto),
         linger: Duration::ZERO,
         probe_tokens: shard::DEFAULT_PROBE_TOKENS,
         known_answers: Vec::new(),

@@ -69,8 +69,8 @@ const MAP: &[SourcePlace] = &[
         ],
     ),
     (
-        "engine",
-        "services/engine",
+        "assembly",
+        "services/assembly",
         &[
             "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "conversation",
             "policy", "prompt", "proto", "protocol", "reward", "runtime", "shard", "completion",
@@ -81,16 +81,16 @@ const MAP: &[SourcePlace] = &[
         "services/cli",
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
-            "conversation", "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train", "engine",
-            "job", "judge", "policy", "reward", "completion",
+            "conversation", "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train",
+            "assembly", "job", "judge", "policy", "reward", "completion",
         ],
     ),
 ];
 
 /// Crates of others that only some may link. Dev-dependencies are free; deny.toml guards the ways around this list.
 const LINKS: &[(&str, &[&str])] = &[
-    ("tokio", &["discovery", "runtime", "client", "job", "gateway", "shard", "engine", "assay"]),
-    ("tonic", &["proto", "runtime", "client", "gateway", "shard", "engine", "assay"]),
+    ("tokio", &["discovery", "runtime", "client", "job", "gateway", "shard", "assembly", "assay"]),
+    ("tonic", &["proto", "runtime", "client", "gateway", "shard", "assembly", "assay"]),
     ("tonic-health", &["runtime"]),
     ("prost", &["prompt", "proto"]),
     ("etcd-client", &["discovery"]),

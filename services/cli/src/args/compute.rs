@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 
 use anyhow::Result;
-use engine::{WeightsMemory, WeightsOptions};
+use assembly::{WeightsMemory, WeightsOptions};
 use model::Compute;
 use shard::pool::PrefixCacheSize;
 

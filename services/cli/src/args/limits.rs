@@ -4,9 +4,9 @@ use std::num::NonZeroUsize;
 use std::sync::LazyLock;
 
 use anyhow::{Result, ensure};
+use assembly::Variant;
 use clap::{Arg, Args as _, Command, Id};
 use conversation::{MessageOptions, Truncate};
-use engine::Variant;
 use reward::RewardOptions;
 use shard::WorkerOptions;
 
@@ -55,7 +55,7 @@ impl LimitArgs {
     /// Returns the number of tokens to which conversations are truncated, for steps of `step_tokens`.
     pub(crate) fn max_length_for(&self, variant: &Variant, step_tokens: usize) -> Result<usize> {
         let requested = self.max_length.map(usize::from);
-        Ok(engine::resolve_lengths("--max-length", requested, variant, step_tokens)?.default)
+        Ok(assembly::resolve_lengths("--max-length", requested, variant, step_tokens)?.default)
     }
 
     /// Returns these flags with the options that a reward sets.
@@ -105,7 +105,7 @@ pub(crate) fn check_holds(max_length: usize, worker: &WorkerOptions, workers: &[
         return Ok(());
     }
 
-    let held = engine::memory::expected_max_tokens(worker, workers)?;
+    let held = assembly::memory::expected_max_tokens(worker, workers)?;
     ensure!(
         max_length <= held,
         "--max-length {max_length} exceeds the {held} tokens that a replica of {} holds with steps of {step_tokens}: \

@@ -1,6 +1,6 @@
 //! Flags that select a model, its adapters and its reward head.
 
-use engine::{JudgeSpec, ModelSpec};
+use assembly::{JudgeSpec, ModelSpec};
 use model::Output;
 
 use super::hub::HubArgs;

@@ -19,7 +19,7 @@ impl PolicyArg {
     /// Learns the policy, if one is named, and makes it the format.
     pub(crate) fn apply_to(&self, format: &mut Option<PolicyFormat>, hub: &HubOptions) -> Result<()> {
         if let Some(name) = &self.policy {
-            *format = Some(engine::learn_policy(name, hub).context("--policy")?);
+            *format = Some(assembly::learn_policy(name, hub).context("--policy")?);
         }
         Ok(())
     }

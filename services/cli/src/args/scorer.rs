@@ -4,9 +4,9 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use assembly::ModelSpec;
 use clap::ArgGroup;
 use clap::builder::ArgPredicate;
-use engine::ModelSpec;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use super::compute::ComputeArgs;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Error, Result};
-use engine::{OpenModel, Variant};
+use assembly::{OpenModel, Variant};
 
 use super::deployment::Deployment;
 use super::finding::Finding;
@@ -69,7 +69,7 @@ fn check_weights(name: &str, model: &OpenModel, ranks: usize, world_size: usize)
 
 pub(super) fn judge_unusable(name: &str, error: &Error) -> Finding {
     match error.downcast_ref() {
-        Some(engine::Error::Checkpoint(checkpoint::Error::Missing { place, file, hint })) => {
+        Some(assembly::Error::Checkpoint(checkpoint::Error::Missing { place, file, hint })) => {
             Finding::error(format!("{name}: {place} has no {file}"), *hint)
         }
         Some(error) if is_not_cached(error) => Finding::warning(
@@ -81,10 +81,10 @@ pub(super) fn judge_unusable(name: &str, error: &Error) -> Finding {
 }
 
 /// Returns true if the model, an adapter, or the base of an adapter is not in the cache.
-fn is_not_cached(error: &engine::Error) -> bool {
+fn is_not_cached(error: &assembly::Error) -> bool {
     match error {
-        engine::Error::Base { cause, .. } | engine::Error::Adapter { cause, .. } => is_not_cached(cause),
-        other => matches!(other, engine::Error::Checkpoint(checkpoint::Error::NotCached { .. })),
+        assembly::Error::Base { cause, .. } | assembly::Error::Adapter { cause, .. } => is_not_cached(cause),
+        other => matches!(other, assembly::Error::Checkpoint(checkpoint::Error::NotCached { .. })),
     }
 }
 

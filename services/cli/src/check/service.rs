@@ -1,8 +1,8 @@
 //! The gateway or shard that is checked, and the settings that both kinds have.
 
 use anyhow::Result;
+use assembly::{ModelSpec, OpenModel, Purpose};
 use checkpoint::HubOptions;
-use engine::{ModelSpec, OpenModel, Purpose};
 use runtime::Network;
 use runtime::tls::{ClientTls, ServerTls};
 
@@ -76,14 +76,14 @@ impl CheckedService {
     }
 
     /// Opens the models with replicas, by the names that clients use. They are offline, so that a check never downloads one.
-    pub(super) fn open_models(&self) -> impl Iterator<Item = (String, engine::Result<OpenModel>)> {
+    pub(super) fn open_models(&self) -> impl Iterator<Item = (String, assembly::Result<OpenModel>)> {
         let (hub, purpose) = match self {
             Self::Gateway(_, hub) => (hub, Purpose::Encode),
             Self::Shard(_, hub) => (hub, Purpose::Compute),
         };
         let hub = HubOptions { offline: true, ..hub.options() };
 
-        self.model_specs().into_iter().map(move |(name, spec)| (name, engine::open(&spec, &hub, purpose)))
+        self.model_specs().into_iter().map(move |(name, spec)| (name, assembly::open(&spec, &hub, purpose)))
     }
 
     fn model_specs(&self) -> Vec<(String, ModelSpec)> {

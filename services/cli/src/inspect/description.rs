@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::Result;
-use engine::{OpenModel, Variant};
+use assembly::{OpenModel, Variant};
 use indicatif::DecimalBytes;
 use model::{AdapterRanks, Compute, Device};
 use prompt::Encoder;
@@ -103,7 +103,7 @@ struct KnownIdentity {
 
 impl KnownIdentity {
     fn compute(model: &OpenModel, computes: &[Compute]) -> Result<Self> {
-        let numerics = match engine::numerics(&model.main.config, computes, computes.len()) {
+        let numerics = match assembly::numerics(&model.main.config, computes, computes.len()) {
             Ok(numerics) => Some(numerics),
             Err(error) if computes.iter().any(|compute| compute.device != Device::Cpu) => {
                 return Ok(Self { unknown: Some(error.to_string()), ..Self::default() });

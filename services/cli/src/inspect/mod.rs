@@ -16,8 +16,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
+use assembly::{OpenModel, Purpose};
 use conversation::{ModelNeeds, RowReader};
-use engine::{OpenModel, Purpose};
 use gateway::{Dialects, ServedEngine, ServedModel};
 use prompt::{Encoder, Steps};
 use reward::ScoreSource;
@@ -113,7 +113,7 @@ impl InspectedModel {
         }
 
         let model =
-            settings.locate_error(engine::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe))?;
+            settings.locate_error(assembly::open(&args.model.spec(), &args.model.hub.options(), Purpose::Describe))?;
         let Some(reward) = settings.file_rewards.first() else {
             let options = args.limits.options(&model.main)?;
             return Ok(Self { encoder: model.main.encoder()?, options, served: None, model: Some(model) });

@@ -1,6 +1,6 @@
 //! The prefix cache that a model would get on this machine, and the longest conversation that follows from it.
 
-use engine::{OpenModel, memory};
+use assembly::{OpenModel, memory};
 use indicatif::DecimalBytes;
 use model::{Compute, PoolSize};
 use serde::Serialize;

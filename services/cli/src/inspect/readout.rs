@@ -1,7 +1,7 @@
 //! The description of a reward head, and of the rules by which conversations become tokens for it.
 
 use anyhow::Result;
-use engine::{OpenModel, Variant};
+use assembly::{OpenModel, Variant};
 use model::Output;
 use prompt::Encoder;
 use serde::Serialize;

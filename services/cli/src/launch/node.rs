@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use assembly::ClusterPeers;
 use discovery::Registry;
-use engine::ClusterPeers;
 use runtime::net::Listener;
 use runtime::{Network, Shutdown};
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! The settings that turn a backbone into a reward model of transformers, for `assay fit` and `assay train`.
 
 use anyhow::Result;
+use assembly::{Variant, text_files};
 use checkpoint::ClassifierSettings;
-use engine::{Variant, text_files};
 use prompt::{Padding, Sources};
 
 /// The owner of the values that [`ClassifierSettings`] borrows.

@@ -11,12 +11,12 @@ use model::AttentionKernel;
 use crate::args::{ComputeArgs, LimitArgs};
 use crate::settings::{Devices, DtypeName};
 
-/// Returns the `reading` of a run of `assay fit`. `rules` are those of [`engine::OpenModel::rules`].
+/// Returns the `reading` of a run of `assay fit`. `rules` are those of [`assembly::OpenModel::rules`].
 pub(super) fn fit_reading(limits: &LimitArgs, compute: &ComputeArgs, rules: &str) -> String {
     format!("{}, {}{rules}", limits_text(limits), compute_text(compute))
 }
 
-/// Returns the `reading` of a run of `assay train`. `rules` are those of [`engine::OpenModel::rules`].
+/// Returns the `reading` of a run of `assay train`. `rules` are those of [`assembly::OpenModel::rules`].
 #[cfg(feature = "train")]
 pub(super) fn train_reading(limits: &LimitArgs, rules: &str) -> String {
     format!("{}{rules}", limits_text(limits))

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Error, Result, anyhow};
+use assembly::{InProcessCluster, ModelSpec, ReplicaSpec};
 use client::Endpoint;
 use dispatch::Routing;
-use engine::{InProcessCluster, ModelSpec, ReplicaSpec};
 use gateway::{Gateway, Observer, ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use judge::Judge;
@@ -102,13 +102,18 @@ impl ClusterPlan {
         let mut too_long_hint = MODEL_LIMIT_HINT;
         for (index, (settings, spec)) in models.iter().enumerate() {
             let own_replicas = || replicas.iter().map(|worker| &worker[index]);
-            let model = settings.locate_error(engine::open_for_replicas(spec, &hub, own_replicas()))?;
+            let model = settings.locate_error(assembly::open_for_replicas(spec, &hub, own_replicas()))?;
 
             // an error names the flag or the line of the file, whichever has set the length
-            engine::resolve_lengths("--max-length", settings.max_length.map(usize::from), &model.main, default_length)?;
+            assembly::resolve_lengths(
+                "--max-length",
+                settings.max_length.map(usize::from),
+                &model.main,
+                default_length,
+            )?;
             let mut served = settings.locate_error(model.serve(settings.served_spec(default_length)))?;
             served.lengths.required = served.lengths.required.min(steps.get());
-            engine::check_policies(&served, args.limits.messages)?;
+            assembly::check_policies(&served, args.limits.messages)?;
             if held_length(&served) < model.main.max_limit() {
                 too_long_hint = TOO_LONG_HINT;
             }
@@ -188,10 +193,10 @@ fn place_weights(args: &ScorerArgs, workers: &mut [Vec<HostedModel>], models: &[
     }
 
     let all: Vec<&WorkerOptions> = workers.iter().flatten().flat_map(|model| &model.configured).collect();
-    engine::memory::check_prefix_caches_fit(all.iter().copied())?;
+    assembly::memory::check_prefix_caches_fit(all.iter().copied())?;
     for of_replica in all.chunks(models.len()) {
         if models.len() > 1 {
-            engine::memory::check_models_fit(of_replica.iter().copied())?;
+            assembly::memory::check_models_fit(of_replica.iter().copied())?;
         }
         for (options, model) in of_replica.iter().zip(models) {
             check_holds(held_length(model), options, &all)?;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use assembly::ModelSpec;
 use client::{Client, Endpoint, Endpoints, RequestParams};
 use conversation::{ModelNeeds, RowReader};
-use engine::ModelSpec;
 use job::{JobRow, JobSummary, RowSink, ScoreStats, ScoringJob};
 use judge::{Judge, PairRule};
 use model::Output;
@@ -70,7 +70,7 @@ impl ScorerPlan {
                  with --model"
             );
             ensure!(
-                args.spec().readout == engine::ReadoutSpec::default(),
+                args.spec().readout == assembly::ReadoutSpec::default(),
                 "--reward-head, --score-label and --bos cannot be used with --endpoint: set them where the model is served"
             );
             PlannedSource::Remote(args.remote.gateways().endpoints()?)

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use engine::memory;
+use assembly::memory;
 use runtime::Health;
 use runtime::axum::Router;
 use runtime::net::is_loopback;
@@ -34,7 +34,7 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
         let mut models = Vec::new();
         for ((model, replica), served) in per_model.iter().zip(&replicas).zip(&settings.served) {
             let record = shard::read_record(&registry, &replica.model).await;
-            models.push(served.locate_error(engine::host_in_cluster(&model.spec(), &hub, replica, &record))?);
+            models.push(served.locate_error(assembly::host_in_cluster(&model.spec(), &hub, replica, &record))?);
         }
         settings.weights_options().place(models.iter_mut().filter_map(|model| model.configured.as_mut()))?;
         process.adapt_to(&models);

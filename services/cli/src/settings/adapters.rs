@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use engine::AdapterSpec;
+use assembly::AdapterSpec;
 use model::AdapterMode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

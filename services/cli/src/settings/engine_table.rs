@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use assembly::EngineSpec;
 use checkpoint::HUB_PREFIX;
 use completion::Endpoint;
-use engine::EngineSpec;
 use runtime::config::DurationText;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};

@@ -229,7 +229,7 @@ impl GatewaySettings {
 
     /// Returns the options of a gateway that serves these models, if their rewards suit their policies.
     pub(crate) fn options_for(&self, models: Vec<ServedModel>) -> Result<ServiceOptions> {
-        models.iter().try_for_each(|model| engine::check_policies(model, self.messages))?;
+        models.iter().try_for_each(|model| assembly::check_policies(model, self.messages))?;
         Ok(ServiceOptions {
             name: self.name.clone(),
             limits: self.limits,

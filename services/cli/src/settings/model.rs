@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use engine::{JudgeSpec, ModelSpec, ReadoutSpec};
+use assembly::{JudgeSpec, ModelSpec, ReadoutSpec};
 use model::Output;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
+use assembly::{EngineSpec, JudgeSpec, ModelSpec, Purpose, ServedSpec};
 use checkpoint::HubOptions;
 use clap::ArgGroup;
 use discovery::Registry;
-use engine::{EngineSpec, JudgeSpec, ModelSpec, Purpose, ServedSpec};
 use gateway::ServedModel;
 use model::Output;
 use reward::Reward;
@@ -78,16 +78,16 @@ impl ServedSettings {
 
         let spec = self.spec();
         let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
-        let error = match engine::open(&spec, hub, Purpose::Encode) {
+        let error = match assembly::open(&spec, hub, Purpose::Encode) {
             Ok(model) => {
                 let record = timeout(RECORD_TIMEOUT, shard::read_record(registry, &served.name)).await;
-                return Ok(engine::serve_in_cluster(&model, hub, &served, &record.unwrap_or_default())?);
+                return Ok(assembly::serve_in_cluster(&model, hub, &served, &record.unwrap_or_default())?);
             }
             Err(error) => error,
         };
 
         let record = shard::read_record(registry, &served.name).await;
-        match engine::serve_from_record(&spec, hub, &served, &record) {
+        match assembly::serve_from_record(&spec, hub, &served, &record) {
             Ok(model) => Ok(model.ok_or(error)?),
             Err(problem) => bail!("{error}; {problem}; put its config and tokenizer back"),
         }
@@ -97,7 +97,7 @@ impl ServedSettings {
     pub(crate) fn open_with_engine(&self, hub: &HubOptions) -> Result<Option<ServedModel>> {
         let Some(engine) = self.engine_spec()? else { return Ok(None) };
         let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
-        self.locate_error(engine::serve_through_engine(&self.spec(), engine, served, hub)).map(Some)
+        self.locate_error(assembly::serve_through_engine(&self.spec(), engine, served, hub)).map(Some)
     }
 
     /// Checks the settings of its engine, if it has one.
@@ -133,7 +133,7 @@ impl ServedSettings {
     pub(crate) fn learn_policies(&mut self, hub: &HubOptions) -> Result<()> {
         for reward in &mut self.file_rewards {
             if let Some(name) = &reward.policy {
-                let format = engine::learn_policy(name, hub).with_context(|| reward.place("policy"))?;
+                let format = assembly::learn_policy(name, hub).with_context(|| reward.place("policy"))?;
                 reward.options.messages.policy_format = Some(format);
             }
         }

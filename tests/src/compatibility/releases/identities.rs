@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use assembly::{ModelSpec, Purpose};
 use checkpoint::HubOptions;
-use engine::{ModelSpec, Purpose};
 use proto::v1;
 use proto::v1::reward_service_client::RewardServiceClient;
 use serde::{Deserialize, Serialize};
@@ -181,7 +181,8 @@ fn every_released_digest_still_names_its_files() {
     let root = link_models();
     for (case, identity) in Release::all().iter().flat_map(stored).filter(|(case, _)| !case.contains(' ')) {
         let spec = ModelSpec { source: root.path().join(&case).display().to_string(), ..ModelSpec::default() };
-        let digests = engine::open(&spec, &HubOptions::default(), Purpose::Compute).unwrap().content_digests().unwrap();
+        let digests =
+            assembly::open(&spec, &HubOptions::default(), Purpose::Compute).unwrap().content_digests().unwrap();
         assert!([digests.full, digests.sampled].contains(&identity.digest), "{case}");
     }
 }

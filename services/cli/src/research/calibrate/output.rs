@@ -79,7 +79,7 @@ fn anchor_paths(table: &mut Table, folder: &Path) {
             Value::Table(inner) => anchor_paths(inner, folder),
             Value::String(text) if PATH_KEYS.contains(&key.as_str()) => {
                 let is_built_in = key == "judge" && judge::BUILT_IN.contains(&text.as_str());
-                if !is_built_in && folder.join(engine::split_policy_name(text).0).exists() {
+                if !is_built_in && folder.join(assembly::split_policy_name(text).0).exists() {
                     *text = folder.join(text.trim_start_matches("./")).display().to_string();
                 }
             }

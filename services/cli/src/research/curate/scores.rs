@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use engine::Purpose;
+use assembly::Purpose;
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use records::{BadRow, Writer};
 
@@ -133,7 +133,7 @@ fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
     let ranks = scorer.tensor_parallel;
     let all_ranks = ranks.saturating_mul(scorer.replicas);
     let computes = scorer.compute.computes(all_ranks, step_tokens(scorer.max_batch_tokens, None).get())?;
-    let model = engine::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
+    let model = assembly::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
     let identity = model.identity(&computes[..ranks.get()], ranks.get())?;
     let earlier = identity.fingerprints.earlier_fingerprints(&identity.replica);
 

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use assembly::{ModelSpec, OpenModel, ReadoutSpec};
 use conversation::Message;
-use engine::{ModelSpec, OpenModel, ReadoutSpec};
 use fit::{PreferencePair, PreferencePairs};
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use model::Output;

@@ -10,8 +10,8 @@ use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 use architecture::{LANGUAGE_HEAD, SCORE_WEIGHT, heads};
+use assembly::{ModelSpec, OpenModel, Purpose, ReadoutSpec, Variant};
 use checkpoint::LinearHead;
-use engine::{ModelSpec, OpenModel, Purpose, ReadoutSpec, Variant};
 use model::Output;
 
 use self::args::Fit as Args;
@@ -64,11 +64,11 @@ fn open_backbone(scorer: &ScorerArgs) -> Result<OpenModel> {
         "--judge cannot be used here: a new reward head is fitted to the features of the model"
     );
     ensure!(
-        scorer.spec().readout == engine::ReadoutSpec::default(),
+        scorer.spec().readout == assembly::ReadoutSpec::default(),
         "--reward-head, --score-label and --bos cannot be used here: the new model is read as transformers' classifier"
     );
 
-    let open = |spec: &ModelSpec| engine::open(spec, &scorer.hub.options(), Purpose::Compute);
+    let open = |spec: &ModelSpec| assembly::open(spec, &scorer.hub.options(), Purpose::Compute);
     let backbone = open(&ModelSpec { readout: ReadoutSpec::for_backbone(), ..scorer.spec() })?;
 
     if scorer.remote.has_endpoint() {

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Result;
+use assembly::text_files;
 use checkpoint::HubOptions;
-use engine::text_files;
 use fit::PairObjective;
 use prompt::Padding;
 use serde_json::Value;

@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
+use assembly::{ModelSpec, Purpose, ReadoutSpec, Variant};
 use conversation::GuessLog;
-use engine::{ModelSpec, Purpose, ReadoutSpec, Variant};
 use job::ChangedField;
 use model::StoredWeights;
 use records::{BadRows, Unparsed};
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
     let hub = args.hub.options();
     let spec = ModelSpec { source: args.model.clone(), readout: ReadoutSpec::for_backbone(), ..ModelSpec::default() };
-    let base = engine::open(&spec, &hub, Purpose::Compute)?;
+    let base = assembly::open(&spec, &hub, Purpose::Compute)?;
     let Variant { checkpoint, config, .. } = &base.main;
 
     let pair_files = sources::files(&args.pairs, &hub)?;

@@ -51,7 +51,7 @@ impl JobRewards {
     fn new(settings: &GatewaySettings, models: &ClusterModels, workers: &[&WorkerOptions]) -> Result<Self> {
         let mut record = Self::default();
         for (model, WorkerOptions { ranks, fingerprints, .. }) in models.served.iter().zip(workers.iter().copied()) {
-            record.numerics.push(engine::numerics(&ranks.config, &ranks.computes, ranks.computes.len())?);
+            record.numerics.push(assembly::numerics(&ranks.config, &ranks.computes, ranks.computes.len())?);
 
             for reward in model.all_rewards() {
                 let name = &reward.definition.name;

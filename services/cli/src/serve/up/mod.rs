@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, Result, ensure};
-use engine::InProcessCluster;
+use assembly::InProcessCluster;
 use runtime::telemetry::{Format, Telemetry};
 use runtime::{Ended, Health, http};
 

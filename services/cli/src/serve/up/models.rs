@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
-use engine::{ReplicaSpec, memory};
+use assembly::{ReplicaSpec, memory};
 use gateway::ServedModel;
 use shard::HostedModel;
 use tokio::task::spawn_blocking;
@@ -59,7 +59,7 @@ fn open_with_steps(
     let hub = args.hub.options();
     let open = |(index, model): (usize, &ServedSettings)| {
         let spec = model.spec().with_output(args.output_kind.for_judge(model.has_judge())?.into());
-        model.locate_error(engine::open_for_replicas(&spec, &hub, replicas.iter().map(|worker| &worker[index])))
+        model.locate_error(assembly::open_for_replicas(&spec, &hub, replicas.iter().map(|worker| &worker[index])))
     };
     let opened = models.iter().enumerate().map(open).collect::<Result<Vec<_>>>()?;
 

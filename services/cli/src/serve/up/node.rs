@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Result, ensure};
-use engine::InProcessCluster;
+use assembly::InProcessCluster;
 use runtime::net::Listener;
 use runtime::{Ended, Health, http};
 

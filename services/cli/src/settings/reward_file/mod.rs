@@ -55,7 +55,7 @@ impl RewardFile {
         let name = name.with_context(|| format!("{}: the name is not UTF-8: rename the file", path.display()))?;
 
         let folder = path.parent().unwrap_or(path);
-        let policy = keys.policy.as_deref().map(engine::split_policy_name);
+        let policy = keys.policy.as_deref().map(assembly::split_policy_name);
         let reward = Reward {
             policy: policy.map(|(source, modifiers)| locate(folder, source) + modifiers),
             options: keys.options.clone(),

@@ -10,9 +10,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
+use assembly::{
+    ModelSpec, PermittedSources, Purpose, ReplicaSpec, WeightsMemory, WeightsOptions, check_devices, memory,
+};
 use checkpoint::HubOptions;
 use clap::ArgAction;
-use engine::{ModelSpec, PermittedSources, Purpose, ReplicaSpec, WeightsMemory, WeightsOptions, check_devices, memory};
 use model::Compute;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::Telemetry;
@@ -266,7 +268,7 @@ impl ShardSettings {
 
     /// Returns true if the files on this machine show an encoder model.
     fn is_encoder_model(&self, hub: &HubOptions) -> bool {
-        let model = engine::open(&self.spec(), &HubOptions { offline: true, ..hub.clone() }, Purpose::Describe);
+        let model = assembly::open(&self.spec(), &HubOptions { offline: true, ..hub.clone() }, Purpose::Describe);
         model.is_ok_and(|model| model.main.config.backbone.is_encoder())
     }
 

@@ -9,7 +9,7 @@ mod model;
 mod policy;
 mod reward;
 mod rubric;
-mod scorer;
+mod scoring;
 mod shorthand;
 mod values;
 
@@ -21,6 +21,6 @@ pub(crate) use self::model::ModelArgs;
 pub(crate) use self::policy::PolicyArg;
 pub(crate) use self::reward::{REWARD_FLAG, RewardArg};
 pub(crate) use self::rubric::RubricArgs;
-pub(crate) use self::scorer::ScorerArgs;
+pub(crate) use self::scoring::ScoringArgs;
 pub(crate) use self::shorthand::{MODEL_ARGUMENT, add_model_argument, has_flag, parse_words};
 pub(crate) use self::values::{parse_column, parse_duration, parse_tenant};

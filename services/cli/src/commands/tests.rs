@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 
 use super::*;
-use crate::args::{ScorerArgs, parse_duration, parse_tenant};
+use crate::args::{ScoringArgs, parse_duration, parse_tenant};
 
 fn error_kind(arguments: &str) -> ErrorKind {
     Args::try_parse_from(arguments.split(' ')).unwrap_err().kind()
@@ -43,7 +43,7 @@ fn local_and_remote_scoring_flags_are_mutually_exclusive() {
     assert_eq!(error_kind("assay score --endpoint a:1 --key f"), missing);
     let parsed = Args::try_parse_from("assay score --endpoint a:1,https://b:2 --max-length 9".split(' ')).unwrap();
     let Command::Score(score) = parsed.command else { panic!("it is score") };
-    let ScorerArgs { remote, model, .. } = score.scorer;
+    let ScoringArgs { remote, model, .. } = score.scoring;
     assert_eq!((remote.gateways().endpoint.len(), model), (2, None));
     assert_eq!(remote.retry_for, Duration::from_secs(60));
 }

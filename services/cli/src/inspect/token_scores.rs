@@ -14,8 +14,8 @@ use serde::Serialize;
 use super::args::Inspect;
 use super::changes::{EXPLANATION, LEGEND, ScoreChanges};
 use super::tokens::{ConversationTokens, TokenReader};
-use crate::args::ScorerArgs;
-use crate::score::{ScorerPlan, block_on};
+use crate::args::ScoringArgs;
+use crate::score::{ConnectionPlan, block_on};
 use crate::screen;
 
 /// The form of the output.
@@ -46,12 +46,12 @@ struct ScoredTokens {
 pub(super) fn run(args: &Inspect, reader: TokenReader, path: &Path) -> Result<ExitCode> {
     let mut printer = ChangesPrinter { encoder: reader.encoder.clone(), form: output_form(args), has_failed: false };
     let rows = reader.read_file(path)?.map(to_job_row);
-    let scorer_args = ScorerArgs::for_local_model(&args.model, args.tensor_parallel, &args.compute, &args.limits);
+    let scoring = ScoringArgs::for_local_model(&args.model, args.tensor_parallel, &args.compute, &args.limits);
 
     let scored = block_on(async {
-        let (client, mut scorer) = ScorerPlan::new(&scorer_args, &args.model.spec())?.connect().await?;
-        scorer.run(client, rows, &mut printer).await?;
-        scorer.shut_down().await;
+        let (client, mut connection) = ConnectionPlan::new(&scoring, &args.model.spec())?.connect().await?;
+        connection.run(client, rows, &mut printer).await?;
+        connection.shut_down().await;
         Ok(())
     });
     if let Err(error) = scored

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::builder::ArgPredicate;
 use job::InputPart;
 
-use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScorerArgs, parse_column};
+use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs, parse_column};
 use crate::settings::OutputKind;
 
 /// Score conversations from JSON Lines, JSON, CSV or Parquet
@@ -112,5 +112,5 @@ pub(crate) struct Score {
     pub(crate) stats: Option<PathBuf>,
 
     #[command(flatten)]
-    pub(crate) scorer: ScorerArgs,
+    pub(crate) scoring: ScoringArgs,
 }

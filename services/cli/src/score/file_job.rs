@@ -18,9 +18,9 @@ use job::{
 };
 
 use super::STANDARD_STREAM;
+use super::connection::ConnectionPlan;
 use super::input::{JobInput, ReadProgress, text_bytes};
 use super::progress::Progress;
-use super::scorer::ScorerPlan;
 use crate::screen;
 
 /// The files that a job writes.
@@ -45,7 +45,7 @@ pub(super) enum ManifestUse {
 
 /// A job whose files are open and checked. Nothing has been loaded, connected or overwritten yet.
 pub(super) struct FileJob {
-    plan: ScorerPlan,
+    plan: ConnectionPlan,
     input: JobInput,
     scores: ScoreFile,
     stats_file: Option<File>,
@@ -69,7 +69,7 @@ struct SinkWithProgress {
 /// Scores all rows of `input` with the model of `plan`, and writes the files `scores` and `stats`. If it is interrupted, the next call continues.
 #[cfg(feature = "research")]
 pub(crate) async fn score_files(
-    plan: ScorerPlan,
+    plan: ConnectionPlan,
     input: Vec<PathBuf>,
     columns: Vec<(String, String)>,
     scores: &Path,
@@ -84,7 +84,7 @@ pub(crate) async fn score_files(
 
 impl FileJob {
     /// Opens the outputs. Refuses to overwrite the input, and to write scores and stats to the same file.
-    pub(super) fn open(plan: ScorerPlan, input: JobInput, outputs: JobOutputs<'_>) -> Result<Self> {
+    pub(super) fn open(plan: ConnectionPlan, input: JobInput, outputs: JobOutputs<'_>) -> Result<Self> {
         let is_stdout = outputs.scores == Path::new(STANDARD_STREAM);
         let JobOutputs { with_input, manifest, .. } = outputs;
         if with_input {
@@ -121,7 +121,7 @@ impl FileJob {
         let load_start = plan.created;
         let max_length = plan.max_length;
         let accepts_mixed_versions = plan.accepts_mixed_versions();
-        let (client, mut scorer) = plan.connect().await?;
+        let (client, mut connection) = plan.connect().await?;
         let model = client.model().clone();
         input.rubric.check_model(!model.judge.is_empty())?;
 
@@ -134,7 +134,7 @@ impl FileJob {
             if manifest == ManifestUse::SkipFinished
                 && let Some(finished) = scores.finished_manifest(header, input.rows, model.max_accepted_length)?
             {
-                scorer.shut_down().await;
+                connection.shut_down().await;
                 report(&finished.stats, stats_file, finished.first_failure.as_deref())?;
                 return Ok(finished.stats);
             }
@@ -145,14 +145,15 @@ impl FileJob {
 
         let counts_rows = input.part.is_some();
         let length = input.rows.map(|rows| (rows.end - rows.start) as u64).or(input.size());
-        let progress = if writes_to_terminal { Progress::hidden() } else { Progress::new(length, scorer.counters()) };
+        let progress =
+            if writes_to_terminal { Progress::hidden() } else { Progress::new(length, connection.counters()) };
         let reader = input.reader(&client);
         let joined_input = if with_input { input.joined(&reader, &client) } else { JoinedInput::default() };
         let read_progress = Arc::new(ReadProgress::default());
         let rows = input.read_rows(scores.rows(), reader, Arc::clone(&read_progress))?;
         let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0, counts_rows };
         let scoring_start = Instant::now();
-        let result = scorer.run(client, rows, &mut sink).await;
+        let result = connection.run(client, rows, &mut sink).await;
         let SinkWithProgress { scores, progress, read_progress, .. } = sink;
         let summary = result.inspect_err(|_| progress.finish()).map_err(|error| name_input(error, &input.name))?;
 
@@ -161,10 +162,10 @@ impl FileJob {
         if stats.fingerprint.is_empty() {
             stats.fingerprint = model.fingerprint;
         }
-        scorer.complete_stats(&mut stats, summary);
+        connection.complete_stats(&mut stats, summary);
         progress.finish_with_summary(scores.rows(), &stats);
 
-        scorer.shut_down().await;
+        connection.shut_down().await;
         scores.finish(&joined_input)?;
         let changed_file = header.as_ref().and_then(|header| input.changed_file(&header.input_hashes));
         let run = FinishedRun {
@@ -215,7 +216,7 @@ fn clear_stats(file: &File) -> io::Result<()> {
 }
 
 /// Checks that the input, the judge, the scores and the stats are different files.
-fn check_distinct(plan: &ScorerPlan, input: &JobInput, scores: Option<&Path>, stats: Option<&Path>) -> Result<()> {
+fn check_distinct(plan: &ConnectionPlan, input: &JobInput, scores: Option<&Path>, stats: Option<&Path>) -> Result<()> {
     let scores = scores.and_then(|path| path.metadata().ok());
     let stats = stats.and_then(|path| path.metadata().ok());
 

@@ -15,8 +15,8 @@ use job::{InputPart, InputRow, JobRow, JoinedInput, RowRange};
 use records::{Rows, Unparsed};
 
 use super::STANDARD_STREAM;
+use super::connection::row_reader;
 use super::empty::EmptyResponses;
-use super::scorer::row_reader;
 use crate::args::RubricArgs;
 use crate::sources;
 

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use super::progress::show_loading;
-use crate::args::{ScorerArgs, check_holds, plan_with_steps, step_tokens};
+use crate::args::{ScoringArgs, check_holds, plan_with_steps, step_tokens};
 use crate::connection::TOO_LONG_HINT;
 use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardModel, ShardSettings};
 
@@ -74,7 +74,7 @@ pub(crate) struct LocalCluster {
 
 impl ClusterPlan {
     /// Reads the model's small files and checks the flags.
-    pub(super) fn new(args: &ScorerArgs, spec: &ModelSpec) -> Result<Self> {
+    pub(super) fn new(args: &ScoringArgs, spec: &ModelSpec) -> Result<Self> {
         let plain = ServedSettings {
             model: ModelSettings::new(&spec.source),
             max_length: args.limits.max_length,
@@ -90,7 +90,7 @@ impl ClusterPlan {
         plan_with_steps(args.max_batch_tokens, longest, |step_tokens| Self::with_steps(args, &models, step_tokens))
     }
 
-    fn with_steps(args: &ScorerArgs, models: &[(&ServedSettings, ModelSpec)], steps: NonZeroUsize) -> Result<Self> {
+    fn with_steps(args: &ScoringArgs, models: &[(&ServedSettings, ModelSpec)], steps: NonZeroUsize) -> Result<Self> {
         let replicas = if models.is_empty() { Vec::new() } else { replica_specs(args, models, steps)? };
         let hub = args.hub.options();
         // as in a server, the length of one part must not change where another is truncated
@@ -184,7 +184,7 @@ fn held_length(model: &ServedModel) -> usize {
 }
 
 /// Divides the memory among all models and replicas, and checks that they fit.
-fn place_weights(args: &ScorerArgs, workers: &mut [Vec<HostedModel>], models: &[ServedModel]) -> Result<()> {
+fn place_weights(args: &ScoringArgs, workers: &mut [Vec<HostedModel>], models: &[ServedModel]) -> Result<()> {
     let weights = args.compute.weights_options(args.replicas);
     weights.place(workers.iter_mut().flatten().flat_map(|model| &mut model.configured))?;
     for options in workers.iter_mut().flatten().flat_map(|model| &mut model.configured) {
@@ -242,7 +242,7 @@ async fn serve_in_memory(gateway: Arc<Gateway>, stop: CancellationToken) -> Resu
 
 /// Divides the devices and threads among the replicas, which never give up. Returns each one's spec of each model.
 fn replica_specs(
-    args: &ScorerArgs,
+    args: &ScoringArgs,
     models: &[(&ServedSettings, ModelSpec)],
     step_tokens: NonZeroUsize,
 ) -> Result<Vec<Vec<ReplicaSpec>>> {

@@ -4,7 +4,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `scorer`, `local_cluster` | the source of scores: remote gateways, or a gateway with replicas in this process |
+//! | `connection`, `local_cluster` | the source of scores: remote gateways, or a gateway with replicas in this process |
 //! | `input` | the input files or pipe, and how much of them has been read |
 //! | `file_job` | runs a job from an input to a score file |
 //! | `empty` | notices responses that are always empty |
@@ -12,13 +12,13 @@
 //! | `hints` | adds advice about flags to errors |
 
 pub(crate) mod args;
+mod connection;
 mod empty;
 mod file_job;
 mod hints;
 mod input;
 mod local_cluster;
 mod progress;
-mod scorer;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -27,6 +27,9 @@ use anyhow::Result;
 
 use self::args::Score as Args;
 #[cfg(feature = "research")]
+pub(crate) use self::connection::ScoreConnection;
+pub(crate) use self::connection::{ConnectionPlan, request_options, row_reader};
+#[cfg(feature = "research")]
 pub(crate) use self::file_job::score_files;
 use self::file_job::{FileJob, JobOutputs, ManifestUse};
 pub(crate) use self::hints::{explain_client_error, explain_job_error};
@@ -34,10 +37,7 @@ use self::input::JobInput;
 #[cfg(feature = "research")]
 pub(crate) use self::progress::Progress;
 pub(crate) use self::progress::show_loading;
-#[cfg(feature = "research")]
-pub(crate) use self::scorer::Scorer;
-pub(crate) use self::scorer::{ScorerPlan, request_options, row_reader};
-use crate::{connection, sources};
+use crate::sources;
 
 /// The path that stands for standard input or standard output.
 pub(crate) const STANDARD_STREAM: &str = "-";
@@ -56,12 +56,12 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 async fn score(args: &Args) -> Result<job::ScoreStats> {
     // find all errors of the call before anything is loaded, connected or overwritten
-    let scorer = &args.scorer.with_reward(&args.reward)?;
-    let output = args.output_kind.for_judge(!scorer.spec().judges.is_empty())?;
-    let spec = scorer.spec().with_output(output.into());
-    let plan = ScorerPlan::new(scorer, &spec)?.with_long_conversations();
+    let scoring = &args.scoring.with_reward(&args.reward)?;
+    let output = args.output_kind.for_judge(!scoring.spec().judges.is_empty())?;
+    let spec = scoring.spec().with_output(output.into());
+    let plan = ConnectionPlan::new(scoring, &spec)?.with_long_conversations();
     let plan = plan.with_options(args.normalize, args.step_token.as_deref());
-    args.rubric.check(plan.judge(), scorer.limits.messages.rubric_lines)?;
+    args.rubric.check(plan.judge(), scoring.limits.messages.rubric_lines)?;
 
     let input = if args.input == [Path::new(STANDARD_STREAM)] {
         JobInput::stdin()?
@@ -69,7 +69,7 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
         if let Some(model) = args.input.iter().skip(1).find(|path| is_model_folder(path)) {
             anyhow::bail!("{} is a model, but follows --input: put it first, or pass it as --model", model.display());
         }
-        let files = sources::files(&args.input, &scorer.hub.options())?;
+        let files = sources::files(&args.input, &scoring.hub.options())?;
         JobInput::open(files)?.named(&args.input[0])
     };
     let mut input = input.with_columns(args.columns.clone()).with_rubric(args.rubric.clone());
@@ -88,7 +88,7 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
 
 /// Runs a future that scores, and drops its runtime without waiting for tasks that may still block.
 pub(crate) fn block_on<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
-    let runtime = connection::runtime()?;
+    let runtime = crate::connection::runtime()?;
     let result = runtime.block_on(future);
     runtime.shutdown_background();
     result

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::ArgPredicate;
 
-use crate::args::{REWARD_FLAG, RewardArg, ScorerArgs};
+use crate::args::{REWARD_FLAG, RewardArg, ScoringArgs};
 use crate::research::pair_columns::PairColumnArgs;
 
 /// Measure the offsets, scales and weights of a reward's parts on your pairs
@@ -59,5 +59,5 @@ pub(crate) struct Calibrate {
     pub(super) reward: RewardArg,
 
     #[command(flatten)]
-    pub(super) scorer: ScorerArgs,
+    pub(super) scoring: ScoringArgs,
 }

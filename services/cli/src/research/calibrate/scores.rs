@@ -12,8 +12,8 @@ use records::{BadRow, BadRows, Comparison, Row, RowLocation, Rows, Unparsed};
 use reward::{RewardIdentity, RewardPart, ScoreSource};
 
 use super::args::Calibrate;
-use crate::args::ScorerArgs;
-use crate::score::{Progress, ScorerPlan, row_reader};
+use crate::args::ScoringArgs;
+use crate::score::{ConnectionPlan, Progress, row_reader};
 use crate::sources;
 
 /// The scores of all rows.
@@ -56,15 +56,15 @@ impl<'a> PartScores<'a> {
 
     /// Scores the pairs with the reward of this name.
     pub(super) async fn compute(&mut self, args: &Calibrate, reward: &str) -> Result<()> {
-        ensure!(!args.scorer.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be calibrated");
-        let files = sources::files(&args.files, &args.scorer.hub.options())?;
-        let scorer = if args.scorer.remote.has_endpoint() {
-            ScorerArgs { model: Some(reward.to_owned()), ..args.scorer.clone() }
+        ensure!(!args.scoring.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be calibrated");
+        let files = sources::files(&args.files, &args.scoring.hub.options())?;
+        let scoring = if args.scoring.remote.has_endpoint() {
+            ScoringArgs { model: Some(reward.to_owned()), ..args.scoring.clone() }
         } else {
-            args.scorer.with_reward(&args.reward)?
+            args.scoring.with_reward(&args.reward)?
         };
-        let (client, mut scorer) =
-            ScorerPlan::new(&scorer, &scorer.spec())?.with_long_conversations().connect().await?;
+        let (client, mut connection) =
+            ConnectionPlan::new(&scoring, &scoring.spec())?.with_long_conversations().connect().await?;
         ensure!(
             client.model().parts.iter().eq(self.parts.iter().map(|part| &part.name)),
             "the served reward {reward} has other parts than its file: restart the server, or leave out --endpoint"
@@ -82,18 +82,18 @@ impl<'a> PartScores<'a> {
             }
         });
 
-        let progress = Progress::new(length, scorer.counters());
+        let progress = Progress::new(length, connection.counters());
         let mut sink = ScoreSink { scores: self, stats: ScoreStats::default(), progress };
-        let result = scorer.run(client, rows, &mut sink).await;
+        let result = connection.run(client, rows, &mut sink).await;
         sink.progress.finish();
         result?;
-        scorer.shut_down().await;
+        connection.shut_down().await;
         Ok(())
     }
 
     /// Reads the files of `--scores`.
     pub(super) fn read(&mut self, args: &Calibrate) -> Result<()> {
-        let files = sources::files(&args.scores, &args.scorer.hub.options())?;
+        let files = sources::files(&args.scores, &args.scoring.hub.options())?;
         let set = ScoreSet::open(files.clone());
         if let Some(manifest) = set.files().find_map(|file| file.manifest.as_ref()) {
             set.check()?;
@@ -105,7 +105,7 @@ impl<'a> PartScores<'a> {
             }
         }
 
-        let columns = args.columns.columns(args.scorer.limits.messages.reading());
+        let columns = args.columns.columns(args.scoring.limits.messages.reading());
         for row in read_rows(files, columns.names()) {
             let read = row.and_then(|row| {
                 let scores = self.parts.iter().map(|part| stored_scores(&row, part)).collect::<Result<_, _>>()?;

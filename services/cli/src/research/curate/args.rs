@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::args::ScorerArgs;
+use crate::args::ScoringArgs;
 
 /// Create a dataset of preference pairs from a recipe
 ///
@@ -39,14 +39,14 @@ pub(crate) struct Curate {
     pub(crate) output: PathBuf,
 
     #[command(flatten)]
-    pub(crate) scorer: ScorerArgs,
+    pub(crate) scoring: ScoringArgs,
 }
 
 // === impl Curate ===
 
 impl Curate {
     /// Returns true if a model or a gateway can compute scores.
-    pub(crate) fn has_scorer(&self) -> bool {
-        self.scorer.model.is_some() || self.scorer.remote.has_endpoint()
+    pub(crate) fn has_model(&self) -> bool {
+        self.scoring.model.is_some() || self.scoring.remote.has_endpoint()
     }
 }

@@ -90,8 +90,8 @@ impl<'a> Dataset<'a> {
         let name = scores_file.display().to_string();
         let path = self.args.data.join(scores_file);
         let files = PairScoreFiles::new(path.clone());
-        if self.args.has_scorer() {
-            files.check_model(&self.args.scorer)?;
+        if self.args.has_model() {
+            files.check_model(&self.args.scoring)?;
         }
 
         let mut scores_by_id = files.read()?;
@@ -99,12 +99,12 @@ impl<'a> Dataset<'a> {
         let missing: Vec<usize> = candidates.iter().copied().filter(is_missing).collect();
         if !missing.is_empty() {
             ensure!(
-                self.args.has_scorer(),
+                self.args.has_model(),
                 "{} pairs have no scores in {name}: pass --endpoint or --model to compute them",
                 missing.len()
             );
             self.write_pairs(&missing, &files.missing_pairs, PreferencePair::group)?;
-            files.score_missing(&self.args.scorer)?;
+            files.score_missing(&self.args.scoring)?;
             scores_by_id = files.read()?;
         }
 

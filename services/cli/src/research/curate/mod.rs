@@ -60,7 +60,7 @@ fn load_recipe(args: &Args) -> Result<Recipe> {
 /// Replaces the file names in a recipe with the files that they stand for, in the data folder or on the hub. Returns
 /// all those files, by names that do not depend on their location.
 fn resolve_files(recipe: &mut Recipe, args: &Args) -> Result<BTreeMap<String, PathBuf>> {
-    let hub = args.scorer.hub.options();
+    let hub = args.scoring.hub.options();
     let mut files_by_name = BTreeMap::new();
 
     for file_list in recipe.files() {

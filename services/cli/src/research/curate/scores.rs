@@ -9,8 +9,8 @@ use assembly::Purpose;
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use records::{BadRow, Writer};
 
-use crate::args::{ScorerArgs, step_tokens};
-use crate::score::{self, ScorerPlan};
+use crate::args::{ScoringArgs, step_tokens};
+use crate::score::{self, ConnectionPlan};
 
 /// The scores of the chosen and the rejected response; `None` if the model cannot score the pair.
 type PairScores = Option<[f64; 2]>;
@@ -58,13 +58,13 @@ impl PairScoreFiles {
         ScoreStats::read_fingerprint(&self.stats).ok().filter(|fingerprint| !fingerprint.is_empty())
     }
 
-    /// Refuses existing scores if they come from another model than `scorer` selects.
-    pub(super) fn check_model(&self, scorer: &ScorerArgs) -> Result<()> {
-        if !self.scores.exists() || scorer.remote.mixed_versions {
+    /// Refuses existing scores if they come from another model than `scoring` selects.
+    pub(super) fn check_model(&self, scoring: &ScoringArgs) -> Result<()> {
+        if !self.scores.exists() || scoring.remote.mixed_versions {
             return Ok(());
         }
 
-        let ModelFingerprints { current, earlier } = model_fingerprints(scorer)?;
+        let ModelFingerprints { current, earlier } = model_fingerprints(scoring)?;
         let problem = match self.fingerprint() {
             Some(mut stored) => {
                 job::upgrade_fingerprint(&mut stored, &current, &earlier);
@@ -98,9 +98,9 @@ impl PairScoreFiles {
     }
 
     /// Scores the missing pairs and adds them to the file. If it is interrupted, the next call continues.
-    pub(super) fn score_missing(&self, scorer: &ScorerArgs) -> Result<()> {
+    pub(super) fn score_missing(&self, scoring: &ScoringArgs) -> Result<()> {
         score::block_on(async {
-            let plan = ScorerPlan::new(scorer, &scorer.spec())?;
+            let plan = ConnectionPlan::new(scoring, &scoring.spec())?;
             score::score_files(plan, vec![self.missing_pairs.clone()], Vec::new(), &self.new_scores, &self.new_stats)
                 .await
         })?;
@@ -122,18 +122,18 @@ impl PairScoreFiles {
 }
 
 /// Returns the fingerprints of the selected model, without loading its weights.
-fn model_fingerprints(scorer: &ScorerArgs) -> Result<ModelFingerprints> {
-    if scorer.remote.has_endpoint() {
-        let plan = ScorerPlan::new(scorer, &scorer.spec())?;
+fn model_fingerprints(scoring: &ScoringArgs) -> Result<ModelFingerprints> {
+    if scoring.remote.has_endpoint() {
+        let plan = ConnectionPlan::new(scoring, &scoring.spec())?;
         let (client, _) = score::block_on(plan.connect())?;
         let model = client.model().clone();
         return Ok(ModelFingerprints { current: model.fingerprint, earlier: model.earlier_fingerprints });
     }
 
-    let ranks = scorer.tensor_parallel;
-    let all_ranks = ranks.saturating_mul(scorer.replicas);
-    let computes = scorer.compute.computes(all_ranks, step_tokens(scorer.max_batch_tokens, None).get())?;
-    let model = assembly::open(&scorer.spec(), &scorer.hub.options(), Purpose::Compute)?;
+    let ranks = scoring.tensor_parallel;
+    let all_ranks = ranks.saturating_mul(scoring.replicas);
+    let computes = scoring.compute.computes(all_ranks, step_tokens(scoring.max_batch_tokens, None).get())?;
+    let model = assembly::open(&scoring.spec(), &scoring.hub.options(), Purpose::Compute)?;
     let identity = model.identity(&computes[..ranks.get()], ranks.get())?;
     let earlier = identity.fingerprints.earlier_fingerprints(&identity.replica);
 

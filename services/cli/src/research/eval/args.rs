@@ -7,7 +7,7 @@ use conversation::RUBRIC_FIELD;
 use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, find_benchmark};
 use records::Columns;
 
-use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScorerArgs};
+use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs};
 use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 
 /// Evaluate a reward model on a benchmark, or on your own pairs
@@ -89,7 +89,7 @@ pub(crate) struct Eval {
     pub(crate) rubric: RubricArgs,
 
     #[command(flatten)]
-    pub(crate) scorer: ScorerArgs,
+    pub(crate) scoring: ScoringArgs,
 }
 
 fn benchmark_names() -> PossibleValuesParser {
@@ -101,7 +101,7 @@ fn benchmark_names() -> PossibleValuesParser {
 impl Eval {
     /// Returns these flags with the model and the options of `--reward`.
     pub(super) fn with_reward(&self) -> anyhow::Result<Self> {
-        Ok(Self { scorer: self.scorer.with_reward(&self.reward)?, ..self.clone() })
+        Ok(Self { scoring: self.scoring.with_reward(&self.reward)?, ..self.clone() })
     }
 
     /// Returns the benchmark of comparisons.
@@ -126,7 +126,7 @@ impl Eval {
             prompt: self.columns.get("prompt").unwrap_or(prompt_column).to_owned(),
             chosen: self.columns.get("chosen").unwrap_or(chosen_column).to_owned(),
             rejected: self.columns.get("rejected").unwrap_or(rejected_column).to_owned(),
-            options: self.scorer.limits.messages.reading(),
+            options: self.scoring.limits.messages.reading(),
         }
     }
 }

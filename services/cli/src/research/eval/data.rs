@@ -50,7 +50,7 @@ impl BenchmarkData {
             benchmark.title
         );
 
-        let files = sources::files(&args.files, &args.scorer.hub.options())?;
+        let files = sources::files(&args.files, &args.scoring.hub.options())?;
         if let Some(pipe) = files.iter().find(|file| !file.is_file()) {
             bail!("{} is not a regular file: a benchmark must be read several times", pipe.display());
         }

@@ -13,7 +13,7 @@ use super::args::Eval;
 use super::output::create_folder;
 use super::{print_grids, warn_of_rows};
 use crate::research::{exit_code, first_problem, write_json, write_text};
-use crate::score::{self, ScorerPlan};
+use crate::score::{self, ConnectionPlan};
 use crate::{screen, sources};
 
 /// The benchmark has a file for each subset, and consists of all of them.
@@ -23,7 +23,7 @@ const ALL_SUBSETS: &str = "**/*";
 pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     let folder =
         args.output.as_deref().context("--output is required: it names the folder for the scores and the result")?;
-    let files = sources::files_with_default_pattern(&args.files, &args.scorer.hub.options(), ALL_SUBSETS)?;
+    let files = sources::files_with_default_pattern(&args.files, &args.scoring.hub.options(), ALL_SUBSETS)?;
     create_folder(folder)?;
 
     let conversations_file = folder.join("solutions.jsonl");
@@ -32,7 +32,7 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
 
     let steps_file = folder.join("steps.jsonl");
     score::block_on(async {
-        let plan = ScorerPlan::new(&args.scorer, &args.scorer.spec())?;
+        let plan = ConnectionPlan::new(&args.scoring, &args.scoring.spec())?;
         score::score_files(plan, vec![conversations_file], Vec::new(), &steps_file, &folder.join("stats.json")).await
     })?;
     let (results, unscored) = judge_steps(&files, &steps_file)?;

@@ -15,8 +15,8 @@ use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
 use super::results::Header;
 use super::store::{ComparisonStore, OpenedStore};
-use crate::args::{RubricArgs, ScorerArgs};
-use crate::score::{Progress, Scorer, ScorerPlan, explain_client_error, row_reader};
+use crate::args::{RubricArgs, ScoringArgs};
+use crate::score::{ConnectionPlan, Progress, ScoreConnection, explain_client_error, row_reader};
 
 /// The scores of a benchmark.
 pub(super) struct BenchmarkScores {
@@ -32,11 +32,11 @@ pub(super) struct BenchmarkScores {
 }
 
 /// A source of scores that is ready, with the limits of the benchmark.
-struct ConnectedScorer {
-    args: ScorerArgs,
+struct ConnectedModel {
+    args: ScoringArgs,
     dtype: Option<String>,
     client: Client,
-    scorer: Scorer,
+    connection: ScoreConnection,
 }
 
 /// The receiver of scored comparisons: it stores them and moves the progress bar.
@@ -51,14 +51,14 @@ struct ComparisonSink {
 pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) -> Result<BenchmarkScores> {
     let mut store = OpenedStore::open(args.output.as_deref())?;
     let data_files = data.hash_files()?;
-    let ConnectedScorer { args: scorer_args, dtype, client, mut scorer } =
-        connect(&args.scorer, &args.rubric, data.benchmark).await?;
+    let ConnectedModel { args: scoring, dtype, client, mut connection } =
+        connect(&args.scoring, &args.rubric, data.benchmark).await?;
 
     let model = client.model();
     args.rubric.check_model(!model.judge.is_empty())?;
     check_comparing_model(model, data.benchmark, survey)?;
     // a folder is identified by its name, a model of the hub also by its owner
-    let hub_name = scorer_args.model.clone().filter(|source| !Path::new(source).is_dir());
+    let hub_name = scoring.model.clone().filter(|source| !Path::new(source).is_dir());
     let max_length = client.reward_options().max_length.map(|length| u32::try_from(length).unwrap_or(u32::MAX));
     store.upgrade_fingerprint(model);
     let reader = row_reader(&client, Vec::new());
@@ -88,17 +88,17 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     let stored_numbers: BTreeSet<u64> = store.scored.keys().copied().collect();
     // the survey has reported the unreadable rows
     let missing = job_rows(data, reader).filter(move |row| !stored_numbers.contains(&row.tag.number));
-    let progress = Progress::new(Some(survey.comparisons), scorer.counters());
+    let progress = Progress::new(Some(survey.comparisons), connection.counters());
     let mut sink = ComparisonSink { store, unscored: BadRows::default(), stats: ScoreStats::default(), progress };
 
     sink.update_progress();
-    let result = scorer.run(client, missing, &mut sink).await;
+    let result = connection.run(client, missing, &mut sink).await;
     sink.progress.finish();
     result.with_context(|| match args.output {
         Some(_) => "stopped; run the same command to resume",
         None => "stopped; use --output to make a run resumable",
     })?;
-    scorer.shut_down().await;
+    connection.shut_down().await;
 
     let ComparisonStore { header, scored, .. } = sink.store;
     Ok(BenchmarkScores {
@@ -112,14 +112,14 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
 
 /// Loads the model or connects to it, with the benchmark's limits unless flags set others. A reward file is evaluated
 /// as a trainer gets it.
-async fn connect(args: &ScorerArgs, rubric: &RubricArgs, benchmark: &Benchmark) -> Result<ConnectedScorer> {
+async fn connect(args: &ScoringArgs, rubric: &RubricArgs, benchmark: &Benchmark) -> Result<ConnectedModel> {
     ensure!(!args.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
 
     let mut args = args.clone();
     let mut is_judge = !args.spec().judges.is_empty();
     let mut has_file = !args.served.is_empty();
     if args.remote.has_endpoint() {
-        let (client, _) = ScorerPlan::new(&args, &args.spec())?.connect().await?;
+        let (client, _) = ConnectionPlan::new(&args, &args.spec())?.connect().await?;
         is_judge = !client.model().judge.is_empty();
         has_file = client.model().has_file;
     }
@@ -132,12 +132,12 @@ async fn connect(args: &ScorerArgs, rubric: &RubricArgs, benchmark: &Benchmark) 
         args.limits.max_length = args.limits.max_length.or(benchmark.max_length);
     }
 
-    let plan = ScorerPlan::new(&args, &args.spec())?;
+    let plan = ConnectionPlan::new(&args, &args.spec())?;
     let plan = if has_file { plan.with_long_conversations() } else { plan };
     rubric.check(plan.judge(), args.limits.messages.rubric_lines)?;
     let dtype = plan.dtype();
-    let (client, scorer) = plan.connect().await?;
-    Ok(ConnectedScorer { args, dtype, client, scorer })
+    let (client, connection) = plan.connect().await?;
+    Ok(ConnectedModel { args, dtype, client, connection })
 }
 
 /// Refuses a model that compares responses if the benchmark's rule needs scores that stand alone. A user's own groups

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use fit::{Loss, Objective};
 
-use crate::args::ScorerArgs;
+use crate::args::ScoringArgs;
 use crate::research::pair_columns::PairColumnArgs;
 
 /// Fit a reward head to preference pairs, on a frozen backbone
@@ -71,7 +71,7 @@ pub(crate) struct Fit {
     pub(crate) folds: usize,
 
     #[command(flatten)]
-    pub(crate) scorer: ScorerArgs,
+    pub(crate) scoring: ScoringArgs,
 }
 
 // === impl Fit ===

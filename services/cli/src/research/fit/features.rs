@@ -14,9 +14,9 @@ use records::{BadRow, BadRows, Columns, Comparison, Row, Rows};
 use serde::{Deserialize, Serialize};
 
 use super::args::Fit as Args;
-use crate::args::ScorerArgs;
+use crate::args::ScoringArgs;
 use crate::research::{InputFile, check_has_pairs, identity};
-use crate::score::{self, ScorerPlan};
+use crate::score::{self, ConnectionPlan};
 use crate::settings::ModelSettings;
 
 /// Everything that determines the features.
@@ -66,7 +66,7 @@ impl Origin {
             columns: args.columns.names().pairs,
             backbone: digests.full,
             sampled_backbone: digests.sampled,
-            reading: identity::fit_reading(&args.scorer.limits, &args.scorer.compute, &backbone.rules()),
+            reading: identity::fit_reading(&args.scoring.limits, &args.scoring.compute, &backbone.rules()),
         })
     }
 
@@ -94,7 +94,7 @@ impl FeatureCache {
     }
 
     /// Computes the features, unless they exist. If it is interrupted, the next call continues.
-    pub(super) fn compute(&self, scorer: &ScorerArgs, pair_files: &[PathBuf], origin: &Origin) -> Result<()> {
+    pub(super) fn compute(&self, scoring: &ScoringArgs, pair_files: &[PathBuf], origin: &Origin) -> Result<()> {
         match self.read_note() {
             Some((stored_origin, is_complete)) if origin.matches(&stored_origin) => {
                 if is_complete && self.features.exists() {
@@ -108,7 +108,7 @@ impl FeatureCache {
 
         self.write_note(origin, false)?;
         score::block_on(async {
-            let plan = ScorerPlan::new(scorer, &backbone_spec(scorer))?;
+            let plan = ConnectionPlan::new(scoring, &backbone_spec(scoring))?;
             score::score_files(plan, pair_files.to_vec(), origin.columns.clone(), &self.features, &self.stats).await
         })?;
         self.write_note(origin, true)
@@ -172,9 +172,9 @@ impl FeatureCache {
 }
 
 /// Returns the model that computes the features.
-fn backbone_spec(scorer: &ScorerArgs) -> ModelSpec {
-    let spec = scorer.spec();
-    if !scorer.remote.has_endpoint() {
+fn backbone_spec(scoring: &ScoringArgs) -> ModelSpec {
+    let spec = scoring.spec();
+    if !scoring.remote.has_endpoint() {
         return ModelSpec { readout: ReadoutSpec::for_backbone(), ..spec };
     }
 

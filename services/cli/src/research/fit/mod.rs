@@ -19,21 +19,21 @@ use self::features::{FeatureCache, Origin};
 use self::report::FitReport;
 use super::classifier::Classifier;
 use super::{check_inputs_outside, exit_code, warn_of_bad_rows, write_json};
-use crate::args::ScorerArgs;
+use crate::args::ScoringArgs;
 use crate::{screen, sources};
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let objective = args.objective()?;
-    let backbone = open_backbone(&args.scorer)?;
-    let pair_files = sources::files(&args.pairs, &args.scorer.hub.options())?;
+    let backbone = open_backbone(&args.scoring)?;
+    let pair_files = sources::files(&args.pairs, &args.scoring.hub.options())?;
     let cache = FeatureCache::new(&args.output);
     backbone.main.checkpoint.create_output_folder(&args.output, cache.exists())?;
     check_inputs_outside(&pair_files, &args.output)?;
 
     let origin = Origin::new(args, &pair_files, &backbone)?;
-    cache.compute(&args.scorer, &pair_files, &origin)?;
-    let columns = args.columns.columns(args.scorer.limits.messages.reading());
+    cache.compute(&args.scoring, &pair_files, &origin)?;
+    let columns = args.columns.columns(args.scoring.limits.messages.reading());
     let (pairs, bad_rows) = cache.read_pairs(&pair_files, &origin, args.margin(), columns)?;
 
     let held_out = fit::judge(&pairs, &objective, args.folds)?;
@@ -57,22 +57,22 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 }
 
 /// Opens the backbone as transformers' classifier will read it.
-fn open_backbone(scorer: &ScorerArgs) -> Result<OpenModel> {
-    ensure!(scorer.model.is_some(), "--model must name the backbone, even if a gateway computes its features");
+fn open_backbone(scoring: &ScoringArgs) -> Result<OpenModel> {
+    ensure!(scoring.model.is_some(), "--model must name the backbone, even if a gateway computes its features");
     ensure!(
-        scorer.readout.judge.is_none(),
+        scoring.readout.judge.is_none(),
         "--judge cannot be used here: a new reward head is fitted to the features of the model"
     );
     ensure!(
-        scorer.spec().readout == assembly::ReadoutSpec::default(),
+        scoring.spec().readout == assembly::ReadoutSpec::default(),
         "--reward-head, --score-label and --bos cannot be used here: the new model is read as transformers' classifier"
     );
 
-    let open = |spec: &ModelSpec| assembly::open(spec, &scorer.hub.options(), Purpose::Compute);
-    let backbone = open(&ModelSpec { readout: ReadoutSpec::for_backbone(), ..scorer.spec() })?;
+    let open = |spec: &ModelSpec| assembly::open(spec, &scoring.hub.options(), Purpose::Compute);
+    let backbone = open(&ModelSpec { readout: ReadoutSpec::for_backbone(), ..scoring.spec() })?;
 
-    if scorer.remote.has_endpoint() {
-        let as_served = open(&scorer.spec().with_output(Output::Features))?;
+    if scoring.remote.has_endpoint() {
+        let as_served = open(&scoring.spec().with_output(Output::Features))?;
         ensure!(
             as_served.rules() == backbone.rules(),
             "a gateway reads this backbone by the rule of its trainer, and the new model would be read at another token: \

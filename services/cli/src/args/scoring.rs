@@ -25,7 +25,7 @@ use crate::settings::{ServedSettings, parse_threads};
     mut_arg("adapter", |adapter| adapter.conflicts_with("endpoint")),
     mut_arg("chat_template", |template| template.conflicts_with("endpoint"))
 )]
-pub(crate) struct ScorerArgs {
+pub(crate) struct ScoringArgs {
     /// Folder with a checkpoint, or owner/name on the Hugging Face hub; with --endpoint, the gateway's name of the
     /// model or the reward
     #[arg(long, value_name = "DIR|OWNER/NAME", required_unless_present = "endpoint")]
@@ -116,9 +116,9 @@ pub(crate) struct RemoteArgs {
     tls: TlsArgs,
 }
 
-// === impl ScorerArgs ===
+// === impl ScoringArgs ===
 
-impl ScorerArgs {
+impl ScoringArgs {
     /// Returns the flags that run a model in this process. Its files are selected by [`ModelArgs::spec`].
     pub(crate) fn for_local_model(
         model: &ModelArgs,

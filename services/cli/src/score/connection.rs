@@ -16,14 +16,14 @@ use shard::StepCounters;
 
 use super::hints::{explain_client_error, explain_job_error};
 use super::local_cluster::{ClusterPlan, LocalCluster};
-use crate::args::{LimitArgs, ScorerArgs};
-use crate::connection;
+use crate::args::{LimitArgs, ScoringArgs};
+use crate::connection::TOO_LONG_HINT;
 
 /// Timeout of the request that checks `--step-token`.
 const STEP_TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A checked choice of the source. Nothing has been loaded or connected yet.
-pub(crate) struct ScorerPlan {
+pub(crate) struct ConnectionPlan {
     /// The time at which work on the model began, downloads included.
     pub(super) created: Instant,
     /// The length that a flag or a reward file names.
@@ -40,16 +40,16 @@ enum PlannedSource {
 }
 
 /// The running source of scores.
-pub(crate) enum Scorer {
+pub(crate) enum ScoreConnection {
     Local(Box<LocalCluster>),
     Remote,
 }
 
-// === impl ScorerPlan ===
+// === impl ConnectionPlan ===
 
-impl ScorerPlan {
+impl ConnectionPlan {
     /// Checks the flags, and reads the files that they name. A gateway is asked for the model `spec.source`.
-    pub(crate) fn new(args: &ScorerArgs, spec: &ModelSpec) -> Result<Self> {
+    pub(crate) fn new(args: &ScoringArgs, spec: &ModelSpec) -> Result<Self> {
         let created = Instant::now();
         let mut options = client::Options {
             request_options: request_options(&spec.source, &args.limits),
@@ -130,25 +130,25 @@ impl ScorerPlan {
     }
 
     /// Loads the model if it runs in this process, and connects to the gateway.
-    pub(crate) async fn connect(self) -> Result<(Client, Scorer)> {
-        let (endpoints, scorer) = match self.source {
-            PlannedSource::Remote(endpoints) => (endpoints, Scorer::Remote),
+    pub(crate) async fn connect(self) -> Result<(Client, ScoreConnection)> {
+        let (endpoints, connection) = match self.source {
+            PlannedSource::Remote(endpoints) => (endpoints, ScoreConnection::Remote),
             PlannedSource::Local(plan) => {
                 let (cluster, endpoint) = plan.start().await?;
-                (vec![endpoint], Scorer::Local(Box::new(cluster)))
+                (vec![endpoint], ScoreConnection::Local(Box::new(cluster)))
             }
         };
 
         let options = self.options.request_options.clone();
         let client = Client::connect(endpoints.clone(), self.options).await.map_err(explain_client_error)?;
         // a gateway in this process has logged them
-        if matches!(scorer, Scorer::Remote) {
+        if matches!(connection, ScoreConnection::Remote) {
             client.model().warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         }
         if !options.step_token.is_empty() {
             check_step_token(endpoints, options).await?;
         }
-        Ok((client, scorer))
+        Ok((client, connection))
     }
 }
 
@@ -190,9 +190,9 @@ pub(crate) fn row_reader(client: &Client, columns: Vec<(String, String)>) -> Row
     RowReader::new(columns, messages.reading(), needs)
 }
 
-// === impl Scorer ===
+// === impl ScoreConnection ===
 
-impl Scorer {
+impl ScoreConnection {
     /// Scores all rows and passes them to `sink`. Ends early if the model in this process fails.
     pub(crate) async fn run<T: Send + 'static>(
         &mut self,
@@ -201,9 +201,7 @@ impl Scorer {
         sink: &mut impl RowSink<Tag = T>,
     ) -> Result<JobSummary> {
         match self {
-            Self::Remote => {
-                ScoringJob::new(client, connection::TOO_LONG_HINT).run(rows, sink).await.map_err(explain_job_error)
-            }
+            Self::Remote => ScoringJob::new(client, TOO_LONG_HINT).run(rows, sink).await.map_err(explain_job_error),
             Self::Local(cluster) => {
                 let job = ScoringJob::new(client, cluster.too_long_hint);
                 tokio::select! {

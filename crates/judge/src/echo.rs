@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use conversation::Role;
 
+use crate::critique::simplify;
 use crate::inquiry::Inquiry;
 use crate::judged::Judged;
-use crate::reasoning::simplify;
 
 /// For each response, the labels that follow the judge's marker in it.
 #[derive(Debug, Clone, Default)]

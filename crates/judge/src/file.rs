@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::built_in::{BUILT_IN, built_in_text};
+use crate::critique::CritiqueSection;
 use crate::error::{Error, check_limit};
 use crate::limits::MAX_RUBRIC_BYTES;
 use crate::quotes::{Publication, fill_quotes, has_quotes};
-use crate::reasoning::ReasoningSection;
 use crate::rubric::{CriterionKind, RubricFormat};
 
 /// The fields of a judge's file. Those that it does not have are `None`.
@@ -25,7 +25,7 @@ pub struct JudgeFile {
     criteria: Option<Vec<toml::Value>>,
     pub(crate) rubric: Option<RubricFormat>,
     pub(crate) pairs: Option<Pairing>,
-    pub(crate) reasoning: Option<ReasoningSection>,
+    pub(crate) reasoning: Option<CritiqueSection>,
 
     published: Option<Publication>,
     /// Local copies of the published files, relative to this file.

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::built_in::built_in_text;
 use crate::columns::{ColumnValues, single_braces};
+use crate::critique::CritiqueRule;
 use crate::echo::PlantedLabels;
 use crate::error::{Error, check_limit, invalid};
 use crate::file::{Formula, JudgeFile, Pairing, ValueKind};
@@ -21,7 +22,6 @@ use crate::limits::{
 use crate::pair_rule::PairRule;
 use crate::question::{QuestionStore, SharedQuestion, SharingStore, WholeStore};
 use crate::questionnaire::{QuestionWriter, Questionnaire};
-use crate::reasoning::Reasoning;
 use crate::rubric::{Criterion, CriterionKind, CriterionOption, ROW_FIELD, Rubric, RubricFormat, RubricReader};
 use crate::tally::{Layout, Tally};
 use crate::unread::QuestionCheck;
@@ -44,7 +44,7 @@ pub struct Judge {
     rubric_reader: RubricReader,
     wordings: Vec<Wording>,
     pairing: Pairing,
-    reasoning: Option<Arc<Reasoning>>,
+    critique_rule: Option<Arc<CritiqueRule>>,
     reads_last_exchange: bool,
     has_fixed_scale: bool,
     digest: String,
@@ -130,7 +130,7 @@ impl Judge {
             rubric_reader,
             wordings,
             pairing: file.pairs.unwrap_or_default(),
-            reasoning: file.reasoning.as_ref().map(|section| section.resolve().map(Arc::new)).transpose()?,
+            critique_rule: file.reasoning.as_ref().map(|section| section.resolve().map(Arc::new)).transpose()?,
             has_fixed_scale: file.has_fixed_scale(),
             reads_last_exchange: file.reads_last_exchange(),
             digest: String::new(),
@@ -237,8 +237,8 @@ impl Judge {
         if self.pairing != Pairing::default() {
             content["pairs"] = json!(self.pairing);
         }
-        if let Some(reasoning) = self.reasoning.as_deref() {
-            content["reasoning"] = json!(reasoning);
+        if let Some(critique_rule) = self.critique_rule.as_deref() {
+            content["reasoning"] = json!(critique_rule);
         }
         Sha256::digest(content.to_string()).iter().take(DIGEST_BYTES).map(|byte| format!("{byte:02x}")).collect()
     }
@@ -259,8 +259,8 @@ impl Judge {
     }
 
     /// Returns the way in which it reasons; None if it answers at once.
-    pub fn reasoning(&self) -> Option<&Arc<Reasoning>> {
-        self.reasoning.as_ref()
+    pub fn critique_rule(&self) -> Option<&Arc<CritiqueRule>> {
+        self.critique_rule.as_ref()
     }
 
     /// True if the judge has criteria of its own, so that items need no rubric.
@@ -330,7 +330,7 @@ impl Judge {
             let inquiries = [Inquiry { columns: &columns, ..inquiry }];
             let mut writer =
                 QuestionWriter::new(encoder.questions(&options, &|| true), &judged, &inquiries, &check, &options)
-                    .with_reasoning(self.reasoning.as_deref());
+                    .with_critique_rule(self.critique_rule.as_deref());
             writer
                 .write::<WholeStore>(Layout::new(&inquiries, judged.responses.len(), self.pairing))?
                 .into_iter()
@@ -427,14 +427,14 @@ impl Judge {
         let layout = Layout::new(&inquiries, judged.responses.len(), self.pairing);
         let mut writer =
             QuestionWriter::new(encoder.questions(&resolved, keep_going), &judged, &inquiries, &check, &resolved)
-                .with_reasoning(self.reasoning.as_deref());
+                .with_critique_rule(self.critique_rule.as_deref());
         if let Some(input) = &subject.input.fallback
             && !writer.accepts_turns()
         {
             return self.write_questions::<S>(encoder, Subject { input, ..subject }, options, keep_going);
         }
 
-        let planted = self.reasoning().map(|reasoning| PlantedLabels::find(&reasoning.marker, &judged, &inquiries));
+        let planted = self.critique_rule().map(|rule| PlantedLabels::find(&rule.marker, &judged, &inquiries));
         let tally = Tally::new(&inquiries, layout, self.formula, self.min_mass)
             .with_responses(&judged.responses)
             .with_planted(planted.unwrap_or_default());
@@ -444,7 +444,7 @@ impl Judge {
     /// Returns the options of a call, which cannot switch off the judge's strict special tokens. The limit on the
     /// length leaves room for a critique.
     fn resolve_options(&self, options: &Options) -> Options {
-        let critique_tokens = self.reasoning.as_ref().map_or(0, |reasoning| reasoning.max_tokens);
+        let critique_tokens = self.critique_rule.as_ref().map_or(0, |rule| rule.max_tokens);
         let max_length = options.max_length.map(|length| length.saturating_sub(critique_tokens));
         Options { max_length, ..options.or_strict(self.strict_special_tokens) }
     }

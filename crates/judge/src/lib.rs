@@ -9,11 +9,12 @@
 //! - A [`Rubric`] is a list of criteria with weights. That of a row replaces that of the judge.
 //! - A [`Question`] is one token sequence with its labels. There is one for each response and criterion, and two for
 //!   each pair.
-//! - With [`Reasoning`], the model writes a critique between a question and its label.
+//! - With [`CritiqueRule`], the model writes a critique between a question and its label.
 //! - Everything in an input reaches the model, is named as unread, or is refused. Truncation never cuts the question.
 
 mod built_in;
 mod columns;
+mod critique;
 mod echo;
 mod error;
 mod file;
@@ -25,7 +26,6 @@ mod pair_rule;
 mod question;
 mod questionnaire;
 mod quotes;
-mod reasoning;
 mod rubric;
 mod shared_ids;
 mod tally;
@@ -33,6 +33,7 @@ mod unread;
 mod wording;
 
 pub use built_in::{BUILT_IN, built_in_text};
+pub use critique::{CritiqueRule, NoVerdict};
 pub use error::Error;
 pub use file::JudgeFile;
 pub use judge::{Judge, QuestionnaireSize, Subject};
@@ -40,7 +41,6 @@ pub use pair_rule::PairRule;
 pub use question::{Question, SharedQuestion};
 pub use questionnaire::Questionnaire;
 pub use quotes::Publication;
-pub use reasoning::{NoVerdict, Reasoning};
 pub use rubric::{Criterion, CriterionKind, CriterionOption, Rubric};
 pub use shared_ids::SharedIds;
 pub use tally::{Judgement, LowMass, Tally, Topic, Verdict};

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use conversation::{ItemError, ItemErrorKind, Truncate, Unread};
 use prompt::{Encoded, Options, QuestionEncoder, QuestionText};
 
+use crate::critique::CritiqueRule;
 use crate::inquiry::Inquiry;
 use crate::judged::{Excerpt, Judged};
 use crate::question::{Question, QuestionStore};
-use crate::reasoning::Reasoning;
 use crate::rubric::CriterionKind;
 use crate::tally::{Layout, Tally};
 use crate::unread::QuestionCheck;
@@ -37,7 +37,7 @@ pub(crate) struct QuestionWriter<'a> {
     shown: Vec<ShownCriterion>,
     settings: ChatSettings<'a>,
     truncate: Truncate,
-    reasoning: Option<&'a Reasoning>,
+    critique_rule: Option<&'a CritiqueRule>,
     /// The ids of the labels, by the inquiry and the end of the question.
     label_ids: HashMap<(usize, String), Arc<[u32]>>,
 }
@@ -80,15 +80,15 @@ impl<'a> QuestionWriter<'a> {
             shown: inquiries.iter().map(Inquiry::show).collect(),
             settings: ChatSettings { kwargs: judged.kwargs.as_ref(), system_message },
             truncate: options.truncate,
-            reasoning: None,
+            critique_rule: None,
             label_ids: HashMap::new(),
         }
     }
 
     /// Writes for a judge that may reason before its label.
-    pub(crate) fn with_reasoning(self, reasoning: Option<&'a Reasoning>) -> Self {
-        let encoder = self.encoder.with_thinking(reasoning.is_some_and(|reasoning| reasoning.thinking));
-        Self { encoder, reasoning, ..self }
+    pub(crate) fn with_critique_rule(self, critique_rule: Option<&'a CritiqueRule>) -> Self {
+        let encoder = self.encoder.with_thinking(critique_rule.is_some_and(|rule| rule.thinking));
+        Self { encoder, critique_rule, ..self }
     }
 
     /// True if the template accepts the turns of the prompt in each question.
@@ -233,9 +233,11 @@ impl<'a> QuestionWriter<'a> {
         let Draft { text, encoded } = draft;
 
         let key = (inquiry, self.encoder.label_context(&text).to_owned());
-        let labels = match (self.label_ids.get(&key), self.reasoning) {
+        let labels = match (self.label_ids.get(&key), self.critique_rule) {
             (Some(labels), _) => Arc::clone(labels),
-            (None, Some(reasoning)) => reasoning.label_ids(&mut self.encoder, self.inquiries[inquiry].labels)?,
+            (None, Some(critique_rule)) => {
+                critique_rule.label_ids(&mut self.encoder, self.inquiries[inquiry].labels)?
+            }
             (None, None) => self.encoder.label_ids(&text, &encoded.ids, self.inquiries[inquiry].labels)?,
         };
         self.label_ids.insert(key, Arc::clone(&labels));

@@ -11,10 +11,10 @@ use protocol::{LabelLogits, Outputs};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::critique::NoVerdict;
 use crate::echo::PlantedLabels;
 use crate::file::{Formula, Pairing, ValueKind};
 use crate::inquiry::Inquiry;
-use crate::reasoning::NoVerdict;
 use crate::rubric::CriterionKind;
 
 /// Maximum size of the text that stands for a criterion without a name.

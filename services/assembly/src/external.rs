@@ -177,13 +177,13 @@ fn needed_length(served: &ServedSpec, model_limit: usize) -> usize {
 fn check_room_for_questions(model: &ServedModel) -> Result<()> {
     for reward in model.all_rewards() {
         let max_length = reward.definition.options.max_length.unwrap_or(model.lengths.max);
-        if let Some(reasoning) = reward.judge.as_ref().and_then(|judge| judge.reasoning())
-            && reasoning.max_tokens >= max_length
+        if let Some(rule) = reward.judge.as_ref().and_then(|judge| judge.critique_rule())
+            && rule.max_tokens >= max_length
         {
             return Err(Error::Settings(format!(
                 "{}: the judge may write {} tokens, so max_length {max_length} leaves none for its question: raise \
                  max_length, or lower reasoning.max_tokens",
-                reward.definition.name, reasoning.max_tokens
+                reward.definition.name, rule.max_tokens
             )));
         }
     }

@@ -16,7 +16,8 @@ fn verdict(encoder: &Encoder, labels: &str, critique: &str) -> Result<String, No
     let labels = questions(&judge, encoder, &group("a", &["b"]), "").remove(0).labels;
     let ids = encoder.encode_as_written(critique, usize::MAX, &|| true).unwrap();
 
-    let position = judge.reasoning().unwrap().find_verdict(encoder, &encoder.decode(&ids).unwrap(), &ids, &labels)?;
+    let position =
+        judge.critique_rule().unwrap().find_verdict(encoder, &encoder.decode(&ids).unwrap(), &ids, &labels)?;
     Ok(encoder.decode(&ids[position..]).unwrap().trim().to_owned())
 }
 
@@ -91,8 +92,8 @@ fn keys_are_inherited_one_by_one_and_only_those_that_change_scores_change_the_di
 
     let keeping = extend("reasoning.keep_critiques = true").unwrap();
     assert_eq!(keeping.digest(), base.digest());
-    assert_eq!(keeping.reasoning().unwrap().kept_text(&"ä".repeat(9000)).unwrap().len(), 8192);
-    assert_eq!(base.reasoning().unwrap().kept_text("a"), None);
+    assert_eq!(keeping.critique_rule().unwrap().kept_text(&"ä".repeat(9000)).unwrap().len(), 8192);
+    assert_eq!(base.critique_rule().unwrap().kept_text("a"), None);
 
     for keys in ["reasoning.max_tokens = 9", "reasoning.marker = 'a'", "reasoning.thinking = true", "pairs = 'circle'"]
     {

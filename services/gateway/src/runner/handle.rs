@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dispatch::{AdmissionError, Event, RequestId, ScoringOutcome, ScoringRequest, Serving, Time, explain_unavailable};
-use judge::Reasoning;
+use judge::CritiqueRule;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::Span;
@@ -76,9 +76,9 @@ impl Handle {
     pub(crate) fn score(
         &self,
         request: ScoringRequest,
-        reasoning: Option<Arc<Reasoning>>,
+        critique_rule: Option<Arc<CritiqueRule>>,
     ) -> impl Future<Output = Outcomes> {
-        self.admit(request, reasoning, true)
+        self.admit(request, critique_rule, true)
     }
 
     /// Does the same for a purpose of the gateway itself. The status does not count these scores.
@@ -89,12 +89,12 @@ impl Handle {
     fn admit(
         &self,
         request: ScoringRequest,
-        reasoning: Option<Arc<Reasoning>>,
+        critique_rule: Option<Arc<CritiqueRule>>,
         is_counted: bool,
     ) -> impl Future<Output = Outcomes> {
         let id = request.id;
         let (answer, receiver) = oneshot::channel();
-        self.send_command(Command::Admit(Admit { request, reasoning, is_counted, span: Span::current(), answer }));
+        self.send_command(Command::Admit(Admit { request, critique_rule, is_counted, span: Span::current(), answer }));
 
         let cancel = CancelRequestOnDrop { inbox: &self.inbox, request: Some(id) };
         async move {

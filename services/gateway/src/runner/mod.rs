@@ -16,7 +16,7 @@ use dispatch::{
     AdmissionError, Core, CoreAction, CoreStats, Event, LinkError, LinkId, RankHolder, ReplicaView, RequestId,
     ScoringOutcome, ScoringRequest, Serving, Time,
 };
-use judge::Reasoning;
+use judge::CritiqueRule;
 use proto::v1;
 use protocol::{Piece, PieceId, Tag};
 use runtime::trace::STAGE;
@@ -47,7 +47,7 @@ pub(crate) enum Command {
 pub(crate) struct Admit {
     request: ScoringRequest,
     /// The way in which the model reasons before the labels. Only an engine can.
-    reasoning: Option<Arc<Reasoning>>,
+    critique_rule: Option<Arc<CritiqueRule>>,
     /// True if its scores count as work for clients.
     is_counted: bool,
     span: Span,

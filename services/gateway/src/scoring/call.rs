@@ -310,8 +310,8 @@ impl ScoringService {
     ) -> Result<ComputedWork, Problem> {
         let wait_start = Instant::now();
         let wait_until = lane.waits_for_room.then_some(caller.limits_deadline);
-        let reasoning = options.scorer().reasoning();
-        let cost = max_cost(&items, reasoning.map_or(0, |reasoning| reasoning.max_tokens as u64));
+        let critique_rule = options.scorer().critique_rule();
+        let cost = max_cost(&items, critique_rule.map_or(0, |rule| rule.max_tokens as u64));
         let charge = self.accounts.reserve(caller.key.as_ref(), cost, wait_until).await?;
         let deadline = caller.deadline_after(wait_start.elapsed());
 
@@ -339,7 +339,7 @@ impl ScoringService {
                 tokens = cost.tokens,
                 "work submitted"
             );
-            let outcomes = runner.score(request, reasoning.cloned());
+            let outcomes = runner.score(request, critique_rule.cloned());
             lane.release_turn();
             outcomes.inspect_err(|error| {
                 if let RequestError::Refused(AdmissionError::Full { retry_after, .. }) = error {

@@ -175,7 +175,7 @@ impl CallOptions {
             is_limited_by_replicas: self.is_limited_by_replicas(),
             kind: self.kind,
             steps: &self.steps,
-            reasons: self.scorer().reasoning().is_some(),
+            reasons: self.scorer().critique_rule().is_some(),
             is_normalized: self.normalization.is_some(),
             wants_token_texts: self.wants_token_texts,
             cache_tenant,

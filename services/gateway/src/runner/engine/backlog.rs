@@ -13,7 +13,7 @@ use dispatch::{
     AdmissionError, ComputedScore, CoreStats, FairQueue, Item, QueueKey, QueueLimits, RequestId, Scope, ScoringFailure,
     ScoringOutcome, TenantId, Time,
 };
-use judge::Reasoning;
+use judge::CritiqueRule;
 use limits::{Cost, shortfall};
 use proto::v1::TenantStatus;
 use sha2::{Digest as _, Sha256};
@@ -98,7 +98,7 @@ impl Backlog {
 
     /// Queues the questions of a request, or refuses it.
     pub(super) fn admit(&mut self, admit: Admit, now: Time) {
-        let Admit { request, reasoning, answer, .. } = admit;
+        let Admit { request, critique_rule, answer, .. } = admit;
         let tokens = request.items.iter().map(|item| item.stored_tokens() as u64).sum();
         let size = Cost { conversations: request.conversations(), tokens };
         if let Err(refusal) = self.check_room(&request.tenant, size) {
@@ -108,7 +108,7 @@ impl Backlog {
         let key = QueueKey { tenant: request.tenant, weight: request.weight, lane: request.lane };
         let first_id = self.next_id;
         let mut costs = Vec::new();
-        for open in distinct_questions(request.id, &request.items, reasoning.as_ref()) {
+        for open in distinct_questions(request.id, &request.items, critique_rule.as_ref()) {
             costs.push((self.next_id, open.question.max_tokens()));
             self.questions.insert(self.next_id, open);
             self.next_id += 1;
@@ -291,7 +291,11 @@ impl Backlog {
 }
 
 /// Lists the questions of a request, each with all its places.
-fn distinct_questions(request: RequestId, items: &[Item], reasoning: Option<&Arc<Reasoning>>) -> Vec<OpenQuestion> {
+fn distinct_questions(
+    request: RequestId,
+    items: &[Item],
+    critique_rule: Option<&Arc<CritiqueRule>>,
+) -> Vec<OpenQuestion> {
     let mut questions: Vec<OpenQuestion> = Vec::new();
     let mut indices = HashMap::<_, usize>::new();
     for (item, (prefix, tails)) in items.iter().map(Item::parts).enumerate() {
@@ -307,7 +311,7 @@ fn distinct_questions(request: RequestId, items: &[Item], reasoning: Option<&Arc
                         prefix: Arc::clone(prefix),
                         tail: Arc::clone(&tail.ids),
                         labels: Arc::clone(labels),
-                        reasoning: reasoning.cloned(),
+                        critique_rule: critique_rule.cloned(),
                     };
                     questions.push(OpenQuestion {
                         question,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use completion::{Completion, Engine, Error};
 use dispatch::Critique;
-use judge::{NoVerdict, Reasoning};
+use judge::{CritiqueRule, NoVerdict};
 use prompt::Encoder;
 use protocol::{MAX_LABELS, Outputs};
 use tokio::task::spawn_blocking;
@@ -15,7 +15,7 @@ pub(super) struct Question {
     pub(super) prefix: Arc<[u32]>,
     pub(super) tail: Arc<[u32]>,
     pub(super) labels: Arc<[u32]>,
-    pub(super) reasoning: Option<Arc<Reasoning>>,
+    pub(super) critique_rule: Option<Arc<CritiqueRule>>,
 }
 
 /// The answer to a question.
@@ -39,18 +39,18 @@ impl Question {
 
     /// Returns its tokens together with the most that the model may write.
     pub(super) fn max_tokens(&self) -> u64 {
-        self.tokens() + self.reasoning.as_ref().map_or(0, |reasoning| reasoning.max_tokens as u64)
+        self.tokens() + self.critique_rule.as_ref().map_or(0, |rule| rule.max_tokens as u64)
     }
 
     pub(super) async fn ask(self, engine: Arc<Engine>, encoder: Arc<Encoder>) -> Result<Reply, Error> {
         let mut ids = [self.prefix, self.tail].concat();
-        let Some(reasoning) = self.reasoning else {
+        let Some(critique_rule) = self.critique_rule else {
             return Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &self.labels).await?), critique: None });
         };
 
-        let completion = engine.generate(&ids, reasoning.max_tokens).await?;
+        let completion = engine.generate(&ids, critique_rule.max_tokens).await?;
         let labels = Arc::clone(&self.labels);
-        let read = spawn_blocking(move || read_critique(&reasoning, &encoder, &completion, &labels)).await;
+        let read = spawn_blocking(move || read_critique(&critique_rule, &encoder, &completion, &labels)).await;
         let Ok(Some(ReadCritique { critique, before_label })) = read else {
             return Err(Error::Malformed("the model's tokenizer cannot decode its tokens".to_owned()));
         };
@@ -64,7 +64,7 @@ impl Question {
 
 /// Returns None if the ids are not those of the tokenizer.
 fn read_critique(
-    reasoning: &Reasoning,
+    critique_rule: &CritiqueRule,
     encoder: &Encoder,
     completion: &Completion,
     labels: &[u32],
@@ -75,12 +75,12 @@ fn read_critique(
     let text = encoder.decode(ids)?;
 
     let position = if completion.is_finished {
-        reasoning.find_verdict(encoder, &text, ids, labels)
+        critique_rule.find_verdict(encoder, &text, ids, labels)
     } else {
-        Err(NoVerdict::Unfinished(reasoning.max_tokens))
+        Err(NoVerdict::Unfinished(critique_rule.max_tokens))
     };
     let critique = Critique {
-        text: reasoning.kept_text(&text),
+        text: critique_rule.kept_text(&text),
         tokens: u32::try_from(completion.ids.len()).ok()?,
         defect: position.as_ref().err().map(NoVerdict::to_string),
     };

@@ -43,7 +43,7 @@ pub(super) fn size(judge: &Judge, input: &ScoreInput) -> InputSize {
 
 /// Returns the memory of a question and its answer, besides its tokens.
 fn question_bytes(judge: &Judge) -> usize {
-    QUESTION_BYTES + judge.reasoning().map_or(0, |reasoning| reasoning.max_kept_bytes())
+    QUESTION_BYTES + judge.critique_rule().map_or(0, |rule| rule.max_kept_bytes())
 }
 
 /// Turns the questions about an input into work.
@@ -225,7 +225,7 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         cached: needed.iter().all(|answer| answer.cached),
         verdicts,
         generated_tokens,
-        critiques: if judge.reasoning().is_some() { kept_critiques(tally, own, response) } else { Box::default() },
+        critiques: if judge.critique_rule().is_some() { kept_critiques(tally, own, response) } else { Box::default() },
         part_scores: Box::default(),
         substitute: None,
     }

@@ -15,7 +15,7 @@ mod preference;
 use std::sync::Arc;
 
 use conversation::{ItemError, ItemErrorKind, ModelNeeds, RubricLines, Unread};
-use judge::{Criterion, Judge, PairRule, Reasoning, Rubric, Tally};
+use judge::{Criterion, CritiqueRule, Judge, PairRule, Rubric, Tally};
 use prompt::{Encoder, Steps};
 use protocol::ReadoutKind;
 use serde_json::Value;
@@ -148,8 +148,8 @@ impl Scorer {
     }
 
     /// Returns the way in which the model reasons before its labels, if it does.
-    pub(super) fn reasoning(&self) -> Option<&Arc<Reasoning>> {
-        if let Self::Judge(judge) = self { judge.reasoning() } else { None }
+    pub(super) fn critique_rule(&self) -> Option<&Arc<CritiqueRule>> {
+        if let Self::Judge(judge) = self { judge.critique_rule() } else { None }
     }
 
     /// Returns the digest of its own settings, if scores depend on any.

@@ -19,7 +19,7 @@ const READING_ADVICE: &str = ": read `critiques` of `assay score`, with reasonin
 /// The section `[reasoning]` of a judge's file.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ReasoningSection {
+pub(crate) struct CritiqueSection {
     max_tokens: Option<usize>,
     marker: Option<String>,
     thinking: Option<bool>,
@@ -28,7 +28,7 @@ pub(crate) struct ReasoningSection {
 
 /// The way in which a judge reasons. Its JSON is a part of the judge's digest.
 #[derive(Debug, Serialize)]
-pub struct Reasoning {
+pub struct CritiqueRule {
     /// Maximum number of tokens that the model writes for a question.
     pub max_tokens: usize,
     pub(crate) marker: String,
@@ -62,9 +62,9 @@ pub enum NoVerdict {
     Echoed(String),
 }
 
-// === impl ReasoningSection ===
+// === impl CritiqueSection ===
 
-impl ReasoningSection {
+impl CritiqueSection {
     /// Takes the keys that are not set from `base`.
     pub(crate) fn or(self, base: Self) -> Self {
         Self {
@@ -75,7 +75,7 @@ impl ReasoningSection {
         }
     }
 
-    pub(crate) fn resolve(&self) -> Result<Reasoning, Error> {
+    pub(crate) fn resolve(&self) -> Result<CritiqueRule, Error> {
         let Some(max_tokens @ 2..=MAX_CRITIQUE_TOKENS) = self.max_tokens else {
             let message = format!("give the limit of a critique, from 2 to {MAX_CRITIQUE_TOKENS} tokens");
             return Err(Error::field("reasoning.max_tokens", message));
@@ -87,7 +87,7 @@ impl ReasoningSection {
             return Err(Error::field("reasoning.marker", message));
         }
 
-        Ok(Reasoning {
+        Ok(CritiqueRule {
             max_tokens,
             marker,
             thinking: self.thinking.unwrap_or(false),
@@ -96,9 +96,9 @@ impl ReasoningSection {
     }
 }
 
-// === impl Reasoning ===
+// === impl CritiqueRule ===
 
-impl Reasoning {
+impl CritiqueRule {
     /// Returns the marker without its last space, which may be a part of the label's token.
     fn stem(&self) -> &str {
         self.marker.strip_suffix(' ').unwrap_or(&self.marker)

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::shape::shape_error;
-use crate::{Guess, Guesses, ItemError, ItemErrorKind, Part, Role, TemplateVariables, Unread, has_end_token};
+use crate::{Guess, Guesses, ItemError, ItemErrorKind, Role, TemplateVariables, TextKind, Unread, has_end_token};
 
 /// Maximum number of characters of an unknown role that an error repeats.
 const MAX_QUOTED_ROLE_CHARS: usize = 80;
@@ -216,11 +216,11 @@ impl Input {
         self.guesses = (0..self.conversation_count()).map(|index| self.guesses_of(index) | added).collect();
     }
 
-    /// Returns [`Part::EndToken`] if a text of the assistant ends with one, in the conversations with these indices.
+    /// Returns [`TextKind::EndToken`] if a text of the assistant ends with one, in the conversations with these indices.
     pub fn kept_end_token(&self, indices: &[usize]) -> Unread {
         let Some((messages, responses)) = self.messages_and_responses(indices) else { return Unread::default() };
         let turns = messages.iter().filter(|message| message.role() == Role::Assistant).map(Message::text);
-        if turns.chain(responses).any(has_end_token) { Part::EndToken.into() } else { Unread::default() }
+        if turns.chain(responses).any(has_end_token) { TextKind::EndToken.into() } else { Unread::default() }
     }
 
     /// Returns the messages, and the responses of a group with these indices; `None` for a text and for token ids.

@@ -57,7 +57,7 @@ pub use rendered::{has_several_answers, is_rendered, parse_rendered, template_ma
 pub use role::Role;
 pub use shape::NOT_UTF8;
 pub use special_tokens::has_end_token;
-pub use unread::{Part, Unread};
+pub use unread::{TextKind, Unread};
 pub use variables::{
     DOCUMENTS, KWARGS, RESERVED_NAMES, TOOLS, TemplateVariables, VARIABLE_FIELDS, is_list_name, unread_error,
 };

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::reader::names::TOOL_CALLS;
-use crate::{Content, Guess, Input, Message, MessageOptions, Part, PolicyFormat, Reasoning, Role, drop_reasoning};
+use crate::{Content, Guess, Input, Message, MessageOptions, PolicyFormat, Reasoning, Role, TextKind, drop_reasoning};
 
 const NEUTRAL_TEXT: &str = "a";
 /// Number of responses that a comparison needs.
@@ -54,7 +54,7 @@ impl Input {
         let format = options.reading().format;
         let removes_end =
             format.has_end_tokens() && (format.has_turns || matches!(self.content, Content::Group { .. }));
-        let refuses_end = options.check_unread(Part::EndToken.into()).is_err() && !removes_end;
+        let refuses_end = options.check_unread(TextKind::EndToken.into()).is_err() && !removes_end;
 
         let dropped = if options.reasoning == Some(Reasoning::Drop) { drop_reasoning(self, format).ok() } else { None };
         let input = dropped.as_ref().unwrap_or(self);

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::policy_format::PolicyTemplate;
-use crate::{Guess, Guesses, ItemError, ItemErrorKind, Part, PolicyFormat, Unread};
+use crate::{Guess, Guesses, ItemError, ItemErrorKind, PolicyFormat, TextKind, Unread};
 
 /// The way in which conversations are read. An option that is not set has its default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -220,16 +220,16 @@ impl MessageOptions {
     /// If there are any, and these options refuse them.
     pub fn check_unread(self, mut unread: Unread) -> Result<Unread, ItemError> {
         if self.system_message == Some(SystemMessage::Drop) {
-            unread = unread - Part::System.into();
+            unread = unread - TextKind::System.into();
         }
         if self.reasoning == Some(Reasoning::Drop) {
-            unread = unread - Unread::from_iter([Part::Reasoning, Part::EarlierReasoning]);
+            unread = unread - Unread::from_iter([TextKind::Reasoning, TextKind::EarlierReasoning]);
         }
 
         // A wrong policy leaves an end token, and so can any response. A refusal would either give all finished answers
         // the substitute, or let one response end a run. The token hides no text.
         let is_learned = matches!(self.reading().format.template, Some(PolicyTemplate::Learned(_)));
-        let refused = if is_learned { unread - Part::EndToken.into() } else { unread };
+        let refused = if is_learned { unread - TextKind::EndToken.into() } else { unread };
         if !refused.is_empty() && self.unread == Some(UnreadAction::Refuse) {
             return Err(ItemErrorKind::Unread(refused).into());
         }

@@ -18,7 +18,7 @@ use self::passages::split_at_tags;
 use crate::reader::names::{CALL_ID_KEYS, SERVER_KEYS, TEMPLATE_CALL_FIELDS, is_annotation};
 use crate::reasoning::{OMITTED_REASONING, OTHER_REASONING_FIELDS};
 use crate::variables::TOOLS;
-use crate::{Content, Input, ItemError, Message, Part, REASONING_FIELDS, Role, TemplateVariables, Unread};
+use crate::{Content, Input, ItemError, Message, REASONING_FIELDS, Role, TemplateVariables, TextKind, Unread};
 
 /// The digits with which each marker starts. Its number follows, and both together fit into 64 bits.
 const MARKER_PREFIX: &str = "7314159265";
@@ -43,7 +43,7 @@ pub struct Probe {
 }
 
 struct MarkedText {
-    part: Part,
+    part: TextKind,
     text: String,
     form: MarkedForm,
 }
@@ -83,7 +83,7 @@ impl Probe {
             }
             Content::Group { prompt, responses } => Input::group(
                 self.mark_messages(prompt, prompt.len())?,
-                responses.iter().map(|text| self.mark_content(text, Part::Response, Part::Reasoning)).collect(),
+                responses.iter().map(|text| self.mark_content(text, TextKind::Response, TextKind::Reasoning)).collect(),
             ),
             Content::Text(_) | Content::TokenIds(_) => return Ok(input.clone()),
         };
@@ -91,7 +91,7 @@ impl Probe {
     }
 
     /// Returns a text with markers.
-    pub fn mark_text(&mut self, text: &str, part: Part) -> String {
+    pub fn mark_text(&mut self, text: &str, part: TextKind) -> String {
         self.mark_content(text, part, part)
     }
 
@@ -105,14 +105,14 @@ impl Probe {
             self.mark_other_fields(&mut fields, message);
             let has_calls = self.mark_calls(&mut fields);
             let part = match message.role() {
-                Role::System | Role::Developer => Part::System,
-                Role::Tool => Part::ToolResults,
-                Role::Assistant if has_calls => Part::TextBesideToolCalls,
-                Role::Assistant if index == response => Part::Response,
-                Role::User if Some(index) == prompt => Part::Prompt,
-                Role::User | Role::Assistant => Part::OtherTurns,
+                Role::System | Role::Developer => TextKind::System,
+                Role::Tool => TextKind::ToolResults,
+                Role::Assistant if has_calls => TextKind::TextBesideToolCalls,
+                Role::Assistant if index == response => TextKind::Response,
+                Role::User if Some(index) == prompt => TextKind::Prompt,
+                Role::User | Role::Assistant => TextKind::OtherTurns,
             };
-            let reasoning = if index == response { Part::Reasoning } else { Part::EarlierReasoning };
+            let reasoning = if index == response { TextKind::Reasoning } else { TextKind::EarlierReasoning };
             self.mark_reasoning(&mut fields, reasoning);
 
             // other roles only talk about the tags
@@ -144,7 +144,7 @@ impl Probe {
             Value::String(text) if is_keyword(text) && self.keywords.len() < MAX_KEYWORDS => {
                 self.keywords.insert(text.clone());
             }
-            Value::String(text) => *text = self.mark_text(text, Part::OtherFields),
+            Value::String(text) => *text = self.mark_text(text, TextKind::OtherFields),
             Value::Array(list) => list.iter_mut().for_each(|element| self.mark_unknown(element, known_texts)),
             Value::Object(fields) => {
                 for (_, field) in fields.iter_mut().filter(|(name, _)| !is_annotation(name)) {
@@ -168,23 +168,23 @@ impl Probe {
 
     fn mark_call(&mut self, call: &mut Value) {
         if let Some(function) = call.get_mut("function") {
-            return self.mark_value(function, Part::ToolCalls);
+            return self.mark_value(function, TextKind::ToolCalls);
         }
         match call {
             Value::Array(calls) => calls.iter_mut().for_each(|call| self.mark_call(call)),
             Value::Object(fields) => {
                 for (name, value) in fields {
                     if !CALL_ID_KEYS.contains(&name.as_str()) && !SERVER_KEYS.contains(&name.as_str()) {
-                        self.mark_value(value, Part::ToolCalls);
+                        self.mark_value(value, TextKind::ToolCalls);
                     }
                 }
             }
-            other => self.mark_value(other, Part::ToolCalls),
+            other => self.mark_value(other, TextKind::ToolCalls),
         }
     }
 
     /// Marks the fields with reasoning. Equal ones get the same markers, because one of them is enough.
-    fn mark_reasoning(&mut self, fields: &mut Map<String, Value>, part: Part) {
+    fn mark_reasoning(&mut self, fields: &mut Map<String, Value>, part: TextKind) {
         if fields.contains_key(OMITTED_REASONING) {
             // its markers are placed nowhere, so it counts as unread
             self.add(OMITTED_REASONING, part, MarkedForm::Passage);
@@ -206,13 +206,13 @@ impl Probe {
     fn mark_variables(&mut self, variables: &TemplateVariables) -> Result<TemplateVariables, ItemError> {
         let mut columns = variables.to_columns();
         for (name, _) in variables.lists() {
-            self.mark_prose(&mut columns[name], if name == TOOLS { Part::Tools } else { Part::Documents });
+            self.mark_prose(&mut columns[name], if name == TOOLS { TextKind::Tools } else { TextKind::Documents });
         }
         TemplateVariables::from_fields(|name| Ok(columns.remove(name).unwrap_or_default()))
     }
 
     /// Marks the [`PROSE_FIELDS`] at any depth of a value.
-    fn mark_prose(&mut self, value: &mut Value, part: Part) {
+    fn mark_prose(&mut self, value: &mut Value, part: TextKind) {
         match value {
             Value::Array(list) => list.iter_mut().for_each(|element| self.mark_prose(element, part)),
             Value::Object(fields) => {
@@ -229,7 +229,7 @@ impl Probe {
     }
 
     /// Marks all strings and numbers of a value.
-    fn mark_value(&mut self, value: &mut Value, part: Part) {
+    fn mark_value(&mut self, value: &mut Value, part: TextKind) {
         match value {
             Value::String(text) => *text = self.mark_text(text, part),
             Value::Number(number) => {
@@ -243,7 +243,7 @@ impl Probe {
     }
 
     /// Marks each passage of a text. Those between the tags of reasoning belong to `reasoning`.
-    fn mark_content(&mut self, text: &str, part: Part, reasoning: Part) -> String {
+    fn mark_content(&mut self, text: &str, part: TextKind, reasoning: TextKind) -> String {
         let whole_bytes = text.trim().len();
 
         let mut marked = String::with_capacity(text.len());
@@ -259,7 +259,7 @@ impl Probe {
     }
 
     /// Records a text, and returns its two markers.
-    fn add(&mut self, text: &str, part: Part, form: MarkedForm) -> [String; 2] {
+    fn add(&mut self, text: &str, part: TextKind, form: MarkedForm) -> [String; 2] {
         let first = 2 * self.texts.len();
         self.texts.push(MarkedText { part, text: text.to_owned(), form });
         [first, first + 1].map(|number| format!("{MARKER_PREFIX}{number:0MARKER_NUMBER_DIGITS$}"))
@@ -268,7 +268,7 @@ impl Probe {
     /// Returns the part of the keywords, if a rendered text lacks one.
     fn find_keywords(&self, rendered: &str) -> Unread {
         let has_all = self.keywords.iter().all(|word| rendered.contains(word));
-        if has_all { Unread::default() } else { Part::OtherFields.into() }
+        if has_all { Unread::default() } else { TextKind::OtherFields.into() }
     }
 
     /// Looks for the markers in the text that was rendered from the marked input.
@@ -297,7 +297,7 @@ impl Probe {
             }
         }
 
-        let essential = Unread::from_iter([Part::Prompt, Part::Response, Part::Rubric]);
+        let essential = Unread::from_iter([TextKind::Prompt, TextKind::Response, TextKind::Rubric]);
         Omissions { unread, lost: (absent - present) & essential }
     }
 

@@ -6,7 +6,7 @@ use crate::{NameSet, Named};
 
 /// A kind of text in an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum TextKind {
     /// The last message of the user before the response.
     Prompt,
     /// The last message of the assistant.
@@ -44,11 +44,11 @@ pub enum Part {
 }
 
 /// The parts of which some text does not reach the model. Truncation is reported apart from them.
-pub type Unread = NameSet<Part>;
+pub type Unread = NameSet<TextKind>;
 
-// === impl Part ===
+// === impl TextKind ===
 
-impl Named for Part {
+impl Named for TextKind {
     const NAMES: &[(Self, &str)] = &[
         (Self::Prompt, "prompt"),
         (Self::Response, "response"),
@@ -70,7 +70,7 @@ impl Named for Part {
     ];
 }
 
-impl Part {
+impl TextKind {
     fn advice(self) -> &'static str {
         match self {
             Self::System => {
@@ -100,8 +100,8 @@ impl Part {
 impl Unread {
     /// Returns a message that names the parts, with advice for the first.
     pub fn describe(self) -> String {
-        let advice = self.iter().next().map_or("", Part::advice);
-        if self == Part::EndToken.into() {
+        let advice = self.iter().next().map_or("", TextKind::advice);
+        if self == TextKind::EndToken.into() {
             return format!("the model reads an end token as a part of the text ({self}): {advice}");
         }
         format!("some of the input does not reach the model ({self}): {advice}")
@@ -112,7 +112,7 @@ impl Unread {
         static WARNED: AtomicU32 = AtomicU32::new(0);
 
         for part in self.first_seen(&WARNED).iter() {
-            let exception = if part == Part::EndToken { ", unless a policy is named" } else { "" };
+            let exception = if part == TextKind::EndToken { ", unless a policy is named" } else { "" };
             tracing::warn!("{}; --unread refuse makes this an error{exception}", Self::from(part).describe());
         }
     }

@@ -4,7 +4,7 @@
 use std::thread::{self, JoinHandle};
 
 use client::{Client, ItemAnswer, Score, ScoreFailure, Scores, WorkItem};
-use conversation::{Guess, GuessLog, ItemErrorKind, Named, Part, Unread};
+use conversation::{Guess, GuessLog, ItemErrorKind, Named, TextKind, Unread};
 use proto::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -220,7 +220,7 @@ impl<T> ScoredRows<T> {
         }
 
         let unread_names = answer.results.iter().flatten().flat_map(|score| &score.unread);
-        unread_names.filter_map(|name| Part::from_name(name)).collect::<Unread>().warn_once();
+        unread_names.filter_map(|name| TextKind::from_name(name)).collect::<Unread>().warn_once();
         let guess_names = answer.results.iter().flatten().flat_map(|score| &score.guesses);
         self.guess_log.warn(guess_names.filter_map(|name| Guess::from_name(name)).collect());
 

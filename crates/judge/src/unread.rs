@@ -1,7 +1,7 @@
 //! Checks that the texts of an item reach the model, through the judge's wording and the model's chat template.
 
 use conversation::{
-    Content, Guesses, Input, ItemError, MessageOptions, Named, Omissions, Part, Probe, Unread, shows_verbatim,
+    Content, Guesses, Input, ItemError, MessageOptions, Named, Omissions, Probe, TextKind, Unread, shows_verbatim,
 };
 use prompt::QuestionEncoder;
 
@@ -47,10 +47,10 @@ impl QuestionCheck<'_> {
 
         // a wording may judge the response alone
         if !shows.prompt {
-            lost = lost - Part::Prompt.into();
+            lost = lost - TextKind::Prompt.into();
         }
         if let Some(part) = lost.iter().next() {
-            let name = if part == Part::Rubric { "criterion" } else { part.as_str() };
+            let name = if part == TextKind::Rubric { "criterion" } else { part.as_str() };
             let message = format!(
                 "the model's chat template or the judge's wording leaves out the {name}, so the score would not depend \
                  on it: use another template (--chat-template), or a wording with its own text"
@@ -69,12 +69,12 @@ impl QuestionCheck<'_> {
         responses: &[usize],
     ) -> Result<String, ItemError> {
         let input = match &self.input.content {
-            Content::Text(state) => Input::text(probe.mark_text(state, Part::Response)),
+            Content::Text(state) => Input::text(probe.mark_text(state, TextKind::Response)),
             _ => probe.mark_input(&self.input.select(responses))?,
         };
         let mut shown = inquiry.show();
         if inquiry.wording.shows.criterion {
-            shown.criterion = probe.mark_text(&shown.criterion, Part::Rubric);
+            shown.criterion = probe.mark_text(&shown.criterion, TextKind::Rubric);
         }
 
         let judged = (self.read)(&input)?;

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use ::metrics::{Gauge, counter, gauge, histogram};
-use conversation::{Guess, Named, Part};
+use conversation::{Guess, Named, TextKind};
 use dispatch::{CoreStats, ReplicaView, Serving};
 use proto::v1::{self, TenantStatus};
 use runtime::metrics::Metric;
@@ -201,7 +201,7 @@ pub(crate) fn count_conversations(owner: &Owner, status: v1::Status, count: u64)
 }
 
 /// Counts scored conversations of which a part did not reach the model.
-pub(crate) fn count_unread(owner: &Owner, part: Part, count: u64) {
+pub(crate) fn count_unread(owner: &Owner, part: TextKind, count: u64) {
     let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("part", part.as_str().to_owned())];
     counter!("assay_gateway_unread_total", &labels).increment(count);
 }

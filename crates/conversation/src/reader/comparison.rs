@@ -15,7 +15,9 @@ use super::row_prompt::RowPrompt;
 use super::rubric::row_rubric;
 use crate::policy_format::PolicyTemplate;
 use crate::rendered::parse_transcript;
-use crate::{Content, Guess, Guesses, Input, ItemError, Message, Part, ReadOptions, Role, TemplateVariables, Unread};
+use crate::{
+    Content, Guess, Guesses, Input, ItemError, Message, ReadOptions, Role, TemplateVariables, TextKind, Unread,
+};
 
 /// A prompt and its responses, some of which are better than the others.
 #[derive(Debug, Clone, PartialEq)]
@@ -101,7 +103,7 @@ impl Comparison {
     pub fn pair_from_row<R: Record>(row: &R, columns: &Columns) -> Result<Self, R::Error> {
         let mut pair = Self::from_row(row, columns)?;
         if row_rubric(row) != Ok(None) {
-            pair.unread.insert(Part::Rubric);
+            pair.unread.insert(TextKind::Rubric);
         }
         match pair.defect() {
             Some(doubt) => Err(row.error(doubt.to_owned())),

@@ -12,19 +12,19 @@ use super::row::Record;
 use super::rubric::has_unread_rubric;
 use super::tools::{parse_nested, standard_tool};
 use crate::variables::TOOLS;
-use crate::{Content, Input, Message, Part, Unread};
+use crate::{Content, Input, Message, TextKind, Unread};
 
 /// Returns the parts that the row has, and the inputs lack.
 pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[Input]) -> Unread {
     let mut unread = Unread::default();
     if has_unread_rubric(columns) {
-        unread.insert(Part::Rubric);
+        unread.insert(TextKind::Rubric);
     }
     // other types were checked with the ids; only the encoder knows if zeros are right
     if matches!(inputs, [Input { content: Content::TokenIds(_), .. }])
         && columns.json(TOKEN_TYPES).is_some_and(|types| !types.contains('1'))
     {
-        unread.insert(Part::TokenTypes);
+        unread.insert(TextKind::TokenTypes);
     }
     // token ids cannot be compared with the texts that they were made of
     if matches!(inputs, [] | [Input { content: Content::TokenIds(_), .. }]) {
@@ -37,8 +37,8 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
 
         let is_missing = match serde_json::from_str(json) {
             // clients send a flag in place of the data
-            Ok(Value::Bool(true)) => part == Part::Media,
-            Ok(Value::Array(tools)) if part == Part::Tools => !lists_tools(&inputs[0], tools),
+            Ok(Value::Bool(true)) => part == TextKind::Media,
+            Ok(Value::Array(tools)) if part == TextKind::Tools => !lists_tools(&inputs[0], tools),
             Ok(value) => !is_repeated(value, &texts_of(inputs)),
             Err(_) => true,
         };

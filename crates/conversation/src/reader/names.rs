@@ -1,6 +1,6 @@
 //! The names that formats give to columns, roles and blocks. Another name for a known thing is one entry here.
 
-use crate::{Part, Role};
+use crate::{Role, TextKind};
 
 // === columns ===
 
@@ -35,24 +35,24 @@ pub(super) struct KnownColumn {
     /// Its standard name, and then its aliases in order of precedence. Letter case does not count.
     pub(super) names: &'static [&'static str],
     /// The part that is unread if the conversations lack the text of the column.
-    pub(super) part: Option<Part>,
+    pub(super) part: Option<TextKind>,
 }
 
 const KNOWN_COLUMNS: &[KnownColumn] = &[
-    KnownColumn { names: &["messages", "conversations", "conversation", "traj"], part: Some(Part::OtherTurns) },
-    KnownColumn { names: &["prompt"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["responses"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["response"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["completion"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["chosen", "chosen_messages"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["rejected", "rejected_messages", "rejected_response"], part: Some(Part::SecondText) },
+    KnownColumn { names: &["messages", "conversations", "conversation", "traj"], part: Some(TextKind::OtherTurns) },
+    KnownColumn { names: &["prompt"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["responses"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["response"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["completion"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["chosen", "chosen_messages"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["rejected", "rejected_messages", "rejected_response"], part: Some(TextKind::SecondText) },
     KnownColumn { names: &["text"], part: None },
     KnownColumn { names: &["input_ids"], part: None },
     KnownColumn { names: &["attention_mask"], part: None },
     KnownColumn { names: &["token_type_ids"], part: None },
     KnownColumn { names: &["step_positions"], part: None },
-    KnownColumn { names: &["system", "system_prompt"], part: Some(Part::System) },
-    KnownColumn { names: &["history"], part: Some(Part::OtherTurns) },
+    KnownColumn { names: &["system", "system_prompt"], part: Some(TextKind::System) },
+    KnownColumn { names: &["history"], part: Some(TextKind::OtherTurns) },
     KnownColumn { names: &["tools", "tool_defs", "oai_tools"], part: None },
     KnownColumn { names: &["documents"], part: None },
     KnownColumn { names: &["chat_template_kwargs"], part: None },
@@ -71,25 +71,25 @@ const KNOWN_COLUMNS: &[KnownColumn] = &[
         part: None,
     },
     // these have no certain place in a conversation, unless a layout gives them one
-    KnownColumn { names: &["text_pair"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["input"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["query"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["context"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["instruction"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["output", "generation"], part: Some(Part::SecondText) },
-    KnownColumn { names: &["instructions"], part: Some(Part::System) },
-    KnownColumn { names: &["chat_history", "conversation_history"], part: Some(Part::OtherTurns) },
-    KnownColumn { names: &["reasoning_content", "reasoning", "thinking"], part: Some(Part::Reasoning) },
-    KnownColumn { names: &["tool_calls"], part: Some(Part::ToolCalls) },
-    KnownColumn { names: &["functions"], part: Some(Part::Tools) },
+    KnownColumn { names: &["text_pair"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["input"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["query"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["context"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["instruction"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["output", "generation"], part: Some(TextKind::SecondText) },
+    KnownColumn { names: &["instructions"], part: Some(TextKind::System) },
+    KnownColumn { names: &["chat_history", "conversation_history"], part: Some(TextKind::OtherTurns) },
+    KnownColumn { names: &["reasoning_content", "reasoning", "thinking"], part: Some(TextKind::Reasoning) },
+    KnownColumn { names: &["tool_calls"], part: Some(TextKind::ToolCalls) },
+    KnownColumn { names: &["functions"], part: Some(TextKind::Tools) },
     KnownColumn {
         names: &[
             "requirements", "score1_description", "orig_criteria", "evaluation_criteria", "grading_criteria",
             "criterion",
         ],
-        part: Some(Part::Rubric),
+        part: Some(TextKind::Rubric),
     },
-    KnownColumn { names: &["images", "image", "videos", "audios"], part: Some(Part::Media) },
+    KnownColumn { names: &["images", "image", "videos", "audios"], part: Some(TextKind::Media) },
 ];
 
 /// Returns the entry for a column, and the position of its name there.

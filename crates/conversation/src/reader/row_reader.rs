@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::column::ColumnNames;
 use super::conversations::Conversations;
 use super::row::Record;
-use crate::{ItemError, ItemErrorKind, Part, ReadOptions, Unread};
+use crate::{ItemError, ItemErrorKind, ReadOptions, TextKind, Unread};
 
 /// The facts about a model that decide how rows are read for it.
 #[derive(Clone, Default)]
@@ -43,7 +43,7 @@ impl ModelNeeds {
         if matches!(self, Self::Rubric(_)) || rubric == Ok(None) {
             return rubric;
         }
-        unread.insert(Part::Rubric);
+        unread.insert(TextKind::Rubric);
         Ok(None)
     }
 
@@ -84,7 +84,7 @@ impl RowReader {
     fn select_rubric(&self, mut row: Conversations) -> Conversations {
         if self.rubric.is_some() {
             row.rubric = Ok(self.rubric.clone());
-            row.unread = row.unread - Part::Rubric.into();
+            row.unread = row.unread - TextKind::Rubric.into();
         }
         row.rubric = self.needs.select_rubric(row.rubric, &mut row.unread);
         if let Err(error) = row.rubric.clone() {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Content, Input, Message, Part, Probe, Unread};
+use crate::{Content, Input, Message, Probe, TextKind, Unread};
 
 fn read_with(row: &Value, names: &[(&str, &str)]) -> Conversations {
     let text = row.to_string();
@@ -187,10 +187,10 @@ fn a_call_in_a_block_and_in_the_field_counts_once() {
 fn tools_that_only_a_response_lists_are_named() {
     let response = json!({"output": [turn("assistant", "a")], "tools": [{"name": "f"}]});
     let row = json!({"responses_create_params": {"input": "q", "tools": []}, "response": response});
-    assert_eq!(read(&row).unread, Part::Tools.into());
+    assert_eq!(read(&row).unread, TextKind::Tools.into());
 
     let tools = |name: &str| json!([{"type": "function", "name": name}]);
-    for (name, expected) in [("f", Unread::default()), ("g", Part::Tools.into())] {
+    for (name, expected) in [("f", Unread::default()), ("g", TextKind::Tools.into())] {
         let request = json!({"input": "q", "tools": tools("f")});
         let row = json!({"responses_create_params": request, "response": {"output": [], "tools": tools(name)}});
         assert_eq!(read(&row).unread, expected);
@@ -201,18 +201,18 @@ fn tools_that_only_a_response_lists_are_named() {
 fn columns_without_a_place_are_named() {
     let row = json!({"messages": [turn("system", "s"), turn("user", "q"), turn("assistant", "a")]});
     for (columns, part) in [
-        (json!({"system": "other"}), Part::System),
-        (json!({"prompt": "other"}), Part::SecondText),
-        (json!({"responses": ["a", "other"]}), Part::SecondText),
-        (json!({"rejected_response": "other"}), Part::SecondText),
-        (json!({"input": "other"}), Part::SecondText),
-        (json!({"conversations": [turn("user", "other")]}), Part::OtherTurns),
-        (json!({"history": "other"}), Part::OtherTurns),
-        (json!({"text_pair": "other"}), Part::SecondText),
-        (json!({"reasoning": "other"}), Part::Reasoning),
-        (json!({"images": ["1.png"]}), Part::Media),
-        (json!({"rubric": ""}), Part::Rubric),
-        (json!({"rubric": "one", "criteria": "other"}), Part::Rubric),
+        (json!({"system": "other"}), TextKind::System),
+        (json!({"prompt": "other"}), TextKind::SecondText),
+        (json!({"responses": ["a", "other"]}), TextKind::SecondText),
+        (json!({"rejected_response": "other"}), TextKind::SecondText),
+        (json!({"input": "other"}), TextKind::SecondText),
+        (json!({"conversations": [turn("user", "other")]}), TextKind::OtherTurns),
+        (json!({"history": "other"}), TextKind::OtherTurns),
+        (json!({"text_pair": "other"}), TextKind::SecondText),
+        (json!({"reasoning": "other"}), TextKind::Reasoning),
+        (json!({"images": ["1.png"]}), TextKind::Media),
+        (json!({"rubric": ""}), TextKind::Rubric),
+        (json!({"rubric": "one", "criteria": "other"}), TextKind::Rubric),
     ] {
         assert_eq!(read(&with(row.clone(), columns.clone())).unread, part.into(), "{columns}");
     }
@@ -221,8 +221,8 @@ fn columns_without_a_place_are_named() {
 #[test]
 fn reasoning_that_a_message_cannot_hold_is_unread() {
     for (fields, expected) in [
-        (json!({"encrypted_content": "x"}), Part::Reasoning.into()),
-        (json!({"content": "long", "summary": "short"}), Part::Reasoning.into()),
+        (json!({"encrypted_content": "x"}), TextKind::Reasoning.into()),
+        (json!({"content": "long", "summary": "short"}), TextKind::Reasoning.into()),
         (json!({"content": "same", "summary": "same"}), Unread::default()),
     ] {
         let inputs = read(&rollout(json!([with(json!({"type": "reasoning"}), fields)]))).inputs;
@@ -319,7 +319,7 @@ fn a_response_may_answer_an_instruction_or_be_a_chat_completion() {
     }
 
     assert!(read(&json!({"prompt": "q", "response": {"choices": [choice, choice]}})).failures[0].is_some());
-    assert_eq!(read(&json!({"prompt": "q", "context": "c", "response": "a"})).unread, Part::SecondText.into());
+    assert_eq!(read(&json!({"prompt": "q", "context": "c", "response": "a"})).unread, TextKind::SecondText.into());
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn messages_in_a_string_are_messages_unless_a_policy_may_have_written_them() {
 fn a_column_of_another_layout_is_read_or_named() {
     assert_eq!(messages(&json!({"instruction": "q", "context": "c", "response": "a"}))[0]["content"], "q\nc");
     for column in ["instruction", "output", "generation"] {
-        assert_eq!(read(&json!({"prompt": "q", "response": "a", column: "b"})).unread, Part::SecondText.into());
+        assert_eq!(read(&json!({"prompt": "q", "response": "a", column: "b"})).unread, TextKind::SecondText.into());
     }
 }
 
@@ -371,7 +371,7 @@ fn labels_separate_the_turns_of_a_transcript_but_not_of_a_query() {
 
     let query = "User: q\nAssistant:";
     assert_eq!(messages(&json!({"query": query, "document": "a"}))[0], turn("user", query));
-    assert_eq!(read(&json!({"query": "q", "text": "a"})).unread, Part::SecondText.into());
+    assert_eq!(read(&json!({"query": "q", "text": "a"})).unread, TextKind::SecondText.into());
 }
 
 #[test]
@@ -416,7 +416,7 @@ fn citations_and_encrypted_pages_are_named() {
             panic!()
         };
         let contents: String = marked.iter().map(Message::text).collect();
-        assert_eq!(probe.find_markers(&contents).unread, Part::OtherFields.into(), "{response}");
+        assert_eq!(probe.find_markers(&contents).unread, TextKind::OtherFields.into(), "{response}");
     }
 }
 
@@ -438,7 +438,7 @@ fn a_second_rubric_beside_that_of_the_metadata_is_named() {
     let row = json!({"prompt": "a", "response": "b", "metadata": {"rubric": "c"}});
     for (column, rubric) in [("evaluation_criteria", r#""c""#), ("criteria", r#""d""#)] {
         let found = read(&with(row.clone(), json!({column: "d"})));
-        assert_eq!((found.rubric, found.unread), (Ok(Some(rubric.to_owned())), Part::Rubric.into()));
+        assert_eq!((found.rubric, found.unread), (Ok(Some(rubric.to_owned())), TextKind::Rubric.into()));
     }
     assert!(read(&with(row, json!({"rubric": "c"}))).unread.is_empty());
 }

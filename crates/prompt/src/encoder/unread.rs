@@ -2,7 +2,7 @@
 //! conversation that is encoded.
 
 use conversation::{
-    Content, Input, ItemError, ItemErrorKind, Message, Omissions, Part, Probe, Role, Unread, shows_verbatim,
+    Content, Input, ItemError, ItemErrorKind, Message, Omissions, Probe, Role, TextKind, Unread, shows_verbatim,
 };
 
 use super::{Encoder, locate_in_group};
@@ -36,7 +36,7 @@ impl Encoder {
         {
             return unread;
         }
-        unread - Part::TokenTypes.into()
+        unread - TextKind::TokenTypes.into()
     }
 
     /// Probes the template with samples, and adds a warning if it loses the prompt or the response.
@@ -47,7 +47,7 @@ impl Encoder {
         self.gaps = TemplateGaps {
             lost,
             drops_system: lost.is_empty()
-                && self.probe_sample(&[System, User, Assistant]).unread.contains(Part::System),
+                && self.probe_sample(&[System, User, Assistant]).unread.contains(TextKind::System),
             drops_turns: !self.probe_sample(&[User, Assistant].repeat(3)).unread.is_empty(),
         };
 

@@ -7,7 +7,7 @@
 //! - A field that could change a score is accepted only with its server's default value.
 //! - A field that is not in the table is an error.
 
-use conversation::{ItemError, Part, Unread, find_rubric};
+use conversation::{ItemError, TextKind, Unread, find_rubric};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};
 
@@ -107,7 +107,9 @@ impl Document {
     /// Returns the parts beside the text.
     pub(crate) fn unread(&self) -> Unread {
         match self {
-            Self::Object { text, title: Value::String(title), .. } if !text.contains(title) => Part::OtherFields.into(),
+            Self::Object { text, title: Value::String(title), .. } if !text.contains(title) => {
+                TextKind::OtherFields.into()
+            }
             _ => Unread::default(),
         }
     }

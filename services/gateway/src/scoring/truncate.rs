@@ -44,7 +44,7 @@ impl ScoringService {
 
     /// Returns the token ids of each text, without adding any. Those of a text beyond the model's limit are incomplete,
     /// but also exceed it.
-    pub(crate) async fn tokenize_parts(
+    pub(crate) async fn tokenize_texts(
         &self,
         caller: &Caller,
         options: &CallOptions,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
-use conversation::{ColumnNames, ItemError, ItemErrorKind, Part, ReadOptions};
+use conversation::{ColumnNames, ItemError, ItemErrorKind, ReadOptions, TextKind};
 use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
 use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
@@ -89,7 +89,7 @@ impl BenchmarkData {
                 (_, Some(column), Some(row)) => read_rubric(row, column).map(Some),
                 _ => return item,
             };
-            ComparisonItem { rubric, unread: item.unread - Part::Rubric.into(), ..item }
+            ComparisonItem { rubric, unread: item.unread - TextKind::Rubric.into(), ..item }
         })
     }
 

@@ -81,7 +81,7 @@ async fn tokenize_apart(request: &DialectRequest, call: &PreparedCall, parts: &m
         }
     }
 
-    let tokenized = request.state.scoring.tokenize_parts(&call.caller, &call.options, texts).await?;
+    let tokenized = request.state.scoring.tokenize_texts(&call.caller, &call.options, texts).await?;
     for (place, ids) in places.into_iter().zip(tokenized) {
         *place = Input::token_ids(ids);
     }

@@ -11,6 +11,8 @@ use crate::parts::{Combination, RewardPart, ScoreSource};
 pub struct Reward {
     /// The name that clients use like that of a model.
     pub name: String,
+    /// The way in which it is defined.
+    pub kind: RewardKind,
     /// The name of its adapter among those of the model.
     pub adapter: Option<String>,
     /// Its judge: a file, or the name of a built-in one.
@@ -23,10 +25,28 @@ pub struct Reward {
     pub combination: Option<Combination>,
     /// Its checks, which are no part of its identity.
     pub checks: Vec<Check>,
-    /// True if it is the model of a part or a check of another reward.
-    pub is_member: bool,
-    /// The file that defines it, if one does.
+    /// The lines of its file, for errors.
     pub file: Option<KeyLines>,
+}
+
+/// The ways to define a reward.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum RewardKind {
+    /// A model under its own name.
+    #[default]
+    Model,
+    /// The same, for a model that is served only because reward files name it.
+    ModelOfFiles,
+    /// A named adapter.
+    Adapter,
+    /// A named judge.
+    Judge,
+    /// A reward file.
+    File,
+    /// The model of a part of such a file.
+    Part,
+    /// The model of one of its checks.
+    Check,
 }
 
 /// A second opinion on the responses, on which the policy does not train. A higher score is better.
@@ -49,10 +69,26 @@ pub struct KeyLines {
     pub lines: BTreeMap<String, usize>,
 }
 
+// === impl RewardKind ===
+
+impl RewardKind {
+    /// Returns true for a part and for a check.
+    pub fn is_member(self) -> bool {
+        matches!(self, Self::Part | Self::Check)
+    }
+
+    /// Returns true if a reward file defines it.
+    pub fn has_file(self) -> bool {
+        self == Self::File || self.is_member()
+    }
+}
+
+// === impl Reward ===
+
 impl Reward {
-    /// Returns a reward that only has a name.
-    pub fn named(name: &str) -> Self {
-        Self { name: name.to_owned(), ..Self::default() }
+    /// Returns a reward that sets nothing.
+    pub fn new(kind: RewardKind, name: &str) -> Self {
+        Self { name: name.to_owned(), kind, ..Self::default() }
     }
 
     /// Returns its parts; none if one model gives the score.
@@ -94,7 +130,7 @@ impl Reward {
     /// With the first one that they would change.
     pub fn check_call(&self, call: &RewardOptions) -> Result<(), OptionError> {
         // most calls need no comparison of texts
-        if self.file.is_none() || *call == RewardOptions::default() {
+        if !self.kind.has_file() || *call == RewardOptions::default() {
             return Ok(());
         }
         call.check_keeps(&self.name, &self.options.entries())

@@ -11,7 +11,7 @@ use checkpoint::{Digest, HubOptions};
 use completion::{Endpoint, ExpectedModel, TokenizedSample};
 use gateway::{LengthLimits, ServedEngine, ServedModel};
 use prompt::{Encoder, Sources};
-use reward::ScoreSource;
+use reward::RewardKind;
 use serde_json::Value;
 
 use crate::error::{Error, Result};
@@ -112,7 +112,7 @@ pub(crate) async fn check_engines(models: &[ServedModel]) -> Result<()> {
             if matches!(error, completion::Error::Mismatch(_)) {
                 return Err(Error::Settings(problem));
             }
-            if failures == engine.endpoints.len() && !is_only_for_checks(model, models) {
+            if failures == engine.endpoints.len() && !is_only_for_checks(model) {
                 return Err(Error::Settings(format!("{problem}; wait until it serves, or correct engine.urls")));
             }
         }
@@ -121,11 +121,8 @@ pub(crate) async fn check_engines(models: &[ServedModel]) -> Result<()> {
 }
 
 /// True if no reward needs a model for its own score.
-fn is_only_for_checks(model: &ServedModel, all: &[ServedModel]) -> bool {
-    let checks = all.iter().flat_map(|model| &model.rewards).flat_map(|reward| &reward.definition.checks);
-    let is_check =
-        |name: &str| checks.clone().any(|check| matches!(&check.source, ScoreSource::Model(own) if own == name));
-    model.is_only_for_rewards && model.rewards.iter().all(|reward| is_check(&reward.definition.name))
+fn is_only_for_checks(model: &ServedModel) -> bool {
+    model.is_only_for_rewards && model.rewards.iter().all(|reward| reward.definition.kind == RewardKind::Check)
 }
 
 impl ModelShape {

@@ -353,7 +353,7 @@ impl ModelStarter<'_> {
             started.extend(self.start(&served)?);
         }
         // the models of parts come before the rewards that refer to them
-        started.sort_by_key(|model| !model.reward.is_member);
+        started.sort_by_key(|model| !model.reward.kind.is_member());
 
         let mut models = BTreeMap::new();
         for model in started {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use conversation::MessageOptions;
 use judge::Judge;
 use prompt::Encoder;
-use reward::{OptionError, Reward, RewardIdentity, RewardOptions};
+use reward::{OptionError, Reward, RewardIdentity, RewardKind, RewardOptions};
 
 use crate::lengths::LengthLimits;
 use crate::options::{Dialects, ServedModel, ServedReward};
@@ -14,15 +14,16 @@ use crate::options::{Dialects, ServedModel, ServedReward};
 impl ServedModel {
     /// Returns a reward for each name that clients can use.
     pub fn all_rewards(&self) -> Vec<ServedReward> {
-        let adapted = self
-            .adapters
-            .iter()
-            .map(|adapter| Reward { adapter: Some(adapter.name.clone()), ..Reward::named(&adapter.name) });
+        let adapted = self.adapters.iter().map(|adapter| Reward {
+            adapter: Some(adapter.name.clone()),
+            ..Reward::new(RewardKind::Adapter, &adapter.name)
+        });
+        let kind = if self.is_only_for_rewards { RewardKind::ModelOfFiles } else { RewardKind::Model };
         let mut all = self.rewards.clone();
-        for plain in iter::once(Reward::named(&self.name)).chain(adapted) {
+        for plain in iter::once(Reward::new(kind, &self.name)).chain(adapted) {
             // a file may have the name of its model or of its adapter
             let is_replaced = self.rewards.iter().any(|reward| {
-                reward.definition.file.is_some()
+                reward.definition.kind.has_file()
                     && reward.definition.name == plain.name
                     && reward.definition.adapter == plain.adapter
             });

@@ -41,7 +41,7 @@ impl RewardArg {
             served.max_length = limits.max_length;
         }
 
-        let reward = models.iter().flat_map(|served| &served.file_rewards).find(|reward| !reward.is_member);
+        let reward = models.iter().flat_map(|served| &served.file_rewards).find(|reward| !reward.kind.is_member());
         let reward = reward.context("the file has no reward")?;
         reward.check_call(&limits.reward_options()).map_err(|error| anyhow!(reward.locate(&error)))?;
         *limits = limits.for_reward(reward);

@@ -96,7 +96,7 @@ impl InspectedModel {
         // the digest covers the flags too
         for reward in &mut settings.file_rewards {
             reward.options = reward.complete(&args.limits.reward_options());
-            if reward.is_member && reward.judge.is_none() {
+            if reward.kind.is_member() && reward.judge.is_none() {
                 reward.options.messages.rubric_lines = None;
             }
         }

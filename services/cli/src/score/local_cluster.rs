@@ -94,7 +94,8 @@ impl ClusterPlan {
         let replicas = if models.is_empty() { Vec::new() } else { replica_specs(args, models, steps)? };
         let hub = args.hub.options();
         // as in a server, the length of one part must not change where another is truncated
-        let has_parts = args.served.iter().flat_map(|served| &served.file_rewards).any(|reward| reward.is_member);
+        let has_parts =
+            args.served.iter().flat_map(|served| &served.file_rewards).any(|reward| reward.kind.is_member());
         let default_length = if has_parts { step_tokens(args.max_batch_tokens, None) } else { steps }.get();
 
         let mut workers: Vec<Vec<HostedModel>> = replicas.iter().map(|_| Vec::new()).collect();

@@ -282,7 +282,9 @@ impl GatewayArgs {
         settings.read_rewards()?;
         settings.models.iter_mut().try_for_each(|model| model.learn_policies(&hub))?;
         let flags = RewardOptions { missing: self.missing, ..messages.into() };
-        for reward in settings.models.iter().flat_map(|model| &model.file_rewards).filter(|reward| !reward.is_member) {
+        for reward in
+            settings.models.iter().flat_map(|model| &model.file_rewards).filter(|reward| !reward.kind.is_member())
+        {
             reward.check_call(&flags).map_err(|error| anyhow!(reward.locate(&error)))?;
         }
         settings.check()

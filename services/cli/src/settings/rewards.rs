@@ -84,7 +84,7 @@ fn find_or_add_model(models: &mut Vec<ServedSettings>, file: &ModelReward) -> Re
 
     // checkpoints of two trainings often have folders of the same name
     let mut model = file.model.clone();
-    if file.reward.is_member && count_uses(models, &model.name()) > 0 {
+    if file.reward.kind.is_member() && count_uses(models, &model.name()) > 0 {
         model.name = Some(format!("{}.model", file.reward.name));
     }
 

@@ -12,7 +12,7 @@ use clap::ArgGroup;
 use discovery::Registry;
 use gateway::ServedModel;
 use model::Output;
-use reward::Reward;
+use reward::{Reward, RewardKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -148,7 +148,8 @@ impl ServedSettings {
     /// Returns its named rewards: those of files, and one for each named judge.
     pub(crate) fn rewards(&self) -> Vec<Reward> {
         let judges = self.judges.iter().flatten();
-        let judged = judges.map(|(name, source)| Reward { judge: Some(source.clone()), ..Reward::named(name) });
+        let judged =
+            judges.map(|(name, source)| Reward { judge: Some(source.clone()), ..Reward::new(RewardKind::Judge, name) });
         self.file_rewards.iter().cloned().chain(judged).collect()
     }
 

@@ -360,7 +360,7 @@ pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
         parts,
         number_columns,
         warnings,
-        has_file: model.reward.file.is_some(),
+        has_file: model.reward.kind.has_file(),
         fixed_options: model.reward.options.entries(),
         is_default,
         ..model.defaults.to_model()

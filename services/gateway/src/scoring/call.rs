@@ -203,7 +203,7 @@ impl ScoringService {
     /// Checks that the caller's key permits the call, and that the replicas offer what it asks for.
     fn check_call(&self, caller: &Caller, options: &CallOptions, inputs: &[ScoreInput]) -> Result<(), Problem> {
         let model = &options.model;
-        if model.reward.is_member || !options.parts.is_empty() {
+        if model.reward.kind.is_member() || !options.parts.is_empty() {
             self.accounts.authorize(caller.key.as_ref(), &model.name, None)?;
         }
         if options.parts.is_empty() {

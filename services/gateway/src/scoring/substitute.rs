@@ -37,7 +37,7 @@ pub(super) fn mark_faults_of_responses(
     let Ok(content) = &input.content else { return };
 
     // without a reward file, `missing` covers every excess length
-    if options.model.reward.file.is_some()
+    if options.model.reward.kind.has_file()
         && answers.iter().any(is_too_long)
         && let Some(prompt) = content.first_prompt_alone()
         && encode_trial(options, input, prompt, is_wanted).is_some_and(|trial| trial.iter().any(is_too_long))
@@ -167,7 +167,7 @@ pub(super) fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Ans
     let may_fit = options.is_limited_by_replicas() && answer.tokens as usize <= options.model.lengths.max;
     if problem.code == Code::TooLong
         && (may_fit || problem.path.starts_with(PROMPT))
-        && options.model.reward.file.is_some()
+        && options.model.reward.kind.has_file()
     {
         return false;
     }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::v1;
-use reward::{Check, Combination, CombineRule, MissingReward, Reward, RewardOptions, RewardPart, ScoreSource};
+use reward::{
+    Check, Combination, CombineRule, MissingReward, Reward, RewardKind, RewardOptions, RewardPart, ScoreSource,
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -29,12 +31,13 @@ async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeRep
         combination: Some(Combination { rule: CombineRule::Sum, parts: vec![part("a"), part("b")] }),
         checks: vec![Check { name: "c".to_owned(), source: source("c"), share }],
         options: RewardOptions { missing: Some(MissingReward::Fixed(-9.0)), ..RewardOptions::default() },
-        ..Reward::named("mix")
+        ..Reward::new(RewardKind::File, "mix")
     };
 
     let mut models = Vec::from(["a", "b", "c"].map(model));
     for model in &mut models {
-        let mut member = Reward { is_member: true, ..Reward::named(&format!("mix.{}", model.name)) };
+        let kind = if model.name == "c" { RewardKind::Check } else { RewardKind::Part };
+        let mut member = Reward::new(kind, &format!("mix.{}", model.name));
         member.options.max_length = (model.name == "a").then_some(100);
         model.rewards.push(ServedReward { definition: Arc::new(member), judge: None });
     }

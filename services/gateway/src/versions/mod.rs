@@ -19,6 +19,7 @@ use generations::{ModelRecord, Observed, RecordChange, action_name, add_to_histo
 use proto::shard::v1::ModelChange;
 use proto::v1::version_service_server::VersionService;
 use proto::v1::{self, ProblemCode as Code, VersionAction};
+use reward::RewardKind;
 use runtime::axum::http::HeaderMap;
 use runtime::axum::http::header::ORIGIN;
 use tokio::sync::watch;
@@ -82,12 +83,10 @@ impl Versions {
         let action = request.action();
         if !model.is_base() && !matches!(action, VersionAction::Sleep | VersionAction::Wake) {
             let Model { name, base, .. } = &*model;
-            let kind = if model.reward.file.is_some() {
-                "reward"
-            } else if model.adapter.is_empty() {
-                "judge"
-            } else {
-                "adapter"
+            let kind = match model.reward.kind {
+                RewardKind::Judge => "judge",
+                RewardKind::Adapter => "adapter",
+                _ => "reward",
             };
             let message = format!("{name} is a named {kind}: change it in the settings, or name its base {base}");
             return Err(Problem::bad_request("model", message));

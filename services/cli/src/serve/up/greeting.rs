@@ -30,7 +30,9 @@ impl Greeting {
             if !model.is_only_for_rewards {
                 names.push(model.name());
             }
-            names.extend(model.rewards().into_iter().filter(|reward| !reward.is_member).map(|reward| reward.name));
+            names.extend(
+                model.rewards().into_iter().filter(|reward| !reward.kind.is_member()).map(|reward| reward.name),
+            );
         }
         names.dedup();
 

@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use conversation::{
     MessageOptions, RUBRIC_FIELD, SystemMessage, TRAINING_COLUMNS, Truncate, UnreadAction, standard_name,
 };
-use reward::{Check, LengthPenalty, Reward, RewardOptions, RewardPart, ScoreSource};
+use reward::{Check, LengthPenalty, Reward, RewardKind, RewardOptions, RewardPart, ScoreSource};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -82,7 +82,7 @@ impl MemberReader<'_> {
         let mut parts = Vec::new();
         let mut models = Vec::new();
         for (name, table) in tables {
-            let (keys, member) = self.read_member("parts", &name, table)?;
+            let (keys, member) = self.read_member(RewardKind::Part, &name, table)?;
             let PartKeys { source, length, weight, offset, scale, calibrated_for } = keys;
             let weight = weight.unwrap_or(1.0);
             let scale = scale.unwrap_or(1.0);
@@ -119,7 +119,7 @@ impl MemberReader<'_> {
         let mut checks = Vec::new();
         let mut models = Vec::new();
         for (name, table) in tables {
-            let (CheckKeys { source, share }, member) = self.read_member("checks", &name, table)?;
+            let (CheckKeys { source, share }, member) = self.read_member(RewardKind::Check, &name, table)?;
             let name = name.into_inner();
             let is_taken = parts.iter().any(|part| part.name == name);
             ensure!(!is_taken, "{}: {name} is also a part: rename the check", self.reward.place("checks"));
@@ -139,26 +139,29 @@ impl MemberReader<'_> {
     /// Returns the keys of a table, and a reward with its name and its lines.
     fn read_member<T: DeserializeOwned + JsonSchema>(
         &self,
-        kind: &str,
+        kind: RewardKind,
         name: &Spanned<String>,
         table: SpannedTable,
     ) -> Result<(T, Reward)> {
+        let section = if kind == RewardKind::Part { "parts" } else { "checks" };
         let line = line_of(self.text, name);
         let name = name.get_ref();
         let is_plain = name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-".contains(letter));
         if !is_plain || !(1..=MAX_NAME_BYTES).contains(&name.len()) {
             let path = self.path.display();
-            bail!("{path}:{line}: {kind}.{name}: expected a name of at most {MAX_NAME_BYTES} letters, digits, _ and -");
+            bail!(
+                "{path}:{line}: {section}.{name}: expected a name of at most {MAX_NAME_BYTES} letters, digits, _ and -"
+            );
         }
 
-        let (keys, mut file) = read_table(self.path, self.text, &format!("{kind}.{name}."), table)?;
+        let (keys, mut file) = read_table(self.path, self.text, &format!("{section}.{name}."), table)?;
         file.lines.entry("model".to_owned()).or_insert(line);
         for (key, line) in self.reward.file.iter().flat_map(|top| top.lines.clone()) {
             file.lines.entry(key).or_insert(line);
         }
 
         let name = format!("{}.{name}", self.reward.name);
-        Ok((keys, Reward { name, is_member: true, file: Some(file), ..self.reward.clone() }))
+        Ok((keys, Reward { name, kind, file: Some(file), ..self.reward.clone() }))
     }
 
     /// Returns a column, or a model, whose reward it adds to `models`.

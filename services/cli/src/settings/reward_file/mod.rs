@@ -6,7 +6,7 @@ mod model;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use reward::{Combination, CombineRule, Reward, RewardOptions};
+use reward::{Combination, CombineRule, Reward, RewardKind, RewardOptions};
 use runtime::config;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -60,7 +60,7 @@ impl RewardFile {
             policy: policy.map(|(source, modifiers)| locate(folder, source) + modifiers),
             options: keys.options.clone(),
             file: Some(lines),
-            ..Reward::named(name)
+            ..Reward::new(RewardKind::File, name)
         };
         keys.check(&reward)?;
 

@@ -357,7 +357,7 @@ fn models(request: &DialectRequest) -> Response {
             .into_iter()
             .flat_map(|policy| policy.prompt.prefills())
             .collect(),
-        options: model.reward.file.is_some().then(|| model.reward.options.clone()),
+        options: model.reward.kind.has_file().then(|| model.reward.options.clone()),
         is_default: scoring.is_default(model),
         reward: model.identity(),
     });

@@ -12,7 +12,7 @@ use futures_util::future::select_all;
 use prompt::{Encoder, Normalization};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
-use reward::{Check, Reward, RewardIdentity, RewardOptions, RewardPart};
+use reward::{Check, Reward, RewardIdentity, RewardKind, RewardOptions, RewardPart};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -163,10 +163,9 @@ impl Model {
         };
         let encoder = served.adapter_encoder(definition).cloned().map_or_else(|| Arc::clone(&shared.encoder), Arc::new);
         let scorer = Scorer::new(&encoder, reward.judge.clone());
-        let is_file = definition.file.is_some() && !definition.is_member;
 
         Self {
-            may_be_default: is_file || (name == served.name && !served.is_only_for_rewards),
+            may_be_default: matches!(definition.kind, RewardKind::Model | RewardKind::File),
             name,
             aliases,
             path: served.path.clone(),
@@ -207,7 +206,7 @@ impl Model {
 
     /// Returns the name under which its tokens are charged.
     pub(super) fn charged_name(&self) -> &str {
-        if self.reward.is_member { &self.base } else { &self.name }
+        if self.reward.kind.is_member() { &self.base } else { &self.name }
     }
 
     /// Returns the label mass below which probabilities mean little, for a request that needs labels.
@@ -261,7 +260,7 @@ impl Model {
 
     /// Returns its identity without the weights, if a file defines it.
     pub(crate) fn file_identity(&self) -> Option<&RewardIdentity> {
-        self.reward.file.is_some().then_some(&self.identity)
+        self.reward.kind.has_file().then_some(&self.identity)
     }
 
     /// Keeps the metric of its digest up to date, and logs each digest of a reward file.
@@ -277,7 +276,7 @@ impl Model {
                     identity.digest(),
                     reported.as_ref().map(RewardIdentity::digest),
                 );
-                if self.reward.file.is_some() && !self.reward.is_member {
+                if self.reward.kind == RewardKind::File {
                     tracing::info!(reward = self.name, digest = identity.digest(), "serving a reward");
                 }
                 self.stale_calibrations().iter().for_each(|warning| tracing::warn!("{warning}"));

@@ -1,10 +1,10 @@
-//! A named reward on the replicas of a model. A reward file, a named judge and a named adapter all become one.
+//! A named reward. A reward file, a named judge and a named adapter all become one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::options::{OptionError, RewardOptions};
-use crate::parts::{Combination, RewardPart, ScoreSource};
+use crate::parts::{Combination, ScoreSource};
 
 /// A reward, apart from its model.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -21,12 +21,19 @@ pub struct Reward {
     pub policy: Option<String>,
     /// The options that no call can change.
     pub options: RewardOptions,
-    /// Its parts. It then has no adapter and no judge, and is listed with the model of its first part.
-    pub combination: Option<Combination>,
     /// Its checks, which are no part of its identity.
     pub checks: Vec<Check>,
     /// The lines of its file, for errors.
     pub file: Option<KeyLines>,
+}
+
+/// A reward with parts. It has no model: each part that needs one is a [`Reward`] of its own.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CombinedReward {
+    /// Its name, options and checks.
+    pub reward: Reward,
+    /// Its formula.
+    pub combination: Combination,
 }
 
 /// The ways to define a reward.
@@ -91,14 +98,9 @@ impl Reward {
         Self { name: name.to_owned(), kind, ..Self::default() }
     }
 
-    /// Returns its parts; none if one model gives the score.
-    pub fn parts(&self) -> &[RewardPart] {
-        self.combination.as_ref().map_or(&[], |combination| &combination.parts)
-    }
-
-    /// Returns the sources of its parts and its checks.
-    pub fn sources(&self) -> impl Iterator<Item = &ScoreSource> {
-        self.parts().iter().map(|part| &part.source).chain(self.checks.iter().map(|check| &check.source))
+    /// Returns the name under which the model of one of its parts or checks is served.
+    pub fn member_name(&self, member: &str) -> String {
+        format!("{}.{member}", self.name)
     }
 
     /// Returns the place of a key for an error, such as `helpful.toml:3: truncation`.

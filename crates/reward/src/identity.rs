@@ -62,8 +62,8 @@ impl RewardIdentity {
 
     /// Adds the formula of a reward with several parts.
     #[must_use]
-    pub fn with_combination(mut self, combination: Option<&Combination>) -> Self {
-        self.inputs.extend(combination.into_iter().flat_map(Combination::entries));
+    pub fn with_formula(mut self, combination: &Combination) -> Self {
+        self.inputs.extend(combination.entries());
         self.inputs.into()
     }
 

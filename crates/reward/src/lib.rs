@@ -18,7 +18,7 @@ mod parts;
 mod request;
 mod wire;
 
-pub use self::definition::{Check, KeyLines, Reward, RewardKind};
+pub use self::definition::{Check, CombinedReward, KeyLines, Reward, RewardKind};
 pub use self::identity::{Difference, RewardIdentity};
 pub use self::missing::MissingReward;
 pub use self::numbers::read_numbers;

@@ -46,8 +46,8 @@ pub struct RewardPart {
 /// The source of a score.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScoreSource {
-    /// The reward with this name: a model, an adapter or a judge.
-    Model(String),
+    /// A model, an adapter or a judge, which is served under the [name of a member](crate::Reward::member_name).
+    Model,
     /// The length of the response.
     Length(LengthPenalty),
     /// The number that the caller sends in this column.
@@ -74,6 +74,11 @@ impl Combination {
             CombineRule::Sum => values.fold(0.0, |sum, value| sum + value) as f32,
             CombineRule::Min => values.fold(f64::INFINITY, f64::min) as f32,
         }
+    }
+
+    /// Returns the parts that a model scores.
+    pub fn model_parts(&self) -> impl Iterator<Item = &RewardPart> {
+        self.parts.iter().filter(|part| part.source == ScoreSource::Model)
     }
 
     /// Returns its inputs to the identity of the reward.
@@ -103,6 +108,11 @@ impl RewardPart {
 // === impl ScoreSource ===
 
 impl ScoreSource {
+    /// Returns the name of its column, if it is one.
+    pub fn column(&self) -> Option<&str> {
+        if let Self::Column(name) = self { Some(name) } else { None }
+    }
+
     /// Returns the text of the source in a part's entry of [`Combination::entries`].
     pub(crate) fn text_in(entry: &str) -> Option<&str> {
         Some(entry.split_once(" * (")?.1.rsplit_once(" - ")?.0)
@@ -112,7 +122,7 @@ impl ScoreSource {
 impl fmt::Display for ScoreSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Model(_) => f.write_str("score"),
+            Self::Model => f.write_str("score"),
             Self::Length(LengthPenalty { free, limit }) => write!(f, "length({free}, {limit})"),
             Self::Column(column) => write!(f, "column({column})"),
         }

@@ -48,9 +48,7 @@ pub fn learn_policy(name: &str, hub: &HubOptions) -> Result<PolicyFormat> {
 /// If the model would not get the tokens of a rollout's messages.
 pub fn check_policies(model: &ServedModel, defaults: MessageOptions) -> Result<()> {
     // a judge quotes the messages, which were checked when the policy was learned
-    for served in
-        model.all_rewards().iter().filter(|served| served.judge.is_none() && served.definition.parts().is_empty())
-    {
+    for served in model.all_rewards().iter().filter(|served| served.judge.is_none()) {
         let reward = &served.definition;
         policy::check_reward(model.encoder_of(reward), model.defaults_of(reward, defaults).messages)
             .map_err(|error| Error::Settings(format!("{}: {error}", reward.place("policy"))))?;

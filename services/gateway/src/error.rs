@@ -31,6 +31,9 @@ pub enum StartError {
     /// A model has no name, or a maximum length of 0.
     #[error("the model {0:?} has an empty name or a maximum length of 0")]
     Model(String),
+    /// A reward lacks the model of a part or of a check.
+    #[error("no model is served for {0:?}")]
+    NoMember(String),
     /// The tokenizer threads cannot be started.
     #[error("cannot start the tokenizer threads")]
     Threads(#[from] std::io::Error),

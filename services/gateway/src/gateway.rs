@@ -5,7 +5,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use conversation::MessageOptions;
 use discovery::Registry;
 use dispatch::{Core, Event, QueueLimits, RegistryChange, ReplicaRequirements, Routing, Settings};
 use futures_util::future::join3;
@@ -33,7 +32,7 @@ use crate::registry_monitor;
 use crate::replicas::{self, Aliases, Dialer};
 use crate::runner::{EngineRunner, Handle, Runner};
 use crate::runs::RunWatch;
-use crate::scoring::{Model, ScoringService, SharedParts};
+use crate::scoring::{Backend, Model, NamedReward, ScoringService, name_rewards};
 use crate::tenants::{Accounts, guard};
 use crate::tokenizers::Tokenizers;
 use crate::versions::Versions;
@@ -59,8 +58,6 @@ struct ModelStarter<'a> {
     limits: ServiceLimits,
     routing: Routing,
     protocol: protocol::Versions,
-    messages: MessageOptions,
-    dialects: &'a Dialects,
     /// Size of each model's cache of prompts.
     prompt_cache_bytes: usize,
     accounts: &'a Arc<Accounts>,
@@ -91,8 +88,8 @@ impl Gateway {
         http::check_dialects(&options.dialects)?;
 
         let stop = CancellationToken::new();
-        let name = Arc::<str>::from(options.name);
-        let accounts = Accounts::start(&options.keys, options.tenants, &registry, &stop)?;
+        let name = Arc::<str>::from(options.name.as_str());
+        let accounts = Accounts::start(&options.keys, options.tenants.clone(), &registry, &stop)?;
         let accounts = Arc::new(accounts);
         let runs = Arc::new(RunWatch::new(Arc::clone(&accounts), options.samples));
         tokio::spawn(stop.clone().run_until_cancelled_owned(registry_monitor::run(accounts.registry_health.clone())));
@@ -105,23 +102,21 @@ impl Gateway {
             limits,
             routing,
             protocol: options.protocol,
-            messages: options.messages,
-            dialects: &options.dialects,
             prompt_cache_bytes: limits.prompt_cache / options.models.len().max(1),
             accounts: &accounts,
             network: &network,
             stop: &stop,
         };
-        let models = starter.start_all(options.models)?;
+        let rewards = starter.start_all(&options)?;
 
-        let observer = Observer::new(&name, models.values(), Arc::clone(&runs));
-        let scoring = Arc::new(ScoringService::new(models, tokenizers, runs, &limits, options.messages));
+        let observer = Observer::new(&name, &rewards, Arc::clone(&runs));
+        let scoring = Arc::new(ScoringService::new(rewards, tokenizers, runs, &limits, options.messages));
         follow_replicas(&scoring, observer.clone(), registry.clone(), stop.clone());
 
         scoring.start_checks(&stop);
 
         let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry.clone()));
-        for model in scoring.bases() {
+        for model in scoring.backends() {
             tokio::spawn(Arc::clone(&versions).run_replacements(Arc::clone(model), stop.clone()));
             let monitor = OutageMonitor {
                 model: Arc::clone(model),
@@ -310,9 +305,9 @@ impl Gateway {
 /// Starts the task that passes the changes of the registry to the tasks of all models.
 fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Registry, stop: CancellationToken) {
     let mut aliases = Aliases::new();
-    for model in scoring.bases() {
+    for model in scoring.backends() {
         // the name of one model wins over the alias of another
-        for alias in model.aliases.iter().filter(|alias| !scoring.models.contains_key(*alias)) {
+        for alias in model.aliases.iter().filter(|alias| !scoring.rewards.contains_key(*alias)) {
             aliases.insert(alias.clone(), model.name.clone());
         }
     }
@@ -327,7 +322,7 @@ fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Regis
         }
     };
 
-    let runners: Vec<_> = scoring.bases().map(|model| model.runner.clone()).collect();
+    let runners: Vec<_> = scoring.backends().map(|model| model.runner.clone()).collect();
     let publish = move |change: RegistryChange| {
         for runner in &runners {
             runner.send_event(Event::Registry(change.clone()));
@@ -346,32 +341,25 @@ fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Regis
 // === impl ModelStarter ===
 
 impl ModelStarter<'_> {
-    /// Starts the tasks of all models. Returns the models and their adapters by name.
-    fn start_all(&self, served_models: Vec<ServedModel>) -> Result<BTreeMap<String, Arc<Model>>, StartError> {
-        let mut started = Vec::new();
-        for served in served_models {
-            started.extend(self.start(&served)?);
-        }
-        // the models of parts come before the rewards that refer to them
-        started.sort_by_key(|model| !model.reward.kind.is_member());
-
-        let mut models = BTreeMap::new();
-        for model in started {
-            let model = Arc::new(model.with_members(&models)?);
-            tokio::spawn(self.stop.clone().run_until_cancelled_owned(Arc::clone(&model).report_identity()));
-            if let Some(duplicate) = models.insert(model.name.clone(), model) {
-                return Err(StartError::SameName(duplicate.name.clone()));
+    /// Starts the tasks of all models. Returns the rewards by name.
+    fn start_all(&self, options: &ServiceOptions) -> Result<BTreeMap<String, Arc<NamedReward>>, StartError> {
+        let mut models = Vec::new();
+        for served in &options.models {
+            let backend = Arc::new(self.start(served)?);
+            for reward in served.all_rewards() {
+                models.push(Arc::new(Model::new(served, &reward, &backend, options.messages, &options.dialects)));
             }
         }
 
-        if models.is_empty() {
-            return Err(StartError::NoModels);
+        let rewards = name_rewards(&models, options)?;
+        for reward in rewards.values() {
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(Arc::clone(reward).report_identity()));
         }
-        Ok(models)
+        Ok(rewards)
     }
 
-    /// Starts the task of a model. Returns the model, its adapters and its rewards, as clients name them.
-    fn start(&self, served: &ServedModel) -> Result<Vec<Model>, StartError> {
+    /// Starts the task of a model.
+    fn start(&self, served: &ServedModel) -> Result<Backend, StartError> {
         if served.name.is_empty() || served.lengths.required == 0 {
             return Err(StartError::Model(served.name.clone()));
         }
@@ -392,18 +380,7 @@ impl ModelStarter<'_> {
             }
             None => self.start_for_replicas(served, name, limits),
         };
-
-        let shared = SharedParts {
-            encoder,
-            max_call_tokens: limits.max_request_tokens(),
-            runner: handle,
-            sampler: Arc::default(),
-        };
-        Ok(served
-            .all_rewards()
-            .iter()
-            .map(|reward| Model::new(served, reward, &shared, self.messages, self.dialects))
-            .collect())
+        Ok(Backend::new(served, encoder, handle, limits.max_request_tokens()))
     }
 
     fn start_for_replicas(&self, served: &ServedModel, name: Arc<str>, limits: QueueLimits) -> Handle {

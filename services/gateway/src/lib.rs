@@ -20,7 +20,7 @@
 //! | `problem` | errors as values, and the one table that maps them to gRPC and HTTP |
 //! | `headers` | the headers of gRPC that HTTP handlers and middleware read too |
 //! | `options`, `served_engine`, `error` | the options of a gateway, and the errors of its start |
-//! | `rewards` | the rewards of each model |
+//! | `rewards`, `row_rules` | the rewards of each model, and the way in which a reward reads rows |
 //! | `observer` | the status service of the public protocol |
 //! | `waits`, `outages` | the reasons why calls wait, and the task that finds those of a model without replicas |
 //! | `rebalance` | asks clients to reconnect after a gateway was added |
@@ -44,6 +44,7 @@ mod rebalance;
 mod registry_monitor;
 mod replicas;
 mod rewards;
+mod row_rules;
 mod runner;
 mod runs;
 mod scoring;
@@ -64,6 +65,8 @@ pub use self::observer::{Observer, Readiness};
 pub use self::options::{
     Dialects, ServedAdapter, ServedModel, ServedReward, ServiceLimits, ServiceOptions, TENANT_KEY,
 };
+pub use self::rewards::formula_identity;
+pub use self::row_rules::{ReadingModel, RowRules};
 pub use self::runs::SampleOptions;
 pub use self::served_engine::ServedEngine;
 pub use self::tenants::Tenants;

@@ -16,7 +16,7 @@ use crate::problem::Problem;
 use crate::replicas::RegistryFacts;
 use crate::runner::{self, Observation};
 use crate::runs::RunWatch;
-use crate::scoring::{Model, saturating_u32};
+use crate::scoring::{NamedReward, saturating_u32};
 use crate::tenants::Accounts;
 
 /// Observes a gateway. Clones share it. It does not keep the gateway alive.
@@ -24,8 +24,7 @@ use crate::tenants::Accounts;
 pub struct Observer {
     gateway: Arc<str>,
     models: Arc<BTreeMap<String, ObservedModel>>,
-    /// The rewards with parts or checks.
-    combined: Arc<[Weak<Model>]>,
+    rewards: Arc<[Weak<NamedReward>]>,
     accounts: Arc<Accounts>,
     runs: Arc<RunWatch>,
     has_read_registry: Arc<AtomicBool>,
@@ -60,18 +59,13 @@ struct ObservedModel {
 // === impl Observer ===
 
 impl Observer {
-    pub(crate) fn new<'a>(
-        gateway: &str,
-        models: impl Iterator<Item = &'a Arc<Model>> + Clone,
-        runs: Arc<RunWatch>,
-    ) -> Self {
-        let combined =
-            models.clone().filter(|model| model.reward.sources().next().is_some()).map(Arc::downgrade).collect();
+    pub(crate) fn new(gateway: &str, rewards: &BTreeMap<String, Arc<NamedReward>>, runs: Arc<RunWatch>) -> Self {
+        let models = rewards.values().filter_map(|reward| reward.single());
         let mut bases = BTreeMap::new();
         // other rewards have no numbers of their own
         for model in models.filter(|model| model.is_base() || *model.adapter == model.name) {
-            let base = bases.entry(model.base.clone()).or_insert_with(|| ObservedModel {
-                watcher: model.runner.watcher(),
+            let base = bases.entry(model.backend.name.clone()).or_insert_with(|| ObservedModel {
+                watcher: model.backend.runner.watcher(),
                 lengths: model.lengths,
                 adapters: Vec::new(),
             });
@@ -80,7 +74,7 @@ impl Observer {
         Self {
             gateway: gateway.into(),
             models: Arc::new(bases),
-            combined,
+            rewards: rewards.values().map(Arc::downgrade).collect(),
             accounts: Arc::clone(&runs.accounts),
             runs,
             has_read_registry: Arc::default(),
@@ -139,13 +133,15 @@ impl Observer {
     /// Waits until a replica accepts work, and one for each part of a reward.
     pub async fn until_rewards_ready(&self) {
         let mut changes: Vec<_> = self.models.values().map(|model| model.watcher.changes()).collect();
-        while !self.is_ready() || self.combined().any(|model| model.listing().replicas_ready == 0) {
+        let lacks_replica =
+            |reward: Arc<NamedReward>| reward.has_parts_or_checks() && reward.listing().replicas_ready == 0;
+        while !self.is_ready() || self.rewards().any(lacks_replica) {
             wait_for_any_change(&mut changes).await;
         }
     }
 
-    fn combined(&self) -> impl Iterator<Item = Arc<Model>> {
-        self.combined.iter().filter_map(Weak::upgrade)
+    fn rewards(&self) -> impl Iterator<Item = Arc<NamedReward>> {
+        self.rewards.iter().filter_map(Weak::upgrade)
     }
 
     /// Returns the current status, limited to what the key in these headers may see.
@@ -195,7 +191,7 @@ impl Observer {
             models,
             replicas: replicas.into_values().collect(),
             waits: self.accounts.waits.list(&is_visible),
-            warnings: self.combined().flat_map(|model| model.stale_calibrations()).collect(),
+            warnings: self.rewards().flat_map(|reward| reward.stale_calibrations()).collect(),
             budgets: self.accounts.budgets(&is_visible),
             usage: self.runs.usage(is_visible),
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),

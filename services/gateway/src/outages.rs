@@ -9,13 +9,13 @@ use proto::v1::WaitReason;
 use tokio::time::{sleep, timeout};
 
 use crate::replicas::RegistryFacts;
-use crate::scoring::Model;
+use crate::scoring::Backend;
 use crate::versions::Versions;
 use crate::waits::{Waits, explain};
 
 /// Keeps the reason for the outage of one model up to date.
 pub(crate) struct OutageMonitor {
-    pub(crate) model: Arc<Model>,
+    pub(crate) model: Arc<Backend>,
     pub(crate) versions: Arc<Versions>,
     pub(crate) facts: Arc<RegistryFacts>,
     pub(crate) waits: Arc<Waits>,
@@ -57,7 +57,7 @@ impl OutageMonitor {
     }
 
     async fn diagnose(&self) -> Option<WaitReason> {
-        let Model { name, aliases, runner, .. } = &*self.model;
+        let Backend { name, aliases, runner, .. } = &*self.model;
         if runner.serving().ready > 0 {
             return None;
         }

@@ -6,10 +6,19 @@ use std::sync::Arc;
 use conversation::MessageOptions;
 use judge::Judge;
 use prompt::Encoder;
-use reward::{OptionError, Reward, RewardIdentity, RewardKind, RewardOptions};
+use reward::{CombinedReward, OptionError, Reward, RewardIdentity, RewardKind, RewardOptions};
 
 use crate::lengths::LengthLimits;
 use crate::options::{Dialects, ServedModel, ServedReward};
+
+/// Returns the identity of a reward with parts at a gateway with these defaults, without the models of its parts.
+pub fn formula_identity(combined: &CombinedReward, messages: MessageOptions, dialects: &Dialects) -> RewardIdentity {
+    let defaults = RewardOptions { missing: Some(dialects.missing), ..messages.into() };
+    let options = combined.reward.complete(&defaults).or_built_in();
+    RewardIdentity::new(&options, None, None)
+        .with_own_template(&dialects.own_template)
+        .with_formula(&combined.combination)
+}
 
 impl ServedModel {
     /// Returns a reward for each name that clients can use.
@@ -34,11 +43,6 @@ impl ServedModel {
         all
     }
 
-    /// Returns the named rewards that its replicas score alone, which are those without parts.
-    pub fn own_rewards(&self) -> impl Iterator<Item = &ServedReward> {
-        self.rewards.iter().filter(|reward| reward.definition.combination.is_none())
-    }
-
     /// Returns the encoder of a reward.
     pub fn encoder_of(&self, reward: &Reward) -> &Encoder {
         self.adapter_encoder(reward).unwrap_or(&self.encoder)
@@ -52,7 +56,7 @@ impl ServedModel {
     /// Returns the mean and the deviation of a reward's scores. Those of a model hold for no adapter and no judge.
     pub(crate) fn normalization_of(&self, reward: &ServedReward) -> Option<prompt::Normalization> {
         match reward.definition.adapter {
-            _ if reward.judge.is_some() || reward.definition.combination.is_some() => None,
+            _ if reward.judge.is_some() => None,
             Some(_) => self.adapter_encoder(&reward.definition)?.normalization(),
             None => self.encoder.normalization(),
         }
@@ -67,16 +71,12 @@ impl ServedModel {
 
     /// Returns the greatest `max_length` that one of its rewards sets, or 0.
     pub fn longest_reward(&self) -> usize {
-        self.own_rewards().filter_map(|reward| reward.definition.options.max_length).max().unwrap_or_default()
+        self.rewards.iter().filter_map(|reward| reward.definition.options.max_length).max().unwrap_or_default()
     }
 
     /// Returns all options of a call that sets none, at a gateway with these defaults.
     pub fn defaults_of(&self, reward: &Reward, messages: MessageOptions) -> RewardOptions {
         let options = reward.complete(&messages.into()).or_built_in();
-        if reward.combination.is_some() {
-            // each part has its own length
-            return options;
-        }
         let lengths = self.lengths_of(reward);
         let max_length = lengths.for_truncation(&options, self.encoder_of(reward)).unwrap_or(lengths.max);
         RewardOptions { max_length: Some(max_length), ..options }
@@ -89,7 +89,6 @@ impl ServedModel {
         let normalization = self.normalization_of(reward).map(|normalization| normalization.to_string());
         RewardIdentity::new(&options, reward.judge.as_deref().map(Judge::digest), normalization)
             .with_own_template(&dialects.own_template)
-            .with_combination(reward.definition.combination.as_ref())
     }
 
     /// Checks the options of a reward against the model, whose conversations may have `limit` tokens.

@@ -35,6 +35,15 @@ pub struct RowReader {
 type RubricJson = Result<Option<String>, ItemError>;
 
 impl ModelNeeds {
+    /// Returns these needs beside a model that always compares responses.
+    #[must_use]
+    pub fn keeping_groups(self) -> Self {
+        match self {
+            Self::Single | Self::Group => Self::Group,
+            Self::Rubric(_) => Self::Rubric(Arc::new(|_| true)),
+        }
+    }
+
     /// Returns a row's rubric if the model reads it. Otherwise names it as unread.
     ///
     /// # Errors

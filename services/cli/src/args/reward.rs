@@ -7,7 +7,7 @@ use checkpoint::HubOptions;
 
 use super::limits::LimitArgs;
 use super::policy::PolicyArg;
-use crate::settings::{RewardFile, ServedSettings};
+use crate::settings::{Catalog, RewardFile, file_rewards, learn_policies};
 
 /// The id of the flag.
 pub(crate) const REWARD_FLAG: &str = "reward";
@@ -31,20 +31,19 @@ impl RewardArg {
     }
 
     /// Reads the file and the policy, if there are any, and adds their options to the flags. Returns the file's models.
-    pub(crate) fn load(&self, limits: &mut LimitArgs, hub: &HubOptions) -> Result<Vec<ServedSettings>> {
+    pub(crate) fn load(&self, limits: &mut LimitArgs, hub: &HubOptions) -> Result<Catalog> {
         self.policy.apply_to(&mut limits.messages.policy_format, hub)?;
-        let mut models = Vec::new();
-        let Some(file) = self.read()? else { return Ok(models) };
-        file.add_to(&mut models)?;
-        for served in &mut models {
-            served.learn_policies(hub)?;
+        let mut catalog = Catalog::default();
+        let Some(file) = self.read()? else { return Ok(catalog) };
+        catalog.add(file)?;
+        learn_policies(&mut catalog.models, &mut catalog.combined, hub)?;
+        for served in &mut catalog.models {
             served.max_length = limits.max_length;
         }
 
-        let reward = models.iter().flat_map(|served| &served.file_rewards).find(|reward| !reward.kind.is_member());
-        let reward = reward.context("the file has no reward")?;
+        let reward = file_rewards(&catalog.models, &catalog.combined).next().context("the file has no reward")?;
         reward.check_call(&limits.reward_options()).map_err(|error| anyhow!(reward.locate(&error)))?;
         *limits = limits.for_reward(reward);
-        Ok(models)
+        Ok(catalog)
     }
 }

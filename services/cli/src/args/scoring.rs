@@ -16,7 +16,7 @@ use super::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs};
 use super::model::{ModelArgs, ReadoutArgs};
 use super::reward::RewardArg;
 use super::values::{parse_duration, parse_tenant};
-use crate::settings::{ServedSettings, parse_threads};
+use crate::settings::{Catalog, parse_threads};
 
 /// Selects what computes the scores: a model loaded in this process, or a gateway. Flatten it last, because it ends
 /// with help headings.
@@ -33,7 +33,7 @@ pub(crate) struct ScoringArgs {
 
     /// The models of `--reward`, which replace the other flags for the model.
     #[arg(skip)]
-    pub(crate) served: Vec<ServedSettings>,
+    pub(crate) catalog: Catalog,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -128,7 +128,7 @@ impl ScoringArgs {
     ) -> Self {
         Self {
             model: Some(model.model.clone()),
-            served: Vec::from_iter(model.served.clone()),
+            catalog: Catalog { models: Vec::from_iter(model.served.clone()), ..Catalog::default() },
             hub: model.hub.clone(),
             readout: model.readout.clone(),
             replicas: NonZeroUsize::MIN,
@@ -144,18 +144,18 @@ impl ScoringArgs {
     /// Returns these flags with the model and the options of a reward file, if there is one.
     pub(crate) fn with_reward(&self, reward: &RewardArg) -> Result<Self> {
         let mut limits = self.limits.clone();
-        let served = reward.load(&mut limits, &self.hub.options())?;
+        let catalog = reward.load(&mut limits, &self.hub.options())?;
         ensure!(
-            served.is_empty() || !self.remote.has_endpoint(),
+            catalog.models.is_empty() || !self.remote.has_endpoint(),
             "--reward cannot be used with --endpoint: pass it where the model is served, and name the served reward \
              with --model"
         );
-        Ok(Self { served, limits, ..self.clone() })
+        Ok(Self { catalog, limits, ..self.clone() })
     }
 
     /// Returns the model to load, or the first of a reward's parts.
     pub(crate) fn spec(&self) -> ModelSpec {
-        match self.served.first() {
+        match self.catalog.models.first() {
             Some(served) => served.scoring_spec(),
             None => self.readout.spec(self.model.clone().unwrap_or_default(), None),
         }

@@ -20,7 +20,7 @@ use assembly::{OpenModel, Purpose};
 use conversation::{ModelNeeds, RowReader};
 use gateway::{Dialects, ServedEngine, ServedModel};
 use prompt::{Encoder, Steps};
-use reward::ScoreSource;
+use reward::Combination;
 use serde::Serialize;
 
 use self::args::Inspect;
@@ -30,7 +30,7 @@ use self::parts::{CombinedDescription, heading};
 use self::tokens::TokenReader;
 use crate::args::step_tokens;
 use crate::screen;
-use crate::settings::{DEFAULT_STEP_TOKENS, RewardFile};
+use crate::settings::{Catalog, DEFAULT_STEP_TOKENS, RewardFile};
 
 /// A model whose small files are read.
 struct InspectedModel {
@@ -44,11 +44,11 @@ struct InspectedModel {
 
 /// Runs the command.
 pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
-    args.model.served = args.reward.load(&mut args.limits, &args.model.hub.options())?.pop();
+    args.model.served = args.reward.load(&mut args.limits, &args.model.hub.options())?.models.pop();
     if let Some(file) = args.reward.read()?
-        && file.reward.combination.is_some()
+        && let Some(combination) = file.combination.clone()
     {
-        return run_for_parts(args, &file);
+        return run_for_parts(args, &file, &combination);
     }
 
     let model = InspectedModel::open(&args)?;
@@ -60,14 +60,14 @@ pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
 }
 
 /// Does the same for each part that is a model. A description ends with the identity of the whole reward.
-fn run_for_parts(mut args: Inspect, file: &RewardFile) -> Result<ExitCode> {
+fn run_for_parts(mut args: Inspect, file: &RewardFile, combination: &Combination) -> Result<ExitCode> {
     ensure!(args.input.as_deref().is_none_or(Path::is_file), "--input: each part reads the rows again, so name a file");
 
     let limits = args.limits.clone();
-    let mut whole = CombinedDescription::new(&file.reward, &limits.reward_options());
+    let mut whole = CombinedDescription::new(&file.reward, combination, &limits.reward_options());
     let mut exit_code = ExitCode::SUCCESS;
-    let parts = file.reward.parts().iter().filter(|part| matches!(part.source, ScoreSource::Model(_)));
-    for (part, served) in parts.zip(file.separate_models()?) {
+    let parts = combination.model_parts();
+    for (part, served) in parts.zip(Catalog::separate_models(file)?) {
         args.limits = limits.for_reward(served.file_rewards.first().context("the part has no reward")?);
         args.model.served = Some(served);
         let model = InspectedModel::open(&args)?;

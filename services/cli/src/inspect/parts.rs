@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use reward::{Reward, RewardIdentity, RewardOptions};
+use reward::{Combination, Reward, RewardIdentity, RewardOptions};
 use serde::Serialize;
 
 use super::description::Description;
@@ -23,9 +23,9 @@ pub(super) fn heading(part: &str) -> String {
 }
 
 impl CombinedDescription {
-    pub(super) fn new(reward: &Reward, flags: &RewardOptions) -> Self {
+    pub(super) fn new(reward: &Reward, combination: &Combination, flags: &RewardOptions) -> Self {
         let identity = RewardIdentity::new(&reward.complete(flags).or_built_in(), None, None);
-        Self { parts: BTreeMap::new(), reward: Some(identity.with_combination(reward.combination.as_ref())) }
+        Self { parts: BTreeMap::new(), reward: Some(identity.with_formula(combination)) }
     }
 
     /// Adds the next part.

@@ -80,8 +80,9 @@ impl ConnectionPlan {
             PlannedSource::Local(Box::new(cluster))
         };
 
-        let rewards = args.served.iter().flat_map(|served| &served.file_rewards).flat_map(|reward| &reward.file);
-        let of_parts = args.served.iter().flat_map(|served| served.scoring_spec().judges);
+        let rewards =
+            args.catalog.models.iter().flat_map(|served| &served.file_rewards).flat_map(|reward| &reward.file);
+        let of_parts = args.catalog.models.iter().flat_map(|served| served.scoring_spec().judges);
         let judges = of_parts.chain(spec.judges.clone()).map(|judge| fs::metadata(&judge.source));
         let judge_files = judges.chain(rewards.map(|file| fs::metadata(&file.path))).flatten().collect();
         Ok(Self { created, max_length: args.limits.max_length.map(usize::from), judge_files, options, source })

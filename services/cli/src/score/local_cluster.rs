@@ -80,8 +80,8 @@ impl ClusterPlan {
             max_length: args.limits.max_length,
             ..ServedSettings::default()
         };
-        let mut models = vec![(args.served.first().unwrap_or(&plain), spec.clone())];
-        models.extend(args.served.iter().skip(1).map(|served| (served, served.scoring_spec())));
+        let mut models = vec![(args.catalog.models.first().unwrap_or(&plain), spec.clone())];
+        models.extend(args.catalog.models.iter().skip(1).map(|served| (served, served.scoring_spec())));
         models.retain(|(settings, _)| settings.engine.is_none());
 
         let rewards = models.iter().flat_map(|(settings, _)| &settings.file_rewards);
@@ -95,7 +95,7 @@ impl ClusterPlan {
         let hub = args.hub.options();
         // as in a server, the length of one part must not change where another is truncated
         let has_parts =
-            args.served.iter().flat_map(|served| &served.file_rewards).any(|reward| reward.kind.is_member());
+            args.catalog.models.iter().flat_map(|served| &served.file_rewards).any(|reward| reward.kind.is_member());
         let default_length = if has_parts { step_tokens(args.max_batch_tokens, None) } else { steps }.get();
 
         let mut workers: Vec<Vec<HostedModel>> = replicas.iter().map(|_| Vec::new()).collect();
@@ -128,13 +128,13 @@ impl ClusterPlan {
         if !workers.is_empty() {
             place_weights(args, &mut workers, &served_models)?;
         }
-        for settings in &args.served {
+        for settings in &args.catalog.models {
             if let Some(model) = settings.open_with_engine(&hub)? {
                 served_models.push(model);
                 too_long_hint = TRUNCATE_HINT;
             }
         }
-        let gateway = gateway_options(served_models, steps.get(), args.replicas)?;
+        let gateway = gateway_options(served_models, steps.get(), args)?;
         Ok(Self { workers, gateway, too_long_hint })
     }
 
@@ -180,7 +180,7 @@ impl ClusterPlan {
 /// Returns the length of the conversations that a replica of the model must hold.
 fn held_length(model: &ServedModel) -> usize {
     let lengths =
-        model.own_rewards().map(|reward| reward.definition.options.max_length.unwrap_or(model.lengths.default));
+        model.rewards.iter().map(|reward| reward.definition.options.max_length.unwrap_or(model.lengths.default));
     lengths.max().unwrap_or(model.lengths.default)
 }
 
@@ -271,7 +271,8 @@ fn replica_specs(
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
 /// conversations are short.
-fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, replicas: NonZeroUsize) -> Result<ServiceOptions> {
+fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, args: &ScoringArgs) -> Result<ServiceOptions> {
+    let replicas = args.replicas;
     let stream_items = (2 * replicas.get() * step_tokens / MIN_CONVERSATION_TOKENS).clamp(256, 64 * 1024);
     let limits = ServiceLimits {
         queue_tokens: u64::MAX / 4,
@@ -294,7 +295,8 @@ fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, replicas: NonZe
     };
 
     let routing = Routing { stalled_after: NO_TIMEOUT, ..Routing::default() };
-    GatewaySettings { limits, routing, ..GatewaySettings::default() }.options_for(served)
+    let combined_rewards = args.catalog.combined.clone();
+    GatewaySettings { limits, routing, combined_rewards, ..GatewaySettings::default() }.options_for(served)
 }
 
 // === impl LocalCluster ===

@@ -14,7 +14,8 @@ use reward::{MissingReward, RewardOptions};
 use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs, PolicyArg};
 use crate::launch::ClusterArgs;
 use crate::settings::{
-    Flags, GatewaySettings, OutputKind, ServedSettings, Settings as _, ShardSettings, parse_threads,
+    Flags, GatewaySettings, OutputKind, ServedSettings, Settings as _, ShardSettings, file_rewards, learn_policies,
+    parse_threads,
 };
 
 /// Serve models from a single process
@@ -280,11 +281,9 @@ impl GatewayArgs {
         settings.messages = messages.or(settings.messages);
 
         settings.read_rewards()?;
-        settings.models.iter_mut().try_for_each(|model| model.learn_policies(&hub))?;
+        learn_policies(&mut settings.models, &mut settings.combined_rewards, &hub)?;
         let flags = RewardOptions { missing: self.missing, ..messages.into() };
-        for reward in
-            settings.models.iter().flat_map(|model| &model.file_rewards).filter(|reward| !reward.kind.is_member())
-        {
+        for reward in file_rewards(&settings.models, &settings.combined_rewards) {
             reward.check_call(&flags).map_err(|error| anyhow!(reward.locate(&error)))?;
         }
         settings.check()

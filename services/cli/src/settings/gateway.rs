@@ -11,6 +11,7 @@ use discovery::Registry;
 use dispatch::Routing;
 use gateway::tenants::{KeyFile, KeyOptions};
 use gateway::{Dialects, SampleOptions, ServedModel, ServiceLimits, ServiceOptions, Tenants};
+use reward::CombinedReward;
 use runtime::net::Pings;
 use runtime::telemetry::Telemetry;
 use runtime::tls::{ClientTls, ServerTls};
@@ -18,8 +19,8 @@ use runtime::{Network, server};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::catalog::Catalog;
 use super::reward_file::locate_judge;
-use super::rewards::add_rewards;
 use super::served::ServedSettings;
 use super::{ModelSettings, RegistrySettings, Settings, ports};
 
@@ -51,6 +52,10 @@ pub(crate) struct GatewaySettings {
     /// same files.
     #[arg(long = "reward", value_name = "FILE")]
     pub(crate) rewards: Vec<PathBuf>,
+    /// Those of these rewards that have parts.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) combined_rewards: Vec<CombinedReward>,
     /// TLS for connections from clients.
     #[arg(skip)]
     pub(crate) tls: Option<ServerTls>,
@@ -112,6 +117,7 @@ impl Default for GatewaySettings {
             hosts: Vec::new(),
             refuse_protocol_1: false,
             rewards: Vec::new(),
+            combined_rewards: Vec::new(),
             tls: None,
             connections: server::ConnectionLimits::default(),
             shards: ShardConnections::default(),
@@ -157,7 +163,10 @@ impl Settings for GatewaySettings {
     }
 
     fn read_rewards(&mut self) -> Result<()> {
-        add_rewards(&mut self.models, &self.rewards)
+        let catalog = Catalog::read(self.models.clone(), &self.rewards)?;
+        self.models = catalog.models;
+        self.combined_rewards = catalog.combined;
+        Ok(())
     }
 
     fn check(&self) -> Result<()> {
@@ -232,6 +241,7 @@ impl GatewaySettings {
         models.iter().try_for_each(|model| assembly::check_policies(model, self.messages))?;
         Ok(ServiceOptions {
             name: self.name.clone(),
+            combined_rewards: self.combined_rewards.clone(),
             limits: self.limits,
             routing: self.routing,
             tenants: self.tenants.clone(),

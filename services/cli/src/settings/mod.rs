@@ -4,6 +4,7 @@
 //! from fields with `#[arg(long)]`. Settings of a library are the library's own struct.
 
 mod adapters;
+mod catalog;
 mod device;
 mod engine_table;
 mod exposure;
@@ -16,7 +17,6 @@ mod nccl;
 mod readout;
 mod registry;
 mod reward_file;
-mod rewards;
 mod served;
 mod shard;
 mod show;
@@ -30,6 +30,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::adapters::Adapters;
+pub(crate) use self::catalog::{Catalog, file_rewards, learn_policies};
 pub(crate) use self::device::{Devices, DtypeName};
 pub(crate) use self::file::load_file;
 pub(crate) use self::flags::Flags;
@@ -40,7 +41,6 @@ pub(crate) use self::nccl::{check_nccl, nccl_defaults};
 pub(crate) use self::readout::OutputKind;
 pub(crate) use self::registry::RegistrySettings;
 pub(crate) use self::reward_file::RewardFile;
-pub(crate) use self::rewards::add_rewards;
 pub(crate) use self::served::ServedSettings;
 pub(crate) use self::shard::{ShardModel, ShardSettings};
 pub(crate) use self::show::format_settings;

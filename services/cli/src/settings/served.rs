@@ -129,17 +129,6 @@ impl ServedSettings {
         self.model.spec(Output::Score, self.judge_specs())
     }
 
-    /// Learns the policies that its reward files name. Shards read no text, and do not need them.
-    pub(crate) fn learn_policies(&mut self, hub: &HubOptions) -> Result<()> {
-        for reward in &mut self.file_rewards {
-            if let Some(name) = &reward.policy {
-                let format = assembly::learn_policy(name, hub).with_context(|| reward.place("policy"))?;
-                reward.options.messages.policy_format = Some(format);
-            }
-        }
-        Ok(())
-    }
-
     /// Returns true for a language model that is served as a judge.
     pub(crate) fn has_judge(&self) -> bool {
         !self.judge_specs().is_empty()

@@ -36,7 +36,7 @@ use super::template::{Template, need_own_template, warn_of_foreign_text};
 use crate::headers::grpc_timeout;
 use crate::problem::Problem;
 use crate::scoring::{
-    Answer, CallAnswers, CallOptions, Caller, Model, ScoreInput, StageTimes, TokenizedText, advise_substitutes,
+    Answer, CallAnswers, CallOptions, Caller, NamedReward, ScoreInput, StageTimes, TokenizedText, advise_substitutes,
 };
 
 /// A request of a dialect.
@@ -152,37 +152,38 @@ impl DialectRequest {
             let path_in_body = |index, path: &ErrorPath| error_path(field, is_list.then_some(index), path);
             self.score_with_retries(&caller, &options, inputs.into(), path_in_body).await.map_err(advise_truncation)?
         };
-        let labels = options.model().class_labels.as_ref();
+        // a reward with parts is one plain number
+        let model = options.reward().single();
+        let labels = model.and_then(|model| model.backend.class_labels.as_ref());
         let scores = answers.into_iter().map(|answer| ConversationScore::new(answer, labels));
         let mut conversations = scores.collect::<Result<Vec<_>, _>>()?;
 
         let mut activation_name = if options.scores_steps() { "softmax" } else { "none" };
         if activates {
-            let saved = if activation == Activation::OfModel && options.model().parts.is_empty() {
-                options.model().encoder.saved_activation()
-            } else {
-                None
+            let saved = match model {
+                Some(model) if activation == Activation::OfModel => model.encoder.saved_activation(),
+                _ => None,
             };
             activation_name = activate_all(&mut conversations, options.missing, saved)?;
         }
         headers.insert(ACTIVATION_HEADER, activation_name.parse().map_err(|_| Problem::internal())?);
         headers.insert(TEMPLATE_HEADER, HeaderValue::from_static(template.name()));
         headers.extend(warning.and_then(|warning| Some((WARNING_HEADER, warning.parse().ok()?))));
-        Ok(self.result(options.model(), conversations, headers))
+        Ok(self.result(options.reward(), conversations, headers))
     }
 
     /// Adds the facts of the request and of its model to the scores.
     pub(crate) fn result(
         &self,
-        model: &Model,
+        reward: &NamedReward,
         conversations: Vec<ConversationScore>,
         headers: HeaderMap,
     ) -> ScoringResult {
         ScoringResult {
             id: self.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned(),
-            model: model.name.clone(),
-            pools_tokens: model.pools_tokens,
-            warnings: model.reward.sources().next().map(|_| headers.get_all(REWARD_WARNING_HEADER).iter().count()),
+            model: reward.name.clone(),
+            pools_tokens: reward.single().is_some_and(|model| model.backend.pools_tokens),
+            warnings: reward.has_parts_or_checks().then(|| headers.get_all(REWARD_WARNING_HEADER).iter().count()),
             created: unix_seconds(),
             conversations,
             headers,
@@ -251,14 +252,14 @@ impl DialectRequest {
         Ok(Caller { has_chosen_timeout: timeout.is_some(), ..caller.after_waiting(self.body_wait) })
     }
 
-    /// Returns the model that the URL names, or the only model.
-    pub(crate) fn model(&self) -> Result<Arc<Model>, Problem> {
-        self.state.scoring.model(self.address()?.options.model.as_deref().unwrap_or_default())
+    /// Returns the reward that the URL names, or the only one.
+    pub(crate) fn reward(&self) -> Result<Arc<NamedReward>, Problem> {
+        self.state.scoring.reward(self.address()?.options.model.as_deref().unwrap_or_default())
     }
 
     /// Fails unless a replica of any model is ready.
     pub(crate) fn check_ready(&self) -> Result<(), Problem> {
-        let is_ready = self.state.scoring.models.values().any(|model| model.listing().replicas_ready > 0);
+        let is_ready = self.state.scoring.rewards.values().any(|model| model.listing().replicas_ready > 0);
         if is_ready { Ok(()) } else { Err(Problem::new(ProblemCode::Unavailable, "no replica is ready")) }
     }
 
@@ -278,7 +279,7 @@ impl DialectRequest {
         let options =
             self.call_options(RequestOptions { model, reward: params.options.clone(), ..RequestOptions::default() })?;
         // a reward's file counts like the address
-        let chosen = options.model().reward.complete(&address.options.reward);
+        let chosen = options.reward().definition.complete(&address.options.reward);
         let text_parameter = text_parameter(&chosen, address.template);
         if chosen.truncation.is_none()
             && let Some(MissingSide { truncate_field, side_field }) = params.missing_side
@@ -287,8 +288,8 @@ impl DialectRequest {
         }
 
         params.read_labels(address.label);
-        let fields = &options.model().fields;
-        let may_miss_rubric = address.label.is_none() && fields.main.reads_rubrics() && fields.columns().is_empty();
+        let fields = &options.reward().fields;
+        let may_miss_rubric = address.label.is_none() && fields.scorer().reads_rubrics() && fields.columns().is_empty();
         let label_warning = if may_miss_rubric { params.warn_of_labels() } else { None };
 
         let template = self.choose_template(&chosen, &options, params.policy_prompts.is_some())?;
@@ -301,7 +302,8 @@ impl DialectRequest {
         }
 
         // an address with `template=given` has decided
-        let warning = if address.template.is_none() { warn_of_foreign_text(options.model(), list) } else { None };
+        let warning =
+            if address.template.is_none() { warn_of_foreign_text(options.reward().first_model(), list) } else { None };
 
         ScoreInput::check_memory(list.iter().map(Input::conversation_count).fold(0, usize::saturating_add))?;
         for input in list {
@@ -326,7 +328,7 @@ impl DialectRequest {
         let is_own_by_default = self.state.dialects.own_template.iter().any(|name| name == self.dialect);
 
         match self.address()?.template {
-            _ if options.model().needs_messages() => Ok(Template::Own),
+            _ if options.reward().fields.rules.needs_messages() => Ok(Template::Own),
             Some(Template::Given) if needs_own => Err(Problem::bad_request(
                 "address",
                 "template=given would bypass policy_format or strict_special_tokens, also the server's or the reward's: remove it",
@@ -422,9 +424,10 @@ fn needs_activation(options: &CallOptions, activation: Activation) -> Result<boo
             field,
             "a process reward model returns probabilities, not logits: omit this field",
         )),
-        Activation::Probabilities(field) => {
-            Ok(options.model().scorer.needs_activation(field)? && !options.scores_steps())
-        }
+        Activation::Probabilities(field) => match options.reward().single() {
+            Some(model) => Ok(model.scorer.needs_activation(field)? && !options.scores_steps()),
+            None => Ok(true),
+        },
         Activation::OfModel => needs_activation(options, Activation::Probabilities(Activation::VLLM_FIELD)),
         // verl always asks for logits, to keep a reward as it is
         _ => Ok(false),
@@ -434,16 +437,16 @@ fn needs_activation(options: &CallOptions, activation: Activation) -> Result<boo
 /// Converts the conversations to inputs of the service. Only those of a judge have a rubric.
 fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Result<Vec<ScoreInput>, Problem> {
     let ScoreParams { inputs, rubric, instruction, labels, mut unread, .. } = params;
-    let reader = &options.model().fields;
+    let reader = &options.reward().fields;
     let rubric = match instruction.filter(|text| !text.is_empty()) {
-        Some(text) if reader.main.reads_rubrics() => Some(Ok(serde_json::json!([text]).to_string())),
+        Some(text) if reader.scorer().reads_rubrics() => Some(Ok(serde_json::json!([text]).to_string())),
         Some(_) => return Err(Problem::bad_request("instruction", "only a judge reads it: omit it, or use --judge")),
         None => rubric,
     };
 
     let lines = options.messages().rubric_lines;
     let column = |name: &str| conversation::find_column(body, name).or_else(|| find_in_labels(&labels, name));
-    let json = reader.needs(lines).select_rubric(rubric.transpose(), &mut unread);
+    let json = reader.rules.needs(lines).select_rubric(rubric.transpose(), &mut unread);
     let is_valid = iter::repeat_n(true, inputs.list.iter().map(Input::conversation_count).sum());
     let fields = json.and_then(|json| reader.read(&json.unwrap_or_default(), lines, is_valid, column));
     let mut fields = fields.map_err(|error| Problem::from(&error))?;

@@ -17,7 +17,7 @@ use serde_json::{Map, Value};
 
 use crate::problem::Problem;
 use crate::scoring::{
-    Answer, CallOptions, FieldReader, KeptCritique, Model, ModelListing, ScoreInput, ScoringService, StageTimes,
+    Answer, CallOptions, FieldReader, KeptCritique, ModelListing, NamedReward, ScoreInput, ScoringService, StageTimes,
     TokenizedText, saturating_u32,
 };
 
@@ -313,8 +313,8 @@ fn question(question: Question) -> v1::Question {
     v1::Question { text: question.text, ids: question.encoded.ids, label_ids: question.labels.to_vec() }
 }
 
-/// Describes a model as it is served now.
-pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
+/// Describes a reward as it is served now.
+pub(super) fn model(reward: &NamedReward, is_default: bool) -> v1::Model {
     let ModelListing {
         name,
         generation,
@@ -329,30 +329,31 @@ pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
         number_columns,
         warnings,
         ..
-    } = model.listing();
-    let output = match model.offered_kinds().first() {
+    } = reward.listing();
+    let output = match reward.first_model().backend.offered_kinds().first() {
         None => v1::Output::Unspecified,
         Some(ReadoutKind::Score | ReadoutKind::Labels) => v1::Output::Score,
         Some(ReadoutKind::Features) => v1::Output::Features,
     };
 
-    let identity = model.identity();
+    let rules = &reward.fields.rules;
+    let identity = reward.identity();
     v1::Model {
         name,
         reward_digest: identity.iter().map(RewardIdentity::digest).collect(),
         reward_inputs: identity.map(|identity| identity.inputs().clone()).unwrap_or_default(),
         generation,
-        earlier_fingerprints: model.earlier_fingerprints(&fingerprint),
+        earlier_fingerprints: reward.single().map(|model| model.earlier_fingerprints(&fingerprint)).unwrap_or_default(),
         fingerprint,
         max_length: saturating_u32(max_length),
         max_accepted_length: saturating_u32(max_accepted_length),
         replicas_ready: saturating_u32(replicas_ready),
         output: output.into(),
-        has_normalization: model.normalization.is_some(),
-        base: if model.is_base() { String::new() } else { model.base.clone() },
-        pair_rule: model.fields.main.pair_rule().map(|rule| serde_json::json!(rule).to_string()).unwrap_or_default(),
+        has_normalization: reward.single().is_some_and(|model| model.normalization.is_some()),
+        base: reward.base().unwrap_or_default().to_owned(),
+        pair_rule: rules.rubric_judge.iter().map(|judge| serde_json::json!(judge.pair_rule()).to_string()).collect(),
         has_steps: true,
-        has_engine: model.scoring_models().iter().any(|model| model.has_engine),
+        has_engine: reward.has_engine(),
         has_template_variables: true,
         judge: judge.unwrap_or_default(),
         compares_responses,
@@ -360,10 +361,10 @@ pub(super) fn model(model: &Model, is_default: bool) -> v1::Model {
         parts,
         number_columns,
         warnings,
-        has_file: model.reward.kind.has_file(),
-        fixed_options: model.reward.options.entries(),
+        has_file: reward.definition.kind.has_file(),
+        fixed_options: reward.definition.options.entries(),
         is_default,
-        ..model.defaults.to_model()
+        ..reward.defaults.to_model()
     }
 }
 

@@ -30,7 +30,7 @@ const HTTP_ONLY_PARAMETERS: [&str; 3] = ["binary_data", "binary_data_output", "b
 impl InferHandler {
     fn is_ready(&self, model: &str) -> Result<bool, Problem> {
         let options = self.state.scoring.default_options(model)?;
-        Ok(options.model().listing().replicas_ready > 0)
+        Ok(options.reward().listing().replicas_ready > 0)
     }
 
     async fn infer(
@@ -172,7 +172,7 @@ impl GrpcInferenceService for InferHandler {
         };
 
         Ok(Response::new(wire::ModelMetadataResponse {
-            name: options.model().name.clone(),
+            name: options.reward().name.clone(),
             platform: "assay".to_owned(),
             inputs: vec![tensor(INPUT_NAME, INPUT_DATATYPE)],
             outputs: vec![tensor(OUTPUT_NAME, OUTPUT_DATATYPE)],

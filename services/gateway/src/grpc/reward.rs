@@ -56,7 +56,7 @@ impl RewardService for RewardHandler {
         request: Request<v1::ListModelsRequest>,
     ) -> Result<Response<v1::ListModelsResponse>, Status> {
         let models =
-            self.scoring.models.values().map(|model| convert::model(model, self.scoring.is_default(model))).collect();
+            self.scoring.rewards.values().map(|model| convert::model(model, self.scoring.is_default(model))).collect();
         let waits = self.scoring.waits_for(request.metadata().as_ref());
         CallCounter::new("ListModels").finish(tonic::Code::Ok);
         Ok(Response::new(v1::ListModelsResponse {
@@ -131,7 +131,7 @@ async fn convert_items(
     let _call = caller.span.enter();
     let _receive = tracing::debug_span!(target: STAGE, "receive", items = items.len()).entered();
     ScoreInput::check_memory(items.iter().map(v1::Item::conversations).fold(0, usize::saturating_add))?;
-    Ok(items.into_iter().map(|item| convert::score_input(item, &options.model().fields, options.messages())).collect())
+    Ok(items.into_iter().map(|item| convert::score_input(item, &options.reward().fields, options.messages())).collect())
 }
 
 /// Returns the path of an item in error messages.

@@ -149,7 +149,7 @@ impl ItemStream {
         let conversations = item.conversations();
         let receive = tracing::debug_span!(target: STAGE, parent: &caller.span, "receive", items = 1);
         let call = self.options.clone().map(|options| {
-            let input = receive.in_scope(|| convert::score_input(item, &options.model().fields, options.messages()));
+            let input = receive.in_scope(|| convert::score_input(item, &options.reward().fields, options.messages()));
             (options, input)
         });
 

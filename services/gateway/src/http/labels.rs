@@ -38,7 +38,7 @@ pub(super) async fn read_labels<R: Serialize>(
     params: LabelParams,
     respond: impl FnOnce(ScoringResult) -> R,
 ) -> Result<Response, Problem> {
-    let min_mass = call.options.model().require_labels()?;
+    let min_mass = call.options.reward().require_labels()?;
     if let Some(parameter) = call.text_parameter {
         let message = "not supported with label_token_ids, because it could change or cut the question: prepare the \
                        text in the client";
@@ -79,7 +79,7 @@ pub(super) async fn read_labels<R: Serialize>(
         headers.extend(warning.parse().ok().map(|warning| (WARNING_HEADER, warning)));
     }
 
-    let mut scores = request.result(options.model(), conversations, headers);
+    let mut scores = request.result(options.reward(), conversations, headers);
     Ok((mem::take(&mut scores.headers), Json(respond(scores))).into_response())
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conversation::{Guesses, ItemError, ItemErrorKind, Unread};
-use dispatch::ComputedScore;
+use dispatch::{ComputedScore, Version};
 use judge::Verdict;
 use prompt::Encoded;
 use proto::v1;
@@ -32,6 +32,8 @@ pub(super) struct RawAnswers {
     pub(super) answers: Vec<Vec<Answer>>,
     /// The outlines of the conversations, in the places of their answers. A refused input has none.
     pub(super) outlines: Vec<Vec<Outline>>,
+    /// The weights with which each model has scored; None if one has no score.
+    pub(super) weights: Option<Vec<Version>>,
     pub(super) times: StageTimes,
 }
 

@@ -3,12 +3,12 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{iter, slice};
 
 use conversation::{Guesses, Unread};
-use dispatch::{AdmissionError, Item, ScoringFailure, ScoringOutcome, ScoringRequest};
+use dispatch::{AdmissionError, Item, ScoringFailure, ScoringOutcome, ScoringRequest, Version};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, TryFutureExt as _};
 use prompt::{Normalization, Steps};
@@ -24,10 +24,12 @@ use super::answer::{Answer, CallAnswers, RawAnswers, StageTimes};
 use super::caller::Caller;
 use super::combine::{combine, of_part};
 use super::draft::{Draft, weights_of};
-use super::input::ScoreInput;
+use super::input::{RewardMember, ScoreInput};
 use super::lane::CallLane;
 use super::model::Model;
-use super::options::{CallOptions, steps_need_scores};
+use super::model_options::{ModelOptions, steps_need_scores};
+use super::named_reward::Scoring;
+use super::options::CallOptions;
 use super::readout::check_offered;
 use super::substitute::substitute;
 use super::watch::AnsweredCall;
@@ -60,18 +62,20 @@ impl ScoringService {
         inputs: Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<CallAnswers, Problem> {
-        let model = &options.model;
-        if !model.has_generation(options.min_generation) {
+        let reward = &options.reward;
+        if let Some(model) = reward.single()
+            && !model.backend.has_generation(options.min_generation)
+        {
             // later rows may not need these weights
             lane.release_turn();
-            model.wait_for_generation(options.min_generation, caller.deadline).await?;
+            model.backend.wait_for_generation(options.min_generation, caller.deadline).await?;
         }
 
         let request = &*caller.request_id;
         tracing::debug!(
             request,
             tenant = caller.tenant.as_str(),
-            model = model.name,
+            model = reward.name,
             items = inputs.len(),
             "call received"
         );
@@ -90,33 +94,33 @@ impl ScoringService {
         inputs: Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<CallAnswers, Problem> {
-        let model = &options.model;
+        let reward = &options.reward;
         self.check_call(caller, options, &inputs)?;
-        let _memory = self.reserve_answers(&self.patient_caller(caller, model), options, &inputs, lane).await?;
+        let _memory =
+            self.reserve_answers(&self.patient_caller(caller, reward.models()), options, &inputs, lane).await?;
 
-        let owner = self.owner(caller, &model.name);
+        let owner = self.owner(caller, &reward.name);
         metrics::count_items(&owner, inputs.len() as u64);
 
-        let mut raw = if options.parts.is_empty() {
-            self.score_and_charge(caller, options, &inputs, lane).await?
-        } else {
+        let mut raw = match options.single() {
+            Some(model) => self.score_and_charge(caller, model, &inputs, lane).await?,
             // boxed, so that a call to one model does not carry its state
-            Box::pin(self.score_parts(caller, options, &inputs, lane)).await?
+            None => Box::pin(self.score_parts(caller, options, &inputs, lane)).await?,
         };
         metrics::count_substituted(&owner, substitute(options, &inputs, &mut raw.answers));
 
         // statistics and metrics get the raw scores
-        let run = self.runs.run(&caller.tenant, &model.name);
+        let run = self.runs.run(&caller.tenant, &reward.name);
         let call = AnsweredCall { runs: &self.runs, run: &run, caller, options, inputs: &inputs, raw: &raw };
-        call.record(&owner, self.check_queues.get(&model.name));
+        call.record(&owner, self.check_queues.get(&reward.name));
         let RawAnswers { mut answers, times, .. } = raw;
         record_metrics(&owner, &answers, times);
         record_readings(&owner, &answers);
-        if let Some(normalization) = &options.normalization {
+        if let Some(ModelOptions { normalization: Some(normalization), .. }) = options.single() {
             normalize(&mut answers, normalization, options.missing);
         }
 
-        let mut warnings = model.stale_calibrations();
+        let mut warnings = reward.stale_calibrations();
         let generation =
             answers.iter().flatten().find_map(|answer| Some(answer.result.as_ref().ok()?.stamp.generation));
         warnings.extend(self.runs.alarms.of_call(&run, generation));
@@ -131,19 +135,22 @@ impl ScoringService {
         inputs: &[ScoreInput],
         lane: &CallLane,
     ) -> Result<RawAnswers, Problem> {
-        let combination = options.model.reward.combination.as_ref().ok_or_else(Problem::internal)?;
+        let Scoring::Parts { combination, .. } = &options.reward.scoring else { return Err(Problem::internal()) };
         let inputs: Vec<_> = inputs.iter().map(|input| options.for_parts(input)).collect();
 
         let mut calls = FuturesUnordered::new();
-        for (index, (part, lane)) in iter::zip(&options.parts, lane.split(options.parts.len())).enumerate() {
-            let inputs = inputs.iter().map(|input| input.for_member(&part.model.name)).collect();
-            calls.push(async move { (index, self.score_and_charge(caller, part, &inputs, &lane).await) });
+        for (index, (part, lane)) in combination.model_parts().zip(lane.split(options.models.len())).enumerate() {
+            let inputs = inputs.iter().map(|input| input.for_member(RewardMember::Part(index))).collect();
+            calls.push(async move {
+                let answers = self.score_and_charge(caller, &options.models[index], &inputs, &lane).await;
+                (index, answers.map_err(|problem| of_part(part, problem)))
+            });
         }
 
         // the first part that is refused cancels the others
         let mut parts = BTreeMap::new();
-        while let Some((index, result)) = calls.next().await {
-            parts.insert(index, result.map_err(|problem| of_part(&options.model.parts[index].definition, problem))?);
+        while let Some((index, answers)) = calls.next().await {
+            parts.insert(index, answers?);
         }
         Ok(combine(options, combination, &inputs, parts.into_values().collect()))
     }
@@ -152,32 +159,33 @@ impl ScoringService {
     async fn score_and_charge(
         &self,
         caller: &Caller,
-        options: &CallOptions,
+        options: &ModelOptions,
         inputs: &Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<RawAnswers, Problem> {
         let model = &options.model;
         let max_outage = caller.deadline - caller.received;
-        let patient = self.patient_caller(caller, model);
+        let patient = self.patient_caller(caller, slice::from_ref(model));
         let waits_for_steps = patient.deadline > caller.deadline;
         let (mut draft, mut times) = tokio::select! {
             biased;
             result = self.score_with_one_version(&patient, options, inputs, lane) => result?,
-            Some(problem) = model.wait_for_outage(max_outage), if waits_for_steps => return Err(problem),
+            Some(problem) = model.backend.wait_for_outage(max_outage), if waits_for_steps => return Err(problem),
         };
         self.check_pins(caller, options, &draft)?;
         times.total = caller.received.elapsed();
 
         // each question of a judge is charged like a conversation
         self.record_usage(caller, model, &draft.answers);
+        let weights = version_of(&draft.answers).map(|version| vec![version]);
         draft.combine(options.scorer());
-        Ok(RawAnswers { answers: draft.answers, outlines: draft.outlines, times })
+        Ok(RawAnswers { answers: draft.answers, outlines: draft.outlines, weights, times })
     }
 
     /// A step with weights from disk outlasts the timeouts that nobody has chosen, so they only limit an outage.
-    fn patient_caller<'a>(&self, caller: &'a Caller, model: &Model) -> Cow<'a, Caller> {
+    fn patient_caller<'a>(&self, caller: &'a Caller, models: &[Arc<Model>]) -> Cow<'a, Caller> {
         let is_chosen = caller.has_chosen_timeout || self.has_chosen_timeout;
-        if !is_chosen && model.scoring_models().iter().any(|model| model.runner.has_long_steps()) {
+        if !is_chosen && models.iter().any(|model| model.backend.runner.has_long_steps()) {
             return Cow::Owned(caller.without_deadline());
         }
         Cow::Borrowed(caller)
@@ -186,7 +194,7 @@ impl ScoringService {
     pub(super) async fn score_with_one_version(
         &self,
         caller: &Caller,
-        options: &CallOptions,
+        options: &ModelOptions,
         inputs: &Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<(Draft, StageTimes), Problem> {
@@ -202,26 +210,26 @@ impl ScoringService {
 
     /// Checks that the caller's key permits the call, and that the replicas offer what it asks for.
     fn check_call(&self, caller: &Caller, options: &CallOptions, inputs: &[ScoreInput]) -> Result<(), Problem> {
-        let model = &options.model;
-        if model.reward.kind.is_member() || !options.parts.is_empty() {
-            self.accounts.authorize(caller.key.as_ref(), &model.name, None)?;
+        let reward = &options.reward;
+        if reward.first_model().charged_name() != reward.name {
+            self.accounts.authorize(caller.key.as_ref(), &reward.name, None)?;
         }
-        if options.parts.is_empty() {
-            return self.check_model(caller, options, inputs);
-        }
-        for (options, part) in iter::zip(&options.parts, &model.parts) {
-            self.check_model(caller, options, inputs).map_err(|problem| of_part(&part.definition, problem))?;
+        let Scoring::Parts { combination, .. } = &reward.scoring else {
+            return self.check_model(caller, &options.models[0], inputs);
+        };
+        for (part, options) in combination.model_parts().zip(&options.models) {
+            self.check_model(caller, options, inputs).map_err(|problem| of_part(part, problem))?;
         }
         Ok(())
     }
 
-    fn check_model(&self, caller: &Caller, options: &CallOptions, inputs: &[ScoreInput]) -> Result<(), Problem> {
+    fn check_model(&self, caller: &Caller, options: &ModelOptions, inputs: &[ScoreInput]) -> Result<(), Problem> {
         let model = &options.model;
         if let (Some(_), Some(authenticated)) = (options.generation, &caller.key) {
-            authenticated.key.check_manages(&model.base)?;
+            authenticated.key.check_manages(&model.backend.name)?;
         }
 
-        let serving = model.runner.serving();
+        let serving = model.backend.runner.serving();
         let version = model.checked_version(&serving)?;
         let weights = version.as_ref().map(|version| ServedWeights {
             generation: version.generation,
@@ -238,7 +246,7 @@ impl ScoringService {
     }
 
     /// Checks the weights again, because the replicas may have changed since the call was checked.
-    fn check_pins(&self, caller: &Caller, options: &CallOptions, draft: &Draft) -> Result<(), Problem> {
+    fn check_pins(&self, caller: &Caller, options: &ModelOptions, draft: &Draft) -> Result<(), Problem> {
         let Some(key) = &caller.key else { return Ok(()) };
         for score in draft.answers.iter().flatten().flat_map(|answer| &answer.result) {
             self.accounts.check_pin(key, options.model.charged_name(), weights_of(score))?;
@@ -251,7 +259,7 @@ impl ScoringService {
     async fn score_once(
         &self,
         caller: &Caller,
-        options: &CallOptions,
+        options: &ModelOptions,
         inputs: Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<(Draft, StageTimes), Problem> {
@@ -259,7 +267,7 @@ impl ScoringService {
         let mut draft = self.encode_inputs(caller, options, inputs, lane.id).await?;
         metrics::record_stage(&model.name, RequestStage::Tokenize, caller.received.elapsed());
         let (hits, misses) = model.encoder.cache_hits_and_misses();
-        metrics::set_prompt_cache(&model.base, hits, misses);
+        metrics::set_prompt_cache(&model.backend.name, hits, misses);
 
         // earlier rows may be waiting for the limits of the key, which does not count against a default timeout
         let wait_start = Instant::now();
@@ -274,7 +282,7 @@ impl ScoringService {
             if !uncached.is_empty() {
                 let (items, places): (Vec<_>, Vec<_>) =
                     uncached.into_iter().map(|work| (work.item, work.places)).unzip();
-                let sampled = if options.is_sampled() { model.sampler.choose(&items) } else { None };
+                let sampled = if options.is_sampled() { model.backend.sampler.choose(&items) } else { None };
 
                 match self.compute(caller, options, items, lane).await {
                     Ok(ComputedWork { until_admitted, charge, outcomes }) => {
@@ -284,8 +292,11 @@ impl ScoringService {
                         times.until_admitted = until_admitted;
                         times.in_queue = outcomes.iter().map(|outcome| outcome.queued).max().unwrap_or_default();
 
-                        let outage =
-                            if outcomes.iter().any(may_be_outage) { model.explain_outage().await } else { None };
+                        let outage = if outcomes.iter().any(may_be_outage) {
+                            model.backend.explain_outage().await
+                        } else {
+                            None
+                        };
                         charge.settle(draft.fill_from_outcomes(caller, outcomes, places, outage.as_deref()));
                     }
                     // keep the answers of the first round
@@ -304,7 +315,7 @@ impl ScoringService {
     async fn compute(
         &self,
         caller: &Caller,
-        options: &CallOptions,
+        options: &ModelOptions,
         items: Vec<Item>,
         lane: &CallLane,
     ) -> Result<ComputedWork, Problem> {
@@ -315,7 +326,7 @@ impl ScoringService {
         let charge = self.accounts.reserve(caller.key.as_ref(), cost, wait_until).await?;
         let deadline = caller.deadline_after(wait_start.elapsed());
 
-        let runner = &options.model.runner;
+        let runner = &options.model.backend.runner;
         let request = ScoringRequest {
             id: runner.new_id(),
             tenant: caller.tenant.clone(),
@@ -334,7 +345,7 @@ impl ScoringService {
         let submit = |request: ScoringRequest| {
             tracing::debug!(
                 request = &*caller.request_id,
-                model = options.model.base,
+                model = options.model.backend.name,
                 work = request.id.0,
                 tokens = cost.tokens,
                 "work submitted"
@@ -343,7 +354,7 @@ impl ScoringService {
             lane.release_turn();
             outcomes.inspect_err(|error| {
                 if let RequestError::Refused(AdmissionError::Full { retry_after, .. }) = error {
-                    let model = Some(options.model.base.as_str());
+                    let model = Some(options.model.backend.name.as_str());
                     self.accounts.waits.hold(caller.tenant.as_str(), model, v1::WaitReason::QueueFull, *retry_after);
                 }
             })
@@ -386,6 +397,12 @@ impl ScoringService {
         let usage = RequestUsage { scored: &scored, failed: failed as u64 };
         self.accounts.record(&caller.tenant, caller.key.as_ref(), &run, usage);
     }
+}
+
+/// Returns the version of the weights behind these answers, which all have the same; None if none has a score.
+fn version_of(answers: &[Vec<Answer>]) -> Option<Version> {
+    let score = answers.iter().flatten().find_map(|answer| answer.result.as_ref().ok())?;
+    Some(Version { generation: score.stamp.generation, fingerprint: Arc::clone(&score.fingerprint) })
 }
 
 /// Counts the conversations that were computed, were cached, or have failed with each code.

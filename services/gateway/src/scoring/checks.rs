@@ -12,9 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::ScoringService;
 use super::answer::Answer;
+use super::backend::Backend;
 use super::check_queue::CheckJob;
-use super::model::{Model, ModelCheck};
-use super::options::CallOptions;
+use super::input::RewardMember;
+use super::model::Model;
+use super::model_options::ModelOptions;
 use super::sample_row::CheckScores;
 use super::watch::AnsweredCall;
 use crate::problem::Problem;
@@ -39,9 +41,11 @@ impl ScoringService {
             let group = Vec::from_iter(0..inputs.len());
 
             let mut all_scores = Vec::new();
-            for check in options.model.checks.iter().filter(|check| job.draw < check.definition.share) {
+            for (index, check) in
+                options.reward.checks.iter().enumerate().filter(|(_, check)| job.draw < check.definition.share)
+            {
                 let name = &check.definition.name;
-                let scores = match self.score_check(&job, check).await {
+                let scores = match self.score_check(&job, index).await {
                     Ok(answers) => CheckScores { name, problem: first_problem(&answers, &check.model), answers },
                     Err(problem) => CheckScores { name, problem, answers: Vec::new() },
                 };
@@ -53,28 +57,29 @@ impl ScoringService {
     }
 
     /// Returns the answers of a check, or the reason why it has none.
-    async fn score_check(&self, job: &CheckJob, check: &ModelCheck) -> Result<Vec<Vec<Answer>>, String> {
+    async fn score_check(&self, job: &CheckJob, index: usize) -> Result<Vec<Vec<Answer>>, String> {
+        let check = &job.options.reward.checks[index];
         let model = &check.model;
-        if self.accounts.authorize(job.caller.key.as_ref(), &model.base, None).is_err() {
-            return Err(format!("the key may not use the model {}", model.base));
+        let backend = &model.backend;
+        if self.accounts.authorize(job.caller.key.as_ref(), &backend.name, None).is_err() {
+            return Err(format!("the key may not use the model {}", backend.name));
         }
-        if model.runner.serving().ready == 0 {
-            return Err(format!("no replica of {} is ready", model.base));
+        if backend.runner.serving().ready == 0 {
+            return Err(format!("no replica of {} is ready", backend.name));
         }
         let waited = Duration::try_from_secs_f64(self.runs.statistics.now() - job.time).unwrap_or_default();
-        if waited > MAX_WAIT || timeout(MAX_WAIT - waited, self.wait_until_idle(model)).await.is_err() {
+        if waited > MAX_WAIT || timeout(MAX_WAIT - waited, self.wait_until_idle(backend)).await.is_err() {
             return Err(format!(
                 "the devices of {} are busy: lower the share, or give it replicas of its own",
-                model.base
+                backend.name
             ));
         }
 
-        let reward = model.reward.complete(&job.options.as_reward_options());
-        let options =
-            CallOptions::new(Arc::clone(model), &reward, ReadoutKind::Score).map_err(|problem| problem.to_string())?;
-        let inputs = job.inputs.iter().map(|input| match input.for_member(&model.name) {
+        let options = ModelOptions::new(model, &job.options.as_reward_options(), ReadoutKind::Score)
+            .map_err(|problem| problem.to_string())?;
+        let inputs = job.inputs.iter().map(|input| match input.for_member(RewardMember::Check(index)) {
             input if check.has_same_tokens => input,
-            input => input.to_messages(options.messages().reading(), "the check has another tokenizer"),
+            input => input.to_messages(options.encoding.messages.reading(), "the check has another tokenizer"),
         });
 
         let caller = job.caller.for_check(self.default_timeout);
@@ -86,16 +91,16 @@ impl ScoringService {
     }
 
     /// Waits until this gateway has no work for a model, nor for others in the same processes.
-    async fn wait_until_idle(&self, model: &Model) {
-        let replicas = model.runner.watcher().observe().await.unwrap_or_default().replicas;
-        let own = replicas.iter().filter(|replica| replica.model == model.base);
+    async fn wait_until_idle(&self, backend: &Backend) {
+        let replicas = backend.runner.watcher().observe().await.unwrap_or_default().replicas;
+        let own = replicas.iter().filter(|replica| replica.model == backend.name);
         let addresses: BTreeSet<_> = own.map(|replica| &replica.address).collect();
         let beside = replicas.iter().filter(|replica| addresses.contains(&replica.address));
-        let names: BTreeSet<_> = beside.map(|replica| &replica.model).chain([&model.base]).collect();
+        let names: BTreeSet<_> = beside.map(|replica| &replica.model).chain([&backend.name]).collect();
 
         'poll: loop {
-            for name in &names {
-                if let Some(other) = self.models.get(*name)
+            for other in self.backends() {
+                if names.contains(&other.name)
                     && other.runner.watcher().observe().await.is_some_and(|observed| observed.stats.conversations > 0)
                 {
                     sleep(POLL_INTERVAL).await;

@@ -12,7 +12,7 @@ use reward::{Combination, RewardPart, ScoreSource};
 use super::answer::{Answer, RawAnswers};
 use super::input::ScoreInput;
 use super::options::CallOptions;
-use super::substitute::is_covered;
+use super::substitute::is_covered_for_model;
 use crate::problem::Problem;
 
 /// One conversation of a call.
@@ -39,9 +39,8 @@ pub(super) fn combine(
     inputs: &[ScoreInput],
     mut parts: Vec<RawAnswers>,
 ) -> RawAnswers {
-    // the scores of a part in one call are of one version
-    let versions: Option<Vec<_>> = parts.iter().map(version_of).collect();
-    let version = options.model.combined_version(&versions.unwrap_or_default());
+    let weights: Option<Vec<_>> = parts.iter_mut().map(|part| part.weights.take()?.pop()).collect();
+    let version = options.reward.version_with(weights.as_deref().unwrap_or_default());
     let format = options.messages().reading().format;
 
     let mut combined = Vec::with_capacity(inputs.len());
@@ -57,12 +56,7 @@ pub(super) fn combine(
 
     let times = parts.iter().map(|part| part.times).max_by_key(|times| times.total).unwrap_or_default();
     let outlines = parts.first_mut().map(|part| mem::take(&mut part.outlines)).unwrap_or_default();
-    RawAnswers { answers: combined, outlines, times }
-}
-
-fn version_of(part: &RawAnswers) -> Option<Version> {
-    let score = part.answers.iter().flatten().find_map(|answer| answer.result.as_ref().ok())?;
-    Some(Version { generation: score.stamp.generation, fingerprint: Arc::clone(&score.fingerprint) })
+    RawAnswers { answers: combined, outlines, weights, times }
 }
 
 /// Names the part in its problem.
@@ -84,8 +78,7 @@ impl ScoredParts<'_> {
 
         let mut part_scores = Vec::with_capacity(combination.parts.len());
         let mut failures = Vec::new();
-        for part in &combination.parts {
-            let result = self.score_of(&part.source);
+        for (part, result) in combination.parts.iter().zip(self.scores(combination)) {
             part_scores.push(v1::PartScore { name: part.name.clone(), score: result.as_ref().ok().copied() });
             if let Err(failure) = result {
                 failures.push(PartFailure { problem: of_part(part, failure.problem), ..failure });
@@ -122,26 +115,31 @@ impl ScoredParts<'_> {
         }
     }
 
-    fn score_of(&self, source: &ScoreSource) -> Result<f32, PartFailure> {
+    /// Returns the score of the model with this index.
+    fn model_score(&self, index: usize) -> Result<f32, PartFailure> {
+        let answer = self.answers[index];
+        match &answer.result {
+            Ok(score) => Ok(score.outputs.score),
+            Err(problem) => {
+                let is_covered = is_covered_for_model(&self.options.models[index], self.input, answer);
+                Err(PartFailure { problem: problem.clone(), is_covered })
+            }
+        }
+    }
+
+    /// Returns the score of each part.
+    fn scores(&self, combination: &Combination) -> impl Iterator<Item = Result<f32, PartFailure>> {
         let uncovered = |problem| PartFailure { problem, is_covered: false };
-        match source {
+        let mut model_scores = (0..self.answers.len()).map(|index| self.model_score(index));
+        combination.parts.iter().map(move |part| match &part.source {
             ScoreSource::Length(penalty) => {
                 self.characters.map(|count| penalty.score(count)).ok_or_else(|| uncovered(Problem::internal()))
             }
             ScoreSource::Column(column) => {
                 self.input.number(column, self.conversation).ok_or_else(|| uncovered(missing_number(column)))
             }
-            ScoreSource::Model(name) => {
-                let found = self.options.parts.iter().zip(&self.answers).find(|(part, _)| part.model.name == *name);
-                let (part, answer) = found.ok_or_else(|| uncovered(Problem::internal()))?;
-                match &answer.result {
-                    Ok(score) => Ok(score.outputs.score),
-                    Err(problem) => {
-                        Err(PartFailure { problem: problem.clone(), is_covered: is_covered(part, self.input, answer) })
-                    }
-                }
-            }
-        }
+            ScoreSource::Model => model_scores.next().unwrap_or_else(|| Err(uncovered(Problem::internal()))),
+        })
     }
 
     fn to_score(&self, reward: f32, version: &Version) -> Result<ComputedScore, Problem> {

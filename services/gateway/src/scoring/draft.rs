@@ -185,7 +185,7 @@ impl Draft {
     /// Fills in the reason why the conversations at these places were not computed.
     pub(super) async fn fill_with_problem(&mut self, model: &Model, places: &[Vec<AnswerPlace>], problem: Problem) {
         let problem = if problem.code == Code::DeadlineExceeded {
-            Problem::from_failure(&ScoringFailure::DeadlineExceeded, model.explain_outage().await.as_deref())
+            Problem::from_failure(&ScoringFailure::DeadlineExceeded, model.backend.explain_outage().await.as_deref())
         } else {
             problem
         };

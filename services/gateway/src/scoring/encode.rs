@@ -15,7 +15,7 @@ use super::caller::Caller;
 use super::conversion::Conversion;
 use super::draft::Draft;
 use super::input::ScoreInput;
-use super::options::CallOptions;
+use super::model_options::ModelOptions;
 use super::scorer::EncodedInput;
 use super::size::{InputSize, ResultMeter, too_large};
 use super::substitute::mark_faults_of_responses;
@@ -25,7 +25,7 @@ use crate::tokenizers::IsWanted;
 
 /// Turns the inputs of a call into work.
 struct InputEncoder {
-    options: CallOptions,
+    options: ModelOptions,
     /// The tenant whose score cache is used; None if the call does not use the cache.
     cache_tenant: Option<TenantId>,
     /// The tokens that the inputs so far will take in the model's queue.
@@ -39,7 +39,7 @@ impl ScoringService {
     pub(super) async fn encode_inputs(
         &self,
         caller: &Caller,
-        options: &CallOptions,
+        options: &ModelOptions,
         inputs: Arc<[ScoreInput]>,
         lane: LaneId,
     ) -> Result<Draft, Problem> {
@@ -80,7 +80,7 @@ impl Conversion for InputEncoder {
         let mut encoded = self.options.scorer().encode(&context, input)?;
         mark_faults_of_responses(&self.options, input, &mut encoded.answers, is_wanted);
 
-        let step_tokens = self.options.model.runner.step_tokens();
+        let step_tokens = self.options.model.backend.runner.step_tokens();
         let tokens = encoded.work.iter().map(|work| work.item.queue_tokens(step_tokens)).sum();
         self.check_queue_holds(tokens).map_err(|reason| too_large(&reason))?;
         self.queue_tokens.fetch_add(tokens, Ordering::Relaxed);
@@ -106,7 +106,7 @@ impl Conversion for InputEncoder {
 impl InputEncoder {
     /// Returns the reason why even an empty queue would refuse this many tokens.
     fn check_queue_holds(&self, tokens: u64) -> Result<(), String> {
-        let limit = self.options.model.max_call_tokens;
+        let limit = self.options.model.backend.max_call_tokens;
         if tokens <= limit {
             return Ok(());
         }

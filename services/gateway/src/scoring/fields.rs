@@ -1,30 +1,31 @@
 //! Reads what a row has beside its conversations: a rubric, the columns of judges, and numbers. Every entrance asks a
 //! reward's [`FieldReader`], so a row is read once for all its parts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use conversation::{ItemError, ModelNeeds, RubricLines};
+use conversation::{ItemError, RubricLines};
 use judge::Rubric;
-use reward::{Reward, ScoreSource, read_numbers};
+use reward::{Combination, Reward, ScoreSource, read_numbers};
 use serde_json::Value;
 
 use super::input::{MemberFields, ScoreInput};
+use super::model::Model;
 use super::scorer::Scorer;
+use crate::row_rules::RowRules;
 
 /// The fields that a reward reads.
-#[derive(Clone)]
 pub(crate) struct FieldReader {
+    pub(crate) rules: RowRules,
     /// The scorer that answers for a row's rubric: the reward's own, or that of a part.
-    pub(crate) main: Scorer,
-    members: Vec<MemberReader>,
-    has_comparing_part: bool,
+    main: RubricReader,
+    parts: Vec<RubricReader>,
+    checks: Vec<RubricReader>,
     pub(crate) number_columns: Vec<String>,
 }
 
-/// The model of a part or of a check.
-#[derive(Clone)]
-struct MemberReader {
-    name: Arc<str>,
+/// Reads the rubric and the columns for one model.
+struct RubricReader {
     scorer: Scorer,
     gets_row_rubric: bool,
 }
@@ -41,68 +42,53 @@ pub(crate) struct RowFields {
 
 impl FieldReader {
     /// Creates the reader of a reward with one model.
-    pub(crate) fn new(main: Scorer) -> Self {
-        Self { main, members: Vec::new(), has_comparing_part: false, number_columns: Vec::new() }
+    pub(super) fn of_model(model: &Model) -> Self {
+        let main = RubricReader { scorer: model.scorer.clone(), gets_row_rubric: true };
+        Self::new(RowRules::of_model(model.reading()), main)
     }
 
-    /// Creates the reader of a reward with parts. A row's rubric is for the judges without criteria, or else for all.
-    pub(super) fn for_parts(parts: &[(&str, &Scorer)]) -> Self {
-        let is_needed = parts.iter().any(|(_, scorer)| scorer.needs_rubric());
-        let mut reader = Self::new(Scorer::Head);
-        for &(name, scorer) in parts {
-            let gets_row_rubric = if is_needed { scorer.needs_rubric() } else { scorer.reads_rubrics() };
-            if gets_row_rubric && !reader.main.reads_rubrics() {
-                reader.main = scorer.clone();
-            }
-            reader.has_comparing_part |= scorer.compares_responses(None);
-            reader.members.push(MemberReader { name: name.into(), scorer: scorer.clone(), gets_row_rubric });
-        }
-        reader
+    /// Creates the reader of a reward with parts.
+    pub(super) fn of_parts(rules: RowRules, combination: &Combination, models: &[Arc<Model>]) -> Self {
+        let parts = models.iter().map(|model| RubricReader::of_part(model, &rules)).collect();
+        let scorer = rules.rubric_judge.clone().map_or(Scorer::Head, Scorer::Judge);
+        let reader = Self::new(rules, RubricReader { scorer, gets_row_rubric: true });
+        Self { parts, ..reader }.with_numbers(combination.parts.iter().map(|part| &part.source))
     }
 
-    /// Adds the model of a check, which never changes how the reward reads a row.
-    pub(super) fn add_check(&mut self, name: &str, scorer: &Scorer) {
-        self.members.push(MemberReader {
-            name: name.into(),
-            scorer: scorer.clone(),
-            gets_row_rubric: scorer.needs_rubric(),
-        });
+    /// Creates the reader of a reward model.
+    #[cfg(test)]
+    pub(crate) fn of_head() -> Self {
+        Self::new(RowRules::default(), RubricReader { scorer: Scorer::Head, gets_row_rubric: true })
     }
 
-    /// Adds the columns with the numbers of a reward.
-    pub(super) fn with_numbers(mut self, reward: &Reward) -> Self {
-        for source in reward.sources() {
-            if let ScoreSource::Column(column) = source
-                && !self.number_columns.contains(column)
-            {
-                self.number_columns.push(column.clone());
+    fn new(rules: RowRules, main: RubricReader) -> Self {
+        Self { rules, main, parts: Vec::new(), checks: Vec::new(), number_columns: Vec::new() }
+    }
+
+    /// Adds the checks of a reward, which never change how it reads a row.
+    pub(super) fn with_checks<'a>(self, reward: &Reward, models: impl Iterator<Item = &'a Model>) -> Self {
+        let checks = models.map(RubricReader::of_check).collect();
+        Self { checks, ..self }.with_numbers(reward.checks.iter().map(|check| &check.source))
+    }
+
+    fn with_numbers<'a>(mut self, sources: impl Iterator<Item = &'a ScoreSource>) -> Self {
+        for column in sources.filter_map(ScoreSource::column).map(str::to_owned) {
+            if !self.number_columns.contains(&column) {
+                self.number_columns.push(column);
             }
         }
         self
     }
 
-    /// Returns the facts that decide how conversations are read.
-    pub(crate) fn needs(&self, lines: Option<RubricLines>) -> ModelNeeds {
-        let needs = self.main.needs(lines);
-        match needs {
-            _ if !self.has_comparing_part => needs,
-            ModelNeeds::Rubric(_) => ModelNeeds::Rubric(Arc::new(|_| true)),
-            ModelNeeds::Single | ModelNeeds::Group => ModelNeeds::Group,
-        }
-    }
-
-    /// Returns true if the reward of a response depends on the others of its group, unless the row has a rubric.
-    pub(crate) fn compares_responses(&self) -> bool {
-        self.main.compares_responses(None) || self.has_comparing_part
+    /// Returns the scorer that answers for a row's rubric.
+    pub(crate) fn scorer(&self) -> &Scorer {
+        &self.main.scorer
     }
 
     /// Returns the columns that the files of its judges name.
     pub(crate) fn columns(&self) -> Vec<String> {
-        let mut columns = self.main.columns();
-        columns.extend(self.members.iter().flat_map(|member| member.scorer.columns()));
-        columns.sort();
-        columns.dedup();
-        columns
+        let readers = self.parts.iter().chain(&self.checks).chain([&self.main]);
+        Vec::from_iter(readers.flat_map(|reader| reader.scorer.columns()).collect::<BTreeSet<_>>())
     }
 
     /// Reads the fields of a row. `is_valid` tells for each of its conversations if an input has it.
@@ -113,22 +99,38 @@ impl FieldReader {
         is_valid: impl ExactSizeIterator<Item = bool> + Clone,
         column: impl Fn(&str) -> Option<Value>,
     ) -> Result<RowFields, ItemError> {
-        let rubric = self.main.read_rubric(rubric_json, lines, &column)?;
-        if self.members.is_empty() && self.number_columns.is_empty() {
+        let read_rubric = |reader: &RubricReader| {
+            reader.scorer.read_rubric(if reader.gets_row_rubric { rubric_json } else { "" }, lines, &column)
+        };
+        let rubric = read_rubric(&self.main)?;
+        if self.parts.is_empty() && self.checks.is_empty() && self.number_columns.is_empty() {
             return Ok(RowFields { rubric, ..RowFields::default() });
         }
 
-        let mut fields = MemberFields::default();
-        for member in self.members.iter().filter(|member| member.scorer.reads_rubrics()) {
-            let json = if member.gets_row_rubric { rubric_json } else { "" };
-            fields.rubrics.push((Arc::clone(&member.name), member.scorer.read_rubric(json, lines, &column)));
-        }
+        let mut fields = MemberFields {
+            part_rubrics: self.parts.iter().map(read_rubric).collect(),
+            check_rubrics: self.checks.iter().map(read_rubric).collect(),
+            numbers: Vec::new(),
+        };
         for name in &self.number_columns {
             let all = read_numbers(column(name).as_ref(), is_valid.len()).into_iter().zip(is_valid.clone());
             let valid = all.filter(|(_, is_valid)| *is_valid).map(|(number, _)| number);
             fields.numbers.push((name.clone(), valid.collect()));
         }
         Ok(RowFields { rubric, members: Some(Arc::new(fields)), taken_conversations: 0 })
+    }
+}
+
+// === impl RubricReader ===
+
+impl RubricReader {
+    fn of_part(model: &Model, rules: &RowRules) -> Self {
+        let gets_row_rubric = model.scorer.judge().is_some_and(|judge| rules.gives_rubric_to(judge));
+        Self { scorer: model.scorer.clone(), gets_row_rubric }
+    }
+
+    fn of_check(model: &Model) -> Self {
+        Self { scorer: model.scorer.clone(), gets_row_rubric: model.scorer.needs_rubric() }
     }
 }
 

@@ -36,12 +36,18 @@ pub(crate) struct ScoreInput {
 }
 
 /// The fields of a row that the parts of a reward read.
-#[derive(Default)]
 pub(super) struct MemberFields {
-    /// The rubric of each judge, by the name of its model.
-    pub(super) rubrics: Vec<(Arc<str>, MemberRubric)>,
+    pub(super) part_rubrics: Vec<MemberRubric>,
+    pub(super) check_rubrics: Vec<MemberRubric>,
     /// The numbers in each column, one for each valid conversation.
     pub(super) numbers: Vec<(String, Vec<Option<f32>>)>,
+}
+
+/// The model of a part or of a check, by its index among the reward's models of that kind.
+#[derive(Clone, Copy)]
+pub(super) enum RewardMember {
+    Part(usize),
+    Check(usize),
 }
 
 type MemberRubric = Result<Option<Arc<Rubric>>, ItemError>;
@@ -94,18 +100,20 @@ impl ScoreInput {
     }
 
     /// Returns it as the model of a part or of a check gets it.
-    pub(super) fn for_member(&self, model: &str) -> Self {
-        match self.member_rubric(model) {
+    pub(super) fn for_member(&self, member: RewardMember) -> Self {
+        match self.member_rubric(member) {
             Ok(rubric) => Self { rubric: rubric.cloned(), members: None, steps: Steps::None, ..self.clone() },
             Err(error) => Self::new(self.conversations, Err(error.clone())),
         }
     }
 
-    pub(super) fn member_rubric(&self, model: &str) -> Result<Option<&Arc<Rubric>>, &ItemError> {
-        match self.members.iter().flat_map(|fields| &fields.rubrics).find(|(name, _)| **name == *model) {
-            Some((_, rubric)) => rubric.as_ref().map(Option::as_ref),
-            None => Ok(None),
-        }
+    pub(super) fn member_rubric(&self, member: RewardMember) -> Result<Option<&Arc<Rubric>>, &ItemError> {
+        let Some(fields) = &self.members else { return Ok(None) };
+        let rubric = match member {
+            RewardMember::Part(index) => &fields.part_rubrics[index],
+            RewardMember::Check(index) => &fields.check_rubrics[index],
+        };
+        rubric.as_ref().map(Option::as_ref)
     }
 
     /// Returns the number that the caller has sent for one of its conversations.

@@ -15,8 +15,9 @@
 //! | module | job |
 //! |---|---|
 //! | `call` | the steps above, in order; start here |
-//! | `caller`, `options`, `input`, `answer` | the arguments and the result of a call |
-//! | `model` | a model or an adapter, and its served version |
+//! | `caller`, `options`, `model_options`, `input`, `answer` | the arguments and the result of a call |
+//! | `named_reward` | anything that a call can name: one model, or parts with their rule |
+//! | `model`, `backend` | one way to score with a set of weights, and those weights |
 //! | `encode`, `readout` | token ids, and the positions at which they are read |
 //! | `conversion`, `size` | the way of all inputs to the tokenizer threads, and the limits on their size |
 //! | `reservation` | the memory of parsed JSON and of the answers |
@@ -32,6 +33,7 @@
 //! | `counter` | the metric of finished calls |
 
 mod answer;
+mod backend;
 mod cache;
 mod call;
 mod caller;
@@ -46,6 +48,8 @@ mod fields;
 mod input;
 mod lane;
 mod model;
+mod model_options;
+mod named_reward;
 mod options;
 mod readout;
 mod reservation;
@@ -72,6 +76,7 @@ use runtime::server::Ledger;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::answer::{Answer, CallAnswers, KeptCritique, StageTimes};
+pub(crate) use self::backend::Backend;
 use self::cache::ScoreCache;
 pub(crate) use self::caller::Caller;
 use self::check_queue::CheckQueue;
@@ -79,7 +84,8 @@ pub(crate) use self::counter::CallCounter;
 pub(crate) use self::fields::FieldReader;
 pub(crate) use self::input::ScoreInput;
 pub(crate) use self::lane::{CallLane, StreamLane};
-pub(crate) use self::model::{Model, ModelListing, SharedParts};
+pub(crate) use self::model::Model;
+pub(crate) use self::named_reward::{ModelListing, NamedReward, name_rewards};
 pub(crate) use self::options::CallOptions;
 pub(crate) use self::readout::check_offered;
 pub(crate) use self::scorer::{Scorer, TokenizedText};
@@ -97,8 +103,7 @@ use crate::waits::concerns;
 
 /// State that all calls share.
 pub(crate) struct ScoringService {
-    /// The models and their adapters, by name.
-    pub(crate) models: BTreeMap<String, Arc<Model>>,
+    pub(crate) rewards: BTreeMap<String, Arc<NamedReward>>,
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) runs: Arc<RunWatch>,
     /// The groups that wait for the checks of each reward that has a model for one.
@@ -136,16 +141,16 @@ const DEFAULT_MODEL: &str = "default";
 
 impl ScoringService {
     pub(crate) fn new(
-        models: BTreeMap<String, Arc<Model>>,
+        rewards: BTreeMap<String, Arc<NamedReward>>,
         tokenizers: Tokenizers,
         runs: Arc<RunWatch>,
         limits: &ServiceLimits,
         default_messages: MessageOptions,
     ) -> Self {
-        let checked = models.values().filter(|model| !model.checks.is_empty());
+        let checked = rewards.values().filter(|reward| !reward.checks.is_empty());
         Self {
-            check_queues: checked.map(|model| (model.name.clone(), CheckQueue::new())).collect(),
-            models,
+            check_queues: checked.map(|reward| (reward.name.clone(), CheckQueue::new())).collect(),
+            rewards,
             accounts: Arc::clone(&runs.accounts),
             runs,
             tokenizers,
@@ -184,9 +189,14 @@ impl ScoringService {
         result
     }
 
-    /// Returns the models that are neither adapters nor rewards of another.
-    pub(crate) fn bases(&self) -> impl Iterator<Item = &Arc<Model>> + Clone {
-        self.models.values().filter(|model| model.is_base())
+    /// Returns the rewards that have the name of their weights.
+    pub(crate) fn bases(&self) -> impl Iterator<Item = &Arc<NamedReward>> + Clone {
+        self.rewards.values().filter(|reward| reward.base().is_none())
+    }
+
+    /// Returns all sets of weights, by name.
+    pub(crate) fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> + Clone {
+        self.bases().map(|base| &base.first_model().backend)
     }
 
     /// Returns the main reason why calls with these headers wait, for each model and adapter that has one.
@@ -194,18 +204,18 @@ impl ScoringService {
         let Ok(account) = self.accounts.identify(headers) else { return Vec::new() };
         let waits = self.accounts.waits.list(|tenant| tenant == account.tenant.as_str());
 
-        let main_wait = |model: &Arc<Model>| {
+        let main_wait = |reward: &Arc<NamedReward>| {
             let wait =
-                waits.iter().find(|wait| model.scoring_models().iter().any(|part| concerns(wait, &part.base)))?;
-            Some(Wait { model: model.name.clone(), ..wait.clone() })
+                waits.iter().find(|wait| reward.models().iter().any(|model| concerns(wait, &model.backend.name)))?;
+            Some(Wait { model: reward.name.clone(), ..wait.clone() })
         };
-        self.models.values().filter_map(main_wait).collect()
+        self.rewards.values().filter_map(main_wait).collect()
     }
 
-    /// Looks up a model by its name, an alias or its path. An empty name and `default` stand for the only model or reward.
-    pub(crate) fn model(&self, name: &str) -> Result<Arc<Model>, Problem> {
-        if let Some(model) = self.find_model(name) {
-            return Ok(Arc::clone(model));
+    /// Looks up a reward by its name, an alias or its path. An empty name and `default` stand for the only model or reward.
+    pub(crate) fn reward(&self, name: &str) -> Result<Arc<NamedReward>, Problem> {
+        if let Some(reward) = self.find_reward(name) {
+            return Ok(Arc::clone(reward));
         }
         if !name.is_empty() && name != DEFAULT_MODEL {
             let name: String = name.chars().take(MAX_QUOTED_NAME_CHARS).collect();
@@ -213,45 +223,45 @@ impl ScoringService {
             return Err(Problem::new(ProblemCode::UnknownModel, message));
         }
 
-        self.default_model()
+        self.default_reward()
             .cloned()
             .ok_or_else(|| Problem::bad_request("model", format!("name one of {}", self.model_names())))
     }
 
-    /// Looks up the model whose weights a call manages. An empty name stands for the only one, whatever rewards it has.
-    pub(crate) fn managed_model(&self, name: &str) -> Result<Arc<Model>, Problem> {
-        let model = match only(self.bases()) {
+    /// Looks up the reward whose weights a call manages. An empty name stands for the only one, whatever rewards it has.
+    pub(crate) fn managed_reward(&self, name: &str) -> Result<Arc<NamedReward>, Problem> {
+        let reward = match only(self.bases()) {
             Some(base) if name.is_empty() => return Ok(Arc::clone(base)),
-            _ => self.model(name)?,
+            _ => self.reward(name)?,
         };
-        if model.parts.iter().any(|part| part.model.base != model.base) {
-            let bases: Vec<_> = model.parts.iter().map(|part| part.model.base.as_str()).collect();
-            let message = format!("{} has several models: name one of {}", model.name, bases.join(", "));
+        let bases: Vec<_> = reward.models().iter().map(|model| model.backend.name.as_str()).collect();
+        if bases.iter().any(|base| *base != bases[0]) {
+            let message = format!("{} has several models: name one of {}", reward.name, bases.join(", "));
             return Err(Problem::bad_request("model", message));
         }
-        Ok(model)
+        Ok(reward)
     }
 
-    /// Returns true for the model that answers the calls that name none.
-    pub(crate) fn is_default(&self, model: &Model) -> bool {
-        model.may_be_default && self.default_model().is_some()
+    /// Returns true for the reward that answers the calls that name none.
+    pub(crate) fn is_default(&self, reward: &NamedReward) -> bool {
+        reward.may_be_default() && self.default_reward().is_some()
     }
 
-    fn default_model(&self) -> Option<&Arc<Model>> {
-        only(self.models.values().filter(|model| model.may_be_default))
+    fn default_reward(&self) -> Option<&Arc<NamedReward>> {
+        only(self.rewards.values().filter(|reward| reward.may_be_default()))
     }
 
-    fn find_model(&self, name: &str) -> Option<&Arc<Model>> {
-        if let Some(model) = self.models.get(name) {
-            return Some(model);
+    fn find_reward(&self, name: &str) -> Option<&Arc<NamedReward>> {
+        if let Some(reward) = self.rewards.get(name) {
+            return Some(reward);
         }
-        let by_alias = self.models.values().find(|model| model.aliases.iter().any(|alias| alias == name));
-        by_alias.or_else(|| self.bases().find(|model| model.path.as_deref() == Some(name)))
+        let by_alias = self.rewards.values().find(|reward| reward.aliases.iter().any(|alias| alias == name));
+        by_alias.or_else(|| self.bases().find(|reward| reward.first_model().backend.path.as_deref() == Some(name)))
     }
 
     /// Lists the names of all models, for error messages.
     fn model_names(&self) -> String {
-        self.models.keys().cloned().collect::<Vec<_>>().join(", ")
+        self.rewards.keys().cloned().collect::<Vec<_>>().join(", ")
     }
 }
 

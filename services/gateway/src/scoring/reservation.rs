@@ -9,6 +9,7 @@
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
+use prompt::Steps;
 use runtime::axum::http::HeaderMap;
 use runtime::server::{Permit, Refused};
 use tokio::time::{Instant, timeout_at};
@@ -16,9 +17,11 @@ use tokio::time::{Instant, timeout_at};
 use super::ScoringService;
 use super::caller::Caller;
 use super::conversion::check_results;
-use super::input::ScoreInput;
+use super::input::{RewardMember, ScoreInput};
 use super::lane::CallLane;
 use super::options::CallOptions;
+use super::scorer::Scorer;
+use super::size::InputSize;
 use crate::problem::Problem;
 use crate::tokenizers::MEMORY_LIMIT;
 
@@ -37,13 +40,21 @@ const PART_SCORE_BYTES: usize = 192;
 
 /// Returns the least memory of the answers to an input, with those of all parts.
 pub(super) fn answer_bytes(options: &CallOptions, input: &ScoreInput) -> usize {
-    let size = options.size(input);
-    if size.check().is_err() {
-        return 0;
+    if let Some(model) = options.single() {
+        return result_bytes(model.size(input)).unwrap_or_default();
     }
-    let of_parts = options.parts.iter().map(|part| answer_bytes(part, &input.for_member(&part.model.name)));
-    let part_scores = input.conversations * options.model.reward.parts().len();
-    size.min_result_bytes + of_parts.sum::<usize>() + part_scores * PART_SCORE_BYTES
+
+    // the combined answers are as large as those of a head
+    let Some(combined) = result_bytes(Scorer::Head.size(input, &Steps::None)) else { return 0 };
+    let parts = options.models.iter().enumerate();
+    let sizes = parts.map(|(index, part)| part.size(&input.for_member(RewardMember::Part(index))));
+    let part_scores = input.conversations * options.reward.parts().len();
+    combined + sizes.filter_map(result_bytes).sum::<usize>() + part_scores * PART_SCORE_BYTES
+}
+
+/// Returns None for an input that will be refused.
+fn result_bytes(size: InputSize) -> Option<usize> {
+    size.check().is_ok().then_some(size.min_result_bytes)
 }
 
 impl ScoringService {

@@ -120,8 +120,9 @@ impl SampleRow<'_> {
     /// Returns the row with its line end; None if the input could not be parsed.
     pub(super) fn to_line(&self) -> Option<String> {
         let mut content = self.input.content.as_deref().ok()?;
-        if !self.options.model().needs_messages() {
-            content = self.options.model().encoder.accepted_reading(content, &self.options.encoding);
+        if !self.options.reward().fields.rules.needs_messages() {
+            let first = &self.options.models[0];
+            content = first.model.encoder.accepted_reading(content, &first.encoding);
         }
         let rubric = self.input.rubric.as_deref();
         let criteria = self.options.criteria(self.input).into_iter();
@@ -137,16 +138,13 @@ impl SampleRow<'_> {
                 .and_then(Rubric::row_json)
                 .map(|json| serde_json::from_str(json).unwrap_or_else(|_| json.into())),
             metadata: self.metadata(),
-            reward_numbers: self.options.model().fields.number_columns.join(","),
+            reward_numbers: self.options.reward().fields.number_columns.join(","),
             scores: self.answers.iter().map(|answer| Some(answer.result.as_ref().ok()?.outputs.score)).collect(),
             sample: SampleColumn {
                 group: format!("{:016x}", self.group),
                 time: self.time,
                 generation: self.generation,
-                options: RewardOptions {
-                    max_length: self.options.encoding.max_length,
-                    ..self.options.as_reward_options()
-                },
+                options: RewardOptions { max_length: self.options.max_length(), ..self.options.as_reward_options() },
                 turns,
                 criteria: criteria.map(|each| CriterionText { text: &each.text, weight: each.weight }).collect(),
                 results: (0..)
@@ -163,7 +161,7 @@ impl SampleRow<'_> {
         for check in self.checks {
             scores.extend(check.score(self.index, conversation).map(|score| (check.name, score)));
         }
-        for check in &self.options.model.reward.checks {
+        for check in &self.options.reward.definition.checks {
             if let ScoreSource::Column(column) = &check.source {
                 scores.extend(self.input.number(column, conversation).map(|score| (check.name.as_str(), score)));
             }
@@ -173,10 +171,11 @@ impl SampleRow<'_> {
 
     fn metadata(&self) -> Fields {
         let input = self.input;
-        let of_members = input.members.iter().flat_map(|fields| &fields.rubrics);
-        let rubrics = of_members.flat_map(|(_, rubric)| rubric).flatten().chain(&input.rubric);
+        let of_members =
+            input.members.iter().flat_map(|fields| fields.part_rubrics.iter().chain(&fields.check_rubrics));
+        let rubrics = of_members.flatten().flatten().chain(&input.rubric);
         let mut metadata: Fields = rubrics.flat_map(|rubric| rubric.columns().clone()).collect();
-        for column in &self.options.model().fields.number_columns {
+        for column in &self.options.reward().fields.number_columns {
             metadata
                 .insert(column.clone(), (0..input.conversations).map(|index| input.number(column, index)).collect());
         }

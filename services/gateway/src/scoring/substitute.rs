@@ -13,6 +13,7 @@ use reward::MissingReward;
 
 use super::answer::Answer;
 use super::input::ScoreInput;
+use super::model_options::ModelOptions;
 use super::options::CallOptions;
 use super::size::ResultMeter;
 use crate::problem::Problem;
@@ -29,7 +30,7 @@ const PROMPT: &str = "prompt";
 /// Tells the faults of responses from those of the set-up, by trials with neutral responses. For a judge, `answers`
 /// belong to its questions.
 pub(super) fn mark_faults_of_responses(
-    options: &CallOptions,
+    options: &ModelOptions,
     input: &ScoreInput,
     answers: &mut [Answer],
     is_wanted: IsWanted<'_>,
@@ -37,7 +38,7 @@ pub(super) fn mark_faults_of_responses(
     let Ok(content) = &input.content else { return };
 
     // without a reward file, `missing` covers every excess length
-    if options.model.reward.kind.has_file()
+    if options.model.definition.kind.has_file()
         && answers.iter().any(is_too_long)
         && let Some(prompt) = content.first_prompt_alone()
         && encode_trial(options, input, prompt, is_wanted).is_some_and(|trial| trial.iter().any(is_too_long))
@@ -50,11 +51,11 @@ pub(super) fn mark_faults_of_responses(
     }
 
     if answers.iter().any(is_invalid)
-        && !content.is_refused_by_setup(options.messages())
+        && !content.is_refused_by_setup(options.encoding.messages)
         && let Some(neutral) = content.with_neutral_responses()
         && encode_trial(options, input, neutral, is_wanted).is_some_and(|trial| !trial.iter().any(is_invalid))
     {
-        let may_be_episode = content.has_undeclared_turns(options.messages().reading().format);
+        let may_be_episode = content.has_undeclared_turns(options.encoding.messages.reading().format);
         for answer in answers.iter_mut().filter(|answer| is_invalid(answer)) {
             answer.is_fault_of_response = true;
             if may_be_episode && let Err(problem) = &mut answer.result {
@@ -66,7 +67,7 @@ pub(super) fn mark_faults_of_responses(
 
 /// Encodes other conversations in place of those of an input.
 fn encode_trial(
-    options: &CallOptions,
+    options: &ModelOptions,
     input: &ScoreInput,
     content: Input,
     is_wanted: IsWanted<'_>,
@@ -107,13 +108,14 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], answers: 
         let reward = if let MissingReward::Fixed(reward) = options.missing {
             Some(reward)
         } else {
-            let lowest_of_rubric = options.scorer().lowest_reward(input.rubric.as_deref());
+            let lowest_of_rubric =
+                options.single().and_then(|model| model.scorer().lowest_reward(input.rubric.as_deref()));
             lowest_of_rubric.or(lowest_by_prompt.get(prompt).copied()).or(lowest_of_call)
         };
         for answer in answers.iter_mut().filter(|answer| is_covered(options, input, answer)) {
             answer.substitute = reward;
             if let (Some(_), Err(problem)) = (reward, &answer.result) {
-                log_new_reason(&options.model().name, problem);
+                log_new_reason(&options.reward().name, problem);
                 count += 1;
             }
         }
@@ -157,17 +159,22 @@ pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], a
 }
 
 /// Returns true if the answer is a failure that `missing` covers.
-pub(super) fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Answer) -> bool {
-    let Err(problem) = &answer.result else { return false };
-    if !options.parts.is_empty() {
-        return answer.is_fault_of_response;
+fn is_covered(options: &CallOptions, input: &ScoreInput, answer: &Answer) -> bool {
+    match options.single() {
+        Some(model) => is_covered_for_model(model, input, answer),
+        None => answer.result.is_err() && answer.is_fault_of_response,
     }
+}
+
+/// Does the same for the answer of one model.
+pub(super) fn is_covered_for_model(options: &ModelOptions, input: &ScoreInput, answer: &Answer) -> bool {
+    let Err(problem) = &answer.result else { return false };
 
     // larger replicas might give a score, under the same digest
     let may_fit = options.is_limited_by_replicas() && answer.tokens as usize <= options.model.lengths.max;
     if problem.code == Code::TooLong
         && (may_fit || problem.path.starts_with(PROMPT))
-        && options.model.reward.kind.has_file()
+        && options.model.definition.kind.has_file()
     {
         return false;
     }

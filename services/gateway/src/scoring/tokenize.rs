@@ -5,6 +5,8 @@ use prompt::{Encoder, Steps};
 use tracing::Instrument;
 
 use super::conversion::Conversion;
+use super::input::RewardMember;
+use super::model_options::ModelOptions;
 use super::size::{InputSize, ResultMeter};
 use super::{CallOptions, Caller, ScoreInput, ScoringService, TokenizedText};
 use crate::problem::Problem;
@@ -12,7 +14,7 @@ use crate::tokenizers::IsWanted;
 
 /// Turns the inputs of a call into texts with their tokens.
 struct InputTokenizer {
-    options: CallOptions,
+    options: ModelOptions,
 }
 
 // === impl ScoringService ===
@@ -26,12 +28,12 @@ impl ScoringService {
         options: &CallOptions,
         mut inputs: Vec<ScoreInput>,
     ) -> Result<Vec<Vec<TokenizedText>>, Problem> {
-        self.accounts.authorize(caller.key.as_ref(), &options.model.name, None)?;
+        self.accounts.authorize(caller.key.as_ref(), &options.reward.name, None)?;
 
-        if let Some(first) = options.parts.first() {
-            inputs = inputs.iter().map(|input| options.for_parts(input).for_member(&first.model.name)).collect();
+        if options.single().is_none() {
+            inputs = inputs.iter().map(|input| options.for_parts(input).for_member(RewardMember::Part(0))).collect();
         }
-        let tokenizer = InputTokenizer { options: options.parts.first().unwrap_or(options).clone() };
+        let tokenizer = InputTokenizer { options: options.models[0].clone() };
         self.convert(caller, self.new_lane(), tokenizer, inputs.into()).instrument(caller.span.clone()).await
     }
 }

@@ -30,7 +30,7 @@ impl ScoringService {
         texts: Vec<String>,
         max_tokens: usize,
     ) -> Result<Vec<String>, Problem> {
-        self.accounts.authorize(caller.key.as_ref(), &options.model.name, None)?;
+        self.accounts.authorize(caller.key.as_ref(), &options.reward.name, None)?;
         // each token covers at least one byte
         if texts.iter().all(|text| text.len() <= max_tokens) {
             return Ok(texts);
@@ -50,12 +50,12 @@ impl ScoringService {
         options: &CallOptions,
         texts: Vec<String>,
     ) -> Result<Vec<Vec<u32>>, Problem> {
-        self.accounts.authorize(caller.key.as_ref(), &options.model.name, None)?;
+        self.accounts.authorize(caller.key.as_ref(), &options.reward.name, None)?;
         if texts.is_empty() {
             return Ok(Vec::new());
         }
 
-        let max_tokens = options.model.lengths.max;
+        let max_tokens = options.reward.first_model().lengths.max;
         let tokenize = move |encoder: &Encoder, text: &str, is_wanted: IsWanted<'_>| {
             encoder.encode_as_written(text, max_tokens, is_wanted)
         };
@@ -71,7 +71,7 @@ impl ScoringService {
         function: impl Fn(&Encoder, &str, IsWanted<'_>) -> Result<T, ItemError> + Send + Sync + 'static,
     ) -> Result<Vec<T>, Problem> {
         let inputs = texts.into_iter().map(|text| ScoreInput::valid(Input::text(text))).collect();
-        let conversion = TextConversion { encoder: Arc::clone(&options.model.encoder), function };
+        let conversion = TextConversion { encoder: Arc::clone(&options.reward.first_model().encoder), function };
         let results = self.convert(caller, self.new_lane(), conversion, inputs).instrument(caller.span.clone()).await?;
         results.into_iter().collect()
     }

@@ -35,14 +35,14 @@ impl AnsweredCall<'_> {
     /// Records the call in its run, and in the metrics of its `owner`. `queue` is that of the reward's checks.
     pub(super) fn record(&self, owner: &Owner, queue: Option<&CheckQueue>) {
         // features, labels and states are no rewards
-        let has_rewards = self.options.kind == ReadoutKind::Score && !self.inputs.iter().any(|input| input.is_state);
+        let has_rewards = self.options.kind() == ReadoutKind::Score && !self.inputs.iter().any(|input| input.is_state);
         if !has_rewards || self.caller.is_probe {
             return;
         }
 
         let mut indices = Vec::new();
-        let needs_groups = self.runs.samples.is_some() || !self.options.model.reward.checks.is_empty();
-        if needs_groups && self.options.generation.is_none() {
+        let needs_groups = self.runs.samples.is_some() || !self.options.reward.definition.checks.is_empty();
+        if needs_groups && !self.options.has_generation() {
             indices.extend((0..self.inputs.len()).filter(|index| self.inputs[*index].content.is_ok()));
             indices.sort_by_key(|index| self.prompt_hash(*index));
         }
@@ -65,7 +65,7 @@ impl AnsweredCall<'_> {
 
     fn scores(&self, groups: &[&[usize]]) -> CallScores {
         let mut checks = Vec::new();
-        for check in &self.options.model.reward.checks {
+        for check in &self.options.reward.definition.checks {
             let ScoreSource::Column(column) = &check.source else { continue };
             let mut sums = CheckSums::new(&check.name, 0);
             for group in groups {
@@ -86,7 +86,7 @@ impl AnsweredCall<'_> {
             parts: NamedMeans::new(parts.filter_map(|part| Some((part.name.as_str(), part.score?)))),
             checks,
             generation: self.generation(self.answers()),
-            is_pinned: self.options.generation.is_some(),
+            is_pinned: self.options.has_generation(),
             received: self.caller.received,
         }
     }
@@ -94,7 +94,7 @@ impl AnsweredCall<'_> {
     /// Queues a group if it is drawn for a check. Returns false if it is not, or finds no room.
     fn offer_to_checks(&self, queue: &CheckQueue, group: &[usize], time: f64) -> bool {
         let draw = queue.draw(self.single_prompt(group), time);
-        let drawn = || self.options.model.checks.iter().filter(|check| draw < check.definition.share);
+        let drawn = || self.options.reward.checks.iter().filter(|check| draw < check.definition.share);
         if drawn().count() == 0 || self.answers_of(group).all(|answer| answer.result.is_err()) {
             return false;
         }
@@ -109,6 +109,7 @@ impl AnsweredCall<'_> {
             raw: RawAnswers {
                 answers: group.iter().map(|index| self.raw.answers[*index].clone()).collect(),
                 outlines: group.iter().map(|index| self.raw.outlines[*index].clone()).collect(),
+                weights: None,
                 times: self.raw.times,
             },
             run: self.run.clone(),
@@ -181,7 +182,7 @@ impl AnsweredCall<'_> {
     fn generation<'a>(&self, mut answers: impl Iterator<Item = &'a Answer>) -> u64 {
         match answers.find_map(|answer| answer.result.as_ref().ok()) {
             Some(score) => score.stamp.generation,
-            None => self.options.model.served_version().map_or(0, |version| version.generation),
+            None => self.options.reward.served_version().map_or(0, |version| version.generation),
         }
     }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use proto::v1;
 use reward::{
-    Check, Combination, CombineRule, MissingReward, Reward, RewardKind, RewardOptions, RewardPart, ScoreSource,
+    Check, Combination, CombineRule, CombinedReward, MissingReward, Reward, RewardKind, RewardOptions, RewardPart,
+    ScoreSource,
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -18,18 +19,17 @@ use crate::{SampleOptions, ServedReward, ServiceOptions};
 
 /// Serves `mix`, whose parts are the models `a` and `b`, and whose check is `c`. Returns a replica of each.
 async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeReplica>) {
-    let source = |name: &str| ScoreSource::Model(format!("mix.{name}"));
     let part = |name: &str| RewardPart {
         name: name.to_owned(),
-        source: source(name),
+        source: ScoreSource::Model,
         weight: 1.0,
         offset: 0.0,
         scale: 1.0,
         calibrated_for: None,
     };
-    let mix = Reward {
-        combination: Some(Combination { rule: CombineRule::Sum, parts: vec![part("a"), part("b")] }),
-        checks: vec![Check { name: "c".to_owned(), source: source("c"), share }],
+    let combination = Combination { rule: CombineRule::Sum, parts: vec![part("a"), part("b")] };
+    let reward = Reward {
+        checks: vec![Check { name: "c".to_owned(), source: ScoreSource::Model, share }],
         options: RewardOptions { missing: Some(MissingReward::Fixed(-9.0)), ..RewardOptions::default() },
         ..Reward::new(RewardKind::File, "mix")
     };
@@ -41,10 +41,11 @@ async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeRep
         member.options.max_length = (model.name == "a").then_some(100);
         model.rewards.push(ServedReward { definition: Arc::new(member), judge: None });
     }
-    models[0].rewards.push(ServedReward { definition: Arc::new(mix), judge: None });
+    let combined_rewards = vec![CombinedReward { reward, combination }];
 
     let samples = SampleOptions { keep: true, ..SampleOptions::default() };
-    let (cluster, mut fakes) = TestCluster::with(ServiceOptions { models, samples, ..options }, &[]).await;
+    let (cluster, mut fakes) =
+        TestCluster::with(ServiceOptions { models, combined_rewards, samples, ..options }, &[]).await;
     for name in ["a", "b", "c"] {
         let mut fake = cluster.fake(name).await;
         fake.configure(|properties| properties.model = name.to_owned());

@@ -21,13 +21,13 @@ use super::Versions;
 use super::differences::ScoreDifferences;
 use crate::problem::Problem;
 use crate::runner::RequestError;
-use crate::scoring::{Model, ScoringService, ServedScore, TrafficSample, TrafficSamples, check_offered};
+use crate::scoring::{Backend, ScoringService, ServedScore, TrafficSample, TrafficSamples, check_offered};
 use crate::tenants::Account;
 
 /// A running comparison.
 struct LiveComparison {
     scoring: Arc<ScoringService>,
-    model: Arc<Model>,
+    model: Arc<Backend>,
     account: Account,
     /// The generation that is compared.
     generation: u64,
@@ -89,7 +89,7 @@ impl Versions {
             return Err(Problem::bad_request("conversations", format!("expected at most {MAX_CONVERSATIONS}")));
         }
 
-        if !model.scorer.is_direct() {
+        if !self.scoring.managed_reward(&request.model)?.models().iter().all(|model| model.scorer.is_direct()) {
             let message = "the versions of a judge or of a model that compares responses cannot be compared on its \
                            traffic: score your own rows with each generation";
             return Err(Problem::new(Code::OtherOutput, message));
@@ -108,7 +108,7 @@ impl Versions {
         let already_running =
             || Problem::new(Code::Unavailable, "another comparison of this model is running on this gateway");
         let samples = model.sampler.start(share).ok_or_else(already_running)?;
-        self.scoring.accounts.record_change(&account, &model.base, &format!("compare {generation}"));
+        self.scoring.accounts.record_change(&account, &model.name, &format!("compare {generation}"));
 
         let comparison = LiveComparison {
             scoring: Arc::clone(&self.scoring),

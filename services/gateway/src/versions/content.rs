@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Versions;
 use crate::problem::Problem;
-use crate::scoring::Model;
+use crate::scoring::Backend;
 
 /// Time limit for the answer of a replica. That reads every byte of the files that have changed.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(600);
@@ -47,7 +47,7 @@ impl Versions {
     }
 
     /// Keeps a question in the record until it has an answer.
-    async fn ask(&self, model: &Model, question: &SourceInspection) -> Result<v1::InspectWeightsResponse, Problem> {
+    async fn ask(&self, model: &Backend, question: &SourceInspection) -> Result<v1::InspectWeightsResponse, Problem> {
         loop {
             let (revision, mut record) = self.read_record(model).await?;
             match record.inspections.iter().find(|inspection| inspection.id == question.id) {

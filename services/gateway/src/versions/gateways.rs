@@ -100,7 +100,7 @@ impl Versions {
 
     /// Writes the record whenever it differs from the `written` one. Returns when the claim is lost.
     async fn update_record(&self, claim: &Claim, mut written: GatewayRecord) {
-        let mut changes: Vec<_> = self.scoring.bases().map(|model| model.runner.watcher().changes()).collect();
+        let mut changes: Vec<_> = self.scoring.backends().map(|model| model.runner.watcher().changes()).collect();
         loop {
             let record = self.gateway_record(&written.name);
             if record == written {
@@ -121,9 +121,9 @@ impl Versions {
     }
 
     fn gateway_record(&self, name: &str) -> GatewayRecord {
-        let models = self.scoring.bases();
-        let reached = models.clone().filter(|model| model.runner.serving().ready > 0).map(|model| model.base.clone());
-        let served = models.filter_map(|model| Some((model.base.clone(), model.runner.serving().version?.generation)));
+        let models = self.scoring.backends();
+        let reached = models.clone().filter(|model| model.runner.serving().ready > 0).map(|model| model.name.clone());
+        let served = models.filter_map(|model| Some((model.name.clone(), model.runner.serving().version?.generation)));
         GatewayRecord { name: name.to_owned(), served: served.collect(), reached: reached.collect() }
     }
 }

@@ -29,7 +29,7 @@ use tonic::{Request, Response, Status};
 
 pub use self::differences::ScoreDifferences;
 use crate::problem::Problem;
-use crate::scoring::{Model, ScoringService};
+use crate::scoring::{Backend, ScoringService};
 use crate::tenants::{Account, current_time};
 
 /// Lists and changes the versions of the served models.
@@ -81,9 +81,12 @@ impl Versions {
     ) -> Result<v1::ChangeVersionsResponse, Problem> {
         let (account, model) = self.authorize_change(headers, &request)?;
         let action = request.action();
-        if !model.is_base() && !matches!(action, VersionAction::Sleep | VersionAction::Wake) {
-            let Model { name, base, .. } = &*model;
-            let kind = match model.reward.kind {
+        let reward = self.scoring.managed_reward(&request.model)?;
+        if let Some(base) = reward.base()
+            && !matches!(action, VersionAction::Sleep | VersionAction::Wake)
+        {
+            let name = &reward.name;
+            let kind = match reward.definition.kind {
                 RewardKind::Judge => "judge",
                 RewardKind::Adapter => "adapter",
                 _ => "reward",
@@ -119,8 +122,8 @@ impl Versions {
             add_to_history(&mut record, entry);
 
             if self.write_record(&model, revision, &record).await? {
-                tracing::info!(model = model.base, change = text, "the versions were changed");
-                self.scoring.accounts.record_change(&account, &model.base, &text);
+                tracing::info!(model = model.name, change = text, "the versions were changed");
+                self.scoring.accounts.record_change(&account, &model.name, &text);
                 let versions = Some(self.describe_when_followed(&model, &record, &change).await);
                 return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: false });
             }
@@ -131,14 +134,14 @@ impl Versions {
     /// Waits until gateways follow a change or another generation is promoted, and describes the versions.
     async fn describe_when_followed(
         &self,
-        model: &Model,
+        model: &Backend,
         record: &ModelRecord,
         change: &RecordChange,
     ) -> v1::ModelVersions {
         let deadline = Instant::now() + PROMOTION_TIMEOUT;
         let others = async {
             match change.promoted_generation(record) {
-                Some(generation) => self.wait_for_gateways(&model.base, generation, deadline).await,
+                Some(generation) => self.wait_for_gateways(&model.name, generation, deadline).await,
                 None => Vec::new(),
             }
         };
@@ -155,7 +158,7 @@ impl Versions {
     }
 
     /// Returns the record once another generation than this one is promoted.
-    async fn wait_for_other_promotion(&self, model: &Model, promoted: Option<u64>) -> ModelRecord {
+    async fn wait_for_other_promotion(&self, model: &Backend, promoted: Option<u64>) -> ModelRecord {
         loop {
             sleep(RECORD_INTERVAL).await;
             if let Ok((_, record)) = self.read_record(model).await
@@ -171,23 +174,23 @@ impl Versions {
         &self,
         headers: &HeaderMap,
         request: &v1::ChangeVersionsRequest,
-    ) -> Result<(Account, Arc<Model>), Problem> {
+    ) -> Result<(Account, Arc<Backend>), Problem> {
         self.authorize(headers, &request.model).inspect_err(|problem| {
             if problem.code == Code::Forbidden
-                && let Ok(model) = self.scoring.managed_model(&request.model)
+                && let Ok(model) = self.backend(&request.model)
             {
                 let action = action_name(request.action());
-                self.scoring.accounts.record_refusal(headers, &model.base, &action, &problem.message);
+                self.scoring.accounts.record_refusal(headers, &model.name, &action, &problem.message);
             }
         })
     }
 
     /// Returns the caller's account and the model, or an error if the caller may not change its versions.
-    fn authorize(&self, headers: &HeaderMap, model: &str) -> Result<(Account, Arc<Model>), Problem> {
+    fn authorize(&self, headers: &HeaderMap, model: &str) -> Result<(Account, Arc<Backend>), Problem> {
         let account = self.scoring.accounts.identify(headers)?;
-        let model = self.scoring.managed_model(model)?;
+        let model = self.backend(model)?;
         match &account.key {
-            Some(proven) => proven.key.check_manages(&model.base)?,
+            Some(proven) => proven.key.check_manages(&model.name)?,
             // a browser on this machine could send it for a page of another site
             None if headers.contains_key(ORIGIN) => {
                 return Err(Problem::new(Code::Forbidden, "web pages need a key to change versions"));
@@ -199,21 +202,26 @@ impl Versions {
                 return Err(Problem::new(Code::Forbidden, message));
             }
         }
-        if model.has_engine {
+        if model.kind == v1::ReplicaKind::Engine {
             return Err(Problem::bad_request(
                 "model",
-                format!("an engine has the weights of {}: manage them there", model.base),
+                format!("an engine has the weights of {}: manage them there", model.name),
             ));
         }
         Ok((account, model))
     }
 
+    /// Returns the weights that a call manages.
+    fn backend(&self, name: &str) -> Result<Arc<Backend>, Problem> {
+        Ok(Arc::clone(&self.scoring.managed_reward(name)?.first_model().backend))
+    }
+
     /// Reads the record of a model, and the revision at which it was written.
-    async fn read_record(&self, model: &Model) -> Result<(u64, ModelRecord), Problem> {
-        let key = record_key(&model.base)?;
+    async fn read_record(&self, model: &Backend) -> Result<(u64, ModelRecord), Problem> {
+        let key = record_key(&model.name)?;
         let members = self.registry.list(&key.folder()).await.map_err(unavailable)?;
         let Some(member) = members.into_iter().find(|member| member.key == key) else {
-            return Ok((0, ModelRecord { model: Some(model.base.clone()), ..ModelRecord::default() }));
+            return Ok((0, ModelRecord { model: Some(model.name.clone()), ..ModelRecord::default() }));
         };
         let invalid =
             |error| Problem::new(Code::Internal, format!("the record {key} in the registry is invalid: {error}"));
@@ -221,9 +229,9 @@ impl Versions {
     }
 
     /// Writes the record of a model. Returns false if it has changed since it was read at `revision`.
-    async fn write_record(&self, model: &Model, revision: u64, record: &ModelRecord) -> Result<bool, Problem> {
+    async fn write_record(&self, model: &Backend, revision: u64, record: &ModelRecord) -> Result<bool, Problem> {
         self.registry.check_settled().await.map_err(unavailable)?;
-        let write = Write { key: record_key(&model.base)?, expected_revision: revision, value: Some(record.encode()) };
+        let write = Write { key: record_key(&model.name)?, expected_revision: revision, value: Some(record.encode()) };
         self.registry.change(&[write], self.writer).await.map_err(unavailable)
     }
 }
@@ -295,15 +303,15 @@ fn unavailable(error: discovery::Error) -> Problem {
 }
 
 /// Returns this gateway's view of the versions of a model.
-async fn observe(model: &Model) -> Observed {
+async fn observe(model: &Backend) -> Observed {
     let served = model.runner.serving().version.map(|version| version.generation);
     let replicas = model.runner.watcher().observe().await.unwrap_or_default().replicas;
-    Observed::new(served, replicas.iter().filter(|replica| replica.model == model.base))
+    Observed::new(served, replicas.iter().filter(|replica| replica.model == model.name))
 }
 
 /// Returns the view once this gateway has a link to the generation that is to be promoted, if replicas serve it. A
 /// gateway that was paused has lost its links for a moment.
-async fn observe_linked(model: &Model, generation: Option<u64>) -> Result<Observed, Problem> {
+async fn observe_linked(model: &Backend, generation: Option<u64>) -> Result<Observed, Problem> {
     let deadline = Instant::now() + LINK_TIMEOUT;
     loop {
         let observed = observe(model).await;
@@ -320,12 +328,12 @@ async fn observe_linked(model: &Model, generation: Option<u64>) -> Result<Observ
 }
 
 /// Waits until this gateway serves the promoted version, or until the deadline.
-async fn wait_for_promotion(model: &Model, record: &ModelRecord, deadline: Instant) {
+async fn wait_for_promotion(model: &Backend, record: &ModelRecord, deadline: Instant) {
     let Some(promoted) = record.promoted else { return };
     let mut serving = model.runner.watcher().changes();
     let followed =
         serving.wait_for(|serving| serving.version.as_ref().is_none_or(|version| version.generation == promoted));
     if timeout_at(deadline, followed).await.is_err() {
-        tracing::warn!(model = model.base, "this gateway has not applied the promotion yet");
+        tracing::warn!(model = model.name, "this gateway has not applied the promotion yet");
     }
 }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Versions, observe, record_key};
 use crate::problem::Problem;
-use crate::scoring::Model;
+use crate::scoring::Backend;
 use crate::tenants::current_time;
 
 /// Interval at which the replicas of a replacement are checked.
@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Versions {
     /// Follows the record of a model, and makes the steps of its replacements until the gateway ends.
-    pub(crate) async fn run_replacements(self: Arc<Self>, model: Arc<Model>, stop: CancellationToken) {
-        let Ok(key) = record_key(&model.base) else { return };
+    pub(crate) async fn run_replacements(self: Arc<Self>, model: Arc<Backend>, stop: CancellationToken) {
+        let Ok(key) = record_key(&model.name) else { return };
         let mut watch = self.registry.watch(&key.folder());
         let mut is_replacing = false;
         let mut driver = ReplacementDriver::default();
@@ -41,7 +41,7 @@ impl Versions {
                         if let Err(problem) = self.advance(&model, &mut driver, start).await {
                             // time without the registry says nothing about replicas
                             driver = ReplacementDriver::default();
-                            tracing::warn!(model = model.base, %problem, "cannot continue the replacement");
+                            tracing::warn!(model = model.name, %problem, "cannot continue the replacement");
                         }
                         continue;
                     }
@@ -54,7 +54,7 @@ impl Versions {
     }
 
     /// Makes the next step of a replacement, unless replicas have to get ready first or another gateway was faster.
-    async fn advance(&self, model: &Model, driver: &mut ReplacementDriver, start: Instant) -> Result<(), Problem> {
+    async fn advance(&self, model: &Backend, driver: &mut ReplacementDriver, start: Instant) -> Result<(), Problem> {
         let (revision, mut record) = self.read_record(model).await?;
         let observed = observe(model).await;
         let Some(entry) = driver.advance(revision, &mut record, &observed, start.elapsed()) else { return Ok(()) };
@@ -62,7 +62,7 @@ impl Versions {
         let change = entry.change.clone();
         add_to_history(&mut record, ModelChange { time: current_time().seconds(), ..entry });
         if self.write_record(model, revision, &record).await? {
-            tracing::info!(model = model.base, change, "the versions were changed");
+            tracing::info!(model = model.name, change, "the versions were changed");
         }
         Ok(())
     }

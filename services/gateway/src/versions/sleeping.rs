@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{POLL_INTERVAL, RECORD_INTERVAL, Versions, observe};
 use crate::problem::Problem;
-use crate::scoring::Model;
+use crate::scoring::Backend;
 
 /// Time limit for replicas to free or load their weights.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -19,7 +19,7 @@ impl Versions {
     /// Lets the replicas of all models free or load their weights, and waits until they have.
     pub(crate) async fn sleep(&self, headers: &HeaderMap, asleep: bool) -> Result<(), Problem> {
         let action = if asleep { VersionAction::Sleep } else { VersionAction::Wake };
-        let requests = self.scoring.bases().map(|model| v1::ChangeVersionsRequest {
+        let requests = self.scoring.backends().map(|model| v1::ChangeVersionsRequest {
             model: model.name.clone(),
             action: action.into(),
             ..Default::default()
@@ -36,7 +36,7 @@ impl Versions {
         }
 
         let wait = async {
-            for (model, generation) in self.scoring.bases().zip(generations) {
+            for (model, generation) in self.scoring.backends().zip(generations) {
                 if asleep {
                     self.wait_until_asleep(model).await?;
                 } else {
@@ -52,7 +52,7 @@ impl Versions {
     /// Returns true if the replicas of a model hold no weights until they are woken.
     pub(crate) async fn is_asleep(&self, headers: &HeaderMap) -> Result<bool, Problem> {
         self.scoring.accounts.identify(headers)?;
-        for model in self.scoring.bases() {
+        for model in self.scoring.backends() {
             let (_, record) = self.read_record(model).await?;
             if record.asleep {
                 return Ok(true);
@@ -61,7 +61,7 @@ impl Versions {
         Ok(false)
     }
 
-    async fn wait_until_asleep(&self, model: &Model) -> Result<(), Problem> {
+    async fn wait_until_asleep(&self, model: &Backend) -> Result<(), Problem> {
         loop {
             let freed = async {
                 while !observe(model).await.is_empty() {
@@ -78,7 +78,7 @@ impl Versions {
     }
 
     /// Waits until a replica is ready with this generation; with any if it is 0.
-    async fn wait_until_awake(&self, model: &Model, generation: u64) -> Result<(), Problem> {
+    async fn wait_until_awake(&self, model: &Backend, generation: u64) -> Result<(), Problem> {
         let mut changes = model.runner.watcher().changes();
         loop {
             let is_ready = |serving: &dispatch::Serving| {
@@ -111,6 +111,6 @@ impl Versions {
     }
 }
 
-fn interrupted(model: &Model, reason: &str) -> Problem {
-    Problem::new(Code::Unavailable, format!("the model {:?}: {reason}", model.base))
+fn interrupted(model: &Backend, reason: &str) -> Problem {
+    Problem::new(Code::Unavailable, format!("the model {:?}: {reason}", model.name))
 }

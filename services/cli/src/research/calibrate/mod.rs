@@ -20,15 +20,15 @@ use crate::{score, screen};
 /// Runs the command.
 pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
     let path = args.reward.file.as_deref().context("--reward is missing")?;
-    let reward = RewardFile::load(path)?.reward;
-    let Some(combination) = &reward.combination else {
+    let file = RewardFile::load(path)?;
+    let Some(combination) = &file.combination else {
         bail!("{} has no parts: put each model under [parts.NAME]", path.display());
     };
     output::check_replaceable(&args.output)?;
 
     let mut scores = PartScores::new(&combination.parts);
     if args.scores.is_empty() {
-        score::block_on(scores.compute(args, &reward.name))?;
+        score::block_on(scores.compute(args, &file.reward.name))?;
     } else {
         scores.read(args)?;
     }

@@ -52,7 +52,7 @@ pub(super) fn write(
             table.insert("calibrated_for".to_owned(), fingerprint.into());
         }
     }
-    if identity.is_none() && parts.iter().any(|part| matches!(part.source, ScoreSource::Model(_))) {
+    if identity.is_none() && parts.iter().any(|part| part.source == ScoreSource::Model) {
         tracing::warn!("the scores have no fingerprints, so a server cannot tell when this calibration is stale");
     }
 

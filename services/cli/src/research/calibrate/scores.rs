@@ -132,7 +132,7 @@ impl<'a> PartScores<'a> {
     pub(super) fn complete_groups(&mut self) -> (Vec<RewardPart>, Vec<RankedGroup>) {
         let rows = mem::take(&mut self.rows);
         let is_used = |(index, part): &(usize, &RewardPart)| {
-            let is_model = matches!(part.source, ScoreSource::Model(_));
+            let is_model = part.source == ScoreSource::Model;
             is_model || rows.iter().any(|row| row.scores[*index].iter().any(Option::is_some))
         };
         let used: Vec<_> = self.parts.iter().enumerate().filter(is_used).collect();

@@ -117,7 +117,7 @@ async fn connect(args: &ScoringArgs, rubric: &RubricArgs, benchmark: &Benchmark)
 
     let mut args = args.clone();
     let mut is_judge = !args.spec().judges.is_empty();
-    let mut has_file = !args.served.is_empty();
+    let mut has_file = !args.catalog.models.is_empty();
     if args.remote.has_endpoint() {
         let (client, _) = ConnectionPlan::new(&args, &args.spec())?.connect().await?;
         is_judge = !client.model().judge.is_empty();

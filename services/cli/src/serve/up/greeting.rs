@@ -34,6 +34,7 @@ impl Greeting {
                 model.rewards().into_iter().filter(|reward| !reward.kind.is_member()).map(|reward| reward.name),
             );
         }
+        names.extend(settings.combined_rewards.iter().map(|combined| combined.reward.name.clone()));
         names.dedup();
 
         let scheme = if settings.tls.is_some() { "https" } else { "http" };

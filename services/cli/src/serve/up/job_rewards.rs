@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
-use reward::RewardIdentity;
+use gateway::formula_identity;
+use reward::{CombinedReward, Reward, RewardIdentity};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use shard::WorkerOptions;
@@ -50,25 +51,27 @@ pub(super) fn check_same_rewards(
 impl JobRewards {
     fn new(settings: &GatewaySettings, models: &ClusterModels, workers: &[&WorkerOptions]) -> Result<Self> {
         let mut record = Self::default();
-        for (model, WorkerOptions { ranks, fingerprints, .. }) in models.served.iter().zip(workers.iter().copied()) {
+        for WorkerOptions { ranks, .. } in workers {
             record.numerics.push(assembly::numerics(&ranks.config, &ranks.computes, ranks.computes.len())?);
-
-            for reward in model.all_rewards() {
-                let name = &reward.definition.name;
-                let weights = fingerprints.get(reward.definition.adapter.as_deref().unwrap_or_default());
-                // the parts of a reward have their own entries
-                let weights = weights.map(|weights| &**weights).or(reward.definition.combination.as_ref().map(|_| ""));
-                let weights = weights.with_context(|| format!("{name} has no fingerprint"))?;
-                let identity = model.identity_of(&reward, settings.messages, &settings.dialects);
-                record.rewards.insert(name.clone(), identity.with_weights(weights));
-            }
         }
 
-        for model in &models.served {
-            let Some(engine) = &model.engine else { continue };
+        for (index, model) in models.served.iter().enumerate() {
+            let fingerprint = |adapter: Option<&str>| match &model.engine {
+                Some(engine) => Some(engine.fingerprint.as_str()),
+                None => workers.get(index)?.fingerprints.get(adapter.unwrap_or_default()).map(|weights| &**weights),
+            };
             for reward in model.all_rewards() {
+                let Reward { name, adapter, .. } = &*reward.definition;
+                let weights = fingerprint(adapter.as_deref()).with_context(|| format!("{name} has no fingerprint"))?;
                 let identity = model.identity_of(&reward, settings.messages, &settings.dialects);
-                record.rewards.insert(reward.definition.name.clone(), identity.with_weights(&engine.fingerprint));
+                record.rewards.insert(name.clone(), identity.with_weights(weights));
+
+                // parts have their own entries, and that of their formula has the base of the first one
+                for combined in settings.combined_rewards.iter().filter(|combined| has_first_model(combined, name)) {
+                    let identity = formula_identity(combined, settings.messages, &settings.dialects);
+                    let weights = fingerprint(None).unwrap_or_default();
+                    record.rewards.insert(combined.reward.name.clone(), identity.with_weights(weights));
+                }
             }
         }
         Ok(record)
@@ -95,6 +98,10 @@ impl JobRewards {
         }
         None
     }
+}
+
+fn has_first_model(combined: &CombinedReward, name: &str) -> bool {
+    combined.combination.model_parts().next().is_some_and(|part| combined.reward.member_name(&part.name) == name)
 }
 
 /// Returns the contents of `models.json`: the settings of the models and of the dialects, by name.

@@ -160,7 +160,7 @@ impl MemberReader<'_> {
             file.lines.entry(key).or_insert(line);
         }
 
-        let name = format!("{}.{name}", self.reward.name);
+        let name = self.reward.member_name(name);
         Ok((keys, Reward { name, kind, file: Some(file), ..self.reward.clone() }))
     }
 
@@ -190,9 +190,8 @@ impl MemberReader<'_> {
             ..RewardOptions::default()
         };
 
-        let name = model.reward.name.clone();
         models.push(model);
-        Ok(ScoreSource::Model(name))
+        Ok(ScoreSource::Model)
     }
 }
 

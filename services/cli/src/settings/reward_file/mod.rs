@@ -34,6 +34,8 @@ struct RewardKeys {
 /// A reward file.
 pub(crate) struct RewardFile {
     pub(crate) reward: Reward,
+    /// Its formula, if it has parts.
+    pub(crate) combination: Option<Combination>,
     /// The reward with its model, or the parts that are models.
     pub(super) models: Vec<ModelReward>,
     pub(super) check_models: Vec<ModelReward>,
@@ -71,11 +73,11 @@ impl RewardFile {
         let reward = Reward { checks, ..reward };
         if parts.is_empty() {
             let own = keys.model.resolve(reward, folder)?;
-            return Ok(Self { reward: own.reward.clone(), models: vec![own], check_models });
+            return Ok(Self { reward: own.reward.clone(), combination: None, models: vec![own], check_models });
         }
 
         let combination = Some(Combination { rule: keys.combine.unwrap_or_default(), parts });
-        Ok(Self { reward: Reward { combination, ..reward }, models, check_models })
+        Ok(Self { reward, combination, models, check_models })
     }
 
     /// Removes the checks, for a command that watches no run.

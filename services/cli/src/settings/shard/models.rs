@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::ShardSettings;
-use crate::settings::{ModelSettings, OutputKind, ServedSettings, add_rewards};
+use crate::settings::{Catalog, ModelSettings, OutputKind, ServedSettings};
 
 /// An additional model of a shard.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -80,8 +80,8 @@ impl ShardSettings {
     /// Adds the models and the adapters that the reward files name, under the names that a gateway gives them.
     pub(super) fn add_models_of_rewards(&mut self) -> Result<()> {
         let to_served = |shard: Self| ServedSettings { model: shard.model, ..ServedSettings::default() };
-        let mut models: Vec<_> = self.per_model().into_iter().map(to_served).collect();
-        add_rewards(&mut models, &self.rewards)?;
+        let configured = self.per_model().into_iter().map(to_served).collect();
+        let mut models = Catalog::read(configured, &self.rewards)?.models;
         models.retain(|served| served.engine.is_none());
         ensure!(
             self.rewards.is_empty() || !models.is_empty(),

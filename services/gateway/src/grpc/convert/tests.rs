@@ -4,7 +4,6 @@ use proto::Message as _;
 use proto::v1::ProblemCode as Code;
 
 use super::*;
-use crate::scoring::Scorer;
 
 fn turn(role: &str, content: &str) -> v1::Message {
     v1::Message { role: role.to_owned(), content: content.to_owned(), ..v1::Message::default() }
@@ -23,7 +22,7 @@ fn group(prompt: Option<Prompt>, responses: &[&str]) -> v1::Item {
 
 #[track_caller]
 fn assert_fails(item: v1::Item, conversations: usize, code: Code, path: &str, message: &str) {
-    let input = score_input(item, &FieldReader::new(Scorer::Head), MessageOptions::default());
+    let input = score_input(item, &FieldReader::of_head(), MessageOptions::default());
     let answer = Answer::failed(input.content.as_ref().unwrap_err().into());
     let result = item_result("items[3]", ReadoutKind::Score, vec![answer]).results.remove(0);
 
@@ -58,7 +57,7 @@ fn tool_calls_and_extra_fields_of_a_message_reach_the_template() {
 
     let input = score_input(
         item(WireInput::Messages(v1::Messages { messages: vec![called, answered, extra_only] })),
-        &FieldReader::new(Scorer::Head),
+        &FieldReader::of_head(),
         MessageOptions::default(),
     );
     let Ok(Input { content: conversation::Content::Messages(turns), .. }) =
@@ -118,7 +117,7 @@ fn decode_and_convert(bytes: &[u8]) {
     }
 
     for item in items {
-        drop(score_input(item, &FieldReader::new(Scorer::Head), MessageOptions::default()));
+        drop(score_input(item, &FieldReader::of_head(), MessageOptions::default()));
     }
     for options in &all_options {
         drop(reward::RequestOptions::from_wire(options));

@@ -292,7 +292,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let headers = score_headers(answers.iter().flatten(), times);
     let scores = RowScores {
         items: row_results(answers, ConversationResult::new),
-        reward_inputs: options.model().file_identity().map(|identity| identity.inputs().clone()),
+        reward_inputs: options.reward().file_identity().map(|identity| identity.inputs().clone()),
         warnings,
         timing: Timing {
             queue_seconds: times.queue_time().as_secs_f64(),
@@ -345,7 +345,7 @@ fn row_results<T, R>(items: Vec<Vec<T>>, convert: fn(usize, T) -> R) -> Vec<RowR
 
 fn models(request: &DialectRequest) -> Response {
     let scoring = &request.state.scoring;
-    let models = scoring.models.values().map(|model| ListedModel {
+    let models = scoring.rewards.values().map(|model| ListedModel {
         listing: model.listing(),
         policy_format: model.defaults.messages.reading().format,
         prefills: model
@@ -357,7 +357,7 @@ fn models(request: &DialectRequest) -> Response {
             .into_iter()
             .flat_map(|policy| policy.prompt.prefills())
             .collect(),
-        options: model.reward.kind.has_file().then(|| model.reward.options.clone()),
+        options: model.definition.kind.has_file().then(|| model.definition.options.clone()),
         is_default: scoring.is_default(model),
         reward: model.identity(),
     });
@@ -384,7 +384,7 @@ impl ParsedRows {
 
         let messages = options.messages();
         let reader =
-            RowReader::new(Vec::new(), messages.reading(), options.model().fields.needs(messages.rubric_lines));
+            RowReader::new(Vec::new(), messages.reading(), options.reward().fields.rules.needs(messages.rubric_lines));
         let mut parsed = Self { failures: Vec::with_capacity(rows.len()), inputs: Vec::new() };
         let mut conversations = 0;
         for row in rows {
@@ -409,7 +409,7 @@ fn parse_row(text: &str, options: &CallOptions, reader: &RowReader) -> (Vec<Opti
     let json = row.rubric.clone().unwrap_or_default().unwrap_or_default();
     let column = |name: &str| conversation::find_column(text.as_bytes(), name);
     let is_valid = row.failures.iter().map(Option::is_none);
-    let fields = options.model().fields.read(&json, options.messages().rubric_lines, is_valid, column);
+    let fields = options.reward().fields.read(&json, options.messages().rubric_lines, is_valid, column);
     let mut fields = fields.inspect_err(|error| row.refuse(error)).unwrap_or_default();
 
     let Conversations { failures, inputs, step_positions, unread, .. } = row;

@@ -48,13 +48,13 @@ struct ItemScore {
 async fn score_items(request: DialectRequest) -> Result<Response, Problem> {
     let body: ScoringRequest = request.parse_body()?;
     let call = request.prepare_for_model(body.model.unwrap_or_default()).await?;
-    call.options.model().require_labels()?;
+    call.options.reward().require_labels()?;
 
     let adds_bos = body.add_special_tokens.unwrap_or(true) && matches!(body.query, TextInput::Text(_));
     let mut parts = QueryItems::new(Some(body.query), body.items, body.item_first)?;
     tokenize_apart(&request, &call, &mut parts).await?;
     let mut inputs = parts.join()?;
-    if adds_bos && let BosRule::One { id, .. } = call.options.model().encoder.bos_rule() {
+    if adds_bos && let BosRule::One { id, .. } = call.options.reward().first_model().encoder.bos_rule() {
         inputs.list.iter_mut().for_each(|input| start_with_bos(input, *id));
     }
 

@@ -167,7 +167,7 @@ fn ready(request: &DialectRequest) -> Result<Response, Problem> {
 }
 
 fn model_ready(request: &DialectRequest) -> Result<Response, Problem> {
-    match request.model()?.listing() {
+    match request.reward()?.listing() {
         ModelListing { replicas_ready: 0, .. } => Err(Problem::new(ProblemCode::Unavailable, "no replica is ready")),
         ModelListing { name, .. } => Ok(Json(json!({ "name": name, "ready": true })).into_response()),
     }
@@ -178,7 +178,7 @@ fn server_metadata() -> Value {
 }
 
 fn metadata(request: &DialectRequest) -> Result<Response, Problem> {
-    let name = &request.model()?.name;
+    let name = &request.reward()?.name;
     let tensor = |name, datatype| json!([{ "name": name, "datatype": datatype, "shape": [-1] }]);
     let inputs = tensor(INPUT_NAME, INPUT_DATATYPE);
     let outputs = tensor(OUTPUT_NAME, OUTPUT_DATATYPE);

@@ -47,13 +47,12 @@ struct Tokenized {
 /// Lists the models under all their names.
 fn models(request: &DialectRequest) -> Response {
     let created = unix_seconds();
-    let models = request.state.scoring.models.values().flat_map(|model| {
+    let models = request.state.scoring.rewards.values().flat_map(|model| {
         let names = std::iter::once(&model.name).chain(&model.aliases);
         names.map(move |name| {
-            let parent = (!model.is_base()).then_some(&model.base);
             json!({
                 "id": name, "object": "model", "created": created, "owned_by": "assay", "root": model.name,
-                "parent": parent, "max_model_len": model.lengths.default
+                "parent": model.base(), "max_model_len": model.default_length()
             })
         })
     });
@@ -74,7 +73,7 @@ async fn tokenize(request: DialectRequest) -> Result<Response, Problem> {
     let texts = scoring.tokenize(&request.caller()?, &options, inputs).await?;
 
     let ids = texts.into_iter().flatten().next().ok_or_else(Problem::internal)?.encoded?.ids;
-    let max_length = options.model().lengths.default;
+    let max_length = options.reward().default_length();
     let response = json!({ "count": ids.len(), "max_model_len": max_length, "tokens": ids, "token_strs": null });
     Ok(Json(response).into_response())
 }

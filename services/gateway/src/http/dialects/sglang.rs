@@ -114,7 +114,7 @@ struct ItemScores {
 fn info(request: &DialectRequest) -> Value {
     let Some(model) = request.state.scoring.bases().next() else { return Value::Null };
     let name = &model.name;
-    let architecture = &model.architecture;
+    let architecture = &model.first_model().backend.architecture;
     json!({
         "model_path": name, "served_model_name": name, "tokenizer_path": name, "is_generation": false,
         "weight_version": model.listing().generation.to_string(),
@@ -126,7 +126,7 @@ async fn score_items(request: DialectRequest) -> Result<Response, Problem> {
     let body: ScoreItemsRequest = request.parse_body()?;
     if !body.label_token_ids.is_null() {
         let call = request.prepare_for_model(body.model.clone().unwrap_or_default()).await?;
-        if call.options.model().scorer.min_label_mass().is_some() {
+        if call.options.reward().require_labels().is_ok() {
             return body.read_labels(&request, call).await;
         }
     }

@@ -32,9 +32,9 @@ const CLIENTS: ClientProfile = ClientProfile {
 fn info(request: &DialectRequest) -> serde_json::Value {
     let models = request.state.scoring.bases();
     let names: Vec<_> = models.clone().map(|model| &model.name).collect();
-    let max_length = models.map(|model| model.lengths.default).min();
+    let max_length = models.map(|model| model.default_length()).min();
 
-    let label_names = match request.state.scoring.bases().next().and_then(|model| model.class_labels.as_ref()) {
+    let label_names = match request.state.scoring.backends().next().and_then(|model| model.class_labels.as_ref()) {
         Some(labels) if !labels.names.is_empty() => labels.names.clone(),
         _ => vec![DEFAULT_LABEL.to_owned()],
     };

@@ -126,9 +126,9 @@ struct QuestionAnswer {
 async fn system_one(request: DialectRequest) -> Result<Response, Problem> {
     let SystemOneRequest { model, state, questions, .. } = parse_request(&request)?;
     let scoring = &request.state.scoring;
-    let model = model.filter(|name| name != DEFAULT_MODEL || scoring.model(name).is_ok());
+    let model = model.filter(|name| name != DEFAULT_MODEL || scoring.reward(name).is_ok());
     let call = request.prepare_for_model(model.unwrap_or_default()).await?;
-    call.options.model().require_labels()?;
+    call.options.reward().require_labels()?;
 
     let mut criteria = Vec::new();
     let mut parsed = Vec::new();
@@ -158,7 +158,7 @@ async fn system_one(request: DialectRequest) -> Result<Response, Problem> {
 
     let answers = parsed.into_iter().zip(result.verdicts.iter());
     let response = SystemOneResponse {
-        model: call.options.model().name.clone(),
+        model: call.options.reward().name.clone(),
         usage: Usage { input_tokens: result.tokens, output_tokens: 0 },
         answers: answers.map(|((name, question), verdict)| (name, json!(question.into_answer(verdict)))).collect(),
     };
@@ -194,7 +194,7 @@ fn parse_request(request: &DialectRequest) -> Result<SystemOneRequest, Problem> 
 
 /// Lists the judges.
 fn models(request: &DialectRequest) -> Response {
-    let judges = request.state.scoring.models.values().filter(|model| model.scorer.reads_rubrics());
+    let judges = request.state.scoring.rewards.values().filter(|model| model.require_labels().is_ok());
     let entries = judges.map(|model| json!({ "name": model.name, "description": "a judge", "release_date": "" }));
     Json(json!({ "models": entries.collect::<Vec<_>>() })).into_response()
 }

@@ -83,7 +83,7 @@ fn find_run(state: &GatewayState, account: &Account, uri: &Uri) -> Result<Owner,
     let Query(RunQuery { model, tenant }) =
         Query::try_from_uri(uri).map_err(|error| Problem::bad_request("address", error.body_text()))?;
     let named = Owner { model, tenant: tenant.unwrap_or_else(|| account.tenant.as_str().to_owned()) };
-    match state.scoring.model(&named.model) {
+    match state.scoring.reward(&named.model) {
         Ok(model) => Ok(Owner { model: model.name.clone(), ..named }),
         // only other gateways serve it, or none any more
         Err(_) if account.may_see(&named.tenant) && state.scoring.runs.statistics.all_runs().contains(&named) => {

@@ -14,8 +14,8 @@ mod preference;
 
 use std::sync::Arc;
 
-use conversation::{ItemError, ItemErrorKind, ModelNeeds, RubricLines, Unread};
-use judge::{Criterion, CritiqueRule, Judge, PairRule, Rubric, Tally};
+use conversation::{ItemError, ItemErrorKind, RubricLines, Unread};
+use judge::{Criterion, CritiqueRule, Judge, Rubric, Tally};
 use prompt::{Encoder, Steps};
 use protocol::ReadoutKind;
 use serde_json::Value;
@@ -65,18 +65,9 @@ impl Scorer {
         self.reads_rubrics() && self.criteria(None).is_empty()
     }
 
-    /// Returns the facts that decide how rows are read for it.
-    pub(crate) fn needs(&self, lines: Option<RubricLines>) -> ModelNeeds {
-        match self {
-            Self::Head => ModelNeeds::Single,
-            Self::Preference => ModelNeeds::Group,
-            Self::Judge(judge) => judge.needs(lines),
-        }
-    }
-
-    /// Returns the rule from which a client gets those facts, if they depend on rubrics.
-    pub(crate) fn pair_rule(&self) -> Option<PairRule> {
-        if let Self::Judge(judge) = self { Some(judge.pair_rule()) } else { None }
+    /// Returns its judge, if it is one.
+    pub(crate) fn judge(&self) -> Option<&Arc<Judge>> {
+        if let Self::Judge(judge) = self { Some(judge) } else { None }
     }
 
     /// Reads the JSON of a rubric, and the columns that a judge needs. Fails if the model would ignore a rubric.
@@ -118,11 +109,6 @@ impl Scorer {
             Self::Head | Self::Preference => &[],
             Self::Judge(judge) => rubric.or(judge.rubric()).map(Rubric::criteria).unwrap_or_default(),
         }
-    }
-
-    /// Returns true if it writes its own text from messages, so that rendered text and token ids are parsed first.
-    pub(crate) fn needs_messages(&self) -> bool {
-        matches!(self, Self::Judge(_))
     }
 
     /// Returns true if replicas return the scores themselves, and nothing is combined.

@@ -1,0 +1,102 @@
+//! Connects each reward to the models of its parts and checks, once, at the start.
+
+use std::collections::BTreeMap;
+use std::slice;
+use std::sync::Arc;
+
+use reward::{CombinedReward, Reward, ScoreSource};
+
+use super::{ModelCheck, NamedReward, Scoring};
+use crate::error::StartError;
+use crate::options::ServiceOptions;
+use crate::rewards::formula_identity;
+use crate::row_rules::RowRules;
+use crate::scoring::fields::FieldReader;
+use crate::scoring::model::Model;
+
+/// Returns all rewards by name: one for each model, and those with parts.
+pub(crate) fn name_rewards(
+    models: &[Arc<Model>],
+    options: &ServiceOptions,
+) -> Result<BTreeMap<String, Arc<NamedReward>>, StartError> {
+    let mut rewards = Vec::new();
+    for model in models {
+        rewards.push(with_model(model, models)?);
+    }
+    for combined in &options.combined_rewards {
+        rewards.push(with_parts(combined, models, options)?);
+    }
+
+    let mut by_name = BTreeMap::new();
+    for reward in rewards {
+        if let Some(duplicate) = by_name.insert(reward.name.clone(), Arc::new(reward)) {
+            return Err(StartError::SameName(duplicate.name.clone()));
+        }
+    }
+    if by_name.is_empty() { Err(StartError::NoModels) } else { Ok(by_name) }
+}
+
+fn with_model(model: &Arc<Model>, all: &[Arc<Model>]) -> Result<NamedReward, StartError> {
+    let checks = find_checks(&model.definition, slice::from_ref(model), all)?;
+    let fields = FieldReader::of_model(model).with_checks(&model.definition, checks.iter().map(|check| &*check.model));
+    Ok(NamedReward {
+        name: model.name.clone(),
+        aliases: model.aliases(),
+        definition: Arc::clone(&model.definition),
+        defaults: model.defaults.clone(),
+        identity: model.identity.clone(),
+        scoring: Scoring::Single(Arc::clone(model)),
+        checks,
+        fields,
+    })
+}
+
+fn with_parts(
+    combined: &CombinedReward,
+    all: &[Arc<Model>],
+    options: &ServiceOptions,
+) -> Result<NamedReward, StartError> {
+    let CombinedReward { reward, combination } = combined;
+    let models: Vec<_> =
+        combination.model_parts().map(|part| find_member(reward, &part.name, all)).collect::<Result<_, _>>()?;
+    if models.is_empty() {
+        return Err(StartError::NoMember(reward.name.clone()));
+    }
+
+    let mut identity = formula_identity(combined, options.messages, &options.dialects);
+    for (part, model) in combination.model_parts().zip(&models) {
+        identity = identity.with_part(&part.name, &model.identity);
+    }
+    let rules = RowRules::of_parts(combination, &Vec::from_iter(models.iter().map(|model| model.reading())));
+    let checks = find_checks(reward, &models, all)?;
+    let fields = FieldReader::of_parts(rules, combination, &models)
+        .with_checks(reward, checks.iter().map(|check| &*check.model));
+
+    Ok(NamedReward {
+        name: reward.name.clone(),
+        aliases: Vec::new(),
+        definition: Arc::new(reward.clone()),
+        // each part has its own length, so there is none here unless the file sets it
+        defaults: reward.complete(&options.messages.into()).or_built_in(),
+        identity,
+        scoring: Scoring::Parts { combination: combination.clone(), models },
+        checks,
+        fields,
+    })
+}
+
+/// Returns the checks with a model, of a reward that has the models `own`.
+fn find_checks(reward: &Reward, own: &[Arc<Model>], all: &[Arc<Model>]) -> Result<Vec<ModelCheck>, StartError> {
+    let mut checks = Vec::new();
+    for check in reward.checks.iter().filter(|check| check.source == ScoreSource::Model) {
+        let model = find_member(reward, &check.name, all)?;
+        let has_same_tokens = own.iter().all(|own| own.reading().tokenizes_like(model.reading()));
+        checks.push(ModelCheck { definition: check.clone(), model, has_same_tokens });
+    }
+    Ok(checks)
+}
+
+fn find_member(reward: &Reward, member: &str, all: &[Arc<Model>]) -> Result<Arc<Model>, StartError> {
+    let name = reward.member_name(member);
+    all.iter().find(|model| model.name == name).cloned().ok_or(StartError::NoMember(name))
+}

@@ -1,0 +1,72 @@
+//! Describes a reward to clients.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::NamedReward;
+
+/// The public description of a model.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, JsonSchema)]
+pub(crate) struct ModelListing {
+    pub(crate) name: String,
+    /// Other names that clients may use.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) aliases: Vec<String>,
+    /// Generation of the weights; 0 until a replica was ready.
+    pub(crate) generation: u64,
+    /// Fingerprint of everything that determines the bits of a score; empty until a replica was ready.
+    pub(crate) fingerprint: String,
+    /// Number of tokens to which a conversation is truncated if the request names no length.
+    pub(crate) max_length: usize,
+    /// Maximum number of tokens in a conversation; at least `max_length`. It can change with the replicas.
+    pub(crate) max_accepted_length: usize,
+    /// Number of replicas that accept work.
+    pub(crate) replicas_ready: usize,
+    /// Digest of the judge's wording, labels and formula, with which the fingerprint ends; absent for a reward model.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) judge: Option<String>,
+    /// True if a score compares a response with the others of its item, so that items must be groups.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) compares_responses: bool,
+    /// The columns of a row that the judge's file reads, such as `reference`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) columns: Vec<String>,
+    /// True for a judge without criteria of its own, so that items must have a rubric.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_rubric: bool,
+    /// The names of the parts of a reward that has several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) parts: Vec<String>,
+    /// The columns of a row that its parts and checks read, each with a number for each response.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) number_columns: Vec<String>,
+    /// The doubts about its scores, such as a stale calibration.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+}
+
+impl NamedReward {
+    /// Returns its current description.
+    pub(crate) fn listing(&self) -> ModelListing {
+        let version = self.served_version();
+        let models = || self.models().iter();
+        let replicas_ready = models().map(|model| model.backend.runner.serving().ready).min().unwrap_or_default();
+
+        ModelListing {
+            name: self.name.clone(),
+            aliases: self.aliases.clone(),
+            generation: version.as_ref().map_or(0, |version| version.generation),
+            fingerprint: version.as_ref().map(|version| version.fingerprint.to_string()).unwrap_or_default(),
+            max_length: self.default_length(),
+            max_accepted_length: models().map(|model| model.max_accepted_length()).min().unwrap_or_default(),
+            replicas_ready: if version.is_some() { replicas_ready } else { 0 },
+            judge: self.fields.scorer().digest().map(str::to_owned),
+            needs_rubric: self.fields.scorer().needs_rubric(),
+            compares_responses: models().any(|model| model.scorer.compares_responses(None)),
+            columns: self.fields.columns(),
+            parts: self.parts().iter().map(|part| part.name.clone()).collect(),
+            number_columns: self.fields.number_columns.clone(),
+            warnings: self.stale_calibrations(),
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! A reward as clients name it. They call it a model, whether one model scores it or several parts do.
+
+mod build;
+mod listing;
+mod version;
+
+use std::slice;
+use std::sync::Arc;
+
+use proto::v1::ReplicaKind;
+use reward::{Check, Combination, Reward, RewardIdentity, RewardKind, RewardOptions, RewardPart};
+
+pub(crate) use self::build::name_rewards;
+pub(crate) use self::listing::ModelListing;
+use super::fields::FieldReader;
+use super::model::Model;
+use crate::problem::Problem;
+
+/// Anything that a call can name.
+pub(crate) struct NamedReward {
+    pub(crate) name: String,
+    /// Other names that clients may use.
+    pub(crate) aliases: Vec<String>,
+    /// Its definition, with the options that no call can change.
+    pub(crate) definition: Arc<Reward>,
+    /// All options of a call that sets none.
+    pub(crate) defaults: RewardOptions,
+    /// Its identity without the weights, which promotions change.
+    identity: RewardIdentity,
+    pub(super) scoring: Scoring,
+    pub(super) checks: Vec<ModelCheck>,
+    pub(crate) fields: FieldReader,
+}
+
+/// The source of a reward's scores.
+pub(super) enum Scoring {
+    Single(Arc<Model>),
+    Parts {
+        combination: Combination,
+        /// The model of each part that has one, in order; at least one.
+        models: Vec<Arc<Model>>,
+    },
+}
+
+/// A check that a model scores.
+pub(super) struct ModelCheck {
+    pub(super) definition: Check,
+    pub(super) model: Arc<Model>,
+    /// True if it reads the texts and the token ids that were made for the reward's models.
+    pub(super) has_same_tokens: bool,
+}
+
+impl NamedReward {
+    /// Returns the models whose scores make up the reward.
+    pub(crate) fn models(&self) -> &[Arc<Model>] {
+        match &self.scoring {
+            Scoring::Single(model) => slice::from_ref(model),
+            Scoring::Parts { models, .. } => models,
+        }
+    }
+
+    /// Returns its model, unless it has parts.
+    pub(crate) fn single(&self) -> Option<&Model> {
+        if let Scoring::Single(model) = &self.scoring { Some(model) } else { None }
+    }
+
+    /// Returns the model whose tokens clients get and count: the only one, or that of the first part.
+    pub(crate) fn first_model(&self) -> &Model {
+        &self.models()[0]
+    }
+
+    pub(super) fn parts(&self) -> &[RewardPart] {
+        if let Scoring::Parts { combination, .. } = &self.scoring { &combination.parts } else { &[] }
+    }
+
+    pub(crate) fn has_parts_or_checks(&self) -> bool {
+        self.single().is_none() || !self.definition.checks.is_empty()
+    }
+
+    /// Returns the name of the weights that it is listed under, unless that is its own.
+    pub(crate) fn base(&self) -> Option<&str> {
+        Some(self.first_model().backend.name.as_str()).filter(|base| *base != self.name)
+    }
+
+    pub(crate) fn has_engine(&self) -> bool {
+        self.models().iter().any(|model| model.backend.kind == ReplicaKind::Engine)
+    }
+
+    /// Returns true if it answers the calls that name no model, unless another one does too.
+    pub(super) fn may_be_default(&self) -> bool {
+        matches!(self.definition.kind, RewardKind::Model | RewardKind::File)
+    }
+
+    /// Returns the number of tokens that no model truncates, in a call that names no length.
+    pub(crate) fn default_length(&self) -> usize {
+        self.models().iter().map(|model| model.lengths.default).min().unwrap_or_default()
+    }
+
+    /// Returns the label mass below which probabilities mean little, for a request that needs labels.
+    pub(crate) fn require_labels(&self) -> Result<f64, Problem> {
+        let Some(min_mass) = self.single().and_then(|model| model.scorer.min_label_mass()) else {
+            let name = &self.name;
+            let message =
+                format!("{name:?} is no judge, so it has no labels: serve a language model with --judge default");
+            return Err(Problem::bad_request("model", message));
+        };
+        Ok(min_mass)
+    }
+}

@@ -1,0 +1,110 @@
+//! Derives the version and the identity of a reward from the weights of its models.
+
+use std::iter;
+use std::sync::Arc;
+
+use dispatch::Version;
+use futures_util::future::select_all;
+use reward::{RewardIdentity, RewardKind, ScoreSource};
+
+use super::{NamedReward, Scoring};
+use crate::metrics;
+use crate::served_engine::ServedEngine;
+
+impl NamedReward {
+    /// Returns the served weights of each of its models; None until all had a replica.
+    pub(in crate::scoring) fn served_weights(&self) -> Option<Vec<Version>> {
+        self.models().iter().map(|model| model.served_version()).collect()
+    }
+
+    /// Returns the version that its results have now.
+    pub(in crate::scoring) fn served_version(&self) -> Option<Version> {
+        Some(self.version_with(&self.served_weights()?))
+    }
+
+    /// Returns the version of the results of these weights. Each promotion of a part raises its generation.
+    pub(in crate::scoring) fn version_with(&self, weights: &[Version]) -> Version {
+        let combination = match &self.scoring {
+            Scoring::Single(model) => {
+                let fingerprint = model.scorer.fingerprint(&weights[0].fingerprint).into();
+                return Version { generation: weights[0].generation, fingerprint };
+            }
+            Scoring::Parts { combination, .. } => combination,
+        };
+
+        let identity = RewardIdentity::from(combination.entries()).with_part_weights(&self.part_fingerprints(weights));
+        let prefix = if self.has_engine() { ServedEngine::FINGERPRINT_PREFIX } else { "" };
+        let promotions = weights.iter().map(|version| version.generation.saturating_sub(1));
+        Version {
+            generation: promotions.fold(1, u64::saturating_add),
+            fingerprint: format!("{prefix}{}", identity.digest()).into(),
+        }
+    }
+
+    /// Returns its identity with the weights that are served now; None until all models had a replica.
+    pub(crate) fn identity(&self) -> Option<RewardIdentity> {
+        Some(self.identity_with(&self.served_weights()?))
+    }
+
+    fn identity_with(&self, weights: &[Version]) -> RewardIdentity {
+        match self.scoring {
+            Scoring::Single(_) => self.identity.clone().with_weights(&weights[0].fingerprint),
+            Scoring::Parts { .. } => self.identity.clone().with_part_weights(&self.part_fingerprints(weights)),
+        }
+    }
+
+    /// Returns the name of each part with a model, and the fingerprint of its results.
+    fn part_fingerprints(&self, weights: &[Version]) -> Vec<(&str, String)> {
+        let names = self.parts().iter().filter(|part| part.source == ScoreSource::Model).map(|part| part.name.as_str());
+        let models = iter::zip(self.models(), weights);
+        names.zip(models.map(|(model, version)| model.scorer.fingerprint(&version.fingerprint))).collect()
+    }
+
+    /// Returns its identity without the weights, if a file defines it.
+    pub(crate) fn file_identity(&self) -> Option<&RewardIdentity> {
+        self.definition.kind.has_file().then_some(&self.identity)
+    }
+
+    /// Returns a warning for each part whose scores are no longer those with which it was calibrated.
+    pub(crate) fn stale_calibrations(&self) -> Vec<String> {
+        let Scoring::Parts { combination, models } = &self.scoring else { return Vec::new() };
+        let mut warnings = Vec::new();
+        for (part, model) in combination.model_parts().zip(models) {
+            if part.calibrated_for.as_ref().is_some_and(|fingerprint| model.has_changed_since(fingerprint)) {
+                let message = format!(
+                    "the calibration of {} is stale: its part {} has other weights, numerics or another judge now: run \
+                     `assay calibrate` again, with --endpoint for a server's weights",
+                    self.name, part.name
+                );
+                warnings.push(message);
+            }
+        }
+        warnings
+    }
+
+    /// Keeps the metric of its digest up to date, and logs each digest of a reward file.
+    pub(crate) async fn report_identity(self: Arc<Self>) {
+        let mut changes: Vec<_> = self.models().iter().map(|model| model.backend.runner.watcher().changes()).collect();
+        let mut reported: Option<RewardIdentity> = None;
+        loop {
+            if let Some(identity) = self.identity()
+                && reported.as_ref() != Some(&identity)
+            {
+                metrics::set_reward_digest(
+                    &self.name,
+                    identity.digest(),
+                    reported.as_ref().map(RewardIdentity::digest),
+                );
+                if self.definition.kind == RewardKind::File {
+                    tracing::info!(reward = self.name, digest = identity.digest(), "serving a reward");
+                }
+                self.stale_calibrations().iter().for_each(|warning| tracing::warn!("{warning}"));
+                reported = Some(identity);
+            }
+            let (changed, ..) = select_all(changes.iter_mut().map(|change| Box::pin(change.changed()))).await;
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+}

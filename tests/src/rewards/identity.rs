@@ -126,3 +126,24 @@ fn check_names_gateways_that_disagree_and_the_digest_follows_a_promotion() {
     let (_, scored) = post(&first.endpoint, "/assay/v1/score", &json!({ "items": rows() }));
     assert_eq!(scored["items"][0]["results"][0]["fingerprint"], inspected["reward"]["inputs"]["fingerprint"]);
 }
+
+/// Lengths change scores, and follow from the size of a step and from the other parts.
+#[test]
+fn a_server_and_local_scoring_choose_the_same_lengths() {
+    let work = Workdir::with_rows(rows());
+    work.write("one.toml", "truncation = 'left'\nmodel = 'model'");
+    work.write(
+        "mix.toml",
+        "truncation = 'left'\n[parts.a]\nmodel = 'model'\n[parts.b]\nmodel = 'other'\nmax_length = 200",
+    );
+    let server = work.serve("--reward one.toml --reward mix.toml --max-batch-tokens 64");
+
+    for name in ["one", "mix"] {
+        let local = format!("--reward {name}.toml --max-batch-tokens 64");
+        let served = format!("--endpoint {} --model {name}", server.url());
+        let [local, served] = [local, served]
+            .map(|flags| (command_rewards(&work, &flags), manifest(&work, "scores.jsonl")["reward"].take()));
+        assert_eq!(local, served);
+        assert_eq!(work.rows("scores.jsonl")[3]["status"][0], "truncated");
+    }
+}

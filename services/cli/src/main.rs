@@ -11,6 +11,7 @@ mod address;
 mod args;
 mod budgets;
 mod check;
+mod cluster_plan;
 mod commands;
 mod connection;
 mod inspect;

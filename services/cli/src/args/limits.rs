@@ -3,12 +3,11 @@
 use std::num::NonZeroUsize;
 use std::sync::LazyLock;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use assembly::Variant;
 use clap::{Arg, Args as _, Command, Id};
 use conversation::{MessageOptions, Truncate};
 use reward::RewardOptions;
-use shard::WorkerOptions;
 
 use crate::settings::DEFAULT_STEP_TOKENS;
 
@@ -84,33 +83,4 @@ impl LimitArgs {
 /// Returns the largest number of tokens in a step: `max_batch_tokens` if it is set, or else enough for `max_length`.
 pub(crate) fn step_tokens(max_batch_tokens: Option<NonZeroUsize>, max_length: Option<NonZeroUsize>) -> NonZeroUsize {
     max_batch_tokens.unwrap_or_else(|| max_length.unwrap_or(DEFAULT_STEP_TOKENS).max(DEFAULT_STEP_TOKENS))
-}
-
-/// Returns the result of `plan` for steps of the default size. If that fails, because a prefix cache does not hold the
-/// longest conversation, returns the result for steps that do. Tries only `max_batch_tokens` if it is set.
-pub(crate) fn plan_with_steps<T>(
-    max_batch_tokens: Option<NonZeroUsize>,
-    max_length: Option<NonZeroUsize>,
-    plan: impl Fn(NonZeroUsize) -> Result<T>,
-) -> Result<T> {
-    let smallest = step_tokens(max_batch_tokens, None);
-    let largest = step_tokens(max_batch_tokens, max_length);
-    plan(smallest).or_else(|error| if smallest < largest { plan(largest) } else { Err(error) })
-}
-
-/// Checks that a worker will hold a conversation of `max_length` tokens, beside all `workers` of its process.
-pub(crate) fn check_holds(max_length: usize, worker: &WorkerOptions, workers: &[&WorkerOptions]) -> Result<()> {
-    let step_tokens = worker.step_tokens;
-    if max_length <= step_tokens {
-        return Ok(());
-    }
-
-    let held = assembly::memory::expected_max_tokens(worker, workers)?;
-    ensure!(
-        max_length <= held,
-        "--max-length {max_length} exceeds the {held} tokens that a replica of {} holds with steps of {step_tokens}: \
-         raise --prefix-cache, or pass --max-batch-tokens {max_length}",
-        worker.model
-    );
-    Ok(())
 }

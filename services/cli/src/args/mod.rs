@@ -16,7 +16,7 @@ mod values;
 pub(crate) use self::compute::ComputeArgs;
 pub(crate) use self::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 pub(crate) use self::hub::HubArgs;
-pub(crate) use self::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, check_holds, plan_with_steps, step_tokens};
+pub(crate) use self::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, step_tokens};
 pub(crate) use self::model::ModelArgs;
 pub(crate) use self::policy::PolicyArg;
 pub(crate) use self::reward::{REWARD_FLAG, RewardArg};

@@ -15,7 +15,7 @@ use proto::v1;
 use shard::StepCounters;
 
 use super::hints::{explain_client_error, explain_job_error};
-use super::local_cluster::{ClusterPlan, LocalCluster};
+use super::local_cluster::{LocalCluster, LocalPlan};
 use crate::args::{LimitArgs, ScoringArgs};
 use crate::connection::TOO_LONG_HINT;
 
@@ -35,7 +35,7 @@ pub(crate) struct ConnectionPlan {
 }
 
 enum PlannedSource {
-    Local(Box<ClusterPlan>),
+    Local(Box<LocalPlan>),
     Remote(Vec<Endpoint>),
 }
 
@@ -75,7 +75,7 @@ impl ConnectionPlan {
             );
             PlannedSource::Remote(args.remote.gateways().endpoints()?)
         } else {
-            let cluster = ClusterPlan::new(args, spec)?;
+            let cluster = LocalPlan::new(args, spec)?;
             cluster.adapt_client(&mut options);
             PlannedSource::Local(Box::new(cluster))
         };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Error, Result, anyhow};
-use assembly::{InProcessCluster, ModelSpec, ReplicaSpec};
+use assembly::{InProcessCluster, ModelSpec};
 use client::Endpoint;
 use dispatch::Routing;
 use gateway::{Gateway, Observer, ServedModel, ServiceLimits, ServiceOptions};
@@ -14,24 +14,22 @@ use job::ScoreStats;
 use judge::Judge;
 use runtime::Network;
 use runtime::server::ConnectionLimits;
-use shard::{HostedModel, Patience, StepCounters, WorkerOptions};
+use shard::{HostedModel, Patience, StepCounters};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use super::progress::show_loading;
-use crate::args::{ScoringArgs, check_holds, plan_with_steps, step_tokens};
+use crate::args::ScoringArgs;
+use crate::cluster_plan::{ClusterPlan, ClusterPurpose, ClusterSpec};
 use crate::connection::TOO_LONG_HINT;
-use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardModel, ShardSettings};
+use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardSettings};
 
 /// The hint for a conversation that exceeds the model's own limit.
 const MODEL_LIMIT_HINT: &str = "that is the model's limit; truncate with --truncate";
 /// The hint for a conversation that exceeds that limit or what the replica holds.
 const TRUNCATE_HINT: &str = "truncate with --truncate";
 
-/// Time that a step waits for more rows before it runs partly filled. It is short, because someone may wait for the
-/// result.
-const STEP_LINGER: Duration = Duration::from_millis(20);
 /// Time to keep retrying while the replica does not respond. A busy machine may need long, and a failed replica reports
 /// its error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -53,7 +51,7 @@ const MIN_CONVERSATION_TOKENS: usize = 4;
 const GATEWAY_ADDRESS: &str = "gateway";
 
 /// The options of the gateway and the replicas. The model's small files have been read, but not its weights.
-pub(super) struct ClusterPlan {
+pub(super) struct LocalPlan {
     /// The models of each replica.
     workers: Vec<Vec<HostedModel>>,
     gateway: ServiceOptions,
@@ -70,9 +68,9 @@ pub(crate) struct LocalCluster {
     pub(super) too_long_hint: &'static str,
 }
 
-// === impl ClusterPlan ===
+// === impl LocalPlan ===
 
-impl ClusterPlan {
+impl LocalPlan {
     /// Reads the model's small files and checks the flags.
     pub(super) fn new(args: &ScoringArgs, spec: &ModelSpec) -> Result<Self> {
         let plain = ServedSettings {
@@ -82,59 +80,34 @@ impl ClusterPlan {
         };
         let mut models = vec![(args.catalog.models.first().unwrap_or(&plain), spec.clone())];
         models.extend(args.catalog.models.iter().skip(1).map(|served| (served, served.scoring_spec())));
-        models.retain(|(settings, _)| settings.engine.is_none());
 
-        let rewards = models.iter().flat_map(|(settings, _)| &settings.file_rewards);
-        let lengths = rewards.filter_map(|reward| NonZeroUsize::new(reward.options.max_length?));
-        let longest = lengths.chain(args.limits.max_length).max();
-        plan_with_steps(args.max_batch_tokens, longest, |step_tokens| Self::with_steps(args, &models, step_tokens))
-    }
+        let process = ShardSettings {
+            replica: "replica".to_owned(),
+            tensor_parallel: args.tensor_parallel,
+            threads: args.threads,
+            patience: Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..Patience::default() },
+            ..ShardSettings::default()
+        };
+        let cluster = ClusterSpec {
+            models,
+            process,
+            compute: &args.compute,
+            replicas: args.replicas,
+            max_batch_tokens: args.max_batch_tokens,
+            hub: args.hub.options(),
+            purpose: ClusterPurpose::Job,
+        };
+        let ClusterPlan { workers, served, step_tokens, is_below_model_limit } = cluster.plan()?;
+        served.iter().try_for_each(|model| assembly::check_policies(model, args.limits.messages))?;
 
-    fn with_steps(args: &ScoringArgs, models: &[(&ServedSettings, ModelSpec)], steps: NonZeroUsize) -> Result<Self> {
-        let replicas = if models.is_empty() { Vec::new() } else { replica_specs(args, models, steps)? };
-        let hub = args.hub.options();
-        // as in a server, the length of one part must not change where another is truncated
-        let has_parts =
-            args.catalog.models.iter().flat_map(|served| &served.file_rewards).any(|reward| reward.kind.is_member());
-        let default_length = if has_parts { step_tokens(args.max_batch_tokens, None) } else { steps }.get();
-
-        let mut workers: Vec<Vec<HostedModel>> = replicas.iter().map(|_| Vec::new()).collect();
-        let mut served_models = Vec::new();
-        let mut too_long_hint = MODEL_LIMIT_HINT;
-        for (index, (settings, spec)) in models.iter().enumerate() {
-            let own_replicas = || replicas.iter().map(|worker| &worker[index]);
-            let model = settings.locate_error(assembly::open_for_replicas(spec, &hub, own_replicas()))?;
-
-            // an error names the flag or the line of the file, whichever has set the length
-            assembly::resolve_lengths(
-                "--max-length",
-                settings.max_length.map(usize::from),
-                &model.main,
-                default_length,
-            )?;
-            let mut served = settings.locate_error(model.serve(settings.served_spec(default_length)))?;
-            served.lengths.required = served.lengths.required.min(steps.get());
-            assembly::check_policies(&served, args.limits.messages)?;
-            if held_length(&served) < model.main.max_limit() {
-                too_long_hint = TOO_LONG_HINT;
-            }
-
-            for (worker, replica) in workers.iter_mut().zip(own_replicas()) {
-                worker.push(model.host(replica, &hub)?);
-            }
-            served_models.push(served);
-        }
-
-        if !workers.is_empty() {
-            place_weights(args, &mut workers, &served_models)?;
-        }
-        for settings in &args.catalog.models {
-            if let Some(model) = settings.open_with_engine(&hub)? {
-                served_models.push(model);
-                too_long_hint = TRUNCATE_HINT;
-            }
-        }
-        let gateway = gateway_options(served_models, steps.get(), args)?;
+        let too_long_hint = if served.iter().any(|model| model.engine.is_some()) {
+            TRUNCATE_HINT
+        } else if is_below_model_limit {
+            TOO_LONG_HINT
+        } else {
+            MODEL_LIMIT_HINT
+        };
+        let gateway = gateway_options(served, step_tokens, args)?;
         Ok(Self { workers, gateway, too_long_hint })
     }
 
@@ -177,35 +150,6 @@ impl ClusterPlan {
     }
 }
 
-/// Returns the length of the conversations that a replica of the model must hold.
-fn held_length(model: &ServedModel) -> usize {
-    let lengths =
-        model.rewards.iter().map(|reward| reward.definition.options.max_length.unwrap_or(model.lengths.default));
-    lengths.max().unwrap_or(model.lengths.default)
-}
-
-/// Divides the memory among all models and replicas, and checks that they fit.
-fn place_weights(args: &ScoringArgs, workers: &mut [Vec<HostedModel>], models: &[ServedModel]) -> Result<()> {
-    let weights = args.compute.weights_options(args.replicas);
-    weights.place(workers.iter_mut().flatten().flat_map(|model| &mut model.configured))?;
-    for options in workers.iter_mut().flatten().flat_map(|model| &mut model.configured) {
-        options.linger = STEP_LINGER;
-        options.probe_tokens = 1;
-    }
-
-    let all: Vec<&WorkerOptions> = workers.iter().flatten().flat_map(|model| &model.configured).collect();
-    assembly::memory::check_prefix_caches_fit(all.iter().copied())?;
-    for of_replica in all.chunks(models.len()) {
-        if models.len() > 1 {
-            assembly::memory::check_models_fit(of_replica.iter().copied())?;
-        }
-        for (options, model) in of_replica.iter().zip(models) {
-            check_holds(held_length(model), options, &all)?;
-        }
-    }
-    Ok(())
-}
-
 async fn wait_for_engine_outage(observer: &Observer) -> Error {
     let mut last_up = Instant::now();
     loop {
@@ -239,34 +183,6 @@ async fn serve_in_memory(gateway: Arc<Gateway>, stop: CancellationToken) -> Resu
         }
     });
     Ok(network)
-}
-
-/// Divides the devices and threads among the replicas, which never give up. Returns each one's spec of each model.
-fn replica_specs(
-    args: &ScoringArgs,
-    models: &[(&ServedSettings, ModelSpec)],
-    step_tokens: NonZeroUsize,
-) -> Result<Vec<Vec<ReplicaSpec>>> {
-    let mut models = models.iter().map(|(settings, _)| settings.model.clone());
-    let process = ShardSettings {
-        model: models.next().unwrap_or_default(),
-        models: models.map(|model| ShardModel { model, ..ShardModel::default() }).collect(),
-        replica: "replica".to_owned(),
-        tensor_parallel: args.tensor_parallel,
-        threads: args.threads,
-        max_batch_tokens: step_tokens,
-        ..ShardSettings::default()
-    };
-
-    let to_spec = |settings: &ShardSettings| {
-        Ok(ReplicaSpec {
-            timeouts: Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..settings.patience },
-            weights: args.compute.weights_options(args.replicas),
-            ..settings.replica_spec(&args.hub.options())?
-        })
-    };
-    let workers = args.compute.divide(&process, args.replicas)?;
-    workers.iter().map(|worker| worker.per_model().iter().map(to_spec).collect()).collect()
 }
 
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if

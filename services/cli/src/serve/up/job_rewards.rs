@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use shard::WorkerOptions;
 
-use super::models::ClusterModels;
+use crate::cluster_plan::ClusterPlan;
 use crate::launch::Node;
 use crate::serve::args::Up;
 use crate::settings::GatewaySettings;
@@ -32,7 +32,7 @@ pub(super) fn check_same_rewards(
     node: &Node,
     args: &Up,
     settings: &GatewaySettings,
-    models: &ClusterModels,
+    models: &ClusterPlan,
 ) -> Result<()> {
     // first, because the folder of an earlier release has only this record
     node.check_same_models(&describe(args, settings, models))?;
@@ -49,7 +49,7 @@ pub(super) fn check_same_rewards(
 }
 
 impl JobRewards {
-    fn new(settings: &GatewaySettings, models: &ClusterModels, workers: &[&WorkerOptions]) -> Result<Self> {
+    fn new(settings: &GatewaySettings, models: &ClusterPlan, workers: &[&WorkerOptions]) -> Result<Self> {
         let mut record = Self::default();
         for WorkerOptions { ranks, .. } in workers {
             record.numerics.push(assembly::numerics(&ranks.config, &ranks.computes, ranks.computes.len())?);
@@ -105,7 +105,7 @@ fn has_first_model(combined: &CombinedReward, name: &str) -> bool {
 }
 
 /// Returns the contents of `models.json`: the settings of the models and of the dialects, by name.
-fn describe(args: &Up, settings: &GatewaySettings, models: &ClusterModels) -> Map<String, Value> {
+fn describe(args: &Up, settings: &GatewaySettings, models: &ClusterPlan) -> Map<String, Value> {
     let mut facts = Map::new();
     let workers = models.workers.iter().take(1).flatten().filter_map(|model| model.configured.as_ref());
     facts.insert("its models".into(), models.served.iter().map(|model| model.name.clone()).collect());

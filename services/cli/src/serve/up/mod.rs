@@ -16,11 +16,12 @@ use runtime::telemetry::{Format, Telemetry};
 use runtime::{Ended, Health, http};
 
 use self::greeting::Greeting;
-use self::models::{ClusterModels, open_models};
+use self::models::open_models;
 use self::parent::ReadyFile;
 use super::ServiceProcess;
 use super::args::Up;
 use super::gateway::{announce, serve};
+use crate::cluster_plan::ClusterPlan;
 use crate::score::show_loading;
 use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardConnections};
 
@@ -63,7 +64,7 @@ async fn load_and_serve(
 ) -> Result<Ended> {
     let ready_file = args.ready_file.as_deref().map(ReadyFile::prepare).transpose()?;
 
-    let ClusterModels { workers, served } = tokio::select! {
+    let ClusterPlan { workers, served, .. } = tokio::select! {
         opened = open_models(Arc::clone(&args), settings.models.clone(), "replica".to_owned()) => opened?,
         () = process.shutdown.begun() => return Ok(Ended::Finished),
     };

@@ -17,7 +17,8 @@ const SERIALIZED: [&str; 22] = [
     "Divergence",
 ];
 /// Enum fields of these messages, with the functions that serialize them as words.
-const SERIALIZED_AS_WORDS: [(&str, &str); 3] = [
+const SERIALIZED_AS_WORDS: [(&str, &str); 4] = [
+    ("ReplicaStatus.kind", "crate::words::serialize_replica_kind"),
     ("Wait.reason", "crate::words::serialize_wait_reason"),
     ("ReplicaStatus.state", "crate::words::serialize_state"),
     ("RankStatus.progress", "crate::words::serialize_progress"),

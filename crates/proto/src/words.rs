@@ -3,7 +3,7 @@
 
 use serde::Serializer;
 
-use crate::v1::{Bos, ProblemCode, RankProgress, ReplicaState, Status, WaitReason};
+use crate::v1::{Bos, ProblemCode, RankProgress, ReplicaKind, ReplicaState, Status, WaitReason};
 
 fn word(name: &str, prefix: &str) -> String {
     name.strip_prefix(prefix).unwrap_or(name).to_ascii_lowercase()
@@ -64,4 +64,9 @@ pub(crate) fn serialize_state<S: Serializer>(state: &i32, serializer: S) -> Resu
 /// Serializes a [`RankProgress`] as a word.
 pub(crate) fn serialize_progress<S: Serializer>(progress: &i32, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&RankProgress::try_from(*progress).unwrap_or_default().word())
+}
+
+/// Serializes a [`ReplicaKind`] as a word, such as `engine`.
+pub(crate) fn serialize_replica_kind<S: Serializer>(kind: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&word(ReplicaKind::try_from(*kind).unwrap_or_default().as_str_name(), "REPLICA_KIND_"))
 }

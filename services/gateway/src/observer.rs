@@ -51,6 +51,7 @@ pub enum Readiness {
 /// A model with its adapters, which share its task.
 struct ObservedModel {
     watcher: runner::Watcher,
+    kind: v1::ReplicaKind,
     lengths: LengthLimits,
     /// An empty name for the model itself, and the names of its adapters.
     adapters: Vec<Arc<str>>,
@@ -66,6 +67,7 @@ impl Observer {
         for model in models.filter(|model| model.is_base() || *model.adapter == model.name) {
             let base = bases.entry(model.backend.name.clone()).or_insert_with(|| ObservedModel {
                 watcher: model.backend.runner.watcher(),
+                kind: model.backend.kind,
                 lengths: model.lengths,
                 adapters: Vec::new(),
             });
@@ -179,7 +181,7 @@ impl Observer {
                 if replica.model == *name || !replicas.contains_key(&replica.name) {
                     let remark = observation.remarks.remove(&replica.name);
                     let duplicates = self.facts.duplicates(&replica.name);
-                    replicas.insert(replica.name.clone(), replica_status(replica, duplicates, remark));
+                    replicas.insert(replica.name.clone(), replica_status(replica, model.kind, duplicates, remark));
                 }
             }
             models.extend(model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation)));
@@ -251,7 +253,12 @@ impl ObservedModel {
     }
 }
 
-fn replica_status(replica: ReplicaView, duplicates: Vec<String>, remark: Option<String>) -> v1::ReplicaStatus {
+fn replica_status(
+    replica: ReplicaView,
+    kind: v1::ReplicaKind,
+    duplicates: Vec<String>,
+    remark: Option<String>,
+) -> v1::ReplicaStatus {
     use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
 
     let reason = remark.unwrap_or_else(|| replica.reason());
@@ -288,6 +295,7 @@ fn replica_status(replica: ReplicaView, duplicates: Vec<String>, remark: Option<
         tokens_per_second: tokens_per_second.unwrap_or_default(),
         slowdown,
         duplicates,
+        kind: kind.into(),
     }
 }
 

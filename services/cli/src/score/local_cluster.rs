@@ -12,6 +12,7 @@ use dispatch::Routing;
 use gateway::{Gateway, Observer, ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use judge::Judge;
+use proto::v1::ReplicaKind;
 use runtime::Network;
 use runtime::server::ConnectionLimits;
 use shard::{HostedModel, Patience, StepCounters};
@@ -156,8 +157,7 @@ async fn wait_for_engine_outage(observer: &Observer) -> Error {
         sleep(ENGINE_POLL_INTERVAL).await;
         let status = observer.status().await;
         let is_down = |name: &str| status.models.iter().any(|model| model.name == name && model.replicas_ready == 0);
-        // only an engine has no ranks
-        match status.replicas.iter().find(|replica| replica.world_size == 0 && is_down(&replica.model)) {
+        match status.replicas.iter().find(|replica| replica.kind() == ReplicaKind::Engine && is_down(&replica.model)) {
             None => last_up = Instant::now(),
             Some(url) if last_up.elapsed() >= MAX_ENGINE_OUTAGE => {
                 return anyhow!(

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use comfy_table::Table;
-use proto::v1::{GetStatusResponse, ReplicaStatus, WaitReason};
+use proto::v1::{GetStatusResponse, ReplicaKind, ReplicaStatus, WaitReason};
 
 use super::scores::describe_run;
 use crate::budgets::budgets_table;
@@ -115,8 +115,8 @@ fn ranks(replica: &ReplicaStatus) -> String {
     let ReplicaStatus { ranks, world_size, .. } = replica;
     let count = format!("{}/{world_size}", ranks.len());
     match ranks.as_slice() {
-        // an engine has no ranks
-        [] if *world_size == 0 => "-".to_owned(),
+        // an older gateway sends no kind
+        [] if replica.kind() != ReplicaKind::Shards => "-".to_owned(),
         [] => count,
         [first, rest @ ..] if rest.iter().all(|rank| rank.progress == first.progress) => {
             format!("{count} {}", first.progress().word())

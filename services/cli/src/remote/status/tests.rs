@@ -39,6 +39,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         tokens_per_second: 1300,
         slowdown: Some(9),
         duplicates: Vec::new(),
+        kind: v1::ReplicaKind::Shards.into(),
     };
     let lost = v1::ReplicaStatus {
         name: "r1".to_owned(),

@@ -100,7 +100,7 @@ function drawReplica(replica) {
   const ranks = new Map(replica.ranks.map((it) => [it.rank, it.progress]));
   for (let rank = 0; rank < Math.min(replica.world_size, MOST_RANKS); rank++) if (!ranks.has(rank)) ranks.set(rank, "missing");
   const tags = [...ranks].sort((a, b) => a[0] - b[0]).map(([rank, progress]) => tag(progress, "rank " + rank + " " + progress));
-  const first = make("p", "", make("span", "name", replica.name), tag(replica.state), quiet("epoch " + replica.epoch), quiet(replica.model), quiet(replica.address === replica.name ? "" : replica.address));
+  const first = make("p", "", make("span", "name", replica.name), tag(replica.state), quiet(replica.kind === "engine" ? "engine" : "epoch " + replica.epoch), quiet(replica.model), quiet(replica.address === replica.name ? "" : replica.address));
   if (replica.tokens_per_second) first.append(quiet(count(replica.tokens_per_second) + " tokens a second when busy"));
   if (replica.slowdown) first.append(make("span", "tag bad", replica.slowdown + " times slower than others"));
   const box = make("div", "replica", first, make("p", "", ...tags));

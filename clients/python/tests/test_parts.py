@@ -82,6 +82,13 @@ def test_a_hack_is_logged_once(client: Client, caplog: pytest.LogCaptureFixture)
 def test_a_hack_after_a_recovery_is_logged_again(caplog: pytest.LogCaptureFixture) -> None:
     warnings = RewardWarnings()
     for said in (["hacked: 1"], ["hacked: 2"], [], ["hacked: 3"]):
-        warnings.update("mix", said)
-        warnings.update("other", [])
+        warnings.update({"model": "mix", "warnings": said})
+        warnings.update({"model": "other"})
     assert caplog.messages == ["hacked: 1", "hacked: 3"]
+
+
+def test_warnings_differ_by_their_subject_and_not_by_their_text(caplog: pytest.LogCaptureFixture) -> None:
+    warnings = RewardWarnings()
+    for subject, message in [("mix.a", "stale: a"), ("mix.a", "other words"), ("mix.b", "stale: b")]:
+        warnings.update({"warning_details": [{"kind": "stale_calibration", "subject": subject, "message": message}]})
+    assert caplog.messages == ["stale: a", "stale: b"]

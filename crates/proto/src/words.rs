@@ -3,7 +3,7 @@
 
 use serde::Serializer;
 
-use crate::v1::{Bos, ProblemCode, RankProgress, ReplicaKind, ReplicaState, Status, WaitReason};
+use crate::v1::{Bos, ProblemCode, RankProgress, ReplicaKind, ReplicaState, Status, WaitReason, WarningKind};
 
 fn word(name: &str, prefix: &str) -> String {
     name.strip_prefix(prefix).unwrap_or(name).to_ascii_lowercase()
@@ -69,4 +69,9 @@ pub(crate) fn serialize_progress<S: Serializer>(progress: &i32, serializer: S) -
 /// Serializes a [`ReplicaKind`] as a word, such as `engine`.
 pub(crate) fn serialize_replica_kind<S: Serializer>(kind: &i32, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&word(ReplicaKind::try_from(*kind).unwrap_or_default().as_str_name(), "REPLICA_KIND_"))
+}
+
+/// Serializes a [`WarningKind`] as a word, such as `divergence`.
+pub(crate) fn serialize_warning_kind<S: Serializer>(kind: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&word(WarningKind::try_from(*kind).unwrap_or_default().as_str_name(), "WARNING_KIND_"))
 }

@@ -187,13 +187,15 @@ impl Observer {
             models.extend(model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation)));
         }
         models.sort_by(|a, b| a.name.cmp(&b.name));
+        let warning_details: Vec<_> = self.rewards().flat_map(|reward| reward.stale_calibrations()).collect();
 
         v1::GetStatusResponse {
             gateway: self.gateway.to_string(),
             models,
             replicas: replicas.into_values().collect(),
             waits: self.accounts.waits.list(&is_visible),
-            warnings: self.rewards().flat_map(|reward| reward.stale_calibrations()).collect(),
+            warnings: v1::Warning::messages(&warning_details),
+            warning_details,
             budgets: self.accounts.budgets(&is_visible),
             usage: self.runs.usage(is_visible),
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),

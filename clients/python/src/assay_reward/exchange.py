@@ -340,7 +340,7 @@ def _read(
 ) -> list[Results]:
     request_id = said.get("request_id", "")
     inputs = said.get("reward_inputs")
-    warnings.update(said.get("model"), said.get("warnings", ()))
+    warnings.update(said)
     results = [tuple(Result.read(result, request_id, inputs) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
         raise ValueError("the rows of the response do not match those of the request")

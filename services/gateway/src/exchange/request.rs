@@ -382,7 +382,7 @@ impl DialectRequest {
                 advise_substitutes(options, &inputs, &mut answers);
                 let answers: Vec<_> = answers.into_iter().flatten().collect();
                 let mut headers = score_headers(answers.iter(), times);
-                for warning in warnings.iter().flat_map(HeaderValue::try_from) {
+                for warning in warnings.iter().flat_map(|warning| HeaderValue::try_from(&warning.message)) {
                     headers.append(REWARD_WARNING_HEADER, warning);
                 }
                 self.state.guess_log.warn(answers.iter().map(|answer| answer.guesses).collect());

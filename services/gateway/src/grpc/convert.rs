@@ -328,6 +328,7 @@ pub(super) fn model(reward: &NamedReward, is_default: bool) -> v1::Model {
         parts,
         number_columns,
         warnings,
+        warning_details,
         ..
     } = reward.listing();
     let output = match reward.first_model().backend.offered_kinds().first() {
@@ -361,6 +362,7 @@ pub(super) fn model(reward: &NamedReward, is_default: bool) -> v1::Model {
         parts,
         number_columns,
         warnings,
+        warning_details,
         has_file: reward.definition.kind.has_file(),
         fixed_options: reward.definition.options.entries(),
         is_default,

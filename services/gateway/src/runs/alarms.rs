@@ -1,10 +1,10 @@
 //! Keeps the verdicts of checks up to date, so that a call only looks them up. Logs them, and sets their metric.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
-use proto::v1::RunStatus;
+use proto::v1::{RunStatus, Warning};
 use tokio::time::{Instant, sleep};
 
 use super::statistics::ScoreStatistics;
@@ -18,7 +18,7 @@ pub(crate) struct Alarms(RwLock<HashMap<Owner, RunWarnings>>);
 struct RunWarnings {
     /// The generation of the scores that they are about.
     generation: Option<u64>,
-    texts: Vec<String>,
+    list: Vec<Warning>,
 }
 
 /// The last search of a run.
@@ -34,10 +34,10 @@ const IDLE_SEARCH_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Alarms {
     /// Returns the warnings for a call. Those about other weights than its scores' are left out.
-    pub(crate) fn of_call(&self, run: &Owner, generation: Option<u64>) -> Vec<String> {
+    pub(crate) fn of_call(&self, run: &Owner, generation: Option<u64>) -> Vec<Warning> {
         let runs = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let found = runs.get(run).filter(|warnings| generation.is_none() || warnings.generation == generation);
-        found.map(|warnings| warnings.texts.clone()).unwrap_or_default()
+        found.map(|warnings| warnings.list.clone()).unwrap_or_default()
     }
 
     /// Searches the runs with checks. Never returns.
@@ -62,17 +62,18 @@ impl Alarms {
                 }
                 if !status.warnings.is_empty() {
                     let generation = status.spread.as_ref().map(|spread| spread.generation);
-                    warnings.insert(run.clone(), RunWarnings { generation, texts: status.warnings.clone() });
+                    warnings.insert(run.clone(), RunWarnings { generation, list: status.warning_details.clone() });
                 }
             }
 
             gauges.iter().for_each(|((owner, check), runs)| metrics::set_diverging_runs(owner, check, *runs));
+            gauges.retain(|_, runs| *runs > 0);
             *self.0.write().unwrap_or_else(PoisonError::into_inner) = warnings;
         }
     }
 }
 
-/// Searches a run, unless the last search still holds. Logs its warnings when one is added.
+/// Searches a run, unless the last search still holds. Logs each warning when it begins.
 fn search(statistics: &ScoreStatistics, run: &Owner, revision: u64, last: Option<Search>) -> Search {
     let earlier = match last {
         Some(last) if last.revision == revision && last.time.elapsed() < IDLE_SEARCH_INTERVAL => return last,
@@ -81,19 +82,15 @@ fn search(statistics: &ScoreStatistics, run: &Owner, revision: u64, last: Option
     };
 
     let status = statistics.status(run);
-    if has_new_warning(&earlier, &status) {
-        status.warnings.iter().for_each(|warning| tracing::warn!(tenant = run.tenant, "{warning}"));
+    for warning in new_warnings(&earlier.warning_details, &status.warning_details) {
+        tracing::warn!(tenant = run.tenant, "{}", warning.message);
     }
     Search { time: Instant::now(), revision, status }
 }
 
-/// Returns true if a warning was added, or another check diverges. New figures in a text do not count.
-fn has_new_warning(earlier: &RunStatus, status: &RunStatus) -> bool {
-    status.warnings.len() > earlier.warnings.len() || !diverging_checks(status).is_subset(&diverging_checks(earlier))
-}
-
-fn diverging_checks(status: &RunStatus) -> HashSet<&str> {
-    status.checks.iter().filter(|check| check.divergence.is_some()).map(|check| check.name.as_str()).collect()
+/// Returns the warnings that have begun since an earlier search.
+fn new_warnings<'a>(earlier: &[Warning], current: &'a [Warning]) -> impl Iterator<Item = &'a Warning> {
+    current.iter().filter(|warning| !earlier.iter().any(|known| warning.repeats(known)))
 }
 
 #[cfg(test)]

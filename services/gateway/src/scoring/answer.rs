@@ -24,7 +24,7 @@ pub(crate) struct CallAnswers {
     pub(crate) answers: Vec<Vec<Answer>>,
     pub(crate) times: StageTimes,
     /// The doubts about the reward, for the caller's log.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<v1::Warning>,
 }
 
 /// The answers to a call before substitutes and normalization.

@@ -54,6 +54,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
 
     v1::GetStatusResponse {
         warnings: Vec::new(),
+        warning_details: Vec::new(),
         gateway: "gw-0".to_owned(),
         models: vec![model],
         replicas: vec![replica, lost],

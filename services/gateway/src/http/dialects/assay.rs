@@ -15,6 +15,7 @@ use std::mem;
 use conversation::{Conversations, JsonRow, PolicyFormat, RowReader, split_columns, split_elements};
 use judge::{Question, Verdict};
 use prompt::Bos;
+use proto::v1::Warning;
 use reward::{RequestOptions, RewardIdentity, RewardOptions};
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
@@ -61,6 +62,9 @@ pub(in crate::http) struct RowScores {
     /// The doubts about the reward, for the trainer's log.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// The same, each with its kind and its subject.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warning_details: Vec<Warning>,
     /// For a reward file, the inputs of its digest, except for the fingerprint that each result has.
     #[serde(skip_serializing_if = "Option::is_none")]
     reward_inputs: Option<BTreeMap<String, String>>,
@@ -293,7 +297,8 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let scores = RowScores {
         items: row_results(answers, ConversationResult::new),
         reward_inputs: options.reward().file_identity().map(|identity| identity.inputs().clone()),
-        warnings,
+        warnings: Warning::messages(&warnings),
+        warning_details: warnings,
         timing: Timing {
             queue_seconds: times.queue_time().as_secs_f64(),
             compute_seconds: times.compute_time().as_secs_f64(),

@@ -72,9 +72,9 @@ function drawRunButton(row, colour) {
 }
 
 function drawWarnings(row) {
-  const alarms = alarmsOf(row), { warnings, unreachable_gateways } = row.run;
-  // the first warnings repeat the alarms
-  const notes = [...warnings.slice(alarms.length), ...unreachable_gateways.map((name) => `${name} is unreachable, so its last scores may be missing.`)];
+  const alarms = alarmsOf(row), { warning_details, unreachable_gateways } = row.run;
+  const others = warning_details.filter((it) => it.kind !== "divergence").map((it) => it.message);
+  const notes = [...others, ...unreachable_gateways.map((name) => `${name} is unreachable, so its last scores may be missing.`)];
   return [...alarms.map(drawAlarm), ...notes.map((note) => make("p", "wait", note))];
 }
 

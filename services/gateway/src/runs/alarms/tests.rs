@@ -1,20 +1,19 @@
 //! Tests when the warnings of a run are logged.
 
-use proto::v1::{CheckStatus, Divergence, RunStatus};
+use proto::v1::Warning;
+use proto::v1::WarningKind::{Divergence, SkippingCheck};
 
-use super::has_new_warning;
-
-fn diverging(check: &str, warning: &str) -> RunStatus {
-    let check = CheckStatus { name: check.into(), divergence: Some(Divergence::default()), ..CheckStatus::default() };
-    RunStatus { checks: vec![check], warnings: vec![warning.into()], ..RunStatus::default() }
-}
+use super::new_warnings;
 
 #[test]
-fn an_alarm_is_new_once_even_if_it_replaces_another() {
-    let first = diverging("right", "right fell to 0.3");
+fn a_warning_is_new_once_even_if_it_replaces_another() {
+    let warning = |kind, check: &str, message: &str| [Warning::new(kind, "mix", check, message.to_owned())];
+    for (kind, other_kind) in [(Divergence, SkippingCheck), (SkippingCheck, Divergence)] {
+        let first = warning(kind, "right", "0.3");
 
-    assert!(has_new_warning(&RunStatus::default(), &first));
-    assert!(has_new_warning(&first, &diverging("safe", "safe fell to 0.3")));
-    assert!(!has_new_warning(&first, &diverging("right", "right fell to 0.2")));
-    assert!(!has_new_warning(&first, &RunStatus::default()));
+        assert_eq!(new_warnings(&[], &first).count(), 1);
+        assert_eq!(new_warnings(&first, &warning(kind, "safe", "0.3")).count(), 1);
+        assert_eq!(new_warnings(&first, &warning(other_kind, "right", "0.3")).count(), 1);
+        assert_eq!(new_warnings(&first, &warning(kind, "right", "0.2")).count(), 0);
+    }
 }

@@ -104,9 +104,12 @@ impl RunView {
         let mut problems = Vec::new();
         for CheckSums { name, scores, skipped, problem, .. } in total.checks {
             let divergence = find_divergence(&self.comparable_points(&name));
-            alarms.extend(divergence.map(|found| describe(reward, &name, found)));
+            alarms.extend(divergence.map(|found| {
+                v1::Warning::new(v1::WarningKind::Divergence, reward, &name, describe(reward, &name, found))
+            }));
             if self.skips_most(&name) {
-                problems.push(format!("the check {name} of {reward} skips most of its responses: {problem}"));
+                let message = format!("the check {name} of {reward} skips most of its responses: {problem}");
+                problems.push(v1::Warning::new(v1::WarningKind::SkippingCheck, reward, &name, message));
             }
             checks.push(v1::CheckStatus {
                 name: name.into(),
@@ -117,6 +120,7 @@ impl RunView {
             });
         }
         checks.sort_by(|a, b| a.name.cmp(&b.name));
+        let warning_details = [alarms, problems].concat();
 
         v1::RunStatus {
             spread: Some(total.summary.to_spread(self.generation)),
@@ -132,7 +136,8 @@ impl RunView {
                 .map(|(name, mean)| v1::NamedMean { name: name.into(), mean })
                 .collect(),
             checks,
-            warnings: [alarms, problems].concat(),
+            warnings: v1::Warning::messages(&warning_details),
+            warning_details,
         }
     }
 

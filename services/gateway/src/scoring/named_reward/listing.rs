@@ -1,5 +1,6 @@
 //! Describes a reward to clients.
 
+use proto::v1::Warning;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -43,12 +44,16 @@ pub(crate) struct ModelListing {
     /// The doubts about its scores, such as a stale calibration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
+    /// The same, each with its kind and its subject.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warning_details: Vec<Warning>,
 }
 
 impl NamedReward {
     /// Returns its current description.
     pub(crate) fn listing(&self) -> ModelListing {
         let version = self.served_version();
+        let warning_details = self.stale_calibrations();
         let models = || self.models().iter();
         let replicas_ready = models().map(|model| model.backend.runner.serving().ready).min().unwrap_or_default();
 
@@ -66,7 +71,8 @@ impl NamedReward {
             columns: self.fields.columns(),
             parts: self.parts().iter().map(|part| part.name.clone()).collect(),
             number_columns: self.fields.number_columns.clone(),
-            warnings: self.stale_calibrations(),
+            warnings: Warning::messages(&warning_details),
+            warning_details,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dispatch::Version;
 use futures_util::future::select_all;
+use proto::v1::{Warning, WarningKind};
 use reward::{RewardIdentity, RewardKind, ScoreSource};
 
 use super::{NamedReward, Scoring};
@@ -66,7 +67,7 @@ impl NamedReward {
     }
 
     /// Returns a warning for each part whose scores are no longer those with which it was calibrated.
-    pub(crate) fn stale_calibrations(&self) -> Vec<String> {
+    pub(crate) fn stale_calibrations(&self) -> Vec<Warning> {
         let Scoring::Parts { combination, models } = &self.scoring else { return Vec::new() };
         let mut warnings = Vec::new();
         for (part, model) in combination.model_parts().zip(models) {
@@ -76,7 +77,7 @@ impl NamedReward {
                      `assay calibrate` again, with --endpoint for a server's weights",
                     self.name, part.name
                 );
-                warnings.push(message);
+                warnings.push(Warning::new(WarningKind::StaleCalibration, &self.name, &part.name, message));
             }
         }
         warnings
@@ -98,7 +99,7 @@ impl NamedReward {
                 if self.definition.kind == RewardKind::File {
                     tracing::info!(reward = self.name, digest = identity.digest(), "serving a reward");
                 }
-                self.stale_calibrations().iter().for_each(|warning| tracing::warn!("{warning}"));
+                self.stale_calibrations().iter().for_each(|warning| tracing::warn!("{}", warning.message));
                 reported = Some(identity);
             }
             let (changed, ..) = select_all(changes.iter_mut().map(|change| Box::pin(change.changed()))).await;

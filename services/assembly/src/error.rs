@@ -45,6 +45,17 @@ pub enum Error {
         /// Its error.
         cause: Box<Self>,
     },
+    /// A judge cannot be used.
+    #[error("the judge {judge}: {problem}")]
+    Judge {
+        /// Its file, or the name of a built-in one.
+        judge: String,
+        /// The problem, and what to do.
+        problem: String,
+    },
+    /// An option of a reward does not suit its model. The message begins with the place of the option.
+    #[error("{0}")]
+    RewardOption(String),
     /// The settings do not fit each other, the model or the machine.
     #[error("{0}")]
     Settings(String),

@@ -133,7 +133,7 @@ impl JudgeSpec {
     }
 
     fn error(&self, problem: impl ToString) -> Error {
-        Error::Files { place: format!("the judge {}", self.source), problem: problem.to_string() }
+        Error::Judge { judge: self.source.clone(), problem: problem.to_string() }
     }
 }
 

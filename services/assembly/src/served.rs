@@ -55,7 +55,7 @@ pub fn resolve_lengths(
 /// Checks the options of a model's rewards, whose conversations may have `limit` tokens.
 pub(crate) fn check_rewards(model: &ServedModel, limit: usize) -> Result<()> {
     for reward in &model.rewards {
-        model.check_reward(reward, limit).map_err(|error| Error::Settings(reward.definition.locate(&error)))?;
+        model.check_reward(reward, limit).map_err(|error| Error::RewardOption(reward.definition.locate(&error)))?;
     }
     Ok(())
 }

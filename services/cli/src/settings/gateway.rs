@@ -230,8 +230,7 @@ impl GatewaySettings {
     pub(crate) async fn options(&self, hub: &HubOptions, registry: &Registry) -> Result<ServiceOptions> {
         let mut models = Vec::new();
         for served in &self.models {
-            let opened = served.open(hub, registry).await.with_context(|| served.model.source.clone());
-            models.push(served.locate_error(opened)?);
+            models.push(served.open(hub, registry).await?);
         }
         self.options_for(models)
     }

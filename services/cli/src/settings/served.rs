@@ -75,7 +75,10 @@ impl ServedSettings {
         if let Some(model) = self.open_with_engine(hub)? {
             return Ok(model);
         }
+        self.locate_error(self.open_for_shards(hub, registry).await.with_context(|| self.model.source.clone()))
+    }
 
+    async fn open_for_shards(&self, hub: &HubOptions, registry: &Registry) -> Result<ServedModel> {
         let spec = self.spec();
         let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
         let error = match assembly::open(&spec, hub, Purpose::Encode) {
@@ -151,30 +154,27 @@ impl ServedSettings {
     /// Adds the line of a reward file to an error about the model, the adapter or the judge that it names.
     pub(crate) fn locate_error<T>(&self, result: Result<T, impl Into<Error>>) -> Result<T> {
         result.map_err(|error| {
-            let error = error.into();
-            match self.place_of(&format!("{error:#}")) {
+            let error: Error = error.into();
+            match self.place_of(error.downcast_ref()) {
                 Some(place) => error.context(place),
                 None => error,
             }
         })
     }
 
-    fn place_of(&self, message: &str) -> Option<String> {
-        let mut files = self.file_rewards.iter().flat_map(|reward| &reward.file);
-        if files.any(|file| message.contains(&format!("{}:", file.path.display()))) {
-            return None;
-        }
-
-        for reward in &self.file_rewards {
-            if reward.judge.as_ref().is_some_and(|source| message.contains(&format!("judge {source}"))) {
-                return Some(reward.place("judge"));
+    fn place_of(&self, error: Option<&assembly::Error>) -> Option<String> {
+        let mut rewards = self.file_rewards.iter();
+        match error {
+            Some(assembly::Error::RewardOption(_)) => None,
+            Some(assembly::Error::Judge { judge, .. }) => {
+                Some(rewards.find(|reward| reward.judge.as_ref() == Some(judge))?.place("judge"))
             }
-            let adapter = self.model.adapters.as_ref().and_then(|adapters| adapters.0.get(&reward.name));
-            if adapter.is_some_and(|source| message.contains(source)) {
-                return Some(reward.place("adapter"));
+            Some(assembly::Error::Adapter { name, .. }) => {
+                Some(rewards.find(|reward| reward.name == *name)?.place("adapter"))
             }
+            _ if self.is_only_for_rewards => Some(rewards.next()?.place("model")),
+            _ => None,
         }
-        if self.is_only_for_rewards { Some(self.file_rewards.first()?.place("model")) } else { None }
     }
 
     /// Returns the name of the model for clients.

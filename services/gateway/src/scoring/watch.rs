@@ -128,6 +128,9 @@ impl AnsweredCall<'_> {
 
     /// Adds the scores that a check's model has given to a group to the run.
     pub(super) fn record_check(&self, group: &[usize], check: &CheckScores<'_>) {
+        if !check.problem.is_empty() {
+            tracing::debug!(reward = self.run.model, check = check.name, reason = check.problem, "responses skipped");
+        }
         let mut sums = CheckSums::new(check.name, self.generation(check.answers.iter().flatten()));
         sums.add_group(&self.beside_rewards(group, |input, index| check.score(input, index)), || check.problem.clone());
         self.runs.statistics.record_check(self.run, self.generation(self.answers_of(group)), sums);

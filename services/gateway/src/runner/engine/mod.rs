@@ -222,6 +222,7 @@ impl EngineRunner {
         let Some(engine) = server.engine().cloned() else { return false };
         let Some((question, open)) = self.backlog.pop(index, all_windows - server.window()) else { return false };
 
+        tracing::debug!(url = server.endpoint.url(), ?question, failures = open.failed_at.len(), "question sent");
         let cancel = server.calls.child_token();
         server.taken += 1;
         open.attempt = Some(Attempt { sent, _cancel: cancel.clone().drop_guard() });
@@ -264,6 +265,7 @@ impl EngineRunner {
     }
 
     fn handle_failure(&mut self, server: usize, question: QuestionId, error: &Error) {
+        tracing::debug!(url = self.servers[server].endpoint.url(), ?question, reason = error.word(), "question failed");
         self.servers[server].record_failure(error);
         metrics::count_engine_failure(&self.model, self.servers[server].endpoint.url(), error.word());
         if let Error::Busy(delay) = error {

@@ -51,7 +51,7 @@ impl CheckQueue {
     pub(super) fn draw(&self, single_prompt: Option<u64>, time: f64) -> f64 {
         let bits = match single_prompt {
             Some(hash) => self.random.hash_one((hash, (time / DRAW_SECONDS) as u64)),
-            None => RandomState::new().hash_one(()),
+            None => fastrand::u64(..),
         };
         f64::from(bits as u32) / (f64::from(u32::MAX) + 1.0)
     }

@@ -82,6 +82,17 @@ impl Policy {
     }
 
     /// Returns the prefill of a response whose prompt has arrived as messages, and the doubt that remains.
+    ///
+    /// For a template that can end its prompt with `<think>`:
+    ///
+    /// | response | it does so by default | reading |
+    /// |---|---|---|
+    /// | `<think>Hm.</think>4` | either | no prefill: the response is the whole turn |
+    /// | `Hm.</think>4` | yes | the default prefill |
+    /// | `4` | no | the default prefill |
+    /// | `Hm.</think>4` | no | a guess that thinking was switched on |
+    /// | `4`, finished | yes, and it can be switched off | a guess that it was |
+    /// | `Hm, so` | yes | a guess that the reasoning is still open |
     pub(crate) fn infer_prefill(&self, response: &str, is_finished: bool) -> (&str, Guesses) {
         let form = &self.response;
         let prefills = || self.prompt.prefills();

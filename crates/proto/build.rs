@@ -40,7 +40,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(folder.join("descriptors.bin"), protox::prost::Message::encode_to_vec(&descriptors))?;
     std::fs::write(folder.join("public.bin"), protox::prost::Message::encode_to_vec(&public))?;
 
-    let mut generator = tonic_prost_build::configure().btree_map(".assay.v1.Model");
+    let mut generator = tonic_prost_build::configure().btree_map(".assay.v1.Model").btree_map(".assay.v1.PartModel");
     for message in SERIALIZED {
         generator = generator
             .type_attribute(format!("assay.v1.{message}"), "#[derive(serde::Serialize, schemars::JsonSchema)]");

@@ -172,11 +172,7 @@ impl Client {
 
     /// Returns the identity of its scores; None if the gateway is too old, or has not seen a replica yet.
     pub fn reward_identity(&self) -> Option<RewardIdentity> {
-        let inputs = &self.model().reward_inputs;
-        if inputs.is_empty() {
-            return None;
-        }
-        let identity = RewardIdentity::from(inputs.clone()).for_client(&self.reward_options);
+        let identity = RewardIdentity::from_model(self.model())?.for_client(&self.reward_options);
         Some(if self.options.mixed_versions { identity.with_weights("") } else { identity })
     }
 

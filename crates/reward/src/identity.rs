@@ -5,21 +5,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use proto::v1;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
+use crate::migration;
 use crate::options::RewardOptions;
 use crate::parts::{Combination, ScoreSource};
+use crate::resolved::{PartModel, ResolvedPart};
 
 /// Everything that can change the scores of a reward. Its name and its paths are no part of it.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
 pub struct RewardIdentity {
     /// The digest of the inputs.
     digest: String,
     /// The fingerprint of the weights, the digest of the judge, the version of the reader, and all options.
     inputs: BTreeMap<String, String>,
+    /// The parts that these inputs describe, if the reward has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    parts: Vec<ResolvedPart>,
 }
 
 /// An input in which two identities differ.
@@ -54,9 +60,16 @@ impl RewardIdentity {
             .with(NORMALIZATION, &normalization.unwrap_or_default())
     }
 
+    /// Returns the identity of a served reward; None if its gateway is too old, or has not seen a replica yet.
+    pub fn from_model(model: &v1::Model) -> Option<Self> {
+        let parts = model.reward_parts.iter().cloned().filter_map(ResolvedPart::from_wire).collect();
+        (!model.reward_inputs.is_empty()).then(|| Self { parts, ..model.reward_inputs.clone().into() })
+    }
+
     /// Sets the fingerprint of the weights; empty for any.
     #[must_use]
-    pub fn with_weights(self, fingerprint: &str) -> Self {
+    pub fn with_weights(mut self, fingerprint: &str) -> Self {
+        self.part_models().for_each(|model| model.fingerprint = None);
         self.with(FINGERPRINT, fingerprint)
     }
 
@@ -64,35 +77,54 @@ impl RewardIdentity {
     #[must_use]
     pub fn with_formula(mut self, combination: &Combination) -> Self {
         self.inputs.extend(combination.entries());
-        self.inputs.into()
+        self.with_new_digest()
     }
 
-    /// Adds the inputs in which the model of a part differs from the reward, apart from its weights.
+    /// Adds the parts. `models` has the model of each part that needs one, with its identity.
     #[must_use]
-    pub fn with_part(mut self, part: &str, model: &Self) -> Self {
-        for (name, value) in &model.inputs {
-            if ![FINGERPRINT, NORMALIZATION].contains(&name.as_str()) && self.get(name) != value {
-                self.inputs.insert(format!("parts.{part}.{name}"), value.clone());
+    pub fn with_parts<'a>(
+        mut self,
+        combination: &Combination,
+        mut models: impl Iterator<Item = (PartModel, &'a Self)>,
+    ) -> Self {
+        for part in &combination.parts {
+            let (model, identity) =
+                if part.source == ScoreSource::Model { models.next().unzip() } else { (None, None) };
+            // the digest has only the inputs in which a model differs from the reward
+            for (name, value) in identity.into_iter().flat_map(Self::inputs) {
+                if ![FINGERPRINT, NORMALIZATION].contains(&name.as_str()) && self.get(name) != value {
+                    self.inputs.insert(part_input(&part.name, name), value.clone());
+                }
             }
+            self.parts.push(ResolvedPart { part: part.clone(), model });
         }
-        self.inputs.into()
+        self.with_new_digest()
     }
 
     /// Sets the fingerprint of each part that is a model.
     #[must_use]
-    pub fn with_part_weights(self, fingerprints: &[(&str, String)]) -> Self {
+    pub fn with_part_weights(mut self, fingerprints: &[(&str, String)]) -> Self {
         let entries: Vec<_> = fingerprints.iter().map(|(part, fingerprint)| format!("{part}={fingerprint}")).collect();
-        self.with_weights(&entries.join(","))
+        for (model, (_, fingerprint)) in self.part_models().zip(fingerprints) {
+            model.fingerprint = Some(fingerprint.clone());
+        }
+        self.with(FINGERPRINT, &entries.join(","))
     }
 
-    /// Returns the fingerprint of a part.
-    pub fn part_weights(&self, part: &str) -> Option<&str> {
-        self.get(FINGERPRINT).split(',').find_map(|entry| entry.strip_prefix(part)?.strip_prefix('='))
+    /// Returns the parts; none if one model gives the score.
+    pub fn parts(&self) -> Vec<ResolvedPart> {
+        if !self.parts.is_empty() {
+            return self.parts.clone();
+        }
+        self.inputs
+            .iter()
+            .filter_map(|(name, value)| migration::read_part(name, value, self.get(FINGERPRINT)))
+            .collect()
     }
 
-    /// Returns the text of a part's [`ScoreSource`].
-    pub fn part_source(&self, part: &str) -> Option<&str> {
-        ScoreSource::text_in(self.get(&format!("parts.{part}")))
+    /// Returns the value of an input for the model of a part.
+    pub fn of_part(&self, part: &str, name: &str) -> &str {
+        self.inputs.get(&part_input(part, name)).map_or_else(|| self.get(name), String::as_str)
     }
 
     /// Sets the dialects whose texts the gateway renders again.
@@ -115,7 +147,15 @@ impl RewardIdentity {
         } else {
             self.inputs.insert(name.to_owned(), value.to_owned());
         }
-        self.inputs.into()
+        self.with_new_digest()
+    }
+
+    fn with_new_digest(self) -> Self {
+        Self { parts: self.parts, ..self.inputs.into() }
+    }
+
+    fn part_models(&mut self) -> impl Iterator<Item = &mut PartModel> {
+        self.parts.iter_mut().flat_map(|part| &mut part.model)
     }
 
     /// Returns the digest of the inputs.
@@ -157,8 +197,16 @@ impl RewardIdentity {
 impl From<BTreeMap<String, String>> for RewardIdentity {
     fn from(inputs: BTreeMap<String, String>) -> Self {
         let hash = Sha256::digest(json!(inputs).to_string());
-        Self { digest: hash[..DIGEST_BYTES].iter().map(|byte| format!("{byte:02x}")).collect(), inputs }
+        Self {
+            digest: hash[..DIGEST_BYTES].iter().map(|byte| format!("{byte:02x}")).collect(),
+            inputs,
+            parts: Vec::new(),
+        }
     }
+}
+
+fn part_input(part: &str, name: &str) -> String {
+    format!("parts.{part}.{name}")
 }
 
 // === impl Difference ===

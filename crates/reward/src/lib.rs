@@ -5,17 +5,20 @@
 //! | `definition` | a named reward |
 //! | `parts`, `numbers` | the formula of one with several parts, and the numbers that callers send for it |
 //! | `identity` | the digest of everything that can change its scores |
+//! | `resolved`, `migration` | the parts that travel with an identity, and those of older files |
 //! | `options`, `missing` | the options of a reward |
 //! | `request` | those of a call, which also name the model and its version |
 //! | `wire` | both in gRPC |
 
 mod definition;
 mod identity;
+mod migration;
 mod missing;
 mod numbers;
 mod options;
 mod parts;
 mod request;
+mod resolved;
 mod wire;
 
 pub use self::definition::{Check, CombinedReward, KeyLines, Reward, RewardKind};
@@ -25,6 +28,7 @@ pub use self::numbers::read_numbers;
 pub use self::options::{OptionError, RewardOptions};
 pub use self::parts::{Combination, CombineRule, LengthPenalty, RewardPart, ScoreSource};
 pub use self::request::RequestOptions;
+pub use self::resolved::{PartModel, ResolvedPart};
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The parts of a reward, and the rule that combines their values.
 #[derive(Debug, Clone, PartialEq)]
@@ -27,7 +27,7 @@ pub enum CombineRule {
 }
 
 /// A part of a reward. Its value is weight × (score − offset) / scale.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
 pub struct RewardPart {
     /// Its name in results.
     pub name: String,
@@ -40,13 +40,15 @@ pub struct RewardPart {
     /// A finite number above 0.
     pub scale: f64,
     /// The fingerprint of the scores with which these three were measured.
+    #[serde(skip)]
     pub calibrated_for: Option<String>,
 }
 
 /// The source of a score.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
 pub enum ScoreSource {
-    /// A model, an adapter or a judge, which is served under the [name of a member](crate::Reward::member_name).
+    /// A model, an adapter or a judge.
     Model,
     /// The length of the response.
     Length(LengthPenalty),
@@ -55,7 +57,7 @@ pub enum ScoreSource {
 }
 
 /// A score that falls evenly from 0 to -1, like the penalty of DAPO (arXiv 2503.14476).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LengthPenalty {
     /// Number of characters up to which the score is 0.
@@ -89,8 +91,8 @@ impl Combination {
         };
 
         let mut entries = BTreeMap::from([("combine".to_owned(), rule.to_owned())]);
-        for RewardPart { name, source, weight, offset, scale, .. } in &self.parts {
-            entries.insert(format!("parts.{name}"), format!("{weight} * ({source} - {offset}) / {scale}"));
+        for part in &self.parts {
+            entries.insert(format!("parts.{}", part.name), part.formula());
         }
         entries
     }
@@ -99,6 +101,12 @@ impl Combination {
 // === impl RewardPart ===
 
 impl RewardPart {
+    /// Returns its value as a formula. Digests cover this text.
+    pub fn formula(&self) -> String {
+        let Self { source, weight, offset, scale, .. } = self;
+        format!("{weight} * ({source} - {offset}) / {scale}")
+    }
+
     /// Returns its value for a score.
     pub fn value(&self, score: f32) -> f64 {
         self.weight * (f64::from(score) - self.offset) / self.scale
@@ -111,11 +119,6 @@ impl ScoreSource {
     /// Returns the name of its column, if it is one.
     pub fn column(&self) -> Option<&str> {
         if let Self::Column(name) = self { Some(name) } else { None }
-    }
-
-    /// Returns the text of the source in a part's entry of [`Combination::entries`].
-    pub(crate) fn text_in(entry: &str) -> Option<&str> {
-        Some(entry.split_once(" * (")?.1.rsplit_once(" - ")?.0)
     }
 }
 

@@ -49,3 +49,35 @@ fn a_digest_keeps_its_formula() {
     // the start of the SHA-256 of {"fingerprint":"f","truncation":"left"}
     assert_eq!(RewardIdentity::from(std::collections::BTreeMap::from(inputs)).digest(), "614359a4507183d1");
 }
+
+#[test]
+fn parts_are_the_same_in_grpc_in_a_file_and_in_a_file_that_has_only_formulas() {
+    let sources = [
+        ("a", ScoreSource::Model),
+        ("b", ScoreSource::Length(LengthPenalty { free: 4, limit: 36 })),
+        ("c", ScoreSource::Column("x - (y) / 2".to_owned())),
+    ];
+    let parts = sources.map(|(name, source)| RewardPart {
+        name: name.to_owned(),
+        source,
+        weight: -0.5,
+        offset: -4.1,
+        scale: 1e-3,
+        calibrated_for: None,
+    });
+    let combination = Combination { rule: CombineRule::Min, parts: parts.to_vec() };
+    let judge = RewardIdentity::new(&RewardOptions::default(), Some("34cd"), None);
+    let identity = RewardIdentity::from(combination.entries())
+        .with_parts(&combination, [(PartModel::default(), &judge)].into_iter())
+        .with_part_weights(&[("a", "12ab-34cd".to_owned())]);
+    assert!(identity.parts().iter().map(|resolved| &resolved.part).eq(&parts));
+
+    let reward_parts = identity.parts().iter().map(ResolvedPart::to_wire).collect();
+    let model = v1::Model { reward_inputs: identity.inputs().clone(), reward_parts, ..v1::Model::default() };
+    assert_eq!(RewardIdentity::from_model(&model).unwrap(), identity);
+
+    let mut stored = serde_json::json!(identity);
+    assert_eq!(serde_json::from_value::<RewardIdentity>(stored.clone()).unwrap(), identity);
+    stored.as_object_mut().unwrap().remove("parts").unwrap();
+    assert_eq!(serde_json::from_value::<RewardIdentity>(stored).unwrap().parts(), identity.parts());
+}

@@ -65,14 +65,16 @@ fn run_for_parts(mut args: Inspect, file: &RewardFile, combination: &Combination
 
     let limits = args.limits.clone();
     let mut whole = CombinedDescription::new(&file.reward, combination, &limits.reward_options());
+    let mut described = Vec::new();
     let mut exit_code = ExitCode::SUCCESS;
     let parts = combination.model_parts();
     for (part, served) in parts.zip(Catalog::separate_models(file)?) {
         args.limits = limits.for_reward(served.file_rewards.first().context("the part has no reward")?);
+        let resolved = reward::PartModel::new(&served.name(), &served.file_rewards[0]);
         args.model.served = Some(served);
         let model = InspectedModel::open(&args)?;
         let Some(path) = &args.input else {
-            whole.add(&part.name, model.describe(&args)?);
+            described.push((resolved, model.describe(&args)?));
             continue;
         };
 
@@ -85,6 +87,7 @@ fn run_for_parts(mut args: Inspect, file: &RewardFile, combination: &Combination
     }
 
     if args.input.is_none() {
+        whole.add(combination, described);
         screen::print(&render(&whole, args.json)?)?;
     }
     Ok(exit_code)

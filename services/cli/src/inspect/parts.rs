@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use reward::{Combination, Reward, RewardIdentity, RewardOptions};
+use reward::{Combination, PartModel, Reward, RewardIdentity, RewardOptions};
 use serde::Serialize;
 
 use super::description::Description;
@@ -28,14 +28,20 @@ impl CombinedDescription {
         Self { parts: BTreeMap::new(), reward: Some(identity.with_formula(combination)) }
     }
 
-    /// Adds the next part.
-    pub(super) fn add(&mut self, part: &str, mut description: AnyDescription) {
-        let identities = self.reward.take().zip(description.take_reward());
-        self.parts.insert(part.to_owned(), description);
+    /// Adds the parts that are models.
+    pub(super) fn add(
+        &mut self,
+        combination: &Combination,
+        mut models: Vec<(PartModel, AnyDescription)>,
+    ) -> Option<()> {
+        let identities: Option<Vec<_>> = models.iter_mut().map(|(_, description)| description.take_reward()).collect();
+        let (models, descriptions): (Vec<_>, Vec<_>) = models.into_iter().unzip();
+        self.parts = combination.model_parts().map(|part| part.name.clone()).zip(descriptions).collect();
 
+        let whole = self.reward.take()?.with_parts(combination, models.into_iter().zip(&identities?));
         let known = self.parts.iter().filter_map(|(name, part)| Some((name.as_str(), part.reward_fingerprint()?)));
-        let fingerprints: Vec<_> = known.collect();
-        self.reward = identities.map(|(whole, own)| whole.with_part(part, &own).with_part_weights(&fingerprints));
+        self.reward = Some(whole.with_part_weights(&Vec::from_iter(known)));
+        Some(())
     }
 }
 

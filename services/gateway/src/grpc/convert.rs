@@ -342,6 +342,7 @@ pub(super) fn model(reward: &NamedReward, is_default: bool) -> v1::Model {
     v1::Model {
         name,
         reward_digest: identity.iter().map(RewardIdentity::digest).collect(),
+        reward_parts: identity.iter().flat_map(RewardIdentity::parts).map(|part| part.to_wire()).collect(),
         reward_inputs: identity.map(|identity| identity.inputs().clone()).unwrap_or_default(),
         generation,
         earlier_fingerprints: reward.single().map(|model| model.earlier_fingerprints(&fingerprint)).unwrap_or_default(),

@@ -40,6 +40,7 @@ pub(super) fn write(
     identity: Option<&RewardIdentity>,
 ) -> Result<()> {
     let mut file: Table = config::parse(source, &config::read(source)?)?;
+    let scored_parts = identity.map(RewardIdentity::parts).unwrap_or_default();
     for part in parts {
         let table = file.get_mut("parts").and_then(|parts| parts.get_mut(&part.name)?.as_table_mut());
         let table = table.with_context(|| format!("{} has changed meanwhile: run this again", source.display()))?;
@@ -48,7 +49,8 @@ pub(super) fn write(
         }
 
         table.remove("calibrated_for");
-        if let Some(fingerprint) = identity.and_then(|identity| identity.part_weights(&part.name)) {
+        let scored = scored_parts.iter().find(|scored| scored.part.name == part.name);
+        if let Some(fingerprint) = scored.and_then(|scored| scored.model.as_ref()?.fingerprint.as_deref()) {
             table.insert("calibrated_for".to_owned(), fingerprint.into());
         }
     }

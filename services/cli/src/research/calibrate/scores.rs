@@ -99,9 +99,13 @@ impl<'a> PartScores<'a> {
             set.check()?;
             self.identity.clone_from(&manifest.header.reward);
         }
-        for RewardPart { name, source, .. } in self.parts {
-            if let Some(scored) = self.identity.as_ref().and_then(|identity| identity.part_source(name)) {
-                ensure!(scored == source.to_string(), "the part {name} was {scored}, and is {source}: score again");
+        for scored in self.identity.iter().flat_map(RewardIdentity::parts).map(|scored| scored.part) {
+            if let Some(RewardPart { name, source, .. }) = self.parts.iter().find(|part| part.name == scored.name) {
+                ensure!(
+                    scored.source == *source,
+                    "the part {name} was {}, and is {source}: score again",
+                    scored.source
+                );
             }
         }
 

@@ -14,7 +14,7 @@ use crate::research::InputFile;
 pub(super) const SCORES_FILE: &str = "scores.jsonl";
 
 /// The origin of the scores: the first line of the file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) benchmark: String,
     pub(super) data: Vec<InputFile>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::sync::Arc;
 
-use reward::{CombinedReward, Reward, ScoreSource};
+use reward::{CombinedReward, PartModel, Reward, ScoreSource};
 
 use super::{ModelCheck, NamedReward, Scoring};
 use crate::error::StartError;
@@ -63,10 +63,8 @@ fn with_parts(
         return Err(StartError::NoMember(reward.name.clone()));
     }
 
-    let mut identity = formula_identity(combined, options.messages, &options.dialects);
-    for (part, model) in combination.model_parts().zip(&models) {
-        identity = identity.with_part(&part.name, &model.identity);
-    }
+    let resolved = models.iter().map(|model| (PartModel::new(&model.backend.name, &model.definition), &model.identity));
+    let identity = formula_identity(combined, options.messages, &options.dialects).with_parts(combination, resolved);
     let rules = RowRules::of_parts(combination, &Vec::from_iter(models.iter().map(|model| model.reading())));
     let checks = find_checks(reward, &models, all)?;
     let fields = FieldReader::of_parts(rules, combination, &models)

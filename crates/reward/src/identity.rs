@@ -43,6 +43,7 @@ pub struct Difference<'a> {
 const FINGERPRINT: &str = "fingerprint";
 const JUDGE: &str = "judge";
 const NORMALIZATION: &str = "normalization";
+const ROW_RUBRIC: &str = "row_rubric";
 const READER: &str = "reader";
 /// The dialects whose texts a gateway renders again.
 const OWN_TEMPLATE: &str = "own_template";
@@ -125,6 +126,12 @@ impl RewardIdentity {
     /// Returns the value of an input for the model of a part.
     pub fn of_part(&self, part: &str, name: &str) -> &str {
         self.inputs.get(&part_input(part, name)).map_or_else(|| self.get(name), String::as_str)
+    }
+
+    /// Marks a judge that keeps its own criteria in a row with a rubric.
+    #[must_use]
+    pub fn ignoring_row_rubrics(self) -> Self {
+        self.with(ROW_RUBRIC, "ignored")
     }
 
     /// Sets the dialects whose texts the gateway renders again.

@@ -4,4 +4,5 @@ mod calibration;
 mod entrances;
 mod files;
 mod identity;
+mod part_names;
 mod parts;

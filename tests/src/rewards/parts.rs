@@ -57,6 +57,9 @@ async fn the_reward_is_the_formula_over_its_parts_at_every_entrance() {
     assert!(get(&server.endpoint, "/assay/v1/models", "localhost").1.contains(digest), "{}", described["reward"]);
     assert!(std::fs::read_to_string(work.path(".scores.jsonl.done")).unwrap().contains(digest));
 
+    let listed = get(&server.endpoint, "/v1/models", "localhost").1;
+    assert!(listed.contains(r#""root":"sum","parent":"gemma2-v5","max_model_len":60"#), "{listed}");
+
     let refusal = |query: &str, item: Value| {
         post(&server.endpoint, &format!("/assay/v1/score?model=sum{query}"), &json!({ "items": [item] })).1.to_string()
     };

@@ -188,7 +188,7 @@ pub(crate) fn row_reader(client: &Client, columns: Vec<(String, String)>) -> Row
         Err(_) if compares => ModelNeeds::Group,
         Err(_) => ModelNeeds::Single,
     };
-    RowReader::new(columns, messages.reading(), needs)
+    RowReader::new(columns, messages.reading(), if model.keeps_groups { needs.keeping_groups() } else { needs })
 }
 
 // === impl ScoreConnection ===

@@ -102,10 +102,11 @@ impl ScoringService {
         let owner = self.owner(caller, &reward.name);
         metrics::count_items(&owner, inputs.len() as u64);
 
+        let prepared = options.prepare(&inputs);
         let mut raw = match options.single() {
-            Some(model) => self.score_and_charge(caller, model, &inputs, lane).await?,
+            Some(model) => self.score_and_charge(caller, model, &prepared, lane).await?,
             // boxed, so that a call to one model does not carry its state
-            None => Box::pin(self.score_parts(caller, options, &inputs, lane)).await?,
+            None => Box::pin(self.score_parts(caller, options, &prepared, lane)).await?,
         };
         metrics::count_substituted(&owner, substitute(options, &inputs, &mut raw.answers));
 
@@ -136,7 +137,6 @@ impl ScoringService {
         lane: &CallLane,
     ) -> Result<RawAnswers, Problem> {
         let Scoring::Parts { combination, .. } = &options.reward.scoring else { return Err(Problem::internal()) };
-        let inputs: Vec<_> = inputs.iter().map(|input| options.for_parts(input)).collect();
 
         let mut calls = FuturesUnordered::new();
         for (index, (part, lane)) in combination.model_parts().zip(lane.split(options.models.len())).enumerate() {
@@ -152,7 +152,7 @@ impl ScoringService {
         while let Some((index, answers)) = calls.next().await {
             parts.insert(index, answers?);
         }
-        Ok(combine(options, combination, &inputs, parts.into_values().collect()))
+        Ok(combine(options, combination, inputs, parts.into_values().collect()))
     }
 
     /// Scores with one model, and records the usage.

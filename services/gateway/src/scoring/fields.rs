@@ -9,7 +9,7 @@ use judge::Rubric;
 use reward::{Combination, Reward, ScoreSource, read_numbers};
 use serde_json::Value;
 
-use super::input::{MemberFields, ScoreInput};
+use super::input::{MemberFields, RewardMember, ScoreInput};
 use super::model::Model;
 use super::scorer::Scorer;
 use crate::row_rules::RowRules;
@@ -53,6 +53,22 @@ impl FieldReader {
         let scorer = rules.rubric_judge.clone().map_or(Scorer::Head, Scorer::Judge);
         let reader = Self::new(rules, RubricReader { scorer, gets_row_rubric: true });
         Self { parts, ..reader }.with_numbers(combination.parts.iter().map(|part| &part.source))
+    }
+
+    /// Returns the reader for one of its models under its own name. That gets what it gets within the reward.
+    pub(super) fn for_member(&self, member: RewardMember, model: &Model) -> Self {
+        let (rules, reader) = match member {
+            RewardMember::Part(index) => (self.rules.clone(), &self.parts[index]),
+            RewardMember::Check(index) => (RowRules::of_model(model.reading()), &self.checks[index]),
+        };
+        // a rubric that no judge reads is refused
+        let gets_row_rubric = reader.gets_row_rubric || rules.rubric_judge.is_none();
+        Self::new(rules, RubricReader { scorer: model.scorer.clone(), gets_row_rubric })
+    }
+
+    /// Returns true for a judge that keeps its own criteria, whatever the rubric of a row is.
+    pub(super) fn ignores_row_rubric(&self) -> bool {
+        self.main.scorer.reads_rubrics() && !self.main.gets_row_rubric
     }
 
     /// Creates the reader of a reward model.

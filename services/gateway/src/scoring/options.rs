@@ -95,12 +95,26 @@ impl CallOptions {
         RewardOptions { truncation, ..self.messages().into() }
     }
 
-    /// Returns an input in a form that all parts can read.
-    pub(super) fn for_parts(&self, input: &ScoreInput) -> ScoreInput {
-        if input.steps != Steps::None {
+    /// Returns the inputs in a form that all parts can read. A part that is called by its own name gets the same.
+    pub(super) fn prepare(&self, inputs: &Arc<[ScoreInput]>) -> Arc<[ScoreInput]> {
+        if self.single().is_some() && self.reward.fields.rules.text_refusal.is_none() {
+            return Arc::clone(inputs);
+        }
+        inputs.iter().map(|input| self.prepare_input(input)).collect()
+    }
+
+    fn prepare_input(&self, input: &ScoreInput) -> ScoreInput {
+        let has_steps = input.steps != Steps::None;
+        if self.single().is_some() {
+            // the whole reward has no score for these, so none can differ
+            if has_steps || input.is_tokenized() || input.is_state || self.kind() != ReadoutKind::Score {
+                return input.clone();
+            }
+        } else if has_steps {
             let error = ItemErrorKind::Row(one_model_only(&self.reward)).at("step_positions");
             return ScoreInput::new(input.conversations, Err(error));
         }
+
         match self.reward.fields.rules.text_refusal {
             Some(reason) => input.to_messages(self.messages().reading(), reason),
             None => input.clone(),

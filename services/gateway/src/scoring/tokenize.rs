@@ -26,15 +26,16 @@ impl ScoringService {
         &self,
         caller: &Caller,
         options: &CallOptions,
-        mut inputs: Vec<ScoreInput>,
+        inputs: Vec<ScoreInput>,
     ) -> Result<Vec<Vec<TokenizedText>>, Problem> {
         self.accounts.authorize(caller.key.as_ref(), &options.reward.name, None)?;
 
+        let mut inputs = options.prepare(&inputs.into());
         if options.single().is_none() {
-            inputs = inputs.iter().map(|input| options.for_parts(input).for_member(RewardMember::Part(0))).collect();
+            inputs = inputs.iter().map(|input| input.for_member(RewardMember::Part(0))).collect();
         }
         let tokenizer = InputTokenizer { options: options.models[0].clone() };
-        self.convert(caller, self.new_lane(), tokenizer, inputs.into()).instrument(caller.span.clone()).await
+        self.convert(caller, self.new_lane(), tokenizer, inputs).instrument(caller.span.clone()).await
     }
 }
 

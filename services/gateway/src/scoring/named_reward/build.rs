@@ -12,6 +12,7 @@ use crate::options::ServiceOptions;
 use crate::rewards::formula_identity;
 use crate::row_rules::RowRules;
 use crate::scoring::fields::FieldReader;
+use crate::scoring::input::RewardMember;
 use crate::scoring::model::Model;
 
 /// Returns all rewards by name: one for each model, and those with parts.
@@ -20,12 +21,14 @@ pub(crate) fn name_rewards(
     options: &ServiceOptions,
 ) -> Result<BTreeMap<String, Arc<NamedReward>>, StartError> {
     let mut rewards = Vec::new();
-    for model in models {
-        rewards.push(with_model(model, models)?);
+    for model in models.iter().filter(|model| !model.definition.kind.is_member()) {
+        let checks = find_checks(&model.definition, slice::from_ref(model), models)?;
+        rewards.push(with_model(model, FieldReader::of_model(model), checks));
     }
     for combined in &options.combined_rewards {
         rewards.push(with_parts(combined, models, options)?);
     }
+    rewards.extend(Vec::from_iter(rewards.iter().flat_map(members_of)));
 
     let mut by_name = BTreeMap::new();
     for reward in rewards {
@@ -36,19 +39,26 @@ pub(crate) fn name_rewards(
     if by_name.is_empty() { Err(StartError::NoModels) } else { Ok(by_name) }
 }
 
-fn with_model(model: &Arc<Model>, all: &[Arc<Model>]) -> Result<NamedReward, StartError> {
-    let checks = find_checks(&model.definition, slice::from_ref(model), all)?;
-    let fields = FieldReader::of_model(model).with_checks(&model.definition, checks.iter().map(|check| &*check.model));
-    Ok(NamedReward {
+fn with_model(model: &Arc<Model>, fields: FieldReader, checks: Vec<ModelCheck>) -> NamedReward {
+    let identity = model.identity.clone();
+    NamedReward {
         name: model.name.clone(),
         aliases: model.aliases(),
         definition: Arc::clone(&model.definition),
         defaults: model.defaults.clone(),
-        identity: model.identity.clone(),
+        identity: if fields.ignores_row_rubric() { identity.ignoring_row_rubrics() } else { identity },
         scoring: Scoring::Single(Arc::clone(model)),
+        fields: fields.with_checks(&model.definition, checks.iter().map(|check| &*check.model)),
         checks,
-        fields,
-    })
+    }
+}
+
+/// Returns the models of a reward's parts and checks, each as a reward under its own name.
+fn members_of(reward: &NamedReward) -> impl Iterator<Item = NamedReward> {
+    let parts = if reward.single().is_some() { &[] } else { reward.models() };
+    let parts = parts.iter().enumerate().map(|(index, model)| (RewardMember::Part(index), model));
+    let checks = reward.checks.iter().enumerate().map(|(index, check)| (RewardMember::Check(index), &check.model));
+    parts.chain(checks).map(|(member, model)| with_model(model, reward.fields.for_member(member, model), Vec::new()))
 }
 
 fn with_parts(

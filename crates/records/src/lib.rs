@@ -33,6 +33,7 @@
 //! | `rows` | reads the rows of a file in any supported format |
 //! | `parquet` | converts Parquet files to lines and back; requires the feature `parquet` |
 //! | `row` | one row: its columns and its text |
+//! | `result_columns` | the columns that `assay score` writes |
 //! | `comparison` | reads conversations and comparisons from a row |
 //! | `spool` | keeps rows on disk, to read them again in any order |
 //! | `writer` | writes files of rows atomically |
@@ -48,6 +49,7 @@ mod objects;
 #[cfg(feature = "parquet")]
 mod parquet;
 mod probe;
+mod result_columns;
 mod row;
 mod rows;
 mod spool;
@@ -59,6 +61,7 @@ pub use self::comparison::{Columns, Comparison};
 pub use self::error::{BadRow, BadRows, Error, RowLocation};
 pub use self::files::{choose, files, is_data};
 pub use self::lines::MAX_LINE_BYTES;
+pub use self::result_columns::{REWARD_NUMBERS, ResultColumn};
 pub use self::row::Row;
 pub use self::rows::{Rows, Unparsed, sha256};
 pub use self::spool::RowSpool;

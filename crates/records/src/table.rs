@@ -20,6 +20,7 @@ pub use self::types::read_as_cells;
 pub(crate) use self::types::state_types;
 pub(crate) use self::write::TableColumns;
 use crate::lines::{MAX_LINE_BYTES, NumberedLine};
+use crate::result_columns::has_results;
 
 /// An iterator over the rows of a table.
 pub(crate) struct Table<R> {
@@ -115,8 +116,7 @@ impl<R: BufRead> Table<R> {
         }
 
         let names: HashSet<_> = seen.iter().map(|name| name.to_ascii_lowercase()).collect();
-        let has_result = |name: &&str| names.contains(*name) || names.contains(&format!("{name}_1"));
-        self.has_escaped_formulas = has_result(&"scores") || ["tokens", "status"].iter().all(has_result);
+        self.has_escaped_formulas = has_results(|name| names.contains(name));
         self.skips_spaces = header.count() > 1 && header.texts().skip(1).all(|cell| cell.starts_with(b" "));
         // spreadsheets leave empty columns after the last one
         let named = self.columns.iter().rposition(|column| !column.is_unnamed()).map_or(1, |last| last + 1);

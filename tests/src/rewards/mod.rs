@@ -6,3 +6,4 @@ mod files;
 mod identity;
 mod part_names;
 mod parts;
+mod tables;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use conversation::{ColumnNames, RUBRIC_FIELD};
-use records::{Row, Rows, Writer};
+use records::{REWARD_NUMBERS, ResultColumn, Row, Rows, Writer};
 use serde_json::Value;
 
-use super::results::{RESULT_COLUMNS, REWARD_NUMBERS, RowResults};
+use super::results::RowResults;
 use crate::error::{Error, Result};
 
 /// The input whose columns are copied to the output. Without files, none are.
@@ -99,13 +99,17 @@ fn results_for<'a>(input_row: &'a Row, score_line: &'a Row) -> Result<Vec<(&'a s
 fn is_earlier_result(row: &Row, column: &str) -> bool {
     let name = column.trim_end_matches(|character: char| character.is_ascii_digit()).trim_end_matches('_');
     let has_sibling = |sibling: &str| row.json_text(&column.replacen(name, sibling, 1)).is_some();
-    match name {
-        // data sets have columns with these names
-        "scores" | "tokens" | "status" => has_sibling("status") && has_sibling("tokens"),
-        // a rubric may have this name too
-        "criteria" => has_sibling("status") && row.json_text(column).is_some_and(|json| json.contains("label_mass")),
-        "critiques" => has_sibling("status") && row.json_text(column).is_some_and(|json| json.contains("\"criterion")),
-        _ => RESULT_COLUMNS.contains(&name) && has_sibling("status"),
+    match ResultColumn::find(name) {
+        None | Some(ResultColumn::Kept) => false,
+        Some(ResultColumn::Main) => has_sibling("status") && has_sibling("tokens"),
+        Some(ResultColumn::Named) => has_sibling("status"),
+        Some(ResultColumn::Shaped(has_shape)) => {
+            has_sibling("status") && has_sibling("tokens") && row.json_text(column).is_some_and(has_shape)
+        }
+        // the numbers of an earlier reward still belong to their responses
+        Some(ResultColumn::OfRow) => {
+            name != REWARD_NUMBERS && row.columns().any(|other| other.starts_with("named_outputs"))
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 
 use conversation::{Guess, Guesses, JsonRow, Named as _, Record as _, StoredResult, split_elements};
 use proto::v1::Status;
-use records::{BadRow, Row};
+use records::{BadRow, REWARD_NUMBERS, ResultColumn, Row};
 
 /// The results in a row.
 #[derive(Debug, Clone, Copy)]
@@ -14,17 +14,6 @@ pub struct RowResults<'a> {
     /// The number of conversations, if each has its own columns: `scores_1`, `scores_2`.
     numbered: Option<usize>,
 }
-
-/// The results whose name alone tells them from the columns of the input.
-pub(super) const RESULT_COLUMNS: [&str; 9] =
-    ["scores", "tokens", "status", "errors", "unread", "guesses", "named_outputs", "part_scores", "substitutes"];
-
-/// The other columns that `assay score` may write.
-const OTHER_RESULTS: [&str; 6] = ["id", "score_name", "criteria", "critiques", "steps", REWARD_NUMBERS];
-
-/// The result that names the columns from which the reward reads numbers. It is a text with commas, which every format
-/// and program keeps as it is.
-pub(super) const REWARD_NUMBERS: &str = "reward_numbers";
 
 /// The spellings of a missing entry.
 const MISSING: [&str; 5] = ["", "null", "None", "NaN", "nan"];
@@ -152,14 +141,11 @@ impl<'a> RowResults<'a> {
         let json = self.row.present_json(column);
         let has_form_of_results = json.is_none() || has_number == self.numbered.is_some();
 
-        let is_result = match name {
-            "score_name" | REWARD_NUMBERS => true,
-            _ if !has_form_of_results => false,
-            // only some models write these, and data sets have columns with the same names
-            "criteria" => json.is_none_or(|json| json.contains("label_mass")),
-            "critiques" => json.is_none_or(|json| json.contains("\"criterion")),
-            "steps" => json.is_none_or(|json| json.starts_with('[') && !json.contains('"')),
-            _ => RESULT_COLUMNS.contains(&name),
+        let is_result = match ResultColumn::find(name) {
+            None | Some(ResultColumn::Kept) => false,
+            Some(ResultColumn::OfRow) => true,
+            Some(ResultColumn::Main | ResultColumn::Named) => has_form_of_results,
+            Some(ResultColumn::Shaped(has_shape)) => has_form_of_results && json.is_none_or(has_shape),
         };
         is_result && self.row.find_column(&lower) == Some(column)
     }
@@ -191,7 +177,8 @@ impl<'a> RowResults<'a> {
 pub fn is_reserved_name(column: &str) -> bool {
     let lower = column.to_ascii_lowercase();
     let name = without_number(&lower);
-    RESULT_COLUMNS.contains(&name) || OTHER_RESULTS.contains(&name) || MISSING.contains(&column)
+    // no reward writes features
+    (ResultColumn::find(name).is_some() && name != "features") || MISSING.contains(&column)
 }
 
 /// Removes the number of a conversation from a name such as `scores_2`.

@@ -100,3 +100,32 @@ proptest! {
         prop_assert_eq!(printed.parse::<f32>().unwrap().to_bits(), bits);
     }
 }
+
+#[test]
+fn the_table_of_result_columns_has_each_field_of_a_line() {
+    let id = RawValue::from_string("1".to_owned()).unwrap();
+    let line = OutputLine {
+        id: Some(&id),
+        scores: vec![None],
+        part_scores: vec![None],
+        substitutes: vec![None],
+        features: vec![None],
+        steps: vec![None],
+        named_outputs: vec![None],
+        criteria: vec![None],
+        critiques: vec![None],
+        unread: vec![None],
+        guesses: vec![None],
+        errors: vec![None],
+        score_name: "a",
+        tokens: vec![1],
+        status: vec![String::new()],
+    };
+
+    let mut written = Vec::from_iter(serde_json::json!(line).as_object().unwrap().keys().cloned());
+    written.push(records::REWARD_NUMBERS.to_owned());
+    written.sort();
+    let mut listed = records::ResultColumn::ALL.map(|(name, _)| name);
+    listed.sort_unstable();
+    assert_eq!(written, listed);
+}

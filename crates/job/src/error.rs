@@ -9,6 +9,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// An error that ends a job.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// Standard input is closed.
+    #[error("cannot read standard input")]
+    StandardInput(#[source] io::Error),
     /// The client cannot go on.
     #[error(transparent)]
     Client(#[from] client::Error),

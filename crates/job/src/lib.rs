@@ -41,7 +41,7 @@ pub use self::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade
 pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow, part_scores};
 pub use self::score_file::{
     FinishedFile, FinishedRun, JoinedInput, RowResults, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreManifest,
-    ScoreSet, ScoreSettings, is_reserved_name,
+    ScoreSet, ScoreSettings, ScoredFile, is_reserved_name,
 };
 pub use self::scoring::{JobSummary, RowSink, ScoredRows, ScoringJob};
 pub use self::stats::ScoreStats;

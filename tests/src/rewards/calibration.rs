@@ -76,3 +76,15 @@ fn the_ranges_of_metametrics_are_measured_from_plain_columns() {
     let written = fs::read_to_string(work.path("mix.toml")).unwrap();
     assert!(["offset = -3.0", "scale = 12.0", "weight = 0.5482172828914557"].iter().all(|line| written.contains(line)));
 }
+
+#[test]
+fn stored_scores_are_read_with_the_columns_of_their_manifest() {
+    let row = |number| json!({ "q": format!("{number}?"), "good": ["a", "b"], "bad": ["c"], "right": [1, 1, 0] });
+    let work = Workdir::with_rows((0..10).map(row));
+    work.write("draft.toml", "[parts.a]\nmodel = 'model'\n[parts.b]\ncolumn = 'right'");
+    let columns = "--column prompt=q --column chosen=good --column rejected=bad";
+    work.run(&format!("score --reward draft.toml --input rows.jsonl --output scored.jsonl --with-input {columns}"));
+
+    let expected = work.run(&format!("calibrate rows.jsonl {columns} --reward draft.toml --output mix.toml"));
+    assert_eq!(work.run("calibrate --scores scored.jsonl --reward draft.toml --output mix.toml"), expected);
+}

@@ -10,6 +10,7 @@ mod line;
 mod manifest;
 mod reader;
 mod results;
+mod scored;
 mod set;
 mod totals;
 
@@ -26,6 +27,7 @@ use self::line::OutputLine;
 pub use self::manifest::{FinishedRun, ScoreManifest};
 pub use self::reader::{ScoreLine, ScoreLines};
 pub use self::results::{RowResults, is_reserved_name};
+pub use self::scored::ScoredFile;
 pub use self::set::{FinishedFile, ScoreSet};
 use self::totals::RunTotals;
 use crate::error::{Error, Result};

@@ -21,7 +21,7 @@ pub(crate) struct RewardArg {
     pub(crate) file: Option<PathBuf>,
 
     #[command(flatten)]
-    policy: PolicyArg,
+    pub(crate) policy: PolicyArg,
 }
 
 impl RewardArg {

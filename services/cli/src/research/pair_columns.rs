@@ -10,7 +10,7 @@ const PAIR_NAMES: [&str; 3] = ["prompt", "chosen", "rejected"];
 pub(super) struct PairColumnArgs {
     /// Column to read as prompt, chosen or rejected. Example: chosen=better; a dot selects a field of an object
     #[arg(long, value_name = "NAME=COLUMN", value_parser = |text: &str| parse_pair_column(text, &[]))]
-    column: Vec<(String, String)>,
+    pub(super) column: Vec<(String, String)>,
 }
 
 impl PairColumnArgs {

@@ -7,12 +7,13 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use conversation::{ColumnNames, Conversations};
 use fit::RankedGroup;
-use job::{JobRow, RowResults, RowSink, ScoreSet, ScoreStats, ScoredRow};
-use records::{BadRow, BadRows, Comparison, Row, RowLocation, Rows, Unparsed};
+use job::{JobRow, RowResults, RowSink, ScoreSet, ScoreStats, ScoredFile, ScoredRow};
+use records::{BadRow, BadRows, Columns, Comparison, Row, RowLocation, Rows, Unparsed};
 use reward::{RewardIdentity, RewardPart, ScoreSource};
 
 use super::args::Calibrate;
 use crate::args::ScoringArgs;
+use crate::research::pair_columns::PairColumnArgs;
 use crate::score::{ConnectionPlan, Progress, row_reader};
 use crate::sources;
 
@@ -94,7 +95,7 @@ impl<'a> PartScores<'a> {
     /// Reads the files of `--scores`.
     pub(super) fn read(&mut self, args: &Calibrate) -> Result<()> {
         let files = sources::files(&args.scores, &args.scoring.hub.options())?;
-        let set = ScoreSet::open(files.clone());
+        let set = ScoreSet::open(files);
         if let Some(manifest) = set.files().find_map(|file| file.manifest.as_ref()) {
             set.check()?;
             self.identity.clone_from(&manifest.header.reward);
@@ -109,20 +110,25 @@ impl<'a> PartScores<'a> {
             }
         }
 
-        let columns = args.columns.columns(args.scoring.limits.messages.reading());
-        for row in read_rows(files, columns.names()) {
-            let read = row.and_then(|row| {
-                let scores = self.parts.iter().map(|part| stored_scores(&row, part)).collect::<Result<_, _>>()?;
-                let has_pair = row.find_column(&columns.chosen).is_some();
-                let pair = match Comparison::from_row(&row, &columns) {
-                    Err(bad_row) if has_pair => return Err(bad_row),
-                    pair => pair.ok(),
-                };
-                Ok(RowScores { ranking: Ranking::new(&row, pair.as_ref()), scores, problem: None })
-            });
-            self.add(read);
+        let mut messages = args.scoring.limits.messages;
+        args.reward.policy.apply_to(&mut messages.policy_format, &args.scoring.hub.options())?;
+        for file in set.files() {
+            let scored = ScoredFile::new(file, &args.columns.column, messages.policy_format);
+            let columns = PairColumnArgs { column: scored.names.pairs.clone() }.columns(scored.options);
+            for row in scored.rows()? {
+                self.add(row?.and_then(|row| self.read_row(&row, &columns)));
+            }
         }
         Ok(())
+    }
+
+    fn read_row(&self, row: &Row, columns: &Columns) -> Result<RowScores, BadRow> {
+        let scores = self.parts.iter().map(|part| stored_scores(row, part)).collect::<Result<_, _>>()?;
+        let pair = match Comparison::from_row(row, columns) {
+            Err(bad_row) if row.find_column(&columns.chosen).is_some() => return Err(bad_row),
+            pair => pair.ok(),
+        };
+        Ok(RowScores { ranking: Ranking::new(row, pair.as_ref()), scores, problem: None })
     }
 
     fn add(&mut self, row: Result<RowScores, BadRow>) {

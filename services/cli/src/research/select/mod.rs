@@ -5,7 +5,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `source` | one file, and the way in which it was scored |
+//! | `source` | the responses in the rows of one file |
 //! | `lost_types` | notices texts that have gained quotes |
 //! | `store` | reads the rows of all files, and returns single ones again |
 //! | `selection` | writes the rows for each group |

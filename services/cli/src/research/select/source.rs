@@ -1,53 +1,27 @@
-//! One file of scored rows, and the way in which it was scored.
+//! Finds the responses and their values in the rows of one scored file.
 
-use std::io;
-use std::os::fd::AsFd as _;
-use std::path::Path;
-use std::sync::Arc;
-
-use anyhow::{Context as _, Result};
-use conversation::{ColumnNames, ReadOptions, StoredResult, find_column};
+use conversation::{StoredResult, find_column};
 use curate::{Candidate, GroupKey, RowResponses};
-use job::{FinishedFile, RowResults};
-use records::{BadRow, Row, Rows};
+use job::{FinishedFile, RowResults, ScoredFile};
+use records::{BadRow, Row};
 use reward::read_numbers;
 use serde_json::Value;
 
 use super::args::Select as Args;
 use super::summary::{Dropped, Summary};
-use crate::score::STANDARD_STREAM;
 
-/// A file with the columns and the format of its rows.
+/// A scored file with the flags of the selection.
 pub(super) struct Source<'a> {
-    /// The name of the file in errors.
-    pub(super) name: Arc<str>,
-    file: &'a FinishedFile,
+    pub(super) scored: ScoredFile<'a>,
     args: &'a Args,
-    names: ColumnNames,
-    options: ReadOptions,
 }
 
 impl<'a> Source<'a> {
-    /// Takes the columns and the format from the flags, or else from the manifest. Warns if they may be wrong.
+    /// Warns if the scores, the columns or the format may not fit the rows.
     pub(super) fn new(file: &'a FinishedFile, args: &'a Args) -> Self {
-        let name: Arc<str> = file.path.display().to_string().into();
-        if let Some(policy) = file.manifest.as_ref().and_then(|manifest| manifest.policy.clone()) {
-            policy.register();
-        }
-
-        let header = file.manifest.as_ref().map(|manifest| &manifest.header);
-        let recorded = header.map(|header| header.settings.reading());
-        let mut options = recorded.unwrap_or_default();
-        options.format = args.policy_format.unwrap_or(options.format);
-        let pairs = match header {
-            Some(header) if args.columns.is_empty() => header.columns.clone(),
-            _ => args.columns.clone(),
-        };
-
-        match recorded.map(|recorded| recorded.format) {
-            Some(scored) if scored != options.format => {
-                tracing::warn!("{name} was scored with --policy-format {scored}: another one may give other messages");
-            }
+        let scored = ScoredFile::new(file, &args.columns, args.policy_format);
+        let name = &scored.name;
+        match file.manifest {
             _ if args.unchecked => {}
             Some(_) if file.is_edited => {
                 tracing::warn!("{name} has changed since it was scored: edited texts keep their earlier scores");
@@ -57,38 +31,17 @@ impl<'a> Source<'a> {
             ),
             _ => {}
         }
-
-        Self { name, file, args, names: ColumnNames::new(pairs).for_reading(options), options }
+        Self { scored, args }
     }
 
     /// Returns true for a Parquet file that another program may have saved, unless it is to be taken as it is.
     pub(super) fn may_have_lost_types(&self) -> bool {
-        let is_parquet = self.file.path.extension().is_some_and(|extension| extension == "parquet");
-        is_parquet && !self.args.unchecked && (self.file.manifest.is_none() || self.file.is_edited)
+        let is_parquet = self.scored.file.path.extension().is_some_and(|extension| extension == "parquet");
+        is_parquet && !self.args.unchecked && (self.scored.file.manifest.is_none() || self.scored.file.is_edited)
     }
 
     pub(super) fn has_declared_format(&self) -> bool {
-        self.options.format.is_declared()
-    }
-
-    /// Returns the rows. Those of a table that was converted to another format get their types and formulas back.
-    pub(super) fn rows(&self) -> Result<impl Iterator<Item = Result<Result<Row, BadRow>, records::Error>>> {
-        let rows = self.open()?;
-        let is_table = rows.is_table();
-        Ok(rows.map(move |row| match row {
-            Ok(Ok(row)) if !is_table && RowResults::new(&row).are_cells() => {
-                Ok(records::read_as_cells(&row, &self.names))
-            }
-            other => other,
-        }))
-    }
-
-    fn open(&self) -> Result<Rows> {
-        if self.file.path == Path::new(STANDARD_STREAM) {
-            let pipe = io::stdin().as_fd().try_clone_to_owned().context("standard input")?;
-            return Ok(Rows::from_file(&self.name, pipe.into(), &self.names, |_| ())?);
-        }
-        Ok(Rows::open_with_names(&self.file.path, &self.names)?)
+        self.scored.options.format.is_declared()
     }
 
     /// Returns the responses of a row that can be ranked, and counts all of them.
@@ -102,10 +55,10 @@ impl<'a> Source<'a> {
             return Ok(Vec::new());
         }
 
-        let responses = RowResponses::read(row, &self.names, self.options, &results)?;
+        let responses = RowResponses::read(row, &self.scored.names, self.scored.options, &results)?;
         let (group, is_relative) = match &self.args.group_by {
             Some(column) => (column_key(row, column)?, false),
-            None => (responses.prompt_key(), self.file.has_relative_scores() || columns.has_pair_verdict()),
+            None => (responses.prompt_key(), self.scored.file.has_relative_scores() || columns.has_pair_verdict()),
         };
         let values = match &self.args.rank_by {
             Some(column) => ranking_values(row, column, results.len())?,
@@ -132,8 +85,8 @@ impl<'a> Source<'a> {
     pub(super) fn responses(&self, row: &Row) -> Result<RowResponses, BadRow> {
         let columns = RowResults::new(row);
         let results = self.results(columns)?;
-        let responses = RowResponses::read(row, &self.names, self.options, &results)?;
-        let mut responses = responses.with_other_columns(row, &self.names, &columns.columns());
+        let responses = RowResponses::read(row, &self.scored.names, self.scored.options, &results)?;
+        let mut responses = responses.with_other_columns(row, &self.scored.names, &columns.columns());
         for name in &columns.number_columns() {
             let Some(value) = find_column(row.text().as_bytes(), name) else { continue };
             let numbers = read_numbers(Some(&value), results.len());

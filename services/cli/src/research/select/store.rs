@@ -39,7 +39,7 @@ impl<'a> RowStore<'a> {
     ) -> Result<()> {
         let mut strings = StringColumns::default();
         let may_have_lost_types = source.may_have_lost_types();
-        for row in source.rows()? {
+        for row in source.scored.rows()? {
             if may_have_lost_types && let Ok(Ok(row)) = &row {
                 strings.observe(row);
             }
@@ -54,7 +54,7 @@ impl<'a> RowStore<'a> {
             }
         }
 
-        strings.check(&source.name)?;
+        strings.check(&source.scored.name)?;
         self.sources.push((self.spool.end(), source));
         Ok(())
     }
@@ -68,7 +68,7 @@ impl<'a> RowStore<'a> {
         }
 
         let (_, source) = &self.sources[self.sources.partition_point(|(end, _)| *end <= candidate.row)];
-        let row = self.spool.read(candidate.row, Arc::clone(&source.name)).context(SPOOL_ERROR)?;
+        let row = self.spool.read(candidate.row, Arc::clone(&source.scored.name)).context(SPOOL_ERROR)?;
         let responses = Rc::new(source.responses(&row)?);
         self.last_row = Some((candidate.row, Rc::clone(&responses)));
         Ok(responses)

@@ -88,3 +88,26 @@ fn stored_scores_are_read_with_the_columns_of_their_manifest() {
     let expected = work.run(&format!("calibrate rows.jsonl {columns} --reward draft.toml --output mix.toml"));
     assert_eq!(work.run("calibrate --scores scored.jsonl --reward draft.toml --output mix.toml"), expected);
 }
+
+#[test]
+fn a_part_that_has_changed_is_refused_at_a_server_and_in_stored_scores() {
+    let pair = |number| json!({ "prompt": format!("{number}?"), "chosen": "a", "rejected": "b", "right": [1, 0] });
+    let work = Workdir::with_rows((0..10).map(pair));
+    let draft = "[parts.a]\nmodel = 'model'\nmax_length = 500\n[parts.b]\ncolumn = 'right'";
+    work.write("draft.toml", draft);
+    let server = work.serve("--reward draft.toml");
+    work.run("score --reward draft.toml --input rows.jsonl --output scores.jsonl");
+
+    for (old, new, status, expected) in [
+        ("right", "format", 2, "the part b was column(right), and is column(format)"),
+        ("500", "400", 2, "max_length of the part a was 500, and is 400"),
+        ("max_length = 500", "", 2, "max_length of the part a was 500, and is unset"),
+        ("[parts.a]", "reasoning = 'drop'\n[parts.a]", 2, "reasoning of the part a was keep, and is drop"),
+        ("[parts.a]", "missing = -9\nreasoning = 'keep'\n[parts.a]\nweight = 3", 0, "Wrote"),
+    ] {
+        work.write("draft.toml", &draft.replace(old, new));
+        for source in [format!("rows.jsonl --endpoint {}", server.url()), "--scores scores.jsonl".to_owned()] {
+            work.check(&format!("calibrate {source} --reward draft.toml --output mix.toml"), status, expected);
+        }
+    }
+}

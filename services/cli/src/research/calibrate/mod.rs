@@ -1,6 +1,7 @@
 //! `assay calibrate`: gets the scores of a reward's parts on pairs, fits their numbers, and writes the reward file.
 
 pub(super) mod args;
+mod changes;
 mod output;
 mod report;
 mod scores;
@@ -28,9 +29,9 @@ pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
 
     let mut scores = PartScores::new(&combination.parts);
     if args.scores.is_empty() {
-        score::block_on(scores.compute(args, &file.reward.name))?;
+        score::block_on(scores.compute(args, &file))?;
     } else {
-        scores.read(args)?;
+        scores.read(args, &file)?;
     }
     let (parts, groups) = scores.complete_groups();
     let bad_rows = &scores.bad_rows;

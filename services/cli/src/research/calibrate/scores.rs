@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::mem;
 use std::path::PathBuf;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use conversation::{ColumnNames, Conversations};
 use fit::RankedGroup;
 use job::{JobRow, RowResults, RowSink, ScoreSet, ScoreStats, ScoredFile, ScoredRow};
@@ -12,9 +12,11 @@ use records::{BadRow, BadRows, Columns, Comparison, Row, RowLocation, Rows, Unpa
 use reward::{RewardIdentity, RewardPart, ScoreSource};
 
 use super::args::Calibrate;
+use super::changes::check_same_parts;
 use crate::args::ScoringArgs;
 use crate::research::pair_columns::PairColumnArgs;
 use crate::score::{ConnectionPlan, Progress, row_reader};
+use crate::settings::RewardFile;
 use crate::sources;
 
 /// The scores of all rows.
@@ -48,6 +50,8 @@ struct ScoreSink<'a, 'b> {
     progress: Progress,
 }
 
+const RESTART_ADVICE: &str = "start the server again with this reward file, or leave out --endpoint";
+
 // === impl PartScores ===
 
 impl<'a> PartScores<'a> {
@@ -55,10 +59,11 @@ impl<'a> PartScores<'a> {
         Self { parts, rows: Vec::new(), bad_rows: BadRows::default(), identity: None }
     }
 
-    /// Scores the pairs with the reward of this name.
-    pub(super) async fn compute(&mut self, args: &Calibrate, reward: &str) -> Result<()> {
+    /// Scores the pairs with the reward of a file.
+    pub(super) async fn compute(&mut self, args: &Calibrate, file: &RewardFile) -> Result<()> {
         ensure!(!args.scoring.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be calibrated");
         let files = sources::files(&args.files, &args.scoring.hub.options())?;
+        let reward = &file.reward.name;
         let scoring = if args.scoring.remote.has_endpoint() {
             ScoringArgs { model: Some(reward.to_owned()), ..args.scoring.clone() }
         } else {
@@ -68,9 +73,10 @@ impl<'a> PartScores<'a> {
             ConnectionPlan::new(&scoring, &scoring.spec())?.with_long_conversations().connect().await?;
         ensure!(
             client.model().parts.iter().eq(self.parts.iter().map(|part| &part.name)),
-            "the served reward {reward} has other parts than its file: restart the server, or leave out --endpoint"
+            "the served reward {reward} has other parts than its file: {RESTART_ADVICE}"
         );
         self.identity = client.reward_identity();
+        self.check_parts(args, file, RESTART_ADVICE)?;
 
         let reader = row_reader(&client, args.columns.names().pairs);
         let columns = args.columns.columns(reader.options);
@@ -93,22 +99,14 @@ impl<'a> PartScores<'a> {
     }
 
     /// Reads the files of `--scores`.
-    pub(super) fn read(&mut self, args: &Calibrate) -> Result<()> {
+    pub(super) fn read(&mut self, args: &Calibrate, file: &RewardFile) -> Result<()> {
         let files = sources::files(&args.scores, &args.scoring.hub.options())?;
         let set = ScoreSet::open(files);
         if let Some(manifest) = set.files().find_map(|file| file.manifest.as_ref()) {
             set.check()?;
             self.identity.clone_from(&manifest.header.reward);
         }
-        for scored in self.identity.iter().flat_map(RewardIdentity::parts).map(|scored| scored.part) {
-            if let Some(RewardPart { name, source, .. }) = self.parts.iter().find(|part| part.name == scored.name) {
-                ensure!(
-                    scored.source == *source,
-                    "the part {name} was {}, and is {source}: score again",
-                    scored.source
-                );
-            }
-        }
+        self.check_parts(args, file, "score the rows again")?;
 
         let mut messages = args.scoring.limits.messages;
         args.reward.policy.apply_to(&mut messages.policy_format, &args.scoring.hub.options())?;
@@ -120,6 +118,11 @@ impl<'a> PartScores<'a> {
             }
         }
         Ok(())
+    }
+
+    fn check_parts(&self, args: &Calibrate, file: &RewardFile, remedy: &str) -> Result<()> {
+        let Some(scored) = &self.identity else { return Ok(()) };
+        check_same_parts(file, scored, &args.scoring.hub.options()).map_err(|change| anyhow!("{change}: {remedy}"))
     }
 
     fn read_row(&self, row: &Row, columns: &Columns) -> Result<RowScores, BadRow> {

@@ -80,6 +80,13 @@ impl RewardFile {
         Ok(Self { reward, combination, models, check_models })
     }
 
+    /// Returns the reward that the model of a part is by itself.
+    #[cfg(feature = "research")]
+    pub(crate) fn member(&self, part: &str) -> Option<&Reward> {
+        let name = self.reward.member_name(part);
+        self.models.iter().map(|model| &model.reward).find(|reward| reward.name == name)
+    }
+
     /// Removes the checks, for a command that watches no run.
     pub(crate) fn without_checks(mut self) -> Self {
         self.check_models.clear();

@@ -111,3 +111,20 @@ fn a_part_that_has_changed_is_refused_at_a_server_and_in_stored_scores() {
         }
     }
 }
+
+#[test]
+fn the_written_file_keeps_comments_and_order_through_a_second_calibration() {
+    let work = Workdir::with_rows((0..10).map(|number| json!({ "z": [number + 1, 0], "a": [1, 0] })));
+    work.write(
+        "draft.toml",
+        "# ours\n[parts]\nz.model = 'model'\n# why\nz.weight = 1 # a guess\na = { column = 'right' }\n",
+    );
+    let [first, second] = ["draft", "mix"].map(|source| {
+        work.run(&format!("calibrate --scores rows.jsonl --reward {source}.toml --output mix.toml"));
+        fs::read_to_string(work.path("mix.toml")).unwrap()
+    });
+
+    assert!(first.contains("# ours\n[parts]\nz.model = 'model'\n# why\nz.weight = "), "{first}");
+    assert!(first.contains(" # a guess\n") && first.contains("scale = 0.5"), "{first}");
+    assert_eq!(second, first);
+}

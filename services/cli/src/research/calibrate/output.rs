@@ -1,4 +1,4 @@
-//! Writes a calibrated reward file: the keys of the original, with new numbers.
+//! Writes a calibrated reward file: the original with its comments and its order, and with new numbers.
 
 use std::fs;
 use std::path::{Path, absolute};
@@ -7,8 +7,9 @@ use anyhow::{Context as _, Result, ensure};
 use reward::{RewardIdentity, RewardPart, ScoreSource};
 use runtime::config;
 use sha2::{Digest as _, Sha256};
-use toml::{Table, Value};
+use toml_edit::{DocumentMut, Item, TableLike, Value};
 
+const HEADING: &str = "# Written by `assay calibrate`";
 /// The keys whose values may be paths from the file's folder.
 const PATH_KEYS: [&str; 6] = ["model", "adapter", "judge", "chat_template", "policy", "key_file"];
 
@@ -29,7 +30,7 @@ fn is_unedited(text: &str) -> bool {
 
 fn with_checksum(keys: &str) -> String {
     let checksum = Sha256::digest(keys)[..4].iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
-    format!("# Written by `assay calibrate` ({checksum:08x}).\n{keys}")
+    format!("{HEADING} ({checksum:08x}).\n{keys}")
 }
 
 /// Writes the file. `identity` is that of the scores with which the parts were calibrated.
@@ -39,19 +40,23 @@ pub(super) fn write(
     parts: &[RewardPart],
     identity: Option<&RewardIdentity>,
 ) -> Result<()> {
-    let mut file: Table = config::parse(source, &config::read(source)?)?;
+    let text = config::read(source)?;
+    // the source may itself be calibrated
+    let keys = text.strip_prefix(HEADING).and_then(|rest| rest.split_once('\n')).map_or(&*text, |(_, keys)| keys);
+    let mut file: DocumentMut = keys.parse()?;
     let scored_parts = identity.map(RewardIdentity::parts).unwrap_or_default();
     for part in parts {
-        let table = file.get_mut("parts").and_then(|parts| parts.get_mut(&part.name)?.as_table_mut());
+        let table = file.get_mut("parts").and_then(|parts| parts.get_mut(&part.name)?.as_table_like_mut());
         let table = table.with_context(|| format!("{} has changed meanwhile: run this again", source.display()))?;
         for (key, number) in [("weight", part.weight), ("offset", part.offset), ("scale", part.scale)] {
-            table.insert(key.to_owned(), number.into());
+            set(table, key, number);
         }
 
-        table.remove("calibrated_for");
         let scored = scored_parts.iter().find(|scored| scored.part.name == part.name);
         if let Some(fingerprint) = scored.and_then(|scored| scored.model.as_ref()?.fingerprint.as_deref()) {
-            table.insert("calibrated_for".to_owned(), fingerprint.into());
+            set(table, "calibrated_for", fingerprint);
+        } else {
+            table.remove("calibrated_for");
         }
     }
     if identity.is_none() && parts.iter().any(|part| part.source == ScoreSource::Model) {
@@ -61,31 +66,41 @@ pub(super) fn write(
     let [from, to] = [source, output].map(|path| absolute(path)?.with_file_name("").canonicalize());
     let folder = from?;
     if folder != to? {
-        anchor_paths(&mut file, &folder);
+        anchor_paths(file.as_table_mut(), &folder);
     }
     fs::write(output, with_checksum(&file.to_string())).with_context(|| format!("cannot write {}", output.display()))
 }
 
+/// Sets a key, and keeps the comments around it.
+fn set(table: &mut dyn TableLike, key: &str, value: impl Into<Value>) {
+    let mut value = value.into();
+    if let Some(old) = table.get_mut(key).and_then(Item::as_value_mut) {
+        *value.decor_mut() = old.decor().clone();
+        *old = value;
+    } else {
+        table.insert(key, Item::Value(value));
+    }
+}
+
 /// Makes the paths from a folder absolute.
-fn anchor_paths(table: &mut Table, folder: &Path) {
+fn anchor_paths(table: &mut dyn TableLike, folder: &Path) {
     // an engine knows its model by the name that was written
-    if let Some(Value::String(model)) = table.get("model").cloned()
+    if let Some(model) = table.get("model").and_then(Item::as_str).map(str::to_owned)
         && folder.join(&model).exists()
-        && let Some(Value::Table(engine)) = table.get_mut("engine")
+        && let Some(engine) = table.get_mut("engine").and_then(Item::as_table_like_mut)
     {
         engine.entry("name").or_insert(model.into());
     }
 
-    for (key, value) in table {
-        match value {
-            Value::Table(inner) => anchor_paths(inner, folder),
-            Value::String(text) if PATH_KEYS.contains(&key.as_str()) => {
-                let is_built_in = key == "judge" && judge::BUILT_IN.contains(&text.as_str());
-                if !is_built_in && folder.join(assembly::split_policy_name(text).0).exists() {
-                    *text = folder.join(text.trim_start_matches("./")).display().to_string();
-                }
-            }
-            _ => {}
+    for key in PATH_KEYS {
+        let Some(text) = table.get(key).and_then(Item::as_str) else { continue };
+        let is_built_in = key == "judge" && judge::BUILT_IN.contains(&text);
+        if !is_built_in && folder.join(assembly::split_policy_name(text).0).exists() {
+            let path = folder.join(text.trim_start_matches("./"));
+            set(table, key, path.display().to_string());
         }
+    }
+    for inner in table.iter_mut().filter_map(|(_, item)| item.as_table_like_mut()) {
+        anchor_paths(inner, folder);
     }
 }

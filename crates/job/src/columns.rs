@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use conversation::{find_column, format_fields, placeholders};
 use proto::v1;
 use records::Row;
-use reward::read_numbers;
+use reward::{ResponseNumber, read_scored_numbers};
 use serde_json::{Map, Value};
 
 /// The columns that a judge or the row's rubric names, and the numbers that the reward reads.
 pub struct ItemColumns {
     texts: Map<String, Value>,
     /// The numbers of the conversations that no item has taken yet.
-    numbers: Vec<(String, std::vec::IntoIter<Option<f32>>)>,
+    numbers: Vec<(String, std::vec::IntoIter<ResponseNumber>)>,
 }
 
 impl ItemColumns {
@@ -28,8 +28,7 @@ impl ItemColumns {
 
         let mut numbers = Vec::new();
         for name in &model.number_columns {
-            let all = read_numbers(value_of(name).as_ref(), is_sent.len()).into_iter().zip(is_sent);
-            let sent: Vec<_> = all.filter(|(_, is_sent)| **is_sent).map(|(number, _)| number).collect();
+            let sent = read_scored_numbers(value_of(name).as_ref(), is_sent.iter().copied());
             numbers.push((name.clone(), sent.into_iter()));
         }
         Self { texts, numbers }
@@ -39,7 +38,7 @@ impl ItemColumns {
     pub fn take(&mut self, item: &v1::Item) -> String {
         let mut columns = self.texts.clone();
         for (name, numbers) in &mut self.numbers {
-            columns.insert(name.clone(), numbers.take(item.conversations()).collect());
+            columns.insert(name.clone(), numbers.take(item.conversations()).map(|number| number.to_entry()).collect());
         }
         if columns.is_empty() { String::new() } else { Value::Object(columns).to_string() }
     }

@@ -24,7 +24,9 @@ mod wire;
 pub use self::definition::{Check, CombinedReward, KeyLines, Reward, RewardKind};
 pub use self::identity::{Difference, RewardIdentity};
 pub use self::missing::MissingReward;
-pub use self::numbers::read_numbers;
+pub use self::numbers::{
+    MISSING_ENTRIES, ResponseNumber, check_readable, parse_number, read_numbers, read_scored_numbers, split_numbers,
+};
 pub use self::options::{OptionError, RewardOptions};
 pub use self::parts::{Combination, CombineRule, LengthPenalty, RewardPart, ScoreSource};
 pub use self::request::RequestOptions;

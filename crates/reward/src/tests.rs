@@ -81,3 +81,28 @@ fn parts_are_the_same_in_grpc_in_a_file_and_in_a_file_that_has_only_formulas() {
     stored.as_object_mut().unwrap().remove("parts").unwrap();
     assert_eq!(serde_json::from_value::<RewardIdentity>(stored).unwrap().parts(), identity.parts());
 }
+
+#[test]
+fn numbers_are_read_as_tables_have_them() {
+    for (cell, expected) in [
+        ("0,5", &[Some(0.5)][..]),
+        (" TRUE ", &[Some(1.0)]),
+        ("1,250", &[None]),
+        ("1,0", &[None, None]),
+        ("1e99", &[None]),
+        ("[1 0]", &[Some(1.0), Some(0.0)]),
+        ("[1.  nan\n 0.5]", &[Some(1.0), None, Some(0.5)]),
+        ("[ True False]", &[Some(1.0), Some(0.0)]),
+        ("['1', None]", &[Some(1.0), None]),
+        ("[1, 'time out']", &[Some(1.0), None]),
+        ("[0,5; 1]", &[Some(0.5), Some(1.0)]),
+        ("[0,5 1]", &[None, None]),
+        ("1", &[None, None]),
+    ] {
+        let numbers = read_numbers(Some(&json!(cell)), expected.len());
+        assert_eq!(Vec::from_iter(numbers.iter().map(ResponseNumber::get)), expected, "{cell}");
+
+        let sent = numbers.iter().map(ResponseNumber::to_entry).collect();
+        assert_eq!(read_numbers(Some(&sent), expected.len()), numbers, "{cell}");
+    }
+}

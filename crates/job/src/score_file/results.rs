@@ -6,6 +6,7 @@
 use conversation::{Guess, Guesses, JsonRow, Named as _, Record as _, StoredResult, split_elements};
 use proto::v1::Status;
 use records::{BadRow, REWARD_NUMBERS, ResultColumn, Row};
+use reward::{MISSING_ENTRIES, parse_number, split_numbers};
 
 /// The results in a row.
 #[derive(Debug, Clone, Copy)]
@@ -14,9 +15,6 @@ pub struct RowResults<'a> {
     /// The number of conversations, if each has its own columns: `scores_1`, `scores_2`.
     numbered: Option<usize>,
 }
-
-/// The spellings of a missing entry.
-const MISSING: [&str; 5] = ["", "null", "None", "NaN", "nan"];
 
 impl<'a> RowResults<'a> {
     /// Finds the results.
@@ -69,19 +67,28 @@ impl<'a> RowResults<'a> {
             Some((outer, field)) if !self.has(column) => {
                 self.entries(outer).iter().map(|entry| field_of(entry, field).unwrap_or_default()).collect()
             }
-            _ => self.entries(column),
+            _ => self.listed_numbers(column).unwrap_or_else(|| self.entries(column)),
         };
 
         let mut numbers = Vec::with_capacity(entries.len());
         for entry in &entries {
             let text = entry.trim_matches('"').trim();
-            let number = parse_number(text);
-            if number.is_none() && !MISSING.contains(&text) {
+            let number = parse_number(text).filter(|number: &f64| number.is_finite());
+            if number.is_none() && !MISSING_ENTRIES.contains(&text) {
                 return Err(self.row.error(format!("{column} is not a finite number such as -1.5, but {text:.40}")));
             }
             numbers.push(number);
         }
         Ok(numbers)
+    }
+
+    /// Returns the entries of a list of numbers that is stored as one text.
+    fn listed_numbers(self, column: &str) -> Option<Vec<String>> {
+        if self.numbered.is_some() && (column == "scores" || self.has(&format!("{column}_1"))) {
+            return None;
+        }
+        let text: String = serde_json::from_str(self.json(column)?).ok()?;
+        Some(split_numbers(&text)?.into_iter().map(str::to_owned).collect())
     }
 
     /// Returns the columns from which the reward has read a number for each response.
@@ -91,7 +98,7 @@ impl<'a> RowResults<'a> {
             return list;
         }
         let names: String = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-        names.split(',').map(str::trim).filter(|name| !MISSING.contains(name)).map(str::to_owned).collect()
+        names.split(',').map(str::trim).filter(|name| !MISSING_ENTRIES.contains(name)).map(str::to_owned).collect()
     }
 
     /// Returns the guesses of each conversation; an empty list if none has any.
@@ -178,7 +185,7 @@ pub fn is_reserved_name(column: &str) -> bool {
     let lower = column.to_ascii_lowercase();
     let name = without_number(&lower);
     // no reward writes features
-    (ResultColumn::find(name).is_some() && name != "features") || MISSING.contains(&column)
+    (ResultColumn::find(name).is_some() && name != "features") || MISSING_ENTRIES.contains(&column)
 }
 
 /// Removes the number of a conversation from a name such as `scores_2`.
@@ -197,15 +204,4 @@ fn field_of(object: &str, field: &str) -> Option<String> {
 fn has_disagreement(verdicts: &str) -> bool {
     let mut values = verdicts.split("disagreement").skip(1).map(|rest| rest.trim_start_matches(['"', '\'', ':', ' ']));
     values.any(|value| value.starts_with(|first: char| first.is_ascii_digit()))
-}
-
-/// Parses a finite number. It may have a decimal comma, unless that could also separate thousands.
-fn parse_number(text: &str) -> Option<f64> {
-    let number: f64 = match text.split_once(',') {
-        Some((whole, fraction)) if fraction.len() != 3 || matches!(whole, "0" | "-0") => {
-            format!("{whole}.{fraction}").parse().ok()?
-        }
-        _ => text.parse().ok()?,
-    };
-    number.is_finite().then_some(number)
 }

@@ -64,9 +64,7 @@ pub(super) fn of_part(part: &RewardPart, problem: Problem) -> Problem {
     Problem { message: format!("the part {} has no score: {}", part.name, problem.message), ..problem }
 }
 
-/// Returns the problem of a response that lacks its number.
-pub(super) fn missing_number(column: &str) -> Problem {
-    let message = format!("the row needs the column {column}, with one finite number for each response");
+fn invalid_row(message: String) -> Problem {
     Problem::from(&ItemError::from(ItemErrorKind::Row(message)))
 }
 
@@ -136,7 +134,7 @@ impl ScoredParts<'_> {
                 self.characters.map(|count| penalty.score(count)).ok_or_else(|| uncovered(Problem::internal()))
             }
             ScoreSource::Column(column) => {
-                self.input.number(column, self.conversation).ok_or_else(|| uncovered(missing_number(column)))
+                self.input.number(column, self.conversation).require(column).map_err(invalid_row).map_err(uncovered)
             }
             ScoreSource::Model => model_scores.next().unwrap_or_else(|| Err(uncovered(Problem::internal()))),
         })

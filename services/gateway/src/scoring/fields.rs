@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use conversation::{ItemError, RubricLines};
 use judge::Rubric;
-use reward::{Combination, Reward, ScoreSource, read_numbers};
+use reward::{Combination, Reward, ScoreSource, read_scored_numbers};
 use serde_json::Value;
 
 use super::input::{MemberFields, RewardMember, ScoreInput};
@@ -129,9 +129,7 @@ impl FieldReader {
             numbers: Vec::new(),
         };
         for name in &self.number_columns {
-            let all = read_numbers(column(name).as_ref(), is_valid.len()).into_iter().zip(is_valid.clone());
-            let valid = all.filter(|(_, is_valid)| *is_valid).map(|(number, _)| number);
-            fields.numbers.push((name.clone(), valid.collect()));
+            fields.numbers.push((name.clone(), read_scored_numbers(column(name).as_ref(), is_valid.clone())));
         }
         Ok(RowFields { rubric, members: Some(Arc::new(fields)), taken_conversations: 0 })
     }

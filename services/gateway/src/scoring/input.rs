@@ -5,6 +5,7 @@ use std::sync::Arc;
 use conversation::{Content, Input, ItemError, ItemErrorKind, Message, ReadOptions, Unread};
 use judge::Rubric;
 use prompt::Steps;
+use reward::ResponseNumber;
 
 use super::size::{CONVERSATION_BYTES, check_json_size};
 use crate::problem::Problem;
@@ -40,7 +41,7 @@ pub(super) struct MemberFields {
     pub(super) part_rubrics: Vec<MemberRubric>,
     pub(super) check_rubrics: Vec<MemberRubric>,
     /// The numbers in each column, one for each valid conversation.
-    pub(super) numbers: Vec<(String, Vec<Option<f32>>)>,
+    pub(super) numbers: Vec<(String, Vec<ResponseNumber>)>,
 }
 
 /// The model of a part or of a check, by its index among the reward's models of that kind.
@@ -117,9 +118,11 @@ impl ScoreInput {
     }
 
     /// Returns the number that the caller has sent for one of its conversations.
-    pub(super) fn number(&self, column: &str, conversation: usize) -> Option<f32> {
-        let (_, numbers) = self.members.as_ref()?.numbers.iter().find(|(name, _)| name == column)?;
-        *numbers.get(self.first_conversation + conversation)?
+    pub(super) fn number(&self, column: &str, conversation: usize) -> &ResponseNumber {
+        let found = self.members.iter().flat_map(|fields| &fields.numbers).find(|(name, _)| name == column);
+        found
+            .and_then(|(_, numbers)| numbers.get(self.first_conversation + conversation))
+            .unwrap_or(&ResponseNumber::Absent)
     }
 
     /// Returns it with messages in place of a rendered text. Token ids become an error with this reason.

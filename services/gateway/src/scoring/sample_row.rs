@@ -163,7 +163,7 @@ impl SampleRow<'_> {
         }
         for check in &self.options.reward.definition.checks {
             if let ScoreSource::Column(column) = &check.source {
-                scores.extend(self.input.number(column, conversation).map(|score| (check.name.as_str(), score)));
+                scores.extend(self.input.number(column, conversation).get().map(|score| (check.name.as_str(), score)));
             }
         }
         scores
@@ -176,8 +176,10 @@ impl SampleRow<'_> {
         let rubrics = of_members.flatten().flatten().chain(&input.rubric);
         let mut metadata: Fields = rubrics.flat_map(|rubric| rubric.columns().clone()).collect();
         for column in &self.options.reward().fields.number_columns {
-            metadata
-                .insert(column.clone(), (0..input.conversations).map(|index| input.number(column, index)).collect());
+            metadata.insert(
+                column.clone(),
+                (0..input.conversations).map(|index| input.number(column, index).get()).collect(),
+            );
         }
         metadata
     }

@@ -4,13 +4,12 @@
 use std::iter;
 
 use protocol::ReadoutKind;
-use reward::ScoreSource;
+use reward::{ResponseNumber, ScoreSource};
 use tracing::Span;
 
 use super::answer::{Answer, RawAnswers};
 use super::caller::Caller;
 use super::check_queue::{CheckJob, CheckQueue};
-use super::combine::missing_number;
 use super::input::ScoreInput;
 use super::options::CallOptions;
 use super::reservation::answer_bytes;
@@ -69,8 +68,10 @@ impl AnsweredCall<'_> {
             let ScoreSource::Column(column) = &check.source else { continue };
             let mut sums = CheckSums::new(&check.name, 0);
             for group in groups {
-                let responses = self.beside_rewards(group, |input, index| self.inputs[input].number(column, index));
-                sums.add_group(&responses, || missing_number(column).message);
+                let responses =
+                    self.beside_rewards(group, |input, index| self.inputs[input].number(column, index).get());
+                // this text is stored, so it must not quote a cell
+                sums.add_group(&responses, || ResponseNumber::Absent.require(column).err().unwrap_or_default());
             }
             checks.push(sums);
         }

@@ -108,7 +108,7 @@ fn columns_like_pair_numbers(row: &RowResponses) -> Vec<String> {
         return Vec::new();
     }
     let mut columns = row.unchanged_columns();
-    columns.retain(|(_, value)| read_numbers(Some(value), 2).iter().any(Option::is_some));
+    columns.retain(|(_, value)| read_numbers(Some(value), 2).iter().any(|number| number.get().is_some()));
     columns.into_iter().map(|(name, _)| name).collect()
 }
 

@@ -4,7 +4,7 @@ use conversation::{StoredResult, find_column};
 use curate::{Candidate, GroupKey, RowResponses};
 use job::{FinishedFile, RowResults, ScoredFile};
 use records::{BadRow, Row};
-use reward::read_numbers;
+use reward::{ResponseNumber, check_readable, read_numbers};
 use serde_json::Value;
 
 use super::args::Select as Args;
@@ -89,7 +89,7 @@ impl<'a> Source<'a> {
         let mut responses = responses.with_other_columns(row, &self.scored.names, &columns.columns());
         for name in &columns.number_columns() {
             let Some(value) = find_column(row.text().as_bytes(), name) else { continue };
-            let numbers = read_numbers(Some(&value), results.len());
+            let numbers = read_numbers(Some(&value), results.len()).iter().map(ResponseNumber::get).collect();
             responses.set_numbers(name, value, numbers);
         }
         Ok(responses)
@@ -111,7 +111,9 @@ impl<'a> Source<'a> {
 fn check_number_columns(row: &Row, responses: usize) -> Result<(), BadRow> {
     for name in RowResults::new(row).number_columns() {
         let value = find_column(row.text().as_bytes(), &name);
-        if read_numbers(value.as_ref(), responses).iter().all(Option::is_none) {
+        let numbers = read_numbers(value.as_ref(), responses);
+        check_readable(&numbers, &name).map_err(|problem| row.error(problem))?;
+        if numbers.iter().all(|number| number.get().is_none()) {
             let place = "as a column, or in metadata that is valid JSON";
             return Err(row.error(format!("expected {responses} in {name}, which reward_numbers names, {place}")));
         }

@@ -79,7 +79,7 @@ impl Summary {
             );
         }
         if let Some(first) = &self.missing_numbers {
-            tracing::warn!("some rows lack a number for each response, and get none; the first: {first}");
+            tracing::warn!("some rows lack a number for each response, so the output lacks it too; the first: {first}");
         }
         if let [first, ..] = bad_rows.first() {
             tracing::warn!("{} rows cannot be used; the first: {first}", bad_rows.count());

@@ -92,3 +92,9 @@ def test_warnings_differ_by_their_subject_and_not_by_their_text(caplog: pytest.L
     for subject, message in [("mix.a", "stale: a"), ("mix.a", "other words"), ("mix.b", "stale: b")]:
         warnings.update({"warning_details": [{"kind": "stale_calibration", "subject": subject, "message": message}]})
     assert caplog.messages == ["stale: a", "stale: b"]
+
+
+def test_a_number_column_of_a_table_has_any_letter_case(client: Client) -> None:
+    (scored,) = client.score_many([{"Prompt": "p", "Response": "r", "Bonus": "0,5"}])
+    (result,) = scored.results
+    assert result.score == 0.5

@@ -210,8 +210,11 @@ impl ScoredResponse<'_> {
     }
 
     fn number(&self, column: &str) -> Option<f64> {
+        // the two responses of a pair may come from files with other headers
+        let spellings = self.row.numbers.iter().filter(|(name, _)| name.eq_ignore_ascii_case(column));
+        let (_, found) = spellings.min_by_key(|(name, _)| *name != column)?;
         // through its digits, so that 0.9 does not become 0.8999999761581421
-        self.row.numbers.get(column)?.numbers.get(self.index).copied()??.to_string().parse().ok()
+        found.numbers.get(self.index).copied()??.to_string().parse().ok()
     }
 
     fn line(&self, selected: &[(&str, Value)], numbers: impl Fn(&str) -> Value) -> String {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use conversation::{find_column, format_fields, placeholders};
+use conversation::{find_column, find_column_in_any_case, format_fields, placeholders};
 use proto::v1;
 use records::Row;
 use reward::{ResponseNumber, read_scored_numbers};
@@ -28,7 +28,8 @@ impl ItemColumns {
 
         let mut numbers = Vec::new();
         for name in &model.number_columns {
-            let sent = read_scored_numbers(value_of(name).as_ref(), is_sent.iter().copied());
+            let cell = row.and_then(|row| find_column_in_any_case(row.text().as_bytes(), name));
+            let sent = read_scored_numbers(cell.as_ref(), is_sent.iter().copied());
             numbers.push((name.clone(), sent.into_iter()));
         }
         Self { texts, numbers }

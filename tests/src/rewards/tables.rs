@@ -16,3 +16,23 @@ fn new_scores_clear_the_steps_of_earlier_ones_but_not_those_of_a_data_set() {
         json!([null, [1, 2]])
     );
 }
+
+const VERIFIED: &str = "[parts.a]\nmodel = 'model'\nweight = 0\n[parts.b]\ncolumn = 'tidy'\n";
+
+#[test]
+fn a_number_column_is_read_like_the_rest_of_its_table() {
+    let work = Workdir::with_rows([]);
+    work.write("mix.toml", VERIFIED);
+    for table in ["Prompt;Response;Tidy\np;a;0,5\np;b;TRUE\n", "Prompt,Chosen,Rejected,Tidy\np,a,b,[0.5 1. ]\n"] {
+        work.write("rows.csv", table);
+        work.run("score --reward mix.toml --input rows.csv --output scored.csv --with-input");
+        for ranking in ["", "--rank-by tidy"] {
+            work.run(&format!("select pairs scored.csv --output pairs.jsonl {ranking}"));
+            let pair = &work.rows("pairs.jsonl")[0];
+            assert_eq!([&pair["Tidy"], &pair["score_rejected"]], [&json!([1.0, 0.5]), &json!(0.5)], "{table}");
+        }
+    }
+
+    work.write("rows.csv", "prompt,response,tidy\np,a,yes\n");
+    work.check("score --reward mix.toml --input rows.csv", 1, "but it has `yes`");
+}

@@ -102,6 +102,14 @@ def find_column(columns: Mapping[Any, Any], name: str) -> Any:
     return None
 
 
+def find_column_in_any_case(columns: Mapping[Any, Any], name: str) -> Any:
+    """Does the same for a column whose name may have another letter case."""
+    if (exact := find_column(columns, name)) is not None:
+        return exact
+    sources = _with_holders(columns, depth=1)
+    return next((value for source in sources for value in select(source, [name.lower()]).values()), None)
+
+
 def column_at(columns: Mapping[Any, Any], path: str) -> Any:
     """Returns a column, or a field in it, as in `reward_model.rubrics`. Raises KeyError if there is none."""
     if path in columns or "." not in path:

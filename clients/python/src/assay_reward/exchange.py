@@ -217,7 +217,7 @@ def _for_judge(
         return rows
     model = yield from served_model(gateways, patience, options)
     if model.is_judge or model.number_columns:
-        rows = [row.with_columns([*model.columns, *model.number_columns]) for row in rows]
+        rows = [row.with_columns(model.columns, model.number_columns) for row in rows]
     if not model.is_judge:
         return rows
     return [replace(row, problem=row.rubric_problem) if row.rubric_problem else row for row in rows]

@@ -13,7 +13,16 @@ from typing import Any, TypeAlias, cast
 
 from .arrow import without_added_nulls
 from .column_names import ALIASES
-from .columns import CONVERSATION_FIELDS, FIELDS, conversation_columns, find_column, is_missing, rubric_columns, select
+from .columns import (
+    CONVERSATION_FIELDS,
+    FIELDS,
+    conversation_columns,
+    find_column,
+    find_column_in_any_case,
+    is_missing,
+    rubric_columns,
+    select,
+)
 from .pandas_floats import check_floats
 from .policy import rendered_format
 from .results import Problem
@@ -85,9 +94,10 @@ class Encoded:
         body = to_json(withhold(fields, index)).encode(errors="backslashreplace")
         return replace(self, body=body, withheld={**self.withheld, index: problem})
 
-    def with_columns(self, of_judge: Iterable[str]) -> Encoded:
-        """Adds the columns that the rubric and the judge's file read."""
+    def with_columns(self, of_judge: Iterable[str], of_numbers: Iterable[str] = ()) -> Encoded:
+        """Adds the columns that the rubric and the judge's file read, and those with the numbers of the reward."""
         found = {name: find_column(self.unsent, name) for name in sorted({*self.placeholders, *of_judge})}
+        found |= {name: find_column_in_any_case(self.unsent, name) for name in of_numbers}
         metadata = {name: value for name, value in found.items() if value is not None and _is_json(value)}
         if not metadata:
             return self

@@ -12,6 +12,26 @@ pub fn find_column(row: &[u8], name: &str) -> Option<Value> {
         .or_else(|| holders(&row).find_map(|holder| value_of(&JsonRow::parse(holder.as_bytes()).ok()?, name)))
 }
 
+/// Does the same for a column whose name may have another letter case.
+pub fn find_column_in_any_case(row: &[u8], name: &str) -> Option<Value> {
+    find_column(row, name).or_else(|| find_column(row, &spelling_of(row, name)?))
+}
+
+/// Returns the name under which [`find_column_in_any_case`] finds a column.
+pub fn spelling_of(row: &[u8], name: &str) -> Option<String> {
+    let spellings = |object: &JsonRow<'_>| {
+        let found = object.columns().filter(|own| own.eq_ignore_ascii_case(name) && value_of(object, own).is_some());
+        Vec::from_iter(found.map(str::to_owned))
+    };
+
+    let row = JsonRow::parse(row).ok()?;
+    let mut all = spellings(&row);
+    for holder in holders(&row) {
+        all.extend(JsonRow::parse(holder.as_bytes()).iter().flat_map(spellings));
+    }
+    all.into_iter().min_by_key(|own| own != name)
+}
+
 /// Returns all columns that [`find_column`] can find, in the order of its search.
 pub fn findable_columns(row: &[u8]) -> Vec<(String, Value)> {
     let Ok(row) = JsonRow::parse(row) else { return Vec::new() };

@@ -62,13 +62,12 @@ impl ScoreParams {
     }
 }
 
-/// Returns the column `label`, or a field in it, if all conversations of a request have the same.
-pub(super) fn find_in_labels(labels: &[Value], name: &str) -> Option<Value> {
-    let (first, others) = labels.split_first()?;
-    if others.iter().any(|other| other != first) {
-        return None;
+/// Returns a row with the label that all conversations share, in which columns are found too; empty if they differ.
+pub(super) fn row_of_labels(labels: &[Value]) -> String {
+    match labels {
+        [first, others @ ..] if others.iter().all(|other| other == first) => format!(r#"{{"label":{first}}}"#),
+        _ => String::new(),
     }
-    conversation::find_column(serde_json::json!({ "label": first }).to_string().as_bytes(), name)
 }
 
 /// True for a list of objects that are criteria. A list of texts may as well be the accepted answers.

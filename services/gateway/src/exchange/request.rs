@@ -27,7 +27,7 @@ use super::address::Address;
 use super::clients::ClientProfile;
 use super::inputs::Inputs;
 use super::json::parse_json;
-use super::label::find_in_labels;
+use super::label::row_of_labels;
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
 use super::scores::{
     ConversationScore, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all, score_headers,
@@ -445,10 +445,11 @@ fn score_inputs(options: &CallOptions, params: ScoreParams, body: &[u8]) -> Resu
     };
 
     let lines = options.messages().rubric_lines;
-    let column = |name: &str| conversation::find_column(body, name).or_else(|| find_in_labels(&labels, name));
+    let labels = row_of_labels(&labels);
     let json = reader.rules.needs(lines).select_rubric(rubric.transpose(), &mut unread);
     let is_valid = iter::repeat_n(true, inputs.list.iter().map(Input::conversation_count).sum());
-    let fields = json.and_then(|json| reader.read(&json.unwrap_or_default(), lines, is_valid, column));
+    let fields =
+        json.and_then(|json| reader.read(&json.unwrap_or_default(), lines, is_valid, &[body, labels.as_bytes()]));
     let mut fields = fields.map_err(|error| Problem::from(&error))?;
 
     let inputs = inputs.list.into_iter().map(ScoreInput::valid);

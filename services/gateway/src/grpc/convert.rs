@@ -34,9 +34,12 @@ pub(super) fn score_input(mut item: v1::Item, reader: &FieldReader, options: Mes
     }
 
     let input = take_input(&mut item, options.reading());
-    let fields = reader.read(&item.rubric, options.rubric_lines, iter::repeat_n(true, conversations), |name| {
-        conversation::find_column(item.columns.as_bytes(), name)
-    });
+    let fields = reader.read(
+        &item.rubric,
+        options.rubric_lines,
+        iter::repeat_n(true, conversations),
+        &[item.columns.as_bytes()],
+    );
     match (fields, parse_names("unread", &item.unread)) {
         (Ok(mut fields), Ok(unread)) => fields
             .attach(ScoreInput::new(conversations, input))

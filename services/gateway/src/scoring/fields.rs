@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use conversation::{ItemError, RubricLines};
+use conversation::{ItemError, RubricLines, find_column, find_column_in_any_case};
 use judge::Rubric;
 use reward::{Combination, Reward, ScoreSource, read_scored_numbers};
-use serde_json::Value;
 
 use super::input::{MemberFields, RewardMember, ScoreInput};
 use super::model::Model;
@@ -108,15 +107,17 @@ impl FieldReader {
     }
 
     /// Reads the fields of a row. `is_valid` tells for each of its conversations if an input has it.
+    /// `objects` is the JSON in which its columns are searched, in order.
     pub(crate) fn read(
         &self,
         rubric_json: &str,
         lines: Option<RubricLines>,
         is_valid: impl ExactSizeIterator<Item = bool> + Clone,
-        column: impl Fn(&str) -> Option<Value>,
+        objects: &[&[u8]],
     ) -> Result<RowFields, ItemError> {
+        let column = |name: &str| objects.iter().find_map(|object| find_column(object, name));
         let read_rubric = |reader: &RubricReader| {
-            reader.scorer.read_rubric(if reader.gets_row_rubric { rubric_json } else { "" }, lines, &column)
+            reader.scorer.read_rubric(if reader.gets_row_rubric { rubric_json } else { "" }, lines, column)
         };
         let rubric = read_rubric(&self.main)?;
         if self.parts.is_empty() && self.checks.is_empty() && self.number_columns.is_empty() {
@@ -129,7 +130,8 @@ impl FieldReader {
             numbers: Vec::new(),
         };
         for name in &self.number_columns {
-            fields.numbers.push((name.clone(), read_scored_numbers(column(name).as_ref(), is_valid.clone())));
+            let cell = objects.iter().find_map(|object| find_column_in_any_case(object, name));
+            fields.numbers.push((name.clone(), read_scored_numbers(cell.as_ref(), is_valid.clone())));
         }
         Ok(RowFields { rubric, members: Some(Arc::new(fields)), taken_conversations: 0 })
     }

@@ -1,6 +1,6 @@
 //! Finds the responses and their values in the rows of one scored file.
 
-use conversation::{StoredResult, find_column};
+use conversation::{StoredResult, find_column, find_column_in_any_case, spelling_of};
 use curate::{Candidate, GroupKey, RowResponses};
 use job::{FinishedFile, RowResults, ScoredFile};
 use records::{BadRow, Row};
@@ -87,10 +87,11 @@ impl<'a> Source<'a> {
         let results = self.results(columns)?;
         let responses = RowResponses::read(row, &self.scored.names, self.scored.options, &results)?;
         let mut responses = responses.with_other_columns(row, &self.scored.names, &columns.columns());
-        for name in &columns.number_columns() {
-            let Some(value) = find_column(row.text().as_bytes(), name) else { continue };
+        let json = row.text().as_bytes();
+        for name in columns.number_columns().iter().filter_map(|name| spelling_of(json, name)) {
+            let Some(value) = find_column(json, &name) else { continue };
             let numbers = read_numbers(Some(&value), results.len()).iter().map(ResponseNumber::get).collect();
-            responses.set_numbers(name, value, numbers);
+            responses.set_numbers(&name, value, numbers);
         }
         Ok(responses)
     }
@@ -110,7 +111,7 @@ impl<'a> Source<'a> {
 /// Checks that the row has the number columns which it names.
 fn check_number_columns(row: &Row, responses: usize) -> Result<(), BadRow> {
     for name in RowResults::new(row).number_columns() {
-        let value = find_column(row.text().as_bytes(), &name);
+        let value = find_column_in_any_case(row.text().as_bytes(), &name);
         let numbers = read_numbers(value.as_ref(), responses);
         check_readable(&numbers, &name).map_err(|problem| row.error(problem))?;
         if numbers.iter().all(|number| number.get().is_none()) {

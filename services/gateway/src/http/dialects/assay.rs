@@ -412,9 +412,8 @@ fn parse_row(text: &str, options: &CallOptions, reader: &RowReader) -> (Vec<Opti
     };
 
     let json = row.rubric.clone().unwrap_or_default().unwrap_or_default();
-    let column = |name: &str| conversation::find_column(text.as_bytes(), name);
     let is_valid = row.failures.iter().map(Option::is_none);
-    let fields = options.reward().fields.read(&json, options.messages().rubric_lines, is_valid, column);
+    let fields = options.reward().fields.read(&json, options.messages().rubric_lines, is_valid, &[text.as_bytes()]);
     let mut fields = fields.inspect_err(|error| row.refuse(error)).unwrap_or_default();
 
     let Conversations { failures, inputs, step_positions, unread, .. } = row;

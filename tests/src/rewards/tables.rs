@@ -36,3 +36,13 @@ fn a_number_column_is_read_like_the_rest_of_its_table() {
     work.write("rows.csv", "prompt,response,tidy\np,a,yes\n");
     work.check("score --reward mix.toml --input rows.csv", 1, "but it has `yes`");
 }
+
+#[test]
+fn calibrate_does_not_take_an_unreadable_column_for_an_absent_one() {
+    let work = Workdir::with_rows([json!({ "prompt": "p", "chosen": "a", "rejected": "b", "tidy": 1 })]);
+    work.write("mix.toml", VERIFIED);
+    work.check("score --reward mix.toml --input rows.jsonl --output scored.jsonl --with-input", 1, "but it has `1`");
+    for source in ["rows.jsonl", "--scores scored.jsonl"] {
+        work.check(&format!("calibrate {source} --reward mix.toml --output new.toml"), 2, "but it has `1`");
+    }
+}

@@ -5,11 +5,11 @@ use std::mem;
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, ensure};
-use conversation::{ColumnNames, Conversations};
+use conversation::{ColumnNames, Conversations, find_column_in_any_case};
 use fit::RankedGroup;
 use job::{JobRow, RowResults, RowSink, ScoreSet, ScoreStats, ScoredFile, ScoredRow};
 use records::{BadRow, BadRows, Columns, Comparison, Row, RowLocation, Rows, Unparsed};
-use reward::{RewardIdentity, RewardPart, ScoreSource};
+use reward::{RewardIdentity, RewardPart, ScoreSource, check_readable, read_numbers};
 
 use super::args::Calibrate;
 use super::changes::check_same_parts;
@@ -82,8 +82,9 @@ impl<'a> PartScores<'a> {
         let columns = args.columns.columns(reader.options);
         let is_countable = files.iter().all(|file| file.is_file());
         let length = is_countable.then(|| read_rows(files.clone(), reader.names.clone()).count() as u64);
+        let parts = self.parts.to_vec();
         let rows = read_rows(files, reader.names.clone()).map(move |row| {
-            match row.and_then(|row| Ok((Comparison::from_row(&row, &columns)?, row))) {
+            match row.and_then(|row| Ok((read_pair(&row, &columns, &parts)?, row))) {
                 Ok((pair, row)) => JobRow::new(Ok(Ranking::new(&row, Some(&pair))), reader.read(&row), Some(row)),
                 Err(bad_row) => JobRow::new(Err(bad_row), Conversations::new(Vec::new(), Vec::new()), None),
             }
@@ -127,7 +128,7 @@ impl<'a> PartScores<'a> {
 
     fn read_row(&self, row: &Row, columns: &Columns) -> Result<RowScores, BadRow> {
         let scores = self.parts.iter().map(|part| stored_scores(row, part)).collect::<Result<_, _>>()?;
-        let pair = match Comparison::from_row(row, columns) {
+        let pair = match read_pair(row, columns, self.parts) {
             Err(bad_row) if row.find_column(&columns.chosen).is_some() => return Err(bad_row),
             pair => pair.ok(),
         };
@@ -166,6 +167,17 @@ impl<'a> PartScores<'a> {
 
 fn read_rows(files: Vec<PathBuf>, names: ColumnNames) -> impl Iterator<Item = Result<Row, BadRow>> {
     Rows::chain_files(files.into_iter().map(move |file| Rows::open_with_names(&file, &names))).map(Unparsed::parse)
+}
+
+/// Reads the preference in a row. A column that cannot be read must not pass for one that the pairs lack.
+fn read_pair(row: &Row, columns: &Columns, parts: &[RewardPart]) -> Result<Comparison, BadRow> {
+    let pair = Comparison::from_row(row, columns)?;
+    for name in parts.iter().filter_map(|part| part.source.column()) {
+        let cell = find_column_in_any_case(row.text().as_bytes(), name);
+        check_readable(&read_numbers(cell.as_ref(), pair.responses.len()), name)
+            .map_err(|problem| row.error(problem))?;
+    }
+    Ok(pair)
 }
 
 fn stored_scores(row: &Row, part: &RewardPart) -> Result<Vec<Option<f32>>, BadRow> {

@@ -46,3 +46,16 @@ fn calibrate_does_not_take_an_unreadable_column_for_an_absent_one() {
         work.check(&format!("calibrate {source} --reward mix.toml --output new.toml"), 2, "but it has `1`");
     }
 }
+
+#[test]
+fn the_column_of_a_check_follows_its_responses_without_a_server_too() {
+    let work = Workdir::with_rows([json!({ "prompt": "p", "responses": ["a", "b"], "tidy": [0, 1], "right": [2, 3] })]);
+    work.write("mix.toml", &format!("{VERIFIED}[checks.c]\ncolumn = 'right'\n[checks.d]\ncolumn = 'absent'"));
+    assert_eq!(work.run("score --reward mix.toml --input rows.jsonl --output scored.jsonl --with-input"), "");
+
+    for (kind, expected) in [("pairs", json!([3.0, 2.0])), ("best", json!(3.0))] {
+        let printed = work.run(&format!("select {kind} scored.jsonl --output selected.jsonl"));
+        assert!(!printed.contains("WARN"), "{printed}");
+        assert_eq!(work.rows("selected.jsonl")[0]["right"], expected);
+    }
+}

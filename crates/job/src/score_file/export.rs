@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use conversation::{ColumnNames, RUBRIC_FIELD};
+use conversation::{ColumnNames, RUBRIC_FIELD, spelling_of};
 use records::{REWARD_NUMBERS, ResultColumn, Row, Rows, Writer};
 use serde_json::Value;
 
@@ -49,9 +49,7 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
             let mut results = results_for(&input_row, &line)?;
             let names = results.iter().map(|(name, _)| *name);
             replaced.extend(names.filter(|name| input_row.json_text(name).is_some()).map(str::to_owned));
-            if !input.number_columns.is_empty() {
-                results.push((REWARD_NUMBERS, name_number_columns(&input_row, input).into()));
-            }
+            results.extend(name_number_columns(&input_row, input).map(|names| (REWARD_NUMBERS, names.into())));
             writer.write_line(&input_row.with_columns(&results))?;
         } else {
             writer.write_line(line.text())?;
@@ -65,11 +63,15 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
     Ok(writer.finish()?)
 }
 
-/// Names the number columns of this reward, and those of rewards that have scored the row before.
-fn name_number_columns(input_row: &Row, input: &JoinedInput) -> String {
-    let mut names = BTreeSet::from_iter(RowResults::new(input_row).number_columns());
-    names.extend(input.number_columns.iter().cloned());
-    Vec::from_iter(names).join(",")
+/// Names the number columns of this reward that the row has, if any, with those of rewards that have scored it before.
+fn name_number_columns(input_row: &Row, input: &JoinedInput) -> Option<String> {
+    let mut names = BTreeSet::from_iter(input.number_columns.iter().cloned());
+    names.retain(|name| spelling_of(input_row.text().as_bytes(), name).is_some());
+    if names.is_empty() {
+        return None;
+    }
+    names.extend(RowResults::new(input_row).number_columns());
+    Some(Vec::from_iter(names).join(","))
 }
 
 /// Returns the results to add to an input row. The row keeps its own id.

@@ -33,9 +33,10 @@ impl RewardArg {
     /// Reads the file and the policy, if there are any, and adds their options to the flags. Returns the file's models.
     pub(crate) fn load(&self, limits: &mut LimitArgs, hub: &HubOptions) -> Result<Catalog> {
         self.policy.apply_to(&mut limits.messages.policy_format, hub)?;
-        let mut catalog = Catalog::default();
-        let Some(file) = self.read()? else { return Ok(catalog) };
-        catalog.add(file)?;
+        let Some(path) = &self.file else { return Ok(Catalog::default()) };
+        let file = RewardFile::load(path)?;
+        let mut catalog = Catalog { unused_checks: file.reward.checks.clone(), ..Catalog::default() };
+        catalog.add(file.without_checks())?;
         learn_policies(&mut catalog.models, &mut catalog.combined, hub)?;
         for served in &mut catalog.models {
             served.max_length = limits.max_length;

@@ -30,6 +30,8 @@ pub(crate) struct ConnectionPlan {
     pub(super) max_length: Option<usize>,
     /// The files of the judges and of the reward, which no output may overwrite.
     pub(super) judge_files: Vec<Metadata>,
+    /// The columns of the checks in a reward file. A gateway in this process does not know them.
+    pub(super) check_columns: Vec<String>,
     options: client::Options,
     source: PlannedSource,
 }
@@ -85,7 +87,16 @@ impl ConnectionPlan {
         let of_parts = args.catalog.models.iter().flat_map(|served| served.scoring_spec().judges);
         let judges = of_parts.chain(spec.judges.clone()).map(|judge| fs::metadata(&judge.source));
         let judge_files = judges.chain(rewards.map(|file| fs::metadata(&file.path))).flatten().collect();
-        Ok(Self { created, max_length: args.limits.max_length.map(usize::from), judge_files, options, source })
+        let checks = args.catalog.unused_checks.iter();
+        let check_columns = checks.filter_map(|check| check.source.column()).map(str::to_owned).collect();
+        Ok(Self {
+            created,
+            max_length: args.limits.max_length.map(usize::from),
+            judge_files,
+            check_columns,
+            options,
+            source,
+        })
     }
 
     /// Normalizes scores if `normalize` is true, and reads scores after each `step_token`.

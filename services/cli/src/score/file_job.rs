@@ -118,8 +118,8 @@ impl FileJob {
     /// Scores the rows that an interrupted run has not. Returns the stats of all rows.
     pub(super) async fn run(self) -> Result<ScoreStats> {
         let Self { plan, mut input, mut scores, stats_file, with_input, manifest, writes_to_terminal } = self;
-        let load_start = plan.created;
-        let max_length = plan.max_length;
+        let ConnectionPlan { created: load_start, max_length, .. } = plan;
+        let checks = plan.check_columns.clone();
         let accepts_mixed_versions = plan.accepts_mixed_versions();
         let (client, mut connection) = plan.connect().await?;
         let model = client.model().clone();
@@ -148,7 +148,7 @@ impl FileJob {
         let progress =
             if writes_to_terminal { Progress::hidden() } else { Progress::new(length, connection.counters()) };
         let reader = input.reader(&client);
-        let joined_input = if with_input { input.joined(&reader, &client) } else { JoinedInput::default() };
+        let joined_input = if with_input { input.joined(&reader, &client, &checks) } else { JoinedInput::default() };
         let read_progress = Arc::new(ReadProgress::default());
         let rows = input.read_rows(scores.rows(), reader, Arc::clone(&read_progress))?;
         let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0, counts_rows };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use checkpoint::{HUB_PREFIX, HubOptions};
-use reward::{CombinedReward, Reward};
+use reward::{Check, CombinedReward, Reward};
 
 use super::model::{ModelChoices, ModelSettings};
 use super::reward_file::{ModelReward, RewardFile};
@@ -17,12 +17,14 @@ use super::served::ServedSettings;
 pub(crate) struct Catalog {
     pub(crate) models: Vec<ServedSettings>,
     pub(crate) combined: Vec<CombinedReward>,
+    /// The checks that a command leaves out, because it watches no run.
+    pub(crate) unused_checks: Vec<Check>,
 }
 
 impl Catalog {
     /// Adds the reward of each file to these models. Appends the models that are not served yet.
     pub(super) fn read(models: Vec<ServedSettings>, files: &[PathBuf]) -> Result<Self> {
-        let mut catalog = Self { models, combined: Vec::new() };
+        let mut catalog = Self { models, ..Self::default() };
         files.iter().try_for_each(|path| catalog.add(RewardFile::load(path)?))?;
         Ok(catalog)
     }

@@ -19,8 +19,8 @@ impl ItemColumns {
     /// Reads the columns. `is_sent` has an entry for each conversation of the row.
     pub fn new(row: Option<&Row>, rubric: &str, model: &v1::Model, is_sent: &[bool]) -> Self {
         let mut names: BTreeSet<&str> = placeholders(rubric).map(|placeholder| placeholder.name).collect();
-        // the JSON of a line break ends with a letter, like a command before its argument
-        names.extend(rubric.split("\\n").flat_map(format_fields));
+        let criteria = serde_json::from_str(rubric).unwrap_or_else(|_| Value::from(rubric));
+        names.extend(texts_in(&criteria).into_iter().flat_map(format_fields));
         names.extend(model.columns.iter().map(String::as_str));
 
         let value_of = |name: &str| find_column(row?.text().as_bytes(), name);
@@ -42,5 +42,13 @@ impl ItemColumns {
             columns.insert(name.clone(), numbers.take(item.conversations()).map(|number| number.to_entry()).collect());
         }
         if columns.is_empty() { String::new() } else { Value::Object(columns).to_string() }
+    }
+}
+
+fn texts_in(value: &Value) -> Vec<&str> {
+    match value {
+        Value::Array(entries) => entries.iter().flat_map(texts_in).collect(),
+        Value::Object(fields) => fields.values().flat_map(texts_in).collect(),
+        _ => Vec::from_iter(value.as_str()),
     }
 }

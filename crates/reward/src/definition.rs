@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use serde::Serialize;
+
 use crate::options::{OptionError, RewardOptions};
 use crate::parts::{Combination, ScoreSource};
 
@@ -57,7 +59,7 @@ pub enum RewardKind {
 }
 
 /// A second opinion on the responses, on which the policy does not train. A higher score is better.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Check {
     /// Its name on the status page.
     pub name: String,

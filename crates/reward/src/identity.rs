@@ -44,6 +44,7 @@ const FINGERPRINT: &str = "fingerprint";
 const JUDGE: &str = "judge";
 const NORMALIZATION: &str = "normalization";
 const ROW_RUBRIC: &str = "row_rubric";
+const PART_PREFIX: &str = "parts.";
 const READER: &str = "reader";
 /// The dialects whose texts a gateway renders again.
 const OWN_TEMPLATE: &str = "own_template";
@@ -175,6 +176,17 @@ impl RewardIdentity {
         &self.inputs
     }
 
+    /// Returns the inputs that belong to no part.
+    pub fn inputs_of_whole(&self) -> BTreeMap<String, String> {
+        self.inputs.clone().into_iter().filter(|(name, _)| !name.starts_with(PART_PREFIX)).collect()
+    }
+
+    /// Returns the inputs in which the model of a part differs from the reward.
+    pub fn inputs_of_part(&self, part: &str) -> impl Iterator<Item = (&str, &String)> {
+        let prefix = part_input(part, "");
+        self.inputs.iter().filter_map(move |(name, value)| Some((name.strip_prefix(&prefix)?, value)))
+    }
+
     /// Returns the inputs that have another value in `other`.
     pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Difference<'a>> {
         let names: BTreeSet<_> = self.inputs.keys().chain(other.inputs.keys()).collect();
@@ -213,7 +225,7 @@ impl From<BTreeMap<String, String>> for RewardIdentity {
 }
 
 fn part_input(part: &str, name: &str) -> String {
-    format!("parts.{part}.{name}")
+    format!("{PART_PREFIX}{part}.{name}")
 }
 
 // === impl Difference ===
@@ -221,7 +233,7 @@ fn part_input(part: &str, name: &str) -> String {
 impl Difference<'_> {
     /// Returns true if the input belongs to one part of the reward.
     pub fn is_of_part(&self) -> bool {
-        self.name.starts_with("parts.")
+        self.name.starts_with(PART_PREFIX)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conversation::{Input, Message, ModelNeeds, Role, RubricLines};
+use conversation::{Content, Input, ItemError, ItemErrorKind, Message, ModelNeeds, ReadOptions, Role, RubricLines};
 use judge::Judge;
 use prompt::Encoder;
 use reward::{Combination, ScoreSource};
@@ -22,7 +22,7 @@ pub struct ReadingModel<'a> {
 #[derive(Clone, Default)]
 pub struct RowRules {
     /// The judge that decides what the rubric of a row means.
-    pub(crate) rubric_judge: Option<Arc<Judge>>,
+    pub rubric_judge: Option<Arc<Judge>>,
     /// True if the responses of a row must stay one group, whatever its rubric is.
     pub(crate) keeps_groups: bool,
     /// The reason why a rendered text is parsed into messages first, if it is.
@@ -85,8 +85,24 @@ impl RowRules {
         if self.keeps_groups { needs.keeping_groups() } else { needs }
     }
 
+    /// Returns the input that the models get in place of this one; None if they get it as it is.
+    pub fn convert(&self, input: &Input, options: ReadOptions) -> Option<Result<Input, ItemError>> {
+        to_messages(input, options, self.text_refusal?)
+    }
+
     /// Returns true if no model may get a rendered text as it is.
     pub fn needs_messages(&self) -> bool {
         self.text_refusal.is_some() || self.rubric_judge.is_some()
+    }
+}
+
+/// Parses a rendered text, and refuses token ids for this reason. Returns None for messages.
+pub(crate) fn to_messages(input: &Input, options: ReadOptions, reason: &str) -> Option<Result<Input, ItemError>> {
+    match &input.content {
+        Content::Text(text) => Some(Input::from_rendered(text, None, options)),
+        Content::TokenIds(_) => {
+            Some(Err(ItemErrorKind::Row(format!("token ids cannot be scored, because {reason}: send messages")).into()))
+        }
+        Content::Messages(_) | Content::Group { .. } => None,
     }
 }

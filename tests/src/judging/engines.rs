@@ -141,7 +141,7 @@ fn it_is_a_part_beside_a_model_with_replicas() {
     let result = &answer["items"][0]["results"][0];
     assert_eq!(result["score"], row["scores"][0]);
     assert!(result["fingerprint"].as_str().unwrap().starts_with("varying."));
-    workdir.check("inspect --reward reward.toml", 0, "a=varying.");
+    workdir.check("inspect --reward reward.toml", 0, "\n    fingerprint          varying.");
     workdir.check(&format!("models list --endpoint {}", up.url()), 0, "model");
     workdir.check(&format!("models sleep --model judge --endpoint {}", up.url()), 2, "an engine has the weights");
 }

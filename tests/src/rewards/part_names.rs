@@ -72,3 +72,17 @@ fn every_kind_of_part_has_the_same_score_by_its_own_name() {
     let alone = served(&server, "model", "/score");
     assert!(alone[0] == within[0]["head"] && alone[3] != within[3]["head"] && alone[4] != within[4]["head"]);
 }
+
+#[test]
+fn inspect_shows_the_question_that_each_part_is_asked() {
+    let work = Workdir::with_rows(rows());
+    work.write("brief.toml", "extends = 'default'\ncriteria = ['It is brief.']");
+    work.write(
+        "mix.toml",
+        "parts.brief = { model = 'judge', judge = 'brief.toml' }\nparts.task = { model = 'judge', judge = 'default' }",
+    );
+
+    let printed = work.run("inspect --reward mix.toml --input rows.jsonl");
+    let (brief, task) = printed.split_once("== part task").unwrap();
+    assert!(brief.contains("It is brief.") && !brief.contains("It is right.") && task.contains("It is right."));
+}

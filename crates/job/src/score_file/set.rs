@@ -27,7 +27,8 @@ pub struct ScoreSet {
 // === impl FinishedFile ===
 
 impl FinishedFile {
-    fn open(path: PathBuf) -> Self {
+    /// Finds the manifest of a file.
+    pub fn open(path: PathBuf) -> Self {
         // hashing would consume a pipe
         if path.is_file()
             && let Ok(sha256) = records::sha256(&path)

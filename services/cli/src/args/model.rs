@@ -7,7 +7,7 @@ use super::hub::HubArgs;
 use crate::settings::{Adapters, ModelChoices, ModelSettings, ServedSettings};
 
 /// Selects a model.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ModelArgs {
     /// Folder with a checkpoint, or owner/name on the Hugging Face hub
     #[arg(long, value_name = "DIR|OWNER/NAME")]

@@ -25,11 +25,6 @@ pub(crate) struct RewardArg {
 }
 
 impl RewardArg {
-    /// Reads the file, if there is one.
-    pub(crate) fn read(&self) -> Result<Option<RewardFile>> {
-        Ok(self.file.as_deref().map(RewardFile::load).transpose()?.map(RewardFile::without_checks))
-    }
-
     /// Reads the file and the policy, if there are any, and adds their options to the flags. Returns the file's models.
     pub(crate) fn load(&self, limits: &mut LimitArgs, hub: &HubOptions) -> Result<Catalog> {
         self.policy.apply_to(&mut limits.messages.policy_format, hub)?;

@@ -22,11 +22,12 @@ const URL_COMMANDS: [(&str, &[&str]); 3] =
 /// Adds `MODEL` to the commands of a tree.
 pub(crate) fn add_model_argument(mut command: Command) -> Command {
     if MODEL_COMMANDS.contains(&command.get_name()) && has_flag(&command, "model") {
-        let mut argument = Arg::new(MODEL_ARGUMENT).value_name("MODEL").help("The same as --model");
-        if has_flag(&command, "input") {
-            argument = argument.value_parser(refuse_file);
-        }
-        command = command.arg(argument);
+        let takes_reward = has_flag(&command, "reward");
+        // `inspect` takes a scored file here
+        let takes_rows = has_flag(&command, "input") && command.get_name() != "inspect";
+        let parser = move |model: &str| refuse_file(model, takes_reward, takes_rows);
+        let argument = Arg::new(MODEL_ARGUMENT).value_name("MODEL").help("The same as --model");
+        command = command.arg(argument.value_parser(parser));
     }
     command.mut_subcommands(add_model_argument)
 }
@@ -81,9 +82,10 @@ fn implied_endpoint(command: &str, matches: &ArgMatches) -> Option<String> {
     if url.is_empty() { None } else { Some(format!("--endpoint={url}")) }
 }
 
-fn refuse_file(model: &str) -> Result<String, String> {
-    if Path::new(model).is_file() {
-        let flag = if model.ends_with(".toml") { "--reward" } else { "--input" };
+/// Refuses a file that belongs to another flag of the command.
+fn refuse_file(model: &str, takes_reward: bool, takes_rows: bool) -> Result<String, String> {
+    let (flag, has_flag) = if model.ends_with(".toml") { ("--reward", takes_reward) } else { ("--input", takes_rows) };
+    if has_flag && Path::new(model).is_file() {
         return Err(format!("a file is no model: use {flag} {model}"));
     }
     Ok(model.to_owned())

@@ -1,20 +1,23 @@
 //! Flags of `assay inspect`.
 
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::ColorChoice;
 use clap::builder::ArgPredicate;
 
 use crate::args::{ComputeArgs, LimitArgs, ModelArgs, REWARD_FLAG, RewardArg, RubricArgs, parse_column};
 
-/// Show a model's properties, the tokens that it reads, or the score after each token
+/// Show a reward, a model, the tokens that it reads, or the score after each token
+///
+/// With --reward, the output begins with the reward's digest, formula, checks and options. A scored file in place of
+/// the model shows the reward that made it: `assay inspect scored.jsonl`.
 ///
 /// Without --input: architecture, parameters, limits, reward head, the rule of its trainer, chat template and
 /// fingerprint. With --input: the rendered text and the token ids of each conversation, whether a BOS was added or
 /// removed, and how many tokens were cut; with --judge, those of each question. No weights are downloaded, except for
 /// --token-scores.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(
     mut_arg("model", |model| model.default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, "")),
     mut_arg("adapters", |adapters| adapters.conflicts_with(REWARD_FLAG))
@@ -68,4 +71,15 @@ pub(crate) struct Inspect {
 
     #[command(flatten)]
     pub(crate) limits: LimitArgs,
+}
+
+impl Inspect {
+    /// Returns the file of scores that stands in place of the model or of the reward, if one does.
+    pub(super) fn scored_file(&self) -> Option<&Path> {
+        let path = match &self.reward.file {
+            Some(path) if records::is_data(path) => path,
+            _ => Path::new(&self.model.model),
+        };
+        (path.is_file() && self.input.is_none()).then_some(path)
+    }
 }

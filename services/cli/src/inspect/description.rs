@@ -6,10 +6,10 @@ use std::fmt;
 use anyhow::Result;
 use assembly::{OpenModel, Variant};
 use indicatif::DecimalBytes;
+use judge::Judge;
 use model::{AdapterRanks, Compute, Device};
 use prompt::Encoder;
 use protocol::Fingerprints;
-use reward::{Reward, RewardIdentity};
 use serde::Serialize;
 use shard::pool::PrefixCacheSize;
 
@@ -70,9 +70,8 @@ pub(super) struct Description {
     #[serde(skip_serializing_if = "Option::is_none")]
     judge: Option<String>,
     fingerprint: Option<String>,
-    /// The identity of the reward of `--reward`, if the fingerprint is known.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) reward: Option<RewardIdentity>,
+    #[serde(skip)]
+    fingerprints: Option<Fingerprints>,
     /// The rollouts of the policy, if one is named.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     rollouts: Vec<RolloutDescription>,
@@ -122,14 +121,9 @@ impl KnownIdentity {
 // === impl Description ===
 
 impl Description {
-    /// Returns the fingerprint in the results of its reward, which has at most one adapter.
-    pub(super) fn reward_fingerprint(&self) -> Option<String> {
-        self.adapters.values().next().map_or(&self.fingerprint, |adapter| &adapter.fingerprint).clone()
-    }
-
-    pub(super) fn write_identity(f: &mut fmt::Formatter<'_>, reward: &RewardIdentity) -> fmt::Result {
-        writeln!(f, "reward           {}", reward.digest())?;
-        reward.inputs().iter().try_for_each(|(name, value)| writeln!(f, "  {name:<22} {value}"))
+    /// Returns the fingerprint of the weights with an adapter, or without one, if it is known here.
+    pub(super) fn weights(&self, adapter: Option<&str>) -> Option<String> {
+        Some(self.fingerprints.as_ref()?.get(adapter.unwrap_or_default())?.to_string())
     }
 
     /// Describes a model for these ranks. If their GPUs are not in this machine, only `numerics` and `fingerprint` are
@@ -139,15 +133,14 @@ impl Description {
         encoder: &Encoder,
         computes: &[Compute],
         cache_size: PrefixCacheSize,
-        reward: Option<(&Reward, RewardIdentity)>,
+        judge: Option<&Judge>,
     ) -> Result<Self> {
         let Variant { checkpoint, config, .. } = &model.main;
         let ranks = computes.len();
         let KnownIdentity { numerics, fingerprints, unknown } = KnownIdentity::compute(model, computes)?;
-        let judge = model.checked_judge()?;
         let fingerprint = |adapter: &str| {
             let weights = fingerprints.as_ref()?.get(adapter)?.to_string();
-            Some(judge.as_ref().map(|judge| judge.fingerprint(&weights)).unwrap_or(weights))
+            Some(judge.map(|judge| judge.fingerprint(&weights)).unwrap_or(weights))
         };
 
         let mut adapters = BTreeMap::new();
@@ -156,11 +149,6 @@ impl Description {
             let bytes = model.is_downloaded().then(|| adapter_bytes(variant, computes)).transpose()?;
             adapters.insert(name.to_owned(), AdapterDescription { bytes, fingerprint: fingerprint(name), readout });
         }
-
-        let reward = reward.and_then(|(reward, identity)| {
-            let weights = fingerprints.as_ref()?.get(reward.adapter.as_deref().unwrap_or_default())?;
-            Some(identity.with_weights(weights))
-        });
 
         let rope = config.ropes.first();
         Ok(Self {
@@ -192,9 +180,9 @@ impl Description {
             tensor_parallel: (1..=config.kv_heads).filter(|&ranks| config.check_world_size(ranks).is_ok()).collect(),
             digest: model.content_digests().ok().map(|digests| digests.full),
             numerics,
-            judge: judge.as_ref().map(|judge| judge.digest().to_owned()),
+            judge: judge.map(|judge| judge.digest().to_owned()),
             fingerprint: fingerprint(""),
-            reward,
+            fingerprints,
             rollouts: Vec::new(),
             unknown,
         })
@@ -287,7 +275,6 @@ impl fmt::Display for Description {
             }
         }
 
-        self.reward.iter().try_for_each(|reward| Self::write_identity(f, reward))?;
         self.rollouts.iter().try_for_each(|rollout| write!(f, "{rollout}"))
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use conversation::{Content, Conversations, Guesses, Input, ItemError, RowReader, Unread};
+use gateway::RowRules;
 use judge::{Judge, Question, Questionnaire, Rubric, Subject};
 use prompt::{Bos, Encoded, Encoder, Options, Pooling, Steps};
 use records::{Row, Rows, Unparsed};
@@ -61,6 +62,7 @@ pub(super) struct TokenReader {
     pub(super) encoder: Encoder,
     pub(super) judge: Option<Arc<Judge>>,
     pub(super) options: Options,
+    pub(super) rules: RowRules,
     pub(super) rows: RowReader,
     /// The rule for the positions to show.
     pub(super) steps: Steps,
@@ -101,6 +103,12 @@ impl TokenReader {
             Err(error) => return vec![ConversationTokens::failed(error.to_string())],
         };
 
+        let convert = |input: Input| self.rules.convert(&input, self.rows.options).unwrap_or(Ok(input));
+        let inputs: Vec<_> = match inputs.into_iter().map(convert).collect() {
+            Ok(inputs) => inputs,
+            Err(error) => return vec![ConversationTokens::failed(error.to_string())],
+        };
+
         // `failures` has a slot for each conversation. Those without a failure are encoded, in the same order.
         let mut encoded = inputs.iter().flat_map(|input| match &self.judge {
             Some(judge) => self.read_questions(judge, input, self.read_rubric(judge, &row, rubric.clone())),
@@ -126,7 +134,8 @@ impl TokenReader {
         row: &Row,
         of_row: Result<Option<String>, ItemError>,
     ) -> Result<Option<Rubric>, ItemError> {
-        judge.read_row(&of_row?.unwrap_or_default(), self.options.messages.rubric_lines, |name| {
+        let json = if self.rules.gives_rubric_to(judge) { of_row? } else { None };
+        judge.read_row(&json.unwrap_or_default(), self.options.messages.rubric_lines, |name| {
             conversation::find_column(row.text().as_bytes(), name)
         })
     }

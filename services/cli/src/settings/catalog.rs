@@ -47,15 +47,14 @@ impl Catalog {
         self.models.iter().try_for_each(check_judges)
     }
 
-    /// Returns each model of a file alone, with the one reward that names it.
-    pub(crate) fn separate_models(file: &RewardFile) -> Result<Vec<ServedSettings>> {
-        let mut separate = Vec::new();
-        for model in &file.models {
-            let mut alone = Self::default();
-            alone.add_model_reward(model.clone())?;
-            separate.extend(alone.models);
-        }
-        Ok(separate)
+    /// Returns the model of a reward without the rewards, adapters and judges of others.
+    pub(crate) fn model_alone(&self, name: &str) -> Option<ServedSettings> {
+        let mut served =
+            self.models.iter().find(|served| served.file_rewards.iter().any(|own| own.name == name))?.clone();
+        served.file_rewards.retain(|reward| reward.name == name);
+        served.judge.clone_from(&served.file_rewards[0].judge);
+        served.model.adapters.iter_mut().for_each(|adapters| adapters.0.retain(|adapter, _| adapter == name));
+        Some(served)
     }
 
     /// Adds a reward to its model.

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use conversation::{Content, Input, ItemError, ItemErrorKind, Message, ReadOptions, Unread};
+use conversation::{Content, Input, ItemError, Message, ReadOptions, Unread};
 use judge::Rubric;
 use prompt::Steps;
 use reward::ResponseNumber;
 
 use super::size::{CONVERSATION_BYTES, check_json_size};
 use crate::problem::Problem;
+use crate::row_rules::to_messages;
 use crate::tokenizers::MEMORY_LIMIT;
 
 /// A conversation or a group of conversations, or an error if it cannot be parsed.
@@ -127,12 +128,8 @@ impl ScoreInput {
 
     /// Returns it with messages in place of a rendered text. Token ids become an error with this reason.
     pub(super) fn to_messages(&self, options: ReadOptions, reason: &str) -> Self {
-        let content = match self.content.as_deref().map(|input| &input.content) {
-            Ok(Content::Text(text)) => Input::from_rendered(text, None, options),
-            Ok(Content::TokenIds(_)) => {
-                Err(ItemErrorKind::Row(format!("token ids cannot be scored, because {reason}: send messages")).into())
-            }
-            _ => return self.clone(),
+        let Some(content) = self.content.iter().find_map(|input| to_messages(input, options, reason)) else {
+            return self.clone();
         };
         let Self { content, texts, json_bytes, .. } = Self::new(self.conversations, content);
         Self { content, texts, json_bytes, ..self.clone() }

@@ -98,3 +98,10 @@ def test_a_number_column_of_a_table_has_any_letter_case(client: Client) -> None:
     (scored,) = client.score_many([{"Prompt": "p", "Response": "r", "Bonus": "0,5"}])
     (result,) = scored.results
     assert result.score == 0.5
+
+
+def test_a_result_has_the_digest_of_its_reward_and_of_the_options_of_its_call(client: Client) -> None:
+    (served,) = (model["reward"]["digest"] for model in client.models() if model["name"] == "mix")
+    row: dict[str, Any] = {"prompt": "p", "response": "r", "bonus": 1}
+    assert client.score(**row).reward_digest == served
+    assert client.score(**row, reasoning="drop").reward_digest not in ("", served)

@@ -144,9 +144,15 @@ impl RewardIdentity {
 
     /// Returns the identity of the scores of a gRPC client that has these options, defaults included.
     #[must_use]
-    pub fn for_client(mut self, options: &RewardOptions) -> Self {
+    pub fn for_client(self, options: &RewardOptions) -> Self {
+        self.with_options(options).with_own_template(&[])
+    }
+
+    /// Returns the identity of the scores of a call that sets these options.
+    #[must_use]
+    pub fn with_options(mut self, options: &RewardOptions) -> Self {
         self.inputs.extend(options.entries());
-        self.with_own_template(&[])
+        self.with_new_digest()
     }
 
     fn with(mut self, name: &str, value: &str) -> Self {

@@ -338,10 +338,9 @@ def _warn_of_unread(part: str) -> None:
 def _read(
     said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float, warnings: RewardWarnings
 ) -> list[Results]:
-    request_id = said.get("request_id", "")
-    inputs = said.get("reward_inputs")
+    origin = (said.get("request_id", ""), said.get("reward_inputs"), said.get("reward_digest", ""))
     warnings.update(said)
-    results = [tuple(Result.read(result, request_id, inputs) for result in item["results"]) for item in said["items"]]
+    results = [tuple(Result.read(result, *origin) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
         raise ValueError("the rows of the response do not match those of the request")
     for row, each in zip(rows, results, strict=True):

@@ -114,6 +114,8 @@ class Result:
     """Number of tokens that a judge has written for it. They are charged beside `tokens`."""
     critiques: tuple[Critique, ...] = ()
     """The critiques that show this response first, if the judge's file keeps them."""
+    reward_digest: str = field(default="", compare=False)
+    """The digest of the reward, as in `assay inspect` and `assay status`. It also covers options that the call adds."""
 
     def _repr_html_(self) -> str:
         return html_table([self])
@@ -141,7 +143,9 @@ class Result:
         return self.value
 
     @classmethod
-    def read(cls, said: Mapping[str, Any], request_id: str = "", inputs: Mapping[str, str] | None = None) -> Result:
+    def read(
+        cls, said: Mapping[str, Any], request_id: str = "", inputs: Mapping[str, str] | None = None, digest: str = ""
+    ) -> Result:
         """Parses a result from a gateway. Raises KeyError, TypeError or ValueError if it is invalid."""
         status, score = said["status"], said["score"]
         if (status in SCORED) != (isinstance(score, (int, float)) and math.isfinite(score)):
@@ -162,6 +166,7 @@ class Result:
             problem=_problem(said),
             request_id=request_id,
             reward_inputs=inputs,
+            reward_digest=digest,
             part_scores=dict(said.get("part_scores") or {}),
             substitute=said.get("substitute"),
             reused_tokens=int(said.get("reused_tokens") or 0),

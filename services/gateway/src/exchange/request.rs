@@ -378,7 +378,7 @@ impl DialectRequest {
 
         loop {
             let result = scoring.score(caller, options, Arc::clone(&inputs), &lane).await;
-            let result = result.and_then(|CallAnswers { mut answers, times, warnings }| {
+            let result = result.and_then(|CallAnswers { mut answers, times, warnings, .. }| {
                 advise_substitutes(options, &inputs, &mut answers);
                 let answers: Vec<_> = answers.into_iter().flatten().collect();
                 let mut headers = score_headers(answers.iter(), times);

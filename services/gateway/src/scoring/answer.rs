@@ -22,6 +22,8 @@ use crate::tenants::ScoredConversation;
 pub(crate) struct CallAnswers {
     /// The answers for each input in order, one for each of its conversations.
     pub(crate) answers: Vec<Vec<Answer>>,
+    /// As in [`RawAnswers`].
+    pub(crate) weights: Option<Vec<Version>>,
     pub(crate) times: StageTimes,
     /// The doubts about the reward, for the caller's log.
     pub(crate) warnings: Vec<v1::Warning>,

@@ -114,7 +114,7 @@ impl ScoringService {
         let run = self.runs.run(&caller.tenant, &reward.name);
         let call = AnsweredCall { runs: &self.runs, run: &run, caller, options, inputs: &inputs, raw: &raw };
         call.record(&owner, self.check_queues.get(&reward.name));
-        let RawAnswers { mut answers, times, .. } = raw;
+        let RawAnswers { mut answers, weights, times, .. } = raw;
         record_metrics(&owner, &answers, times);
         record_readings(&owner, &answers);
         if let Some(ModelOptions { normalization: Some(normalization), .. }) = options.single() {
@@ -125,7 +125,7 @@ impl ScoringService {
         let generation =
             answers.iter().flatten().find_map(|answer| Some(answer.result.as_ref().ok()?.stamp.generation));
         warnings.extend(self.runs.alarms.of_call(&run, generation));
-        Ok(CallAnswers { answers, times, warnings })
+        Ok(CallAnswers { answers, weights, times, warnings })
     }
 
     /// Scores with the models of all parts at the same time.

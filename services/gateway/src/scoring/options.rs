@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use conversation::{ItemErrorKind, MessageOptions, Truncate};
+use dispatch::Version;
 use judge::Criterion;
 use prompt::Steps;
 use protocol::ReadoutKind;
@@ -82,6 +83,12 @@ impl CallOptions {
     /// Returns the length to which the call limits or cuts all conversations, if there is one.
     pub(super) fn max_length(&self) -> Option<usize> {
         self.single().map_or(self.merged.max_length, |model| model.encoding.max_length)
+    }
+
+    /// Returns the digest of the call's results. Without the weights of a score, it takes those that are served.
+    pub(crate) fn digest(&self, weights: Option<Vec<Version>>) -> Option<String> {
+        let options = RewardOptions { max_length: self.max_length(), ..self.merged.clone() };
+        Some(self.reward.digest_with(options, weights.or_else(|| self.reward.served_weights())?))
     }
 
     /// Returns true if the call names a generation, whether or not that is served.

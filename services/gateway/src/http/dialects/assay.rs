@@ -65,6 +65,9 @@ pub(in crate::http) struct RowScores {
     /// The same, each with its kind and its subject.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warning_details: Vec<Warning>,
+    /// The digest of the reward, with the weights and the options of this call.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reward_digest: Option<String>,
     /// For a reward file, the inputs of its digest, except for the fingerprint that each result has.
     #[serde(skip_serializing_if = "Option::is_none")]
     reward_inputs: Option<BTreeMap<String, String>>,
@@ -286,7 +289,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
 
     let scoring = &request.state.scoring;
-    let CallAnswers { answers, times, warnings } = if inputs.is_empty() {
+    let CallAnswers { answers, weights, times, warnings } = if inputs.is_empty() {
         CallAnswers::default()
     } else {
         scoring.score(&caller, &options, inputs.into(), &scoring.call_lane(false)).await?
@@ -296,6 +299,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let headers = score_headers(answers.iter().flatten(), times);
     let scores = RowScores {
         items: row_results(answers, ConversationResult::new),
+        reward_digest: options.digest(weights),
         reward_inputs: options.reward().file_identity().map(|identity| identity.inputs().clone()),
         warnings: Warning::messages(&warnings),
         warning_details: warnings,

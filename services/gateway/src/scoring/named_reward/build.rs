@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::slice;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use reward::{CombinedReward, PartModel, Reward, ScoreSource};
 
@@ -47,6 +47,7 @@ fn with_model(model: &Arc<Model>, fields: FieldReader, checks: Vec<ModelCheck>) 
         definition: Arc::clone(&model.definition),
         defaults: model.defaults.clone(),
         identity: if fields.ignores_row_rubric() { identity.ignoring_row_rubrics() } else { identity },
+        last_digest: Mutex::default(),
         scoring: Scoring::Single(Arc::clone(model)),
         fields: fields.with_checks(&model.definition, checks.iter().map(|check| &*check.model)),
         checks,
@@ -87,6 +88,7 @@ fn with_parts(
         // each part has its own length, so there is none here unless the file sets it
         defaults: reward.complete(&options.messages.into()).or_built_in(),
         identity,
+        last_digest: Mutex::default(),
         scoring: Scoring::Parts { combination: combination.clone(), models },
         checks,
         fields,

@@ -5,8 +5,9 @@ mod listing;
 mod version;
 
 use std::slice;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use dispatch::Version;
 use proto::v1::ReplicaKind;
 use reward::{Check, Combination, Reward, RewardIdentity, RewardKind, RewardOptions, RewardPart};
 
@@ -27,9 +28,18 @@ pub(crate) struct NamedReward {
     pub(crate) defaults: RewardOptions,
     /// Its identity without the weights, which promotions change.
     identity: RewardIdentity,
+    /// The calls of a run all have one digest, so it is computed once.
+    last_digest: Mutex<Option<CallDigest>>,
     pub(super) scoring: Scoring,
     pub(super) checks: Vec<ModelCheck>,
     pub(crate) fields: FieldReader,
+}
+
+/// The digest of the scores with some options and weights.
+struct CallDigest {
+    options: RewardOptions,
+    weights: Vec<Version>,
+    digest: String,
 }
 
 /// The source of a reward's scores.

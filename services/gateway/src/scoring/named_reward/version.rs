@@ -1,14 +1,14 @@
 //! Derives the version and the identity of a reward from the weights of its models.
 
 use std::iter;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use dispatch::Version;
 use futures_util::future::select_all;
 use proto::v1::{Warning, WarningKind};
-use reward::{RewardIdentity, RewardKind, ScoreSource};
+use reward::{RewardIdentity, RewardKind, RewardOptions, ScoreSource};
 
-use super::{NamedReward, Scoring};
+use super::{CallDigest, NamedReward, Scoring};
 use crate::metrics;
 use crate::served_engine::ServedEngine;
 
@@ -45,6 +45,17 @@ impl NamedReward {
     /// Returns its identity with the weights that are served now; None until all models had a replica.
     pub(crate) fn identity(&self) -> Option<RewardIdentity> {
         Some(self.identity_with(&self.served_weights()?))
+    }
+
+    /// Returns the digest of the scores that these weights give in a call with these options.
+    pub(in crate::scoring) fn digest_with(&self, options: RewardOptions, weights: Vec<Version>) -> String {
+        let mut last = self.last_digest.lock().unwrap_or_else(PoisonError::into_inner);
+        last.take_if(|last| last.options != options || last.weights != weights);
+        let compute = || {
+            let digest = self.identity_with(&weights).with_options(&options).digest().to_owned();
+            CallDigest { options, weights, digest }
+        };
+        last.get_or_insert_with(compute).digest.clone()
     }
 
     fn identity_with(&self, weights: &[Version]) -> RewardIdentity {

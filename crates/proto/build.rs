@@ -10,11 +10,11 @@ const FILES: [&str; 6] = [
 ];
 
 /// Messages that can also be serialized as JSON.
-const SERIALIZED: [&str; 23] = [
+const SERIALIZED: [&str; 24] = [
     "GetStatusResponse", "ModelStatus", "TenantStatus", "ReplicaStatus", "RankStatus", "Usage", "ScoreSpread",
     "ModelVersions", "ModelVersion", "VersionChange", "VersionComparison", "ComparedPair", "ComparedConversation",
     "ReplacementProgress", "CurvePoint", "Wait", "BudgetStatus", "UsageTotal", "RunStatus", "NamedMean", "CheckStatus",
-    "Divergence", "Warning",
+    "Divergence", "Warning", "RewardStatus",
 ];
 /// Enum fields of these messages, with the functions that serialize them as words.
 const SERIALIZED_AS_WORDS: [(&str, &str); 5] = [

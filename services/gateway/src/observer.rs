@@ -192,6 +192,7 @@ impl Observer {
         v1::GetStatusResponse {
             gateway: self.gateway.to_string(),
             models,
+            rewards: self.rewards().filter_map(|reward| reward.status()).collect(),
             replicas: replicas.into_values().collect(),
             waits: self.accounts.waits.list(&is_visible),
             warnings: v1::Warning::messages(&warning_details),

@@ -214,6 +214,7 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
     }
 
     let mut browser = Browser::open(&up.url(), 1200);
+    assert_eq!(browser.texts("#rewards code")[0].len(), 16);
     assert!(browser.texts("#run-warnings p")[0].contains("has fallen from 1.00 to 0.00"));
     let captions = browser.texts("figcaption");
     assert!(

@@ -15,6 +15,7 @@ pub(super) fn render(status: &GetStatusResponse) -> String {
     let tables = [
         models_table(status),
         replicas_table(status),
+        rewards_table(status),
         waiting_table(status),
         reasons_table(status),
         budgets_table(&status.budgets),
@@ -68,6 +69,14 @@ fn replicas_table(status: &GetStatusResponse) -> Option<Table> {
         ]);
     }
     (!status.replicas.is_empty()).then_some(table)
+}
+
+fn rewards_table(status: &GetStatusResponse) -> Option<Table> {
+    let mut table = table(&["REWARD", "DIGEST", "MODELS"], &[]);
+    for reward in &status.rewards {
+        table.add_row([&reward.name, &reward.digest, &reward.models.join(", ")]);
+    }
+    (!status.rewards.is_empty()).then_some(table)
 }
 
 fn waiting_table(status: &GetStatusResponse) -> Option<Table> {

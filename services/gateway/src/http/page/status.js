@@ -40,6 +40,7 @@ function draw(status) {
   document.title = status.gateway + " \u00b7 Assay";
   $("gateway").textContent = status.gateway;
   measure(status);
+  show("rewards", ...status.rewards.map((it) => entry(it.name, make("code", "", it.digest || "none yet"))));
   show("models", ...status.models.map(drawModel));
   const replicas = status.replicas.map(drawReplica);
   show("replicas", ...(replicas.length ? replicas : [make("span", "quiet", "none is there")]));

@@ -1,6 +1,9 @@
 //! Describes a reward to clients.
 
-use proto::v1::Warning;
+use std::collections::BTreeSet;
+
+use proto::v1::{RewardStatus, Warning};
+use reward::{RewardIdentity, RewardKind};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -50,6 +53,16 @@ pub(crate) struct ModelListing {
 }
 
 impl NamedReward {
+    /// Returns its line in the status; None if it is served only for another reward.
+    pub(crate) fn status(&self) -> Option<RewardStatus> {
+        if self.definition.kind.is_member() || self.definition.kind == RewardKind::ModelOfFiles {
+            return None;
+        }
+        let models: BTreeSet<_> = self.models().iter().map(|model| model.backend.name.clone()).collect();
+        let digest = self.identity().iter().map(RewardIdentity::digest).collect();
+        Some(RewardStatus { name: self.name.clone(), digest, models: Vec::from_iter(models) })
+    }
+
     /// Returns its current description.
     pub(crate) fn listing(&self) -> ModelListing {
         let version = self.served_version();

@@ -25,15 +25,20 @@ const INDENT: &str = "  ";
 pub fn leaderboard(standings: &[Standing]) -> Grid {
     let columns = columns(standings);
     let is_ranking = standings.len() > 1;
+    let has_digests = standings.iter().any(|standing| standing.reward_digest.is_some());
     let row = |(rank, standing): (usize, &Standing)| {
         let model = standing.model.clone();
         let mut cells = if is_ranking { vec![rank.to_string(), model, standing.kind.clone()] } else { vec![model] };
         cells.extend(columns.iter().map(|column| standing.value(column).map_or("-".to_owned(), percent)));
+        if has_digests {
+            cells.push(standing.reward_digest.as_deref().unwrap_or("-").to_owned());
+        }
         cells
     };
 
     let names: &[&str] = if is_ranking { &["Rank", "Model", "Model Type"] } else { &["Model"] };
-    let header = names.iter().chain(&columns).copied().map(display_name).collect();
+    let header =
+        names.iter().chain(&columns).copied().chain(has_digests.then_some("Reward")).map(display_name).collect();
     Grid { title: String::new(), header, names: names.len(), rows: (1..).zip(ranked(standings)).map(row).collect() }
 }
 

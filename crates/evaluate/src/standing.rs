@@ -12,6 +12,8 @@ pub struct Standing {
     pub model: String,
     /// The type of model, as RewardBench calls it.
     pub kind: String,
+    /// The digest of the reward, if that is known.
+    pub reward_digest: Option<String>,
     /// The names and values of the results, from 0 to 1: the score first, then sections or subsets.
     pub values: Vec<(String, f64)>,
 }
@@ -27,7 +29,7 @@ impl Standing {
     /// Takes the results of a table.
     pub fn new(model: &str, table: &Table) -> Self {
         let values = table.headlines().map(|line| (line.name.clone(), line.values[0])).collect();
-        Self { model: model.to_owned(), kind: CLASSIFIER.to_owned(), values }
+        Self { model: model.to_owned(), kind: CLASSIFIER.to_owned(), reward_digest: None, values }
     }
 
     /// Reads published results: an object with a `model` and the accuracies of subsets, as the official tools write it,
@@ -58,7 +60,12 @@ impl Standing {
 
         let parts = parts.iter().map(|(name, value, _)| ((*name).to_owned(), *value));
         let values = std::iter::once((score.to_owned(), value)).chain(parts).collect();
-        Ok(Self { model: row.require("model")?, kind: row.get("model_type")?.unwrap_or_default(), values })
+        Ok(Self {
+            model: row.require("model")?,
+            kind: row.get("model_type")?.unwrap_or_default(),
+            reward_digest: None,
+            values,
+        })
     }
 
     /// Returns the value with this name.

@@ -48,6 +48,9 @@ pub struct ScoreStats {
     pub tokens_per_second: f64,
     /// The fingerprint of the model; several are separated by commas.
     pub fingerprint: String,
+    /// The digest of the reward; absent if the job accepts several versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reward_digest: Option<String>,
 }
 
 fn is_zero(count: &u64) -> bool {

@@ -1,6 +1,7 @@
 //! Tests rewards as a whole: their options at every entrance, their files, and their identity.
 
 mod calibration;
+mod digests;
 mod entrances;
 mod files;
 mod identity;

@@ -147,7 +147,13 @@ fn an_evaluation_has_the_scores_of_assay_score_pair_by_pair() {
     // each of the score files gives the same table
     for file in ["out/scores.json", "out", "out/scores.jsonl"] {
         let again = eval(&["rewardbench", "--offline-scores", &set.path(file)]);
-        assert_eq!((again.status, words(&again.stdout)), (Some(0), words(&call.stdout)), "{}", again.stderr);
+        let mut table = words(&call.stdout);
+        if file == "out/scores.json" {
+            // RewardBench's own format has no digest
+            assert_eq!(table[0].pop(), Some("REWARD"));
+            table[1].pop();
+        }
+        assert_eq!((again.status, words(&again.stdout)), (Some(0), table), "{}", again.stderr);
     }
 
     let header = &set.json("out/evaluation.json")["header"];

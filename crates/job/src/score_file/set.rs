@@ -44,6 +44,12 @@ impl FinishedFile {
         self.manifest.as_ref().is_some_and(|manifest| manifest.run.has_relative_scores)
     }
 
+    /// Returns the digest of the reward that has scored it, if that is known.
+    pub fn reward_digest(&self) -> Option<&str> {
+        let header = &self.manifest.as_ref()?.header;
+        if header.fingerprint.is_empty() { None } else { Some(header.reward.as_ref()?.digest()) }
+    }
+
     /// Returns the header, if it describes the present contents.
     fn header(&self) -> Option<&ScoreHeader> {
         if self.is_edited { None } else { Some(&self.manifest.as_ref()?.header) }

@@ -74,10 +74,9 @@ pub(crate) async fn score_files(
     columns: Vec<(String, String)>,
     scores: &Path,
     stats: &Path,
-) -> Result<()> {
+) -> Result<ScoreStats> {
     let outputs = JobOutputs { scores, stats: Some(stats), with_input: false, manifest: ManifestUse::None };
-    FileJob::open(plan, JobInput::open(input)?.with_columns(columns), outputs)?.run().await?;
-    Ok(())
+    FileJob::open(plan, JobInput::open(input)?.with_columns(columns), outputs)?.run().await
 }
 
 // === impl FileJob ===
@@ -127,6 +126,8 @@ impl FileJob {
 
         stats_file.as_ref().map(clear_stats).transpose()?;
         let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
+        let identity = if accepts_mixed_versions { None } else { client.reward_identity() };
+        let reward_digest = identity.map(|identity| identity.digest().to_owned());
         let header = if scores.is_resumable() { Some(header(&input, &client, fingerprint, max_length)?) } else { None };
         // after the hash, so that a file which changes in between no longer fits the header
         input.count_rows();
@@ -135,8 +136,9 @@ impl FileJob {
                 && let Some(finished) = scores.finished_manifest(header, input.rows, model.max_accepted_length)?
             {
                 connection.shut_down().await;
-                report(&finished.stats, stats_file, finished.first_failure.as_deref())?;
-                return Ok(finished.stats);
+                let stats = ScoreStats { reward_digest, ..finished.stats };
+                report(&stats, stats_file, finished.first_failure.as_deref())?;
+                return Ok(stats);
             }
             // a later run could not read a pipe again
             scores.begin(input.files().is_some().then_some(header), &model.earlier_fingerprints)?;
@@ -157,10 +159,10 @@ impl FileJob {
         let SinkWithProgress { scores, progress, read_progress, .. } = sink;
         let summary = result.inspect_err(|_| progress.finish()).map_err(|error| name_input(error, &input.name))?;
 
-        let mut stats = scores.total_stats(scoring_start.elapsed());
+        let mut stats = ScoreStats { reward_digest, ..scores.total_stats(scoring_start.elapsed()) };
         stats.load_seconds = load_time.as_secs_f64();
         if stats.fingerprint.is_empty() {
-            stats.fingerprint = model.fingerprint;
+            stats.fingerprint.clone_from(&model.fingerprint);
         }
         connection.complete_stats(&mut stats, summary);
         progress.finish_with_summary(scores.rows(), &stats);
@@ -168,11 +170,7 @@ impl FileJob {
         connection.shut_down().await;
         scores.finish(&joined_input)?;
         let changed_file = header.as_ref().and_then(|header| input.changed_file(&header.input_hashes));
-        let run = FinishedRun {
-            rows: input.rows.map(|rows| RowRange { end: rows.start + scores.rows(), ..rows }),
-            // a judge's verdicts tell this for each row
-            has_relative_scores: model.compares_responses && model.judge.is_empty(),
-        };
+        let run = finished_run(&input, scores.rows(), &model);
         // the scores are complete, also in a folder that takes no further file
         if manifest != ManifestUse::None
             && let Some(header) = header
@@ -184,6 +182,14 @@ impl FileJob {
         read_progress.empty_responses().warn();
         check_input(&input, scores.rows(), changed_file)?;
         Ok(stats)
+    }
+}
+
+fn finished_run(input: &JobInput, scored_rows: usize, model: &proto::v1::Model) -> FinishedRun {
+    FinishedRun {
+        rows: input.rows.map(|rows| RowRange { end: rows.start + scored_rows, ..rows }),
+        // a judge's verdicts tell this for each row
+        has_relative_scores: model.compares_responses && model.judge.is_empty(),
     }
 }
 

@@ -103,6 +103,7 @@ impl PairScoreFiles {
             let plan = ConnectionPlan::new(scoring, &scoring.spec())?;
             score::score_files(plan, vec![self.missing_pairs.clone()], Vec::new(), &self.new_scores, &self.new_stats)
                 .await
+                .map(drop)
         })?;
 
         let mut merged = Writer::create(&self.scores)?;

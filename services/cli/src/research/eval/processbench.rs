@@ -31,14 +31,15 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     warn_of_rows(&bad_rows, "could not be used");
 
     let steps_file = folder.join("steps.jsonl");
-    score::block_on(async {
+    let stats = score::block_on(async {
         let plan = ConnectionPlan::new(&args.scoring, &args.scoring.spec())?;
         score::score_files(plan, vec![conversations_file], Vec::new(), &steps_file, &folder.join("stats.json")).await
     })?;
     let (results, unscored) = judge_steps(&files, &steps_file)?;
     warn_of_rows(&unscored, "have no score");
 
-    let grid = results.grid();
+    let title = stats.reward_digest.map(|digest| format!("Reward {digest}")).unwrap_or_default();
+    let grid = evaluate::Grid { title, ..results.grid() };
     write_text(&folder.join("table.md"), &screen::visible_lines(&grid.markdown()))?;
     write_json(&folder.join("evaluation.json"), &results)?;
     print_grids(&[grid])?;

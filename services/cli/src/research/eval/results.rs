@@ -150,7 +150,8 @@ impl Results {
 
 /// Returns the line of a leaderboard for scores with this header.
 pub(super) fn standing(model: &str, header: Option<&Header>, table: &Table) -> Standing {
-    Standing { kind: model_type(header).to_owned(), ..Standing::new(model, table) }
+    let reward_digest = header.and_then(|header| Some(header.reward.as_ref()?.digest().to_owned()));
+    Standing { kind: model_type(header).to_owned(), reward_digest, ..Standing::new(model, table) }
 }
 
 /// Returns RewardBench's name for the type of model that has computed scores with this header.

@@ -109,7 +109,9 @@ impl FeatureCache {
         self.write_note(origin, false)?;
         score::block_on(async {
             let plan = ConnectionPlan::new(scoring, &backbone_spec(scoring))?;
-            score::score_files(plan, pair_files.to_vec(), origin.columns.clone(), &self.features, &self.stats).await
+            score::score_files(plan, pair_files.to_vec(), origin.columns.clone(), &self.features, &self.stats)
+                .await
+                .map(drop)
         })?;
         self.write_note(origin, true)
     }

@@ -93,6 +93,7 @@ fn select(args: &Args, sources: Vec<Source<'_>>, writer: &mut Writer) -> Result<
     let mut store = RowStore::beside(&args.output)?;
     let mut candidates = Vec::new();
     for source in sources {
+        summary.rewards.insert(source.scored.file.reward_digest().map(str::to_owned));
         store.add(source, &mut candidates, &mut summary)?;
     }
 

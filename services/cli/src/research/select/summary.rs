@@ -1,6 +1,6 @@
 //! Counts the rows, groups and responses that a selection keeps and drops.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use anyhow::Result;
@@ -12,6 +12,8 @@ use crate::screen;
 /// The counts of a selection.
 #[derive(Default)]
 pub(super) struct Summary {
+    /// The digest of each reward that has scored a file; None for a file without a record.
+    pub(super) rewards: BTreeSet<Option<String>>,
     pub(super) rows: usize,
     pub(super) unscored_rows: usize,
     pub(super) truncated_rows: usize,
@@ -125,6 +127,10 @@ impl fmt::Display for Summary {
         }
         if self.bad_rows.count() > 0 {
             write!(f, ", {} unusable", self.bad_rows.count())?;
+        }
+        if self.rewards.iter().any(Option::is_some) {
+            let digests = self.rewards.iter().map(|digest| digest.as_deref().unwrap_or("unknown"));
+            write!(f, "\nreward: {}", screen::visible(&Vec::from_iter(digests).join(", ")))?;
         }
         writeln!(f)
     }

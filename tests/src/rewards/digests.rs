@@ -1,0 +1,62 @@
+//! Tests that one digest names a reward wherever its results appear.
+
+use std::fs;
+
+use serde_json::json;
+
+use crate::support::http::post;
+use crate::support::workdir::Workdir;
+
+const SINGLE: &str = "model = 'model'\nreasoning = 'drop'\n";
+const PARTS: &str = "[parts.a]\nmodel = 'model'\nweight = 2\n[parts.b]\nlength = { free = 1, limit = 9 }\n";
+
+fn workdir() -> Workdir {
+    Workdir::with_rows([json!({ "prompt": "p", "chosen": "a", "rejected": "bb" })])
+}
+
+/// Returns the digest with which `assay inspect` begins.
+fn digest(work: &Workdir, flags: &str) -> String {
+    work.run(&format!("inspect {flags}")).lines().next().unwrap().strip_prefix("reward").unwrap().trim().to_owned()
+}
+
+#[test]
+fn every_result_has_the_digest_that_inspect_shows() {
+    for file in [SINGLE, PARTS] {
+        let work = workdir();
+        work.write("r.toml", &format!("{file}[checks.right]\ncolumn = 'is_right'"));
+        let server = work.serve("--reward r.toml");
+        let expected = digest(&work, "--reward r.toml");
+        assert_eq!(expected.len(), 16);
+
+        let printed = work.run("inspect --reward r.toml");
+        let (first_screen, _) = printed.split_once("\n\n").unwrap();
+        assert!(first_screen.lines().count() < 24 && first_screen.contains("column(is_right)"), "{first_screen}");
+
+        work.run("score --reward r.toml --input rows.jsonl --output scored.csv --with-input --stats stats.json");
+        for line in [
+            &format!("status --endpoint {}", server.url()),
+            "inspect scored.csv",
+            "inspect --reward scored.csv",
+            "select best scored.csv --output best.jsonl",
+            "eval pairs rows.jsonl --reward r.toml --output out",
+            "eval --compare out",
+            "inspect out/scores.jsonl",
+        ] {
+            work.check(line, 0, &expected);
+        }
+        for name in ["stats.json", "out/table.md"] {
+            assert!(fs::read_to_string(work.path(name)).unwrap().contains(&expected), "{name}");
+        }
+
+        let rows = json!({ "items": work.rows("rows.jsonl") });
+        let served =
+            |query: &str| post(&server.endpoint, &format!("/assay/v1/score{query}"), &rows).1["reward_digest"].take();
+        assert_eq!(served(""), expected);
+
+        let truncating = digest(&work, "--reward r.toml --truncate left");
+        work.run("score --reward r.toml --truncate left --input rows.jsonl --output cut.jsonl");
+        assert_ne!(truncating, expected);
+        assert_eq!(digest(&work, "cut.jsonl"), truncating);
+        assert_eq!(served("?truncation=left"), truncating);
+    }
+}

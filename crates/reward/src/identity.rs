@@ -28,6 +28,11 @@ pub struct RewardIdentity {
     parts: Vec<ResolvedPart>,
 }
 
+/// The digest of a reward, as a user has written it.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(try_from = "String")]
+pub struct RewardDigest(String);
+
 /// An input in which two identities differ.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Difference<'a> {
@@ -232,6 +237,27 @@ impl From<BTreeMap<String, String>> for RewardIdentity {
 
 fn part_input(part: &str, name: &str) -> String {
     format!("{PART_PREFIX}{part}.{name}")
+}
+
+// === impl RewardDigest ===
+
+impl RewardDigest {
+    /// Returns its digits.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for RewardDigest {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let digits = 2 * DIGEST_BYTES;
+        if text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Ok(Self(text.to_ascii_lowercase()));
+        }
+        Err(format!("expected the {digits} hexadecimal digits that `assay status` shows under DIGEST"))
+    }
 }
 
 // === impl Difference ===

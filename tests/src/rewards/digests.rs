@@ -4,11 +4,12 @@ use std::fs;
 
 use serde_json::json;
 
+use crate::support::folder::ModelFolder;
 use crate::support::http::post;
 use crate::support::workdir::Workdir;
 
 const SINGLE: &str = "model = 'model'\nreasoning = 'drop'\n";
-const PARTS: &str = "[parts.a]\nmodel = 'model'\nweight = 2\n[parts.b]\nlength = { free = 1, limit = 9 }\n";
+const PARTS: &str = "[parts.a]\nmodel = 'other'\nweight = 2\n[parts.b]\nlength = { free = 1, limit = 9 }\n";
 
 fn workdir() -> Workdir {
     Workdir::with_rows([json!({ "prompt": "p", "chosen": "a", "rejected": "bb" })])
@@ -59,4 +60,31 @@ fn every_result_has_the_digest_that_inspect_shows() {
         assert_eq!(digest(&work, "cut.jsonl"), truncating);
         assert_eq!(served("?truncation=left"), truncating);
     }
+}
+
+#[test]
+fn a_pinned_key_gets_only_its_reward_and_its_parts_until_a_promotion() {
+    let work = workdir();
+    work.write("mix.toml", PARTS);
+    work.write("edited.toml", &PARTS.replace("weight = 2", "weight = 3"));
+    let pinned = digest(&work, "--reward mix.toml");
+    let create = "keys create --file keys.toml --tenant lab --manages-models --reward-digest";
+    work.check(&format!("{create} {}", &pinned[..12]), 2, "16 hexadecimal digits");
+    let created = work.run(&format!("{create} {pinned}"));
+    let key = created.split_whitespace().find(|word| word.starts_with("ak_")).unwrap();
+    work.check("keys list --file keys.toml", 0, &pinned);
+
+    let server = work.serve("--reward mix.toml --reward edited.toml --keys keys.toml");
+    let endpoint = format!("--endpoint {} --api-key {key}", server.url());
+    let is_refused = |name: &str| {
+        let (status, printed) =
+            work.output(&format!("score --input rows.jsonl --model {name} --retry-for 1ms {endpoint}"));
+        assert_eq!(status != Some(0), printed.contains("is pinned to the reward"), "{printed}");
+        status != Some(0)
+    };
+    assert_eq!(["mix", "mix.a", "edited", "edited.a", "other"].map(is_refused), [false, false, true, true, true]);
+
+    let retrained = ModelFolder::copy_golden("qwen2").flip_unsampled_bit();
+    work.run(&format!("models load {} --promote {endpoint}", retrained.path_str()));
+    assert_eq!(["mix", "mix.a"].map(is_refused), [true, true]);
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use gateway::tenants::{Budget, FingerprintPrefix, KeyId, KeyPolicy, Moment, TenantName, current_time};
+use reward::RewardDigest;
 use runtime::config::DurationText;
 
 use crate::args::{EndpointAddress, KeyArgs, TlsArgs};
@@ -171,6 +172,10 @@ pub(crate) struct KeyTerms {
     #[arg(long, value_name = "FINGERPRINT")]
     pub(crate) fingerprint: Option<FingerprintPrefix>,
 
+    /// Refuse requests unless the served reward has this digest, which `assay status` shows
+    #[arg(long, value_name = "DIGEST", value_parser = |text: &str| RewardDigest::try_from(text.to_owned()))]
+    pub(crate) reward_digest: Option<RewardDigest>,
+
     /// Refuse requests unless the served model has this generation
     #[arg(long, value_name = "N")]
     pub(crate) generation: Option<u64>,
@@ -190,6 +195,7 @@ pub(crate) enum Term {
     ManagesModels,
     Fingerprint,
     Generation,
+    RewardDigest,
 }
 
 // === impl KeyTerms ===
@@ -207,6 +213,7 @@ impl KeyTerms {
             budget: self.budget.or(policy.budget),
             generation: self.generation.or(policy.generation),
             fingerprint: self.fingerprint.clone().or(policy.fingerprint),
+            reward_digest: self.reward_digest.clone().or(policy.reward_digest),
             sees_all: self.sees_all || policy.sees_all,
             manages_models: self.manages_models || policy.manages_models,
             ..policy
@@ -230,6 +237,7 @@ impl Term {
             Self::SeesAll => policy.sees_all = false,
             Self::ManagesModels => policy.manages_models = false,
             Self::Fingerprint => policy.fingerprint = None,
+            Self::RewardDigest => policy.reward_digest = None,
             Self::Generation => policy.generation = None,
         }
     }

@@ -62,7 +62,9 @@ fn keys_table(file: &KeyFile) -> Table {
     for (id, key) in &file.keys {
         let models = key.models.as_ref().map(|models| models.iter().cloned().collect::<Vec<_>>().join(","));
         let generation = key.generation.map(|generation| format!("generation {generation}"));
-        let pins: Vec<_> = generation.into_iter().chain(key.fingerprint.as_ref().map(ToString::to_string)).collect();
+        let reward = key.reward_digest.as_ref().map(|digest| format!("reward {}", digest.as_str()));
+        let pins: Vec<_> =
+            generation.into_iter().chain(key.fingerprint.as_ref().map(ToString::to_string)).chain(reward).collect();
         table.add_row([
             id.to_string(),
             key.tenant.to_string(),

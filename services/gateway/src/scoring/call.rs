@@ -96,6 +96,7 @@ impl ScoringService {
     ) -> Result<CallAnswers, Problem> {
         let reward = &options.reward;
         self.check_call(caller, options, &inputs)?;
+        self.check_reward_pin(caller, reward, None)?;
         let _memory =
             self.reserve_answers(&self.patient_caller(caller, reward.models()), options, &inputs, lane).await?;
 
@@ -108,6 +109,7 @@ impl ScoringService {
             // boxed, so that a call to one model does not carry its state
             None => Box::pin(self.score_parts(caller, options, &prepared, lane)).await?,
         };
+        self.check_reward_pin(caller, reward, raw.weights.as_deref())?;
         metrics::count_substituted(&owner, substitute(options, &inputs, &mut raw.answers));
 
         // statistics and metrics get the raw scores

@@ -24,6 +24,7 @@
 //! | `scorer` | the way in which a model scores: by its head, by preferences, or as a judge |
 //! | `draft`, `cache` | the answers while they are filled in, and the cache of recent scores |
 //! | `fields`, `combine` | the rubric and the numbers of a row, and the reward from the scores of its parts |
+//! | `reward_pin` | keys that accept only one reward |
 //! | `substitute` | the reward of a response without a score |
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
@@ -53,6 +54,7 @@ mod named_reward;
 mod options;
 mod readout;
 mod reservation;
+mod reward_pin;
 mod sample_row;
 mod scorer;
 mod sequence;

@@ -7,6 +7,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::str::FromStr;
 
 use limits::{Budget, BudgetLimit, KeyLimits, Moment};
+use reward::RewardDigest;
 use serde::{Deserialize, Serialize};
 
 use super::key::{KeyId, SecretDigest};
@@ -66,6 +67,9 @@ pub struct KeyPolicy {
     /// Accept scores only from weights of this generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub generation: Option<u64>,
+    /// Accept scores only from the reward with this digest, and from its parts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reward_digest: Option<RewardDigest>,
     /// Show the usage and the queues of all tenants, not only those of the key's own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sees_all: bool,
@@ -140,6 +144,7 @@ impl KeyPolicy {
             budget: None,
             fingerprint: None,
             generation: None,
+            reward_digest: None,
             sees_all: false,
             manages_models: false,
             replaced: None,

@@ -1,0 +1,52 @@
+//! Gives a key that is pinned to the digest of a reward no scores of another one.
+
+use dispatch::Version;
+use proto::v1::ProblemCode;
+use reward::RewardKind;
+
+use super::ScoringService;
+use super::caller::Caller;
+use super::named_reward::NamedReward;
+use crate::problem::Problem;
+
+impl ScoringService {
+    /// Checks the pin of a caller's key. Call it before the scoring, and again with the weights that have scored.
+    pub(super) fn check_reward_pin(
+        &self,
+        caller: &Caller,
+        reward: &NamedReward,
+        scored_with: Option<&[Version]>,
+    ) -> Result<(), Problem> {
+        let Some(key) = caller.key.as_ref().map(|authenticated| &authenticated.key) else { return Ok(()) };
+        let Some(pinned) = &key.policy.reward_digest else { return Ok(()) };
+
+        let whole = self.whole_of(reward);
+        let identities = [whole.identity(), reward.identity()];
+        let problem = if scored_with.is_some() && scored_with != reward.served_weights().as_deref() {
+            "the scores are of other weights than the served ones".to_owned()
+        } else if identities.iter().flatten().any(|identity| identity.digest() == pinned.as_str()) {
+            return Ok(());
+        } else if let [Some(served), _] = &identities {
+            format!("{} has the digest {}", whole.name, served.digest())
+        } else if scored_with.is_some() {
+            format!("a part of {} has no replica yet", whole.name)
+        } else {
+            // the call may wait for the first replica
+            return Ok(());
+        };
+
+        let message = format!(
+            "the key {} is pinned to the reward {}, but {problem}: serve that reward, or change the pin with \
+             `assay keys update`",
+            key.id,
+            pinned.as_str()
+        );
+        Err(Problem::new(ProblemCode::OtherWeights, message))
+    }
+
+    /// Returns the reward that this is a part of, or else itself.
+    fn whole_of<'a>(&'a self, reward: &'a NamedReward) -> &'a NamedReward {
+        let mut files = self.rewards.values().filter(|whole| whole.definition.kind == RewardKind::File);
+        files.find(|whole| whole.models().iter().any(|model| model.name == reward.name)).map_or(reward, |whole| whole)
+    }
+}

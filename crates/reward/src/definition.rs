@@ -25,6 +25,8 @@ pub struct Reward {
     pub options: RewardOptions,
     /// Its checks, which are no part of its identity.
     pub checks: Vec<Check>,
+    /// The doubts about the paths in its file.
+    pub path_warnings: Vec<String>,
     /// The lines of its file, for errors.
     pub file: Option<KeyLines>,
 }

@@ -7,4 +7,5 @@ mod files;
 mod identity;
 mod part_names;
 mod parts;
+mod slips;
 mod tables;

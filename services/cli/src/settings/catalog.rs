@@ -1,6 +1,6 @@
 //! Adds reward files to the served models. Rewards of one model share its entry, and so its replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -139,6 +139,14 @@ pub(crate) fn file_rewards<'a>(
 ) -> impl Iterator<Item = &'a Reward> {
     let single = models.iter().flat_map(|model| &model.file_rewards).filter(|reward| !reward.kind.is_member());
     single.chain(combined.iter().map(|combined| &combined.reward))
+}
+
+/// Logs the doubts about the paths in reward files. A service reads those before it has a log.
+pub(crate) fn warn_of_paths(models: &[ServedSettings]) {
+    let rewards = models.iter().flat_map(|model| &model.file_rewards);
+    for warning in BTreeSet::from_iter(rewards.flat_map(|reward| &reward.path_warnings)) {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Learns each policy that reward files name, once. Shards read no text, and do not need them.

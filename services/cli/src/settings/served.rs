@@ -172,6 +172,11 @@ impl ServedSettings {
             Some(assembly::Error::Adapter { name, .. }) => {
                 Some(rewards.find(|reward| reward.name == *name)?.place("adapter"))
             }
+            Some(assembly::Error::Checkpoint(_))
+                if self.is_only_for_rewards && !Path::new(&self.model.source).exists() =>
+            {
+                Some(format!("{}: no such folder is beside this file", rewards.next()?.place("model")))
+            }
             _ if self.is_only_for_rewards => Some(rewards.next()?.place("model")),
             _ => None,
         }

@@ -57,13 +57,11 @@ impl RewardFile {
         let name = name.with_context(|| format!("{}: the name is not UTF-8: rename the file", path.display()))?;
 
         let folder = path.parent().unwrap_or(path);
-        let policy = keys.policy.as_deref().map(assembly::split_policy_name);
-        let reward = Reward {
-            policy: policy.map(|(source, modifiers)| locate(folder, source) + modifiers),
-            options: keys.options.clone(),
-            file: Some(lines),
-            ..Reward::new(RewardKind::File, name)
-        };
+        let mut reward =
+            Reward { options: keys.options.clone(), file: Some(lines), ..Reward::new(RewardKind::File, name) };
+        if let Some((source, modifiers)) = keys.policy.as_deref().map(assembly::split_policy_name) {
+            reward.policy = Some(locate(&mut reward, "policy", folder, source) + modifiers);
+        }
         keys.check(&reward)?;
 
         let tables: MemberTables = config::parse(path, &text)?;

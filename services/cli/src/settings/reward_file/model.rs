@@ -1,6 +1,6 @@
 //! The keys that name a model, at the top of a reward file or in one of its tables.
 
-use std::path::Path;
+use std::path::{Path, absolute};
 
 use anyhow::{Context as _, Result, ensure};
 use reward::Reward;
@@ -41,14 +41,15 @@ impl ModelKeys {
     }
 
     /// Gives a reward this model. Its file is in `folder`.
-    pub(super) fn resolve(self, reward: Reward, folder: &Path) -> Result<ModelReward> {
+    pub(super) fn resolve(self, mut reward: Reward, folder: &Path) -> Result<ModelReward> {
         let Self { model, judge, mut engine, mut choices } = self;
         ensure!(!model.is_empty(), "{}: it is missing: name a folder, or owner/name on the hub", reward.place("model"));
 
         if let Some(engine) = &mut engine {
             engine.resolve(folder, &model);
         }
-        let adapter = choices.adapter.take().map(|source| locate(folder, &source));
+        let source = locate(&mut reward, "model", folder, &model);
+        let adapter = choices.adapter.take().map(|source| locate(&mut reward, "adapter", folder, &source));
         choices.chat_template = choices.chat_template.map(|template| folder.join(template));
         let reward = Reward {
             adapter: adapter.is_some().then(|| reward.name.clone()),
@@ -56,17 +57,32 @@ impl ModelKeys {
             ..reward
         };
 
-        let settings = ModelSettings { choices, ..ModelSettings::new(locate(folder, &model)) };
+        let settings = ModelSettings { choices, ..ModelSettings::new(source) };
         let readout = settings.spec(::model::Output::Score, Vec::new()).readout;
         readout.named_head().with_context(|| reward.place("reward_head"))?;
         Ok(ModelReward { model_name: model, model: settings, adapter, engine, reward })
     }
 }
 
-/// Returns the source of a model or an adapter that a file in `folder` names: a path from there, or a name on the hub.
-pub(super) fn locate(folder: &Path, source: &str) -> String {
+/// Returns the source that a key of a reward's file names: a path from its `folder`, or a name on the hub.
+pub(super) fn locate(reward: &mut Reward, key: &str, folder: &Path, source: &str) -> String {
     let path = folder.join(source);
-    if source.starts_with('.') || path.is_dir() { path.display().to_string() } else { source.to_owned() }
+    if source.starts_with('.') || path.is_dir() {
+        return path.display().to_string();
+    }
+
+    // every source is tried as a folder before the hub, and released files rely on that
+    if let Ok(found) = absolute(source)
+        && found.is_dir()
+    {
+        reward.path_warnings.push(format!(
+            "{}: there is no {}, so {} is taken from the working folder: write the path from the reward's file",
+            reward.place(key),
+            path.display(),
+            found.display()
+        ));
+    }
+    source.to_owned()
 }
 
 /// Returns the source of a judge that a file in `folder` names.

@@ -4,6 +4,8 @@
 //! `"250ms"` and sizes like `"4MiB"`, always with a unit. Their fields carry `#[serde(with = "DurationText")]` and
 //! `#[serde(with = "BytesText")]`.
 
+mod text;
+
 use std::borrow::Cow;
 use std::fs;
 use std::io;
@@ -15,6 +17,8 @@ use jiff::fmt::friendly::{SpanParser, SpanPrinter};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::{self, DeserializeOwned};
 use serde::{Deserialize, Deserializer, Serializer, ser};
+
+use self::text::{TextError, line_at};
 
 /// An error of reading settings.
 #[derive(Debug, thiserror::Error)]
@@ -68,12 +72,18 @@ pub fn load<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
     parse(path, &read(path)?)
 }
 
-/// Reads the text of a file.
+/// Reads the text of a TOML file, in UTF-8 or UTF-16.
 ///
 /// # Errors
-/// If the file cannot be read.
+/// If the file cannot be read or decoded.
 pub fn read(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(|cause| Error::Read { path: path.to_owned(), cause })
+    let bytes = fs::read(path).map_err(|cause| Error::Read { path: path.to_owned(), cause })?;
+    text::decode(bytes).map_err(|TextError { line, reason }| Error::Content {
+        path: path.to_owned(),
+        line,
+        key: String::new(),
+        reason: reason.to_owned(),
+    })
 }
 
 /// Parses settings from the text of a file. `path` is used in errors.
@@ -83,18 +93,13 @@ pub fn read(path: &Path) -> Result<String, Error> {
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Error> {
     let content_error = |key: String, error: &toml::de::Error| Error::Content {
         path: path.to_owned(),
-        line: line_of(text, error),
+        line: line_at(text, error.span().map_or(0, |span| span.start)),
         key: if key == "." { String::new() } else { key },
         reason: error.message().to_owned(),
     };
 
     let document = toml::Deserializer::parse(text).map_err(|error| content_error(String::new(), &error))?;
     serde_path_to_error::deserialize(document).map_err(|error| content_error(error.path().to_string(), error.inner()))
-}
-
-fn line_of(text: &str, error: &toml::de::Error) -> usize {
-    let offset = error.span().map_or(0, |span| span.start);
-    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
 fn key_prefix(key: &str) -> String {

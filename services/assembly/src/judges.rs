@@ -12,7 +12,7 @@ use reward::Reward;
 
 use crate::error::{Error, Result};
 use crate::spec::JudgeSpec;
-use crate::text::{read, read_to_string};
+use crate::text::read;
 
 /// The judge of the model's own name if only others are given.
 const DEFAULT_JUDGE: &str = "default";
@@ -74,7 +74,7 @@ impl JudgeSpec {
         let path = Path::new(&self.source);
         let text = match built_in_text(&self.source) {
             Some(text) => text.to_owned(),
-            None if path.exists() => read_to_string(path)?,
+            None if path.exists() => runtime::config::read(path).map_err(|error| self.error(error))?,
             None => {
                 let names = BUILT_IN.join(", ");
                 return Err(self.error(format!("it is neither a file nor one of the built-in judges: {names}")));

@@ -27,3 +27,25 @@ fn a_path_that_only_the_working_folder_has_gets_a_warning() {
     work.write("rewards/r.toml", "model = 'models/steps'");
     work.check(&format!("{SCORE} rewards/r.toml --offline"), 2, "no such folder is beside this file");
 }
+
+#[test]
+fn reward_and_judge_files_open_as_windows_saves_them() {
+    let work = workdir();
+    let save = |criterion: &str, encode: fn(&str) -> Vec<u8>| {
+        let judge = format!("extends = 'default' # für uns\r\ncriteria = ['{criterion}']\r\n");
+        fs::write(work.path("j.toml"), encode(&judge)).unwrap();
+        fs::write(work.path("r.toml"), encode("model = 'judge' # für uns\r\njudge = 'j.toml'\r\n")).unwrap();
+        work.output("inspect --reward r.toml")
+    };
+    let latin = |text: &str| text.chars().map(|letter| letter as u8).collect();
+
+    let expected = save("Schön", |text| text.into());
+    assert_eq!(expected.0, Some(0), "{}", expected.1);
+    assert_eq!(
+        save("Schön", |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()),
+        expected
+    );
+    assert_eq!(save("Schön", |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect()), expected);
+    assert_eq!(save("Plain", latin), save("Plain", |text| text.into()));
+    assert!(save("Schön", latin).1.contains("j.toml:2: a letter is in an unknown encoding: save the file as UTF-8"));
+}

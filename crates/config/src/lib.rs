@@ -75,10 +75,10 @@ pub fn load<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
 /// Reads the text of a TOML file, in UTF-8 or UTF-16.
 ///
 /// # Errors
-/// If the file cannot be read or decoded.
+/// If the file cannot be read or decoded, or is nested too deeply.
 pub fn read(path: &Path) -> Result<String, Error> {
     let bytes = fs::read(path).map_err(|cause| Error::Read { path: path.to_owned(), cause })?;
-    text::decode(bytes).map_err(|TextError { line, reason }| Error::Content {
+    text::decode(bytes).and_then(text::check_depth).map_err(|TextError { line, reason }| Error::Content {
         path: path.to_owned(),
         line,
         key: String::new(),

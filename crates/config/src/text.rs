@@ -10,6 +10,9 @@ pub(crate) struct TextError {
     pub(crate) reason: &'static str,
 }
 
+/// Maximum depth of tables and lists.
+const MAX_DEPTH: usize = 64;
+
 /// Decodes UTF-8, or the UTF-16 of PowerShell's `>` and of Notepad's "Unicode".
 ///
 /// A file does not tell in which code page Windows has saved it. So other bytes may stand only in comments.
@@ -38,6 +41,32 @@ fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<String, Str
     let units = bytes.chunks(2).map(|pair| pair.try_into().map_or(0xd800, to_unit));
     let units: Vec<_> = units.skip_while(|unit| *unit == 0xfeff).collect();
     String::from_utf16(&units).map_err(|_| String::from_utf16_lossy(&units))
+}
+
+/// Refuses a text whose values would overflow the stack. The parser limits brackets and the dots of one key, but each
+/// level of `a.a.a = { a.a.a = { ... } }` has both.
+pub(crate) fn check_depth(text: String) -> Result<String, TextError> {
+    // the token that closes each open bracket, and the depth within it
+    let mut open: Vec<(TokenKind, usize)> = Vec::new();
+    let mut depth = 0;
+    for token in Source::new(&text).lex() {
+        match token.kind() {
+            TokenKind::Dot => depth += 1,
+            kind @ (TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket) => {
+                depth += 1;
+                let is_curly = kind == TokenKind::LeftCurlyBracket;
+                open.push((if is_curly { TokenKind::RightCurlyBracket } else { TokenKind::RightSquareBracket }, depth));
+            }
+            TokenKind::Comma => depth = open.last().map_or(0, |(_, within)| *within),
+            TokenKind::Newline if open.is_empty() => depth = 0,
+            kind => drop(open.pop_if(|(closing, _)| *closing == kind)),
+        }
+        if depth > MAX_DEPTH {
+            let reason = "the tables and lists are nested too deeply: look for a bracket that is not closed";
+            return Err(TextError { line: line_at(&text, token.span().start()), reason });
+        }
+    }
+    Ok(text)
 }
 
 /// Returns the number of the line with this byte, from 1.

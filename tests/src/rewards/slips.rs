@@ -49,3 +49,17 @@ fn reward_and_judge_files_open_as_windows_saves_them() {
     assert_eq!(save("Plain", latin), save("Plain", |text| text.into()));
     assert!(save("Schön", latin).1.contains("j.toml:2: a letter is in an unknown encoding: save the file as UTF-8"));
 }
+
+#[test]
+fn deep_nesting_is_refused_in_a_reward_and_in_a_judge() {
+    let work = workdir();
+    let level = format!("{}a = {{ ", "a.".repeat(60));
+    work.write("deep.toml", &format!("\n{}{}", level.repeat(70), "}".repeat(70)));
+    for flags in ["--reward deep.toml", "judge --judge deep.toml"] {
+        work.check(&format!("inspect {flags}"), 2, "deep.toml:2: the tables and lists are nested too deeply");
+    }
+
+    let criteria = "{ text = 'a', weight = 0.5 },\n".repeat(40);
+    work.write("long.toml", &format!("extends = 'default'\ncriteria = [{criteria}]"));
+    work.run("inspect judge --judge long.toml");
+}

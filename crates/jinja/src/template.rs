@@ -1,5 +1,6 @@
 //! Compiles a template once, and renders it with different variables.
 
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::thread;
 
@@ -21,6 +22,8 @@ const TEMPLATE_NAME: &str = "chat";
 const MAX_SOURCE_BYTES: usize = 1 << 17;
 /// Maximum stack in bytes that one byte of a template needs during compilation.
 const STACK_PER_SOURCE_BYTE: usize = 2048;
+/// The steps in which most templates render a short conversation.
+const FIRST_STEP_LIMIT: u64 = 1000;
 
 /// A compiled template. Threads can share it.
 pub struct Template {
@@ -89,6 +92,26 @@ impl Template {
         let variables = Value::from(Serde(variables));
         let template = self.env.get_template(TEMPLATE_NAME).map_err(RenderError::from_engine)?;
         template.render(variables).map_err(RenderError::from_engine)
+    }
+
+    /// Does the same for one of many renders that share a budget of steps. It is 0 afterwards if it was too small.
+    ///
+    /// # Errors
+    /// Those of [`Self::render`].
+    pub fn render_within(&self, variables: &impl Serialize, budget: &Cell<u64>) -> Result<String, RenderError> {
+        let variables = Value::from(Serde(variables));
+        let mut env = self.env.clone();
+        // a render that fails does not tell its steps, so each attempt pays for its limit
+        let mut limit = FIRST_STEP_LIMIT;
+        loop {
+            limit = limit.min(budget.get());
+            budget.set(budget.get() - limit);
+            env.set_fuel(Some(limit));
+            match env.get_template(TEMPLATE_NAME).and_then(|template| template.render(variables.clone())) {
+                Err(error) if error.kind() == minijinja::ErrorKind::OutOfFuel && budget.get() > 0 => limit *= 4,
+                result => return result.map_err(RenderError::from_engine),
+            }
+        }
     }
 
     /// Returns the text outside of tags and the string literals, separated by NUL. transformers searches them for

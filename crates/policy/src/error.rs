@@ -17,6 +17,9 @@ pub enum Error {
     /// The template is invalid, or fails on a question.
     #[error("its chat template fails: {0}; {REMEDY}")]
     Template(String),
+    /// The template loops for too long, or has too many variables to try.
+    #[error("its chat template takes too long to learn, because of its loops or its many variables: {REMEDY}")]
+    TooMuchWork,
     /// The template leaves out a text, or writes nothing between two turns.
     #[error("its chat template does not show a question and its answer as separate texts: {REMEDY}")]
     NoTurns,

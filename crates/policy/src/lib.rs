@@ -41,14 +41,21 @@ use self::rollout::RolloutWriter;
 /// If there is no template, or its texts cannot be read as their messages again.
 pub fn learn(files: &ChatFiles, stop_ids: &[u32], modifiers: &str) -> Result<PolicyFormat, Error> {
     let prober = Prober::new(files)?;
-    let mut prompt = variants::with_variants(&prober, turns::learn(&prober)?);
-    if let Some(source) = &files.tool_template {
-        let heads = heads::learn(&Prober::with_source(files, source)?, &prompt, &Probe::default());
+    let learned = learn_with(&prober, stop_ids, modifiers);
+    prober.check_budget().and(learned)
+}
+
+fn learn_with(prober: &Prober<'_>, stop_ids: &[u32], modifiers: &str) -> Result<PolicyFormat, Error> {
+    let mut prompt = variants::with_variants(prober, turns::learn(prober)?)?;
+    if let Some(source) = &prober.files.tool_template {
+        let with_tools = Prober::with_source(prober.files, source)?;
+        let heads = heads::learn(&with_tools, &prompt, &Probe::default());
+        with_tools.check_budget()?;
         prompt.heads.extend(heads);
     }
-    let response = response::learn(&prober, &prompt, stop_ids);
+    let response = response::learn(prober, &prompt, stop_ids);
 
-    let writer = RolloutWriter { prober: &prober, prompt: &prompt, response: &response };
+    let writer = RolloutWriter { prober, prompt: &prompt, response: &response };
     let rollouts = writer.samples()?;
     let checked = [rollouts.clone(), writer.dialogues()].concat();
 

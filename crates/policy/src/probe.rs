@@ -2,6 +2,7 @@
 //!
 //! Each probe is rendered twice, with other dates, names and values. The words that differ become gaps.
 
+use std::cell::Cell;
 use std::iter;
 
 use conversation::{Pattern, Piece, Role};
@@ -28,6 +29,10 @@ pub(crate) const NOTATION_GAP: &str = "\u{f0013}";
 /// Two dates that differ in each field, as do the days before them.
 const DATES: [&str; 2] = ["2031-03-17", "2042-11-28"];
 
+/// Maximum number of steps in all renderings of a template: a few seconds of work. The heaviest template of TRL needs
+/// about a third of it.
+const MAX_STEPS: u64 = 50_000_000;
+
 /// The variables of a template, for each of the two renderings.
 #[derive(Clone, Default)]
 pub(crate) struct Probe([Map<String, Value>; 2]);
@@ -38,6 +43,8 @@ pub(crate) struct Prober<'a> {
     pub(crate) markup: Markup,
     /// One for each date.
     templates: [Template; 2],
+    /// The steps that all further renderings may take.
+    budget: Cell<u64>,
 }
 
 // === impl Probe ===
@@ -116,11 +123,16 @@ impl<'a> Prober<'a> {
         });
 
         let templates = [first?, second?];
-        Ok(Self { files, markup: Markup::new(files, templates[0].literals()), templates })
+        Ok(Self { files, markup: Markup::new(files, templates[0].literals()), templates, budget: Cell::new(MAX_STEPS) })
     }
 
     pub(crate) fn template(&self) -> &Template {
         &self.templates[0]
+    }
+
+    /// Fails if the steps have run out. Failed renderings are often skipped, so the format would be incomplete.
+    pub(crate) fn check_budget(&self) -> Result<(), Error> {
+        if self.budget.get() == 0 { Err(Error::TooMuchWork) } else { Ok(()) }
     }
 
     /// Returns a special token, such as `eos_token`.
@@ -130,13 +142,13 @@ impl<'a> Prober<'a> {
 
     /// Returns the first rendering, as a trainer would send it.
     pub(crate) fn render(&self, probe: &Probe) -> Result<String, Error> {
-        self.template().render(&probe.0[0]).map_err(|error| Error::Template(error.to_string()))
+        self.template().render_within(&probe.0[0], &self.budget).map_err(|error| Error::Template(error.to_string()))
     }
 
     /// Returns the text with a [`VALUE_GAP`] for each word in which the renderings differ; `None` if they differ in more.
     pub(crate) fn render_with_gaps(&self, probe: &Probe) -> Option<String> {
         let first = self.render(probe).ok()?;
-        let second = self.templates[1].render(&probe.0[1]).ok()?;
+        let second = self.templates[1].render_within(&probe.0[1], &self.budget).ok()?;
         if first == second {
             return Some(first);
         }

@@ -231,3 +231,12 @@ fn padding_around_reasoning_counts_in_the_length() {
         assert_eq!(response_lengths(&input, policy), Some(vec![length]));
     }
 }
+
+#[test]
+fn a_template_that_takes_too_long_is_refused() {
+    let loops = "{% for i in range(1000) %}{% for j in range(1000) %}{% endfor %}{% endfor %}";
+    let switches: String = (0..300).map(|number| format!("{{% if v{number} == 'on' %}}{{% endif %}}")).collect();
+    for start in [loops, &switches] {
+        assert!(matches!(learn(&format!("{start}{TAGGED}"), ""), Err(Error::TooMuchWork)));
+    }
+}

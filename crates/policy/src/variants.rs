@@ -7,6 +7,7 @@ use conversation::Role::{self, System, User};
 use conversation::{PromptForm, Switch, VARIABLE_FIELDS};
 use serde_json::{Value, json};
 
+use crate::error::Error;
 use crate::heads;
 use crate::probe::{ANSWER, Probe, Prober, QUESTION, SYSTEM, VALUE_GAP, distinct};
 use crate::turns::DIALOGUE;
@@ -34,17 +35,20 @@ struct Search<'a> {
 }
 
 /// Adds the heads and switches of all variants to a form.
-pub(crate) fn with_variants(prober: &Prober<'_>, form: PromptForm) -> PromptForm {
-    let Some(form) = extend(prober, &form, &Probe::default()) else { return form };
+pub(crate) fn with_variants(prober: &Prober<'_>, form: PromptForm) -> Result<PromptForm, Error> {
+    let Some(form) = extend(prober, &form, &Probe::default()) else { return Ok(form) };
     let mut search = Search { prober, form, variants: vec![Probe::of(&[(User, QUESTION)])] };
 
     let mut names = prober.template().variable_names();
     names.retain(|name| !VARIABLE_FIELDS.contains(name) && !name.ends_with("_token"));
 
     let mut visited = 0;
-    while let Some(base) = search.variants.get(visited).cloned() {
+    while let Some(base) = search.variants.get(visited).cloned()
+        && search.variants.len() < MAX_VARIANTS
+    {
         let prompt = prober.render(&base).ok();
         for name in names.iter().filter(|name| !base.has(name)) {
+            prober.check_budget()?;
             let changes_prompt = |value| prober.render(&base.with(name, value)).ok() != prompt;
             if [json!(true), json!(false), json!(TEXTS[0])].into_iter().any(changes_prompt) || is_compared(prober, name)
             {
@@ -53,7 +57,7 @@ pub(crate) fn with_variants(prober: &Prober<'_>, form: PromptForm) -> PromptForm
         }
         visited += 1;
     }
-    search.form
+    Ok(search.form)
 }
 
 /// True if the template compares a variable, so that only a certain word may have an effect.

@@ -63,3 +63,32 @@ fn deep_nesting_is_refused_in_a_reward_and_in_a_judge() {
     work.write("long.toml", &format!("extends = 'default'\ncriteria = [{criteria}]"));
     work.run("inspect judge --judge long.toml");
 }
+
+#[test]
+fn the_advice_for_a_wrong_call_works() {
+    let work = workdir();
+    for name in ["mix.toml", "draft.toml"] {
+        work.write(name, "parts.a.model = 'model'\nparts.b.column = 'right'");
+    }
+    for command in ["up", "up --model", "gateway", "shard"] {
+        work.check(&format!("{command} mix.toml"), 2, "use --reward mix.toml");
+    }
+    let server = work.serve("--reward mix.toml");
+
+    let endpoint = format!("--endpoint {}", server.url());
+    let calibrate = "calibrate --reward draft.toml --output new.toml";
+    for (line, advice, wrong, right) in [
+        (format!("{calibrate} rows.jsonl {endpoint}"), "the file of a served reward", "draft", "mix"),
+        (format!("{calibrate} rows.jsonl {endpoint}"), "leave out --endpoint", &endpoint, ""),
+        (format!("{calibrate} --input rows.jsonl"), "leave out the word --input", "--input", ""),
+        ("eval pairs --input rows.jsonl --reward mix.toml".to_owned(), "leave out the word --input", "--input", ""),
+    ] {
+        work.check(&line, 2, advice);
+        work.run(&line.replace(wrong, right));
+    }
+
+    for (flag, status, advice) in [("", 2, "again with --with-input\n"), ("--with-input", 0, "")] {
+        work.run(&format!("{SCORE} mix.toml --output scored.jsonl {flag}"));
+        work.check("select best scored.jsonl --output best.jsonl", status, advice);
+    }
+}

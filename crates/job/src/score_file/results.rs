@@ -136,6 +136,11 @@ impl<'a> RowResults<'a> {
         self.entries("criteria").iter().any(|entry| entry.contains("label_mass") && has_disagreement(entry))
     }
 
+    /// Returns true if the row has nothing that `assay score` does not write itself.
+    pub fn lacks_input(self) -> bool {
+        self.row.columns().all(is_reserved_name)
+    }
+
     /// Returns the names of the columns with results.
     pub fn columns(self) -> Vec<&'a str> {
         self.row.columns().filter(|column| self.is_result(column)).collect()

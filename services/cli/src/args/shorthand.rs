@@ -28,6 +28,10 @@ pub(crate) fn add_model_argument(mut command: Command) -> Command {
         let parser = move |model: &str| refuse_file(model, takes_reward, takes_rows);
         let argument = Arg::new(MODEL_ARGUMENT).value_name("MODEL").help("The same as --model");
         command = command.arg(argument.value_parser(parser));
+        command = command.mut_args(|flag| match flag.get_long() {
+            Some("model") => flag.value_parser(move |model: &str| refuse_file(model, takes_reward, false)),
+            _ => flag,
+        });
     }
     command.mut_subcommands(add_model_argument)
 }

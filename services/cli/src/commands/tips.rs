@@ -67,6 +67,11 @@ fn find_tip(error: &clap::Error, command: &Command, words: &[&str]) -> Option<St
         ErrorKind::UnknownArgument if !argument.starts_with('-') && has_flag(command, "input") => {
             return Some(format!("use --input {argument}"));
         }
+        ErrorKind::UnknownArgument
+            if argument == "--input" && ["eval", "calibrate", "decontaminate"].contains(&name) =>
+        {
+            "leave out the word --input: this command takes its files without a flag"
+        }
         ErrorKind::UnknownArgument if argument == "--judge" && ["shard", "plan"].contains(&name) => {
             "pass --output-kind labels: replicas compute the labels of any judge, and gateways take --judge"
         }

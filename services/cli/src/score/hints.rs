@@ -1,11 +1,26 @@
 //! Adds advice to the errors of the client, which knows no flags.
 
+use std::fmt;
 use std::path::Path;
 
-use anyhow::anyhow;
 use client::Error;
 
 use crate::connection;
+
+/// An error of the client with its advice.
+#[derive(Debug)]
+pub(crate) struct ExplainedError {
+    pub(crate) error: Error,
+    hint: String,
+}
+
+impl fmt::Display for ExplainedError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.error, self.hint)
+    }
+}
+
+impl std::error::Error for ExplainedError {}
 
 /// Converts the error of a job, and adds a hint if it comes from the client.
 pub(crate) fn explain_job_error(error: job::Error) -> anyhow::Error {
@@ -40,5 +55,5 @@ pub(crate) fn explain_client_error(error: Error) -> anyhow::Error {
         Error::NoEndpoint | Error::Option(_) | Error::Refused { .. } => String::new(),
     };
 
-    anyhow!("{error}{hint}")
+    ExplainedError { error, hint }.into()
 }

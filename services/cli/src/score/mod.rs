@@ -32,6 +32,8 @@ pub(crate) use self::connection::{ConnectionPlan, request_options, row_reader};
 #[cfg(feature = "research")]
 pub(crate) use self::file_job::score_files;
 use self::file_job::{FileJob, JobOutputs, ManifestUse};
+#[cfg(feature = "research")]
+pub(crate) use self::hints::ExplainedError;
 pub(crate) use self::hints::{explain_client_error, explain_job_error};
 use self::input::JobInput;
 #[cfg(feature = "research")]

@@ -15,7 +15,7 @@ use super::args::Calibrate;
 use super::changes::check_same_parts;
 use crate::args::ScoringArgs;
 use crate::research::pair_columns::PairColumnArgs;
-use crate::score::{ConnectionPlan, Progress, row_reader};
+use crate::score::{ConnectionPlan, ExplainedError, Progress, row_reader};
 use crate::settings::RewardFile;
 use crate::sources;
 
@@ -69,8 +69,8 @@ impl<'a> PartScores<'a> {
         } else {
             args.scoring.with_reward(&args.reward)?
         };
-        let (client, mut connection) =
-            ConnectionPlan::new(&scoring, &scoring.spec())?.with_long_conversations().connect().await?;
+        let plan = ConnectionPlan::new(&scoring, &scoring.spec())?.with_long_conversations();
+        let (client, mut connection) = plan.connect().await.map_err(advise_for_file)?;
         ensure!(
             client.model().parts.iter().eq(self.parts.iter().map(|part| &part.name)),
             "the served reward {reward} has other parts than its file: {RESTART_ADVICE}"
@@ -162,6 +162,16 @@ impl<'a> PartScores<'a> {
             }
         }
         (used.into_iter().map(|(_, part)| part.clone()).collect(), groups)
+    }
+}
+
+/// Replaces the advice to name a served model, because the name is that of the reward's file here.
+fn advise_for_file(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(ExplainedError { error: unknown @ client::Error::Model { .. }, .. }) => {
+            anyhow!("{unknown}: give --reward the file of a served reward, or leave out --endpoint")
+        }
+        _ => error,
     }
 }
 

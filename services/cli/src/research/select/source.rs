@@ -55,7 +55,12 @@ impl<'a> Source<'a> {
             return Ok(Vec::new());
         }
 
-        let responses = RowResponses::read(row, &self.scored.names, self.scored.options, &results)?;
+        let responses = match RowResponses::read(row, &self.scored.names, self.scored.options, &results) {
+            Err(_) if columns.lacks_input() => {
+                return Err(row.error("it has only results: score the rows again with --with-input"));
+            }
+            responses => responses?,
+        };
         let (group, is_relative) = match &self.args.group_by {
             Some(column) => (column_key(row, column)?, false),
             None => (responses.prompt_key(), self.scored.file.has_relative_scores() || columns.has_pair_verdict()),

@@ -134,6 +134,18 @@ impl PolicyFormat {
         Ok(())
     }
 
+    /// Returns the text after the name of a policy, such as `,turns`; None if it refers to no policy.
+    pub fn modifiers_of_policy(self) -> Option<String> {
+        matches!(self.template, Some(PolicyTemplate::Learned(_))).then(|| self.modifiers())
+    }
+
+    fn modifiers(&self) -> String {
+        let turns = self.has_turns.then(|| ",turns".to_owned());
+        let end = self.end_token.map(|token| format!(",end={token}"));
+        let padding = self.padding.map(|token| format!(",pad={token}"));
+        [turns, end, padding].into_iter().flatten().collect()
+    }
+
     /// True unless it is `auto`.
     pub fn is_declared(&self) -> bool {
         self.template.is_some()
@@ -233,16 +245,7 @@ impl fmt::Display for PolicyFormat {
             Some(PolicyTemplate::Learned(digest)) => write!(f, "{LEARNED_PREFIX}{digest:016x}")?,
             named => f.write_str(named.map_or(AUTO, Named::as_str))?,
         }
-        if self.has_turns {
-            f.write_str(",turns")?;
-        }
-        if let Some(token) = self.end_token {
-            write!(f, ",end={token}")?;
-        }
-        if let Some(token) = self.padding {
-            write!(f, ",pad={token}")?;
-        }
-        Ok(())
+        f.write_str(&self.modifiers())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Once;
 
+use conversation::PolicyFormat;
 use records::Row;
 use reward::RewardOptions;
 use serde::Deserialize;
@@ -38,7 +39,15 @@ fn missing_flags(sample: &str, current: &RewardOptions) -> Vec<String> {
     let current = current.clone().or_built_in().entries();
     let mut differing = sampled.entries();
     differing.retain(|name, value| current.get(name) != Some(value) && value != "false");
-    differing.iter().rev().map(|(name, value)| to_flag(name, value)).collect()
+
+    // the format of a named policy is a reference, which only a process that has learned it can read
+    let mut flags = Vec::new();
+    if let Some(modifiers) = sampled.messages.policy_format.and_then(PolicyFormat::modifiers_of_policy)
+        && differing.remove("policy_format").is_some()
+    {
+        flags.push(format!("--policy 'MODEL{modifiers}' (MODEL is the folder or the name of the model in training)"));
+    }
+    differing.iter().rev().map(|(name, value)| to_flag(name, value)).chain(flags).collect()
 }
 
 fn to_flag(option: &str, value: &str) -> String {

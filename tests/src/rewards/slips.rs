@@ -4,6 +4,8 @@ use std::fs;
 
 use serde_json::json;
 
+use crate::support::http::post;
+use crate::support::up::get;
 use crate::support::workdir::Workdir;
 
 const SCORE: &str = "score --input rows.jsonl --reward";
@@ -91,4 +93,19 @@ fn the_advice_for_a_wrong_call_works() {
         work.run(&format!("{SCORE} mix.toml --output scored.jsonl {flag}"));
         work.check("select best scored.jsonl --output best.jsonl", status, advice);
     }
+}
+
+#[test]
+fn the_advice_for_the_samples_of_a_policy_restores_their_scores() {
+    let work = workdir();
+    work.write("mix.toml", "model = 'model'\npolicy = 'other,turns'");
+    let server = work.serve("--reward mix.toml --keep-samples");
+    post(&server.endpoint, "/assay/v1/score", &json!({ "items": [{ "prompt": "p", "responses": ["a", "b"] }] }));
+    let download = get(&server.endpoint, "/api/samples", "localhost").1;
+    work.write("samples.jsonl", download.lines().find(|line| line.starts_with('{')).unwrap());
+
+    let score = "score model --input samples.jsonl --output again.jsonl";
+    work.check(score, 0, "with --policy 'MODEL,turns' (");
+    assert_eq!(work.run(&format!("{score} --policy other,turns")), "");
+    assert_eq!(work.rows("again.jsonl")[0]["scores"], work.rows("samples.jsonl")[0]["scores"]);
 }

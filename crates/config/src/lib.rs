@@ -91,15 +91,31 @@ pub fn read(path: &Path) -> Result<String, Error> {
 /// # Errors
 /// If the text is not valid TOML or does not match `T`.
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Error> {
-    let content_error = |key: String, error: &toml::de::Error| Error::Content {
-        path: path.to_owned(),
-        line: line_at(text, error.span().map_or(0, |span| span.start)),
-        key: if key == "." { String::new() } else { key },
-        reason: error.message().to_owned(),
+    let content_error = |key: String, error: &toml::de::Error| {
+        let line = line_at(text, error.span().map_or(0, |span| span.start));
+        let reason = match text.lines().nth(line - 1).and_then(mended_number) {
+            Some(number) => format!("write this number as {number}"),
+            None => error.message().to_owned(),
+        };
+        Error::Content { path: path.to_owned(), line, key: if key == "." { String::new() } else { key }, reason }
     };
 
     let document = toml::Deserializer::parse(text).map_err(|error| content_error(String::new(), &error))?;
     serde_path_to_error::deserialize(document).map_err(|error| content_error(error.path().to_string(), error.inner()))
+}
+
+/// Returns the value of a line, if that is a number which TOML does not allow: `.5`, `5.` or `0,5`.
+fn mended_number(line: &str) -> Option<f64> {
+    let value = line.split('#').next()?.split_once('=')?.1.trim();
+    let (whole, fraction) = value.split_once(['.', ','])?;
+    let lacks_digit = matches!(whole, "" | "-" | "+") || fraction.is_empty();
+    // 8,192 is more likely a whole number
+    let has_decimal_comma = value.contains(',') && fraction.len() != 3;
+    if (lacks_digit || has_decimal_comma) && !value.ends_with(',') {
+        format!("{whole}.{fraction}").parse().ok()
+    } else {
+        None
+    }
 }
 
 fn key_prefix(key: &str) -> String {

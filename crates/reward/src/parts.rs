@@ -58,7 +58,7 @@ pub enum ScoreSource {
 
 /// A score that falls evenly from 0 to -1, like the penalty of DAPO (arXiv 2503.14476).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "numbers of characters, as in { free = 400, limit = 800 }")]
 pub struct LengthPenalty {
     /// Number of characters up to which the score is 0.
     pub free: usize,

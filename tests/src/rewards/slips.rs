@@ -109,3 +109,27 @@ fn the_advice_for_the_samples_of_a_policy_restores_their_scores() {
     assert_eq!(work.run(&format!("{score} --policy other,turns")), "");
     assert_eq!(work.rows("again.jsonl")[0]["scores"], work.rows("samples.jsonl")[0]["scores"]);
 }
+
+#[test]
+fn the_advice_for_a_slip_in_the_file_works() {
+    let work = workdir();
+    let parts = "[parts.a]\nmodel = 'model'\n";
+    let check = |wrong: &str, advice: &str, right: &str| {
+        work.write("mix.toml", wrong);
+        work.check("inspect --reward mix.toml", 2, advice);
+        work.write("mix.toml", right);
+        work.run("inspect --reward mix.toml");
+    };
+
+    let with_column = format!("{parts}[checks.b]\ncolumn = 'right'\n");
+    for line in ["missing = -50\n", "policy = 'other'\n", "truncation = 'left'\n"] {
+        check(&format!("{with_column}{line}"), "above the first [section]", &format!("{line}{with_column}"));
+    }
+    for (key, wrong, right) in [
+        ("[parts.b]\nlength", "400", "{ free = 400, limit = 800 }"),
+        ("weight", ".5", "0.5"),
+        ("weight", "-0,25", "-0.25"),
+    ] {
+        check(&format!("{parts}{key} = {wrong}"), right, &format!("{parts}{key} = {right}"));
+    }
+}

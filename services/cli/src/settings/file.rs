@@ -71,7 +71,7 @@ pub(super) fn read_table<T: DeserializeOwned + JsonSchema>(
     Ok((T::deserialize(values).map_err(|error| invalid(1, "", error))?, KeyLines { path: path.to_owned(), lines }))
 }
 
-pub(super) fn line_of(text: &str, key: &Spanned<String>) -> usize {
+pub(super) fn line_of<T>(text: &str, key: &Spanned<T>) -> usize {
     text[..key.span().start].split('\n').count()
 }
 

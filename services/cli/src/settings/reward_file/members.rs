@@ -29,7 +29,7 @@ type NamedTables = BTreeMap<Spanned<String>, SpannedTable>;
 /// The keys of a part.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct PartKeys {
+pub(super) struct PartKeys {
     #[serde(flatten)]
     source: SourceKeys,
     length: Option<LengthPenalty>,
@@ -69,6 +69,7 @@ pub(super) struct MemberReader<'a> {
     pub(super) reward: &'a Reward,
 }
 
+const OPTIONS_ADVICE: &str = "options for all models belong above the first [section]";
 const MAX_PARTS: usize = 16;
 const MAX_CHECKS: usize = 8;
 const DEFAULT_SHARE: f64 = 0.1;
@@ -96,7 +97,7 @@ impl MemberReader<'_> {
                     let place = member.place("length");
                     ensure!(
                         source == SourceKeys::default(),
-                        "{place}: it reads no model or column: give it its own part"
+                        "{place}: it reads no model or column: give it its own part; {OPTIONS_ADVICE}"
                     );
                     ensure!(penalty.free < penalty.limit, "{place}: limit must be above free");
                     ScoreSource::Length(penalty)
@@ -168,7 +169,10 @@ impl MemberReader<'_> {
     fn read_source(&self, mut keys: SourceKeys, member: Reward, models: &mut Vec<ModelReward>) -> Result<ScoreSource> {
         if let Some(column) = keys.column.take() {
             let place = member.place("column");
-            ensure!(keys == SourceKeys::default(), "{place}: a column has no model or options: remove those");
+            ensure!(
+                keys == SourceKeys::default(),
+                "{place}: a column has no model or options: remove those; {OPTIONS_ADVICE}"
+            );
             check_column_name(&column, &place)?;
             return Ok(ScoreSource::Column(column));
         }

@@ -1,6 +1,7 @@
 //! Reads a reward file: a model or several parts, checks, and the options that no call can change.
 
 mod members;
+mod misplaced;
 mod model;
 
 use std::path::Path;
@@ -12,10 +13,11 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use self::members::{MemberReader, MemberTables};
+use self::members::{MemberReader, MemberTables, PartKeys};
 use self::model::{ModelKeys, locate};
 pub(super) use self::model::{ModelReward, locate_judge};
 use super::file::read_table;
+use super::show::schema_of;
 
 /// The keys at the top of a reward file.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -51,6 +53,9 @@ impl RewardFile {
             "{}: move [reasoning] to the judge's file",
             path.display()
         );
+        let [of_whole, of_part] =
+            [schema_of::<RewardKeys>(), schema_of::<PartKeys>()].map(|schema| schema.to_value()["properties"].take());
+        misplaced::check_sections(path, &text, |key| of_whole.get(key).is_some() && of_part.get(key).is_none())?;
 
         let (keys, lines): (RewardKeys, _) = read_table(path, &text, "", config::parse(path, &text)?)?;
         let name = path.file_stem().and_then(|name| name.to_str());

@@ -105,3 +105,10 @@ def test_a_result_has_the_digest_of_its_reward_and_of_the_options_of_its_call(cl
     row: dict[str, Any] = {"prompt": "p", "response": "r", "bonus": 1}
     assert client.score(**row).reward_digest == served
     assert client.score(**row, reasoning="drop").reward_digest not in ("", served)
+
+
+def test_a_client_for_a_reward_file_points_to_serve(client: Client, tmp_path: Path) -> None:
+    # the fixture has followed this advice
+    for path in (str(tmp_path / "mix.toml"), "rewards/mix.toml"):
+        with pytest.raises(ValueError, match=r"call assay_reward\.serve"):
+            Client(path)

@@ -647,4 +647,6 @@ def _encode_arguments(
 def _address(url: str) -> str:
     """Returns a URL without a trailing slash or a path of Assay's API, and with http:// if it has no scheme."""
     url = re.sub(r"/assay/v1(/score)?$", "", url.strip().rstrip("/"))
+    if "://" not in url and (url.endswith(".toml") or url.startswith((".", "/"))):
+        raise ValueError(f"{url} is a path, and Client takes the address of a server: call assay_reward.serve({url!r})")
     return url if "://" in url else f"http://{url}"

@@ -13,6 +13,7 @@ mod budgets;
 mod check;
 mod cluster_plan;
 mod commands;
+mod completions;
 mod connection;
 mod inspect;
 mod judges;
@@ -102,6 +103,7 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
         Command::Keys(keys) => with_log(log, || keys::run(&keys)),
         Command::Settle(settle) => with_log(log, || settle::run(&settle)),
         Command::Config(config) => serve::config(&config),
+        Command::Completions(completions) => completions::run(&completions, commands::command()),
         Command::Commands => {
             screen::print(&commands::list_commands())?;
             Ok(ExitCode::SUCCESS)

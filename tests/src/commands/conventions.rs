@@ -129,3 +129,19 @@ fn a_server_with_the_certificate_of_a_ca_is_explained() {
     let up = UpServer::start(&folder.path("model"), &["--config", &config]);
     folder.check(&format!("status --endpoint {} --ca ca.pem", up.endpoint), 2, "CA:FALSE");
 }
+
+#[test]
+fn bash_completes_commands_flags_and_values() {
+    let folder = Workdir::with_rows([]);
+    folder.write("assay.bash", &folder.run("completions bash"));
+    for (words, expected) in
+        [("cal", "calibrate"), ("up --tensor", "--tensor-parallel"), ("score --truncate l", "left")]
+    {
+        let script = format!(
+            "source assay.bash; COMP_WORDS=(assay {words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1))
+             _assay assay ${{COMP_WORDS[COMP_CWORD]}} ${{COMP_WORDS[COMP_CWORD - 1]}}; echo -n ${{COMPREPLY[*]}}"
+        );
+        let output = std::process::Command::new("bash").args(["-c", &script]).current_dir(folder.path("")).output();
+        assert_eq!(String::from_utf8(output.unwrap().stdout).unwrap(), expected);
+    }
+}

@@ -10,7 +10,7 @@ use crate::args::{LimitArgs, MODEL_ARGUMENT, REWARD_FLAG};
 
 /// The commands of `assay --help`, by heading.
 const COMMAND_GROUPS: [(&str, &str); 4] = [
-    ("Serve and score", "up score select inspect judges"),
+    ("Serve and score", "up score select inspect judges completions"),
     ("Run a cluster", "plan gateway shard wait config check"),
     ("Manage a server", "status models keys settle usage bench"),
     ("Make and evaluate reward models", "eval calibrate fit train recipe curate decontaminate"),
@@ -49,8 +49,7 @@ const MAX_PLAIN_ARGUMENTS: usize = 23;
 pub(super) fn arrange(assay: Command) -> Command {
     let commands = list_groups(&assay);
     let style = assay.get_styles().get_header();
-    let template =
-        format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{commands}{style}Options:{style:#}\n{{options}}");
+    let template = format!("{{about}}\n{{usage-heading}} {{usage}}\n\n{commands}{style}Options:{style:#}\n{{options}}");
     arrange_flags(assay).help_template(template)
 }
 

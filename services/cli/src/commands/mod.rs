@@ -10,7 +10,7 @@ pub(crate) use self::listing::list_commands;
 use crate::args::{add_model_argument, parse_words};
 #[cfg(feature = "research")]
 use crate::research;
-use crate::{check, inspect, judges, keys, launch, plan, remote, score, serve, settle};
+use crate::{check, completions, inspect, judges, keys, launch, plan, remote, score, serve, settle};
 
 /// Scores conversations with reward models and judges, with the same bits in any batch.
 #[derive(Debug, Parser)]
@@ -61,6 +61,7 @@ pub(crate) enum Command {
     Keys(keys::args::Keys),
     Settle(settle::Settle),
     Config(serve::args::Config),
+    Completions(completions::Completions),
     /// List all commands and their arguments, for tests
     #[command(hide = true)]
     Commands,
@@ -86,7 +87,8 @@ pub(crate) fn tree() -> clap::Command {
     add_model_argument(Args::command())
 }
 
-fn command() -> clap::Command {
+/// Returns the same with the layout of their help.
+pub(crate) fn command() -> clap::Command {
     help::arrange(tree())
 }
 

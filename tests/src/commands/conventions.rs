@@ -145,3 +145,8 @@ fn bash_completes_commands_flags_and_values() {
         assert_eq!(String::from_utf8(output.unwrap().stdout).unwrap(), expected);
     }
 }
+
+#[test]
+fn the_short_help_of_up_has_an_example() {
+    Workdir::with_rows([]).check("up -h", 0, "Example: assay up ");
+}

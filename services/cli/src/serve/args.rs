@@ -46,6 +46,7 @@ use crate::settings::{
 /// For several models, list them as [[models]] in the file of --config.
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, visible_alias = "serve")]
+#[command(after_help = "Example: assay up Skywork/Skywork-Reward-V2-Qwen3-0.6B", after_long_help = "")]
 pub(crate) struct Up {
     /// Reward file to serve: a model with its options, under the file's name without .toml. May be repeated
     ///

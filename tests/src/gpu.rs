@@ -404,14 +404,19 @@ fn compare_small_and_large_steps(check: fn(usize, usize)) {
         assert_eq!(replica::scores(&replica, &sequences), in_small_steps);
         // exchanges without overlap: those of the last layer, which is computed for pooled rows only, and the last one
         // before it
-        let (overlapped, alone) = count_overlapping_exchanges(&timeline()[small.len()..]);
+        let large = timeline();
+        let (overlapped, alone) = count_overlapping_exchanges(&large[small.len()..]);
+
+        replica::scores(&replica, &sequences[..1]);
+        let (_, of_one_part) = count_overlapping_exchanges(&timeline()[large.len()..]);
+        assert!(overlapped + alone > of_one_part, "the large step is not split");
         check(overlapped, alone);
     });
 }
 
 #[test]
 fn a_large_step_in_two_parts_has_the_bits_of_small_steps() {
-    compare_small_and_large_steps(|overlapped, alone| assert!(overlapped + alone > 0));
+    compare_small_and_large_steps(|_, _| ());
 }
 
 /// Runs the program of the trial on two GPUs, and returns its output.

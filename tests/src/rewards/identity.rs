@@ -1,7 +1,5 @@
 //! Tests that a reward's digest changes with everything that changes a score, and that runs compare it.
 
-use std::fs;
-
 use serde_json::{Value, json};
 
 use super::entrances::{command_rewards, model, options, rows, to_toml};
@@ -21,7 +19,7 @@ impl Trials {
     fn run(&self, model: &ModelFolder, lines: &str, flags: &str) -> (Vec<Option<f32>>, Value) {
         self.work.write("r.toml", &format!("model = {:?}\n{lines}", model.path_str()));
         let scores = command_rewards(&self.work, &format!("--reward r.toml {flags}"));
-        (scores, manifest(&self.work, "scores.jsonl")["reward"]["digest"].take())
+        (scores, self.work.manifest("scores.jsonl")["reward"]["digest"].take())
     }
 
     #[track_caller]
@@ -32,10 +30,6 @@ impl Trials {
         self.scores.push(scores);
         self.digests.push(digest);
     }
-}
-
-fn manifest(work: &Workdir, scores: &str) -> Value {
-    serde_json::from_slice(&fs::read(work.path(&format!(".{scores}.done"))).unwrap()).unwrap()
 }
 
 fn other_weights() -> ModelFolder {
@@ -91,7 +85,7 @@ fn finished_parts_and_select_compare_the_effective_length() {
     work.check(&part(0, "--max-batch-tokens 64"), 0, "a different max_length: scoring it again");
     work.check(&part(0, "--max-length 64"), 0, "skipping it");
 
-    let mut released = manifest(&work, "0.jsonl");
+    let mut released = work.manifest("0.jsonl");
     released.as_object_mut().unwrap().remove("reward").unwrap();
     released["reader"] = 2.into();
     work.write(".0.jsonl.done", &released.to_string());
@@ -142,7 +136,7 @@ fn a_server_and_local_scoring_choose_the_same_lengths() {
         let local = format!("--reward {name}.toml --max-batch-tokens 64");
         let served = format!("--endpoint {} --model {name}", server.url());
         let [local, served] = [local, served]
-            .map(|flags| (command_rewards(&work, &flags), manifest(&work, "scores.jsonl")["reward"].take()));
+            .map(|flags| (command_rewards(&work, &flags), work.manifest("scores.jsonl")["reward"].take()));
         assert_eq!(local, served);
         assert_eq!(work.rows("scores.jsonl")[3]["status"][0], "truncated");
     }

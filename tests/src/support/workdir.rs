@@ -44,6 +44,11 @@ impl Workdir {
         rows.map(|row| serde_json::from_str(row.unwrap().unwrap().text()).unwrap()).collect()
     }
 
+    /// Reads the hidden record of a scored file.
+    pub(crate) fn manifest(&self, scores: &str) -> Value {
+        serde_json::from_slice(&fs::read(self.path(&format!(".{scores}.done"))).unwrap()).unwrap()
+    }
+
     /// Runs a command, and returns its status and both of its outputs.
     pub(crate) fn output(&self, line: &str) -> (Option<i32>, String) {
         let mut command = command(&Vec::from_iter(line.split_whitespace()));

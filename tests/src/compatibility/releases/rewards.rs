@@ -25,7 +25,7 @@ fn ask() -> Answers {
         fs::copy(file.path(), work.path(&name)).unwrap();
         work.run(&format!("score --reward {name} --input rows.jsonl --output scores.jsonl"));
 
-        let manifest: Value = fs::read_to_string(work.path(".scores.jsonl.done")).unwrap().parse().unwrap();
+        let manifest = work.manifest("scores.jsonl");
         answers.insert(format!("{name} digest"), manifest["reward"]["digest"].clone());
         answers.insert(format!("{name} scores"), work.rows("scores.jsonl")[0]["scores"].take());
     }

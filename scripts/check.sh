@@ -5,6 +5,7 @@
 set -euo pipefail
 
 stage=scripts/stage.sh
+unset CRATE # it narrows only `make test`
 
 main_branch() {
     local branch

@@ -5,6 +5,7 @@ set -euo pipefail
 source scripts/beside.sh
 source scripts/bytecode.sh
 stage=scripts/stage.sh
+unset CRATE # it narrows only `make test`
 # lints need no machine code, so a stand-in for nvcc is enough
 standin=$PWD/deploy/cuda/nvcc-standin
 

@@ -127,14 +127,19 @@ fn path_prefix(path: &str) -> String {
 }
 
 /// Converts results of the protocol, exactly one for each conversation of the item. A missing result is an internal
-/// error.
-pub(crate) fn convert_results(results: Vec<v1::Result>, item: &v1::Item) -> Vec<Result<Score, ScoreFailure>> {
+/// error. If the gateway `reads_rubrics` for this reward, a rubric may be for another part than the one that is called.
+pub(crate) fn convert_results(
+    results: Vec<v1::Result>,
+    item: &v1::Item,
+    reads_rubrics: bool,
+) -> Vec<Result<Score, ScoreFailure>> {
     let missing =
         || Err(ScoreFailure::new(v1::Status::Internal, "the gateway returned no result for this conversation"));
 
     results
         .into_iter()
-        .map(|result| check_criteria(check_steps(convert_result(result)?, item)?, item))
+        .map(|result| check_steps(convert_result(result)?, item))
+        .map(|score| if reads_rubrics { score } else { check_criteria(score?, item) })
         .chain(std::iter::repeat_with(missing))
         .take(item.conversations())
         .collect()

@@ -245,15 +245,17 @@ impl<T> Scores<T> {
         }
 
         if let Some(Unanswered { item, token, .. }) = self.window.remove(answer.id) {
+            let model = self.active.as_ref().map(|active| &active.gateway.model);
+            let reads_rubrics = model.is_some_and(|model| !model.pair_rule.is_empty());
             // older gateways score the conversation without them
-            let has_variables = self.active.as_ref().is_some_and(|active| active.gateway.model.has_template_variables);
+            let has_variables = model.is_some_and(|model| model.has_template_variables);
             if item.has_template_variables() && !has_variables {
                 let message = "the gateway is too old to support tools, documents and chat_template_kwargs: upgrade it";
                 self.fail(answer.id, token, &item, message.to_owned());
                 return Ok(());
             }
 
-            let results = convert_results(wire_results, &item);
+            let results = convert_results(wire_results, &item, reads_rubrics);
             results.iter().try_for_each(|result| self.check_result(result))?;
             self.buffered_bytes += result_bytes(&results);
             self.answers.insert(answer.id, ItemAnswer { token, results });

@@ -13,7 +13,7 @@ fn item(conversations: usize) -> v1::Item {
 }
 
 fn convert(result: v1::Result) -> Result<Score, ScoreFailure> {
-    convert_results(vec![result], &item(1)).remove(0)
+    convert_results(vec![result], &item(1), false).remove(0)
 }
 
 #[test]
@@ -48,9 +48,9 @@ fn a_failure_keeps_the_status_and_problem_from_the_gateway() {
 #[test]
 fn each_conversation_gets_exactly_one_result() {
     let ok = || wire_result(v1::Status::Ok.into(), Some(1.0));
-    assert_eq!(convert_results(vec![ok(), ok(), ok()], &item(2)).len(), 2);
+    assert_eq!(convert_results(vec![ok(), ok(), ok()], &item(2), false).len(), 2);
 
-    let missing = convert_results(vec![ok()], &item(3));
+    let missing = convert_results(vec![ok()], &item(3), false);
     assert_eq!(missing.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, false]);
     assert_eq!(missing[2].as_ref().unwrap_err().status, v1::Status::Internal);
 }
@@ -60,7 +60,7 @@ fn a_score_without_the_wanted_steps_is_a_failure() {
     let item_with_steps = v1::Item { step_positions: vec![3, 5], ..item(1) };
     let convert = |steps: &[f32]| {
         let result = v1::Result { steps: steps.to_vec(), ..wire_result(v1::Status::Ok.into(), Some(1.0)) };
-        convert_results(vec![result], &item_with_steps).remove(0)
+        convert_results(vec![result], &item_with_steps, false).remove(0)
     };
 
     assert_eq!(convert(&[0.5, 1.0]).unwrap().steps, [0.5, 1.0]);
@@ -73,7 +73,7 @@ fn a_score_for_a_rubric_needs_criteria() {
     let scored = v1::Result { status: v1::Status::Ok.into(), score: Some(0.5), ..v1::Result::default() };
     let judged = v1::Result { criteria: vec![v1::Verdict::default()], ..scored.clone() };
 
-    let failure = convert_results(vec![scored], &item).remove(0).unwrap_err();
+    let failure = convert_results(vec![scored], &item, false).remove(0).unwrap_err();
     assert!(failure.message.contains("ignored the rubric"), "{failure}");
-    assert_eq!(convert_results(vec![judged], &item).remove(0).unwrap().criteria.len(), 1);
+    assert_eq!(convert_results(vec![judged], &item, false).remove(0).unwrap().criteria.len(), 1);
 }

@@ -31,12 +31,13 @@ struct TenantHold {
     model: Option<String>,
 }
 
-const MESSAGES: [(WaitReason, &str); 7] = [
+const MESSAGES: [(WaitReason, &str); 8] = [
     (WaitReason::KeyRate, "a key has reached its rate limit: send less, or raise the limit"),
     (
         WaitReason::KeyBudget,
         "a key or its tenant has reached the limit of its budget: wait until it is renewed, or raise it",
     ),
+    (WaitReason::KeyPin, "a key is pinned to other weights or another reward: serve those, or change the pin"),
     (WaitReason::NoReplica, "no replica of the model is ready: `assay status` shows their state"),
     (WaitReason::CutOff, "this gateway reaches no replica, but another one does: use that, and check the network"),
     (WaitReason::Asleep, "the model is asleep until `assay models wake`"),
@@ -63,7 +64,7 @@ impl Waits {
             *end = until.max(*end);
         } else if holds.len() < MAX_HOLDS {
             holds.insert(hold, until);
-            if reason == WaitReason::KeyBudget {
+            if matches!(reason, WaitReason::KeyBudget | WaitReason::KeyPin) {
                 tracing::warn!(tenant, "{}", explain(reason));
             } else {
                 tracing::info!(tenant, model, "{}", explain(reason));

@@ -1,9 +1,11 @@
 //! Tests that one digest names a reward wherever its results appear.
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::json;
 
+use crate::support::assay::wait_until;
 use crate::support::folder::ModelFolder;
 use crate::support::http::post;
 use crate::support::workdir::Workdir;
@@ -87,4 +89,9 @@ fn a_pinned_key_gets_only_its_reward_and_its_parts_until_a_promotion() {
     let retrained = ModelFolder::copy_golden("qwen2").flip_unsampled_bit();
     work.run(&format!("models load {} --promote {endpoint}", retrained.path_str()));
     assert_eq!(["mix", "mix.a"].map(is_refused), [true, true]);
+
+    // the reason is listed only while calls arrive
+    wait_until("the status names the pin", Duration::from_secs(120), || {
+        is_refused("mix") && work.output(&format!("status {endpoint}")).1.contains("a key is pinned")
+    });
 }

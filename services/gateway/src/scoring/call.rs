@@ -84,6 +84,10 @@ impl ScoringService {
             Ok(call) => tracing::debug!(request, results = ?count_results(&call.answers), "call answered"),
             Err(problem) => tracing::debug!(request, reason = problem.code.word(), "call refused"),
         }
+        // clients retry it, and so do the routes of trainers
+        if result.as_ref().is_err_and(|problem| problem.code == v1::ProblemCode::OtherWeights) {
+            self.accounts.waits.hold(caller.tenant.as_str(), None, v1::WaitReason::KeyPin, Duration::ZERO);
+        }
         result
     }
 

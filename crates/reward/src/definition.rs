@@ -21,6 +21,8 @@ pub struct Reward {
     pub judge: Option<String>,
     /// Its policy: a folder or a name on the hub. Those who read text learn it, and then have it in `policy_format`.
     pub policy: Option<String>,
+    /// The keys of its file that choose its model, such as `adapter`. Each path is cut to its last name.
+    pub model_keys: BTreeMap<String, String>,
     /// The options that no call can change.
     pub options: RewardOptions,
     /// Its checks, which are no part of its identity.

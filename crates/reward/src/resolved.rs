@@ -28,7 +28,7 @@ pub struct PartModel {
     pub name: String,
     /// The fingerprint of its scores, if that is known.
     pub fingerprint: Option<String>,
-    /// The options that the reward's file sets for it, with their values as in a URL.
+    /// The options that the reward's file sets for it, and the keys that choose the model.
     pub options: BTreeMap<String, String>,
 }
 
@@ -37,7 +37,9 @@ pub struct PartModel {
 impl PartModel {
     /// Describes the model of a part before its fingerprint is known. `name` is that of its weights.
     pub fn new(name: &str, definition: &Reward) -> Self {
-        Self { name: name.to_owned(), fingerprint: None, options: definition.options.entries() }
+        let mut options = definition.options.entries();
+        options.extend(definition.model_keys.clone());
+        Self { name: name.to_owned(), fingerprint: None, options }
     }
 }
 

@@ -50,7 +50,13 @@ impl JudgeSpec {
         Judge::check_file(&self.read_file()?).map_err(|error| self.error(error))
     }
 
-    /// Does the same for a model with replicas, which write no text.
+    /// Returns the digest of the judge; None if its file cannot be read here, or quotes the files of a model.
+    pub fn digest(&self) -> Option<String> {
+        let file = self.read_file().ok().filter(|file| file.missing_quotes().is_none())?;
+        Some(Judge::new(&file).ok()?.digest().to_owned())
+    }
+
+    /// Checks the judge for a model with replicas, which write no text.
     pub(crate) fn check_for_replicas(&self) -> Result<()> {
         self.check()?;
         if self.read_file()?.reasons() {

@@ -93,13 +93,24 @@ fn stored_scores_are_read_with_the_columns_of_their_manifest() {
 fn a_part_that_has_changed_is_refused_at_a_server_and_in_stored_scores() {
     let pair = |number| json!({ "prompt": format!("{number}?"), "chosen": "a", "rejected": "b", "right": [1, 0] });
     let work = Workdir::with_rows((0..10).map(pair));
-    let draft = "[parts.a]\nmodel = 'model'\nmax_length = 500\n[parts.b]\ncolumn = 'right'";
+    let draft = "[parts.a]\nmodel = 'model'\nmax_length = 500\n[parts.b]\ncolumn = 'right'\n\
+                 [parts.c]\nmodel = 'judge'\njudge = 'brief.toml'";
+    for criterion in ["brief", "kind"] {
+        work.write(
+            &format!("{criterion}.toml"),
+            &format!("extends = 'default'\nmin_mass = 0\ncriteria = ['{criterion}']"),
+        );
+    }
     work.write("draft.toml", draft);
     let server = work.serve("--reward draft.toml");
     work.run("score --reward draft.toml --input rows.jsonl --output scores.jsonl");
 
     for (old, new, status, expected) in [
         ("right", "format", 2, "the part b was column(right), and is column(format)"),
+        ("'model'", "'other'", 2, "model of the part a was model, and is other"),
+        ("'model'", "'/elsewhere/model'", 0, "Wrote"),
+        ("'model'", "'model'\nadapter = 'lab/lora'", 2, "adapter of the part a was unset, and is lora"),
+        ("brief", "kind", 2, "judge of the part c was "),
         ("500", "400", 2, "max_length of the part a was 500, and is 400"),
         ("max_length = 500", "", 2, "max_length of the part a was 500, and is unset"),
         ("[parts.a]", "reasoning = 'drop'\n[parts.a]", 2, "reasoning of the part a was keep, and is drop"),

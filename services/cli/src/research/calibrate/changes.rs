@@ -1,8 +1,11 @@
 //! Refuses scores of another reward than the one in the file. A part's weight, offset and scale may differ.
 
-use anyhow::{Result, bail, ensure};
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use assembly::JudgeSpec;
 use checkpoint::HubOptions;
-use reward::{Reward, RewardIdentity};
+use reward::{PartModel, Reward, RewardIdentity};
 
 use crate::settings::RewardFile;
 
@@ -27,18 +30,28 @@ pub(super) fn check_same_parts(file: &RewardFile, scored: &RewardIdentity, hub: 
             part.source
         );
 
-        let (Some(model), Some(Reward { options, .. })) = (earlier.model, file.member(name)) else { continue };
-        let mut options = options.clone();
+        let (Some(model), Some(member)) = (&earlier.model, file.member(name)) else { continue };
+        let mut options = member.options.clone();
         options.messages.policy_format = options.messages.policy_format.or(policy.flatten());
-        let current = options.entries();
-        for option in current.keys().chain(model.options.keys()) {
-            let is_unknown = option == "policy_format" && policy == Some(None);
-            let was = scored.of_part(name, option);
-            let is = current.get(option).map_or("unset", String::as_str);
-            if was != is && !is_unknown && !REFUSAL_OPTIONS.contains(&option.as_str()) {
-                bail!("{option} of the part {name} was {was}, and is {is}");
-            }
+        let mut current = options.entries();
+        current.extend(describe_model(member, model));
+
+        let is_compared = |key: &&String| {
+            !REFUSAL_OPTIONS.contains(&key.as_str()) && (*key != "policy_format" || policy != Some(None))
+        };
+        for key in current.keys().chain(model.options.keys()).filter(is_compared) {
+            let was = model.options.get(key).map_or_else(|| scored.of_part(name, key), String::as_str);
+            let is = current.get(key).map_or("unset", String::as_str);
+            ensure!(was == is, "{key} of the part {name} was {was}, and is {is}");
         }
     }
     Ok(())
+}
+
+/// Returns what the file says about a part's model, as far as the record of the scores has that too.
+fn describe_model(member: &Reward, recorded: &PartModel) -> BTreeMap<String, String> {
+    let mut keys = if recorded.options.is_empty() { BTreeMap::new() } else { member.model_keys.clone() };
+    let judge = member.judge.clone().and_then(|source| JudgeSpec { name: None, source }.digest());
+    keys.extend(judge.map(|digest| ("judge".to_owned(), digest)));
+    keys
 }

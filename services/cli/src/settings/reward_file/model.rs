@@ -1,14 +1,16 @@
 //! The keys that name a model, at the top of a reward file or in one of its tables.
 
+use std::collections::BTreeMap;
 use std::path::{Path, absolute};
 
 use anyhow::{Context as _, Result, ensure};
 use reward::Reward;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use serde_json::json;
 
 use crate::settings::engine_table::EngineSettings;
-use crate::settings::model::{ModelChoices, ModelSettings};
+use crate::settings::model::{ModelChoices, ModelSettings, default_name};
 
 /// A model, optionally with an adapter or a judge.
 #[derive(Default, PartialEq, Deserialize, JsonSchema)]
@@ -49,6 +51,7 @@ impl ModelKeys {
             engine.resolve(folder, &model);
         }
         let source = locate(&mut reward, "model", folder, &model);
+        reward.model_keys = describe_keys(&source, &choices);
         let adapter = choices.adapter.take().map(|source| locate(&mut reward, "adapter", folder, &source));
         choices.chat_template = choices.chat_template.map(|template| folder.join(template));
         let reward = Reward {
@@ -62,6 +65,15 @@ impl ModelKeys {
         readout.named_head().with_context(|| reward.place("reward_head"))?;
         Ok(ModelReward { model_name: model, model: settings, adapter, engine, reward })
     }
+}
+
+/// Returns the keys that choose a model, without the folders that differ between machines.
+fn describe_keys(source: &str, choices: &ModelChoices) -> BTreeMap<String, String> {
+    let mut keys = BTreeMap::from([("model".to_owned(), default_name(source))]);
+    for (key, value) in json!(choices).as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+        keys.insert(key.clone(), value.as_str().map_or_else(|| value.to_string(), default_name));
+    }
+    keys
 }
 
 /// Returns the source that a key of a reward's file names: a path from its `folder`, or a name on the hub.

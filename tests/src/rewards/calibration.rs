@@ -124,6 +124,19 @@ fn a_part_that_has_changed_is_refused_at_a_server_and_in_stored_scores() {
 }
 
 #[test]
+fn an_option_that_only_a_flag_sets_gets_a_warning() {
+    let pair = |number| json!({ "prompt": format!("{number}?"), "chosen": "a", "rejected": "b", "right": [1, 0] });
+    let work = Workdir::with_rows((0..10).map(pair));
+    let parts = "parts.a.model = 'model'\nparts.b.column = 'right'";
+    let line = "calibrate rows.jsonl --reward draft.toml --output mix.toml --max-length 500 --reasoning drop";
+
+    work.write("draft.toml", parts);
+    work.check(line, 0, "computed with max_length 500 and reasoning drop, which");
+    work.write("draft.toml", &format!("max_length = 500\nreasoning = 'drop'\n{parts}"));
+    assert!(!work.run(line).contains("computed with"));
+}
+
+#[test]
 fn the_written_file_keeps_comments_and_order_through_a_second_calibration() {
     let work = Workdir::with_rows((0..10).map(|number| json!({ "z": [number + 1, 0], "a": [1, 0] })));
     work.write(

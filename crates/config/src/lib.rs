@@ -91,17 +91,31 @@ pub fn read(path: &Path) -> Result<String, Error> {
 /// # Errors
 /// If the text is not valid TOML or does not match `T`.
 pub fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Error> {
-    let content_error = |key: String, error: &toml::de::Error| {
-        let line = line_at(text, error.span().map_or(0, |span| span.start));
-        let reason = match text.lines().nth(line - 1).and_then(mended_number) {
-            Some(number) => format!("write this number as {number}"),
-            None => error.message().to_owned(),
-        };
-        Error::Content { path: path.to_owned(), line, key: if key == "." { String::new() } else { key }, reason }
-    };
+    let line_of = |error: &toml::de::Error| line_at(text, error.span().map_or(0, |span| span.start));
+    let document = toml::Deserializer::parse(text).map_err(|error| {
+        let line = line_of(&error);
+        let mut reason = error.message().to_owned();
+        reason.extend(text.lines().nth(line - 1).and_then(advise).map(|advice| format!(": {advice}")));
+        Error::Content { path: path.to_owned(), line, key: String::new(), reason }
+    })?;
 
-    let document = toml::Deserializer::parse(text).map_err(|error| content_error(String::new(), &error))?;
-    serde_path_to_error::deserialize(document).map_err(|error| content_error(error.path().to_string(), error.inner()))
+    serde_path_to_error::deserialize(document).map_err(|error| Error::Content {
+        path: path.to_owned(),
+        line: line_of(error.inner()),
+        key: Some(error.path().to_string()).filter(|key| key != ".").unwrap_or_default(),
+        reason: error.inner().message().to_owned(),
+    })
+}
+
+/// Returns the remedy for a line that is not valid TOML, if it has a common slip.
+fn advise(line: &str) -> Option<String> {
+    if let Some(number) = mended_number(line) {
+        Some(format!("write this number as {number}"))
+    } else if line.contains(['“', '”', '„', '‘', '’']) {
+        Some("use the straight quotes \" around a text".to_owned())
+    } else {
+        line.contains('\\').then(|| "in a path, write / instead of \\".to_owned())
+    }
 }
 
 /// Returns the value of a line, if that is a number which TOML does not allow: `.5`, `5.` or `0,5`.

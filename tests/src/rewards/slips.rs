@@ -125,6 +125,8 @@ fn the_advice_for_a_slip_in_the_file_works() {
     for line in ["missing = -50\n", "policy = 'other'\n", "truncation = 'left'\n"] {
         check(&format!("{with_column}{line}"), "above the first [section]", &format!("{line}{with_column}"));
     }
+    check(r#"model = ".\model""#, "write / instead of", r#"model = "./model""#);
+    check("model = “model”", "straight quotes", r#"model = "model""#);
     for (key, wrong, right) in [
         ("[parts.b]\nlength", "400", "{ free = 400, limit = 800 }"),
         ("weight", ".5", "0.5"),

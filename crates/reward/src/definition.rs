@@ -69,6 +69,8 @@ pub struct Check {
     pub name: String,
     /// A model or a column.
     pub source: ScoreSource,
+    /// Its model as the file names it, if it has one.
+    pub model: Option<String>,
     /// The share of the groups that a model scores; above 0, and at most 1.
     pub share: f64,
 }

@@ -9,7 +9,7 @@ use conversation::MessageOptions;
 use gateway::{Dialects, ServedModel, ServedReward, formula_identity};
 use job::FinishedFile;
 use records::Rows;
-use reward::{Check, CombinedReward, PartModel, ResolvedPart, Reward, RewardIdentity, ScoreSource};
+use reward::{Check, CombinedReward, PartModel, ResolvedPart, Reward, RewardIdentity};
 use serde::Serialize;
 
 use super::args::Inspect;
@@ -135,10 +135,10 @@ impl RewardDescription {
             // it only lists those of the parts
             options.remove("fingerprint");
         }
-        for Check { name, source, share } in &self.checks {
-            let text = match source {
-                ScoreSource::Model => format!("a model's score, for a share of {share} of the groups"),
-                other => other.to_string(),
+        for Check { name, source, model, share } in &self.checks {
+            let text = match model {
+                Some(model) => format!("the score of {model}, for a share of {share} of the groups"),
+                None => source.to_string(),
             };
             rows.push((format!("checks.{name}"), text));
         }

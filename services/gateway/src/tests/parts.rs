@@ -29,7 +29,7 @@ async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeRep
     };
     let combination = Combination { rule: CombineRule::Sum, parts: vec![part("a"), part("b")] };
     let reward = Reward {
-        checks: vec![Check { name: "c".to_owned(), source: ScoreSource::Model, share }],
+        checks: vec![Check { name: "c".to_owned(), source: ScoreSource::Model, model: None, share }],
         options: RewardOptions { missing: Some(MissingReward::Fixed(-9.0)), ..RewardOptions::default() },
         ..Reward::new(RewardKind::File, "mix")
     };

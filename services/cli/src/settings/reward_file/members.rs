@@ -132,7 +132,9 @@ impl MemberReader<'_> {
             );
             let share = share.unwrap_or(DEFAULT_SHARE);
             ensure!(share > 0.0 && share <= 1.0, "{place}: expected a number above 0 and at most 1");
-            checks.push(Check { name, share, source: self.read_source(source, member, &mut models)? });
+            let source = self.read_source(source, member, &mut models)?;
+            let model = models.last().filter(|_| source == ScoreSource::Model).map(|last| last.model_name.clone());
+            checks.push(Check { name, source, model, share });
         }
         Ok((checks, models))
     }

@@ -1,6 +1,7 @@
 //! Tests `assay calibrate` from pairs, from a gateway and from stored scores, and a calibration that becomes stale.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use serde_json::json;
 
@@ -95,6 +96,9 @@ fn a_part_that_has_changed_is_refused_at_a_server_and_in_stored_scores() {
     let work = Workdir::with_rows((0..10).map(pair));
     let draft = "[parts.a]\nmodel = 'model'\nmax_length = 500\n[parts.b]\ncolumn = 'right'\n\
                  [parts.c]\nmodel = 'judge'\njudge = 'brief.toml'";
+    fs::create_dir(work.path("run")).unwrap();
+    symlink(work.path("model"), work.path("run/latest")).unwrap();
+    symlink(work.path("other"), work.path("run/model")).unwrap();
     for criterion in ["brief", "kind"] {
         work.write(
             &format!("{criterion}.toml"),
@@ -108,6 +112,8 @@ fn a_part_that_has_changed_is_refused_at_a_server_and_in_stored_scores() {
     for (old, new, status, expected) in [
         ("right", "format", 2, "the part b was column(right), and is column(format)"),
         ("'model'", "'other'", 2, "model of the part a was model, and is other"),
+        ("'model'", "'run/latest'", 0, "Wrote"),
+        ("'model'", "'run/model'", 0, "the scores of the part a have another fingerprint"),
         ("'model'", "'/elsewhere/model'", 0, "Wrote"),
         ("'model'", "'model'\nadapter = 'lab/lora'", 2, "adapter of the part a was unset, and is lora"),
         ("brief", "kind", 2, "judge of the part c was "),
@@ -133,7 +139,7 @@ fn an_option_that_only_a_flag_sets_gets_a_warning() {
     work.write("draft.toml", parts);
     work.check(line, 0, "computed with max_length 500 and reasoning drop, which");
     work.write("draft.toml", &format!("max_length = 500\nreasoning = 'drop'\n{parts}"));
-    assert!(!work.run(line).contains("computed with"));
+    assert!(!work.run(line).contains("WARN"));
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod classifier;
 mod curate;
 mod decontaminate;
 mod eval;
+mod fingerprints;
 mod fit;
 mod identity;
 mod new_folder;

@@ -40,7 +40,6 @@ pub(crate) struct Calibrate {
     ///
     /// A row has part_scores as `assay score --reward` writes them, or a list of scores under the name of each part.
     /// Its first response is the better one, unless the row also has its pair (`assay score --with-input`).
-    /// No model is opened, so other weights under the same name show only later, as a stale calibration.
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["files", "endpoint"])]
     pub(super) scores: Vec<PathBuf>,
 

@@ -123,7 +123,7 @@ impl<'a> PartScores<'a> {
 
     fn check_parts(&self, args: &Calibrate, file: &RewardFile, remedy: &str) -> Result<()> {
         let Some(scored) = &self.identity else { return Ok(()) };
-        check_same_parts(file, scored, &args.scoring.hub.options()).map_err(|change| anyhow!("{change}: {remedy}"))
+        check_same_parts(file, scored, &args.scoring).map_err(|change| anyhow!("{change}: {remedy}"))
     }
 
     fn read_row(&self, row: &Row, columns: &Columns) -> Result<RowScores, BadRow> {

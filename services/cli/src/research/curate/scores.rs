@@ -5,11 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use assembly::Purpose;
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use records::{BadRow, Writer};
 
-use crate::args::{ScoringArgs, step_tokens};
+use crate::args::ScoringArgs;
+use crate::research::fingerprints::ModelFingerprints;
 use crate::score::{self, ConnectionPlan};
 
 /// The scores of the chosen and the rejected response; `None` if the model cannot score the pair.
@@ -31,13 +31,6 @@ pub(super) struct PairScoreFiles {
 struct FinalScores {
     pair_id: u128,
     scores: PairScores,
-}
-
-/// The fingerprints of a model.
-struct ModelFingerprints {
-    current: String,
-    /// The fingerprints that earlier releases gave to the same weights.
-    earlier: Vec<String>,
 }
 
 // === impl PairScoreFiles ===
@@ -131,18 +124,7 @@ fn model_fingerprints(scoring: &ScoringArgs) -> Result<ModelFingerprints> {
         return Ok(ModelFingerprints { current: model.fingerprint, earlier: model.earlier_fingerprints });
     }
 
-    let ranks = scoring.tensor_parallel;
-    let all_ranks = ranks.saturating_mul(scoring.replicas);
-    let computes = scoring.compute.computes(all_ranks, step_tokens(scoring.max_batch_tokens, None).get())?;
-    let model = assembly::open(&scoring.spec(), &scoring.hub.options(), Purpose::Compute)?;
-    let identity = model.identity(&computes[..ranks.get()], ranks.get())?;
-    let earlier = identity.fingerprints.earlier_fingerprints(&identity.replica);
-
-    if let Some(judge) = model.checked_judge()? {
-        let earlier = earlier.iter().map(|weights| judge.fingerprint(weights)).collect();
-        return Ok(ModelFingerprints { current: judge.fingerprint(&identity.replica), earlier });
-    }
-    Ok(ModelFingerprints { current: identity.replica, earlier })
+    ModelFingerprints::of_files(scoring, &scoring.spec())
 }
 
 /// Copies the lines of a score file, except those with temporary failures.

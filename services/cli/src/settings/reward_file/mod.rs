@@ -90,6 +90,17 @@ impl RewardFile {
         self.models.iter().map(|model| &model.reward).find(|reward| reward.name == name)
     }
 
+    /// Returns the model of a part, if one folder on this machine decides its scores.
+    #[cfg(feature = "research")]
+    pub(crate) fn local_model(&self, part: &str) -> Option<assembly::ModelSpec> {
+        let name = self.reward.member_name(part);
+        let found = self.models.iter().find(|model| model.reward.name == name)?;
+        let judges =
+            Vec::from_iter(found.reward.judge.clone().map(|source| assembly::JudgeSpec { name: None, source }));
+        let is_local = Path::new(&found.model.source).is_dir() && found.adapter.is_none() && found.engine.is_none();
+        is_local.then(|| found.model.spec(::model::Output::Score, judges))
+    }
+
     /// Removes the checks, for a command that watches no run.
     pub(crate) fn without_checks(mut self) -> Self {
         self.check_models.clear();

@@ -41,8 +41,8 @@ pub use length::response_lengths;
 pub use name_set::{NameSet, Named};
 pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
 pub use policy::{
-    ParsedPrompt, Pattern, PatternMatch, Piece, Policy, PromptForm, PromptTools, ResponseForm, Rollout, Separator,
-    Switch,
+    ParsedPrompt, Pattern, PatternMatch, Piece, Policy, PromptForm, PromptTools, ResponseForm, SampleRollout,
+    Separator, Switch,
 };
 pub use policy_format::PolicyFormat;
 pub use probe::{Omissions, Probe, shows_verbatim};

@@ -1,6 +1,6 @@
 //! Checks that honest rollouts reach a reward model as their messages.
 
-use conversation::{Input, ItemError, ItemErrorKind, Message, MessageOptions, PolicyFormat, Rollout};
+use conversation::{Input, ItemError, ItemErrorKind, Message, MessageOptions, PolicyFormat, SampleRollout};
 use prompt::{Encoder, Options};
 
 use crate::error::Error;
@@ -31,13 +31,13 @@ pub fn check_reward(encoder: &Encoder, options: MessageOptions) -> Result<(), Er
 ///
 /// # Errors
 /// If its prompt cannot be parsed.
-pub fn read_rollout(rollout: &Rollout, options: MessageOptions) -> Result<Input, Error> {
+pub fn read_rollout(rollout: &SampleRollout, options: MessageOptions) -> Result<Input, Error> {
     let text = [rollout.prompt.as_str(), &rollout.response].concat();
     Input::from_rendered(&text, Some(&rollout.prompt), options.reading())
         .map_err(|error| Error::Refused(rollout.name, error.kind))
 }
 
-pub(crate) fn check_messages(rollout: &Rollout, format: PolicyFormat) -> Result<(), Error> {
+pub(crate) fn check_messages(rollout: &SampleRollout, format: PolicyFormat) -> Result<(), Error> {
     let options = MessageOptions { policy_format: Some(format), ..MessageOptions::default() };
     let found = read_rollout(rollout, options)?.conversation(0);
     if found == rollout.messages {

@@ -1,7 +1,7 @@
 //! Renders rollouts as the policy would write them.
 
 use conversation::Role::{self, Assistant, System, User};
-use conversation::{Message, Piece, PromptForm, ResponseForm, Rollout};
+use conversation::{Message, Piece, PromptForm, ResponseForm, SampleRollout};
 
 use crate::error::Error;
 use crate::probe::{Probe, Prober, reasoning_probe};
@@ -19,16 +19,16 @@ pub(crate) struct RolloutWriter<'a> {
 
 impl RolloutWriter<'_> {
     /// Returns the rollouts with which a reward checks itself.
-    pub(crate) fn samples(&self) -> Result<Vec<Rollout>, Error> {
+    pub(crate) fn samples(&self) -> Result<Vec<SampleRollout>, Error> {
         let finished = self.finished("finished", &[(User, QUESTION)])?;
         let (before_answer, end) = finished.response.split_once(ANSWER).ok_or(Error::NoTurns)?;
-        let cut_off = Rollout { name: "cut-off", response: [before_answer, ANSWER].concat(), ..finished.clone() };
+        let cut_off = SampleRollout { name: "cut-off", response: [before_answer, ANSWER].concat(), ..finished.clone() };
         let reasoning = self.reasoning(end);
         Ok([finished, cut_off].into_iter().chain(reasoning).collect())
     }
 
     /// Returns rollouts with longer prompts, as far as the template renders them. A reward model may refuse these.
-    pub(crate) fn dialogues(&self) -> Vec<Rollout> {
+    pub(crate) fn dialogues(&self) -> Vec<SampleRollout> {
         let turns = [
             (System, "Be brief.\n\nBe kind."),
             (User, "Hi.\n\nUser: Hi?"),
@@ -43,7 +43,7 @@ impl RolloutWriter<'_> {
     }
 
     /// Answers a prompt without reasoning.
-    fn finished(&self, name: &'static str, turns: &[(Role, &str)]) -> Result<Rollout, Error> {
+    fn finished(&self, name: &'static str, turns: &[(Role, &str)]) -> Result<SampleRollout, Error> {
         let form = self.response;
         let prompt = self.prober.render(&Probe::of(turns))?;
         let turns = [turns, &[(Assistant, ANSWER)]].concat();
@@ -60,11 +60,11 @@ impl RolloutWriter<'_> {
         let end = written.or(form.ends.first()).map_or("", String::as_str);
 
         let messages = turns.iter().map(|(role, text)| Message::new(*role, *text)).collect();
-        Ok(Rollout { name, prompt, response: [start, ANSWER, end].concat(), messages })
+        Ok(SampleRollout { name, prompt, response: [start, ANSWER, end].concat(), messages })
     }
 
     /// Answers with reasoning; `None` if the template has no place for it.
-    fn reasoning(&self, end: &str) -> Option<Rollout> {
+    fn reasoning(&self, end: &str) -> Option<SampleRollout> {
         let form = self.response;
         let prefill = self.prompt.prefills().find(|prefill| form.is_open(prefill)).unwrap_or_default();
         let default_prompt = self.prober.render(&Probe::of(&[(User, QUESTION)])).ok()?;
@@ -86,6 +86,11 @@ impl RolloutWriter<'_> {
             Message::new(Assistant, ANSWER).with_reasoning(REASONING)
         };
         let response = [&block[prefill.len()..], ANSWER, end].concat();
-        Some(Rollout { name: "reasoning", prompt, response, messages: vec![Message::new(User, QUESTION), answer] })
+        Some(SampleRollout {
+            name: "reasoning",
+            prompt,
+            response,
+            messages: vec![Message::new(User, QUESTION), answer],
+        })
     }
 }

@@ -31,12 +31,12 @@ pub struct Policy {
     pub response: ResponseForm,
     /// The samples with which a reward checks itself. They change no reading, so the digest leaves them out.
     #[serde(skip)]
-    pub rollouts: Vec<Rollout>,
+    pub rollouts: Vec<SampleRollout>,
 }
 
 /// An honest response to a rendered prompt.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Rollout {
+pub struct SampleRollout {
     /// Its kind, such as `finished`.
     pub name: &'static str,
     /// The prompt, as the policy's template renders it.

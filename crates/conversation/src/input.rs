@@ -30,6 +30,17 @@ pub struct Input {
     pub guesses: Vec<Guesses>,
     /// The same conversations with fewer guessed turns, for a template that refuses these.
     pub fallback: Option<Box<Self>>,
+    /// The place at which the policy has begun to write.
+    pub start: ResponseStart,
+}
+
+/// The end of a prompt, as far as the caller has stated it. Messages alone do not show it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ResponseStart {
+    /// The number of messages after the prompt. The response of a group counts as one.
+    pub messages: Option<usize>,
+    /// The caller's own text at the start of the first of these, such as `Let me solve this.`
+    pub prefill: String,
 }
 
 /// The conversations of an input.
@@ -196,6 +207,7 @@ impl Input {
             variables: self.variables.clone(),
             guesses: indices.iter().map(|index| self.guesses_of(*index)).collect(),
             fallback: self.fallback.as_ref().map(|fallback| fallback.select(indices).into()),
+            start: self.start.clone(),
         }
     }
 
@@ -273,7 +285,9 @@ impl Input {
 impl From<Content> for Input {
     fn from(content: Content) -> Self {
         let guesses = vec![Guesses::default(); content.conversation_count()];
-        Self { content, variables: TemplateVariables::default(), guesses, fallback: None }
+        let messages = if matches!(content, Content::Group { .. }) { Some(1) } else { None };
+        let start = ResponseStart { messages, prefill: String::new() };
+        Self { content, variables: TemplateVariables::default(), guesses, fallback: None, start }
     }
 }
 

@@ -36,7 +36,7 @@ pub const READER_VERSION: u32 = 3;
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
 pub use guess::{Guess, GuessLog, Guesses};
-pub use input::{Content, Input, Message};
+pub use input::{Content, Input, Message, ResponseStart};
 pub use length::response_lengths;
 pub use name_set::{NameSet, Named};
 pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};

@@ -48,7 +48,7 @@ pub(crate) fn for_older_gateway(input: Input) -> Vec<Input> {
 }
 
 fn to_item(input: Input) -> v1::Item {
-    let Input { content, variables, guesses, mut fallback } = input;
+    let Input { content, variables, guesses, mut fallback, start } = input;
     let [tools, documents, chat_template_kwargs] = variables.to_fields();
 
     let mut fallbacks = Vec::new();
@@ -69,6 +69,8 @@ fn to_item(input: Input) -> v1::Item {
         has_message_responses: true,
         guesses: to_wire_guesses(&guesses),
         fallbacks,
+        response_messages: start.messages.and_then(|count| count.try_into().ok()).unwrap_or_default(),
+        prefill: start.prefill,
         ..to_wire_input(content).into()
     }
 }

@@ -16,7 +16,8 @@ use super::rubric::row_rubric;
 use crate::policy_format::PolicyTemplate;
 use crate::rendered::parse_transcript;
 use crate::{
-    Content, Guess, Guesses, Input, ItemError, Message, ReadOptions, Role, TemplateVariables, TextKind, Unread,
+    Content, Guess, Guesses, Input, ItemError, Message, ReadOptions, ResponseStart, Role, TemplateVariables, TextKind,
+    Unread,
 };
 
 /// A prompt and its responses, some of which are better than the others.
@@ -41,6 +42,7 @@ pub struct Comparison {
 struct Reading {
     guesses: Guesses,
     fallback: Option<Box<Input>>,
+    start: ResponseStart,
 }
 
 /// Names of the columns of a comparison. A dot selects a field of an object, as in `chosen.answer`.
@@ -201,13 +203,21 @@ impl Comparison {
 
     /// Splits conversations, the better ones first, into their shared prompt and the responses; `None` if they share no
     /// prompt.
-    fn from_conversations(mut conversations: Vec<Vec<Message>>, readings: Vec<Reading>, chosen: usize) -> Option<Self> {
+    fn from_conversations(
+        mut conversations: Vec<Vec<Message>>,
+        mut readings: Vec<Reading>,
+        chosen: usize,
+    ) -> Option<Self> {
         let first = conversations.first()?;
         let prompt_len = conversations.iter().map(|other| shared_prompt_len(first, other)).min()?;
         if prompt_len == 0 {
             return None;
         }
 
+        // without a column for the prompt, a response starts where the conversations first differ
+        for (reading, conversation) in readings.iter_mut().zip(&conversations) {
+            reading.start.messages.get_or_insert(conversation.len() - prompt_len);
+        }
         let responses = conversations.iter_mut().map(|conversation| conversation.split_off(prompt_len)).collect();
         Some(Self {
             prompt: conversations.swap_remove(0),
@@ -240,6 +250,7 @@ impl Comparison {
         let single = |(index, reading): (usize, &Reading)| Input {
             guesses: vec![reading.guesses],
             fallback: reading.fallback.clone(),
+            start: reading.start.clone(),
             ..Input::messages(self.conversation(index))
         };
         let inputs = match self.group() {
@@ -262,7 +273,12 @@ impl Comparison {
                 _ => return None,
             }
         }
-        Some(Input { guesses, fallback, ..Input::group(self.prompt.clone(), responses) })
+        Some(Input {
+            guesses,
+            fallback,
+            start: self.readings[0].start.clone(),
+            ..Input::group(self.prompt.clone(), responses)
+        })
     }
 
     /// Returns the reason why the comparison cannot be judged reliably, if there is one. It can still be scored.
@@ -280,7 +296,7 @@ impl Comparison {
 impl From<Input> for Reading {
     fn from(mut input: Input) -> Self {
         take_as_answer(&mut input);
-        Self { guesses: input.guesses_of(0), fallback: input.fallback }
+        Self { guesses: input.guesses_of(0), fallback: input.fallback, start: input.start }
     }
 }
 

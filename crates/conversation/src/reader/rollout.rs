@@ -30,7 +30,11 @@ pub(super) fn read_rollout(columns: &RowColumns<'_, impl Record>) -> Result<Inpu
         return Err(ItemErrorKind::EmptyConversation.into());
     }
 
+    let output_messages = messages.len() - prompt.messages.len();
     let mut input = prompt.conversation(messages);
+    if prompt.messages.is_empty() {
+        input.start.messages = Some(output_messages);
+    }
     if columns.has("instructions") {
         let text = read_text(columns.column("instructions"), &columns.take("instructions")?)?;
         input.edit_messages(&|messages| messages.insert(0, Message::new(Role::System, &text)));

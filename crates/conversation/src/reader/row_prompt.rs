@@ -15,8 +15,8 @@ use crate::policy_format::PolicyTemplate;
 use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episode, read_prompt, template_marker};
 use crate::special_tokens::{strip_response_end, strip_turn_end};
 use crate::{
-    Guess, Guesses, Input, ItemError, Message, Policy, PromptTools, ReadOptions, Role, TOOLS, TemplateVariables,
-    VARIABLE_FIELDS,
+    Guess, Guesses, Input, ItemError, Message, Policy, PromptTools, ReadOptions, ResponseStart, Role, TOOLS,
+    TemplateVariables, VARIABLE_FIELDS,
 };
 
 /// The prompt of a row.
@@ -118,6 +118,11 @@ impl RowPrompt {
         if let PromptForm::Rendered(prompt) = &self.form { Some(prompt) } else { None }
     }
 
+    /// Returns the text with which the prompt begins the assistant's turn; `None` if messages do not show it.
+    fn prefill(&self) -> Option<&str> {
+        self.rendered().map(|prompt| prompt.prefill.as_str())
+    }
+
     /// Returns the tools that a rendered prompt declares.
     pub(super) fn variables(&self) -> TemplateVariables {
         let Some(RenderedPrompt { tools: PromptTools::Json(tools), .. }) = self.rendered() else {
@@ -152,7 +157,7 @@ impl RowPrompt {
 impl RowPrompt {
     /// True if a response that is text needs a copy of the prompt, or of a long part of it.
     pub(super) fn is_copied_for(&self, response: &str) -> bool {
-        self.rendered().is_some_and(|prompt| prompt.prefill.len() > MAX_SHORT_PREFILL_BYTES)
+        self.prefill().is_some_and(|prefill| prefill.len() > MAX_SHORT_PREFILL_BYTES)
             || self.episode(response).is_some()
     }
 
@@ -191,9 +196,8 @@ impl RowPrompt {
         let mut whole = self.group(vec![response]);
         let Some(turns) = episode else { return whole };
 
-        let messages = [&self.messages[..], &turns].concat();
         if self.options.format.policy().is_some() {
-            return self.conversation_of_policy(messages, whole);
+            return self.conversation_of_policy(&turns, whole);
         }
 
         let mut guesses = self.guesses;
@@ -201,23 +205,47 @@ impl RowPrompt {
             guesses.insert(Guess::ResponseTurns);
         }
         whole.add_guesses(Guess::ResponseText.into());
-        Input { guesses: vec![guesses], fallback: Some(whole.into()), ..Input::messages(messages) }
+        Input { guesses: vec![guesses], fallback: Some(whole.into()), ..self.with_turns(&turns) }
     }
 
     /// Returns the input for messages that contain the prompt.
     pub(super) fn conversation(&self, messages: Vec<Message>) -> Input {
-        let fallback = match (self.fallback(), messages.strip_prefix(&self.messages[..])) {
-            (Some(literal), Some(turns)) => Some(literal.conversation([&literal.messages[..], turns].concat()).into()),
-            _ => None,
-        };
-        Input { guesses: vec![self.guesses], fallback, variables: self.variables(), ..Input::messages(messages) }
+        match messages.strip_prefix(&self.messages[..]) {
+            Some(turns) if !turns.is_empty() && !self.messages.is_empty() => self.with_turns(turns),
+            _ => Input { guesses: vec![self.guesses], variables: self.variables(), ..Input::messages(messages) },
+        }
+    }
+
+    /// Returns the conversation in which these turns follow the prompt.
+    fn with_turns(&self, turns: &[Message]) -> Input {
+        Input {
+            guesses: vec![self.guesses],
+            fallback: self.fallback().map(|literal| literal.with_turns(turns).into()),
+            variables: self.variables(),
+            start: self.start(turns.len()),
+            ..Input::messages([&self.messages[..], turns].concat())
+        }
     }
 
     /// Returns the group in which each response is one message.
     pub(super) fn group(&self, responses: Vec<PlainResponse>) -> Input {
         let fallback = self.fallback().map(|literal| literal.group(responses.clone()).into());
         let (texts, guesses) = responses.into_iter().map(|response| self.read_response(response)).unzip();
-        Input { guesses, fallback, variables: self.variables(), ..Input::group(self.messages.clone(), texts) }
+        let group = Input::group(self.messages.clone(), texts);
+        Input { guesses, fallback, variables: self.variables(), start: self.start(1), ..group }
+    }
+
+    /// Returns the start of a response with this many messages.
+    fn start(&self, messages: usize) -> ResponseStart {
+        let format = self.options.format;
+        let prefill = self.prefill().unwrap_or_default();
+        let of_caller = match format.policy() {
+            Some(policy) if policy.prompt.prefills().any(|of_template| of_template == prefill) => "",
+            Some(policy) => policy.response.content(prefill),
+            None if format.is_declared() => prefill,
+            None => "",
+        };
+        ResponseStart { messages: Some(messages), prefill: of_caller.to_owned() }
     }
 
     /// Returns the turns of a response, if it has several and the options permit that, or if it is more than a text.
@@ -236,7 +264,7 @@ impl RowPrompt {
             return None;
         }
 
-        let prefill = self.rendered().map_or("", |prompt| &prompt.prefill);
+        let prefill = self.prefill().unwrap_or_default();
         parse_episode(template, &[prefill, format.strip_end(response)].concat())
     }
 
@@ -285,8 +313,8 @@ impl RowPrompt {
     /// Returns the text between the assistant's header and the end token, and the guesses for its conversation.
     fn turn_of_policy(&self, policy: &Policy, response: &str) -> (String, Guesses) {
         let content = self.options.format.strip_end(response);
-        let (prefill, guesses) = match self.rendered() {
-            Some(prompt) => (prompt.prefill.as_str(), Guesses::default()),
+        let (prefill, guesses) = match self.prefill() {
+            Some(prefill) => (prefill, Guesses::default()),
             None => policy.infer_prefill(content, content.len() < response.len()),
         };
         ([prefill, content].concat(), self.guesses | guesses)
@@ -325,12 +353,11 @@ impl RowPrompt {
     }
 
     /// Returns the input for such messages. `whole` has the response as one text, for a template that refuses its turns.
-    fn conversation_of_policy(&self, messages: Vec<Message>, mut whole: Input) -> Input {
-        let is_episode = messages.len() > self.messages.len() + 1;
-        let mut input = self.conversation(messages);
+    fn conversation_of_policy(&self, turns: &[Message], mut whole: Input) -> Input {
+        let mut input = self.with_turns(turns);
         input.add_guesses(whole.guesses_of(0));
 
-        if is_episode {
+        if turns.len() > 1 {
             // an input has at most two fallbacks, so the last one also lacks the tools
             let mut last = whole.fallback.take().unwrap_or_else(|| whole.into());
             last.add_guesses(Guess::ResponseText.into());

@@ -31,7 +31,9 @@ impl Input {
         // an episode has the same turns, wherever its prompt ends
         let is_episode = matches!(input.content, Content::Messages(_))
             && (options.format.has_turns || !options.format.is_declared());
-        if !is_certain && !is_episode {
+        if !is_certain && is_episode {
+            input.start.messages = None;
+        } else if !is_certain {
             input.add_guesses(Guess::ResponseStart.into());
         }
         Ok(input)

@@ -1,10 +1,10 @@
 //! Converts items and options of the protocol to the gateway's types, and answers to results of the protocol.
 
-use std::iter;
+use std::{iter, mem};
 
 use conversation::{
-    Guesses, Input, ItemError, ItemErrorKind, Message, MessageOptions, NameSet, Named, ReadOptions, Role,
-    TemplateVariables,
+    Guesses, Input, ItemError, ItemErrorKind, Message, MessageOptions, NameSet, Named, ReadOptions, ResponseStart,
+    Role, TemplateVariables,
 };
 use judge::{Question, Verdict};
 use prompt::Bos;
@@ -61,6 +61,12 @@ fn take_input(item: &mut v1::Item, options: ReadOptions) -> Result<Input, ItemEr
     if !item.guesses.is_empty() {
         input.guesses = parse_guesses(&item.guesses)?;
     }
+    if item.response_messages > 0 {
+        input.start.messages = Some(item.response_messages as usize);
+    }
+    if !item.prefill.is_empty() {
+        input.start.prefill = mem::take(&mut item.prefill);
+    }
 
     let invalid = || {
         let message = format!("expected at most {MAX_FALLBACKS}, each with as many conversations as the item");
@@ -74,8 +80,9 @@ fn take_input(item: &mut v1::Item, options: ReadOptions) -> Result<Input, ItemEr
         if index >= MAX_FALLBACKS || reading.conversation_count() != input.conversation_count() {
             return Err(invalid());
         }
+        let start = ResponseStart { messages: reading.start.messages.or(input.start.messages), ..input.start.clone() };
         input.fallback =
-            Some(Input { guesses: parse_guesses(&wire.guesses)?, fallback: input.fallback, ..reading }.into());
+            Some(Input { guesses: parse_guesses(&wire.guesses)?, fallback: input.fallback, start, ..reading }.into());
     }
     Ok(input.with_variables(template_variables(item)?))
 }

@@ -181,7 +181,7 @@ impl TextSizes {
         // either reading may be the one that is rendered
         let fallback = input.fallback.as_deref().map(Self::new).unwrap_or_default();
         Self {
-            prompt: fallback.prompt.max(sizes.prompt + input.variables.bytes()),
+            prompt: fallback.prompt.max(sizes.prompt + input.variables.bytes() + input.start.prefill.len()),
             all_responses: fallback.all_responses.max(sizes.all_responses),
             longest_response: fallback.longest_response.max(sizes.longest_response),
         }

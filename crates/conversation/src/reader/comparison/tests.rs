@@ -87,6 +87,7 @@ fn plain_text_responses_become_a_group_with_one_prompt() {
     let several = [question.clone(), correct.clone(), message("user", "sure?"), message("assistant", "no")];
     for rejected in [json!([question, named]), json!(several)] {
         let pair = read(json!({"chosen": [question, correct], "rejected": rejected})).unwrap();
-        assert_eq!(pair.inputs(), [Input::messages(pair.conversation(0)), Input::messages(pair.conversation(1))]);
+        let contents = Vec::from_iter(pair.inputs().into_iter().map(|input| input.content));
+        assert_eq!(contents, [0, 1].map(|index| Content::Messages(pair.conversation(index))));
     }
 }

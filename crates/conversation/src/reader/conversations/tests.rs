@@ -184,7 +184,7 @@ fn messages_that_start_with_the_assistant_continue_the_prompt() {
         (json!("a summary"), json!([user, assistant]), json!([user, assistant])),
     ] {
         let row = json!({"prompt": prompt, "messages": messages});
-        assert_eq!(parse(row.clone()).unwrap(), parse(json!({"messages": whole})).unwrap(), "{row}");
+        assert_eq!(parse(row.clone()).unwrap().content, parse(json!({"messages": whole})).unwrap().content, "{row}");
     }
 }
 
@@ -251,7 +251,7 @@ fn a_response_of_several_messages_keeps_its_place_in_the_group() {
     assert_eq!(failures.iter().map(Option::is_some).collect::<Vec<_>>(), [false, false, true, false, false]);
     assert_eq!(inputs.iter().map(Input::conversation_count).collect::<Vec<_>>(), [1, 1, 2]);
     let whole = [&[message("user", "q")][..], &with_tool].concat();
-    assert_eq!(Ok(&inputs[1]), parse(json!({"messages": whole})).as_ref());
+    assert_eq!(inputs[1].content, parse(json!({"messages": whole})).unwrap().content);
 }
 
 fn any_json() -> impl Strategy<Value = Value> {

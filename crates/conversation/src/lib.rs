@@ -14,7 +14,6 @@ mod error;
 mod error_path;
 mod guess;
 mod input;
-mod length;
 mod name_set;
 mod neutral;
 mod options;
@@ -25,19 +24,19 @@ mod reader;
 mod reasoning;
 mod rendered;
 mod role;
+mod rollout;
 mod shape;
 mod special_tokens;
 mod unread;
 mod variables;
 
 /// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
-pub const READER_VERSION: u32 = 3;
+pub const READER_VERSION: u32 = 4;
 
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
 pub use guess::{Guess, GuessLog, Guesses};
 pub use input::{Content, Input, Message, ResponseStart};
-pub use length::response_lengths;
 pub use name_set::{NameSet, Named};
 pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
 pub use policy::{
@@ -53,9 +52,10 @@ pub use reader::{
     join_columns, placeholders, replace_in_holder, row_rubric, spelling_of, split_columns, split_elements,
     standard_name,
 };
-pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS, drop_reasoning};
+pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS};
 pub use rendered::{has_several_answers, is_rendered, parse_rendered, template_marker};
 pub use role::Role;
+pub use rollout::{Rollout, drop_reasoning};
 pub use shape::NOT_UTF8;
 pub use special_tokens::has_end_token;
 pub use unread::{TextKind, Unread};

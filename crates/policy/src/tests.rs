@@ -1,6 +1,6 @@
 //! Learns templates that are written for these tests, each with traits of published ones. `make test-policies` has those.
 
-use conversation::{Guess, Input, ItemError, Message, response_lengths};
+use conversation::{Guess, Input, ItemError, Message};
 use serde_json::{Value, json};
 
 use super::*;
@@ -228,7 +228,7 @@ fn padding_around_reasoning_counts_in_the_length() {
     for (line_breaks, length) in [(2, 2), (208, 202)] {
         let response = format!("a</think>{}8", "\n".repeat(line_breaks));
         let input = read(policy, format!("{HEAD}S{ASKED}"), &response).unwrap();
-        assert_eq!(response_lengths(&input, policy), Some(vec![length]));
+        assert_eq!(input.rollout(0, policy).unwrap().length(), length);
     }
 }
 

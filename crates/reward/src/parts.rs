@@ -69,6 +69,11 @@ pub struct LengthPenalty {
 // === impl Combination ===
 
 impl Combination {
+    /// True if a part counts the characters of the response.
+    pub fn has_length(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part.source, ScoreSource::Length(_)))
+    }
+
     /// Returns the reward for a score of each part. It is computed in f64, and rounded once.
     pub fn reward(&self, scores: &[f32]) -> f32 {
         let values = self.parts.iter().zip(scores).map(|(part, score)| part.value(*score));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use conversation::{Content, Input, ItemError, ItemErrorKind, Message, ModelNeeds, ReadOptions, Role, RubricLines};
 use judge::Judge;
 use prompt::Encoder;
-use reward::{Combination, ScoreSource};
+use reward::Combination;
 
 /// The properties of a model that decide how rows are read for it.
 #[derive(Clone, Copy)]
@@ -62,7 +62,7 @@ impl RowRules {
     pub fn of_parts(combination: &Combination, models: &[ReadingModel<'_>]) -> Self {
         let text_refusal = if !models.windows(2).all(|pair| pair[0].tokenizes_like(pair[1])) {
             Some("the tokenizers or the templates of the reward's parts differ")
-        } else if combination.parts.iter().any(|part| matches!(part.source, ScoreSource::Length(_))) {
+        } else if combination.has_length() {
             Some("a part of the reward counts the characters of the response")
         } else {
             None

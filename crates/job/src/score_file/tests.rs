@@ -61,7 +61,7 @@ fn the_header_is_stored_until_the_file_is_complete() {
     let mut file = open(&folder);
 
     file.begin(Some(&header()), &[]).unwrap();
-    assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER.replace('}', r#","reader":3}"#));
+    assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER.replace('}', r#","reader":4}"#));
 
     file.finish(&JoinedInput::default()).unwrap();
     assert!(!sidecar.exists());

@@ -3,36 +3,50 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-use conversation::{Content, Input, Message, Role, parse_rendered};
-use serde_json::Value;
+use conversation::{Content, Input, Message, PolicyFormat, parse_rendered};
 
 use super::statistics::{Outline, PromptSplit};
 
-/// The fields of a message that a policy writes besides its content.
-const OTHER_RESPONSE_FIELDS: [&str; 2] = ["reasoning_content", "tool_calls"];
-
 /// Returns the outline of each conversation of an input.
-pub(crate) fn outlines(input: &Input) -> Vec<Outline> {
-    let outlines = outline_content(&input.content);
+pub(crate) fn outlines(input: &Input, format: PolicyFormat) -> Vec<Outline> {
+    let outlines = outline_content(input.without_guessed_turns(), format);
     let Some(variables) = input.variables() else { return outlines };
 
     let variables_hash = hash(&variables.to_fields());
     outlines.into_iter().map(|outline| mix_into_prompt(outline, variables_hash)).collect()
 }
 
-fn outline_content(content: &Content) -> Vec<Outline> {
-    match content {
-        Content::Group { prompt, responses } => {
-            let prompt_hash = hash_prompt(prompt);
-            responses.iter().map(|response| outline_response(prompt_hash, response)).collect()
-        }
-        Content::Messages(messages) => outline_messages(messages).into_iter().collect(),
+fn outline_content(input: &Input, format: PolicyFormat) -> Vec<Outline> {
+    match &input.content {
+        Content::Group { prompt, responses } => outline_rollouts(input, format, prompt, responses),
+        Content::Messages(messages) => match messages.split_last() {
+            // a plain answer has the hash that it has in a group
+            Some((last, earlier)) if last.fields().len() == 2 => {
+                outline_rollouts(input, format, earlier, &[last.text()])
+            }
+            _ => outline_rollouts(input, format, messages, &[""]),
+        },
         Content::Text(text) => {
-            let outline = parse_rendered(text).ok().and_then(|(_, messages)| outline_messages(&messages));
+            let parsed = parse_rendered(text).map(|(_, messages)| Input::messages(messages));
+            let outline = parsed.ok().and_then(|parsed| outline_content(&parsed, format).pop());
             vec![outline.unwrap_or_else(|| Outline { conversation_hash: hash(text), split: None })]
         }
         Content::TokenIds(ids) => vec![Outline { conversation_hash: hash(ids), split: None }],
     }
+}
+
+/// Outlines conversations that consist of the `shared` messages and one of the `last_texts`.
+fn outline_rollouts(input: &Input, format: PolicyFormat, shared: &[Message], last_texts: &[impl Hash]) -> Vec<Outline> {
+    let mut rollouts = (0..last_texts.len()).map_while(|index| input.rollout(index, format)).peekable();
+    let Some(first) = rollouts.peek() else { return Vec::new() };
+    let prompt_hash = hash_messages(first.prompt);
+    let turns_hash = hash_messages(&shared[first.prompt.len()..]);
+
+    let outlines = rollouts.zip(last_texts).map(|(rollout, text)| Outline {
+        conversation_hash: hash(&(prompt_hash, turns_hash, text)),
+        split: Some(PromptSplit { prompt_hash, response_characters: rollout.length() }),
+    });
+    outlines.collect()
 }
 
 /// Makes a hash part of the prompt, so that the same messages with other tools are another prompt.
@@ -43,29 +57,8 @@ fn mix_into_prompt(outline: Outline, part: u64) -> Outline {
     }
 }
 
-/// Returns None unless the last message is the assistant's.
-fn outline_messages(messages: &[Message]) -> Option<Outline> {
-    let (last, prompt) = messages.split_last().filter(|(last, _)| last.role() == Role::Assistant)?;
-
-    let mut response = last.text().to_owned();
-    for value in OTHER_RESPONSE_FIELDS.iter().filter_map(|name| last.fields().get(*name)) {
-        match value {
-            Value::String(text) => response.push_str(text),
-            other => response.push_str(&other.to_string()),
-        }
-    }
-    Some(outline_response(hash_prompt(prompt), &response))
-}
-
-fn outline_response(prompt_hash: u64, response: &str) -> Outline {
-    Outline {
-        conversation_hash: hash(&(prompt_hash, response)),
-        split: Some(PromptSplit { prompt_hash, response_characters: response.chars().count() }),
-    }
-}
-
-fn hash_prompt(prompt: &[Message]) -> u64 {
-    hash(&prompt.iter().map(Message::fields).collect::<Vec<_>>())
+fn hash_messages(messages: &[Message]) -> u64 {
+    hash(&messages.iter().map(Message::fields).collect::<Vec<_>>())
 }
 
 fn hash(value: &impl Hash) -> u64 {

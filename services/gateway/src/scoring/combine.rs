@@ -3,7 +3,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use conversation::{ItemError, ItemErrorKind, response_lengths};
+use conversation::{Guess, Guesses, ItemError, ItemErrorKind};
 use dispatch::{ComputedScore, Version};
 use proto::v1::{self, ProblemCode};
 use protocol::{Outputs, Stamp};
@@ -41,21 +41,20 @@ pub(super) fn combine(
 ) -> RawAnswers {
     let weights: Option<Vec<_>> = parts.iter_mut().map(|part| part.weights.take()?.pop()).collect();
     let version = options.reward.version_with(weights.as_deref().unwrap_or_default());
-    let format = options.messages().reading().format;
+    let outlines = parts.first_mut().map(|part| mem::take(&mut part.outlines)).unwrap_or_default();
 
     let mut combined = Vec::with_capacity(inputs.len());
     for (index, input) in inputs.iter().enumerate() {
-        let lengths = input.content.as_ref().ok().and_then(|content| response_lengths(content, format));
         let combine_one = |conversation: usize| {
             let answers = parts.iter().map(|part| &part.answers[index][conversation]).collect();
-            let characters = lengths.as_ref().and_then(|lengths| lengths.get(conversation).copied());
+            let characters =
+                outlines[index].get(conversation).and_then(|outline| Some(outline.split?.response_characters));
             ScoredParts { options, input, conversation, characters, answers }.to_answer(combination, &version)
         };
         combined.push((0..input.conversations).map(combine_one).collect());
     }
 
     let times = parts.iter().map(|part| part.times).max_by_key(|times| times.total).unwrap_or_default();
-    let outlines = parts.first_mut().map(|part| mem::take(&mut part.outlines)).unwrap_or_default();
     RawAnswers { answers: combined, outlines, weights, times }
 }
 
@@ -102,7 +101,7 @@ impl ScoredParts<'_> {
             tokens: self.sum(|answer| answer.tokens),
             truncated_from: if is_truncated { self.sum(|answer| answer.truncated_from.max(answer.tokens)) } else { 0 },
             unread: self.answers.iter().map(|answer| answer.unread).collect(),
-            guesses: self.answers.iter().map(|answer| answer.guesses).collect(),
+            guesses: self.guesses(combination),
             is_fault_of_response,
             cached: self.answers.iter().all(|answer| answer.cached),
             verdicts: self.answers.iter().flat_map(|answer| answer.verdicts.clone()).collect(),
@@ -111,6 +110,15 @@ impl ScoredParts<'_> {
             substitute: None,
             part_scores: part_scores.into(),
         }
+    }
+
+    fn guesses(&self, combination: &Combination) -> Guesses {
+        let mut guesses: Guesses = self.answers.iter().map(|answer| answer.guesses).collect();
+        // only a length depends on the place at which the prompt ends
+        if combination.has_length() && self.input.content.as_ref().is_ok_and(|input| input.has_guessed_start()) {
+            guesses.insert(Guess::ResponseStart);
+        }
+        guesses
     }
 
     /// Returns the score of the model with this index.
@@ -130,9 +138,11 @@ impl ScoredParts<'_> {
         let uncovered = |problem| PartFailure { problem, is_covered: false };
         let mut model_scores = (0..self.answers.len()).map(|index| self.model_score(index));
         combination.parts.iter().map(move |part| match &part.source {
-            ScoreSource::Length(penalty) => {
-                self.characters.map(|count| penalty.score(count)).ok_or_else(|| uncovered(Problem::internal()))
-            }
+            ScoreSource::Length(penalty) => match self.characters {
+                Some(count) => Ok(penalty.score(count)),
+                // the first model has refused the input, and knows why
+                None => self.model_score(0).and(Err(uncovered(Problem::internal()))),
+            },
             ScoreSource::Column(column) => {
                 self.input.number(column, self.conversation).require(column).map_err(invalid_row).map_err(uncovered)
             }

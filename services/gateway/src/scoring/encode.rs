@@ -87,7 +87,9 @@ impl Conversion for InputEncoder {
 
         match &input.content {
             // a state has no reward, so it stays out of the statistics
-            Ok(content) if !input.is_state => Ok((encoded, outlines(content))),
+            Ok(content) if !input.is_state => {
+                Ok((encoded, outlines(content, context.encoding.messages.reading().format)))
+            }
             _ => Ok((encoded, Vec::new())),
         }
     }

@@ -11,13 +11,12 @@ use proto::v1::{ProblemCode as Code, Status};
 use protocol::ReadoutKind;
 use reward::MissingReward;
 
-use super::answer::Answer;
+use super::answer::{Answer, RawAnswers};
 use super::input::ScoreInput;
 use super::model_options::ModelOptions;
 use super::options::CallOptions;
 use super::size::ResultMeter;
 use crate::problem::Problem;
-use crate::runs::outlines;
 use crate::tokenizers::IsWanted;
 
 /// Maximum size of the end of a response that an error quotes.
@@ -86,13 +85,14 @@ fn is_invalid(answer: &Answer) -> bool {
 }
 
 /// Sets the substitutes in the answers to a call, and returns their number.
-pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], answers: &mut [Vec<Answer>]) -> u64 {
+pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut RawAnswers) -> u64 {
+    let RawAnswers { answers, outlines, .. } = raw;
     let has_failure = answers.iter().flatten().any(|answer| answer.result.is_err());
     if options.missing == MissingReward::Raise || !has_failure {
         return 0;
     }
 
-    let prompts: Vec<_> = inputs.iter().map(prompt_hash).collect();
+    let prompts: Vec<_> = outlines.iter().map(|outlines| Some(outlines.first()?.split?.prompt_hash)).collect();
     let mut lowest_by_prompt = HashMap::new();
     for (prompt, answers) in iter::zip(&prompts, &*answers) {
         for score in answers.iter().filter_map(|answer| answer.result.as_ref().ok()) {
@@ -100,7 +100,6 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], answers: 
             *lowest = score.outputs.score.min(*lowest);
         }
     }
-    // episodes of several turns have no common prompt
     let lowest_of_call = lowest_by_prompt.values().copied().reduce(f32::min);
 
     let mut count = 0;
@@ -183,10 +182,6 @@ pub(super) fn is_covered_for_model(options: &ModelOptions, input: &ScoreInput, a
     wants_reward
         && (answer.is_fault_of_response
             || matches!(problem.code, Code::LowMass | Code::NoVerdict | Code::TooLong | Code::SpecialToken))
-}
-
-fn prompt_hash(input: &ScoreInput) -> Option<u64> {
-    Some(outlines(input.content.as_ref().ok()?).first()?.split?.prompt_hash)
 }
 
 fn quote_response(input: &Input, index: usize) -> String {

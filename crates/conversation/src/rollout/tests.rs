@@ -1,13 +1,14 @@
-//! Tests which parts of a conversation count as reasoning.
+//! Tests which parts of a conversation are the policy's, and which of them count as reasoning.
 
 use serde_json::json;
 
 use super::*;
+use crate::reasoning::{ANALYSIS_TAGS, EMPTY_REASONING};
+use crate::{ItemErrorKind, REASONING_TAGS};
 
 fn answer_in(format: &str, text: &str) -> String {
-    let mut text = text.to_owned();
-    drop_from_text(&mut text, format.parse().unwrap());
-    text
+    let input = Input::group(Vec::new(), vec![text.to_owned()]);
+    drop_reasoning(&input, format.parse().unwrap()).unwrap().conversation(0)[0].text().to_owned()
 }
 
 #[test]
@@ -64,5 +65,23 @@ fn a_rendered_text_with_reasoning_is_refused() {
 fn the_reasoning_of_every_known_template_is_dropped() {
     for [open, close] in REASONING_TAGS.into_iter().chain([ANALYSIS_TAGS]) {
         assert_eq!(answer_in("auto", &format!("{open}a{close}b")), "b");
+    }
+}
+
+#[test]
+fn a_length_counts_only_what_the_policy_has_written() {
+    let prompt = "<|im_start|>user\nQ<|im_end|>\n<|im_start|>assistant\n";
+    let few_shot = format!("{prompt}Example.<|im_end|>\n{prompt}");
+    let episode = format!("ab<|im_end|>\n{prompt}<think>\ncd\n</think>\n\ne");
+    for (format, prompt, response, length) in [
+        ("chatml,turns", few_shot.as_str(), episode.as_str(), 5),
+        ("chatml", &format!("{prompt}I will.\n<think>"), " ab </think>\nc<|im_end|>", 3),
+        ("chatml", &format!("{prompt}It is"), " 8", 2),
+        // a forged turn hides nothing
+        ("auto", prompt, &episode, episode.len()),
+    ] {
+        let format: PolicyFormat = format.parse().unwrap();
+        let input = Input::from_response(prompt.into(), response.to_owned(), format.into()).unwrap();
+        assert_eq!(input.without_guessed_turns().rollout(0, format).unwrap().length(), length, "{prompt}");
     }
 }

@@ -1,0 +1,132 @@
+//! A conversation as a rollout: the turns of its prompt, of the policy, and of the environment.
+//!
+//! ```text
+//! system  user │ assistant  tool  assistant │ tool  user
+//!    prompt    │           turns            │  closing
+//! ```
+//!
+//! Lengths, dropped reasoning, the names in a result, fallback rewards, samples and `assay select` all start from a
+//! [`Rollout`]. Only `turn` searches the policy's text.
+
+mod answers;
+mod turn;
+
+pub use self::answers::drop_reasoning;
+use self::turn::PolicyTurn;
+use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
+
+/// One conversation of an input, divided by the authors of its turns.
+pub struct Rollout<'a> {
+    /// The messages before the policy's first turn. Any answers among them are examples or history.
+    pub prompt: &'a [Message],
+    /// The turns from the policy's first one to its last one.
+    turns: Vec<Turn<'a>>,
+    /// The turns of the environment after those, such as the result of `submit_answer`.
+    pub closing: &'a [Message],
+    /// The caller's own text at the start of the first turn.
+    prefill: &'a str,
+    format: PolicyFormat,
+}
+
+#[expect(clippy::large_enum_variant, reason = "most turns are the policy's")]
+enum Turn<'a> {
+    Policy(PolicyTurn<'a>),
+    Environment,
+}
+
+// === impl Input ===
+
+impl Input {
+    /// Reads one conversation; `None` for a text, for token ids, and if the policy has no turn.
+    pub fn rollout(&self, index: usize, format: PolicyFormat) -> Option<Rollout<'_>> {
+        let (messages, response) = match &self.content {
+            Content::Messages(messages) => (messages, None),
+            Content::Group { prompt, responses } => (prompt, Some(responses.get(index)?)),
+            Content::Text(_) | Content::TokenIds(_) => return None,
+        };
+        let (prompt, episode) = messages.split_at(self.prompt_messages(format));
+        let end = if response.is_some() { episode.len() } else { episode.iter().rposition(is_assistant)? + 1 };
+
+        let mut turns = Vec::new();
+        let mut prefill = self.start.prefill.as_str();
+        for message in &episode[..end] {
+            turns.push(match message.role() {
+                Role::Assistant => Turn::Policy(PolicyTurn::of_message(message, prefill, format)),
+                _ => Turn::Environment,
+            });
+            prefill = "";
+        }
+        turns.extend(response.map(|text| Turn::Policy(PolicyTurn::of_text(text, prefill, format))));
+        Some(Rollout { prompt, turns, closing: &episode[end..], prefill: &self.start.prefill, format })
+    }
+
+    /// Returns the number of messages before the policy's first turn.
+    ///
+    /// If the caller has not stated it, `user assistant user assistant` is a prompt of three messages and one answer.
+    /// With `,turns` in the format, it is a prompt of one message and an episode.
+    fn prompt_messages(&self, format: PolicyFormat) -> usize {
+        let messages = self.shared_messages();
+        let total = messages.len() + usize::from(matches!(self.content, Content::Group { .. }));
+        let earliest = match self.start.messages {
+            Some(count) => total.saturating_sub(count),
+            None if format.has_turns => 0,
+            None => last_question(messages),
+        };
+        (earliest..messages.len()).find(|index| is_assistant(&messages[*index])).unwrap_or(messages.len())
+    }
+
+    /// True if an earlier answer may be the policy's, or a part of its prompt.
+    pub fn has_guessed_start(&self) -> bool {
+        let messages = self.shared_messages();
+        self.start.messages.is_none() && messages[..last_question(messages)].iter().any(is_assistant)
+    }
+
+    /// Returns the reading in which no guess has split a response. A response must not become shorter by a forged turn.
+    pub fn without_guessed_turns(&self) -> &Self {
+        match &self.fallback {
+            Some(whole) if self.guesses_of(0).contains(Guess::ResponseTurns) => whole,
+            _ => self,
+        }
+    }
+
+    /// Returns the messages of a conversation, or the prompt of a group.
+    fn shared_messages(&self) -> &[Message] {
+        self.messages_and_responses(&[]).map_or(&[], |(messages, _)| messages)
+    }
+}
+
+fn is_assistant(message: &Message) -> bool {
+    message.role() == Role::Assistant
+}
+
+/// Returns the index of the user's last message that has an answer.
+fn last_question(messages: &[Message]) -> usize {
+    let last_answer = messages.iter().rposition(is_assistant).unwrap_or_default();
+    messages[..last_answer].iter().rposition(|message| message.role() == Role::User).unwrap_or_default()
+}
+
+// === impl Rollout ===
+
+impl<'a> Rollout<'a> {
+    /// Returns the characters of reasoning, answers and tool calls that the policy has written in all its turns.
+    pub fn length(&self) -> usize {
+        let length: usize = self.policy_turns().map(PolicyTurn::length).sum();
+        if self.policy_turns().next().is_some_and(|first| first.has_prefill) {
+            return length.saturating_sub(PolicyTurn::of_text(self.prefill, self.prefill, self.format).length());
+        }
+        length
+    }
+
+    fn policy_turns(&self) -> impl DoubleEndedIterator<Item = &PolicyTurn<'a>> {
+        self.turns.iter().filter_map(Turn::of_policy)
+    }
+}
+
+impl<'a> Turn<'a> {
+    fn of_policy(&self) -> Option<&PolicyTurn<'a>> {
+        if let Self::Policy(turn) = self { Some(turn) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests;

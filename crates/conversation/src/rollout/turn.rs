@@ -1,0 +1,166 @@
+//! Divides one turn of the policy into its reasoning, its answer and its tool calls.
+
+use serde_json::Value;
+
+use crate::policy_format::PolicyTemplate;
+use crate::reader::names::TOOL_CALLS;
+use crate::reasoning::{
+    ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS, find_tags,
+};
+use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
+
+/// The spaces and line breaks around reasoning that are a template's layout.
+const MAX_LAYOUT_SPACES: usize = 8;
+
+/// One message of the assistant.
+pub(super) struct PolicyTurn<'a> {
+    /// The whole content.
+    text: &'a str,
+    /// True if it starts with a text of the caller.
+    pub(super) has_prefill: bool,
+    /// The part of that text before a block of reasoning.
+    pub(super) lead: &'a str,
+    /// The reasoning at the start of the content.
+    pub(super) block: Option<Block<'a>>,
+    /// The reasoning in a field of the message.
+    reasoning_field: Option<&'a Value>,
+    /// The content after the block.
+    pub(super) answer: &'a str,
+    calls: &'a [Value],
+    format: PolicyFormat,
+}
+
+/// Reasoning in the content of a message.
+#[derive(Clone, Copy)]
+pub(super) struct Block<'a> {
+    text: &'a str,
+    pub(super) bounds: Bounds,
+}
+
+/// The tags that a block has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Bounds {
+    /// `<think>Hm.</think>4`
+    Both,
+    /// `<think>Hm, so`: the turn was cut off, or has ended while it reasoned.
+    Unclosed,
+    /// `Hm.</think>4`: a guess that the prompt has opened the block.
+    Unopened,
+}
+
+impl<'a> PolicyTurn<'a> {
+    pub(super) fn of_message(message: &'a Message, prefill: &str, format: PolicyFormat) -> Self {
+        let fields = message.fields();
+        let names = REASONING_FIELDS.iter().chain(&OTHER_REASONING_FIELDS);
+        let turn = Self {
+            reasoning_field: names.filter_map(|name| fields.get(*name)).find(|value| *value != ""),
+            calls: fields.get(TOOL_CALLS).and_then(Value::as_array).map_or(&[], Vec::as_slice),
+            ..Self::of_text(message.text(), prefill, format)
+        };
+
+        if fields.get("channel").is_some_and(|channel| channel == ANALYSIS_CHANNEL) {
+            return Self { block: Some(Block { text: turn.text, bounds: Bounds::Both }), lead: "", answer: "", ..turn };
+        }
+        turn
+    }
+
+    /// Reads a content. Only a block at its start is reasoning, so that later tags hide nothing of the answer.
+    ///
+    /// The caller's `prefill` may precede the block, as in `Let me solve this.\n<think>`.
+    pub(super) fn of_text(text: &'a str, prefill: &str, format: PolicyFormat) -> Self {
+        let has_prefill = !prefill.is_empty() && text.starts_with(prefill);
+        let mut lead_bytes = 0;
+        if has_prefill {
+            lead_bytes = find_tags(prefill, tags_of(format)).next().map_or(prefill.len(), |tag| tag.position);
+        }
+
+        let whole =
+            Self { text, has_prefill, lead: "", block: None, reasoning_field: None, answer: text, calls: &[], format };
+        for (lead, rest) in [text.split_at(lead_bytes), ("", text)] {
+            if let Some((block, answer)) = leading_block(rest, format) {
+                return Self { lead, block: Some(block), answer, ..whole };
+            }
+        }
+        match unopened_block(text, format) {
+            Some((block, answer)) => Self { block: Some(block), answer, ..whole },
+            None => whole,
+        }
+    }
+
+    /// Returns its characters. Tags and layout do not count, because a message with fields lacks them. Padding does.
+    pub(super) fn length(&self) -> usize {
+        let calls = self.calls.iter().map(|call| call.get("function").unwrap_or(call));
+        let of_calls: usize = calls.map(|call| value_length(&call["name"]) + value_length(&call["arguments"])).sum();
+        if self.block.is_none() && self.reasoning_field.is_none() {
+            return self.text.chars().count() + of_calls;
+        }
+
+        let (field, of_json) = match self.reasoning_field {
+            Some(Value::String(text)) => (text.as_str(), 0),
+            other => ("", other.map_or(0, value_length)),
+        };
+        let block = self.block.map_or("", |block| block.text);
+        let parts = [self.lead, block.trim_ascii(), field.trim_ascii(), self.answer.trim_ascii_start()];
+        let layout = count_spaces(self.text) + count_spaces(field) - parts.map(count_spaces).iter().sum::<usize>();
+        let of_parts: usize = parts.iter().map(|part| part.chars().count()).sum();
+        of_parts + layout.saturating_sub(MAX_LAYOUT_SPACES) + of_json + of_calls
+    }
+
+    /// True if the answer has further tags of reasoning, as in `<think>a</think>b<think>c</think>d`.
+    pub(super) fn has_later_tags(&self) -> bool {
+        find_tags(self.answer, tags_of(self.format)).next().is_some()
+    }
+
+    /// True if it starts with reasoning of gpt-oss or Gemma that is no block: `analysisHm.assistantfinal4`.
+    pub(super) fn starts_with_channel(&self) -> bool {
+        let after_name = self.text.strip_prefix(ANALYSIS_CHANNEL);
+        let has_name = after_name.is_some_and(|rest| rest.starts_with(char::is_alphanumeric));
+        let starts = [ANALYSIS_TAGS[0], GEMMA_TAGS[0], "thought\n"];
+        self.block.is_none() && (has_name || starts.iter().any(|start| self.text.starts_with(start)))
+    }
+}
+
+/// Returns the tags that count beside those of a named policy. Any policy can be asked for `<think>`.
+fn tags_of(format: PolicyFormat) -> &'static [[&'static str; 2]] {
+    match format.template {
+        None | Some(PolicyTemplate::Literal) => &ALL_REASONING_TAGS,
+        Some(PolicyTemplate::Mistral) => &[THINK_TAGS, MISTRAL_TAGS],
+        Some(_) => &[THINK_TAGS],
+    }
+}
+
+/// Returns the block that a text opens at its start, and the text after it.
+fn leading_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> {
+    if let Some(policy) = format.policy()
+        && let (Some(reasoning), answer) = policy.response.split(text)
+    {
+        let bounds = if answer.is_empty() && policy.response.is_open(text) { Bounds::Unclosed } else { Bounds::Both };
+        return Some((Block { text: reasoning, bounds }, answer));
+    }
+
+    let start = text.trim_start();
+    let (rest, close) = tags_of(format).iter().find_map(|[open, close]| Some((start.strip_prefix(open)?, close)))?;
+    Some(match rest.split_once(close) {
+        Some((reasoning, answer)) => (Block { text: reasoning, bounds: Bounds::Both }, answer),
+        None => (Block { text: rest, bounds: Bounds::Unclosed }, ""),
+    })
+}
+
+/// Returns the text before the first tag and after it, if that tag closes a block.
+fn unopened_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> {
+    let tags = if format.is_declared() { &[THINK_TAGS] } else { tags_of(format) };
+    let close = find_tags(text, tags).next().filter(|tag| !tag.opens)?;
+    Some((Block { text: &text[..close.position], bounds: Bounds::Unopened }, close.after))
+}
+
+fn count_spaces(text: &str) -> usize {
+    text.bytes().filter(u8::is_ascii_whitespace).count()
+}
+
+fn value_length(value: &Value) -> usize {
+    match value {
+        Value::Null => 0,
+        Value::String(text) => text.chars().count(),
+        other => other.to_string().chars().count(),
+    }
+}

@@ -150,12 +150,11 @@ def test_missing_covers_broken_tool_calls(client: Client, prompt: Any, missing: 
     broken = [
         [tool_call({"a": math.inf})],
         [tool_call({"a": json.loads("[" * 200 + "]" * 200)})],
-        [tool_call({}), {"role": "tool", "content": "\ud83d"}],
     ]
     scores = [client.score(messages=[USER, *completion]).score for completion in readable]
     substitute = {"none": None, "lowest": min(scores)}.get(missing, missing)
     with RewardFunction(client.url, missing=missing) as function:
-        assert function([prompt] * 6, readable + broken) == scores + [substitute] * len(broken)
+        assert function([prompt] * 5, readable + broken) == scores + [substitute] * len(broken)
 
 
 @pytest.mark.usefixtures("command")

@@ -229,7 +229,7 @@ impl MessageOptions {
         // A wrong policy leaves an end token, and so can any response. A refusal would either give all finished answers
         // the substitute, or let one response end a run. The token hides no text.
         let is_learned = matches!(self.reading().format.template, Some(PolicyTemplate::Learned(_)));
-        let refused = if is_learned { unread - TextKind::EndToken.into() } else { unread };
+        let refused = if is_learned { unread - TextKind::EndToken.into() } else { unread } - Unread::never_refused();
         if !refused.is_empty() && self.unread == Some(UnreadAction::Refuse) {
             return Err(ItemErrorKind::Unread(refused).into());
         }

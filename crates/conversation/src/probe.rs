@@ -105,6 +105,7 @@ impl Probe {
             self.mark_other_fields(&mut fields, message);
             let has_calls = self.mark_calls(&mut fields);
             let part = match message.role() {
+                _ if index > response => TextKind::ClosingTurns,
                 Role::System | Role::Developer => TextKind::System,
                 Role::Tool => TextKind::ToolResults,
                 Role::Assistant if has_calls => TextKind::TextBesideToolCalls,

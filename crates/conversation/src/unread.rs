@@ -41,6 +41,8 @@ pub enum TextKind {
     TokenTypes,
     /// An end token in a message or a document. The model gets it as a part of that text, and not as its end.
     EndToken,
+    /// The turns of the environment after the policy's last one.
+    ClosingTurns,
 }
 
 /// The parts of which some text does not reach the model. Truncation is reported apart from them.
@@ -67,6 +69,7 @@ impl Named for TextKind {
         (Self::OtherFields, "other_fields"),
         (Self::TokenTypes, "token_types"),
         (Self::EndToken, "end_token"),
+        (Self::ClosingTurns, "closing_turns"),
     ];
 }
 
@@ -90,6 +93,7 @@ impl TextKind {
                 "decode with skip_special_tokens=True, or give the response as a text beside its prompt, with the \
                  policy that writes it, or a policy_format that has this token as its end= or pad="
             }
+            Self::ClosingTurns => "an episode is scored up to the assistant's last turn",
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",
         }
     }
@@ -98,6 +102,11 @@ impl TextKind {
 // === impl Unread ===
 
 impl Unread {
+    /// Returns the names that `unread=refuse` lets pass. Ordinary rollouts have them under any template.
+    pub(crate) fn never_refused() -> Self {
+        Self::from_iter([TextKind::ClosingTurns])
+    }
+
     /// Returns a message that names the parts, with advice for the first.
     pub fn describe(self) -> String {
         let advice = self.iter().next().map_or("", TextKind::advice);
@@ -112,8 +121,12 @@ impl Unread {
         static WARNED: AtomicU32 = AtomicU32::new(0);
 
         for part in self.first_seen(&WARNED).iter() {
-            let exception = if part == TextKind::EndToken { ", unless a policy is named" } else { "" };
-            tracing::warn!("{}; --unread refuse makes this an error{exception}", Self::from(part).describe());
+            let refusal = match part {
+                _ if Self::never_refused().contains(part) => "",
+                TextKind::EndToken => "; --unread refuse makes this an error, unless a policy is named",
+                _ => "; --unread refuse makes this an error",
+            };
+            tracing::warn!("{}{refusal}", Self::from(part).describe());
         }
     }
 }

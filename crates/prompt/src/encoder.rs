@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use conversation::{
-    Content, Input, ItemError, ItemErrorKind, Message, Reasoning, Truncate, drop_reasoning, template_marker,
+    Content, Input, ItemError, ItemErrorKind, Message, Reasoning, TextKind, Truncate, drop_reasoning, template_marker,
 };
 
 pub use self::question::{QuestionEncoder, QuestionText};
@@ -319,7 +319,7 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Vec<Result<String, ItemError>> {
-        let input = match apply_reasoning_option(self.accepted_reading(input, options), options) {
+        let input = match scored_part(self.accepted_reading(input, options), options) {
             Ok(input) => input,
             Err(error) => return vec![Err(error)],
         };
@@ -346,7 +346,8 @@ impl Encoder {
     /// Like [`encode`](Self::encode), but stops once `keep_going` returns false; the remaining items are
     /// [`ItemErrorKind::Cancelled`].
     pub fn encode_while(&self, input: &Input, options: &Options, keep_going: &(dyn Fn() -> bool + Sync)) -> Batch {
-        let input = match apply_reasoning_option(self.accepted_reading(input, options), options) {
+        let reading = self.accepted_reading(input, options);
+        let input = match scored_part(reading, options) {
             Ok(input) => input,
             Err(error) => return Batch { items: vec![Err(error)], tokenized_bytes: 0, prompt_tokens: 0 },
         };
@@ -354,6 +355,10 @@ impl Encoder {
         let mut batch = self.encode_as_read(&input, &options.after_reasoning(), keep_going);
         for (index, item) in batch.items.iter_mut().enumerate() {
             let Ok(encoded) = item else { continue };
+            let rollout = reading.rollout(index, options.messages.reading().format);
+            if rollout.as_ref().is_some_and(|rollout| !rollout.closing.is_empty()) {
+                encoded.unread.insert(TextKind::ClosingTurns);
+            }
             match self.guesses(&input, index, options) {
                 Ok(guesses) => encoded.guesses = guesses,
                 Err(error) => *item = Err(locate_in_group(error, &input, index)),
@@ -462,6 +467,12 @@ impl Encoder {
         }
         Some(Batch { items, tokenized_bytes, prompt_tokens: 0 })
     }
+}
+
+/// Returns the part of an input that a reward head reads. It was trained to score at the end of an answer.
+fn scored_part<'a>(input: &'a Input, options: &Options) -> Result<Cow<'a, Input>, ItemError> {
+    let input = apply_reasoning_option(input, options)?;
+    Ok(input.without_closing_turns(options.messages.reading().format).map_or(input, Cow::Owned))
 }
 
 /// Returns the input without its reasoning, if the options say so.

@@ -298,7 +298,6 @@ fn a_substitute_covers_the_faults_of_a_response_and_not_those_of_the_setup() {
         ("unread=refuse", chat(QUESTION, "8</s>"), false),
         ("guesses=refuse&reasoning=drop&policy_format=chatml", chat(QUESTION, "12 - 4</think>8"), false),
         ("guesses=refuse", chat(QUESTION, "<start_of_turn>8"), true),
-        ("", turns(&["user", "assistant", "tool"]), true),
         ("", turns(&["user"]), false),
         ("", turns(&["system", "user", "assistant"]), false),
         ("guesses=refuse", json!({"prompt": CHATML_PROMPT, "response": "8"}), false),

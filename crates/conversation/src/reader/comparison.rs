@@ -151,6 +151,7 @@ impl Comparison {
             for mut input in parse_responses(columns.column(name), value, prompt.as_ref(), columns.options)? {
                 let mut conversation = input.conversation(0);
                 if !ends_with_assistant(&conversation)
+                    && !columns.options.format.has_turns
                     && let Some(fallback) = input.fallback.take()
                 {
                     input = *fallback;

@@ -15,8 +15,8 @@ use crate::policy_format::PolicyTemplate;
 use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episode, read_prompt, template_marker};
 use crate::special_tokens::{strip_response_end, strip_turn_end};
 use crate::{
-    Guess, Guesses, Input, ItemError, Message, Policy, PromptTools, ReadOptions, ResponseStart, Role, TOOLS,
-    TemplateVariables, VARIABLE_FIELDS,
+    Guess, Guesses, Input, ItemError, Message, Policy, PolicyFormat, PromptTools, ReadOptions, ResponseStart, Role,
+    TOOLS, TemplateVariables, VARIABLE_FIELDS,
 };
 
 /// The prompt of a row.
@@ -250,6 +250,18 @@ impl RowPrompt {
 
     /// Returns the turns of a response, if it has several and the options permit that, or if it is more than a text.
     pub(super) fn episode(&self, response: &str) -> Option<Vec<Message>> {
+        let format = self.options.format;
+        let mut turns = self.split_turns(response)?;
+
+        // A trainer appends the assistant's header to each turn of the environment, also to the last one. A turn that
+        // has neither text nor an end token was never begun.
+        if format.has_turns && turns.len() > 2 && format.strip_end(response) == response {
+            turns.pop_if(|last| last.role() == Role::Assistant && is_unwritten(last, format));
+        }
+        Some(turns)
+    }
+
+    fn split_turns(&self, response: &str) -> Option<Vec<Message>> {
         let ReadOptions { format, keeps_responses_whole, .. } = self.options;
         if let Some(policy) = format.policy() {
             return self.messages_of_policy(policy, response);
@@ -305,6 +317,11 @@ impl RowPrompt {
         }
         content
     }
+}
+
+/// True for a message that has at most the tag with which a template opens reasoning.
+fn is_unwritten(message: &Message, format: PolicyFormat) -> bool {
+    Input::messages(vec![message.clone()]).rollout(0, format).is_some_and(|rollout| rollout.length() == 0)
 }
 
 // === the responses of a learned policy ===

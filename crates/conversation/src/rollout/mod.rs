@@ -89,6 +89,16 @@ impl Input {
         }
     }
 
+    /// Returns the conversation up to the policy's last turn; `None` if no turn of the environment follows that.
+    pub fn without_closing_turns(&self, format: PolicyFormat) -> Option<Self> {
+        let Content::Messages(messages) = &self.content else { return None };
+        if is_assistant(messages.last()?) {
+            return None;
+        }
+        let end = messages.len() - self.rollout(0, format)?.closing.len();
+        Some(Self { guesses: self.guesses.clone(), ..self.with_content(Content::Messages(messages[..end].to_vec())) })
+    }
+
     /// Returns the messages of a conversation, or the prompt of a group.
     fn shared_messages(&self) -> &[Message] {
         self.messages_and_responses(&[]).map_or(&[], |(messages, _)| messages)

@@ -4,6 +4,7 @@ use conversation::{Content, Guess, Guesses, Input, ItemError, Message, REASONING
 use serde_json::Value;
 
 use super::Encoder;
+use super::render::check_last_turn;
 use crate::strict::MarkedTokens;
 use crate::{Options, Pooling};
 
@@ -22,6 +23,12 @@ impl Encoder {
         let sample = match &input.content {
             // no response of a group may decide how the others are read
             Content::Group { prompt, .. } => Content::Group { prompt: prompt.clone(), responses: vec!["a".to_owned()] },
+            // a response could hide its end in a turn that it has forged
+            Content::Messages(messages)
+                if input.guesses_of(0).contains(Guess::ResponseTurns) && check_last_turn(messages).is_err() =>
+            {
+                return false;
+            }
             other => other.clone(),
         };
         self.render(&input.with_content(sample), options).iter().all(Result::is_ok)

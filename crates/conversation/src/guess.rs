@@ -21,6 +21,12 @@ pub enum Guess {
     ControlToken,
     /// A response that looks like turns or messages is one text.
     ResponseText,
+    /// An answer keeps markup of the policy that cannot be removed safely.
+    ResponseMarkup,
+    /// A message of the prompt is itself a rendered prompt.
+    PromptMarkup,
+    /// A tool call stays text in the policy's notation.
+    CallText,
     /// Reasoning is dropped from a text with other tags than those around one leading block.
     Reasoning,
     /// A text without tags is an answer, although its prompt may have opened reasoning.
@@ -58,6 +64,9 @@ impl Named for Guess {
         (Self::ResponseText, "response_text"),
         (Self::OpenReasoning, "open_reasoning"),
         (Self::Reasoning, "reasoning"),
+        (Self::PromptMarkup, "prompt_markup"),
+        (Self::ResponseMarkup, "response_markup"),
+        (Self::CallText, "call_text"),
         (Self::RubricLines, "rubric_lines"),
         (Self::RubricWeights, "rubric_weights"),
         (Self::RubricLevels, "rubric_levels"),
@@ -99,6 +108,18 @@ impl Guess {
             Self::OpenReasoning => {
                 "the policy's template opens reasoning, so a text without the closing tag may be an answer or unfinished \
                  reasoning: send the prompt rendered, or give an answer as a message"
+            }
+            Self::PromptMarkup => {
+                "a message has a rendered prompt as its content, so the model reads it inside a second template: give \
+                 the rendered text as the prompt, or give its messages"
+            }
+            Self::ResponseMarkup => {
+                "the model reads tags or markup of the policy as a part of an answer: decode with special tokens, and \
+                 add ,turns to the policy if the responses are episodes"
+            }
+            Self::CallText => {
+                "a tool call is read as the text that the policy wrote: give messages with tool_calls if the reward \
+                 model has another notation for calls"
             }
             Self::RubricLines => {
                 "each item of a rubric is a criterion: if they are levels of one scale, give an object with text and \

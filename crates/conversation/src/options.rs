@@ -208,8 +208,10 @@ impl MessageOptions {
         if guesses.contains(Guess::OpenReasoning) && self.reasoning == Some(Reasoning::Drop) {
             return Err(ItemErrorKind::OpenReasoning.into());
         }
-        if !guesses.is_empty() && self.guesses == Some(UnreadAction::Refuse) {
-            return Err(ItemErrorKind::Guess(guesses).into());
+        // any honest response can have these, so a refusal would punish it or end a run
+        let refused = guesses - Guesses::from_iter([Guess::ResponseMarkup, Guess::CallText]);
+        if !refused.is_empty() && self.guesses == Some(UnreadAction::Refuse) {
+            return Err(ItemErrorKind::Guess(refused).into());
         }
         Ok(guesses)
     }

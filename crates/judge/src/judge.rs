@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use conversation::{Content, Guesses, Input, ItemError, ItemErrorKind, Message, ModelNeeds, Role, RubricLines};
+use conversation::{Content, Input, ItemError, ItemErrorKind, Message, ModelNeeds, Role, RolloutNotes, RubricLines};
 use prompt::{Encoder, Options};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -322,7 +322,7 @@ impl Judge {
             input: &input,
             read: &read,
             options: options.messages,
-            guesses: &|_| Ok(Guesses::default()),
+            notes: &|_| Ok(RolloutNotes::default()),
             is_sample: true,
         };
         let columns = Arc::new(ColumnValues::sample(&self.columns()));
@@ -404,9 +404,14 @@ impl Judge {
             rubric.check_weights()?;
         }
 
-        let input = match subject.input.content {
+        let with_reasoning = match subject.input.content {
             Content::Text(_) if subject.is_state => subject.input,
-            _ => &*encoder.read_messages(subject.input, options)?,
+            _ => &*encoder.read_messages(subject.input, &options.after_reasoning())?,
+        };
+        let input = if with_reasoning.has_messages() {
+            &*encoder.read_messages(with_reasoning, options)?
+        } else {
+            subject.input
         };
         let resolved = self.resolve_options(options).after_reasoning();
         let read = |input: &Input| match &input.content {
@@ -415,13 +420,17 @@ impl Judge {
         };
         let of_rubric = subject.rubric.or(self.rubric.as_ref()).map(Rubric::guesses).unwrap_or_default();
         options.messages.check_guesses(of_rubric).map_err(|error| error.kind.at(ROW_FIELD))?;
-        let guesses = |response| {
-            if subject.is_state { Ok(of_rubric) } else { Ok(encoder.guesses(input, response, &resolved)? | of_rubric) }
+        let notes = |response| {
+            let mut notes = RolloutNotes::default();
+            if !subject.is_state {
+                let rollout = with_reasoning.rollout(response, options.messages.reading().format);
+                notes = encoder.notes(input, response, rollout.as_ref(), &self.resolve_options(options))?;
+            }
+            Ok(RolloutNotes { guesses: notes.guesses | of_rubric, ..notes })
         };
 
         let judged = read(input)?;
-        let check =
-            QuestionCheck { input, read: &read, options: resolved.messages, guesses: &guesses, is_sample: false };
+        let check = QuestionCheck { input, read: &read, options: resolved.messages, notes: &notes, is_sample: false };
         inquiries.iter().try_for_each(|inquiry| check_variables(&judged, inquiry.wording))?;
 
         let layout = Layout::new(&inquiries, judged.responses.len(), self.pairing);

@@ -156,7 +156,7 @@ impl<'a> QuestionWriter<'a> {
         let mut len = excerpt.len();
         let mut truncated_from = None;
         let mut unread = RoundUnread::new();
-        let guesses: Vec<_> = responses.iter().copied().map(self.check.guesses).collect::<Result<_, _>>()?;
+        let notes: Vec<_> = responses.iter().copied().map(self.check.notes).collect::<Result<_, _>>()?;
 
         let mut questions = Vec::with_capacity(slots.len());
         while let Some(slot) = slots.get(questions.len()) {
@@ -166,7 +166,7 @@ impl<'a> QuestionWriter<'a> {
                     let mut question = self.add_labels(slot.inquiry, draft);
                     if let Ok(Question { text, encoded, .. }) = &mut question {
                         encoded.unread = self.find_unread(*slot, responses, text, &mut unread)?;
-                        encoded.guesses = guesses[usize::from(slot.is_swapped)];
+                        encoded.add_notes(notes[usize::from(slot.is_swapped)]);
                     }
                     questions.push(question.map(|question| store.store(slot.response, question)));
                     store.check_limit()?;

@@ -1,7 +1,7 @@
 //! Checks that the texts of an item reach the model, through the judge's wording and the model's chat template.
 
 use conversation::{
-    Content, Guesses, Input, ItemError, MessageOptions, Named, Omissions, Probe, TextKind, Unread, shows_verbatim,
+    Content, Input, ItemError, MessageOptions, Named, Omissions, Probe, RolloutNotes, TextKind, Unread, shows_verbatim,
 };
 use prompt::QuestionEncoder;
 
@@ -17,8 +17,8 @@ pub(crate) struct QuestionCheck<'a> {
     /// Turns such an input into the judged text.
     pub(crate) read: &'a dyn Fn(&Input) -> Result<Judged, ItemError>,
     pub(crate) options: MessageOptions,
-    /// Returns the guesses behind a response, or refuses them.
-    pub(crate) guesses: &'a dyn Fn(usize) -> Result<Guesses, ItemError>,
+    /// Returns the names for a response, or refuses its guesses.
+    pub(crate) notes: &'a dyn Fn(usize) -> Result<RolloutNotes, ItemError>,
     /// True for the sample with which a judge is opened. It is always probed, since a search may succeed by chance.
     pub(crate) is_sample: bool,
 }

@@ -59,7 +59,9 @@ fn learn_with(prober: &Prober<'_>, stop_ids: &[u32], modifiers: &str) -> Result<
     let rollouts = writer.samples()?;
     let checked = [rollouts.clone(), writer.dialogues()].concat();
 
-    let format = PolicyFormat::of_policy(Policy { prompt, response, rollouts }, modifiers).map_err(Error::Modifiers)?;
+    let call_start = response::call_start(prober);
+    let format = PolicyFormat::of_policy(Policy { prompt, response, call_start, rollouts }, modifiers)
+        .map_err(Error::Modifiers)?;
     for rollout in &checked {
         check::check_messages(rollout, format)?;
     }

@@ -1,6 +1,6 @@
 //! The results of encoding an input.
 
-use conversation::{Guesses, ItemError, Unread};
+use conversation::{Guesses, ItemError, RolloutNotes, Unread};
 
 /// The token ids of one conversation, and the changes that were made to them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,6 +47,16 @@ pub struct Batch {
     /// Number of tokens at the start of the first conversation that come from its prompt, after the BOS rule; 0 if
     /// unknown.
     pub prompt_tokens: usize,
+}
+
+// === impl Encoded ===
+
+impl Encoded {
+    /// Adds the names that follow from its rollout.
+    pub fn add_notes(&mut self, notes: RolloutNotes) {
+        self.unread = self.unread | notes.unread;
+        self.guesses = self.guesses | notes.guesses;
+    }
 }
 
 // === impl Bos ===

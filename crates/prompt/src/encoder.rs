@@ -359,8 +359,8 @@ impl Encoder {
             if rollout.as_ref().is_some_and(|rollout| !rollout.closing.is_empty()) {
                 encoded.unread.insert(TextKind::ClosingTurns);
             }
-            match self.guesses(&input, index, options) {
-                Ok(guesses) => encoded.guesses = guesses,
+            match self.notes(&input, index, rollout.as_ref(), options) {
+                Ok(notes) => encoded.add_notes(notes),
                 Err(error) => *item = Err(locate_in_group(error, &input, index)),
             }
         }

@@ -29,6 +29,9 @@ pub struct Policy {
     pub prompt: PromptForm,
     /// The text inside a turn of the assistant.
     pub response: ResponseForm,
+    /// The text with which a tool call starts. It changes no reading, so the digest leaves it out.
+    #[serde(skip)]
+    pub call_start: Option<String>,
     /// The samples with which a reward checks itself. They change no reading, so the digest leaves them out.
     #[serde(skip)]
     pub rollouts: Vec<SampleRollout>,

@@ -68,8 +68,23 @@ impl ResponseForm {
         }
     }
 
+    /// True if an answer has the delimiters of reasoning, or starts with the words of markup without its tokens.
+    ///
+    /// Decoded without special tokens, `<|channel|>final<|message|>4` is `final4`. An answer can start like that too.
+    pub(crate) fn has_markup(&self, answer: &str) -> bool {
+        let mut remains = self.answer_starts.iter().chain([&self.reasoning_open]).filter_map(|start| first_word(start));
+        answer.contains(&self.reasoning_open)
+            || answer.contains(&self.reasoning_close)
+            || remains.any(|word| answer.trim_start().starts_with(word))
+    }
+
     fn answer_start(&self, text: &str) -> &str {
         let starts = self.answer_starts.iter().filter(|start| text.starts_with(*start));
         starts.max_by_key(|start| start.len()).map_or("", String::as_str)
     }
+}
+
+/// Returns the first text of some markup that is outside of its tokens.
+fn first_word(markup: &str) -> Option<&str> {
+    markup.split(['<', '>', '[', ']']).step_by(2).map(str::trim).find(|word| !word.is_empty())
 }

@@ -9,9 +9,11 @@
 //! [`Rollout`]. Only `turn` searches the policy's text.
 
 mod answers;
+mod notes;
 mod turn;
 
 pub use self::answers::drop_reasoning;
+pub use self::notes::RolloutNotes;
 use self::turn::PolicyTurn;
 use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
 

@@ -111,6 +111,22 @@ impl<'a> PolicyTurn<'a> {
         find_tags(self.answer, tags_of(self.format)).next().is_some()
     }
 
+    /// True if the answer has a call in the notation of a named policy, such as `<tool_call>`.
+    pub(super) fn has_call_text(&self) -> bool {
+        let call_start = self.format.policy().and_then(|policy| policy.call_start.as_ref());
+        call_start.is_some_and(|start| self.answer.contains(start))
+    }
+
+    /// True if the answer has tokens of a named policy's turns or reasoning, or what a decoder has left of them.
+    pub(super) fn has_policy_markup(&self) -> bool {
+        let Some(policy) = self.format.policy() else { return false };
+        let is_unopened = self.block.is_some_and(|block| block.bounds == Bounds::Unopened);
+        is_unopened
+            || policy.prompt.has_marker(self.block.map_or("", |block| block.text))
+            || policy.prompt.has_marker(self.answer)
+            || policy.response.has_markup(self.answer)
+    }
+
     /// True if it starts with reasoning of gpt-oss or Gemma that is no block: `analysisHm.assistantfinal4`.
     pub(super) fn starts_with_channel(&self) -> bool {
         let after_name = self.text.strip_prefix(ANALYSIS_CHANNEL);

@@ -1,6 +1,6 @@
 //! Chooses the reading of an input that the template accepts, and names the guesses that only the model's tokens show.
 
-use conversation::{Content, Guess, Guesses, Input, ItemError, Message, REASONING_TAGS, Role};
+use conversation::{Content, Guess, Input, ItemError, Message, REASONING_TAGS, Role, Rollout, RolloutNotes};
 use serde_json::Value;
 
 use super::Encoder;
@@ -34,11 +34,17 @@ impl Encoder {
         self.render(&input.with_content(sample), options).iter().all(Result::is_ok)
     }
 
-    /// Returns all guesses behind one conversation of an input.
+    /// Returns the names for one conversation. `input` is what the model gets of its `rollout`.
     ///
     /// # Errors
-    /// If there are any, and the options refuse them.
-    pub fn guesses(&self, input: &Input, index: usize, options: &Options) -> Result<Guesses, ItemError> {
+    /// If there are guesses, and the options refuse them.
+    pub fn notes(
+        &self,
+        input: &Input,
+        index: usize,
+        rollout: Option<&Rollout<'_>>,
+        options: &Options,
+    ) -> Result<RolloutNotes, ItemError> {
         let is_strict = options.messages.is_strict() || self.is_always_strict;
         let has_token = |text: &str| !is_strict && self.has_control_token(text);
 
@@ -56,7 +62,13 @@ impl Encoder {
             }
             _ => {}
         }
-        options.messages.check_guesses(guesses)
+
+        let notes = match rollout {
+            Some(rollout) => rollout.notes(guesses, options.messages),
+            None => RolloutNotes { guesses, ..RolloutNotes::default() },
+        };
+        options.messages.check_guesses(notes.guesses)?;
+        Ok(notes)
     }
 
     /// True if a text has a special token of the model. One that ends a step or marks reasoning is expected there.

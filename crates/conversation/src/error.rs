@@ -1,9 +1,9 @@
 //! The error of one conversation. It names the place in the input that caused it.
 
+use crate::Guesses;
 use crate::error_path::ErrorPath;
 use crate::role::Role;
 use crate::unread::Unread;
-use crate::{Guess, Guesses};
 
 /// The reason why one conversation cannot be encoded, and the place. Other conversations of its group are not affected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,9 +71,6 @@ pub enum ItemErrorKind {
          reasoning to keep"
     )]
     RenderedReasoning,
-    /// Reasoning is to be dropped from a text that is either all reasoning or has none.
-    #[error("{}; or set reasoning to keep", Guesses::from(Guess::OpenReasoning).describe())]
-    OpenReasoning,
     /// A role that is none of [`Role::ALL`].
     #[error("unknown role {0:?}, expected one of {names}", names = Role::list_names())]
     UnknownRole(String),

@@ -107,7 +107,7 @@ impl Guess {
             }
             Self::OpenReasoning => {
                 "the policy's template opens reasoning, so a text without the closing tag may be an answer or unfinished \
-                 reasoning: send the prompt rendered, or give an answer as a message"
+                 reasoning: send the prompt rendered, and the response with its special tokens"
             }
             Self::PromptMarkup => {
                 "a message has a rendered prompt as its content, so the model reads it inside a second template: give \

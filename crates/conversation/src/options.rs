@@ -203,13 +203,10 @@ impl MessageOptions {
     /// Returns the guesses that a result names.
     ///
     /// # Errors
-    /// If there are any, and these options refuse them, or if one decides whether the whole response is dropped.
+    /// If there are any, and these options refuse them.
     pub fn check_guesses(self, guesses: Guesses) -> Result<Guesses, ItemError> {
-        if guesses.contains(Guess::OpenReasoning) && self.reasoning == Some(Reasoning::Drop) {
-            return Err(ItemErrorKind::OpenReasoning.into());
-        }
         // any honest response can have these, so a refusal would punish it or end a run
-        let refused = guesses - Guesses::from_iter([Guess::ResponseMarkup, Guess::CallText]);
+        let refused = guesses - Guesses::from_iter([Guess::ResponseMarkup, Guess::CallText, Guess::OpenReasoning]);
         if !refused.is_empty() && self.guesses == Some(UnreadAction::Refuse) {
             return Err(ItemErrorKind::Guess(refused).into());
         }

@@ -232,7 +232,6 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::UnreadVariable(_)
             | ItemErrorKind::Unread(_)
             | ItemErrorKind::Guess(_)
-            | ItemErrorKind::OpenReasoning
             | ItemErrorKind::ReservedVariable(_)
             | ItemErrorKind::NotForPairs(_)
             | ItemErrorKind::NotForPreferences(_)

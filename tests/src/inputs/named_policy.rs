@@ -7,6 +7,7 @@ use tempfile::TempDir;
 use tests::golden;
 
 use crate::support::assay::{assay, jsonl, score};
+use crate::support::folder::ModelFolder;
 use crate::support::http::post;
 use crate::support::up::UpServer;
 
@@ -120,18 +121,22 @@ fn a_plain_answer_is_never_dropped_as_reasoning() {
     let rows = jsonl([pair, group]);
     let expected = &score(&golden(MODEL), &[], &rows).lines[0]["scores"];
 
-    let policy = golden("qwen3_5").display().to_string();
-    let kept = &score(&golden(MODEL), &["--policy", &policy], &rows).lines[1];
+    let always = golden("qwen3_5").display().to_string();
+    let template = fs::read_to_string(golden("qwen3_5").join("chat_template.jinja")).unwrap();
+    let switch = r"{{- '\n</think>\n\n' if add_generation_prompt and enable_thinking is false }}";
+    let folder = ModelFolder::copy_golden("qwen3_5").write("chat_template.jinja", template + switch);
+    let policy = folder.path_str();
+    let kept = &score(&golden(MODEL), &["--policy", policy], &rows).lines[1];
     assert_eq!([&kept["scores"][0], &kept["guesses"][0]], [&expected[0], &json!(["open_reasoning"])]);
 
-    let flags = ["--policy", &policy, "--reasoning", "drop"];
+    let flags = ["--policy", policy, "--reasoning", "drop"];
     let dropped = score(&golden(MODEL), &flags, &rows).lines;
-    assert_eq!([&dropped[0]["scores"], &dropped[1]["scores"]], [expected, &json!([null, expected[1]])]);
-    assert!(dropped[1].to_string().contains("give an answer as a message"), "{}", dropped[1]);
+    assert_eq!([&dropped[0]["scores"], &dropped[1]["scores"]], [expected; 2]);
+    assert_eq!(dropped[1]["guesses"][0], json!(["open_reasoning"]));
 
-    let server = UpServer::start(&golden(MODEL), &flags);
-    let cut_off = json!({"prompt": [{"role": "user", "content": "Why?"}], "response": "Hm, so"});
-    assert_eq!(post(&server.endpoint, "/slime/reward?missing=-50", &cut_off), (200, json!(-50.0)));
+    // a policy that always reasons cannot have written it as an answer
+    let forced = score(&golden(MODEL), &["--policy", &always, "--reasoning", "drop"], &rows).lines;
+    assert_eq!([&forced[0]["scores"], &forced[1]["unread"][0]], [expected, &json!(["no_answer"])]);
 }
 
 /// Serves a reward that refuses unread parts, and has a substitute.

@@ -84,6 +84,12 @@ impl Policy {
         self.message(role, text)
     }
 
+    /// Returns the prefill of a template that opens reasoning in every prompt.
+    pub(crate) fn forced_opening(&self) -> Option<&str> {
+        let is_forced = self.prompt.prefills().all(|prefill| self.response.is_open(prefill));
+        if is_forced { self.prompt.prefills().next() } else { None }
+    }
+
     /// Returns the prefill of a response whose prompt has arrived as messages, and the doubt that remains.
     ///
     /// For a template that can end its prompt with `<think>`:
@@ -95,7 +101,7 @@ impl Policy {
     /// | `4` | no | the default prefill |
     /// | `Hm.</think>4` | no | a guess that thinking was switched on |
     /// | `4`, finished | yes, and it can be switched off | a guess that it was |
-    /// | `Hm, so` | yes | a guess that the reasoning is still open |
+    /// | `Hm, so` | yes | no prefill, and a doubt: it may be an answer, or reasoning that was cut off |
     pub(crate) fn infer_prefill(&self, response: &str, is_finished: bool) -> (&str, Guesses) {
         let form = &self.response;
         let prefills = || self.prompt.prefills();
@@ -113,7 +119,7 @@ impl Policy {
             (default, Guesses::default())
         } else if is_closed {
             (opening, Guess::Reasoning.into())
-        } else if is_finished && prefills().any(|prefill| !form.is_open(prefill)) {
+        } else if is_finished && self.forced_opening().is_none() {
             ("", Guess::Reasoning.into())
         } else {
             ("", Guess::OpenReasoning.into())

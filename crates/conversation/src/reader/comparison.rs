@@ -133,7 +133,7 @@ impl Comparison {
         columns: &RowColumns<'_, impl Record>,
         check: fn(&str, &[Message]) -> Result<(), ItemError>,
     ) -> Result<Self, ItemError> {
-        let prompt = read_prompt(columns)?;
+        let prompt = read_prompt(columns)?.map(RowPrompt::with_answers);
         let mut conversations = Vec::new();
         let mut readings = Vec::new();
         let mut chosen = 0;
@@ -180,7 +180,7 @@ impl Comparison {
 
     /// Creates a comparison of single-message responses. The first `chosen` of them are the better ones.
     pub fn from_texts(prompt: Vec<Message>, texts: Vec<String>, chosen: usize, options: ReadOptions) -> Self {
-        let no_prompt = RowPrompt::new(Vec::new(), options);
+        let no_prompt = RowPrompt::new(Vec::new(), options).with_answers();
         let inputs = texts.into_iter().map(|text| no_prompt.group(vec![PlainResponse::Generated(text)]));
         let (responses, readings) = inputs.map(|input| (input.conversation(0), Reading::from(input))).unzip();
         Self { prompt, responses, chosen, variables: TemplateVariables::default(), unread: Unread::default(), readings }
@@ -295,19 +295,10 @@ impl Comparison {
 }
 
 impl From<Input> for Reading {
-    fn from(mut input: Input) -> Self {
-        take_as_answer(&mut input);
-        Self { guesses: input.guesses_of(0), fallback: input.fallback, start: input.start }
-    }
-}
-
-/// Keeps `reasoning=drop` from refusing a text without tags: a data set ranks answers, of any model.
-fn take_as_answer(input: &mut Input) {
-    for guesses in input.guesses.iter_mut().filter(|guesses| guesses.contains(Guess::OpenReasoning)) {
-        *guesses = (*guesses - Guess::OpenReasoning.into()) | Guess::Reasoning.into();
-    }
-    if let Some(fallback) = &mut input.fallback {
-        take_as_answer(fallback);
+    fn from(input: Input) -> Self {
+        // a data set ranks answers, of any model
+        let guesses = input.guesses_of(0) - Guess::OpenReasoning.into();
+        Self { guesses, fallback: input.fallback, start: input.start }
     }
 }
 

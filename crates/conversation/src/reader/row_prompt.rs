@@ -24,6 +24,8 @@ pub(super) struct RowPrompt {
     pub(super) messages: Vec<Message>,
     pub(super) guesses: Guesses,
     form: PromptForm,
+    /// True for a pair. Its responses are finished answers, which any model may have written.
+    has_answers: bool,
     options: ReadOptions,
 }
 
@@ -43,7 +45,12 @@ const MAX_SHORT_PREFILL_BYTES: usize = 128;
 
 impl RowPrompt {
     pub(super) fn new(messages: Vec<Message>, options: ReadOptions) -> Self {
-        Self { messages, guesses: Guesses::default(), form: PromptForm::Plain, options }
+        Self { messages, guesses: Guesses::default(), form: PromptForm::Plain, has_answers: false, options }
+    }
+
+    /// Returns the prompt of a pair.
+    pub(super) fn with_answers(self) -> Self {
+        Self { has_answers: true, ..self }
     }
 
     /// Creates one user message of a text that looks like turns.
@@ -99,7 +106,7 @@ impl RowPrompt {
             PromptReading::Message => Self::new(vec![Message::new(Role::User, text)], options),
             PromptReading::Unparsed => Self::literal(&text, options),
             PromptReading::Turns(messages, rendered) => {
-                Self { messages, guesses: rendered.guesses, form: PromptForm::Rendered(rendered), options }
+                Self { guesses: rendered.guesses, form: PromptForm::Rendered(rendered), ..Self::new(messages, options) }
             }
         })
     }
@@ -330,10 +337,14 @@ impl RowPrompt {
     /// Returns the text between the assistant's header and the end token, and the guesses for its conversation.
     fn turn_of_policy(&self, policy: &Policy, response: &str) -> (String, Guesses) {
         let content = self.options.format.strip_end(response);
-        let (prefill, guesses) = match self.prefill() {
+        let (mut prefill, guesses) = match self.prefill() {
             Some(prefill) => (prefill, Guesses::default()),
             None => policy.infer_prefill(content, content.len() < response.len()),
         };
+        // a policy that cannot switch its reasoning off writes the closing tag before any answer
+        if guesses.contains(Guess::OpenReasoning) && self.options.drops_reasoning && !self.has_answers {
+            prefill = policy.forced_opening().unwrap_or(prefill);
+        }
         ([prefill, content].concat(), self.guesses | guesses)
     }
 

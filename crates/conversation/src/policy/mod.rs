@@ -11,6 +11,7 @@ mod pattern;
 mod prompt;
 mod response;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 
@@ -20,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
 pub use self::prompt::{ParsedPrompt, PromptForm, Separator, Switch};
 pub use self::response::ResponseForm;
-use crate::{Guess, Guesses, Message, Role};
+use crate::{Guess, Guesses, Message, REASONING_FIELDS, Role};
 
 /// The way in which a policy's template writes conversations.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
@@ -82,6 +83,54 @@ impl Policy {
             return Message::new(role, text.strip_prefix(prefill).unwrap_or(text));
         }
         self.message(role, text)
+    }
+
+    /// Removes the policy's markup from the assistant's messages, and returns the doubt about the last of them.
+    pub(crate) fn read_messages(&self, messages: &mut [Message]) -> Guesses {
+        let mut guesses = Guesses::default();
+        for message in messages.iter_mut().filter(|message| message.role() == Role::Assistant) {
+            guesses = self.read_message(message);
+        }
+        guesses
+    }
+
+    /// Reads a content as the text of a turn. Trainers decode it from the policy's tokens, and may add the prefill.
+    ///
+    /// | content | reading |
+    /// |---|---|
+    /// | `<think></think>4`, or the name of a channel before `4` | `4` |
+    /// | `Hm.</think>4`, if the template opens reasoning | `<think>Hm.</think>4` |
+    /// | `[THINK]Hm.[/THINK]4` | `4`, with a field for the reasoning |
+    /// | `\n\n4` beside such a field | `4` |
+    /// | `So <think>Hm.</think>4` | unchanged |
+    fn read_message(&self, message: &mut Message) -> Guesses {
+        let text = message.text();
+        if REASONING_FIELDS.iter().any(|name| message.fields().get(*name).is_some_and(|value| value != "")) {
+            if text.starts_with('\n') {
+                *message = message.clone().with_text(text.trim_start_matches('\n').to_owned());
+            }
+            return Guesses::default();
+        }
+
+        let (turn, mut guesses) = self.turn_of_content(text);
+        if message.fields().contains_key("tool_calls") {
+            guesses = guesses - Guess::OpenReasoning.into();
+        }
+        let read = self.response.message(&turn);
+        if read.text() != text {
+            *message = message.clone().with_text(read.text().to_owned());
+            message.fields_mut().extend(read.into_fields());
+        }
+        guesses
+    }
+
+    /// Returns a content with the opening tag that its prompt has had.
+    pub(crate) fn turn_of_content<'t>(&self, content: &'t str) -> (Cow<'t, str>, Guesses) {
+        let (prefill, guesses) = self.infer_prefill(content, false);
+        if self.response.is_open(prefill) && !content.contains(&self.response.reasoning_open) {
+            return ([prefill, content].concat().into(), guesses);
+        }
+        (content.into(), guesses)
     }
 
     /// Returns the prefill of a template that opens reasoning in every prompt.

@@ -212,11 +212,11 @@ fn is_response(json: &str) -> bool {
     json.starts_with(['"', '[']) || serde_json::from_str(json).is_ok_and(|value| is_message(&value))
 }
 
-/// True for a message of the assistant that has only text, alone or in a list.
-fn is_plain_message(value: &Value) -> bool {
+/// Returns the content of a message of the assistant that has only text, alone or in a list.
+fn plain_content(value: &Value) -> Option<&str> {
     let message = if let Some([only]) = value.as_array().map(Vec::as_slice) { only } else { value };
     let has_two_fields = message.as_object().is_some_and(|fields| fields.len() == 2);
-    has_two_fields && message["role"] == Role::Assistant.as_str() && message["content"].is_string()
+    if has_two_fields && message["role"] == Role::Assistant.as_str() { message["content"].as_str() } else { None }
 }
 
 fn unknown_kind_error(found: impl Into<String>) -> ItemError {
@@ -288,7 +288,7 @@ impl<R: Record> RowColumns<'_, R> {
                 return Ok(row_prompt.conversation(messages).into());
             }
         }
-        Ok(Input::messages(messages).into())
+        Ok(Input::from_messages(messages, self.options).into())
     }
 
     /// Reads the responses to a prompt. An invalid prompt is the failure of each response that is valid itself.
@@ -301,7 +301,7 @@ impl<R: Record> RowColumns<'_, R> {
         if let Ok(prompt) = &prompt {
             let needs_copy = |value: &&Value| match value {
                 Value::String(text) => prompt.is_copied_for(text),
-                other => !is_plain_message(other),
+                other => plain_content(other).is_none_or(|content| prompt.is_copied_for_content(content)),
             };
             self.check_copies(values.iter().filter(needs_copy).count())?;
         }

@@ -21,7 +21,7 @@ pub(super) enum Response {
 pub(super) enum PlainResponse {
     /// The text as the policy has generated it.
     Generated(String),
-    /// The content of a message, which is never changed.
+    /// The content of a message. It has no end token to remove, and is never split into turns.
     Content(String),
 }
 

@@ -8,7 +8,7 @@ use super::block::read_text;
 use super::column::{RowColumns, row_error};
 use super::messages::{decode_messages, looks_like_messages};
 use super::names::{DOCUMENT_COLUMNS, PROMPT_END};
-use super::response::{PlainResponse, Response};
+use super::response::{PlainResponse, Response, plain_text};
 use super::row::Record;
 use super::tools::standard_tool;
 use crate::policy_format::PolicyTemplate;
@@ -33,6 +33,9 @@ pub(super) struct RowPrompt {
 enum PromptForm {
     /// Messages, or the text of one.
     Plain,
+    /// Messages of which the last is the assistant's, with this text. It is a guess that the response continues it, as
+    /// with `continue_final_message` in transformers: `It is` and ` 8.` become one turn.
+    Begun(String),
     /// The first text of a pair. No policy has written the second, so that keeps all of its tokens.
     Query,
     Rendered(RenderedPrompt),
@@ -45,7 +48,11 @@ const MAX_SHORT_PREFILL_BYTES: usize = 128;
 
 impl RowPrompt {
     pub(super) fn new(messages: Vec<Message>, options: ReadOptions) -> Self {
-        Self { messages, guesses: Guesses::default(), form: PromptForm::Plain, has_answers: false, options }
+        let (form, guesses) = match plain_text(&messages[messages.len().saturating_sub(1)..]) {
+            Some(prefill) if options.format.is_declared() => (PromptForm::Begun(prefill), Guess::ResponseStart.into()),
+            _ => (PromptForm::Plain, Guesses::default()),
+        };
+        Self { messages, guesses, form, has_answers: false, options }
     }
 
     /// Returns the prompt of a pair.
@@ -127,7 +134,23 @@ impl RowPrompt {
 
     /// Returns the text with which the prompt begins the assistant's turn; `None` if messages do not show it.
     fn prefill(&self) -> Option<&str> {
-        self.rendered().map(|prompt| prompt.prefill.as_str())
+        self.rendered().map(|prompt| prompt.prefill.as_str()).or(self.begun_turn())
+    }
+
+    fn begun_turn(&self) -> Option<&str> {
+        if let PromptForm::Begun(prefill) = &self.form { Some(prefill) } else { None }
+    }
+
+    /// Returns the messages before the response, as a model gets them.
+    fn complete_turns(&self) -> Vec<Message> {
+        let mut turns = self.messages.clone();
+        if self.begun_turn().is_some() {
+            turns.pop();
+        }
+        if self.rendered().is_none() {
+            self.remove_markup(&mut turns);
+        }
+        turns
     }
 
     /// Returns the tools that a rendered prompt declares.
@@ -168,6 +191,12 @@ impl RowPrompt {
             || self.episode(response).is_some()
     }
 
+    /// Does the same for the content of a message.
+    pub(super) fn is_copied_for_content(&self, content: &str) -> bool {
+        self.begun_turn().is_some_and(|prefill| prefill.len() > MAX_SHORT_PREFILL_BYTES)
+            || self.needs_reasoning_field(content)
+    }
+
     /// Returns the inputs for these responses, in order. Adjacent ones of a single message form a group.
     pub(super) fn inputs(&self, responses: Vec<Response>) -> Vec<Input> {
         let mut inputs = Vec::new();
@@ -177,7 +206,9 @@ impl RowPrompt {
                 Response::Plain(PlainResponse::Generated(text)) if self.episode(&text).is_none() => {
                     grouped.push(PlainResponse::Generated(text));
                 }
-                Response::Plain(content @ PlainResponse::Content(_)) => grouped.push(content),
+                Response::Plain(PlainResponse::Content(text)) if !self.needs_reasoning_field(&text) => {
+                    grouped.push(PlainResponse::Content(text));
+                }
                 other => {
                     if !grouped.is_empty() {
                         inputs.push(self.group(mem::take(&mut grouped)));
@@ -197,6 +228,9 @@ impl RowPrompt {
     pub(super) fn input(&self, response: Response) -> Input {
         let response = match response {
             Response::Conversation(messages) => return self.conversation(messages),
+            Response::Plain(PlainResponse::Content(text)) if self.needs_reasoning_field(&text) => {
+                return self.with_messages(vec![Message::new(Role::Assistant, text)]);
+            }
             Response::Plain(response) => response,
         };
         let episode = if let PlainResponse::Generated(text) = &response { self.episode(text) } else { None };
@@ -216,11 +250,25 @@ impl RowPrompt {
     }
 
     /// Returns the input for messages that contain the prompt.
-    pub(super) fn conversation(&self, messages: Vec<Message>) -> Input {
-        match messages.strip_prefix(&self.messages[..]) {
-            Some(turns) if !turns.is_empty() && !self.messages.is_empty() => self.with_turns(turns),
-            _ => Input { guesses: vec![self.guesses], variables: self.variables(), ..Input::messages(messages) },
+    pub(super) fn conversation(&self, mut messages: Vec<Message>) -> Input {
+        let next = messages.strip_prefix(&self.messages[..]).and_then(<[Message]>::first);
+        let continues = next.is_some_and(|next| next.role() == Role::Assistant || self.begun_turn().is_none());
+        if self.messages.is_empty() || !continues {
+            let guesses = vec![self.guesses | self.remove_markup(&mut messages)];
+            return Input { guesses, variables: self.variables(), ..Input::messages(messages) };
         }
+        self.with_messages(messages.split_off(self.messages.len()))
+    }
+
+    /// Returns the input for a response of one or more messages.
+    fn with_messages(&self, mut turns: Vec<Message>) -> Input {
+        if let Some(prefill) = self.begun_turn() {
+            turns[0] = turns[0].clone().with_text([prefill, turns[0].text()].concat());
+        }
+        let guesses = self.remove_markup(&mut turns);
+        let mut input = self.with_turns(&turns);
+        input.add_guesses(guesses);
+        input
     }
 
     /// Returns the conversation in which these turns follow the prompt.
@@ -230,7 +278,7 @@ impl RowPrompt {
             fallback: self.fallback().map(|literal| literal.with_turns(turns).into()),
             variables: self.variables(),
             start: self.start(turns.len()),
-            ..Input::messages([&self.messages[..], turns].concat())
+            ..Input::messages(self.complete_turns().into_iter().chain(turns.iter().cloned()).collect())
         }
     }
 
@@ -238,7 +286,7 @@ impl RowPrompt {
     pub(super) fn group(&self, responses: Vec<PlainResponse>) -> Input {
         let fallback = self.fallback().map(|literal| literal.group(responses.clone()).into());
         let (texts, guesses) = responses.into_iter().map(|response| self.read_response(response)).unzip();
-        let group = Input::group(self.messages.clone(), texts);
+        let group = Input::group(self.complete_turns(), texts);
         Input { guesses, fallback, variables: self.variables(), start: self.start(1), ..group }
     }
 
@@ -290,8 +338,11 @@ impl RowPrompt {
     /// Returns the content of the assistant's message, and the guesses for its conversation.
     fn read_response(&self, response: PlainResponse) -> (String, Guesses) {
         let mut text = match response {
-            PlainResponse::Generated(text) if !matches!(self.form, PromptForm::Query) => text,
-            PlainResponse::Generated(text) | PlainResponse::Content(text) => return (text, self.guesses),
+            PlainResponse::Generated(text) | PlainResponse::Content(text) if matches!(self.form, PromptForm::Query) => {
+                return (text, self.guesses);
+            }
+            PlainResponse::Generated(text) => text,
+            PlainResponse::Content(text) => return self.read_content(text),
         };
 
         let format = self.options.format;
@@ -307,7 +358,22 @@ impl RowPrompt {
             return (prompt.complete_turn(content, format), guesses);
         }
         text.truncate(content.len());
+        text.insert_str(0, self.begun_turn().unwrap_or_default());
         (text, guesses)
+    }
+
+    /// Does the same for a response that is a message.
+    fn read_content(&self, mut text: String) -> (String, Guesses) {
+        text.insert_str(0, self.begun_turn().unwrap_or_default());
+        let Some(policy) = self.options.format.policy() else { return (text, self.guesses) };
+
+        let (turn, guesses) = policy.turn_of_content(&text);
+        let content = policy.response.content(&turn);
+        // the space that some templates write before an answer may be indentation here
+        if content.trim_start() != text.trim_start() {
+            text = content.to_owned();
+        }
+        (text, self.guesses | guesses)
     }
 
     /// Removes the token that looks like the end of a response.
@@ -334,6 +400,20 @@ fn is_unwritten(message: &Message, format: PolicyFormat) -> bool {
 // === the responses of a learned policy ===
 
 impl RowPrompt {
+    fn remove_markup(&self, messages: &mut [Message]) -> Guesses {
+        self.options.format.policy().map(|policy| policy.read_messages(messages)).unwrap_or_default()
+    }
+
+    /// True if the content of a message has reasoning that templates read only in a field.
+    fn needs_reasoning_field(&self, content: &str) -> bool {
+        let Some(policy) = self.options.format.policy() else { return false };
+        self.moves_reasoning(policy) && policy.response.split(&policy.turn_of_content(content).0).0.is_some()
+    }
+
+    fn moves_reasoning(&self, policy: &Policy) -> bool {
+        !self.options.drops_reasoning && !policy.response.has_inline_reasoning()
+    }
+
     /// Returns the text between the assistant's header and the end token, and the guesses for its conversation.
     fn turn_of_policy(&self, policy: &Policy, response: &str) -> (String, Guesses) {
         let content = self.options.format.strip_end(response);
@@ -350,8 +430,8 @@ impl RowPrompt {
 
     /// Returns the messages of a response, unless it is one text.
     fn messages_of_policy(&self, policy: &Policy, response: &str) -> Option<Vec<Message>> {
-        let ReadOptions { format, drops_reasoning, .. } = self.options;
-        let moves_reasoning = !drops_reasoning && !policy.response.has_inline_reasoning();
+        let format = self.options.format;
+        let moves_reasoning = self.moves_reasoning(policy);
         if !(format.has_turns || moves_reasoning) || matches!(self.form, PromptForm::Query) {
             return None;
         }

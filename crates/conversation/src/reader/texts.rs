@@ -8,11 +8,16 @@ use super::response::{PlainResponse, Response};
 use super::row_prompt::RowPrompt;
 use crate::rendered::{SplitText, split_text};
 use crate::special_tokens::strip_turn_end;
-use crate::{Content, Guess, Input, ItemError, Message, PolicyFormat, ReadOptions};
+use crate::{Content, Guess, Input, ItemError, Message, PolicyFormat, ReadOptions, Role};
 
 const PROMPT: &str = "prompt";
 
 impl Input {
+    /// Reads a conversation of messages. A named policy's markup is removed from them.
+    pub fn from_messages(messages: Vec<Message>, options: ReadOptions) -> Self {
+        RowPrompt::new(Vec::new(), options).conversation(messages)
+    }
+
     /// Reads a prompt, which is messages or a text, and its response.
     ///
     /// # Errors
@@ -68,7 +73,8 @@ impl Input {
         responses: Vec<String>,
         options: ReadOptions,
     ) -> Result<Self, ItemError> {
-        read_group(0, &RowPrompt::new(prompt, options.with_whole_responses()), responses)
+        let prefill_bytes = prompt.last().filter(|last| last.role() == Role::Assistant).map_or(0, Message::bytes);
+        read_group(prefill_bytes, &RowPrompt::new(prompt, options.with_whole_responses()), responses)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Texts that a trainer has rendered with the policy's template: they are scored as they are, or rendered again.
 
+use std::mem;
+
 use conversation::{Content, Guess, Input, ItemError, MessageOptions, find_response, has_several_answers};
 use serde::Deserialize;
 
@@ -23,8 +25,16 @@ impl Template {
         }
     }
 
-    /// Reads an input that is a text. `prompt` is its start, if the trainer has sent that apart.
+    /// Reads an input that is a text or bare messages. `prompt` is the start of a text, if the trainer has sent that apart.
     pub(super) fn apply(self, input: &mut Input, prompt: Option<&str>, options: &CallOptions) -> Result<(), ItemError> {
+        if let Content::Messages(messages) = &mut input.content
+            && input.start.messages.is_none()
+        {
+            let read = Input::from_messages(mem::take(messages), options.messages().reading());
+            input.add_guesses(read.guesses_of(0));
+            input.content = read.content;
+        }
+
         let Content::Text(text) = &input.content else { return Ok(()) };
         if self == Self::Own && input.variables.is_empty() {
             *input = Input::from_rendered(text, prompt, options.messages().reading())?;

@@ -54,7 +54,10 @@ fn take_input(item: &mut v1::Item, options: ReadOptions) -> Result<Input, ItemEr
         None => return Err(ItemErrorKind::Empty("the item").into()),
         Some(WireInput::Text(text)) => Input::text(text),
         Some(WireInput::TokenIds(ids)) => Input::token_ids(ids.ids),
-        Some(WireInput::Messages(messages)) => Input::messages(convert_messages("messages", messages)?),
+        Some(WireInput::Messages(messages)) if item.has_message_responses => {
+            Input::messages(convert_messages("messages", messages)?)
+        }
+        Some(WireInput::Messages(messages)) => Input::from_messages(convert_messages("messages", messages)?, options),
         Some(WireInput::Group(group)) if item.has_message_responses => message_group(group)?,
         Some(WireInput::Group(group)) => group_input(group, options)?,
     };

@@ -1,5 +1,7 @@
 //! The prompt of a row, and the inputs that it forms with its responses.
 
+mod named_policy;
+
 use std::mem;
 
 use serde_json::{Map, Value};
@@ -15,8 +17,8 @@ use crate::policy_format::PolicyTemplate;
 use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episode, read_prompt, template_marker};
 use crate::special_tokens::{strip_response_end, strip_turn_end};
 use crate::{
-    Guess, Guesses, Input, ItemError, Message, Policy, PolicyFormat, PromptTools, ReadOptions, ResponseStart, Role,
-    TOOLS, TemplateVariables, VARIABLE_FIELDS,
+    Guess, Guesses, Input, ItemError, Message, PolicyFormat, PromptTools, ReadOptions, ResponseStart, Role, TOOLS,
+    TemplateVariables, VARIABLE_FIELDS,
 };
 
 /// The prompt of a row.
@@ -395,87 +397,6 @@ impl RowPrompt {
 /// True for a message that has at most the tag with which a template opens reasoning.
 fn is_unwritten(message: &Message, format: PolicyFormat) -> bool {
     Input::messages(vec![message.clone()]).rollout(0, format).is_some_and(|rollout| rollout.length() == 0)
-}
-
-// === the responses of a learned policy ===
-
-impl RowPrompt {
-    fn remove_markup(&self, messages: &mut [Message]) -> Guesses {
-        self.options.format.policy().map(|policy| policy.read_messages(messages)).unwrap_or_default()
-    }
-
-    /// True if the content of a message has reasoning that templates read only in a field.
-    fn needs_reasoning_field(&self, content: &str) -> bool {
-        let Some(policy) = self.options.format.policy() else { return false };
-        self.moves_reasoning(policy) && policy.response.split(&policy.turn_of_content(content).0).0.is_some()
-    }
-
-    fn moves_reasoning(&self, policy: &Policy) -> bool {
-        !self.options.drops_reasoning && !policy.response.has_inline_reasoning()
-    }
-
-    /// Returns the text between the assistant's header and the end token, and the guesses for its conversation.
-    fn turn_of_policy(&self, policy: &Policy, response: &str) -> (String, Guesses) {
-        let content = self.options.format.strip_end(response);
-        let (mut prefill, guesses) = match self.prefill() {
-            Some(prefill) => (prefill, Guesses::default()),
-            None => policy.infer_prefill(content, content.len() < response.len()),
-        };
-        // a policy that cannot switch its reasoning off writes the closing tag before any answer
-        if guesses.contains(Guess::OpenReasoning) && self.options.drops_reasoning && !self.has_answers {
-            prefill = policy.forced_opening().unwrap_or(prefill);
-        }
-        ([prefill, content].concat(), self.guesses | guesses)
-    }
-
-    /// Returns the messages of a response, unless it is one text.
-    fn messages_of_policy(&self, policy: &Policy, response: &str) -> Option<Vec<Message>> {
-        let format = self.options.format;
-        let moves_reasoning = self.moves_reasoning(policy);
-        if !(format.has_turns || moves_reasoning) || matches!(self.form, PromptForm::Query) {
-            return None;
-        }
-
-        let (text, _) = self.turn_of_policy(policy, response);
-        let turns = if format.has_turns { policy.prompt.split_turns(Role::Assistant, &text) } else { Vec::new() };
-        if turns.len() > 1 {
-            let mut messages = Vec::new();
-            for (index, (role, text)) in turns.iter().enumerate() {
-                let is_inner_answer = *role == Role::Assistant && index + 1 < turns.len();
-                messages.push(
-                    policy.message(*role, if is_inner_answer { self.strip_inner_end(policy, text) } else { text }),
-                );
-            }
-            return Some(messages);
-        }
-        match policy.response.split(&text) {
-            (Some(_), _) if moves_reasoning => Some(vec![policy.message(Role::Assistant, &text)]),
-            _ => None,
-        }
-    }
-
-    /// Removes the end token of a turn before a separator. If the separator starts with that token, this is a repeat.
-    fn strip_inner_end<'t>(&self, policy: &Policy, turn: &'t str) -> &'t str {
-        let content = self.options.format.strip_end(turn);
-        if policy.prompt.follows_answers(turn[content.len()..].trim()) { turn } else { content }
-    }
-
-    /// Returns the input for such messages. `whole` has the response as one text, for a template that refuses its turns.
-    fn conversation_of_policy(&self, turns: &[Message], mut whole: Input) -> Input {
-        let mut input = self.with_turns(turns);
-        input.add_guesses(whole.guesses_of(0));
-
-        if turns.len() > 1 {
-            // an input has at most two fallbacks, so the last one also lacks the tools
-            let mut last = whole.fallback.take().unwrap_or_else(|| whole.into());
-            last.add_guesses(Guess::ResponseText.into());
-            match &mut input.fallback {
-                Some(without_tools) => without_tools.fallback = Some(last),
-                None => input.fallback = Some(last),
-            }
-        }
-        input
-    }
 }
 
 #[cfg(test)]

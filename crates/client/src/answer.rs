@@ -87,6 +87,8 @@ pub struct ScoreFailure {
     pub part_scores: Vec<v1::PartScore>,
     /// The reward in place of a score, with the option `missing`.
     pub substitute: Option<f32>,
+    /// The reason for that reward. Older gateways send none.
+    pub substitute_reason: Option<String>,
 }
 
 // === impl WorkItem ===
@@ -118,6 +120,7 @@ impl ScoreFailure {
             critiques: Vec::new(),
             part_scores: Vec::new(),
             substitute: None,
+            substitute_reason: None,
         }
     }
 }
@@ -218,6 +221,7 @@ fn convert_failure(status: v1::Status, result: v1::Result) -> ScoreFailure {
         critiques: result.critiques,
         part_scores: result.part_scores,
         substitute: result.substitute,
+        substitute_reason: Some(result.substitute_reason).filter(|reason| !reason.is_empty()),
     }
 }
 

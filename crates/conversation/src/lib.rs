@@ -15,7 +15,6 @@ mod error_path;
 mod guess;
 mod input;
 mod name_set;
-mod neutral;
 mod options;
 mod policy;
 mod policy_format;

@@ -3,10 +3,11 @@
 use std::mem;
 
 use client::ScoreFailure;
-use conversation::{Content, ErrorPath, Guesses, Input, Message};
+use conversation::{Content, ErrorPath, Guesses, Input, Message, Named as _};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
+use reward::FallbackReason;
 use serde_json::Value;
 
 use crate::row::ConversationFailure;
@@ -146,6 +147,7 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
         critiques,
         part_scores,
         substitute,
+        substitute_reason,
         ..
     } = failure;
     let mut problem = match ErrorPath::from(path).in_row() {
@@ -158,7 +160,18 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
     if status == v1::Status::TooLong {
         problem += &format!(" ({too_long_hint})");
     }
-    ConversationFailure { problem, status, tokens, criteria, generated_tokens, critiques, part_scores, substitute }
+    let substitute_reason = substitute_reason.as_deref().and_then(FallbackReason::from_name);
+    ConversationFailure {
+        problem,
+        status,
+        tokens,
+        criteria,
+        generated_tokens,
+        critiques,
+        part_scores,
+        substitute,
+        substitute_reason,
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use client::Score;
 use conversation::{Conversations, Input, Unread};
 use proto::v1::{Critique, PartScore, Status, Verdict};
 use records::Row;
+use reward::FallbackReason;
 
 /// The failures whose reason may be gone in the next run.
 pub(crate) const TEMPORARY_STATUSES: [Status; 2] = [Status::Unavailable, Status::DeadlineExceeded];
@@ -58,6 +59,8 @@ pub struct ConversationFailure {
     pub part_scores: Vec<PartScore>,
     /// The reward in place of a score, with the option `missing`.
     pub substitute: Option<f32>,
+    /// The reason for that reward. Older gateways send none.
+    pub substitute_reason: Option<FallbackReason>,
 }
 
 /// Returns the scores of the reward's parts, whether or not the conversation has a score.
@@ -99,6 +102,7 @@ impl ConversationFailure {
             critiques: Vec::new(),
             part_scores: Vec::new(),
             substitute: None,
+            substitute_reason: None,
         }
     }
 }

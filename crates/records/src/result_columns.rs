@@ -21,7 +21,7 @@ pub const REWARD_NUMBERS: &str = "reward_numbers";
 
 impl ResultColumn {
     /// All columns, by name.
-    pub const ALL: [(&str, Self); 16] = [
+    pub const ALL: [(&str, Self); 17] = [
         ("scores", Self::Main),
         ("tokens", Self::Main),
         ("status", Self::Main),
@@ -31,6 +31,7 @@ impl ResultColumn {
         ("named_outputs", Self::Named),
         ("part_scores", Self::Named),
         ("substitutes", Self::Named),
+        ("substitute_reasons", Self::Named),
         ("criteria", Self::Shaped(|json| json.contains("label_mass"))),
         ("critiques", Self::Shaped(|json| json.contains("\"criterion"))),
         ("steps", Self::Shaped(|json| json.starts_with('[') && !json.contains('"'))),

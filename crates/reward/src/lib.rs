@@ -23,7 +23,7 @@ mod wire;
 
 pub use self::definition::{Check, CombinedReward, KeyLines, Reward, RewardKind};
 pub use self::identity::{Difference, RewardDigest, RewardIdentity};
-pub use self::missing::MissingReward;
+pub use self::missing::{FallbackReason, MissingReward};
 pub use self::numbers::{
     MISSING_ENTRIES, ResponseNumber, check_readable, parse_number, read_numbers, read_scored_numbers, split_numbers,
 };

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use conversation::Named;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -16,6 +17,27 @@ pub enum MissingReward {
     Lowest,
     /// This finite number.
     Fixed(f32),
+}
+
+/// All reasons for which a response gets that reward. Their comments are the table in the manual.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FallbackReason {
+    /// The prompt fits the limit, but the response or the episode after it does not, and `truncation` is not set.
+    TooLong,
+    /// The reward model's template fails on a turn of the policy, such as a malformed tool call. It accepts a
+    /// well-formed turn in the same place.
+    BrokenTurn,
+    /// An answer has an unmatched tag such as `</think>`, which hides text from the reward model. Only with `unread =
+    /// "refuse"`.
+    StrayTags,
+    /// The response contains a special token that the options refuse, or that the tokenizer cannot encode as text.
+    SpecialToken,
+    /// The response marks no step for a process reward model.
+    NoStep,
+    /// After reading the response, a judge gives its labels too little probability.
+    LowMass,
+    /// After reading the response, a judge writes a critique without a verdict.
+    NoVerdict,
 }
 
 // the number is never NaN
@@ -53,4 +75,16 @@ impl From<MissingReward> for String {
             MissingReward::Fixed(reward) => reward.to_string(),
         }
     }
+}
+
+impl Named for FallbackReason {
+    const NAMES: &[(Self, &str)] = &[
+        (Self::TooLong, "too_long"),
+        (Self::BrokenTurn, "broken_turn"),
+        (Self::StrayTags, "stray_tags"),
+        (Self::SpecialToken, "special_token"),
+        (Self::NoStep, "no_step"),
+        (Self::LowMass, "low_mass"),
+        (Self::NoVerdict, "no_verdict"),
+    ];
 }

@@ -9,6 +9,7 @@
 //! [`Rollout`]. Only `turn` searches the policy's text.
 
 mod answers;
+mod neutral;
 mod notes;
 mod turn;
 
@@ -127,6 +128,16 @@ impl<'a> Rollout<'a> {
             return length.saturating_sub(PolicyTurn::of_text(self.prefill, self.prefill, self.format).length());
         }
         length
+    }
+
+    /// True if an answer has a tag of reasoning without its partner, as in `<think>a</think>b</think>c`.
+    pub fn has_stray_tags(&self) -> bool {
+        self.policy_turns().any(PolicyTurn::has_stray_tags)
+    }
+
+    /// True if an answer has turns of a named policy that are read as text. It may be an episode, or imitate one.
+    pub fn has_undeclared_turns(&self) -> bool {
+        !self.format.has_turns && self.policy_turns().any(PolicyTurn::has_turn_tokens)
     }
 
     fn policy_turns(&self) -> impl DoubleEndedIterator<Item = &PolicyTurn<'a>> {

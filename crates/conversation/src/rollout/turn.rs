@@ -111,6 +111,21 @@ impl<'a> PolicyTurn<'a> {
         find_tags(self.answer, tags_of(self.format)).next().is_some()
     }
 
+    /// True unless these tags open and close blocks in turn. The last block may be cut off.
+    ///
+    /// Reasoning that quotes `<think>` may quote `</think>` too, so that its real end looks like a stray tag.
+    pub(super) fn has_stray_tags(&self) -> bool {
+        let tags = tags_of(self.format);
+        let quotes_tags = self.block.is_some_and(|block| find_tags(block.text, tags).next().is_some());
+        !quotes_tags && find_tags(self.answer, tags).enumerate().any(|(index, tag)| tag.opens != (index % 2 == 0))
+    }
+
+    /// True if it has tokens that a named policy writes between turns.
+    pub(super) fn has_turn_tokens(&self) -> bool {
+        let texts = [self.block.map_or("", |block| block.text), self.answer];
+        self.format.policy().is_some_and(|policy| texts.iter().any(|text| policy.prompt.has_marker(text)))
+    }
+
     /// True if the answer has a call in the notation of a named policy, such as `<tool_call>`.
     pub(super) fn has_call_text(&self) -> bool {
         let call_start = self.format.policy().and_then(|policy| policy.call_start.as_ref());
@@ -121,10 +136,7 @@ impl<'a> PolicyTurn<'a> {
     pub(super) fn has_policy_markup(&self) -> bool {
         let Some(policy) = self.format.policy() else { return false };
         let is_unopened = self.block.is_some_and(|block| block.bounds == Bounds::Unopened);
-        is_unopened
-            || policy.prompt.has_marker(self.block.map_or("", |block| block.text))
-            || policy.prompt.has_marker(self.answer)
-            || policy.response.has_markup(self.answer)
+        is_unopened || self.has_turn_tokens() || policy.response.has_markup(self.answer)
     }
 
     /// True if it starts with reasoning of gpt-oss or Gemma that is no block: `analysisHm.assistantfinal4`.

@@ -87,6 +87,7 @@ fn failures_use_the_field_names_of_the_input_line() {
         let code = v1::ProblemCode::Unspecified;
         let failure = ScoreFailure {
             substitute: None,
+            substitute_reason: None,
             status,
             code,
             path: path.to_owned(),

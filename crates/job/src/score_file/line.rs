@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use client::Score;
+use conversation::Named;
 use proto::v1::{NamedOutput, Output, Status, Verdict};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -23,6 +24,8 @@ pub(super) struct OutputLine<'a> {
     /// The rewards in place of scores, if the reward's file sets `missing`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     substitutes: Vec<Option<f32>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    substitute_reasons: Vec<Option<&'a str>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     features: Vec<Option<&'a [f32]>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -88,6 +91,7 @@ impl<'a> OutputLine<'a> {
             scores: Vec::new(),
             part_scores: Vec::new(),
             substitutes: Vec::new(),
+            substitute_reasons: Vec::new(),
             features: Vec::new(),
             steps: Vec::new(),
             score_name: "",
@@ -128,6 +132,8 @@ impl<'a> OutputLine<'a> {
                     if failure.substitute.is_some() {
                         line.substitutes.resize(outcomes.len(), None);
                         line.substitutes[index] = failure.substitute;
+                        line.substitute_reasons.resize(outcomes.len(), None);
+                        line.substitute_reasons[index] = failure.substitute_reason.map(Named::as_str);
                     }
                 }
             }

@@ -220,6 +220,7 @@ pub(super) fn item_result(path: &str, kind: ReadoutKind, answers: Vec<Answer>) -
 
 fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Result {
     let status = answer.status();
+    let substitute_reason = answer.substitute_reason().unwrap_or_default().to_owned();
     let Answer { result, tokens, truncated_from, unread, guesses, cached, verdicts, substitute, part_scores, .. } =
         answer;
     let criteria = verdicts.into_iter().map(verdict).collect();
@@ -232,6 +233,7 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
         generated_tokens: answer.generated_tokens,
         critiques: answer.critiques.into_iter().map(critique).collect(),
         substitute,
+        substitute_reason,
         part_scores: part_scores.into(),
         ..v1::Result::default()
     };

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use conversation::{Guesses, ItemError, ItemErrorKind, Unread};
+use conversation::{Guess, Guesses, ItemError, ItemErrorKind, Named, TextKind, Unread};
 use dispatch::{ComputedScore, Version};
 use judge::Verdict;
 use prompt::Encoded;
 use proto::v1;
+use reward::FallbackReason;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -52,8 +53,8 @@ pub(crate) struct Answer {
     pub(crate) unread: Unread,
     /// The readings that come from the text of the input.
     pub(crate) guesses: Guesses,
-    /// True if the conversation is invalid, and would be valid with another response.
-    pub(crate) is_fault_of_response: bool,
+    /// The cause of its failure.
+    pub(crate) blame: Blame,
     /// True if the score was computed for another call of the tenant. It is not charged again.
     pub(crate) cached: bool,
     /// The verdict of a judge on each criterion. A response with a low label mass has them too.
@@ -66,6 +67,16 @@ pub(crate) struct Answer {
     pub(crate) substitute: Option<f32>,
     /// The score of each part of the reward, also if another has none.
     pub(crate) part_scores: Box<[v1::PartScore]>,
+}
+
+/// The cause of a failure.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Blame {
+    /// The set-up or an outage, or a cause that the problem's code tells.
+    Other,
+    /// The response may be the cause, but no trial has shown that.
+    Suspected(FallbackReason),
+    Response(FallbackReason),
 }
 
 /// The text that a judge has written about one question.
@@ -120,7 +131,7 @@ impl Answer {
             truncated_from: 0,
             unread: Unread::default(),
             guesses: Guesses::default(),
-            is_fault_of_response: false,
+            blame: Blame::Other,
             cached: false,
             verdicts: Vec::new(),
             generated_tokens: 0,
@@ -152,7 +163,7 @@ impl Answer {
             ItemErrorKind::TooLong { tokens, .. } => saturating_u32(tokens),
             _ => 0,
         };
-        Self { tokens, ..Self::failed(error.into()) }
+        Self { tokens, blame: Blame::of(&error.kind), ..Self::failed(error.into()) }
     }
 
     /// Returns the score for the tenant's accounting; None for a failure or a cached score.
@@ -177,6 +188,11 @@ impl Answer {
         Some(ScoredResponse { score, tokens: self.tokens, truncated: self.truncated_from > 0, outline })
     }
 
+    /// Returns the name of the reason for its substitute, if it has one.
+    pub(crate) fn substitute_reason(&self) -> Option<&'static str> {
+        self.substitute.and(self.blame.reason()).map(Named::as_str)
+    }
+
     /// Returns the status in terms of the protocol.
     pub(crate) fn status(&self) -> v1::Status {
         match &self.result {
@@ -184,6 +200,31 @@ impl Answer {
             Ok(_) => v1::Status::Ok,
             Err(problem) => problem.conversation_status(),
         }
+    }
+}
+
+// === impl Blame ===
+
+impl Blame {
+    fn of(error: &ItemErrorKind) -> Self {
+        use ItemErrorKind as Kind;
+
+        Self::Suspected(match error {
+            Kind::Guess(guesses) if *guesses == Guess::ControlToken.into() => FallbackReason::SpecialToken,
+            Kind::Unread(parts) if *parts == TextKind::EndToken.into() => FallbackReason::SpecialToken,
+            Kind::Unread(_) => FallbackReason::StrayTags,
+            Kind::NoStep(_) => FallbackReason::NoStep,
+            Kind::TooLarge(_) | Kind::NoResponse => FallbackReason::TooLong,
+            Kind::TokenId { .. } => FallbackReason::SpecialToken,
+            Kind::Refused(_) | Kind::TemplateFailed(_) | Kind::Lost(_) | Kind::Rubric(_) => FallbackReason::BrokenTurn,
+            Kind::Empty(_) | Kind::Tokenizer(_) | Kind::Label(_) => FallbackReason::BrokenTurn,
+            _ => return Self::Other,
+        })
+    }
+
+    /// Returns the reason, if the response is the cause.
+    pub(super) fn reason(self) -> Option<FallbackReason> {
+        if let Self::Response(reason) = self { Some(reason) } else { None }
     }
 }
 

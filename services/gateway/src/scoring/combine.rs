@@ -7,12 +7,12 @@ use conversation::{Guess, Guesses, ItemError, ItemErrorKind};
 use dispatch::{ComputedScore, Version};
 use proto::v1::{self, ProblemCode};
 use protocol::{Outputs, Stamp};
-use reward::{Combination, RewardPart, ScoreSource};
+use reward::{Combination, FallbackReason, RewardPart, ScoreSource};
 
-use super::answer::{Answer, RawAnswers};
+use super::answer::{Answer, Blame, RawAnswers};
+use super::blame::fallback_reason;
 use super::input::ScoreInput;
 use super::options::CallOptions;
-use super::substitute::is_covered_for_model;
 use crate::problem::Problem;
 
 /// One conversation of a call.
@@ -28,8 +28,8 @@ struct ScoredParts<'a> {
 /// The reason why a part has no score.
 struct PartFailure {
     problem: Problem,
-    /// True if `missing` covers it.
-    is_covered: bool,
+    /// The reason for which `missing` covers it.
+    reason: Option<FallbackReason>,
 }
 
 /// Returns the answers of a reward from those of each of its models.
@@ -83,10 +83,10 @@ impl ScoredParts<'_> {
         }
 
         // a substitute must hide no outage, and a retry cannot mend an invalid row
-        let failure = failures
-            .into_iter()
-            .min_by_key(|failure| (failure.is_covered, failure.problem.conversation_status() != v1::Status::Invalid));
-        let is_fault_of_response = failure.as_ref().is_some_and(|failure| failure.is_covered);
+        let failure = failures.into_iter().min_by_key(|failure| {
+            (failure.reason.is_some(), failure.problem.conversation_status() != v1::Status::Invalid)
+        });
+        let blame = failure.as_ref().and_then(|failure| failure.reason).map_or(Blame::Other, Blame::Response);
         let result = match failure {
             Some(failure) => Err(failure.problem),
             None => {
@@ -102,7 +102,7 @@ impl ScoredParts<'_> {
             truncated_from: if is_truncated { self.sum(|answer| answer.truncated_from.max(answer.tokens)) } else { 0 },
             unread: self.answers.iter().map(|answer| answer.unread).collect(),
             guesses: self.guesses(combination),
-            is_fault_of_response,
+            blame,
             cached: self.answers.iter().all(|answer| answer.cached),
             verdicts: self.answers.iter().flat_map(|answer| answer.verdicts.clone()).collect(),
             generated_tokens: self.sum(|answer| answer.generated_tokens),
@@ -127,15 +127,15 @@ impl ScoredParts<'_> {
         match &answer.result {
             Ok(score) => Ok(score.outputs.score),
             Err(problem) => {
-                let is_covered = is_covered_for_model(&self.options.models[index], self.input, answer);
-                Err(PartFailure { problem: problem.clone(), is_covered })
+                let reason = fallback_reason(&self.options.models[index], self.input, answer);
+                Err(PartFailure { problem: problem.clone(), reason })
             }
         }
     }
 
     /// Returns the score of each part.
     fn scores(&self, combination: &Combination) -> impl Iterator<Item = Result<f32, PartFailure>> {
-        let uncovered = |problem| PartFailure { problem, is_covered: false };
+        let uncovered = |problem| PartFailure { problem, reason: None };
         let mut model_scores = (0..self.answers.len()).map(|index| self.model_score(index));
         combination.parts.iter().map(move |part| match &part.source {
             ScoreSource::Length(penalty) => match self.characters {

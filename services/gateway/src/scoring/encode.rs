@@ -11,6 +11,7 @@ use proto::v1::ProblemCode;
 
 use super::ScoringService;
 use super::answer::Answer;
+use super::blame::Trial;
 use super::caller::Caller;
 use super::conversion::Conversion;
 use super::draft::Draft;
@@ -18,7 +19,6 @@ use super::input::ScoreInput;
 use super::model_options::ModelOptions;
 use super::scorer::EncodedInput;
 use super::size::{InputSize, ResultMeter, too_large};
-use super::substitute::mark_faults_of_responses;
 use crate::problem::Problem;
 use crate::runs::{Outline, outlines};
 use crate::tokenizers::IsWanted;
@@ -78,7 +78,7 @@ impl Conversion for InputEncoder {
     ) -> Result<Self::Output, ItemError> {
         let context = self.options.context(self.cache_tenant.as_ref(), meter, is_wanted);
         let mut encoded = self.options.scorer().encode(&context, input)?;
-        mark_faults_of_responses(&self.options, input, &mut encoded.answers, is_wanted);
+        Trial { options: &self.options, input, is_wanted }.assign_blame(&mut encoded.answers);
 
         let step_tokens = self.options.model.backend.runner.step_tokens();
         let tokens = encoded.work.iter().map(|work| work.item.queue_tokens(step_tokens)).sum();

@@ -35,6 +35,7 @@
 
 mod answer;
 mod backend;
+mod blame;
 mod cache;
 mod call;
 mod caller;

@@ -109,6 +109,7 @@ fn the_table_of_result_columns_has_each_field_of_a_line() {
         scores: vec![None],
         part_scores: vec![None],
         substitutes: vec![None],
+        substitute_reasons: vec![None],
         features: vec![None],
         steps: vec![None],
         named_outputs: vec![None],

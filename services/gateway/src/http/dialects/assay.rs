@@ -100,6 +100,9 @@ struct ConversationResult {
     /// The reward in place of a score, with the option `missing`.
     #[serde(skip_serializing_if = "Option::is_none")]
     substitute: Option<f32>,
+    /// The reason for `substitute`, such as `too_long`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    substitute_reason: Option<&'static str>,
     /// Number of tokens that were scored. For a conversation that is too long, its minimum number of tokens.
     tokens: u32,
     /// Number of tokens that were computed for it. A shared prefix counts for one of its conversations.
@@ -446,12 +449,14 @@ fn merge_failures<T>(
 impl ConversationResult {
     fn new(index: usize, answer: Answer) -> Self {
         let status = answer.status().word();
+        let substitute_reason = answer.substitute_reason();
         let Answer { result, tokens, truncated_from, unread, guesses, cached, verdicts, substitute, .. } = answer;
         let truncated_from = Some(truncated_from).filter(|length| *length > 0);
         let part_scores = answer.part_scores.into_iter().map(|part| (part.name, part.score)).collect();
         let common = Self {
             status,
             substitute,
+            substitute_reason,
             part_scores,
             tokens,
             truncated_from,

@@ -12,7 +12,7 @@ use protocol::{MIN_SHARED_PREFIX, Outputs, Tail};
 
 use super::context::{EncodeContext, EncodedInput, TokenizedText, UnscoredItem};
 use crate::problem::Problem;
-use crate::scoring::answer::{Answer, KeptCritique};
+use crate::scoring::answer::{Answer, Blame, KeptCritique};
 use crate::scoring::input::ScoreInput;
 use crate::scoring::readout::ReadPlan;
 use crate::scoring::saturating_u32;
@@ -221,7 +221,7 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         truncated_from: if is_truncated { sum(own, |answer| answer.truncated_from.max(answer.tokens)) } else { 0 },
         unread: needed.iter().map(|answer| answer.unread).collect(),
         guesses: own.iter().map(|answer| answer.guesses).collect(),
-        is_fault_of_response: false,
+        blame: Blame::Other,
         cached: needed.iter().all(|answer| answer.cached),
         verdicts,
         generated_tokens,

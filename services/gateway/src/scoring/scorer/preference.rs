@@ -42,9 +42,9 @@ pub(super) fn combine(group: &mut [Answer]) {
     if let Some((index, cause)) = failure {
         let message = format!("it is compared with responses[{index}], which has no result: {}", cause.message);
         let problem = Problem { message, path: ErrorPath::default(), ..cause.clone() };
-        let is_fault_of_response = group[index].is_fault_of_response;
+        let blame = group[index].blame;
         for answer in group.iter_mut().filter(|answer| answer.result.is_ok()) {
-            answer.is_fault_of_response = is_fault_of_response;
+            answer.blame = blame;
             answer.result = Err(problem.clone());
         }
         return;

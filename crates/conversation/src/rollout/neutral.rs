@@ -1,0 +1,73 @@
+//! Replaces all that a policy has written by a harmless text. A failure that remains is not the policy's doing.
+
+use serde_json::{Value, json};
+
+use crate::reader::names::TOOL_CALLS;
+use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
+
+const NEUTRAL_TEXT: &str = "a";
+/// Number of responses that a comparison needs.
+const MAX_NEUTRAL_RESPONSES: usize = 2;
+/// Number of calls that show whether a template accepts parallel ones.
+const MAX_NEUTRAL_CALLS: usize = 2;
+
+impl Input {
+    /// Returns the same prompt and environment with neutral turns of the policy; `None` if the policy has no turn.
+    pub fn with_neutral_responses(&self, format: PolicyFormat) -> Option<Self> {
+        let prompt = self.certain_prompt(format)?;
+        let turns = self.shared_messages()[prompt.len()..].iter().map(neutral_message);
+        let messages = prompt.iter().cloned().chain(turns).collect();
+        let content = match self.content {
+            Content::Group { .. } => self.neutral_group(messages),
+            _ => Content::Messages(messages),
+        };
+
+        let fallback = self.fallback.as_ref().and_then(|input| input.with_neutral_responses(format)).map(Box::new);
+        Some(Self { fallback, ..self.with_content(content) })
+    }
+
+    /// Returns the prompt with neutral responses. No policy can lengthen it.
+    pub fn prompt_alone(&self, format: PolicyFormat) -> Option<Self> {
+        if self.guesses_of(0).contains(Guess::ResponseStart) && self.start.prefill.is_empty() {
+            return None;
+        }
+        let content = self.neutral_group(self.certain_prompt(format)?.to_vec());
+        let fallback = self.fallback.as_ref().and_then(|input| input.prompt_alone(format)).map(Box::new);
+        Some(Self { fallback, ..self.with_content(content) })
+    }
+
+    /// True if a response keeps an end token because no format removes it. Every finished response then does.
+    pub fn keeps_ordinary_end(&self, format: PolicyFormat) -> bool {
+        let removes_end =
+            format.has_end_tokens() && (format.has_turns || matches!(self.content, Content::Group { .. }));
+        !removes_end && !self.kept_end_token(&Vec::from_iter(0..self.conversation_count())).is_empty()
+    }
+
+    /// Returns the messages that the policy cannot have written.
+    fn certain_prompt(&self, mut format: PolicyFormat) -> Option<&[Message]> {
+        format.has_turns = true;
+        Some(self.rollout(0, format)?.prompt)
+    }
+
+    fn neutral_group(&self, prompt: Vec<Message>) -> Content {
+        let responses = vec![NEUTRAL_TEXT.to_owned(); self.conversation_count().min(MAX_NEUTRAL_RESPONSES)];
+        Content::Group { prompt, responses }
+    }
+}
+
+/// Keeps the shape of a message: its fields, parallel calls, and text beside them. Honest turns have all of these.
+fn neutral_message(message: &Message) -> Message {
+    let mut neutral = message.clone();
+    if message.role() != Role::Assistant {
+        return neutral;
+    }
+
+    let Some(Value::Array(calls)) = neutral.fields_mut().get_mut(TOOL_CALLS) else {
+        return neutral.with_text(NEUTRAL_TEXT.to_owned());
+    };
+    calls.truncate(MAX_NEUTRAL_CALLS);
+    for call in calls {
+        *call = json!({"id": call["id"], "type": "function", "function": {"name": NEUTRAL_TEXT, "arguments": {}}});
+    }
+    neutral.with_text(if message.text().is_empty() { String::new() } else { NEUTRAL_TEXT.to_owned() })
+}

@@ -225,10 +225,10 @@ impl MessageOptions {
             unread = unread - Unread::from_iter([TextKind::Reasoning, TextKind::EarlierReasoning]);
         }
 
-        // A wrong policy leaves an end token, and so can any response. A refusal would either give all finished answers
-        // the substitute, or let one response end a run. The token hides no text.
-        let is_learned = matches!(self.reading().format.template, Some(PolicyTemplate::Learned(_)));
-        let refused = if is_learned { unread - TextKind::EndToken.into() } else { unread } - Unread::never_refused();
+        let mut refused = unread - Unread::never_refused();
+        if matches!(self.reading().format.template, Some(PolicyTemplate::Learned(_))) {
+            refused = refused - Unread::ordinary_for_policies();
+        }
         if !refused.is_empty() && self.unread == Some(UnreadAction::Refuse) {
             return Err(ItemErrorKind::Unread(refused).into());
         }

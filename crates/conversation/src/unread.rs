@@ -107,6 +107,14 @@ impl Unread {
         Self::from_iter([TextKind::ClosingTurns])
     }
 
+    /// Returns those that it also lets pass under a named policy. They hide nothing of an answer.
+    ///
+    /// A refusal would either punish honest responses, or let one response end a run: any response can leave an end
+    /// token or quote `<think>`, and templates hide the reasoning of earlier turns.
+    pub(crate) fn ordinary_for_policies() -> Self {
+        Self::from_iter([TextKind::EndToken, TextKind::Reasoning, TextKind::EarlierReasoning])
+    }
+
     /// Returns a message that names the parts, with advice for the first.
     pub fn describe(self) -> String {
         let advice = self.iter().next().map_or("", TextKind::advice);
@@ -123,7 +131,9 @@ impl Unread {
         for part in self.first_seen(&WARNED).iter() {
             let refusal = match part {
                 _ if Self::never_refused().contains(part) => "",
-                TextKind::EndToken => "; --unread refuse makes this an error, unless a policy is named",
+                _ if Self::ordinary_for_policies().contains(part) => {
+                    "; --unread refuse makes this an error, unless a policy is named"
+                }
                 _ => "; --unread refuse makes this an error",
             };
             tracing::warn!("{}{refusal}", Self::from(part).describe());

@@ -1,7 +1,9 @@
 //! Checks that honest rollouts reach a reward model as their messages.
 
-use conversation::{Input, ItemError, ItemErrorKind, Message, MessageOptions, PolicyFormat, SampleRollout};
-use prompt::{Encoder, Options};
+use conversation::{
+    Input, ItemError, ItemErrorKind, Message, MessageOptions, PolicyFormat, Role, SampleRollout, TextKind, UnreadAction,
+};
+use prompt::{Encoded, Encoder, Options};
 
 use crate::error::Error;
 
@@ -13,11 +15,16 @@ use crate::error::Error;
 pub fn check_reward(encoder: &Encoder, options: MessageOptions) -> Result<(), Error> {
     let Some(policy) = options.reading().format.policy() else { return Ok(()) };
     let plain = MessageOptions { reasoning: options.reasoning, ..MessageOptions::default() };
+    let refuses_unread = options.unread == Some(UnreadAction::Refuse);
 
     for rollout in &policy.rollouts {
         let expected = encode(encoder, &Input::messages(rollout.messages.clone()), plain);
         match encode(encoder, &read_rollout(rollout, options)?, options) {
-            Ok(ids) if expected.as_ref() == Ok(&ids) => {}
+            // a call lets unread reasoning pass, so only this check finds a template that never shows it
+            Ok(Encoded { unread, .. }) if refuses_unread && unread.contains(TextKind::Reasoning) => {
+                return Err(Error::Refused(rollout.name, ItemErrorKind::Unread(unread)));
+            }
+            Ok(Encoded { ids, .. }) if expected.as_ref().is_ok_and(|expected| expected.ids == ids) => {}
             Ok(_) => return Err(Error::OtherTokens(rollout.name)),
             // only the prompt can ask a policy to mark its steps
             Err(ItemError { kind: ItemErrorKind::NoStep(_), .. }) => {}
@@ -25,6 +32,17 @@ pub fn check_reward(encoder: &Encoder, options: MessageOptions) -> Result<(), Er
         }
     }
     Ok(())
+}
+
+/// Returns a warning if the options refuse a response with several blocks of reasoning. Not every policy writes those.
+pub fn warn_of_refusals(encoder: &Encoder, options: MessageOptions) -> Option<&'static str> {
+    let response = "<think>Look it up.</think>I search.<think>It says 8.</think>It is 8.";
+    let input = Input::group(vec![Message::new(Role::User, "What is 12 - 4?")], vec![response.to_owned()]);
+    let error = encode(encoder, &input, options).err()?;
+    matches!(error.kind, ItemErrorKind::Unread(_)).then_some(
+        "the reward model's template hides text before a later <think> block, so such a response is an error that ends \
+         a training run: set unread to warn, which scores the response and counts it",
+    )
 }
 
 /// Reads a rollout as the route of a trainer does.
@@ -50,7 +68,7 @@ fn texts(messages: &[Message]) -> Vec<String> {
     messages.iter().map(|message| message.text().to_owned()).collect()
 }
 
-fn encode(encoder: &Encoder, input: &Input, messages: MessageOptions) -> Result<Vec<u32>, ItemError> {
+fn encode(encoder: &Encoder, input: &Input, messages: MessageOptions) -> Result<Encoded, ItemError> {
     let mut batch = encoder.encode(input, &Options { messages, ..Options::default() });
-    Ok(batch.items.pop().ok_or(ItemErrorKind::EmptyConversation)??.ids)
+    batch.items.pop().ok_or(ItemErrorKind::EmptyConversation)?
 }

@@ -29,7 +29,7 @@ mod variants;
 use conversation::{Policy, PolicyFormat};
 use prompt::ChatFiles;
 
-pub use self::check::{check_reward, read_rollout};
+pub use self::check::{check_reward, read_rollout, warn_of_refusals};
 pub use self::error::Error;
 use self::probe::{Probe, Prober};
 use self::rollout::RolloutWriter;

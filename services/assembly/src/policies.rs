@@ -50,7 +50,14 @@ pub fn check_policies(model: &ServedModel, defaults: MessageOptions) -> Result<(
     // a judge quotes the messages, which were checked when the policy was learned
     for served in model.all_rewards().iter().filter(|served| served.judge.is_none()) {
         let reward = &served.definition;
-        policy::check_reward(model.encoder_of(reward), model.defaults_of(reward, defaults).messages)
+        let encoder = model.encoder_of(reward);
+        let options = model.defaults_of(reward, defaults).messages;
+        if options.reading().format.is_declared()
+            && let Some(warning) = policy::warn_of_refusals(encoder, options)
+        {
+            tracing::warn!("{}: {warning}", reward.place("unread"));
+        }
+        policy::check_reward(encoder, options)
             .map_err(|error| Error::Settings(format!("{}: {error}", reward.place("policy"))))?;
     }
     Ok(())

@@ -275,4 +275,4 @@ def test_easyr1_learns_from_the_prompt_whether_a_response_reasons(tmp_path: Path
     data = types.SimpleNamespace(batch={"prompts": ["<think>\n\n</think>\n\n", "<think>\n"]})
     with serve(tmp_path / "r.toml") as server:
         rewards = Manager().compute_reward_batch(data, server.url)
-    assert [reward["overall"] for reward in rewards] == expected(client, ["8", ""])
+    assert [reward["overall"] for reward in rewards] == [*expected(client, ["8"]), -99]

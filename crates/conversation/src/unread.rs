@@ -43,6 +43,8 @@ pub enum TextKind {
     EndToken,
     /// The turns of the environment after the policy's last one.
     ClosingTurns,
+    /// The answer that the policy's last turn lacks: it has only reasoning.
+    NoAnswer,
 }
 
 /// The parts of which some text does not reach the model. Truncation is reported apart from them.
@@ -70,6 +72,7 @@ impl Named for TextKind {
         (Self::TokenTypes, "token_types"),
         (Self::EndToken, "end_token"),
         (Self::ClosingTurns, "closing_turns"),
+        (Self::NoAnswer, "no_answer"),
     ];
 }
 
@@ -94,6 +97,9 @@ impl TextKind {
                  policy that writes it, or a policy_format that has this token as its end= or pad="
             }
             Self::ClosingTurns => "an episode is scored up to the assistant's last turn",
+            Self::NoAnswer => {
+                "let the policy write more tokens; with missing set and reasoning dropped, it gets the fallback reward"
+            }
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",
         }
     }
@@ -104,7 +110,7 @@ impl TextKind {
 impl Unread {
     /// Returns the names that `unread=refuse` lets pass. Ordinary rollouts have them under any template.
     pub(crate) fn never_refused() -> Self {
-        Self::from_iter([TextKind::ClosingTurns])
+        Self::from_iter([TextKind::ClosingTurns, TextKind::NoAnswer])
     }
 
     /// Returns those that it also lets pass under a named policy. They hide nothing of an answer.
@@ -120,6 +126,9 @@ impl Unread {
         let advice = self.iter().next().map_or("", TextKind::advice);
         if self == TextKind::EndToken.into() {
             return format!("the model reads an end token as a part of the text ({self}): {advice}");
+        }
+        if self == TextKind::NoAnswer.into() {
+            return format!("a response has reasoning but no answer ({self}): {advice}");
         }
         format!("some of the input does not reach the model ({self}): {advice}")
     }

@@ -24,6 +24,8 @@ pub enum MissingReward {
 pub enum FallbackReason {
     /// The prompt fits the limit, but the response or the episode after it does not, and `truncation` is not set.
     TooLong,
+    /// The policy's last turn has reasoning but no answer, so the reward model would get an empty answer.
+    NoAnswer,
     /// The reward model's template fails on a turn of the policy, such as a malformed tool call. It accepts a
     /// well-formed turn in the same place.
     BrokenTurn,
@@ -80,6 +82,7 @@ impl From<MissingReward> for String {
 impl Named for FallbackReason {
     const NAMES: &[(Self, &str)] = &[
         (Self::TooLong, "too_long"),
+        (Self::NoAnswer, "no_answer"),
         (Self::BrokenTurn, "broken_turn"),
         (Self::StrayTags, "stray_tags"),
         (Self::SpecialToken, "special_token"),

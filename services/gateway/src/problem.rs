@@ -171,7 +171,7 @@ impl Problem {
         let (grpc, conversation, http) = match self.code {
             Code::Empty | Code::WrongType | Code::UnknownRole | Code::NotText | Code::Unsupported => invalid,
             Code::LastTurn | Code::NoTemplate | Code::Template | Code::Tokenizer | Code::TokenId => invalid,
-            Code::SpecialToken | Code::BadRequest | Code::OtherOutput | Code::Label => invalid,
+            Code::SpecialToken | Code::BadRequest | Code::OtherOutput | Code::Label | Code::NoAnswer => invalid,
             Code::LowMass => (Rpc::InvalidArgument, v1::Status::LowMass, StatusCode::UNPROCESSABLE_ENTITY),
             Code::NoVerdict => (Rpc::InvalidArgument, v1::Status::NoVerdict, StatusCode::UNPROCESSABLE_ENTITY),
             Code::TooLong => (Rpc::InvalidArgument, v1::Status::TooLong, StatusCode::BAD_REQUEST),

@@ -35,10 +35,11 @@ class Scorer:
     url: str
 
     def reward(self, **columns: Any) -> float:
-        """Returns the score of a row in the form of chat templates; by default ANSWER to QUESTION, with RUBRIC."""
+        """Returns the reward of a row in the form of chat templates; by default ANSWER to QUESTION, with RUBRIC."""
         with Client(self.url) as client:
             [scored] = client.score_many([{"messages": [QUESTION, ANSWER], "rubric": RUBRIC, **columns}])
-        return scored.results[0].score
+        [result] = scored.results
+        return result.score if result.substitute is None else result.substitute
 
     def recipes(self, page: Path, heading: str) -> list[str]:
         """Returns the code blocks of a section, with the port of this gateway."""

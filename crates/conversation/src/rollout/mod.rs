@@ -15,7 +15,7 @@ mod turn;
 
 pub use self::answers::drop_reasoning;
 pub use self::notes::RolloutNotes;
-use self::turn::PolicyTurn;
+use self::turn::{Bounds, PolicyTurn};
 use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
 
 /// One conversation of an input, divided by the authors of its turns.
@@ -128,6 +128,19 @@ impl<'a> Rollout<'a> {
             return length.saturating_sub(PolicyTurn::of_text(self.prefill, self.prefill, self.format).length());
         }
         length
+    }
+
+    /// True if the policy's last turn has reasoning, but neither an answer nor a tool call.
+    pub fn lacks_answer(&self) -> bool {
+        // the Responses API and gpt-oss can spread one turn over several messages
+        let last_turn = || self.turns.iter().rev().map_while(Turn::of_policy);
+        last_turn().any(PolicyTurn::has_reasoning) && !last_turn().any(PolicyTurn::has_answer)
+    }
+
+    /// True if it lacks an answer, and a model gets an empty one. Kept reasoning with only one tag is read as the answer.
+    pub fn has_empty_answer(&self, drops_reasoning: bool) -> bool {
+        let block = self.policy_turns().next_back().and_then(|turn| turn.block);
+        self.lacks_answer() && (drops_reasoning || block.is_none_or(|block| block.bounds == Bounds::Both))
     }
 
     /// True if an answer has a tag of reasoning without its partner, as in `<think>a</think>b</think>c`.

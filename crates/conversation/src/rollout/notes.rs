@@ -3,7 +3,7 @@
 use super::Rollout;
 use crate::policy_format::PolicyTemplate;
 use crate::special_tokens::starts_with_markup;
-use crate::{Guess, Guesses, MessageOptions, Role, Unread};
+use crate::{Guess, Guesses, MessageOptions, Role, TextKind, Unread};
 
 /// The names that follow from a rollout alone.
 #[derive(Debug, Clone, Copy, Default)]
@@ -32,7 +32,9 @@ impl Rollout<'_> {
                 guesses.insert(Guess::ResponseMarkup);
             }
         }
-        RolloutNotes { unread: Unread::default(), guesses }
+
+        let unread = if self.lacks_answer() { TextKind::NoAnswer.into() } else { Unread::default() };
+        RolloutNotes { unread, guesses }
     }
 
     /// True if a message of the user starts like `<|im_start|>user`, and has the header of an answer.

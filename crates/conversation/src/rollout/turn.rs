@@ -87,6 +87,17 @@ impl<'a> PolicyTurn<'a> {
         }
     }
 
+    pub(super) fn has_reasoning(&self) -> bool {
+        let has_block =
+            self.block.is_some_and(|block| block.bounds == Bounds::Unclosed || !block.text.trim().is_empty());
+        has_block || self.reasoning_field.is_some_and(|field| field.as_str().is_none_or(|text| !text.trim().is_empty()))
+    }
+
+    /// True if it has an answer or a tool call. An end token that a message has kept is neither.
+    pub(super) fn has_answer(&self) -> bool {
+        !self.format.strip_end(self.answer).trim().is_empty() || !self.calls.is_empty()
+    }
+
     /// Returns its characters. Tags and layout do not count, because a message with fields lacks them. Padding does.
     pub(super) fn length(&self) -> usize {
         let calls = self.calls.iter().map(|call| call.get("function").unwrap_or(call));

@@ -114,7 +114,7 @@ impl ScoringService {
             None => Box::pin(self.score_parts(caller, options, &prepared, lane)).await?,
         };
         self.check_reward_pin(caller, reward, raw.weights.as_deref())?;
-        metrics::count_substituted(&owner, substitute(options, &inputs, &mut raw));
+        metrics::count_substituted(&owner, substitute(options, &prepared, &mut raw));
 
         // statistics and metrics get the raw scores
         let run = self.runs.run(&caller.tenant, &reward.name);

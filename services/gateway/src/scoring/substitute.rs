@@ -6,13 +6,16 @@ use std::collections::{BTreeSet, HashMap};
 use std::iter;
 use std::sync::{Mutex, PoisonError};
 
-use conversation::{Content, Input, Message, Named as _};
+use conversation::{Content, Input, Message, Named as _, TextKind};
+use proto::v1::ProblemCode;
+use protocol::ReadoutKind;
 use reward::{FallbackReason, MissingReward};
 
 use super::answer::{Answer, Blame, RawAnswers};
 use super::blame::fallback_reason;
 use super::input::ScoreInput;
 use super::options::CallOptions;
+use crate::problem::Problem;
 
 /// Maximum size of the end of a response that an error quotes.
 const MAX_QUOTED_BYTES: usize = 80;
@@ -20,8 +23,15 @@ const MAX_QUOTED_BYTES: usize = 80;
 /// Sets the substitutes in the answers to a call, and returns their number.
 pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut RawAnswers) -> u64 {
     let RawAnswers { answers, outlines, .. } = raw;
-    let has_failure = answers.iter().flatten().any(|answer| answer.result.is_err());
-    if options.missing == MissingReward::Raise || !has_failure {
+    if options.missing == MissingReward::Raise || options.kind() != ReadoutKind::Score {
+        return 0;
+    }
+    // without another score, `lowest` has no reward to give
+    let has_other_score = answers.iter().flatten().any(|answer| answer.result.is_ok() && !lacks_answer(answer));
+    if options.missing != MissingReward::Lowest || has_other_score {
+        iter::zip(inputs, &mut *answers).for_each(|(input, answers)| discard_empty_answers(options, input, answers));
+    }
+    if answers.iter().flatten().all(|answer| answer.result.is_ok()) {
         return 0;
     }
 
@@ -56,6 +66,27 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
         }
     }
     count
+}
+
+fn lacks_answer(answer: &Answer) -> bool {
+    answer.unread.contains(TextKind::NoAnswer)
+}
+
+/// Removes the scores of empty answers after reasoning. They are computed first, so that no comparison lacks a response.
+fn discard_empty_answers(options: &CallOptions, input: &ScoreInput, answers: &mut [Answer]) {
+    let Ok(content) = &input.content else { return };
+    let reading = options.messages().reading();
+
+    for (index, answer) in answers.iter_mut().enumerate() {
+        if answer.result.is_err() || !lacks_answer(answer) {
+            continue;
+        }
+        let rollout = content.rollout(index, reading.format);
+        if rollout.map_or(reading.drops_reasoning, |rollout| rollout.has_empty_answer(reading.drops_reasoning)) {
+            answer.result = Err(Problem::new(ProblemCode::NoAnswer, "the response has reasoning but no answer"));
+            answer.blame = Blame::Response(FallbackReason::NoAnswer);
+        }
+    }
 }
 
 /// Warns once of each reason for the substitutes of a model. A trainer sees only the numbers.

@@ -71,7 +71,7 @@ impl MarkerTest {
         unreached_paths.retain(|path| !test.check_path(path));
 
         let inputs: Vec<_> = test.cases.iter().filter_map(|(_, reception)| reception.as_ref().ok()).collect();
-        let unread: BTreeSet<_> = inputs.iter().flat_map(|input| input.unread.clone()).collect();
+        let unread: BTreeSet<_> = inputs.iter().flat_map(|input| unread_texts(&input.unread)).collect();
         let refused_episodes = test.cases.len() - inputs.len();
         MarkerCoverage { unread: Vec::from_iter(unread).join(" "), refused_episodes, unreached_paths }
     }
@@ -82,7 +82,11 @@ impl MarkerTest {
         let text: String = input.ids.iter().map(|id| self.vocabulary.get(id).map_or(" ", String::as_str)).collect();
 
         let missing = episode.markers.iter().filter(|(marker, _)| !text.contains(marker));
-        assert_eq!(input.unread, missing.map(|(_, part)| (*part).to_owned()).collect(), "{request}\n{text}");
+        assert_eq!(
+            unread_texts(&input.unread),
+            missing.map(|(_, part)| (*part).to_owned()).collect(),
+            "{request}\n{text}"
+        );
     }
 
     /// Sends each episode as rows of all forms, to the REST API and in a file. The formats of messages take turns.
@@ -118,7 +122,7 @@ impl MarkerTest {
                 through_dialect(&self.up, "/verify?unread=refuse", &rollout),
             ] {
                 match reception {
-                    Ok(_) => assert!(input.unread.is_empty(), "{row}"),
+                    Ok(_) => assert!(unread_texts(&input.unread).is_empty(), "{row}"),
                     Err(error) => assert!(input.unread.iter().any(|part| error.contains(part)), "{row}: {error}"),
                 }
             }
@@ -202,6 +206,11 @@ fn run_with_file(model: &str, flag: &str, content: &str) -> MarkerCoverage {
 
 /// The paths that need the labels of a language model.
 const LABEL_PATHS: [&str; 2] = ["/vllm/generative_scoring", "/typesafe/v1/systemone"];
+
+/// Returns the names that stand for a text. An absent answer has no marker.
+fn unread_texts(names: &BTreeSet<String>) -> BTreeSet<String> {
+    names.iter().filter(|name| *name != "no_answer").cloned().collect()
+}
 
 #[test]
 fn a_reward_model_reads_each_marker_or_names_its_part() {

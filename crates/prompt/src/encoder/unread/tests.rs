@@ -88,7 +88,10 @@ fn each_response_of_a_group_has_its_own_parts() {
     let responses = ["a", "<think>a</think>a", "a</think>a", "<think>\n\n</think>a", "<think>a", "a<think></think>"];
     let input = Input::group(vec![Message::new(Role::User, "a")], responses.map(Into::into).into());
 
-    assert_eq!(unread("{{ m.content.split('</think>')[-1] }}", &input), "; reasoning; reasoning; ; ; response");
+    assert_eq!(
+        unread("{{ m.content.split('</think>')[-1] }}", &input),
+        "; reasoning; reasoning; ; no_answer; response"
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use conversation::{ItemError, ItemErrorKind};
+use conversation::{ItemError, ItemErrorKind, TextKind, Unread};
 use dispatch::{ComputedScore, Critique, Item};
 use judge::{Judge, Judgement, Question, Questionnaire, SharedQuestion, Subject, Tally, Topic};
 use prompt::Steps;
@@ -214,12 +214,14 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         ..first.clone()
     });
 
+    // an opponent without an answer says nothing about this response
+    let of_pairs = needed.iter().map(|answer| answer.unread).collect::<Unread>() - TextKind::NoAnswer.into();
     let is_truncated = needed.iter().any(|answer| answer.truncated_from > 0);
     Answer {
         result,
         tokens: sum(own, |answer| answer.tokens),
         truncated_from: if is_truncated { sum(own, |answer| answer.truncated_from.max(answer.tokens)) } else { 0 },
-        unread: needed.iter().map(|answer| answer.unread).collect(),
+        unread: of_pairs | own.iter().map(|answer| answer.unread).collect(),
         guesses: own.iter().map(|answer| answer.guesses).collect(),
         blame: Blame::Other,
         cached: needed.iter().all(|answer| answer.cached),

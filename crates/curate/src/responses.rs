@@ -163,6 +163,11 @@ impl RowResponses {
         GroupKey::of((Vec::from_iter(self.prompt.iter().map(identity)), &self.context))
     }
 
+    /// True if a response has reasoning but no answer.
+    pub fn lacks_answer(&self, index: usize) -> bool {
+        self.reading.rollout(index).is_some_and(|rollout| rollout.lacks_answer())
+    }
+
     /// Returns a response; `None` if it has no score.
     pub fn get(&self, index: usize) -> Option<ScoredResponse<'_>> {
         let (_, messages) = self.reading.conversation(index)?;
@@ -261,7 +266,9 @@ fn prompt_length(best: &[Message], worst: &[Message], stated: &[Message]) -> Opt
     if shared.starts_with(stated) && starts_responses(stated.len()) {
         return Some(stated.len());
     }
-    let last_question = shared.iter().rposition(|message| message.role() == Role::User).unwrap_or_default();
+    let last_answer = best.iter().rposition(|message| message.role() == Role::Assistant)?;
+    let is_question = |index: &usize| shared[*index].role() == Role::User && *index < last_answer;
+    let last_question = (0..shared.len()).rfind(is_question).unwrap_or_default();
     (last_question..=shared.len()).find(|index| starts_responses(*index))
 }
 

@@ -10,7 +10,7 @@ use super::conversations::Conversations;
 use super::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, standard_name};
 use super::row::Record;
 use super::row_prompt::RowPrompt;
-use crate::{Guess, Guesses, Input, ItemError, Message, ReadOptions};
+use crate::{Guess, Guesses, Input, ItemError, Message, ReadOptions, Rollout};
 
 /// The result of one conversation, as a file has it.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -113,6 +113,12 @@ impl ScoredReading {
         let place = (*self.places.get(index)?)?;
         let input = readings(&self.conversations.inputs[place.input]).nth(place.reading)?;
         input.has_messages().then(|| (input, input.conversation(place.conversation)))
+    }
+
+    /// Returns a conversation as a rollout; `None` if it has no score, or is a text or token ids.
+    pub fn rollout(&self, index: usize) -> Option<Rollout<'_>> {
+        let place = (*self.places.get(index)?)?;
+        self.conversations.inputs[place.input].rollout(place.conversation, self.options.format)
     }
 
     /// Returns the JSON text of the rubric.

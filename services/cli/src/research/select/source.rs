@@ -71,8 +71,11 @@ impl<'a> Source<'a> {
         };
 
         let mut candidates = Vec::with_capacity(scored);
+        let mut unanswered = 0;
         for (response, (result, value)) in (0..).zip(results.iter().zip(values)) {
-            if let (Some(_), Some(value)) = (result.score, value) {
+            if responses.lacks_answer(response as usize) {
+                unanswered += 1;
+            } else if let (Some(_), Some(value)) = (result.score, value) {
                 candidates.push(Candidate { group, row: position, response, value, is_relative });
             }
         }
@@ -82,7 +85,8 @@ impl<'a> Source<'a> {
         }
         summary.scored_responses += scored;
         summary.truncated_rows += usize::from(columns.has_truncation());
-        summary.drop_responses(Dropped::Unranked, scored - candidates.len());
+        summary.drop_responses(Dropped::NoAnswer, unanswered);
+        summary.drop_responses(Dropped::Unranked, scored - unanswered - candidates.len());
         Ok(candidates)
     }
 

@@ -35,6 +35,7 @@ pub(super) struct Summary {
 /// The reason why a scored response is not written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dropped {
+    NoAnswer,
     Unranked,
     LowScore,
     Outranked,
@@ -51,6 +52,11 @@ impl Summary {
         if count > 0 {
             *self.dropped_responses.entry(reason).or_default() += count;
         }
+    }
+
+    /// True if responses have scores, and none of them has an answer.
+    pub(super) fn has_only_reasoning(&self) -> bool {
+        self.dropped_responses.get(&Dropped::NoAnswer) == Some(&self.scored_responses)
     }
 
     /// Prints the counts, and warns of those that point to a mistake.
@@ -112,6 +118,7 @@ impl fmt::Display for Summary {
         write!(f, "\nscored responses: {kept} kept")?;
         for (reason, count) in &self.dropped_responses {
             let reason = match reason {
+                Dropped::NoAnswer => "with reasoning but no answer",
                 Dropped::Unranked => "without a value to rank by",
                 Dropped::LowScore => "below the minimum score",
                 Dropped::Outranked => "outranked",

@@ -187,6 +187,9 @@ impl SampleRow<'_> {
 
 impl<'a> ConversationColumns<'a> {
     fn new(input: &'a Input, options: ReadOptions) -> Self {
+        if let Some(episodes) = Self::of_episodes(input, options) {
+            return episodes;
+        }
         match &input.content {
             Content::Group { prompt, responses } => Self::Group {
                 prompt: to_fields(prompt),
@@ -196,6 +199,29 @@ impl<'a> ConversationColumns<'a> {
             Content::Text(text) => Self::Text { text },
             Content::TokenIds(input_ids) => Self::TokenIds { input_ids },
         }
+    }
+
+    /// Returns the prompt apart from the messages after it; None if each response is one whole message.
+    fn of_episodes(input: &Input, options: ReadOptions) -> Option<Self> {
+        let mut prompt = input.rollout(0, options.format)?.prompt.to_vec();
+        let prefill = &input.start.prefill;
+        let has_examples = prompt.iter().any(|message| message.role() == Role::Assistant);
+        let needs_start = has_examples && matches!(input.content, Content::Messages(_)) && !input.has_guessed_start();
+        if prompt.is_empty() || (input.conversation(0).len() == prompt.len() + 1 && prefill.is_empty() && !needs_start)
+        {
+            return None;
+        }
+
+        let conversations = (0..input.conversation_count()).map(|index| input.conversation(index));
+        let mut episodes = Vec::from_iter(conversations.map(|mut messages| messages.split_off(prompt.len())));
+        if !prefill.is_empty() && episodes.iter().all(|turns| turns[0].text().starts_with(prefill)) {
+            for turns in &mut episodes {
+                turns[0] = turns[0].clone().with_text(turns[0].text()[prefill.len()..].to_owned());
+            }
+            prompt.push(Message::new(Role::Assistant, prefill));
+        }
+        let responses = episodes.iter().map(|turns| to_fields(turns).into()).collect();
+        Some(Self::Group { prompt: to_fields(&prompt), responses })
     }
 }
 

@@ -111,11 +111,17 @@ function responsesOf(row) {
   return sample.results.map((result, index) => ({
     ...result,
     score: scores[index],
-    text: texts[index].content ?? texts[index],
+    text: responseText(texts[index]),
     rubric: sample.criteria ?? [],
-    rowTexts: texts.map((text) => text.content ?? text),
+    rowTexts: texts.map(responseText),
     item: row.responses ? { ...columns, responses: [texts[index]] } : columns,
   }));
+}
+
+// Returns a text, the content of a message, or all turns of an episode.
+function responseText(response) {
+  if (!Array.isArray(response)) return response.content ?? response;
+  return response.map((turn, index) => (index ? `[${turn.role}] ` : "") + messageText(turn)).join("\n\n");
 }
 
 // Returns the content of a message, and its other fields, such as tool calls.

@@ -43,7 +43,7 @@ pub use policy::{
     Separator, Switch,
 };
 pub use policy_format::PolicyFormat;
-pub use probe::{Omissions, Probe, shows_verbatim};
+pub use probe::{Omissions, Probe, find_question_end, shows_verbatim};
 pub use reader::{
     COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, ModelNeeds, OPTIONAL_COLUMNS, OtherColumn,
     PAIR_ROLES, Placeholder, RUBRIC_FIELD, Record, RowReader, ScoredReading, StoredResult, TRAINING_COLUMNS,

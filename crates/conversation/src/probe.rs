@@ -357,6 +357,18 @@ pub fn shows_verbatim(rendered: &str, input: &Input, responses: &[usize]) -> boo
     messages.iter().map(Message::text).chain(responses).try_fold(rendered, text_after).is_some()
 }
 
+/// Returns the place at which the user's last message of a prompt ends in a rendered text; `None` if it is not there.
+pub fn find_question_end(rendered: &str, prompt: &[Message]) -> Option<usize> {
+    let question = prompt.iter().rposition(|message| message.role() == Role::User)?;
+    // a failed search reads the whole text, so there is at most one. Templates rewrite the turns of other roles
+    let mut rest = rendered;
+    for earlier in prompt[..question].iter().filter(|message| message.role() == Role::User) {
+        let Some(after) = text_after(rest, earlier.text()) else { break };
+        rest = after;
+    }
+    Some(rendered.len() - text_after(rest, prompt[question].text())?.len())
+}
+
 /// Finds a text, without the whitespace around it, and returns what follows it.
 fn text_after<'a>(rendered: &'a str, text: &str) -> Option<&'a str> {
     let text = text.trim();

@@ -45,9 +45,11 @@ pub enum TextKind {
     ClosingTurns,
     /// The answer that the policy's last turn lacks: it has only reasoning.
     NoAnswer,
+    /// The user's last message in the prompt, if truncation has removed all of it.
+    TruncatedQuestion,
 }
 
-/// The parts of which some text does not reach the model. Truncation is reported apart from them.
+/// The parts of which some text does not reach the model. Other truncation is reported apart from them.
 pub type Unread = NameSet<TextKind>;
 
 // === impl TextKind ===
@@ -73,6 +75,7 @@ impl Named for TextKind {
         (Self::EndToken, "end_token"),
         (Self::ClosingTurns, "closing_turns"),
         (Self::NoAnswer, "no_answer"),
+        (Self::TruncatedQuestion, "truncated_question"),
     ];
 }
 
@@ -100,6 +103,9 @@ impl TextKind {
             Self::NoAnswer => {
                 "let the policy write more tokens; with missing set and reasoning dropped, it gets the fallback reward"
             }
+            Self::TruncatedQuestion => {
+                "truncation has removed the whole question: raise max_length, or limit the length of the responses"
+            }
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",
         }
     }
@@ -110,7 +116,7 @@ impl TextKind {
 impl Unread {
     /// Returns the names that `unread=refuse` lets pass. Ordinary rollouts have them under any template.
     pub(crate) fn never_refused() -> Self {
-        Self::from_iter([TextKind::ClosingTurns, TextKind::NoAnswer])
+        Self::from_iter([TextKind::ClosingTurns, TextKind::NoAnswer, TextKind::TruncatedQuestion])
     }
 
     /// Returns those that it also lets pass under a named policy. They hide nothing of an answer.

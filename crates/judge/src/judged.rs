@@ -170,6 +170,15 @@ impl Excerpt<'_> {
         }
     }
 
+    /// True if such a cut leaves nothing that the user has written.
+    pub(crate) fn loses_question(&self, side: Truncate, len: usize) -> bool {
+        self.has_question() && !self.cut(side, len).has_question()
+    }
+
+    fn has_question(&self) -> bool {
+        self.prompt.iter().any(|turn| turn.role == Role::User && !turn.text.is_empty())
+    }
+
     fn keep_start(&self, mut len: usize) -> Self {
         let mut prompt: Vec<Turn<'_>> = Vec::new();
         for turn in &self.prompt {

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use conversation::{ItemError, ItemErrorKind, Truncate, Unread};
+use conversation::{ItemError, ItemErrorKind, TextKind, Truncate, Unread};
 use prompt::{Encoded, Options, QuestionEncoder, QuestionText};
 
 use crate::critique::CritiqueRule;
@@ -166,6 +166,9 @@ impl<'a> QuestionWriter<'a> {
                     let mut question = self.add_labels(slot.inquiry, draft);
                     if let Ok(Question { text, encoded, .. }) = &mut question {
                         encoded.unread = self.find_unread(*slot, responses, text, &mut unread)?;
+                        if truncated_from.is_some() && excerpt.loses_question(self.truncate, len) {
+                            encoded.unread.insert(TextKind::TruncatedQuestion);
+                        }
                         encoded.add_notes(notes[usize::from(slot.is_swapped)]);
                     }
                     questions.push(question.map(|question| store.store(slot.response, question)));

@@ -9,6 +9,7 @@ mod render;
 mod reranker;
 mod spell;
 mod tokenize;
+mod truncated;
 mod unread;
 
 use std::borrow::Cow;
@@ -418,6 +419,7 @@ impl Encoder {
             items.push(item.map_err(|error| locate_in_group(error, input, index)));
         }
         UnreadCheck { encoder: self, input, options, keep_going }.apply(&mut items, &texts);
+        self.name_truncated_questions(input, options, &mut items, &texts);
 
         let head_tokens = tokenized.head_tokens;
         let prompt_tokens = match items.first() {

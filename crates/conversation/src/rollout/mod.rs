@@ -16,7 +16,7 @@ mod turn;
 pub use self::answers::drop_reasoning;
 pub use self::notes::RolloutNotes;
 use self::turn::{Bounds, PolicyTurn};
-use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
+use crate::{Content, Guess, Input, Message, PolicyFormat, ResponseStart, Role};
 
 /// One conversation of an input, divided by the authors of its turns.
 pub struct Rollout<'a> {
@@ -98,8 +98,10 @@ impl Input {
         if is_assistant(messages.last()?) {
             return None;
         }
-        let end = messages.len() - self.rollout(0, format)?.closing.len();
-        Some(Self { guesses: self.guesses.clone(), ..self.with_content(Content::Messages(messages[..end].to_vec())) })
+        let rollout = self.rollout(0, format)?;
+        let content = Content::Messages(messages[..messages.len() - rollout.closing.len()].to_vec());
+        let start = ResponseStart { messages: Some(rollout.turns.len()), ..self.start.clone() };
+        Some(Self { guesses: self.guesses.clone(), start, ..self.with_content(content) })
     }
 
     /// Returns the messages of a conversation, or the prompt of a group.

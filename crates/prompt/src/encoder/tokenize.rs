@@ -13,7 +13,7 @@ use crate::tokenizer::{BosRule, EncodeLimits, PartialIds};
 use crate::{Encoded, Options, strict};
 
 /// Texts longer than this are tokenized only as far as necessary, or refused by their length alone.
-const LONG_TEXT_BYTES: usize = 64 << 10;
+pub(super) const LONG_TEXT_BYTES: usize = 64 << 10;
 /// Minimum length of a prompt that is cached.
 const MIN_CACHED_PROMPT_BYTES: usize = 128;
 

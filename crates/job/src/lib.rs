@@ -40,8 +40,8 @@ pub use self::part::{InputPart, RowRange};
 pub use self::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
 pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow, part_scores};
 pub use self::score_file::{
-    FinishedFile, FinishedRun, JoinedInput, RowResults, ScoreFile, ScoreHeader, ScoreLine, ScoreLines, ScoreManifest,
-    ScoreSet, ScoreSettings, ScoredFile, is_reserved_name,
+    Finding, Findings, FinishedFile, FinishedRun, JoinedInput, Occurrences, RowResults, ScoreFile, ScoreHeader,
+    ScoreLine, ScoreLines, ScoreManifest, ScoreSet, ScoreSettings, ScoredFile, is_reserved_name,
 };
 pub use self::scoring::{JobSummary, RowSink, ScoredRows, ScoringJob};
 pub use self::stats::ScoreStats;

@@ -42,6 +42,13 @@ pub enum FallbackReason {
     NoVerdict,
 }
 
+impl MissingReward {
+    /// Returns the reward, if it is the same for all responses.
+    pub fn number(self) -> Option<f32> {
+        if let Self::Fixed(reward) = self { Some(reward) } else { None }
+    }
+}
+
 // the number is never NaN
 impl Eq for MissingReward {}
 

@@ -77,7 +77,8 @@ fn every_family_has_the_ids_and_logits_of_transformers() {
             let tokens = inspect_rows(&model, &flags, inputs());
             let scored = score(&model, &flags, jsonl(inputs()));
             // one response has a special token
-            assert_eq!(scored.call.stderr.lines().find(|line| !line.contains("(control_token)")), None, "{name}");
+            let is_expected = |line: &str| line.contains("(control_token)") || line.contains("truncat");
+            assert_eq!(scored.call.stderr.lines().find(|line| !is_expected(line)), None, "{name}");
             assert_eq!((tokens.len(), scored.lines.len()), (rows.len(), rows.len()));
 
             for ((expected, tokens), found) in rows.iter().zip(tokens).zip(scored.all_scores()) {

@@ -8,6 +8,7 @@ use proto::v1::{NamedOutput, Output, Status, Verdict};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use super::findings::LineFacts;
 use crate::input::InputRow;
 use crate::row::{ScoreOutcome, ScoredRow, part_scores};
 
@@ -161,6 +162,11 @@ impl<'a> OutputLine<'a> {
             self.named_outputs.resize(conversations, None);
             self.named_outputs[index] = Some(NamedOutputs(&score.named_outputs));
         }
+    }
+
+    pub(super) fn facts(&self) -> LineFacts<'_, &'a str, &'a [String]> {
+        let Self { scores, status, substitutes, substitute_reasons, unread, guesses, .. } = self;
+        LineFacts { scores, status, substitutes, substitute_reasons, unread, guesses }
     }
 
     /// Returns the error of the first conversation without a score.

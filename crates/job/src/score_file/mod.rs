@@ -5,6 +5,7 @@
 //! `<output>.answers` at the end. A [`ScoreManifest`] describes the finished file.
 
 mod export;
+mod findings;
 mod header;
 mod line;
 mod manifest;
@@ -22,6 +23,7 @@ use proto::v1::Output;
 use records::Writer;
 
 pub use self::export::JoinedInput;
+pub use self::findings::{Finding, Findings, Occurrences};
 pub use self::header::{ScoreHeader, ScoreSettings};
 use self::line::OutputLine;
 pub use self::manifest::{FinishedRun, ScoreManifest};
@@ -29,7 +31,7 @@ pub use self::reader::{ScoreLine, ScoreLines};
 pub use self::results::{RowResults, is_reserved_name};
 pub use self::scored::ScoredFile;
 pub use self::set::{FinishedFile, ScoreSet};
-use self::totals::RunTotals;
+use self::totals::{RunTotals, StoredCounts};
 use crate::error::{Error, Result};
 use crate::input::InputRow;
 use crate::part::RowRange;
@@ -51,6 +53,8 @@ pub struct ScoreFile {
     resumed: RunTotals,
     /// The lines of this run.
     written: RunTotals,
+    /// The findings of both. Set their fallback reward before [`begin`](Self::begin).
+    pub findings: Findings,
 }
 
 /// Maximum number of attempts to lock a file that other runs remove.
@@ -88,6 +92,7 @@ impl ScoreFile {
             kind,
             resumed: RunTotals::default(),
             written: RunTotals::default(),
+            findings: Findings::default(),
         }
     }
 
@@ -151,7 +156,13 @@ impl ScoreFile {
 
     fn resume(&mut self) -> Result<()> {
         let path = self.store.path().to_owned();
-        if let Err(source) = self.store.resume(|number, line| self.resumed.count_stored_line(number, &line)) {
+        let result = self.store.resume(|number, line| {
+            let line = StoredCounts::parse(number, &line)?;
+            self.findings.count(&line.facts(), &format_args!("{}:{number}", self.path.display()));
+            self.resumed.count_stored_line(line);
+            Ok(())
+        });
+        if let Err(source) = result {
             return Err(Error::Damaged { path, source });
         }
 
@@ -276,6 +287,7 @@ impl RowSink for ScoreFile {
     fn accept(&mut self, row: ScoredRow<InputRow>) -> Result<()> {
         let line = OutputLine::new(&row, self.kind);
         self.written.count_row(&row.outcomes, line.first_error());
+        self.findings.count(&line.facts(), &row.tag.place);
         self.store.append(&line).map_err(Error::writing(&self.path))
     }
 

@@ -6,6 +6,7 @@ use std::io;
 use proto::v1::Status;
 use serde::Deserialize;
 
+use super::findings::LineFacts;
 use crate::row::{ScoreOutcome, TEMPORARY_STATUSES};
 use crate::stats::ScoreStats;
 
@@ -26,11 +27,34 @@ pub(super) struct RunTotals {
 
 /// The fields of a stored line that the totals need.
 #[derive(Deserialize)]
-struct StoredCounts {
+pub(super) struct StoredCounts {
     status: Vec<String>,
     tokens: Vec<u32>,
     #[serde(default)]
     errors: Vec<Option<String>>,
+    #[serde(default)]
+    scores: Vec<Option<f32>>,
+    #[serde(default)]
+    substitutes: Vec<Option<f32>>,
+    #[serde(default)]
+    substitute_reasons: Vec<Option<String>>,
+    #[serde(default)]
+    unread: Vec<Option<Vec<String>>>,
+    #[serde(default)]
+    guesses: Vec<Option<Vec<String>>>,
+}
+
+// === impl StoredCounts ===
+
+impl StoredCounts {
+    pub(super) fn parse(number: u64, line: &[u8]) -> io::Result<Self> {
+        serde_json::from_slice(line).map_err(|error| io::Error::other(format!("line {number}: {error}")))
+    }
+
+    pub(super) fn facts(&self) -> LineFacts<'_, String, Vec<String>> {
+        let Self { scores, status, substitutes, substitute_reasons, unread, guesses, .. } = self;
+        LineFacts { scores, status, substitutes, substitute_reasons, unread, guesses }
+    }
 }
 
 // === impl RunTotals ===
@@ -56,10 +80,7 @@ impl RunTotals {
     }
 
     /// Counts a line that an earlier run has written.
-    pub(super) fn count_stored_line(&mut self, number: u64, line: &[u8]) -> io::Result<()> {
-        let line: StoredCounts =
-            serde_json::from_slice(line).map_err(|error| io::Error::other(format!("line {number}: {error}")))?;
-
+    pub(super) fn count_stored_line(&mut self, line: StoredCounts) {
         let scored_statuses = [Status::Ok, Status::Truncated].map(Status::word);
         for (status, tokens) in line.status.iter().zip(line.tokens) {
             if scored_statuses.contains(status) {
@@ -78,7 +99,6 @@ impl RunTotals {
         if self.first_failure.is_none() {
             self.first_failure = line.errors.into_iter().flatten().next();
         }
-        Ok(())
     }
 
     /// Records the fingerprint of a score. Warns of each further one, because their scores are not comparable.

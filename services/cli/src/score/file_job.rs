@@ -16,11 +16,12 @@ use client::Client;
 use job::{
     FinishedRun, InputRow, JoinedInput, RowRange, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow,
 };
+use reward::MissingReward;
 
-use super::STANDARD_STREAM;
 use super::connection::ConnectionPlan;
 use super::input::{JobInput, ReadProgress, text_bytes};
 use super::progress::Progress;
+use super::{STANDARD_STREAM, findings};
 use crate::screen;
 
 /// The files that a job writes.
@@ -123,6 +124,7 @@ impl FileJob {
         let (client, mut connection) = plan.connect().await?;
         let model = client.model().clone();
         input.rubric.check_model(!model.judge.is_empty())?;
+        scores.findings.fallback = client.reward_options().missing.and_then(MissingReward::number);
 
         stats_file.as_ref().map(clear_stats).transpose()?;
         let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
@@ -179,6 +181,7 @@ impl FileJob {
             tracing::warn!("the fingerprint is not recorded: {:#}", anyhow::Error::from(error));
         }
         report(&stats, stats_file, scores.first_failure())?;
+        findings::report(&scores.findings, stats.conversations + stats.failed);
         read_progress.empty_responses().warn();
         check_input(&input, scores.rows(), changed_file)?;
         Ok(stats)

@@ -15,6 +15,7 @@ pub(crate) mod args;
 mod connection;
 mod empty;
 mod file_job;
+mod findings;
 mod hints;
 mod input;
 mod local_cluster;

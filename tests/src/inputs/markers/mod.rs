@@ -246,7 +246,7 @@ fn each_unread_part_has_one_warning_and_a_counter() {
     let output = score(&golden("qwen3"), &[], &file);
     assert_eq!(output.lines[1]["unread"], json!([["reasoning", "rubric"], ["rubric"]]));
     let warnings = output.call.stderr;
-    assert_eq!(["(reasoning)", "(rubric)"].map(|part| warnings.matches(part).count()), [1, 1], "{warnings}");
+    assert_eq!(["(reasoning):", "(rubric):"].map(|part| warnings.matches(part).count()), [1, 1], "{warnings}");
 
     let up = UpServer::start(&golden("qwen3"), &["--unread", "refuse"]);
     assert!(through_rest(&up, &row, &json!({})).is_err());
@@ -276,7 +276,11 @@ fn each_kind_of_guess_has_one_warning() {
     let doubtful = warnings_of(rows.collect());
     let ordinary = warnings_of(vec![json!({"prompt": "a", "response": "b", "rubric": ["c", "d"]})]);
     for (.., warning) in doubts {
-        assert_eq!([&doubtful, &ordinary].map(|log| log.matches(warning).count()), [1, 0], "{warning}: {doubtful}");
+        assert_eq!(
+            [&doubtful, &ordinary].map(|log| log.matches(&format!("{warning}:")).count()),
+            [1, 0],
+            "{warning}: {doubtful}"
+        );
     }
 }
 

@@ -1,0 +1,33 @@
+//! The end of a job's summary: fallback rewards, truncations, unread parts and guesses.
+
+use conversation::{Named as _, TextKind};
+use job::{Finding, Findings, Occurrences};
+
+/// Logs one line for each finding.
+pub(super) fn report(findings: &Findings, conversations: u64) {
+    for (finding, Occurrences { count, first }) in &findings.counts {
+        let fact = describe(finding);
+        let remedy = match findings.fallback {
+            Some(reward) if *finding == Finding::BelowFallback => {
+                format!("; a response without a score gets {reward} and beats them: lower missing")
+            }
+            _ => String::new(),
+        };
+        tracing::warn!("{count} of {conversations} conversations {fact}, first at {first}{remedy}");
+    }
+}
+
+fn describe(finding: &Finding) -> String {
+    match finding {
+        Finding::NoReward => "have an error that the fallback reward does not cover".to_owned(),
+        Finding::Fallback(reason) => format!("got the fallback reward ({reason})"),
+        Finding::BelowFallback => "scored below the fallback reward".to_owned(),
+        Finding::Truncated => "were truncated".to_owned(),
+        Finding::Unread(name) => match TextKind::from_name(name) {
+            Some(TextKind::TruncatedQuestion) => format!("lost their question to truncation ({name})"),
+            Some(TextKind::NoAnswer) => format!("have reasoning but no answer ({name})"),
+            _ => format!("have an unread part ({name})"),
+        },
+        Finding::Guess(name) => format!("were read by a guess ({name})"),
+    }
+}

@@ -523,7 +523,7 @@ def test_the_length_is_that_of_all_that_the_policy_has_written() -> None:
     answer: Any = {"role": "assistant", "content": [{"type": "text", "text": "größer"}]}
     values: dict[str, float] = {}
     RewardFunction()([QUESTION], [[call, {"role": "tool", "content": "123"}, answer]], log_metric=values.__setitem__)
-    assert values["assay/response_length"] == len('hm[{"name":"f"}]größer')
+    assert values["assay/response_length"] == len("hm" + "f" + "größer")
 
 
 def test_the_memory_of_responses_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -92,12 +92,30 @@ class Group:
         return replace(self, row={**self.row, "metadata": {**self.row.get("metadata", {}), **lists}}) if lists else self
 
 
+def rollout_row(prompt: Sequence[Any], turns: Sequence[Any]) -> Row:
+    """Returns the row of one rollout. It keeps the prompt apart, unless the roles show where that ends."""
+    if not prompt or not turns or ("assistant" not in map(_role, prompt) and "user" not in map(_role, turns)):
+        return {"messages": [*prompt, *turns]}
+    if _is_plain(list(turns)):
+        return {"prompt": list(prompt), "responses": [list(turns)]}
+    return {"prompt": list(prompt), "completion": list(turns)}
+
+
+def episode_row(messages: Sequence[Any], policy_turns: int | None) -> Row:
+    """Returns the row of a conversation whose last answers the policy has written, if the trainer tells how many."""
+    answers = [index for index, message in enumerate(messages) if _role(message) == "assistant"]
+    if not policy_turns or not answers:
+        return {"messages": messages}
+    start = answers[-policy_turns:][0]
+    return rollout_row(messages[:start], messages[start:])
+
+
 def join(rollouts: Iterable[Row], model: ServedModel, batching: Batching) -> list[Group]:
     """Joins rollouts that differ only in their responses. Each rollout is a row of one conversation."""
     groups: list[Group] = []
     latest: dict[str, Group] = {}
     for index, rollout in enumerate(rollouts):
-        row = _as_group(rollout)
+        row = rollout if _is_episode(rollout, model) else _as_group(rollout)
         responses = row.get("responses", ())
         key = prompt_key(row) if responses else ""
         characters = sum(len(str(response)) for response in responses)
@@ -172,6 +190,18 @@ def _criteria(rubric: object) -> list[Any]:
     except (TypeError, ValueError, RecursionError):
         value = str(rubric)
     return value if isinstance(value, list) else [value] if value else []
+
+
+def _role(message: object) -> object:
+    return message.get("role") if isinstance(message, Mapping) else None
+
+
+def _is_episode(row: Row, model: ServedModel) -> bool:
+    """True if a length may count earlier turns of a conversation. In a group, they would be a part of the prompt."""
+    if not model.parts or model.compares_responses or not isinstance(row.get("messages"), list):
+        return False
+    roles = list(map(_role, row["messages"][:-1]))
+    return "assistant" in roles and (roles[-1] != "user" or ",turns" in (model.policy_format or ""))
 
 
 def _as_group(row: Row) -> Row:

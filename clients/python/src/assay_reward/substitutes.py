@@ -184,7 +184,7 @@ def _error(row: Row, result: Result, advice: str) -> MissingScoreError:
 
 
 def _quote_response(row: Row) -> str:
-    turns = row.get("responses", row.get("messages"))
+    turns = row.get("responses") or row.get("completion") or row.get("messages")
     if not isinstance(turns, list) or not turns:
         return ""
     text = repr(turns[-1])

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from swift.rewards import ORM, orms
 
-from .groups import Batching
+from .groups import Batching, episode_row
 from .options import call_options
 from .rewards import Rewards, is_distributed
 from .rows import Messages
@@ -21,7 +21,11 @@ class Assay(ORM):  # type: ignore[misc]
     def __call__(self, completions: list[str], messages: list[Messages], **columns: Any) -> list[float]:
         """Returns a score for each completion."""
         rewards = Rewards.cached(self._options)
-        rows = [{"messages": turns, **rewards.row_fields(columns, index)} for index, turns in enumerate(messages)]
+        infos = columns.get("rollout_infos") or [None] * len(messages)
+        rows = [
+            {**episode_row(turns, (infos[index] or {}).get("num_turns")), **rewards.row_fields(columns, index)}
+            for index, turns in enumerate(messages)
+        ]
         return rewards.of_all(rows, Batching(is_distributed=is_distributed()), **call_options(columns))
 
 

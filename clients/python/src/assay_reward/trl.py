@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from .arrow import without_added_nulls
-from .groups import Batching, prompt_key
+from .groups import Batching, prompt_key, rollout_row
 from .metrics import Metrics, Rollout, observe_labels, observe_parts
 from .options import call_options
 from .policy import Policy
@@ -164,7 +164,7 @@ def conversations(prompts: Texts, completions: Texts) -> list[Row]:
         if isinstance(prompt, str) or isinstance(completion, str):
             rows.append({"prompt": prompt, "responses": [completion]})
         else:
-            rows.append({"messages": [*prompt, *completion]})
+            rows.append(rollout_row(prompt, completion))
     return rows
 
 
@@ -209,12 +209,20 @@ def _length(completion: Any) -> int:
     if isinstance(completion, str):
         return len(completion)
     if isinstance(completion, Mapping) and completion.get("role", "assistant") == "assistant":
-        calls = completion.get("tool_calls")
-        texts = [completion.get(key) for key in ("content", "reasoning_content", "text")]
-        return _length(texts) + (
-            len(json.dumps(calls, ensure_ascii=False, separators=(",", ":"), default=str)) if calls else 0
-        )
+        texts = [completion.get(key) for key in ("content", "reasoning_content", "thinking", "text")]
+        return _length(texts) + sum(map(_call_length, completion.get("tool_calls") or ()))
     return sum(map(_length, completion)) if isinstance(completion, Sequence) else 0
+
+
+def _call_length(call: Any) -> int:
+    """Returns the characters of a call's name and arguments, as a gateway counts them."""
+    function = call.get("function", call) if isinstance(call, Mapping) else None
+    if not isinstance(function, Mapping):
+        return 0
+    arguments = function.get("arguments", "")
+    if not isinstance(arguments, str):
+        arguments = json.dumps(arguments, ensure_ascii=False, separators=(",", ":"), default=str)
+    return _length([function.get("name"), arguments])
 
 
 def _default_name(name: str, arguments: str) -> str:

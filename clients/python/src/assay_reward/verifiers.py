@@ -6,6 +6,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any
 
 from .columns import find_column
+from .groups import episode_row
 from .rewards import COLUMN_SOURCE, Rewards
 
 
@@ -33,7 +34,8 @@ async def _score(task: Any, trace: Any, options: Mapping[str, Any]) -> float:
     columns = data.model_dump(include=names) if names else {}
     columns["tools"] = _dump(getattr(trace, "tools", None) or ()) or None
     source = {COLUMN_SOURCE: lambda name: getattr(data, name, find_column(columns, name))}
-    return await rewards.of_one({"messages": _dump(trace.messages), **rewards.row_fields(columns), **source})
+    episode = episode_row(_dump(trace.messages), getattr(trace, "num_turns", None))
+    return await rewards.of_one({**episode, **rewards.row_fields(columns), **source})
 
 
 def _dump(models: Iterable[Any]) -> list[Any]:

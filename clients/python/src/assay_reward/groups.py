@@ -36,6 +36,11 @@ class ServedModel:
         """True if the gateway knows no `policy_format`, and cannot tell a bad response from a bad set-up."""
         return self.policy_format is None
 
+    @property
+    def has_policy(self) -> bool:
+        """True if the server has learned the format of a named policy."""
+        return (self.policy_format or "").startswith("policy:")
+
     @classmethod
     def find(cls, listing: Sequence[Mapping[str, Any]], name: str | None) -> ServedModel:
         """Looks a model up in a gateway's list. Without a name, the list has one model with its adapters and judges."""

@@ -23,6 +23,7 @@ from .rewards import Rewards, Target, is_distributed, with_defaults
 from .rows import TOKENIZER_FORMAT, Messages, Row
 from .substitutes import Missing
 from .trl_numbers import NumberFunctions, Numbers
+from .trl_text import as_generated
 from .trl_tools import tools_of_rollout_loop, tools_of_trainer
 
 Texts = Sequence[str] | Sequence[Messages]
@@ -95,6 +96,15 @@ class _Function:
             self._rewards.served, {"prompts": prompts, "completions": completions, **arguments}
         )
 
+    def _rows(self, prompts: Texts, completions: Texts, fields: list[Row], arguments: Mapping[str, Any]) -> list[Row]:
+        # the prompts come from the data set, and the nulls of a completion from the policy
+        prompts = without_added_nulls({"prompts": list(prompts)})["prompts"]
+        served = self._rewards.served
+        if self._rewards.policy_format(arguments) == served.policy_format:
+            completions = as_generated(completions, _trainer(arguments), served, arguments)
+        rows: list[Row] = [{**row, **own} for row, own in zip(conversations(prompts, completions), fields, strict=True)]
+        return self._with_format(rows, arguments)
+
     def _with_format(self, rows: list[Row], arguments: Mapping[str, Any]) -> list[Row]:
         """Adds the format of the trainer's tokenizer, unless one is declared."""
         trainer = _trainer(arguments)
@@ -132,7 +142,7 @@ class RewardFunction(_Function):
         """Returns a reward for each completion."""
         arguments |= self._number_columns(prompts, completions, arguments)
         fields = _row_fields(self, arguments, len(prompts))
-        rows = self._with_format(_rows(prompts, completions, fields), arguments)
+        rows = self._rows(prompts, completions, fields, arguments)
         results = self._rewards.results(rows, _batching(arguments), **call_options(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
         return self._rewards.of_results(rows, results)
@@ -146,7 +156,7 @@ class AsyncRewardFunction(_Function):
         await self._rewards.fetch_served()
         arguments |= self._number_columns(prompts, completions, arguments)
         fields = _row_fields(self, arguments, len(prompts))
-        rows = self._with_format(_rows(prompts, completions, fields), arguments)
+        rows = self._rows(prompts, completions, fields, arguments)
         results = await self._rewards.results_async(rows, _batching(arguments), **call_options(arguments))
         self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
         return self._rewards.of_results(rows, results)
@@ -166,12 +176,6 @@ def conversations(prompts: Texts, completions: Texts) -> list[Row]:
         else:
             rows.append(rollout_row(prompt, completion))
     return rows
-
-
-def _rows(prompts: Texts, completions: Texts, fields: Sequence[Row]) -> list[Row]:
-    # the prompts come from the data set, and the nulls of a completion from the policy
-    prompts = without_added_nulls({"prompts": list(prompts)})["prompts"]
-    return [{**row, **own} for row, own in zip(conversations(prompts, completions), fields, strict=True)]
 
 
 def _trainer(arguments: Mapping[str, Any]) -> Any:

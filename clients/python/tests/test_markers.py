@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from assay_reward import Client, MissingScoreError, areal, easyr1, exchange, verifiers, verl
+from assay_reward import Client, MissingScoreError, areal, easyr1, reading_warnings, verifiers, verl
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from served import ROOT, Assay
 from test_rewards import ADAPTERS, swift_function
@@ -129,7 +129,7 @@ def test_each_marker_is_read_or_named_or_refused(
         assert set(result.unread) == missing
         assert set(tokenized.unread) == missing - {"rubric"}
 
-        exchange._warn_of_unread.cache_clear()
+        reading_warnings._warn_of_unread.cache_clear()
         caplog.clear()
         # equal bits show that the tokens are the same
         assert reward(adapter, episode, monkeypatch) == result.score
@@ -138,7 +138,7 @@ def test_each_marker_is_read_or_named_or_refused(
 
 def test_an_unread_part_is_logged_once_or_refused(assay: Assay, caplog: pytest.LogCaptureFixture) -> None:
     messages = [{"role": "user", "content": "a"}, {"role": "assistant", "content": "b", "reasoning_content": "c"}]
-    exchange._warn_of_unread.cache_clear()
+    reading_warnings._warn_of_unread.cache_clear()
     with Client(assay.url) as client:
         assert [client.score(messages=messages).unread for _ in range(2)] == [("reasoning",)] * 2
     assert caplog.text.count("(reasoning)") == 1

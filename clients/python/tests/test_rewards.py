@@ -186,7 +186,8 @@ def test_the_first_replaced_score_is_one_warning(
 
     gateway.score = lambda _: failed("too_long")
     assert [reward(), reward()] == [-1.0, -1.0]
-    [message] = caplog.messages
+    message, counts = caplog.messages
+    assert counts == "of 2 responses so far: 1 fallback/too_long"
     assert message.startswith("missing=-1 replaces a score")
     assert message.endswith("too_long: messages[0]: no score")
 
@@ -481,7 +482,7 @@ def test_figures_are_measured_within_groups(gateway: Gateway) -> None:
     }
     assert logged(function, groups) == pytest.approx({
         "reward": 26 / 13, "response_length": 29 / 13, "repeated": 1 / 13, "longest_wins": 1 / 3, "no_spread": 1 / 5,
-        "truncated": 1 / 14, "missing": 1 / 14,
+        "truncated": 1 / 14, "missing": 1 / 14, "fallback/too_long": 1 / 14,
     })  # fmt: skip
 
     collapsed = logged(function, {"no spread": ["1", "1"], "new": ["1", "1"]})

@@ -14,7 +14,7 @@ import pandas
 import pyarrow
 import pytest
 
-from assay_reward import AssayError, Client, RefusedError, exchange
+from assay_reward import AssayError, Client, RefusedError, reading_warnings
 from assay_reward.options import CLIENT_SETTINGS, OPTION_TYPES, call_options
 from fake import Gateway, scored
 from served import Assay, assay_score
@@ -238,7 +238,7 @@ def test_reasoning_is_an_option_or_a_column(assay: Assay, connect: Connect) -> N
 def test_each_kind_of_guess_is_one_warning(gateway: Gateway, caplog: pytest.LogCaptureFixture) -> None:
     remedies = {"end_token": "policy_format", "control_token": "strict_special_tokens", "rubric_levels": "rubric_lines"}
     gateway.score = lambda text: scored(text) | {"guesses": list(remedies)}
-    exchange._warn_of_guess.cache_clear()
+    reading_warnings._warn_of_guess.cache_clear()
     with Client(gateway.url) as client:
         assert [client.score(text="a").guesses for _ in range(2)] == [tuple(remedies)] * 2
     for message, (guess, remedy) in zip(caplog.messages, remedies.items(), strict=True):

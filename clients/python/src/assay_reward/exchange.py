@@ -35,6 +35,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from .errors import RefusedError, UnavailableError
 from .groups import ServedModel
+from .reading_warnings import warn_of_reading
 from .results import PASSING, SCORED, Problem, Result, Tokenized
 from .reward_warnings import RewardWarnings
 from .rows import Encoded, encode
@@ -309,32 +310,6 @@ def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> byte
     return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), merged)
 
 
-@functools.cache
-def _warn_of_guess(guess: str) -> None:
-    if guess == "control_token":
-        advice = "strict_special_tokens=True keeps a response from writing the reward model's special tokens"
-    elif guess.startswith("rubric"):
-        advice = "set rubric_lines, or give each criterion as a mapping"
-    else:
-        advice = "set policy_format, or pass messages"
-    log.warning(
-        "the gateway has guessed how to read a text (%s): %s; tokenize() shows what the model reads, and "
-        "guesses='refuse' makes this an error",
-        guess,
-        advice,
-    )
-
-
-@functools.cache
-def _warn_of_unread(part: str) -> None:
-    problem = "some of the input does not reach the model"
-    refusal = "unread='refuse' makes this an error"
-    if part == "end_token":
-        problem = "the model reads an end token as a part of the text"
-        refusal += " unless the policy is named"
-    log.warning("%s (%s): tokenize() shows what it reads, and %s", problem, part, refusal)
-
-
 def _read(
     said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float, warnings: RewardWarnings
 ) -> list[Results]:
@@ -347,10 +322,7 @@ def _read(
         if row.needs_judge and any(result.ok and not result.criteria for result in each):
             raise _ignored_rubric(said)
         for result in each:
-            for part in result.unread:
-                _warn_of_unread(part)
-            for guess in result.guesses:
-                _warn_of_guess(guess)
+            warn_of_reading(result)
 
     results = [discard_stand_ins(each, row.withheld, missing) for row, each in zip(rows, results, strict=True)]
     older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")

@@ -116,6 +116,8 @@ class Result:
     """The critiques that show this response first, if the judge's file keeps them."""
     reward_digest: str = field(default="", compare=False)
     """The digest of the reward, as in `assay inspect` and `assay status`. It also covers options that the call adds."""
+    substitute_reason: str = field(default="", compare=False)
+    """The reason for `substitute`, such as `too_long` or `no_answer`."""
 
     def _repr_html_(self) -> str:
         return html_table([self])
@@ -169,6 +171,7 @@ class Result:
             reward_digest=digest,
             part_scores=dict(said.get("part_scores") or {}),
             substitute=said.get("substitute"),
+            substitute_reason=said.get("substitute_reason", ""),
             reused_tokens=int(said.get("reused_tokens") or 0),
             generated_tokens=int(said.get("generated_tokens") or 0),
             critiques=tuple(map(_critique, said.get("critiques") or ())),

@@ -48,6 +48,7 @@ from .columns import (
     unplaced_context,
 )
 from .errors import AssayError
+from .findings import Findings, findings_of
 from .groups import Batching, Group, ServedModel, check_whole, join
 from .options import call_options
 from .results import Fingerprints, Result
@@ -91,6 +92,7 @@ class Rewards:
         self._rubric_column: str | None = options.pop("rubric_column", None)
         fields = {name: options.pop(name) for name in ROW_FIELDS if name in options}
         self._fields = fields | ({"tools": tool_schemas(fields["tools"])} if "tools" in fields else {})
+        self._findings = Findings()
         self._fingerprints = Fingerprints(mixed=options.get("mixed_fingerprints", False))
 
         url = options.pop("url", None)
@@ -209,7 +211,15 @@ class Rewards:
 
     def of_results(self, rows: Sequence[Row], results: Sequence[Result]) -> list[Any]:
         """Returns the scores, or what `missing` says. Raises MissingScoreError for a failure that it does not cover."""
-        return self._substitutes.rewards(rows, results, self.served)
+        rewards = self._substitutes.rewards(rows, results, self.served)
+        self._findings.count(results, self._substitutes.number)
+        return rewards
+
+    def observe_findings(self, results: Sequence[Result]) -> dict[str, list[float]]:
+        """Returns for each finding of the run which of these results have it."""
+        found = [findings_of(result, self._substitutes.number) for result in results]
+        names = sorted(set(self._findings.counts).union(*found))
+        return {name: [name in of_result for of_result in found] for name in names}
 
     def of_all(self, rows: Sequence[Row], batching: Batching = ONE_PROCESS, **options: Any) -> list[Any]:
         """Returns the reward of each row."""

@@ -46,6 +46,11 @@ class Substitutes:
         self._lost_scores = 0
         self._outage_warned_at = -math.inf
 
+    @property
+    def number(self) -> float | None:
+        """The reward of all responses without a score, if it is one number."""
+        return None if isinstance(self._missing, str) else float(self._missing)
+
     def follow_reward_file(self, model: ServedModel) -> None:
         """Takes `missing` from the reward's file, if that sets it. It then never covers an outage."""
         if model.missing is None:

@@ -126,9 +126,10 @@ class _Function:
             figures[f"numbers/{name}"] = [number for number in arguments[name] if number is not None]
         if self._rewards.served.is_judge:
             figures |= observe_labels(rollouts)
-            # the processes have different rubrics
-            if not _needs_all_metrics():
-                figures |= self._metrics.observe_criteria(rollouts)
+        # the processes have different rubrics and findings
+        if not _needs_all_metrics():
+            figures |= self._metrics.observe_criteria(rollouts)
+            figures |= self._rewards.observe_findings([rollout.result for rollout in rollouts])
 
         for figure, values in figures.items():
             for value in values or ([math.nan] if _needs_all_metrics() else []):

@@ -1,0 +1,104 @@
+"""Episodes of three kinds of policies, on the routes of all trainers. `make test-policies` has TRL's templates."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from assay_reward import Client, serve
+from assay_reward.trl import RewardFunction
+from episodes import FALLBACK, Message, Notation, Routes, reward_files
+
+QUESTION = [{"role": "user", "content": "Why?"}]
+
+
+@dataclass(frozen=True)
+class Policy:
+    opening: str
+    closing: str
+    answer_start: str = ""
+    prefill: str = ""
+
+    def template(self) -> str:
+        reasoning = f"{{% if m.thinking %}}{self.opening}{{{{ m.thinking }}}}{self.closing}{{% endif %}}"
+        call = "{% if m.tool_calls %}<|use|>{{ m.tool_calls[0].function | tojson }}"
+        answer = f"{{% elif m.role == 'assistant' %}}{self.answer_start}{{% endif %}}{{{{ m.content }}}}"
+        switch = "{{ '</think>' if fast }}" if self.prefill else ""
+        header = f"{{% if add_generation_prompt %}}<|assistant|>{self.prefill}{switch}{{% endif %}}"
+        return f"{{% for m in messages %}}<|{{{{ m.role }}}}|>{reasoning}{call}{answer}<|end|>{{% endfor %}}{header}"
+
+    def render(self, prompt: list[Message]) -> str:
+        starts = {"user": "<|user|>", "assistant": f"<|assistant|>{self.answer_start}"}
+        turns = "".join(f"{starts[turn['role']]}{turn['content']}<|end|>" for turn in prompt)
+        return f"{turns}<|assistant|>{self.prefill}"
+
+    def notation(self) -> Notation:
+        reasoning = f"{self.opening.removeprefix(self.prefill)}{{reasoning}}{self.closing}"
+        reply = f"{{text}}<|end|><|assistant|>{self.prefill}"
+        return Notation(
+            self.render,
+            self.prefill,
+            plain="" if self.prefill else f"{self.answer_start}{{answer}}",
+            reasoned=f"{reasoning}{self.answer_start}{{answer}}",
+            end="<|end|>",
+            user=f"<|end|><|user|>{reply}",
+            call=reasoning + '<|use|>{"name": "less", "arguments": {"x": 9}}',
+            tool=f"<|end|><|tool|>{reply}",
+        )
+
+
+POLICIES = {
+    "tags": Policy("<think>\n", "\n</think>\n\n"),
+    "opened": Policy("<think>", "</think>", prefill="<think>"),
+    "channels": Policy("<|to|>self<|go|>", "<|next|>", answer_start="<|to|>user<|go|>"),
+}
+
+
+@pytest.fixture(scope="module")
+def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
+    folder = tmp_path_factory.mktemp("episodes")
+    files = []
+    for name, policy in POLICIES.items():
+        (folder / name).mkdir()
+        (folder / name / "tokenizer_config.json").write_text(json.dumps({"chat_template": policy.template()}))
+        files += reward_files(folder, name, folder / name)
+    with serve(files[0], reward=files[1:], threads=1) as served:
+        yield served
+
+
+@pytest.mark.parametrize("name", POLICIES)
+def test_all_forms_of_an_episode_get_one_reward(client: Client, name: str) -> None:
+    seen = Routes(client).check(name, POLICIES[name].notation(), range(60))
+    assert seen.keys() == {"equal", "named", "no answer", "cut in markup"}
+    assert seen["equal"] > 2 * seen["named"]
+
+
+class Trainer:
+    """The parts of TRL's trainer that show what the policy has generated. A token is its own id."""
+
+    def __init__(self) -> None:
+        self.metrics: dict[str, list[float]] = {}
+        self.processing_class = SimpleNamespace(
+            decode=lambda ids, skip_special_tokens: "".join(ids).removesuffix("<|end|>" * skip_special_tokens),
+            apply_chat_template=lambda prompt, **_: POLICIES["opened"].render(prompt),
+        )
+
+    def log_metric(self, name: str, value: float) -> None:
+        self.metrics.setdefault(name, []).append(value)
+
+
+def test_trl_finds_and_counts_reasoning_that_was_cut_off(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    ids = [["Hm.</think>8", "<|end|>"], ["Hm, so"]]
+    completions: Any = [[{"role": "assistant", "content": tokens[0]}] for tokens in ids]
+    trainer = Trainer()
+    with RewardFunction(client.url, key=client.key, model="opened-drop", name="r") as function:
+        rewards = function([QUESTION] * 2, completions, completion_ids=ids, log_metric=trainer.log_metric)
+
+    assert [reward == FALLBACK for reward in rewards] == [False, True]
+    assert trainer.metrics["r/fallback/no_answer"] == [0, 1]
+    assert "of 2 responses so far: 1 fallback/no_answer" in caplog.text

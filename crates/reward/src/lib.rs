@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `definition` | a named reward |
 //! | `parts`, `numbers` | the formula of one with several parts, and the numbers that callers send for it |
+//! | `range` | bounds a part outside the scores on which it was calibrated |
 //! | `identity` | the digest of everything that can change its scores |
 //! | `resolved`, `migration` | the parts that travel with an identity, and those of older files |
 //! | `options`, `missing` | the options of a reward |
@@ -17,6 +18,7 @@ mod missing;
 mod numbers;
 mod options;
 mod parts;
+mod range;
 mod request;
 mod resolved;
 mod wire;
@@ -29,6 +31,7 @@ pub use self::numbers::{
 };
 pub use self::options::{OptionError, RewardOptions};
 pub use self::parts::{Combination, CombineRule, LengthPenalty, RewardPart, ScoreSource};
+pub use self::range::FittedRange;
 pub use self::request::RequestOptions;
 pub use self::resolved::{PartModel, ResolvedPart};
 

@@ -15,6 +15,7 @@ pub(crate) fn read_part(input: &str, formula: &str, fingerprints: &str) -> Optio
         weight: weight.parse().ok()?,
         offset: offset.parse().ok()?,
         scale: scale.parse().ok()?,
+        range: None,
         calibrated_for: None,
     };
 

@@ -6,6 +6,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::range::FittedRange;
+
 /// The parts of a reward, and the rule that combines their values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Combination {
@@ -39,7 +41,10 @@ pub struct RewardPart {
     pub offset: f64,
     /// A finite number above 0.
     pub scale: f64,
-    /// The fingerprint of the scores with which these three were measured.
+    /// The scores on which it was calibrated. A score outside them is bounded first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub range: Option<FittedRange>,
+    /// The fingerprint of the scores with which these numbers were measured.
     #[serde(skip)]
     pub calibrated_for: Option<String>,
 }
@@ -76,7 +81,20 @@ impl Combination {
 
     /// Returns the reward for a score of each part. It is computed in f64, and rounded once.
     pub fn reward(&self, scores: &[f32]) -> f32 {
-        let values = self.parts.iter().zip(scores).map(|(part, score)| part.value(*score));
+        self.join(self.parts.iter().zip(scores).map(|(part, score)| part.value(*score)))
+    }
+
+    /// Returns the lowest possible reward. `assume` gives the lowest and the highest score of a part without limits.
+    pub fn lowest_reward(&self, assume: impl Fn(&RewardPart) -> Option<[f64; 2]>) -> Option<f32> {
+        let mut values = Vec::new();
+        for part in &self.parts {
+            let [low, high] = part.limits().or_else(|| assume(part))?;
+            values.push(part.scaled(low).min(part.scaled(high)));
+        }
+        Some(self.join(values.into_iter()))
+    }
+
+    fn join(&self, values: impl Iterator<Item = f64>) -> f32 {
         match self.rule {
             CombineRule::Sum => values.fold(0.0, |sum, value| sum + value) as f32,
             CombineRule::Min => values.fold(f64::INFINITY, f64::min) as f32,
@@ -109,12 +127,29 @@ impl RewardPart {
     /// Returns its value as a formula. Digests cover this text.
     pub fn formula(&self) -> String {
         let Self { source, weight, offset, scale, .. } = self;
-        format!("{weight} * ({source} - {offset}) / {scale}")
+        match self.range {
+            Some(FittedRange(low, high)) => {
+                format!("{weight} * (bounded({source}, {low}, {high}) - {offset}) / {scale}")
+            }
+            None => format!("{weight} * ({source} - {offset}) / {scale}"),
+        }
     }
 
     /// Returns its value for a score.
     pub fn value(&self, score: f32) -> f64 {
-        self.weight * (f64::from(score) - self.offset) / self.scale
+        self.scaled(self.range.map_or(score.into(), |range| range.bound(score)))
+    }
+
+    /// Returns the numbers between which its scores count; None if they have no bounds.
+    pub fn limits(&self) -> Option<[f64; 2]> {
+        match self.range {
+            Some(range) => Some(range.limits()),
+            None => matches!(self.source, ScoreSource::Length(_)).then_some([-1.0, 0.0]),
+        }
+    }
+
+    fn scaled(&self, score: f64) -> f64 {
+        self.weight * (score - self.offset) / self.scale
     }
 }
 

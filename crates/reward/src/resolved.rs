@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::definition::Reward;
 use crate::parts::{LengthPenalty, RewardPart, ScoreSource};
+use crate::range::FittedRange;
 
 /// A part with the model that scores it. Field names are a file format.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -48,7 +49,7 @@ impl PartModel {
 impl ResolvedPart {
     /// Converts it to gRPC.
     pub fn to_wire(&self) -> v1::RewardPart {
-        let RewardPart { name, source, weight, offset, scale, .. } = self.part.clone();
+        let RewardPart { name, source, weight, offset, scale, range, .. } = self.part.clone();
         let source = match source {
             ScoreSource::Model => {
                 let PartModel { name, fingerprint, options } = self.model.clone().unwrap_or_default();
@@ -59,12 +60,14 @@ impl ResolvedPart {
             }
             ScoreSource::Column(column) => Source::Column(column),
         };
-        v1::RewardPart { name, weight, offset, scale, source: Some(source) }
+        let range = range.map(|FittedRange(low, high)| vec![low, high]).unwrap_or_default();
+        v1::RewardPart { name, weight, offset, scale, range, source: Some(source) }
     }
 
     /// Returns None for a kind of part that this release does not know.
     pub(crate) fn from_wire(wire: v1::RewardPart) -> Option<Self> {
-        let v1::RewardPart { name, weight, offset, scale, source } = wire;
+        let v1::RewardPart { name, weight, offset, scale, range, source } = wire;
+        let range = if let [low, high] = range[..] { Some(FittedRange(low, high)) } else { None };
         let (source, model) = match source? {
             Source::Model(v1::PartModel { name, fingerprint, options }) => {
                 (ScoreSource::Model, Some(PartModel { name, fingerprint, options }))
@@ -74,6 +77,6 @@ impl ResolvedPart {
             }
             Source::Column(column) => (ScoreSource::Column(column), None),
         };
-        Some(Self { part: RewardPart { name, source, weight, offset, scale, calibrated_for: None }, model })
+        Some(Self { part: RewardPart { name, source, weight, offset, scale, range, calibrated_for: None }, model })
     }
 }

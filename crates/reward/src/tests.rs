@@ -63,6 +63,7 @@ fn parts_are_the_same_in_grpc_in_a_file_and_in_a_file_that_has_only_formulas() {
         weight: -0.5,
         offset: -4.1,
         scale: 1e-3,
+        range: None,
         calibrated_for: None,
     });
     let combination = Combination { rule: CombineRule::Min, parts: parts.to_vec() };

@@ -25,6 +25,7 @@ async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeRep
         weight: 1.0,
         offset: 0.0,
         scale: 1.0,
+        range: None,
         calibrated_for: None,
     };
     let combination = Combination { rule: CombineRule::Sum, parts: vec![part("a"), part("b")] };

@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use conversation::{
     MessageOptions, RUBRIC_FIELD, SystemMessage, TRAINING_COLUMNS, Truncate, UnreadAction, standard_name,
 };
-use reward::{Check, LengthPenalty, Reward, RewardKind, RewardOptions, RewardPart, ScoreSource};
+use reward::{Check, FittedRange, LengthPenalty, Reward, RewardKind, RewardOptions, RewardPart, ScoreSource};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -36,6 +36,7 @@ pub(super) struct PartKeys {
     weight: Option<f64>,
     offset: f64,
     scale: Option<f64>,
+    range: Option<FittedRange>,
     calibrated_for: Option<String>,
 }
 
@@ -84,13 +85,18 @@ impl MemberReader<'_> {
         let mut models = Vec::new();
         for (name, table) in tables {
             let (keys, member) = self.read_member(RewardKind::Part, &name, table)?;
-            let PartKeys { source, length, weight, offset, scale, calibrated_for } = keys;
+            let PartKeys { source, length, weight, offset, scale, range, calibrated_for } = keys;
             let weight = weight.unwrap_or(1.0);
             let scale = scale.unwrap_or(1.0);
             for (key, number) in [("weight", weight), ("offset", offset), ("scale", scale)] {
                 ensure!(number.is_finite(), "{}: expected a finite number", member.place(key));
             }
             ensure!(scale > 0.0, "{}: expected a number above 0", member.place("scale"));
+            ensure!(
+                range.is_none_or(FittedRange::is_valid),
+                "{}: expected two finite numbers, the lower one first",
+                member.place("range")
+            );
 
             let source = match length {
                 Some(penalty) => {
@@ -104,7 +110,7 @@ impl MemberReader<'_> {
                 }
                 None => self.read_source(source, member, &mut models)?,
             };
-            parts.push(RewardPart { name: name.into_inner(), source, weight, offset, scale, calibrated_for });
+            parts.push(RewardPart { name: name.into_inner(), source, weight, offset, scale, range, calibrated_for });
         }
         Ok((parts, models))
     }

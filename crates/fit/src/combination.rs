@@ -29,6 +29,8 @@ pub struct Scaling {
     pub offset: f64,
     /// The scale.
     pub scale: f64,
+    /// The lowest and the highest score, if they were measured and differ.
+    pub range: Option<[f64; 2]>,
 }
 
 /// The numbers of a part that are measured.
@@ -192,15 +194,18 @@ impl Calibration {
         let mean = scores.iter().sum::<f64>() / count;
         let deviation = (scores.iter().map(|score| (score - mean).powi(2)).sum::<f64>() / count).sqrt();
         let lowest = scores.iter().copied().fold(f64::INFINITY, f64::min);
-        let range = scores.iter().copied().fold(lowest, f64::max) - lowest;
+        let highest = scores.iter().copied().fold(lowest, f64::max);
 
         let (weight, offset, scale) = match self {
             Self::Fit => (0.0, mean, deviation),
             Self::Standardize(weight) => (weight, mean, deviation),
-            Self::Range(weight) => (weight, lowest, range),
+            Self::Range(weight) => (weight, lowest, highest - lowest),
             Self::Keep(scaling) => return scaling,
         };
-        Scaling { weight, offset, scale: if range > 0.0 { scale } else { 1.0 } }
+        if highest == lowest {
+            return Scaling { weight, offset, scale: 1.0, range: None };
+        }
+        Scaling { weight, offset, scale, range: Some([lowest, highest]) }
     }
 }
 

@@ -25,10 +25,13 @@ fn no_weight_can_move_without_raising_the_loss() {
         let groups = groups(seed);
         let mut parts = [Calibration::Fit; 5];
         if seed % 2 == 1 {
-            parts[2] = Calibration::Keep(Scaling { weight: 0.5, offset: 1.0, scale: 2.0 });
+            parts[2] = Calibration::Keep(Scaling { weight: 0.5, offset: 1.0, scale: 2.0, range: None });
         }
         let scalings = calibrate(&Vec::from_iter(&groups), &parts).unwrap();
-        assert_eq!((scalings[3].weight, scalings[4]), (0.0, Scaling { weight: 0.0, offset: 7.0, scale: 1.0 }));
+        assert_eq!(
+            (scalings[3].weight, scalings[4]),
+            (0.0, Scaling { weight: 0.0, offset: 7.0, scale: 1.0, range: None })
+        );
 
         for (index, part) in scalings.iter().enumerate().filter(|(index, _)| parts[*index] == Calibration::Fit) {
             let mut slope = OBJECTIVE.l2 * part.weight;

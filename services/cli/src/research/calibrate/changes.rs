@@ -1,4 +1,4 @@
-//! Refuses scores of another reward than the one in the file. A part's weight, offset and scale may differ.
+//! Refuses scores of another reward than the one in the file. A part's weight, offset, scale and range may differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use fit::{Calibration, Scaling};
-use reward::{Combination, CombineRule, RewardPart, ScoreSource};
+use reward::{Combination, CombineRule, FittedRange, RewardPart, ScoreSource};
 
 use self::args::Calibrate;
 use self::scores::PartScores;
@@ -63,7 +63,7 @@ fn choose_calibration(part: &RewardPart, rule: CombineRule, wants_ranges: bool) 
     let RewardPart { weight, offset, scale, .. } = *part;
     match part.source {
         // a penalty is a choice, and pairs seldom have the responses that it is for
-        ScoreSource::Length(_) => Calibration::Keep(Scaling { weight, offset, scale }),
+        ScoreSource::Length(_) => Calibration::Keep(Scaling { weight, offset, scale, range: None }),
         _ if wants_ranges => Calibration::Range(weight),
         _ if rule == CombineRule::Min => Calibration::Standardize(weight),
         _ => Calibration::Fit,
@@ -76,6 +76,7 @@ fn with_scalings(combination: &Combination, scalings: &[Scaling]) -> Combination
         part.weight = scaling.weight;
         part.offset = scaling.offset;
         part.scale = scaling.scale;
+        part.range = scaling.range.map(|[low, high]| FittedRange(low, high)).or(part.range);
     }
     scaled
 }

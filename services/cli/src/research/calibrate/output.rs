@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, absolute};
 
 use anyhow::{Context as _, Result, ensure};
-use reward::{RewardIdentity, RewardPart, ScoreSource};
+use reward::{FittedRange, RewardIdentity, RewardPart, ScoreSource};
 use runtime::config;
 use sha2::{Digest as _, Sha256};
 use toml_edit::{DocumentMut, Item, TableLike, Value};
@@ -50,6 +50,9 @@ pub(super) fn write(
         let table = table.with_context(|| format!("{} has changed meanwhile: run this again", source.display()))?;
         for (key, number) in [("weight", part.weight), ("offset", part.offset), ("scale", part.scale)] {
             set(table, key, number);
+        }
+        if let Some(FittedRange(low, high)) = part.range {
+            set(table, "range", Value::from_iter([low, high]));
         }
 
         let scored = scored_parts.iter().find(|scored| scored.part.name == part.name);

@@ -55,7 +55,9 @@ pub struct CombinedAccuracy {
     pub prompts: usize,
     /// The accuracy of each part alone.
     pub parts: Vec<f64>,
-    /// The index of the best part.
+    /// The share of the pairs in which each part ties.
+    pub ties: Vec<f64>,
+    /// The index of the best part that is measured.
     pub best_part: usize,
     /// The accuracy of the combination on prompts that its calibration has not seen.
     pub held_out: f64,
@@ -147,7 +149,8 @@ pub fn cross_validate<F: Fn(&[f32]) -> f32>(
     let pairs: usize = groups.iter().map(|group| group.pairs().count()).sum();
     let accuracy = |index| groups.iter().map(|group| group.wins(|scores| scores[index])).sum::<f64>() / pairs as f64;
     let of_parts: Vec<_> = (0..parts.len()).map(accuracy).collect();
-    let best_part = (0..parts.len()).max_by(|a, b| of_parts[*a].total_cmp(&of_parts[*b])).unwrap_or_default();
+    let measured = (0..parts.len()).filter(|index| !matches!(parts[*index], Calibration::Keep(_)));
+    let best_part = measured.max_by(|a, b| of_parts[*a].total_cmp(&of_parts[*b])).unwrap_or_default();
 
     // for each prompt, the wins beyond those of the best part, and the pairs
     let mut by_prompt = BTreeMap::<u64, [f64; 2]>::new();
@@ -168,9 +171,16 @@ pub fn cross_validate<F: Fn(&[f32]) -> f32>(
         prompts: by_prompt.len(),
         held_out: of_parts[best_part] + share,
         parts: of_parts,
+        ties: (0..parts.len()).map(|part| share_of_ties(groups, part)).collect(),
         best_part,
         gain: Proportion { share, error: squares.sqrt() / pairs as f64 },
     })
+}
+
+/// Returns the share of the pairs in which a part gives both responses the same score.
+pub fn share_of_ties(groups: &[RankedGroup], part: usize) -> f64 {
+    let pairs = || groups.iter().flat_map(RankedGroup::pairs);
+    pairs().filter(|[chosen, rejected]| chosen[part] == rejected[part]).count() as f64 / pairs().count() as f64
 }
 
 // === impl RankedGroup ===

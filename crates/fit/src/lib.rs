@@ -28,7 +28,9 @@ mod newton;
 mod pair_objective;
 mod pairs;
 
-pub use self::combination::{Calibration, CombinedAccuracy, RankedGroup, Scaling, calibrate, cross_validate};
+pub use self::combination::{
+    Calibration, CombinedAccuracy, RankedGroup, Scaling, calibrate, cross_validate, share_of_ties,
+};
 pub use self::judgement::{Histogram, Judgement, Proportion, Uncertainty, judge};
 pub use self::loss::{Cost, Loss, UnknownLoss, logistic, softplus};
 use self::newton::SmoothProblem;

@@ -71,7 +71,7 @@ fn the_ranges_of_metametrics_are_measured_from_plain_columns() {
     work.write("published.toml", include_str!("../../../demo/metametrics.toml"));
 
     let line = "calibrate --scores rows.jsonl --reward published.toml --output mix.toml";
-    work.check(line, 1, "The combination is no better than skywork-8b alone: +0.0 points");
+    work.check(line, 1, "too few pairs to tell whether the combination beats skywork-8b alone: +0.0 points");
     let printed = work.check(&format!("{line} --ranges"), 1, "The combination is worse than skywork-8b alone");
     assert!(printed.contains("rows.jsonl:11: response 1 has no score of the part grm-gemma"), "{printed}");
     let written = fs::read_to_string(work.path("mix.toml")).unwrap();

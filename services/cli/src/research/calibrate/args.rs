@@ -14,7 +14,9 @@ use crate::research::pair_columns::PairColumnArgs;
 /// A part's offset and scale become the mean and the standard deviation of its scores. The weights minimize the
 /// Bradley-Terry loss with an L2 penalty of 0.001, and are at least 0. With combine = "min", the weights stay.
 ///
-/// A length keeps its numbers, and so does a column that the pairs lack.
+/// A part's range becomes its lowest and its highest score. A score outside the range is bounded.
+///
+/// A length keeps its numbers. So does a column that the pairs lack, and a guard: a part that ties on all pairs.
 ///
 /// The accuracy of the combination is held out: five folds, divided by prompt. A tie counts as wrong.
 ///

@@ -9,10 +9,11 @@ mod scores;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use fit::{Calibration, Scaling};
+use fit::{Calibration, RankedGroup, Scaling};
 use reward::{Combination, CombineRule, FittedRange, RewardPart, ScoreSource};
 
 use self::args::Calibrate;
+use self::report::Report;
 use self::scores::PartScores;
 use super::{exit_code, first_problem};
 use crate::settings::RewardFile;
@@ -41,33 +42,49 @@ pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
     }
 
     let scored = Combination { rule: combination.rule, parts };
-    let plan: Vec<_> = scored.parts.iter().map(|part| choose_calibration(part, scored.rule, args.ranges)).collect();
+    let plan = plan_calibration(&scored, &groups, args.ranges);
     let accuracy = fit::cross_validate(&groups, &plan, |scalings| {
         let trial = with_scalings(&scored, scalings);
         move |scores: &[f32]| trial.reward(scores)
     })?;
     let fitted = with_scalings(&scored, &fit::calibrate(&Vec::from_iter(&groups), &plan)?);
-    screen::print(&report::describe(combination, &fitted, &accuracy))?;
+    let measured =
+        fitted.parts.iter().zip(&plan).filter(|(_, calibration)| !matches!(calibration, Calibration::Keep(_)));
+    let measured = Vec::from_iter(measured.map(|(part, _)| part.clone()));
+    screen::print(
+        &Report { draft: combination, fitted: &fitted, measured: &measured, accuracy: &accuracy }.describe(),
+    )?;
 
-    let is_useful = |part: &RewardPart| part.weight != 0.0 && !matches!(part.source, ScoreSource::Length(_));
     ensure!(
-        fitted.parts.iter().any(is_useful),
+        !measured.is_empty(),
+        "every part ties on all pairs, so nothing is written: use pairs whose responses differ"
+    );
+    ensure!(
+        measured.iter().any(|part| part.weight != 0.0),
         "no part prefers the chosen responses, so nothing is written: check that chosen and rejected are not swapped"
     );
-    output::write(path, &args.output, &fitted.parts, scores.identity.as_ref())?;
+    output::write(path, &args.output, &measured, scores.identity.as_ref())?;
     screen::print(&format!("Wrote {}.\n", args.output.display()))?;
     Ok(exit_code(bad_rows.count()))
 }
 
-fn choose_calibration(part: &RewardPart, rule: CombineRule, wants_ranges: bool) -> Calibration {
-    let RewardPart { weight, offset, scale, .. } = *part;
-    match part.source {
-        // a penalty is a choice, and pairs seldom have the responses that it is for
-        ScoreSource::Length(_) => Calibration::Keep(Scaling { weight, offset, scale, range: None }),
-        _ if wants_ranges => Calibration::Range(weight),
-        _ if rule == CombineRule::Min => Calibration::Standardize(weight),
-        _ => Calibration::Fit,
+fn plan_calibration(combination: &Combination, groups: &[RankedGroup], wants_ranges: bool) -> Vec<Calibration> {
+    let mut plan = Vec::new();
+    for (index, part) in combination.parts.iter().enumerate() {
+        let RewardPart { weight, offset, scale, .. } = *part;
+        // a penalty and a guard are choices, and pairs seldom have the responses that they are for
+        let is_guard = fit::share_of_ties(groups, index) == 1.0;
+        plan.push(if is_guard || matches!(part.source, ScoreSource::Length(_)) {
+            Calibration::Keep(Scaling { weight, offset, scale, range: None })
+        } else if wants_ranges {
+            Calibration::Range(weight)
+        } else if combination.rule == CombineRule::Min {
+            Calibration::Standardize(weight)
+        } else {
+            Calibration::Fit
+        });
     }
+    plan
 }
 
 fn with_scalings(combination: &Combination, scalings: &[Scaling]) -> Combination {

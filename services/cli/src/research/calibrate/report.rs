@@ -2,61 +2,98 @@
 
 use evaluate::wilson_interval;
 use fit::CombinedAccuracy;
-use reward::Combination;
+use reward::{Combination, FittedRange, RewardPart, ScoreSource};
 
 use crate::research::percent;
 use crate::screen;
 
 /// Number of standard errors on each side of a 95 % interval.
 const INTERVAL_ERRORS: f64 = 1.96;
+/// The gain in points that is not worth another part.
+const NEGLIGIBLE_GAIN: f64 = 2.0;
+/// Number of prompts below which a narrow interval may be luck.
+const MIN_PROMPTS_FOR_TIE: usize = 50;
 
-/// Describes the `fitted` parts of a reward, and names those of `all` that had no scores.
-pub(super) fn describe(all: &Combination, fitted: &Combination, accuracy: &CombinedAccuracy) -> String {
-    let CombinedAccuracy { pairs, prompts, held_out, .. } = *accuracy;
-    let accuracy_cells = |name: &str, share: f64| {
-        let [low, high] = wilson_interval(share, prompts as f64);
-        vec![name.to_owned(), percent(share), format!("{:.1} to {:.1}", 100.0 * low, 100.0 * high)]
-    };
-
-    let mut table =
-        screen::table(&["PART", "ACCURACY", "95 % INTERVAL", "OFFSET", "SCALE", "WEIGHT"], &[1, 2, 3, 4, 5]);
-    for (part, share) in fitted.parts.iter().zip(&accuracy.parts) {
-        let mut cells = accuracy_cells(&part.name, *share);
-        cells.extend([part.offset, part.scale, part.weight].map(|number| format!("{number:.3}")));
-        table.add_row(cells);
-    }
-    table.add_row(accuracy_cells("combined, held out", held_out));
-
-    let mut text = format!("{pairs} pairs of {prompts} prompts\n\n{}\n\n", screen::render_table(&table).trim_end());
-    text += &verdict(&fitted.parts[accuracy.best_part].name, accuracy);
-    for part in &all.parts {
-        let name = &part.name;
-        match fitted.parts.iter().find(|each| each.name == *name) {
-            None => {
-                text += &format!("The rows have no scores of {name}: it keeps its numbers, and is not counted above.\n")
-            }
-            Some(each) if each.weight == 0.0 => {
-                text += &format!("{name} has the weight 0: remove it to save its time.\n")
-            }
-            Some(_) => {}
-        }
-    }
-    text
+/// The result of a calibration.
+pub(super) struct Report<'a> {
+    pub(super) draft: &'a Combination,
+    /// The parts that had scores.
+    pub(super) fitted: &'a Combination,
+    /// Those of them that have got new numbers.
+    pub(super) measured: &'a [RewardPart],
+    pub(super) accuracy: &'a CombinedAccuracy,
 }
 
-fn verdict(best: &str, accuracy: &CombinedAccuracy) -> String {
-    let gain = 100.0 * accuracy.gain.share;
-    let margin = 100.0 * INTERVAL_ERRORS * accuracy.gain.error;
-    let comparison = if gain > margin {
-        "better than"
-    } else if gain < -margin {
-        "worse than"
-    } else {
-        "no better than"
-    };
-    format!(
-        "The combination is {comparison} {best} alone: {gain:+.1} points ({:+.1} to {:+.1}).\n",
-        gain - margin,
-        gain + margin
-    )
+impl Report<'_> {
+    pub(super) fn describe(&self) -> String {
+        let CombinedAccuracy { pairs, prompts, .. } = self.accuracy;
+        let mut text = format!("{pairs} pairs of {prompts} prompts\n\n{}\n\n", self.table().trim_end());
+        for line in self.verdict().into_iter().chain(self.draft.parts.iter().filter_map(|part| self.remark(part))) {
+            text.extend([&line, "\n"]);
+        }
+        text
+    }
+
+    fn table(&self) -> String {
+        let header = ["PART", "ACCURACY", "95 % INTERVAL", "TIES", "OFFSET", "SCALE", "WEIGHT", "RANGE"];
+        let mut table = screen::table(&header, &[1, 2, 3, 4, 5, 6, 7]);
+        for (index, part) in self.fitted.parts.iter().enumerate() {
+            let ties = self.accuracy.ties[index];
+            let mut cells = self.accuracy_cells(&part.name, self.accuracy.parts[index]);
+            if ties == 1.0 {
+                cells[1..].fill("-".to_owned());
+            }
+            cells.push(percent(ties));
+            cells.extend([part.offset, part.scale, part.weight].map(|number| format!("{number:.3}")));
+            cells.extend(part.range.map(|FittedRange(low, high)| format!("{low:.2} to {high:.2}")));
+            table.add_row(cells);
+        }
+        table.add_row(self.accuracy_cells("combined, held out", self.accuracy.held_out));
+        screen::render_table(&table)
+    }
+
+    fn accuracy_cells(&self, name: &str, share: f64) -> Vec<String> {
+        let [low, high] = wilson_interval(share, self.accuracy.prompts as f64);
+        vec![name.to_owned(), percent(share), format!("{:.1} to {:.1}", 100.0 * low, 100.0 * high)]
+    }
+
+    /// Compares the combination with its best part; None if no other part was measured.
+    fn verdict(&self) -> Option<String> {
+        let best = &self.fitted.parts[self.accuracy.best_part].name;
+        let others = Vec::from_iter(self.measured.iter().map(|part| part.name.as_str()).filter(|name| name != best));
+        if others.is_empty() {
+            return None;
+        }
+
+        let gain = 100.0 * self.accuracy.gain.share;
+        let margin = 100.0 * INTERVAL_ERRORS * self.accuracy.gain.error;
+        let figures = format!("{best} alone: {gain:+.1} points ({:+.1} to {:+.1})", gain - margin, gain + margin);
+        let advice = format!("Recommended: use {best} alone, without {}.", others.join(", "));
+
+        Some(if gain > margin {
+            format!("The combination is better than {figures}.")
+        } else if gain < -margin {
+            format!("The combination is worse than {figures}.\n{advice}")
+        } else if gain + margin <= NEGLIGIBLE_GAIN && self.accuracy.prompts >= MIN_PROMPTS_FOR_TIE {
+            format!("The combination is no better than {figures}.\n{advice}")
+        } else {
+            format!("There are too few pairs to tell whether the combination beats {figures}.")
+        })
+    }
+
+    fn remark(&self, part: &RewardPart) -> Option<String> {
+        let name = &part.name;
+        if self.fitted.parts.iter().all(|scored| scored.name != *name) {
+            return Some(format!("The rows have no scores of {name}: it keeps its numbers, and is not counted above."));
+        }
+        match self.measured.iter().find(|measured| measured.name == *name) {
+            Some(measured) if measured.weight == 0.0 => Some(format!(
+                "{name} has the weight 0, because it does not help on these pairs. If it is a guard, restore its numbers."
+            )),
+            None if !matches!(part.source, ScoreSource::Length(_)) => {
+                Some(format!("{name} ties on all pairs, so it is a guard and keeps its numbers."))
+            }
+            _ => None,
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod args;
 mod changes;
+mod fallback;
 mod output;
 mod report;
 mod scores;
@@ -10,7 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use fit::{Calibration, RankedGroup, Scaling};
-use reward::{Combination, CombineRule, FittedRange, RewardPart, ScoreSource};
+use reward::{Combination, CombineRule, FittedRange, MissingReward, RewardPart, ScoreSource};
 
 use self::args::Calibrate;
 use self::report::Report;
@@ -63,8 +64,11 @@ pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
         measured.iter().any(|part| part.weight != 0.0),
         "no part prefers the chosen responses, so nothing is written: check that chosen and rejected are not swapped"
     );
-    output::write(path, &args.output, &measured, scores.identity.as_ref())?;
-    screen::print(&format!("Wrote {}.\n", args.output.display()))?;
+
+    let missing = file.reward.options.missing.and_then(MissingReward::number);
+    let fallback = missing.map(|reward| fallback::choose(reward, combination, &fitted, &groups)).unwrap_or_default();
+    output::write(path, &args.output, &measured, fallback.lowered, scores.identity.as_ref())?;
+    screen::print(&format!("{}Wrote {}.\n", fallback.remarks, args.output.display()))?;
     Ok(exit_code(bad_rows.count()))
 }
 

@@ -38,12 +38,17 @@ pub(super) fn write(
     source: &Path,
     output: &Path,
     parts: &[RewardPart],
+    missing: Option<f32>,
     identity: Option<&RewardIdentity>,
 ) -> Result<()> {
     let text = config::read(source)?;
     // the source may itself be calibrated
     let keys = text.strip_prefix(HEADING).and_then(|rest| rest.split_once('\n')).map_or(&*text, |(_, keys)| keys);
     let mut file: DocumentMut = keys.parse()?;
+    if let Some(reward) = missing {
+        set(file.as_table_mut(), "missing", f64::from(reward));
+    }
+
     let scored_parts = identity.map(RewardIdentity::parts).unwrap_or_default();
     for part in parts {
         let table = file.get_mut("parts").and_then(|parts| parts.get_mut(&part.name)?.as_table_like_mut());

@@ -90,6 +90,16 @@ impl Conversations {
         }
     }
 
+    /// True if a row has conversations, and says nothing about which are better.
+    pub fn are_unranked(row: &impl Record, names: &ColumnNames) -> bool {
+        let columns = RowColumns::new(row, names);
+        match columns.kind() {
+            Ok(RowKind::Pair) | Err(_) => false,
+            Ok(RowKind::Prompt) => columns.responses_name().is_some(),
+            Ok(_) => true,
+        }
+    }
+
     /// Reads the messages of a row's prompt alone; `None` if it has no valid column for them.
     pub(super) fn read_prompt(row: &impl Record, names: &ColumnNames, options: ReadOptions) -> Option<Vec<Message>> {
         let columns = RowColumns::new(row, names).with_options(options);

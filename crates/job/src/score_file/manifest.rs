@@ -47,6 +47,9 @@ pub struct FinishedRun {
     /// True if every score only compares a response with the others of its row.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_relative_scores: bool,
+    /// True if a row had several responses without a preference, so that their order means nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unranked_rows: bool,
 }
 
 const EXTENSION: &str = "done";

@@ -44,6 +44,11 @@ impl FinishedFile {
         self.manifest.as_ref().is_some_and(|manifest| manifest.run.has_relative_scores)
     }
 
+    /// Returns true if it is known to have samples without preferences.
+    pub fn has_unranked_rows(&self) -> bool {
+        self.manifest.as_ref().is_some_and(|manifest| manifest.run.has_unranked_rows)
+    }
+
     /// Returns the digest of the reward that has scored it, if that is known.
     pub fn reward_digest(&self) -> Option<&str> {
         let header = &self.manifest.as_ref()?.header;

@@ -172,7 +172,7 @@ impl FileJob {
         connection.shut_down().await;
         scores.finish(&joined_input)?;
         let changed_file = header.as_ref().and_then(|header| input.changed_file(&header.input_hashes));
-        let run = finished_run(&input, scores.rows(), &model);
+        let run = finished_run(&input, scores.rows(), &model, &read_progress);
         // the scores are complete, also in a folder that takes no further file
         if manifest != ManifestUse::None
             && let Some(header) = header
@@ -188,11 +188,12 @@ impl FileJob {
     }
 }
 
-fn finished_run(input: &JobInput, scored_rows: usize, model: &proto::v1::Model) -> FinishedRun {
+fn finished_run(input: &JobInput, scored_rows: usize, model: &proto::v1::Model, read: &ReadProgress) -> FinishedRun {
     FinishedRun {
         rows: input.rows.map(|rows| RowRange { end: rows.start + scored_rows, ..rows }),
         // a judge's verdicts tell this for each row
         has_relative_scores: model.compares_responses && model.judge.is_empty(),
+        has_unranked_rows: read.has_unranked_rows(),
     }
 }
 

@@ -5,12 +5,12 @@ use std::io::{self, IsTerminal as _};
 use std::iter;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
-use conversation::{ColumnNames, RowReader};
+use conversation::{ColumnNames, Conversations, RowReader};
 use job::{InputPart, InputRow, JobRow, JoinedInput, RowRange};
 use records::{Rows, Unparsed};
 
@@ -48,6 +48,7 @@ pub(super) struct ReadProgress {
     /// Bytes of text in all rows so far.
     text_bytes: AtomicU64,
     empty_responses: Mutex<EmptyResponses>,
+    has_unranked_rows: AtomicBool,
 }
 
 // === impl JobInput ===
@@ -187,6 +188,12 @@ impl JobInput {
             progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
             let row = job::parse_row(row, &reader);
             progress.empty_responses().count(&row.inputs);
+            if row.conversations.len() > 1
+                && !progress.has_unranked_rows()
+                && row.source.as_ref().is_some_and(|source| Conversations::are_unranked(source, &reader.names))
+            {
+                progress.has_unranked_rows.store(true, Ordering::Relaxed);
+            }
             row
         }))
     }
@@ -230,6 +237,10 @@ pub(super) fn text_bytes(row_bytes: usize) -> u64 {
 // === impl ReadProgress ===
 
 impl ReadProgress {
+    pub(super) fn has_unranked_rows(&self) -> bool {
+        self.has_unranked_rows.load(Ordering::Relaxed)
+    }
+
     pub(super) fn empty_responses(&self) -> MutexGuard<'_, EmptyResponses> {
         self.empty_responses.lock().unwrap_or_else(PoisonError::into_inner)
     }

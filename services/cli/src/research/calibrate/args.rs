@@ -42,6 +42,7 @@ pub(crate) struct Calibrate {
     ///
     /// A row has part_scores as `assay score --reward` writes them, or a list of scores under the name of each part.
     /// Its first response is the better one, unless the row also has its pair (`assay score --with-input`).
+    /// Scores of samples without preferences are refused.
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["files", "endpoint"])]
     pub(super) scores: Vec<PathBuf>,
 

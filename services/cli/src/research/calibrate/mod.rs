@@ -37,7 +37,11 @@ pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
     }
     let (parts, groups) = scores.complete_groups();
     let bad_rows = &scores.bad_rows;
-    ensure!(!groups.is_empty(), "no row has two responses with a score of each part{}", first_problem(bad_rows));
+    ensure!(
+        !groups.is_empty(),
+        "no row has a better and a worse response with a score of each part{}",
+        first_problem(bad_rows)
+    );
     if bad_rows.count() > 0 {
         tracing::warn!("{} rows are left out; the first{}", bad_rows.count(), first_problem(bad_rows));
     }

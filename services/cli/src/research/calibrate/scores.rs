@@ -115,7 +115,7 @@ impl<'a> PartScores<'a> {
             let scored = ScoredFile::new(file, &args.columns.column, messages.policy_format);
             let columns = PairColumnArgs { column: scored.names.pairs.clone() }.columns(scored.options);
             for row in scored.rows()? {
-                self.add(row?.and_then(|row| self.read_row(&row, &columns)));
+                self.add(row?.and_then(|row| self.read_row(&row, &scored, &columns)));
             }
         }
         Ok(())
@@ -126,10 +126,16 @@ impl<'a> PartScores<'a> {
         check_same_parts(file, scored, &args.scoring).map_err(|change| anyhow!("{change}: {remedy}"))
     }
 
-    fn read_row(&self, row: &Row, columns: &Columns) -> Result<RowScores, BadRow> {
+    fn read_row(&self, row: &Row, scored: &ScoredFile<'_>, columns: &Columns) -> Result<RowScores, BadRow> {
         let scores = self.parts.iter().map(|part| stored_scores(row, part)).collect::<Result<_, _>>()?;
         let pair = match read_pair(row, columns, self.parts) {
             Err(bad_row) if row.find_column(&columns.chosen).is_some() => return Err(bad_row),
+            Err(_) if scored.file.has_unranked_rows() || Conversations::are_unranked(row, &scored.names) => {
+                return Err(row.error(
+                    "the scores are of samples without preferences: score rows with chosen and rejected, such as \
+                     pairs that people or a verifier have ranked",
+                ));
+            }
             pair => pair.ok(),
         };
         Ok(RowScores { ranking: Ranking::new(row, pair.as_ref()), scores, problem: None })

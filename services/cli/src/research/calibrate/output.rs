@@ -9,6 +9,8 @@ use runtime::config;
 use sha2::{Digest as _, Sha256};
 use toml_edit::{DocumentMut, Item, TableLike, Value};
 
+use crate::research::write_text;
+
 const HEADING: &str = "# Written by `assay calibrate`";
 /// The keys whose values may be paths from the file's folder.
 const PATH_KEYS: [&str; 6] = ["model", "adapter", "judge", "chat_template", "policy", "key_file"];
@@ -76,7 +78,7 @@ pub(super) fn write(
     if folder != to? {
         anchor_paths(file.as_table_mut(), &folder);
     }
-    fs::write(output, with_checksum(&file.to_string())).with_context(|| format!("cannot write {}", output.display()))
+    write_text(output, &with_checksum(&format!("{}\n", file.to_string().trim_end())))
 }
 
 /// Sets a key, and keeps the comments around it.

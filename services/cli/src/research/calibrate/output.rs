@@ -74,9 +74,9 @@ pub(super) fn write(
     }
 
     let [from, to] = [source, output].map(|path| absolute(path)?.with_file_name("").canonicalize());
-    let folder = from?;
-    if folder != to? {
-        anchor_paths(file.as_table_mut(), &folder);
+    let [from, to] = [from?, to?];
+    if from != to {
+        move_paths(file.as_table_mut(), &from, &to);
     }
     write_text(output, &with_checksum(&format!("{}\n", file.to_string().trim_end())))
 }
@@ -92,8 +92,8 @@ fn set(table: &mut dyn TableLike, key: &str, value: impl Into<Value>) {
     }
 }
 
-/// Makes the paths from a folder absolute.
-fn anchor_paths(table: &mut dyn TableLike, folder: &Path) {
+/// Rewrites the relative paths of a file in `folder` for one in `target`. Both folders are canonical.
+fn move_paths(table: &mut dyn TableLike, folder: &Path, target: &Path) {
     // an engine knows its model by the name that was written
     if let Some(model) = table.get("model").and_then(Item::as_str).map(str::to_owned)
         && folder.join(&model).exists()
@@ -104,13 +104,32 @@ fn anchor_paths(table: &mut dyn TableLike, folder: &Path) {
 
     for key in PATH_KEYS {
         let Some(text) = table.get(key).and_then(Item::as_str) else { continue };
-        let is_built_in = key == "judge" && judge::BUILT_IN.contains(&text);
-        if !is_built_in && folder.join(assembly::split_policy_name(text).0).exists() {
-            let path = folder.join(text.trim_start_matches("./"));
-            set(table, key, path.display().to_string());
+        let (source, modifiers) = if key == "policy" { assembly::split_policy_name(text) } else { (text, "") };
+        let is_path = match key {
+            "judge" => !judge::BUILT_IN.contains(&text),
+            "chat_template" | "key_file" => true,
+            // any other is a name on the hub
+            _ => source.starts_with('.') || folder.join(source).is_dir(),
+        };
+        if is_path && Path::new(source).is_relative() {
+            let path = moved_path(source, folder, target) + modifiers;
+            set(table, key, path);
         }
     }
     for inner in table.iter_mut().filter_map(|(_, item)| item.as_table_like_mut()) {
-        anchor_paths(inner, folder);
+        move_paths(inner, folder, target);
     }
+}
+
+/// Returns a path that starts with a dot, so that it cannot be a name on the hub.
+fn moved_path(source: &str, mut folder: &Path, target: &Path) -> String {
+    let mut rest = Path::new(source.trim_start_matches("./"));
+    while let (Ok(shorter), Some(parent)) = (rest.strip_prefix(".."), folder.parent()) {
+        rest = shorter;
+        folder = parent;
+    }
+
+    let whole = folder.join(rest);
+    let path = pathdiff::diff_paths(&whole, target).unwrap_or(whole);
+    if path.starts_with("..") { path } else { Path::new(".").join(path) }.display().to_string()
 }

@@ -1,10 +1,10 @@
-//! Keeps the verdicts of checks up to date, so that a call only looks them up. Logs them, and sets their metric.
+//! Keeps the warnings of runs up to date, so that a call only looks them up. Logs them, and sets their metric.
 
 use std::collections::HashMap;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
-use proto::v1::{RunStatus, Warning};
+use proto::v1::{RunStatus, Warning, WarningKind};
 use tokio::time::{Instant, sleep};
 
 use super::statistics::ScoreStatistics;
@@ -40,13 +40,13 @@ impl Alarms {
         found.map(|warnings| warnings.list.clone()).unwrap_or_default()
     }
 
-    /// Searches the runs with checks. Never returns.
+    /// Searches the runs with checks or bounds. Never returns.
     pub(super) async fn watch(&self, statistics: &ScoreStatistics, accounts: &Accounts) {
         let mut searches: HashMap<Owner, Search> = HashMap::new();
         let mut gauges: HashMap<(Owner, String), u32> = HashMap::new();
         loop {
             sleep(SEARCH_INTERVAL).await;
-            let runs = statistics.checked_runs();
+            let runs = statistics.watched_runs();
             searches = runs
                 .iter()
                 .map(|(run, revision)| (run.clone(), search(statistics, run, *revision, searches.remove(run))))
@@ -83,7 +83,12 @@ fn search(statistics: &ScoreStatistics, run: &Owner, revision: u64, last: Option
 
     let status = statistics.status(run);
     for warning in new_warnings(&earlier.warning_details, &status.warning_details) {
-        tracing::warn!(tenant = run.tenant, "{}", warning.message);
+        // these are for the caller, and `assay score` reports them itself
+        if matches!(warning.kind(), WarningKind::OutsideRange | WarningKind::BelowFallback) {
+            tracing::info!(tenant = run.tenant, "{}", warning.message);
+        } else {
+            tracing::warn!(tenant = run.tenant, "{}", warning.message);
+        }
     }
     Search { time: Instant::now(), revision, status }
 }

@@ -4,7 +4,7 @@
 use std::iter;
 
 use protocol::ReadoutKind;
-use reward::{ResponseNumber, ScoreSource};
+use reward::{MissingReward, ResponseNumber, Reward, RewardKind, RewardPart, ScoreSource};
 use tracing::Span;
 
 use super::answer::{Answer, RawAnswers};
@@ -15,7 +15,7 @@ use super::options::CallOptions;
 use super::reservation::answer_bytes;
 use super::sample_row::{CheckScores, SampleRow};
 use crate::metrics::{self, Owner};
-use crate::runs::{CallScores, CheckSums, GroupOffer, NamedMeans, RunWatch, VerdictSummary};
+use crate::runs::{BoundSums, CallScores, CheckSums, GroupOffer, NamedMeans, RunWatch, VerdictSummary};
 
 /// A call with one answer for each conversation.
 pub(super) struct AnsweredCall<'a> {
@@ -78,18 +78,43 @@ impl AnsweredCall<'_> {
 
         let inputs = iter::zip(&self.raw.answers, &self.raw.outlines);
         let conversations = inputs.flat_map(|(answers, outlines)| iter::zip(answers, outlines));
-        let parts = self.answers().filter(|answer| answer.result.is_ok()).flat_map(|answer| &answer.part_scores);
         let has_row_rubric = self.inputs.iter().flat_map(|input| &input.rubric).any(|rubric| rubric.is_of_row());
         CallScores {
             responses: conversations.filter_map(|(answer, outline)| answer.scored_response(*outline)).collect(),
             unscored: self.answers().filter(|answer| answer.result.is_err()).count() as u64,
             verdicts: VerdictSummary::new(self.answers().flat_map(|answer| &answer.verdicts), has_row_rubric),
-            parts: NamedMeans::new(parts.filter_map(|part| Some((part.name.as_str(), part.score?)))),
+            parts: NamedMeans::new(self.part_scores().map(|(part, score)| (part.name.as_str(), score))),
+            bounds: self.bounds(),
             checks,
             generation: self.generation(self.answers()),
             is_pinned: self.options.has_generation(),
             received: self.caller.received,
         }
+    }
+
+    /// Returns the score of each part, for each response that has a reward.
+    fn part_scores(&self) -> impl Iterator<Item = (&RewardPart, f32)> {
+        let scored = self.answers().filter(|answer| answer.result.is_ok());
+        let parts = scored.flat_map(|answer| iter::zip(self.options.reward.parts(), &answer.part_scores));
+        parts.filter_map(|(part, found)| Some((part, found.score?)))
+    }
+
+    fn bounds(&self) -> BoundSums {
+        let outside = self
+            .part_scores()
+            .filter_map(|(part, score)| Some((part.name.as_str(), f32::from(!part.range?.contains(score)))));
+
+        // Only a file's number counts: Python sends any number, and replaces it. A part alone has another unit.
+        let Reward { kind, options, .. } = &*self.options.reward.definition;
+        let mut below_fallback = 0;
+        if *kind == RewardKind::File
+            && self.options.merged.normalize != Some(true)
+            && let Some(fallback) = options.missing.and_then(MissingReward::number)
+        {
+            let rewards = self.answers().flat_map(|answer| &answer.result);
+            below_fallback = rewards.filter(|reward| reward.outputs.score < fallback).count() as u64;
+        }
+        BoundSums { outside: NamedMeans::new(outside), below_fallback }
     }
 
     /// Queues a group if it is drawn for a check. Returns false if it is not, or finds no room.

@@ -8,6 +8,7 @@ use crate::runs::statistics::{CallScores, NamedMeans, VerdictSummary};
 fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> Owner {
     let run = Owner { model: "m".to_owned(), tenant: tenant.to_string() };
     let call = CallScores {
+        bounds: crate::runs::BoundSums::default(),
         responses: Vec::new(),
         unscored: 1,
         verdicts: VerdictSummary::default(),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use proto::v1;
 use serde::{Deserialize, Serialize};
 
+use super::bounds::BoundSums;
 use super::checks::CheckSums;
 use super::means::NamedMeans;
 use super::summary::ScoreSummary;
@@ -35,6 +36,8 @@ pub(super) struct PointSums {
     pub(super) unscored: u64,
     pub(super) verdicts: VerdictSummary,
     pub(super) parts: NamedMeans,
+    #[serde(default, skip_serializing_if = "BoundSums::is_empty")]
+    pub(super) bounds: BoundSums,
     pub(super) checks: Vec<CheckSums>,
 }
 
@@ -57,8 +60,8 @@ pub(super) const MAX_POINTS: usize = 128;
 // === impl RunCurve ===
 
 impl<const POINTS: usize> RunCurve<POINTS> {
-    pub(super) fn has_checks(&self) -> bool {
-        self.points.iter().any(|point| !point.sums.checks.is_empty())
+    pub(super) fn may_warn(&self) -> bool {
+        self.points.iter().any(|point| !point.sums.checks.is_empty() || !point.sums.bounds.is_empty())
     }
 
     /// Returns one curve from the points of several gateways.
@@ -170,6 +173,7 @@ impl PointSums {
         self.unscored += other.unscored;
         self.verdicts.add(&other.verdicts);
         self.parts.add(&other.parts);
+        self.bounds.add(&other.bounds);
         for check in &other.checks {
             match self.checks.iter_mut().find(|known| known.name == check.name) {
                 Some(known) => known.add(check),

@@ -61,6 +61,10 @@ impl NamedMeans {
         self.keep_frequent();
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn values(&self) -> BTreeMap<Box<str>, f64> {
         self.0.iter().filter_map(|(name, mean)| Some((name.clone(), mean.value()?))).collect()
     }

@@ -8,6 +8,7 @@
 //! | `histogram` | a histogram that fits the range of the scores |
 //! | `means`, `verdicts` | the means of parts and of a judge's verdicts |
 //! | `checks`, `divergence` | the scores of a check, and the search for a fall beside a rising reward |
+//! | `bounds` | scores outside a part's range, and rewards below the fallback |
 //! | `repeats` | recognises responses that were scored before |
 //! | `curve` | the figures over a run, in a fixed number of points |
 //! | `totals` | the figures of the last minutes and of each generation |
@@ -15,6 +16,7 @@
 //! | `stored`, `peers` | the form of a share in the registry, and those of all gateways |
 //! | `view` | the whole run |
 
+mod bounds;
 mod checks;
 mod curve;
 mod divergence;
@@ -39,6 +41,7 @@ use dispatch::TenantId;
 use proto::v1;
 use tokio::time::Instant;
 
+pub(crate) use self::bounds::BoundSums;
 pub(crate) use self::checks::CheckSums;
 use self::curve::{PointSums, RunPoint};
 use self::history::ScoreHistory;
@@ -87,6 +90,7 @@ pub(crate) struct CallScores {
     pub(crate) unscored: u64,
     pub(crate) verdicts: VerdictSummary,
     pub(crate) parts: NamedMeans,
+    pub(crate) bounds: BoundSums,
     /// The checks whose numbers came with the call.
     pub(crate) checks: Vec<CheckSums>,
     pub(crate) generation: u64,
@@ -138,6 +142,7 @@ impl ScoreStatistics {
             unscored: call.unscored,
             verdicts: mem::take(&mut call.verdicts),
             parts: mem::take(&mut call.parts),
+            bounds: mem::take(&mut call.bounds),
             checks: mem::take(&mut call.checks),
         };
         let now = self.now();
@@ -261,17 +266,17 @@ impl ScoreStatistics {
         running.map(describe).collect()
     }
 
-    /// Returns the running runs of all gateways that have checks, each with its revision here.
-    pub(super) fn checked_runs(&self) -> HashMap<Owner, u64> {
+    /// Returns the running runs of all gateways that may need a warning, each with its revision here.
+    pub(super) fn watched_runs(&self) -> HashMap<Owner, u64> {
         let now = self.now();
         let mut runs = HashMap::new();
-        for StoredShare { head, has_checks, .. } in self.peers().shares.values() {
-            if *has_checks && now - head.totals.updated_at < MAX_RUN_PAUSE.as_secs_f64() {
+        for StoredShare { head, may_warn, .. } in self.peers().shares.values() {
+            if *may_warn && now - head.totals.updated_at < MAX_RUN_PAUSE.as_secs_f64() {
                 runs.insert(head.run.clone(), 0);
             }
         }
         for (run, history) in &*lock(&self.histories) {
-            if !history.has_ended(now) && history.curve.has_checks() {
+            if !history.has_ended(now) && history.curve.may_warn() {
                 runs.insert(run.clone(), history.revision);
             }
         }

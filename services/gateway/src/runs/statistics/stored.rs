@@ -19,7 +19,7 @@ use crate::metrics::Owner;
 pub(crate) struct StoredShare {
     pub(crate) head: ShareHead,
     pub(super) sealed: RunCurve,
-    pub(super) has_checks: bool,
+    pub(super) may_warn: bool,
 }
 
 /// The part of a share that every write replaces.
@@ -43,7 +43,7 @@ impl StoredShare {
     pub(crate) fn decode(head: &[u8], sealed: &[u8]) -> io::Result<Self> {
         let head: ShareHead = decode(head)?;
         let sealed: RunCurve = decode(sealed)?;
-        Ok(Self { has_checks: head.tail.has_checks() || sealed.has_checks(), head, sealed })
+        Ok(Self { may_warn: head.tail.may_warn() || sealed.may_warn(), head, sealed })
     }
 }
 

@@ -6,6 +6,7 @@ use limits::Moment;
 use proto::v1;
 use serde::Serialize;
 
+use super::bounds::BoundSums;
 use super::checks::CheckSums;
 use super::curve::{PointFigures, PointSums, RunCurve, RunPoint};
 use super::divergence::find_divergence;
@@ -120,10 +121,14 @@ impl RunView {
             });
         }
         checks.sort_by(|a, b| a.name.cmp(&b.name));
-        let warning_details = [alarms, problems].concat();
+
+        let spread = total.summary.to_spread(self.generation);
+        let mut bounds = BoundSums::default();
+        self.last_quarter().iter().for_each(|point| bounds.add(&point.sums.bounds));
+        let warning_details = [alarms, problems, bounds.warnings(reward, spread.scores)].concat();
 
         v1::RunStatus {
-            spread: Some(total.summary.to_spread(self.generation)),
+            spread: Some(spread),
             unscored: total.unscored,
             started_at: self.started_at,
             updated_at: self.updated_at,
@@ -154,10 +159,13 @@ impl RunView {
 
     /// Returns true if a check has skipped most responses in the last quarter of the run.
     fn skips_most(&self, check: &str) -> bool {
-        let points = &self.curve.points;
         let mut total = CheckSums::default();
-        of_check(&points[points.len() * 3 / 4..], check).for_each(|(_, sums)| total.add(sums));
+        of_check(self.last_quarter(), check).for_each(|(_, sums)| total.add(sums));
         total.skipped > total.scores.count
+    }
+
+    fn last_quarter(&self) -> &[RunPoint] {
+        &self.curve.points[self.curve.points.len() * 3 / 4..]
     }
 }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use reward::FittedRange;
+
 /// Something that a conversation's result says beside its number.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Finding {
@@ -12,6 +14,8 @@ pub enum Finding {
     Fallback(String),
     /// Its score is lower than the fallback reward.
     BelowFallback,
+    /// The score of this part lies outside the range of its calibration.
+    OutsideRange(String),
     /// It was truncated.
     Truncated,
     /// It has this name in `unread`.
@@ -34,6 +38,8 @@ pub struct Occurrences {
 pub struct Findings {
     /// The reward's `missing`, if that is a number.
     pub fallback: Option<f32>,
+    /// The ranges of its parts, by name.
+    pub ranges: BTreeMap<String, FittedRange>,
     /// The findings that have occurred.
     pub counts: BTreeMap<Finding, Occurrences>,
 }
@@ -41,6 +47,7 @@ pub struct Findings {
 /// The lists of a line from which its findings follow. Each has an entry for each conversation, or is empty.
 pub(super) struct LineFacts<'a, Name, Names> {
     pub(super) scores: &'a [Option<f32>],
+    pub(super) part_scores: &'a [Option<BTreeMap<Name, Option<f32>>>],
     pub(super) status: &'a [String],
     pub(super) substitutes: &'a [Option<f32>],
     pub(super) substitute_reasons: &'a [Option<Name>],
@@ -68,6 +75,12 @@ impl Findings {
                 self.add(Finding::BelowFallback, place);
             }
         }
+        for (part, score) in line.part_scores.iter().flatten().flatten() {
+            if self.ranges.get(part.as_ref()).zip(*score).is_some_and(|(range, score)| !range.contains(score)) {
+                self.add(Finding::OutsideRange(part.as_ref().to_owned()), place);
+            }
+        }
+
         for name in line.unread.iter().flatten().flat_map(AsRef::as_ref) {
             self.add(Finding::Unread(name.clone()), place);
         }

@@ -165,8 +165,8 @@ impl<'a> OutputLine<'a> {
     }
 
     pub(super) fn facts(&self) -> LineFacts<'_, &'a str, &'a [String]> {
-        let Self { scores, status, substitutes, substitute_reasons, unread, guesses, .. } = self;
-        LineFacts { scores, status, substitutes, substitute_reasons, unread, guesses }
+        let Self { scores, part_scores, status, substitutes, substitute_reasons, unread, guesses, .. } = self;
+        LineFacts { scores, part_scores, status, substitutes, substitute_reasons, unread, guesses }
     }
 
     /// Returns the error of the first conversation without a score.

@@ -53,7 +53,7 @@ pub struct ScoreFile {
     resumed: RunTotals,
     /// The lines of this run.
     written: RunTotals,
-    /// The findings of both. Set their fallback reward before [`begin`](Self::begin).
+    /// The findings of both. Set their fallback reward and ranges before [`begin`](Self::begin).
     pub findings: Findings,
 }
 

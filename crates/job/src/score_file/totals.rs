@@ -1,6 +1,6 @@
 //! Adds up the lines of a score file: those that a run writes, and those that an interrupted run has left.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use proto::v1::Status;
@@ -35,6 +35,8 @@ pub(super) struct StoredCounts {
     #[serde(default)]
     scores: Vec<Option<f32>>,
     #[serde(default)]
+    part_scores: Vec<Option<BTreeMap<String, Option<f32>>>>,
+    #[serde(default)]
     substitutes: Vec<Option<f32>>,
     #[serde(default)]
     substitute_reasons: Vec<Option<String>>,
@@ -52,8 +54,8 @@ impl StoredCounts {
     }
 
     pub(super) fn facts(&self) -> LineFacts<'_, String, Vec<String>> {
-        let Self { scores, status, substitutes, substitute_reasons, unread, guesses, .. } = self;
-        LineFacts { scores, status, substitutes, substitute_reasons, unread, guesses }
+        let Self { scores, part_scores, status, substitutes, substitute_reasons, unread, guesses, .. } = self;
+        LineFacts { scores, part_scores, status, substitutes, substitute_reasons, unread, guesses }
     }
 }
 

@@ -16,7 +16,6 @@ use client::Client;
 use job::{
     FinishedRun, InputRow, JoinedInput, RowRange, RowSink, ScoreFile, ScoreHeader, ScoreSettings, ScoreStats, ScoredRow,
 };
-use reward::MissingReward;
 
 use super::connection::ConnectionPlan;
 use super::input::{JobInput, ReadProgress, text_bytes};
@@ -124,7 +123,7 @@ impl FileJob {
         let (client, mut connection) = plan.connect().await?;
         let model = client.model().clone();
         input.rubric.check_model(!model.judge.is_empty())?;
-        scores.findings.fallback = client.reward_options().missing.and_then(MissingReward::number);
+        scores.findings = findings::for_reward(&client);
 
         stats_file.as_ref().map(clear_stats).transpose()?;
         let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };

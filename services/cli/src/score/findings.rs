@@ -1,7 +1,19 @@
 //! The end of a job's summary: fallback rewards, truncations, unread parts and guesses.
 
+use client::Client;
 use conversation::{Named as _, TextKind};
 use job::{Finding, Findings, Occurrences};
+use reward::{MissingReward, ResolvedPart};
+
+/// Returns empty findings for the reward of a client.
+pub(super) fn for_reward(client: &Client) -> Findings {
+    let parts = client.reward_identity().map(|identity| identity.parts()).unwrap_or_default();
+    Findings {
+        fallback: client.reward_options().missing.and_then(MissingReward::number),
+        ranges: parts.into_iter().filter_map(|ResolvedPart { part, .. }| Some((part.name, part.range?))).collect(),
+        ..Findings::default()
+    }
+}
 
 /// Logs one line for each finding.
 pub(super) fn report(findings: &Findings, conversations: u64) {
@@ -22,6 +34,7 @@ fn describe(finding: &Finding) -> String {
         Finding::NoReward => "have an error that the fallback reward does not cover".to_owned(),
         Finding::Fallback(reason) => format!("got the fallback reward ({reason})"),
         Finding::BelowFallback => "scored below the fallback reward".to_owned(),
+        Finding::OutsideRange(part) => format!("have a score outside the calibrated range of the part {part}"),
         Finding::Truncated => "were truncated".to_owned(),
         Finding::Unread(name) => match TextKind::from_name(name) {
             Some(TextKind::TruncatedQuestion) => format!("lost their question to truncation ({name})"),

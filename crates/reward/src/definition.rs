@@ -27,8 +27,8 @@ pub struct Reward {
     pub options: RewardOptions,
     /// Its checks, which are no part of its identity.
     pub checks: Vec<Check>,
-    /// The doubts about the paths in its file.
-    pub path_warnings: Vec<String>,
+    /// The doubts about the paths and the formula in its file.
+    pub warnings: Vec<String>,
     /// The lines of its file, for errors.
     pub file: Option<KeyLines>,
 }

@@ -52,8 +52,20 @@ impl JudgeSpec {
 
     /// Returns the digest of the judge; None if its file cannot be read here, or quotes the files of a model.
     pub fn digest(&self) -> Option<String> {
+        Some(self.read_alone()?.digest().to_owned())
+    }
+
+    /// Returns the lowest reward of the judge; None if it has none. Unless its criteria are known, that is the usual 0.
+    pub fn lowest_reward(&self) -> Option<f32> {
+        match self.read_alone() {
+            Some(judge) if judge.has_criteria() => judge.lowest_reward(None),
+            _ => Some(0.0),
+        }
+    }
+
+    fn read_alone(&self) -> Option<Judge> {
         let file = self.read_file().ok().filter(|file| file.missing_quotes().is_none())?;
-        Some(Judge::new(&file).ok()?.digest().to_owned())
+        Judge::new(&file).ok()
     }
 
     /// Checks the judge for a model with replicas, which write no text.

@@ -7,7 +7,7 @@ use checkpoint::HubOptions;
 
 use super::limits::LimitArgs;
 use super::policy::PolicyArg;
-use crate::settings::{Catalog, RewardFile, file_rewards, learn_policies, warn_of_paths};
+use crate::settings::{Catalog, RewardFile, file_rewards, learn_policies, warn_of_files};
 
 /// The id of the flag.
 pub(crate) const REWARD_FLAG: &str = "reward";
@@ -32,7 +32,7 @@ impl RewardArg {
         let file = RewardFile::load(path)?;
         let mut catalog = Catalog { unused_checks: file.reward.checks.clone(), ..Catalog::default() };
         catalog.add(file.without_checks())?;
-        warn_of_paths(&catalog.models);
+        warn_of_files(&catalog.models);
         learn_policies(&mut catalog.models, &mut catalog.combined, hub)?;
         for served in &mut catalog.models {
             served.max_length = limits.max_length;

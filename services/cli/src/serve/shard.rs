@@ -15,7 +15,7 @@ use tonic::service::Routes;
 
 use super::{ServiceProcess, args};
 use crate::address;
-use crate::settings::{Settings as _, ShardSettings, warn_of_paths};
+use crate::settings::{Settings as _, ShardSettings, warn_of_files};
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
@@ -28,7 +28,7 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
         let replicas = per_model.iter().map(|model| model.replica_spec(&hub)).collect::<Result<Vec<_>>>()?;
 
         let network = settings.tls.network()?;
-        warn_of_paths(&settings.served);
+        warn_of_files(&settings.served);
         super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.connect().await?;
 

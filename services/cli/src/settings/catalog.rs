@@ -141,10 +141,10 @@ pub(crate) fn file_rewards<'a>(
     single.chain(combined.iter().map(|combined| &combined.reward))
 }
 
-/// Logs the doubts about the paths in reward files. A service reads those before it has a log.
-pub(crate) fn warn_of_paths(models: &[ServedSettings]) {
+/// Logs the doubts about reward files. A service reads those before it has a log.
+pub(crate) fn warn_of_files(models: &[ServedSettings]) {
     let rewards = models.iter().flat_map(|model| &model.file_rewards);
-    for warning in BTreeSet::from_iter(rewards.flat_map(|reward| &reward.path_warnings)) {
+    for warning in BTreeSet::from_iter(rewards.flat_map(|reward| &reward.warnings)) {
         tracing::warn!("{warning}");
     }
 }

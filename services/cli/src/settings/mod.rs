@@ -30,7 +30,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::adapters::Adapters;
-pub(crate) use self::catalog::{Catalog, file_rewards, learn_policies, warn_of_paths};
+pub(crate) use self::catalog::{Catalog, file_rewards, learn_policies, warn_of_files};
 pub(crate) use self::device::{Devices, DtypeName};
 pub(crate) use self::file::load_file;
 pub(crate) use self::flags::Flags;

@@ -23,7 +23,7 @@ use super::args::Up;
 use super::gateway::{announce, serve};
 use crate::cluster_plan::ClusterPlan;
 use crate::score::show_loading;
-use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardConnections, warn_of_paths};
+use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardConnections, warn_of_files};
 
 /// The address of the admin port for a server that may run beside others.
 const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
@@ -40,7 +40,7 @@ pub(crate) fn run(args: Up, log: Option<&str>) -> Result<ExitCode> {
     }
 
     let process = ServiceProcess::start("assay-up", &settings.telemetry)?;
-    warn_of_paths(&settings.models);
+    warn_of_files(&settings.models);
     if args.exit_with_stdin {
         parent::shut_down_with_stdin(process.shutdown.clone())?;
     }

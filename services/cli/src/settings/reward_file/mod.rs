@@ -1,5 +1,6 @@
 //! Reads a reward file: a model or several parts, checks, and the options that no call can change.
 
+mod doubts;
 mod members;
 mod misplaced;
 mod model;
@@ -46,6 +47,15 @@ pub(crate) struct RewardFile {
 impl RewardFile {
     /// Reads a file. The reward has its name, without the extension.
     pub(crate) fn load(path: &Path) -> Result<Self> {
+        let mut file = Self::read(path)?;
+        let doubts = file.doubts();
+        for model in &mut file.models {
+            model.reward.warnings.extend_from_slice(&doubts);
+        }
+        Ok(file)
+    }
+
+    fn read(path: &Path) -> Result<Self> {
         let text = config::read(path)?;
         let top: toml::Table = config::parse(path, &text)?;
         ensure!(
@@ -84,7 +94,6 @@ impl RewardFile {
     }
 
     /// Returns the reward that the model of a part is by itself.
-    #[cfg(feature = "research")]
     pub(crate) fn member(&self, part: &str) -> Option<&Reward> {
         let name = self.reward.member_name(part);
         self.models.iter().map(|model| &model.reward).find(|reward| reward.name == name)

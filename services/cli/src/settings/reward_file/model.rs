@@ -87,7 +87,7 @@ pub(super) fn locate(reward: &mut Reward, key: &str, folder: &Path, source: &str
     if let Ok(found) = absolute(source)
         && found.is_dir()
     {
-        reward.path_warnings.push(format!(
+        reward.warnings.push(format!(
             "{}: there is no {}, so {} is taken from the working folder: write the path from the reward's file",
             reward.place(key),
             path.display(),

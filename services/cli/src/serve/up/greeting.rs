@@ -1,7 +1,11 @@
 //! The end of the start of `assay up`: the models, a URL to open, and a command to try.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use reward::RewardPart;
+use serde_json::Value;
 
 use crate::screen::{self, shell_word};
 use crate::settings::{GatewaySettings, OutputKind, ServedSettings};
@@ -15,7 +19,7 @@ const RUBRIC_ROW: &str = r#"{"prompt": "2 + 2?", "responses": ["4", "5"], "rubri
 pub(super) struct Greeting {
     models: String,
     pub(super) url: String,
-    row: &'static str,
+    row: String,
     /// The command that scores the row.
     command: String,
 }
@@ -52,15 +56,16 @@ impl Greeting {
         }
 
         let row = if settings.models.first().is_some_and(ServedSettings::has_judge) { RUBRIC_ROW } else { EXAMPLE_ROW };
+        let combined = settings.combined_rewards.iter().find(|combined| Some(&combined.reward.name) == names.first());
+        let row = with_numbers(row, combined.map_or(&[], |combined| &combined.combination.parts));
         Self { models: names.join(", "), url, row, command }
     }
 
     /// Prints the greeting for a person at a terminal.
     pub(super) fn print(&self) {
         let Self { models, url, row, command } = self;
-        let text = format!(
-            "Serving {models}. Ctrl-C stops it.\n\n  Open  {url}\n  Try   echo '{row}' |\n          {command}\n"
-        );
+        let text =
+            format!("Serving {models}. Ctrl-C stops it.\n\n  Open  {url}\n  Try   echo {row} |\n          {command}\n");
         let _ = writeln!(io::stderr(), "{}", screen::visible_lines(&text));
     }
 
@@ -68,8 +73,17 @@ impl Greeting {
     pub(super) fn log(&self) {
         let Self { models, url, row, command } = self;
         tracing::info!("serving {}: open {url}", screen::visible(models));
-        tracing::info!("try: echo '{row}' | {}", screen::visible(command));
+        tracing::info!("try: echo {row} | {}", screen::visible(command));
     }
+}
+
+/// Adds the columns that these parts need to a row, and quotes it for a shell. Its first response is the right one.
+fn with_numbers(row: &str, parts: &[RewardPart]) -> String {
+    let mut row = row.trim_end_matches('}').to_owned();
+    for column in BTreeSet::from_iter(parts.iter().filter_map(|part| part.source.column())) {
+        row += &format!(", {}: [1, 0]", Value::from(column));
+    }
+    screen::visible(&shell_word(&(row + "}")))
 }
 
 /// Replaces the address of all interfaces, which a client cannot connect to, by that of this machine.

@@ -34,18 +34,36 @@ function showFieldsOfModel() {
   if (listing?.needs_rubric) $("criteria").value ||= EXAMPLE.criterion;
   else if ($("criteria").value === EXAMPLE.criterion && listing && !location.hash) $("criteria").value = "";
   $("colouring").hidden = needsGroup(listing);
+  for (const row of $("responses").children) showNumbers(row);
+}
+
+// Returns the columns for which the parts of the chosen reward need a number, such as a verifier's result.
+const numberColumns = () => [...new Set((listings.get(chosenModel())?.reward?.parts ?? []).flatMap((part) => part.source.column ?? []))];
+
+// Gives a response a field for each of these columns. The row remembers what was typed.
+function showNumbers(row) {
+  const box = row.querySelector(".numbers"), columns = numberColumns();
+  if (box.dataset.columns === columns.join()) return;
+  box.dataset.columns = columns.join();
+  box.replaceChildren(...columns.map((column) => {
+    const field = Object.assign(make("input"), { type: "number", step: "any", required: true, value: row.numbers.get(column) ?? 1 });
+    field.oninput = () => row.numbers.set(column, field.value);
+    return make("label", "", column, field);
+  }));
 }
 
 // Returns the criteria of the form's field. Throws a SyntaxError if they start like JSON and are none.
 const parseRubric = (text) => (text.startsWith("[") ? JSON.parse(text) : text.split("\n").map((line) => line.trim()).filter(Boolean));
 
-function addResponse(text = "") {
+function addResponse(text = "", numbers = []) {
   const area = make("textarea"), remove = make("button", "", "\u2715");
   area.value = text;
   area.placeholder = "What the assistant answers";
   remove.type = "button";
   remove.title = "Remove this response";
-  const row = make("div", "row", make("span"), area, remove);
+  const row = make("div", "row", make("span"), area, make("div", "numbers"), remove);
+  row.numbers = new Map(numbers);
+  showNumbers(row);
   remove.onclick = () => { row.remove(); number(); };
   $("responses").append(row);
   number();
@@ -63,9 +81,10 @@ function number() {
 
 function readForm() {
   const model = chosenModel(), listing = listings.get(model), isGroup = needsGroup(listing);
-  const responses = [...$("responses").children].map((row) => row.children[1].value);
+  const rows = [...$("responses").children], responses = rows.map((row) => row.children[1].value);
+  const metadata = Object.fromEntries(numberColumns().map((column) => [column, rows.map((row) => Number(row.numbers.get(column) ?? 1))]));
   const criteria = listing?.judge ? $("criteria").value.trim() : "", isColoured = $("colour").checked && !isGroup;
-  return { model, prompt: $("prompt").value, responses, criteria, rubric: parseRubric(criteria), isGroup, isColoured };
+  return { model, prompt: $("prompt").value, responses, metadata, criteria, rubric: parseRubric(criteria), isGroup, isColoured };
 }
 
 async function score() {
@@ -75,10 +94,10 @@ async function score() {
   const clock = setInterval(() => { $("busy").textContent = age(seconds()); }, 500);
   try {
     if (!listings.size) await listModels(FORM_MODELS_TIMEOUT_MS);
-    const asked = readForm(), { prompt, responses, rubric } = asked;
+    const asked = readForm(), { prompt, responses, rubric, metadata } = asked;
     const singles = responses.map((response) => ({ prompt, response }));
     const tokens = asked.isColoured ? await findTokens({ prompt }, singles, { model: asked.model }, mine.signal) : [];
-    const items = asked.isGroup ? [{ prompt, responses, rubric }]
+    const items = asked.isGroup ? [{ prompt, responses, rubric, metadata }]
       : singles.map((item, index) => ({ ...item, step_positions: tokens[index]?.positions }));
     const answer = await post("assay/v1/score", { items, options: { model: asked.model } }, mine.signal);
     if (answer.error) drawFault(inWords(answer.error));
@@ -109,14 +128,16 @@ function drawScores(asked, results, seconds) {
   link.href = "#" + new URLSearchParams([["model", asked.model], ["prompt", asked.prompt], ...asked.responses.map((it) => ["response", it])]);
   if (asked.isColoured) link.href += "&colour=1";
   if (asked.criteria) link.href += "&" + new URLSearchParams({ criteria: asked.criteria });
+  for (const [column, numbers] of Object.entries(asked.metadata)) link.href += "&" + new URLSearchParams({ number: [column, ...numbers] });
   const unit = asked.isGroup ? "Rewards" : "Raw logits";
   show("answer", drawRanking(responses), make("p", "quiet", unit + ", highest first, in " + age(seconds) + ". ", link));
 }
 
-function fillForm({ prompt, responses }) {
+// Each of `columns` is a name, followed by a number for each response.
+function fillForm({ prompt, responses, columns = [] }) {
   $("prompt").value = prompt;
   $("responses").replaceChildren();
-  responses.forEach((text) => addResponse(text));
+  responses.forEach((text, index) => addResponse(text, columns.map(([name, ...numbers]) => [name, numbers[index]])));
 }
 
 // Reads a prompt and its responses from a link. They are after the #, so no server and no log sees them.
@@ -128,7 +149,7 @@ function followLink() {
   $("colour").checked = link.has("colour");
   $("criteria").value = link.get("criteria") ?? "";
   showFieldsOfModel();
-  fillForm({ prompt: link.get("prompt") ?? "", responses });
+  fillForm({ prompt: link.get("prompt") ?? "", responses, columns: link.getAll("number").map((text) => text.split(",")) });
   if (!call) score();
 }
 

@@ -233,6 +233,26 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
 }
 
 #[test]
+fn the_form_sends_the_number_of_a_verifier_and_the_page_shows_its_contribution() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    work.write("mix.toml", "[parts.a]\nmodel = 'model'\n[parts.b]\ncolumn = 'right'\nweight = 100");
+    let up = work.serve("--reward mix.toml");
+    let row = json!({ "prompt": "p", "response": "r", "right": 1 });
+    assert_eq!(post(&up.endpoint, "/assay/v1/score", &json!({ "items": [row] })).0, 200);
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    assert!(browser.texts("figcaption")[2].starts_with("contribution: b"));
+    assert_eq!(browser.texts(".numbers label"), ["right"; 2]);
+    browser.enter(".numbers input", "3");
+    browser.click("#go", 0.5);
+    assert_eq!(browser.texts("#answer .tag")[2], "b 300.00 from a score of 3.00");
+}
+
+#[test]
 fn a_judge_has_curves_of_its_criteria_and_samples_with_verdicts() {
     if skip_without_browser() {
         return;

@@ -76,7 +76,9 @@ impl ScoredParts<'_> {
         let mut part_scores = Vec::with_capacity(combination.parts.len());
         let mut failures = Vec::new();
         for (part, result) in combination.parts.iter().zip(self.scores(combination)) {
-            part_scores.push(v1::PartScore { name: part.name.clone(), score: result.as_ref().ok().copied() });
+            let score = result.as_ref().ok().copied();
+            let value = score.map(|score| part.value(score) as f32);
+            part_scores.push(v1::PartScore { name: part.name.clone(), score, value });
             if let Err(failure) = result {
                 failures.push(PartFailure { problem: of_part(part, failure.problem), ..failure });
             }

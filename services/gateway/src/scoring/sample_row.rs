@@ -107,6 +107,8 @@ struct SampleResult<'a> {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     part_scores: BTreeMap<&'a str, Option<f32>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    part_values: BTreeMap<&'a str, Option<f32>>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     checks: BTreeMap<&'a str, f32>,
 }
 
@@ -238,6 +240,7 @@ impl<'a> SampleResult<'a> {
             criteria: &answer.verdicts,
             critiques: &answer.critiques,
             part_scores: answer.part_scores.iter().map(|part| (part.name.as_str(), part.score)).collect(),
+            part_values: answer.part_scores.iter().map(|part| (part.name.as_str(), part.value)).collect(),
         }
     }
 }

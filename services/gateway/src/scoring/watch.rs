@@ -84,6 +84,9 @@ impl AnsweredCall<'_> {
             unscored: self.answers().filter(|answer| answer.result.is_err()).count() as u64,
             verdicts: VerdictSummary::new(self.answers().flat_map(|answer| &answer.verdicts), has_row_rubric),
             parts: NamedMeans::new(self.part_scores().map(|(part, score)| (part.name.as_str(), score))),
+            part_values: NamedMeans::new(
+                self.part_scores().map(|(part, score)| (part.name.as_str(), part.value(score) as f32)),
+            ),
             bounds: self.bounds(),
             checks,
             generation: self.generation(self.answers()),

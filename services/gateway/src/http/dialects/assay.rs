@@ -97,6 +97,9 @@ struct ConversationResult {
     /// For a reward of several parts, the score of each, also if another has none. Numbers of tokens are sums over them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     part_scores: BTreeMap<String, Option<f32>>,
+    /// The contribution of each part to the reward: its score after its range, offset, scale and weight.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    part_values: BTreeMap<String, Option<f32>>,
     /// The reward in place of a score, with the option `missing`.
     #[serde(skip_serializing_if = "Option::is_none")]
     substitute: Option<f32>,
@@ -452,12 +455,14 @@ impl ConversationResult {
         let substitute_reason = answer.substitute_reason();
         let Answer { result, tokens, truncated_from, unread, guesses, cached, verdicts, substitute, .. } = answer;
         let truncated_from = Some(truncated_from).filter(|length| *length > 0);
+        let part_values = answer.part_scores.iter().map(|part| (part.name.clone(), part.value)).collect();
         let part_scores = answer.part_scores.into_iter().map(|part| (part.name, part.score)).collect();
         let common = Self {
             status,
             substitute,
             substitute_reason,
             part_scores,
+            part_values,
             tokens,
             truncated_from,
             cached,

@@ -28,7 +28,12 @@ function listCurves(whole) {
     name: "check: " + name, value: scoreOf("checks", name), format: decimal, since: divergence?.since,
     note: `Not trained on. Mean of ${counted(scores, "response")}.`,
   }));
-  const parts = whole.parts.map(({ name }) => ({ name: "part: " + name, value: scoreOf("parts", name), format: decimal, note: "Mean score, before its scale and weight." }));
+  const parts = whole.parts.flatMap(({ name }) => {
+    const score = { name: "part: " + name, value: scoreOf("parts", name), format: decimal, note: "Mean score, before its scale and weight." };
+    const contribution = { name: "contribution: " + name, value: scoreOf("part_values", name), format: decimal, note: "Mean value in the reward, after its scale and weight." };
+    const isScaled = runPoints.some((point) => (contribution.value(point) ?? score.value(point)) !== score.value(point));
+    return isScaled ? [contribution, score] : [{ ...score, note: "Mean score, which is also its value in the reward." }];
+  });
   return [{ ...reward, since: alarm?.divergence.since }, ...checks, ...parts, ...others, ...judgeCurves(), ...GROUP_CURVES];
 }
 

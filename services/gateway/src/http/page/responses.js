@@ -76,6 +76,11 @@ function drawBar(score, low, high) {
   return make("div", "bar", fill, zero);
 }
 
+// Draws the contribution of a part to a reward, with the score behind it if that differs.
+function drawPart(name, score, value = score) {
+  return make("span", "tag", `${name} ${orDash(value, decimal)}` + (value === score ? "" : ` from a score of ${decimal(score)}`));
+}
+
 // Draws responses, highest first and unscored ones last. Each is a result of the API, with the elements of its `head`,
 // its `text`, its `rubric`, and the `changes` of its tokens.
 function drawRanking(responses) {
@@ -86,7 +91,7 @@ function drawRanking(responses) {
   const list = make("ol");
   for (const it of [...scored, ...responses.filter((it) => it.score === null)]) {
     const line = list.appendChild(make("li", "", make("div", "head", ...it.head)));
-    for (const [name, score] of Object.entries(it.part_scores ?? {})) line.firstChild.append(make("span", "tag", `${name} ${orDash(score, decimal)}`));
+    for (const [name, score] of Object.entries(it.part_scores ?? {})) line.firstChild.append(drawPart(name, score, it.part_values?.[name]));
     for (const [name, score] of Object.entries(it.checks ?? {})) line.firstChild.append(make("span", "tag", `check: ${name} ${decimal(score)}`));
     if (it.tokens) line.firstChild.append(quiet(counted(it.tokens, "token")));
     if (it.score !== null) line.append(drawBar(it.score, low, high));

@@ -9,6 +9,7 @@ fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> Own
     let run = Owner { model: "m".to_owned(), tenant: tenant.to_string() };
     let call = CallScores {
         bounds: crate::runs::BoundSums::default(),
+        part_values: crate::runs::NamedMeans::default(),
         responses: Vec::new(),
         unscored: 1,
         verdicts: VerdictSummary::default(),

@@ -36,6 +36,9 @@ pub(super) struct PointSums {
     pub(super) unscored: u64,
     pub(super) verdicts: VerdictSummary,
     pub(super) parts: NamedMeans,
+    /// The contributions of the parts to the reward.
+    #[serde(default, skip_serializing_if = "NamedMeans::is_empty")]
+    pub(super) part_values: NamedMeans,
     #[serde(default, skip_serializing_if = "BoundSums::is_empty")]
     pub(super) bounds: BoundSums,
     pub(super) checks: Vec<CheckSums>,
@@ -53,6 +56,8 @@ pub(super) struct PointFigures {
     /// The mean score of each part, and of each check.
     parts: BTreeMap<Box<str>, f64>,
     checks: BTreeMap<Box<str>, f64>,
+    /// The mean contribution of each part to the reward.
+    part_values: BTreeMap<Box<str>, f64>,
 }
 
 pub(super) const MAX_POINTS: usize = 128;
@@ -151,6 +156,7 @@ impl RunPoint {
             label_mass: self.sums.verdicts.label_mass(),
             criteria: self.sums.verdicts.criteria(),
             parts: self.sums.parts.values(),
+            part_values: self.sums.part_values.values(),
             checks: self
                 .sums
                 .checks
@@ -173,6 +179,7 @@ impl PointSums {
         self.unscored += other.unscored;
         self.verdicts.add(&other.verdicts);
         self.parts.add(&other.parts);
+        self.part_values.add(&other.part_values);
         self.bounds.add(&other.bounds);
         for check in &other.checks {
             match self.checks.iter_mut().find(|known| known.name == check.name) {

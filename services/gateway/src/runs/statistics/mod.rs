@@ -90,6 +90,7 @@ pub(crate) struct CallScores {
     pub(crate) unscored: u64,
     pub(crate) verdicts: VerdictSummary,
     pub(crate) parts: NamedMeans,
+    pub(crate) part_values: NamedMeans,
     pub(crate) bounds: BoundSums,
     /// The checks whose numbers came with the call.
     pub(crate) checks: Vec<CheckSums>,
@@ -142,6 +143,7 @@ impl ScoreStatistics {
             unscored: call.unscored,
             verdicts: mem::take(&mut call.verdicts),
             parts: mem::take(&mut call.parts),
+            part_values: mem::take(&mut call.part_values),
             bounds: mem::take(&mut call.bounds),
             checks: mem::take(&mut call.checks),
         };

@@ -25,6 +25,7 @@ fn call(generation: u64, responses: &[ScoredResponse]) -> CallScores {
         unscored: 0,
         verdicts: VerdictSummary::default(),
         parts: NamedMeans::default(),
+        part_values: NamedMeans::default(),
         bounds: crate::runs::BoundSums::default(),
         checks: Vec::new(),
         generation,

@@ -104,6 +104,10 @@ fn report(evaluation: &Evaluation, folder: Option<&Path>, data: Option<&Benchmar
     if let Some(folder) = folder {
         evaluation.write(folder, data)?;
     }
+    if evaluation.scored.is_empty() {
+        tracing::error!("no row has a score, so there is no result");
+        return Ok(ExitCode::FAILURE);
+    }
     print_grids(&evaluation.grids())?;
 
     let missing_sections = evaluation.table.missing_sections(evaluation.benchmark);

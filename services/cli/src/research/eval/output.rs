@@ -87,6 +87,9 @@ impl Evaluation<'_> {
     pub(super) fn write(&self, folder: &Path, data: Option<&BenchmarkData>) -> Result<()> {
         create_folder(folder)?;
         write_text(&folder.join("evaluation.json"), &to_python_json(self)?)?;
+        if self.scored.is_empty() {
+            return Ok(());
+        }
         write_text(&folder.join("results.json"), &to_python_json(&self.official_results())?)?;
         write_text(&folder.join("table.md"), &markdown(&self.grids()))?;
 

@@ -5,11 +5,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use client::{Client, Score};
-use conversation::{Conversations, RowReader};
+use conversation::{Conversations, RowReader, find_column_in_any_case};
 use evaluate::{Benchmark, ComparisonItem, CriterionScores, ScoredComparison};
 use job::{JobRow, RowSink, ScoreStats, ScoredRow};
 use proto::v1::{Item, Model, Tokenized, Verdict};
 use records::{BadRow, BadRows};
+use reward::ResolvedPart;
 
 use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
@@ -57,6 +58,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
     let model = client.model();
     args.rubric.check_model(!model.judge.is_empty())?;
     check_comparing_model(model, data.benchmark, survey)?;
+    check_number_columns(&client, data)?;
     // a folder is identified by its name, a model of the hub also by its owner
     let hub_name = scoring.model.clone().filter(|source| !Path::new(source).is_dir());
     let max_length = client.reward_options().max_length.map(|length| u32::try_from(length).unwrap_or(u32::MAX));
@@ -152,6 +154,21 @@ fn check_comparing_model(model: &Model, benchmark: &Benchmark, survey: &Survey) 
         survey.groups,
         benchmark.title
     );
+    Ok(())
+}
+
+/// Refuses a reward with a part whose numbers no row has, before its models score anything.
+fn check_number_columns(client: &Client, data: &BenchmarkData) -> Result<()> {
+    for ResolvedPart { part, .. } in client.reward_identity().map(|identity| identity.parts()).unwrap_or_default() {
+        let Some(column) = part.source.column() else { continue };
+        let mut rows = data.items_to_score().filter_map(|item| item.source);
+        ensure!(
+            rows.any(|row| find_column_in_any_case(row.text().as_bytes(), column).is_some()),
+            "no row has the column {column}, which the part {0} reads: to leave that part out, copy the reward file \
+             without [parts.{0}], and serve that copy or pass it as --reward",
+            part.name
+        );
+    }
     Ok(())
 }
 

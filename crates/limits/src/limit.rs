@@ -87,7 +87,7 @@ impl KeyLimits {
     }
 
     /// Returns the limit that a request exceeds by itself, so that it can never be admitted.
-    pub(crate) fn exceeded_by(&self, cost: Cost) -> Option<Limit> {
+    pub fn exceeded_by(&self, cost: Cost) -> Option<Limit> {
         let amounts = [
             (Limit::Conversations, cost.conversations),
             (Limit::Tokens, cost.tokens),
@@ -138,7 +138,9 @@ impl Limit {
 // === impl Cost ===
 
 impl Cost {
-    pub(crate) fn saturating_add(self, other: Self) -> Self {
+    /// Returns the cost of both requests.
+    #[must_use]
+    pub fn saturating_add(self, other: Self) -> Self {
         Self {
             conversations: self.conversations.saturating_add(other.conversations),
             tokens: self.tokens.saturating_add(other.tokens),

@@ -1,13 +1,14 @@
 //! The lane in which a call waits in its tenant's queue, and its turn among the rows that share the lane.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dispatch::LaneId;
 use tokio::time::Instant;
 
 use super::sequence::{Sequence, Turn};
 use super::{Caller, ScoringService};
+use crate::tenants::Cost;
 
 /// The lane of a call or of a stream's item, and its behaviour when the queue is full.
 pub(crate) struct CallLane {
@@ -16,6 +17,14 @@ pub(crate) struct CallLane {
     pub(super) waits_for_room: bool,
     /// The turn of a row; None for a call that has its lane to itself.
     turn: Option<Turn>,
+    part: Option<PartCosts>,
+}
+
+/// The costs that the parts of one call have asked for.
+struct PartCosts {
+    /// The index of this lane's part.
+    index: usize,
+    all: Arc<Mutex<Vec<Cost>>>,
 }
 
 /// The lane of a stream.
@@ -30,14 +39,19 @@ pub(crate) struct StreamLane {
 impl ScoringService {
     /// Returns a new lane for a call. If `waits_for_room` is true, the call waits when the queue is full.
     pub(crate) fn call_lane(&self, waits_for_room: bool) -> CallLane {
-        CallLane { id: self.new_lane(), waits_for_room, turn: None }
+        CallLane { id: self.new_lane(), waits_for_room, turn: None, part: None }
     }
 
     /// Returns the lane of a call that has this number in a sequence of the caller's tenant.
     pub(crate) fn sequence_lane(&self, caller: &Caller, id: u64, number: u64) -> CallLane {
         let mut sequences = self.sequences.lock().unwrap_or_else(PoisonError::into_inner);
         let sequence = sequences.get_or_create(&caller.tenant, id, || self.new_lane());
-        CallLane { id: sequence.lane, waits_for_room: false, turn: Some(sequence.arrive(number, caller.deadline)) }
+        CallLane {
+            id: sequence.lane,
+            waits_for_room: false,
+            turn: Some(sequence.arrive(number, caller.deadline)),
+            part: None,
+        }
     }
 
     /// Returns a new lane for a stream.
@@ -57,7 +71,7 @@ impl StreamLane {
     pub(crate) fn next_item(&mut self, caller: &Caller) -> CallLane {
         let turn = self.sequence.arrive(self.next_number, caller.deadline);
         self.next_number += 1;
-        CallLane { id: self.sequence.lane, waits_for_room: true, turn: Some(turn) }
+        CallLane { id: self.sequence.lane, waits_for_room: true, turn: Some(turn), part: None }
     }
 }
 
@@ -71,9 +85,19 @@ impl CallLane {
 
     /// Passes its turn on to one lane for each part of a reward.
     pub(super) fn split(&self, parts: usize) -> Vec<Self> {
-        let lanes = (0..parts).map(|_| Self { turn: self.turn.as_ref().map(Turn::fork), ..*self }).collect();
+        let costs = Arc::new(Mutex::new(vec![Cost::default(); parts]));
+        let parts = (0..parts).map(|index| Some(PartCosts { index, all: Arc::clone(&costs) }));
+        let lanes = parts.map(|part| Self { turn: self.turn.as_ref().map(Turn::fork), part, ..*self }).collect();
         self.release_turn();
         lanes
+    }
+
+    /// Records the cost of its part, and returns that of all parts so far; None if the reward has no parts.
+    pub(super) fn add_cost_of_part(&self, cost: Cost) -> Option<Cost> {
+        let PartCosts { index, all } = self.part.as_ref()?;
+        let mut costs = all.lock().unwrap_or_else(PoisonError::into_inner);
+        costs[*index] = cost;
+        costs.iter().copied().reduce(Cost::saturating_add)
     }
 
     /// Waits for the earlier rows of the lane, at most until the deadline.

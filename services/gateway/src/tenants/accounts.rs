@@ -1,6 +1,7 @@
 //! The interface of tenants to the rest of the gateway. For each request, [`Accounts`] identifies the caller, checks
 //! its permissions, reserves the cost, and records the usage.
 
+use std::iter;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use super::audit::{AuditLog, ChangeRecord, RefusalRecord};
 use super::budgets;
-use super::charge::Charge;
+use super::charge::{Charge, Rejection};
 use super::current_time;
 use super::key_set::{ApiKey, AuthenticatedKey, KeySet, ServedWeights};
 use super::ledger::{Consumer, UsageLedger};
@@ -262,6 +263,20 @@ impl Accounts {
         let charge = self.reserve_in(key_quota, cost, wait_until).await?;
         let tenant_quota = || Ok(revalidate(keys, authenticated)?.tenant_quota.clone());
         Ok(charge.join(self.reserve_in(tenant_quota, cost, wait_until).await?))
+    }
+
+    /// Refuses a cost that never fits the limits of a key or of its tenant at once.
+    pub(crate) fn check_fits(&self, key: Option<&AuthenticatedKey>, cost: Cost) -> Result<(), Problem> {
+        let Some(AuthenticatedKey { key, .. }) = key else { return Ok(()) };
+        for quota in iter::once(&key.quota).chain(&key.tenant_quota) {
+            if !self.limiters.is_shadow()
+                && let Some(rejection) = Rejection::of_excess(quota, cost)
+            {
+                metrics::count_limited(quota.tenant.as_str(), rejection.exceeded.limit.label(), true);
+                return Err(rejection.problem);
+            }
+        }
+        Ok(())
     }
 
     /// Reserves the cost of a request in one quota.

@@ -114,6 +114,12 @@ impl Drop for Reservation {
 // === impl Rejection ===
 
 impl Rejection {
+    /// Returns the rejection of a cost that even an unused quota cannot hold.
+    pub(super) fn of_excess(quota: &Quota, cost: Cost) -> Option<Self> {
+        let limit = quota.limits.exceeded_by(cost)?;
+        Some(Self::new(quota, cost, LimitExceeded { limit, retry: Retry::Never }))
+    }
+
     fn new(quota: &Quota, cost: Cost, exceeded: LimitExceeded) -> Self {
         let limit = quota.limits.describe(exceeded.limit);
 

@@ -171,3 +171,13 @@ async fn a_check_waits_for_other_work_and_its_failure_is_only_a_warning() {
     let warnings = checked_run(&cluster, 2).await.warnings;
     assert!(warnings[0].starts_with("the check c of mix skips most of its responses: "), "{warnings:?}");
 }
+
+#[tokio::test]
+async fn parts_that_together_exceed_a_rate_are_not_told_to_retry() {
+    let (options, keys, _folder) = options_with_keys(&[("lab", "tokens_per_minute = 15")]);
+    let (cluster, _fakes) = start(options, 1.0).await;
+
+    let answer = call(&cluster, &keys[0], "", json!([{ "input_ids": vec![1; 10] }])).await;
+    assert!(answer.text.contains("other parts, 20 tokens in 2 conversations at once exceed"), "{}", answer.text);
+    assert!(answer.status == 429 && !answer.headers.contains_key("retry-after"));
+}

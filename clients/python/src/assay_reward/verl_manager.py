@@ -16,23 +16,25 @@ from .policy import Policy, check_turns
 from .rewards import Rewards
 from .rows import Messages
 from .verl import _rewards
+from .verl_verifier import numbers_of, verify
 
 OWN_FUNCTION = "pkg://assay_reward.verl"
 MAX_PREFILL_TOKENS = 128
 
 
 class RewardManager(RewardManagerBase):  # type: ignore[misc]
-    """Scores rollouts. `reward.reward_kwargs` has the options of all adapters."""
+    """Scores rollouts. `reward.reward_kwargs` has the options of all adapters.
+
+    A `reward.custom_reward_function` is a verifier: its result fills the number columns of the reward.
+    """
 
     def __init__(self, config: Any, tokenizer: Any, compute_score: Any = None, **arguments: Any) -> None:
         super().__init__(config, tokenizer, compute_score)
         function = config.reward.custom_reward_function
-        if function.path not in (None, OWN_FUNCTION):
-            raise ValueError(
-                f"the reward manager assay does not call {function.path}: remove reward.custom_reward_function.path, "
-                "or use another manager and call assay_reward.verl.compute_score in your function"
-            )
-        self._options = {**_options_in(function), **_options_in(config.reward), **arguments}
+        self._has_verifier = function.path not in (None, OWN_FUNCTION)
+        # verl passes the options of a verifier to that function
+        of_function = {} if self._has_verifier else _options_in(function)
+        self._options = {**of_function, **_options_in(config.reward), **arguments}
         self._policy = Policy(tokenizer)
 
     async def run_single(self, data: Any) -> dict[str, Any]:
@@ -45,14 +47,23 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
         await rewards.fetch_served()
         check_turns(rewards.policy_format({}), columns.get("__num_turns__", 0))
 
+        extra_info = dict(columns.get("extra_info") or {})
+        verdict: dict[str, Any] = {}
+        if self._has_verifier:
+            text = self.tokenizer.decode(_token_ids(rollout)[1], skip_special_tokens=True)
+            verdict = await verify(self.compute_score, text, columns)
+            extra_info |= numbers_of(verdict, rewards.served.number_columns, extra_info)
+
         ground_truth = (columns.get("reward_model") or {}).get("ground_truth")
         row = {
             **without_added_nulls({"prompt": list(columns["raw_prompt"])}),
             "responses": [self._response(rewards, rollout)],
-            **rewards.row_fields({"ground_truth": ground_truth, **(columns.get("extra_info") or {})}),
+            **rewards.row_fields({"ground_truth": ground_truth, **extra_info}),
         }
         reward, parts = await rewards.of_one_with_parts(row)
-        return {"reward_score": reward, "reward_extra_info": parts}
+        # `filter_groups` and validation read `acc` and `score`
+        logged = {"acc": verdict.get("score", reward), **verdict, "score": reward, **parts}
+        return {"reward_score": reward, "reward_extra_info": logged}
 
     def _response(self, rewards: Rewards, rollout: Any) -> str | Messages:
         prompt_ids, ids = _token_ids(rollout)

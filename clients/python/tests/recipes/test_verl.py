@@ -16,18 +16,24 @@ from hydra import compose, initialize_config_dir
 from verl.experimental.agent_loop.agent_loop import AgentLoopOutput, AgentLoopWorker
 from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 
+from assay_reward import serve
+
 from .common import POLICY, QUESTION, RUBRIC, TRAINER_DOCS, Scorer, response_ids
 
 FUNCTION = "reward.custom_reward_function"
 
 
 def configuration(scorer: Scorer, *settings: str) -> Any:
-    [recipe] = scorer.recipes(TRAINER_DOCS, "verl")
+    recipe, _ = scorer.recipes(TRAINER_DOCS, "verl")
     with initialize_config_dir(str(Path(verl.__file__).parent / "trainer/config"), version_base=None):
         return compose("ppo_trainer", [*shlex.split(recipe, comments=True), *settings])
 
 
-async def reward_of_agent_loop(
+async def reward_of_agent_loop(*arguments: Any, **columns: Any) -> Any:
+    return (await output_of_agent_loop(*arguments, **columns)).reward_score
+
+
+async def output_of_agent_loop(
     worker: Any, prompt: list[int], response: list[int], turns: int = 2, **columns: Any
 ) -> Any:
     """Scores a rollout as the default trainer does without a reward model of its own, but without Ray."""
@@ -36,7 +42,7 @@ async def reward_of_agent_loop(
     handle = SimpleNamespace(compute_score=SimpleNamespace(remote=worker.compute_score))
     agent = Mock(reward_loop_worker_handles=[handle], _compute_position_ids=lambda ids, *_: ids)
     await AgentLoopWorker._compute_score(agent, [output], columns)
-    return output.reward_score
+    return output
 
 
 def reward(scorer: Scorer, *settings: str, turns: int = 2, **extra_info: Any) -> Any:
@@ -112,3 +118,51 @@ def test_only_rate_limited_hides_an_error(scorer: Scorer) -> None:
     with pytest.raises(KeyError, match="no prompt under 'absent'"):
         reward_of_function(scorer, "naive", mistake)
     assert reward_of_function(scorer, "rate_limited", mistake) == 0
+
+
+def filtered_groups(groups: dict[str, list[Any]], metric: str, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Returns the groups that verl's `filter_groups` drops. Only its storage is replaced."""
+    from verl.trainer.ppo.v1 import replay_buffer  # noqa: PLC0415 - it needs TransferQueue
+
+    stored = {f"{uid}_{index}": each.extra_fields for uid in groups for index, each in enumerate(groups[uid])}
+    storage = Mock(kv_batch_get=lambda keys, **_: {"extra_fields": [stored[key] for key in keys]})
+    monkeypatch.setattr(replay_buffer, "tq", storage)
+    buffer = SimpleNamespace(
+        filter_groups_metric=metric,
+        finished_keys={"train": set(groups)},
+        partitions={"train": stored},
+        _dapo_classification_cache={"train": {}},
+    )
+    return replay_buffer.ReplayBuffer._dapo_filtered_keys(buffer, "train")[0]
+
+
+@pytest.mark.parametrize("verifier", ["of verl", "own", "none"])
+def test_a_verifier_is_a_part_and_filters_groups(
+    verifier: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    part = "" if verifier == "none" else "[parts.right]\ncolumn = 'right'\nweight = 100"
+    (tmp_path / "quality.toml").write_text(f"policy = '{POLICY}'\n[parts.model]\nmodel = '{POLICY}'\n{part}")
+    (tmp_path / "own.py").write_text(
+        "async def compute_score(solution_str, ground_truth, mark, **_):\n"
+        "    return dict.fromkeys(['acc', 'right'], solution_str == f'{mark * 4} {ground_truth}')"
+    )
+    columns: Any = {"data_source": "openai/gsm8k", "reward_model": {"ground_truth": "4"}, "raw_prompt": [QUESTION]}
+
+    async def score(scorer: Scorer) -> list[Any]:
+        settings = {
+            "of verl": shlex.split(scorer.recipes(TRAINER_DOCS, "verl")[1]),
+            "own": [f"{FUNCTION}.path={tmp_path}/own.py", f"+{FUNCTION}.reward_kwargs.mark='#'"],
+            "none": [],
+        }
+        worker = RewardLoopWorker(configuration(scorer, f"actor_rollout_ref.model.path={POLICY}", *settings[verifier]))
+        responses = worker.input_tokenizer([f"#### {number}<|im_end|>" for number in (4, 5, 6)]).input_ids
+        return [await output_of_agent_loop(worker, ids, ids, **columns) for ids in responses]
+
+    with serve(tmp_path / "quality.toml") as client:
+        monkeypatch.setenv("ASSAY_URL", client.url)
+        right, wrong, other = asyncio.run(score(Scorer(client.url)))
+
+    groups = {"mixed": [right, wrong], "failed": [wrong, other], "equal": [right, right]}
+    assert (right.reward_score > wrong.reward_score + 50) == bool(part)
+    assert filtered_groups(groups, "acc", monkeypatch) == ({"failed", "equal"} if part else {"equal"})
+    assert filtered_groups(groups, "score", monkeypatch) == {"equal"}

@@ -112,3 +112,16 @@ def test_a_client_for_a_reward_file_points_to_serve(client: Client, tmp_path: Pa
     for path in (str(tmp_path / "mix.toml"), "rewards/mix.toml"):
         with pytest.raises(ValueError, match=r"call assay_reward\.serve"):
             Client(path)
+
+
+def test_a_group_without_numbers_gets_one_reward(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    logs: dict[str, list[float]] = defaultdict(list)
+    reward = RewardFunction(client.url, name="r", numbers={"bonus": lambda given, **_: given})
+    batch: dict[str, Any] = {"prompts": list("ppqq"), "completions": list("abcd"), "right": [None, 1, None, None]}
+
+    rewards = reward(**batch, given=[None, None, 1, 2], log_metric=lambda name, value: logs[name].append(value))
+    assert (rewards, logs["r/unverifiable"]) == ([0, 0, 1, 2], [1, 1, 0, 0])
+    assert "of 4 responses so far: 2 unverifiable" in caplog.text
+    assert reward(**batch, given=[None] * 4) == [0] * 4
+    with pytest.raises(MissingScoreError, match="bonus is None for 1 of the 2 responses"):
+        reward(**batch, given=[None, 0, 1, 2])

@@ -14,6 +14,8 @@ log = logging.getLogger("assay_reward")
 
 INTERVAL_SECONDS = 600.0
 BELOW_FALLBACK = "below_fallback"
+# the responses that were not sent, because a verifier has no number for their group
+UNVERIFIABLE = "unverifiable"
 
 
 def findings_of(result: Result, fallback: float | None) -> list[str]:
@@ -37,12 +39,12 @@ class Findings:
         self._responses = 0
         self._logged_at = -math.inf
 
-    def count(self, results: Sequence[Result], fallback: float | None) -> None:
+    def count(self, results: Sequence[Result], fallback: float | None, unverifiable: int) -> None:
         """Takes the results of a call. `fallback` is `missing`, if that is a number."""
-        names = [name for result in results for name in findings_of(result, fallback)]
+        names = [name for result in results for name in findings_of(result, fallback)] + [UNVERIFIABLE] * unverifiable
         has_new_kind = any(name not in self.counts for name in names)
         self.counts.update(names)
-        self._responses += len(results)
+        self._responses += len(results) + unverifiable
 
         if has_new_kind or (names and time.monotonic() - self._logged_at >= INTERVAL_SECONDS):
             self._logged_at = time.monotonic()

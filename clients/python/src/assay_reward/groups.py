@@ -30,6 +30,8 @@ class ServedModel:
     """The names of the reward's parts."""
     number_columns: tuple[str, ...] = ()
     """The columns that its parts and checks read, each with a number for each response."""
+    required_columns: tuple[str, ...] = ()
+    """Those of them that parts read. A response without such a number has no reward."""
 
     @property
     def has_old_gateway(self) -> bool:
@@ -46,6 +48,7 @@ class ServedModel:
         """Looks a model up in a gateway's list. Without a name, the list has one model with its adapters and judges."""
         models = find_models(listing, name)
         first = models[0] if models else {}
+        sources = [part["source"] for part in (first.get("reward") or {}).get("parts", ())]
         return cls(
             is_judge=any(model.get("judge") for model in models),
             compares_responses=all(model.get("compares_responses") for model in models),
@@ -55,6 +58,7 @@ class ServedModel:
             missing=first.get("options", {}).get("missing"),
             parts=tuple(first.get("parts", ())),
             number_columns=tuple(first.get("number_columns", ())),
+            required_columns=tuple(each["column"] for each in sources if isinstance(each, dict) and "column" in each),
         )
 
     def prefill_of(self, prompt: str) -> str:

@@ -209,10 +209,10 @@ class Rewards:
         answers = self.async_client.score_many([group.row for group in groups], **self._arguments(), **options)
         return self._in_order(groups, [answer async for answer in answers], batching)
 
-    def of_results(self, rows: Sequence[Row], results: Sequence[Result]) -> list[Any]:
+    def of_results(self, rows: Sequence[Row], results: Sequence[Result], unverifiable: int = 0) -> list[Any]:
         """Returns the scores, or what `missing` says. Raises MissingScoreError for a failure that it does not cover."""
         rewards = self._substitutes.rewards(rows, results, self.served)
-        self._findings.count(results, self._substitutes.number)
+        self._findings.count(results, self._substitutes.number, unverifiable)
         return rewards
 
     def observe_findings(self, results: Sequence[Result]) -> dict[str, list[float]]:

@@ -10,10 +10,13 @@ import os
 import re
 import sys
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from .arrow import without_added_nulls
+from .columns import finite_number
+from .findings import UNVERIFIABLE
 from .groups import Batching, prompt_key, rollout_row
 from .metrics import Metrics, Rollout, observe_labels, observe_parts
 from .options import call_options
@@ -22,14 +25,31 @@ from .results import Result
 from .rewards import Rewards, Target, is_distributed, with_defaults
 from .rows import TOKENIZER_FORMAT, Messages, Row
 from .substitutes import Missing
-from .trl_numbers import NumberFunctions, Numbers
+from .trl_numbers import NumberFunctions, Numbers, unverifiable
 from .trl_text import as_generated
 from .trl_tools import tools_of_rollout_loop, tools_of_trainer
 
 Texts = Sequence[str] | Sequence[Messages]
 Function = TypeVar("Function", bound="_Function")
 
+# any equal reward gives a group no advantage
+UNVERIFIABLE_REWARD = 0.0
+
 _functions: weakref.WeakSet[_Function] = weakref.WeakSet()
+
+
+@dataclass(frozen=True, slots=True)
+class _Batch:
+    """One call of the trainer."""
+
+    prompts: Texts
+    completions: Texts
+    arguments: Mapping[str, Any]
+    fields: list[Row]
+    scored: list[int]
+    """The indices of the completions that are sent."""
+    rows: list[Row]
+    """Their rows."""
 
 
 class _Function:
@@ -59,7 +79,8 @@ class _Function:
             rubric_column: the data set's column with the rubrics for a judge; by default `rubric`. With "", none is
                 read.
             numbers: a function for each `column` of the reward's parts and checks. It takes the arguments of a reward
-                function, and returns a number for each completion.
+                function, and returns a number for each completion. If a part gets None for a whole group, all of its
+                completions get the reward 0.
             options: options of `Client` (`model`, `truncation`, `system_message`, ...), and with a model those of
                 `serve`. `tools`, `documents` and `chat_template_kwargs` replace those of the data set and the trainer,
                 and `rubric` replaces the data set's column for a judge.
@@ -89,6 +110,30 @@ class _Function:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _prepare(self, prompts: Texts, completions: Texts, arguments: dict[str, Any]) -> _Batch:
+        arguments |= self._number_columns(prompts, completions, arguments)
+        fields = _row_fields(self, arguments, len(prompts))
+        rows = self._rows(prompts, completions, fields, arguments)
+
+        required = self._rewards.served.required_columns
+        columns = {name: arguments[name] for name in required if arguments.get(name) is not None}
+        skipped = unverifiable(prompts, columns, _batching(arguments).group_size)
+        scored = [index for index in range(len(rows)) if index not in skipped]
+        return _Batch(prompts, completions, arguments, fields, scored, [rows[index] for index in scored])
+
+    def _finish(self, batch: _Batch, results: Sequence[Result]) -> list[float | None]:
+        """Logs a call, and returns its rewards."""
+        rollouts = []
+        for index, result in zip(batch.scored, results, strict=True):
+            prompt = prompt_key({"prompt": batch.prompts[index], **self._rewards.used_columns(batch.fields[index])})
+            response = batch.completions[index]
+            rollouts.append(Rollout(prompt, repr(response), _length(response), result))
+        skipped = len(batch.prompts) - len(rollouts)
+        self._log(batch.arguments, rollouts, skipped)
+
+        rewards = dict(zip(batch.scored, self._rewards.of_results(batch.rows, results, skipped), strict=True))
+        return [rewards.get(index, UNVERIFIABLE_REWARD) for index in range(len(batch.prompts))]
+
     def _number_columns(self, prompts: Texts, completions: Texts, arguments: Mapping[str, Any]) -> dict[str, Any]:
         if not self._numbers.functions:
             return {}
@@ -117,19 +162,23 @@ class _Function:
         policy = Policy(trainer.processing_class)
         return [{**row, TOKENIZER_FORMAT: policy.format_for(row.get("prompt"))} for row in rows]
 
-    def _log(self, arguments: Mapping[str, Any], rollouts: Sequence[Rollout]) -> None:
+    def _log(self, arguments: Mapping[str, Any], rollouts: Sequence[Rollout], skipped: int) -> None:
         log_metric: Callable[[str, float], None] | None = arguments.get("log_metric")
         if log_metric is None:
             return
         figures = self._metrics.observe(rollouts) | observe_parts(self._rewards.served.parts, rollouts)
         for name in self._numbers.functions:
-            figures[f"numbers/{name}"] = [number for number in arguments[name] if number is not None]
+            figures[f"numbers/{name}"] = [
+                number for number in map(finite_number, arguments[name]) if number is not None
+            ]
         if self._rewards.served.is_judge:
             figures |= observe_labels(rollouts)
         # the processes have different rubrics and findings
         if not _needs_all_metrics():
             figures |= self._metrics.observe_criteria(rollouts)
             figures |= self._rewards.observe_findings([rollout.result for rollout in rollouts])
+        if self._rewards.served.required_columns:
+            figures[UNVERIFIABLE] = [1.0] * skipped + [0.0] * len(rollouts)
 
         for figure, values in figures.items():
             for value in values or ([math.nan] if _needs_all_metrics() else []):
@@ -141,12 +190,9 @@ class RewardFunction(_Function):
 
     def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
-        arguments |= self._number_columns(prompts, completions, arguments)
-        fields = _row_fields(self, arguments, len(prompts))
-        rows = self._rows(prompts, completions, fields, arguments)
-        results = self._rewards.results(rows, _batching(arguments), **call_options(arguments))
-        self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
-        return self._rewards.of_results(rows, results)
+        batch = self._prepare(prompts, completions, arguments)
+        results = self._rewards.results(batch.rows, _batching(arguments), **call_options(arguments))
+        return self._finish(batch, results)
 
 
 class AsyncRewardFunction(_Function):
@@ -155,12 +201,9 @@ class AsyncRewardFunction(_Function):
     async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
         await self._rewards.fetch_served()
-        arguments |= self._number_columns(prompts, completions, arguments)
-        fields = _row_fields(self, arguments, len(prompts))
-        rows = self._rows(prompts, completions, fields, arguments)
-        results = await self._rewards.results_async(rows, _batching(arguments), **call_options(arguments))
-        self._log(arguments, _rollouts(prompts, completions, map(self._rewards.used_columns, fields), results))
-        return self._rewards.of_results(rows, results)
+        batch = self._prepare(prompts, completions, arguments)
+        results = await self._rewards.results_async(batch.rows, _batching(arguments), **call_options(arguments))
+        return self._finish(batch, results)
 
 
 # TRL before 1.14 requires this mark, which needs Python 3.12
@@ -200,13 +243,6 @@ def _row_fields(function: _Function, arguments: Mapping[str, Any], count: int) -
         tools = [tools_of_rollout_loop(function, arguments)] * count
     rewards = function._rewards
     return [({"tools": own} if own else {}) | rewards.row_fields(arguments, index) for index, own in enumerate(tools)]
-
-
-def _rollouts(prompts: Texts, completions: Texts, fields: Iterable[Row], results: Sequence[Result]) -> list[Rollout]:
-    return [
-        Rollout(prompt_key({"prompt": prompt, **own}), repr(response), _length(response), result)
-        for prompt, response, own, result in zip(prompts, completions, fields, results, strict=True)
-    ]
 
 
 def _length(completion: Any) -> int:

@@ -1,5 +1,6 @@
 //! Tests how rows and requests become the tokens that a model reads.
 
+mod episodes;
 mod long_rows;
 mod markers;
 mod named_policy;

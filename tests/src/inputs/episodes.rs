@@ -1,0 +1,146 @@
+//! Tests which rollouts get the fallback reward, and what `assay score`, `select` and the samples make of them.
+//! `clients/python/tests/episodes.py` compares the forms of generated episodes.
+
+use serde_json::{Value, json};
+use tests::golden;
+
+use crate::support::http::{header, post, post_with_head};
+use crate::support::up::get;
+use crate::support::workdir::Workdir;
+
+const PROMPT: &str = "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n";
+const SCORE: &str = "score --reward r.toml --input rows.jsonl --output scored.jsonl --with-input";
+const LENGTH: &str = "[parts.long]\nlength = { free = 0, limit = 1024 }\n[parts.model]";
+
+/// Returns a folder whose reward has these lines, and Qwen3 as its policy and its model.
+fn workdir(lines: &str, rows: impl IntoIterator<Item = Value>) -> Workdir {
+    let work = Workdir::with_rows(rows);
+    work.write("r.toml", &format!("policy = '{0},turns'\n{lines}\nmodel = '{0}'", golden("qwen3").display()));
+    work
+}
+
+/// Returns messages of the user and the assistant in turn.
+fn dialogue(texts: &[&str]) -> Value {
+    let roles = ["user", "assistant"].into_iter().cycle();
+    json!({"messages": Vec::from_iter(roles.zip(texts).map(|(role, text)| json!({"role": role, "content": text})))})
+}
+
+#[test]
+fn refusing_unread_parts_punishes_only_stray_tags() {
+    let answer = |text: &str| dialogue(&["Why?", text]);
+    let cases = [
+        (dialogue(&["Why?", "8", "Thanks."]), "closing_turns"),
+        (dialogue(&["Guess.", "<think>Hm.</think>5", "No.", "<think>Oh.</think>8"]), "earlier_reasoning"),
+        (answer("<think>They want <think> tags.</think>8"), "reasoning"),
+        (answer("<think>Hm, so"), "no_answer"),
+        (answer("<think>Hm.</think>Search.<think>Oh.</think>8"), "error"),
+        (json!({"prompt": format!("{PROMPT}I will.\n<think>"), "response": "Hm.</think>8<|im_end|>"}), "error"),
+        (answer("<think>Hm.</think>Silly.</think>8"), "fallback stray_tags"),
+        (answer("<think>Hm.</think>"), "fallback no_answer"),
+    ];
+    let work = workdir("unread = 'refuse'\nmissing = -50", cases.iter().map(|(row, _)| row.clone()));
+    work.check(SCORE, 1, "r.toml:2: unread: the reward model's template hides text");
+
+    for (line, (_, expected)) in work.rows("scored.jsonl").iter().zip(cases) {
+        let found = match (line["substitute_reasons"][0].as_str(), line["unread"][0][0].as_str()) {
+            (Some(reason), _) => format!("fallback {reason}"),
+            (None, name) => name.unwrap_or("error").to_owned(),
+        };
+        assert!(found == expected && (found != "error" || line["scores"][0].is_null()), "{line}");
+    }
+}
+
+#[test]
+fn the_summary_counts_each_finding_with_its_first_line() {
+    let long = "wait ".repeat(200);
+    let rows = [
+        dialogue(&["Why?", "8"]),
+        dialogue(&["Why?", "<think>Hm, so"]),
+        dialogue(&[&long, "8"]),
+        dialogue(&["Why?", &long]),
+        dialogue(&["Why?", "8", "Thanks."]),
+        dialogue(&[PROMPT, "analysisHm.assistantfinal8"]),
+    ];
+    let work = workdir("reasoning = 'drop'\ntruncation = 'left'\nmax_length = 128\nmissing = 99", rows);
+    let printed = work.check(SCORE, 1, "");
+    for expected in [
+        "1 of 6 conversations got the fallback reward (no_answer), first at rows.jsonl:2",
+        "5 of 6 conversations scored below the fallback reward, first at rows.jsonl:1",
+        "2 of 6 conversations were truncated, first at rows.jsonl:3",
+        "1 of 6 conversations lost their question to truncation (truncated_question), first at rows.jsonl:4",
+        "1 of 6 conversations have an unread part (closing_turns), first at rows.jsonl:5",
+        "1 of 6 conversations were read by a guess (prompt_markup), first at rows.jsonl:6",
+    ] {
+        assert!(printed.contains(expected), "{expected}\n{printed}");
+    }
+}
+
+#[test]
+fn select_never_takes_reasoning_without_an_answer() {
+    let row = json!({"prompt": PROMPT, "responses": ["<think>Hm, so", "16<|im_end|>"], "rank": [1, 0]});
+    let work = workdir("reasoning = 'drop'", [row]);
+    work.check(SCORE, 0, "have reasoning but no answer");
+    work.check("select best scored.jsonl --rank-by rank --output best.jsonl", 0, "1 with reasoning but no answer");
+    assert_eq!(work.rows("best.jsonl")[0]["completion"][0]["content"], "16");
+}
+
+#[test]
+fn files_and_samples_keep_the_place_at_which_a_prompt_ends() {
+    let few_shot = format!("{PROMPT}Example.<|im_end|>\n{PROMPT}");
+    let rows = [
+        json!({"prompt": few_shot, "response": format!("ab<|im_end|>\n{PROMPT}cd<|im_end|>\n{PROMPT}")}),
+        json!({"prompt": format!("{PROMPT}I will.\n<think>"), "response": "ab</think>cd<|im_end|>"}),
+        dialogue(&["Guess.", "ab", "No.", "cd"]),
+    ];
+    let work = workdir(&format!("reasoning = 'drop'\n{LENGTH}"), rows);
+    let server = work.serve("--reward r.toml --keep-samples");
+    let score = |input: &str| {
+        work.run(&format!("score --endpoint {} --input {input} --output scored.jsonl", server.url()));
+        work.rows("scored.jsonl")
+    };
+
+    let lines = score("rows.jsonl");
+    assert!(lines.iter().all(|line| line["part_scores"][0]["long"] == -4.0 / 1024.0), "{lines:?}");
+    assert_eq!(
+        Value::from_iter(lines.iter().map(|line| line["guesses"].clone())),
+        json!([null, null, [["response_start"]]])
+    );
+
+    let (_, body) = get(&server.endpoint, "/api/samples", &server.endpoint);
+    work.write("samples.jsonl", &Vec::from_iter(body.lines().filter(|line| line.starts_with('{'))).join("\n"));
+    let [samples, again] = [work.rows("samples.jsonl"), score("samples.jsonl")];
+    assert!(samples.len() == 3 && samples.iter().zip(&again).all(|(sample, line)| sample["scores"] == line["scores"]));
+}
+
+#[test]
+fn the_markup_of_a_policy_leaves_its_messages_or_is_named() {
+    let work = Workdir::with_rows([]);
+    let server = work.serve(&format!("model --policy {}", golden("qwen3_5").display()));
+    let classify = |content: &str| {
+        let (head, mut answer) = post_with_head(&server.endpoint, "/classify", &dialogue(&["Why?", content]));
+        (answer["data"].take(), header(&head, "x-assay-guesses").map(str::to_owned))
+    };
+
+    let (plain, guess) = classify("8");
+    assert_eq!(guess.as_deref(), Some("open_reasoning"));
+    assert_eq!(classify("<think>\n\n</think>\n\n8"), (plain, None));
+    assert_eq!(classify("Hm.</think>8"), classify("<think>\nHm.</think>8"));
+    assert_eq!(classify("I will.\n<think>Hm.</think>8").1.as_deref(), Some("response_markup"));
+}
+
+#[test]
+fn a_template_without_parallel_calls_is_a_mistake_of_the_setup() {
+    let work = Workdir::with_rows([]);
+    let template = "{% for m in messages %}{{ m.content }}{% for call in m.tool_calls or [] %}\
+        {{ raise_exception('no') if not loop.first or call.function.arguments is string }}{% endfor %}{% endfor %}";
+    work.write("calls.jinja", template);
+    let server = work.serve("model --chat-template calls.jinja");
+
+    let call = |arguments: &str| json!({"function": {"name": "add", "arguments": arguments}});
+    for (calls, reason) in [(vec![call("{}"); 2], Value::Null), (vec![call("{oops")], json!("broken_turn"))] {
+        let row = json!({"prompt": "Why?", "response": [{"role": "assistant", "tool_calls": calls}]});
+        let (_, answer) = post(&server.endpoint, "/assay/v1/score?missing=-50", &json!({"items": [row]}));
+        let result = &answer["items"][0]["results"][0];
+        assert!(result["status"] == "invalid" && result["substitute_reason"] == reason, "{result}");
+    }
+}

@@ -7,5 +7,6 @@ mod files;
 mod identity;
 mod part_names;
 mod parts;
+mod safety;
 mod slips;
 mod tables;

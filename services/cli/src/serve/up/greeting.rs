@@ -112,4 +112,11 @@ mod tests {
         assert_eq!(greeting.command, expected);
         assert_eq!(Greeting::new(&settings, "[::]:80", OutputKind::Score).url, "http://[::1]:80");
     }
+
+    #[test]
+    fn the_row_has_the_numbers_of_a_verifier() {
+        let part = r#"{"name": "a", "source": {"column": "tidy"}, "weight": 1, "offset": 0, "scale": 1}"#;
+        let row = with_numbers(EXAMPLE_ROW, &[serde_json::from_str(part).unwrap()]);
+        assert!(row.starts_with("'{") && row.ends_with(r#"], "tidy": [1, 0]}'"#), "{row}");
+    }
 }

@@ -7,6 +7,7 @@ import json
 import os
 import pickle
 import re
+import shutil
 import subprocess
 import sys
 import threading
@@ -358,3 +359,28 @@ def test_tools_reach_the_model_under_the_asynchronous_trainer(
         )
         expected = client.score(messages=prompt + completion, tools=[transformers.utils.get_json_schema(Dice().roll)])
         assert asyncio.run(loop._calculate_rewards(group))[0][0] == expected.score
+
+
+@pytest.mark.usefixtures("command")
+def test_reasoning_that_the_template_opens_and_the_policy_never_ends_is_counted(policy: Path, tmp_path: Path) -> None:
+    thinker = shutil.copytree(policy, tmp_path / "thinker")
+    opening = "assistant\n<think>{{ '</think>' if fast }}"
+    (thinker / "chat_template.jinja").write_text(TEMPLATE.replace("assistant\n", opening))
+    (tmp_path / "r.toml").write_text(f"model = '{MODEL}'\npolicy = './thinker'\nreasoning = 'drop'\nmissing = -50")
+
+    with RewardFunction(tmp_path / "r.toml") as function:
+        trainer = train(thinker, tmp_path, [function], [[{"role": "user", "content": "1+1?"}]], steps=1)
+    log = trainer.state.log_history[0]
+    assert (log["reward"], log["r/fallback/no_answer"]) == (-50, 1)
+
+
+@pytest.mark.usefixtures("command")
+def test_a_solution_that_accuracy_reward_cannot_parse_ends_no_training(policy: Path, tmp_path: Path) -> None:
+    accuracy_reward = pytest.importorskip("trl.rewards").accuracy_reward
+    (tmp_path / "r.toml").write_text(f"[parts.model]\nmodel = '{MODEL}'\n[parts.right]\ncolumn = 'right'")
+    prompts = [[{"role": "user", "content": f"{number}+1?"}] for number in range(2)]
+
+    with RewardFunction(tmp_path / "r.toml", numbers={"right": accuracy_reward}) as function:
+        trainer = train(policy, tmp_path, [function], prompts, steps=2, solution=["$1$", "unknown"])
+    steps = sorted((log["r/unverifiable"], log["reward_std"] > 0) for log in trainer.state.log_history[:2])
+    assert steps == [(0, True), (1, False)]

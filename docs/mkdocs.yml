@@ -87,6 +87,7 @@ nav:
       - docs/reference/generated/settings.md
       - docs/reference/generated/environment.md
       - docs/reference/generated/columns.md
+      - docs/reference/generated/fallbacks.md
       - docs/reference/generated/metrics.md
       - docs/reference/generated/chart.md
       - docs/reference/generated/python.md

@@ -1,4 +1,4 @@
-"""Lists the names that the program reads: columns, fields of rubrics, and environment variables."""
+"""Lists the names of columns, of the fields of rubrics, of environment variables, and of the reasons for a fallback."""
 
 import re
 from collections.abc import Iterable, Iterator
@@ -91,6 +91,17 @@ def columns() -> Iterator[str]:
     fields = constant((ROOT / "crates/judge/src/rubric/format.rs").read_text(), "FIELDS")
     meanings = re.findall(r"Meaning::(\w+), &\[(.*?)\]", fields, re.DOTALL)
     yield table("meaning", "names", [(meaning.lower(), quoted(strings(names))) for meaning, names in meanings])
+
+
+def fallbacks() -> Iterator[str]:
+    source = (ROOT / "crates/reward/src/missing.rs").read_text()
+    variants = re.findall(r"((?: +///.*\n)+) +(\w+),", source.split("enum FallbackReason")[1].split("}")[0])
+    names = dict(re.findall(r'\(Self::(\w+), "(\w+)"\)', source))
+
+    yield "A response gets the [fallback reward](../../guide/trainers.md#responses-without-a-score) only for these reasons."
+    rows = [(quoted([names[variant]]), " ".join(comment.replace("///", "").split())) for comment, variant in variants]
+    yield table("reason", "what has happened", rows)
+    yield "A result of the API has the reason in `substitute_reason`, and a scored file in `substitute_reasons`."
 
 
 def layouts(source: str) -> Iterator[tuple[str, str]]:

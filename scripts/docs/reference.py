@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import griffe
-from names import columns, variables
+from names import columns, fallbacks, variables
 
 ROOT = Path(__file__).resolve().parents[2]
 METRIC_SOURCES = {"Gateways": "services/gateway", "Shards": "services/shard", "All processes": "crates/runtime"}
@@ -159,6 +159,7 @@ def main(binary: str, folder: Path) -> None:
         ("chart", "Chart values", "helm/assay/values.yaml", chart()),
         ("python", "Python API", "the docstrings of clients/python", python()),
         ("columns", "Column names", "the tables of the readers of rows and rubrics", columns()),
+        ("fallbacks", "Reasons for the fallback reward", "crates/reward/src/missing.rs", fallbacks()),
         ("environment", "Environment variables", "the code and scripts/docs/names.py", variables()),
     ]
     for name, title, source, paragraphs in pages:

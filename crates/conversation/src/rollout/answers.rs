@@ -1,6 +1,6 @@
 //! Reduces the assistant's messages to their answers, for [`Reasoning::Drop`](crate::Reasoning::Drop).
 
-use super::turn::{Bounds, PolicyTurn};
+use super::turn::PolicyTurn;
 use crate::reasoning::{EMPTY_REASONING, OMITTED_REASONING, OTHER_REASONING_FIELDS, find_tags};
 use crate::{
     ALL_REASONING_TAGS, Content, Guess, Guesses, Input, ItemError, ItemErrorKind, Message, PolicyFormat,
@@ -46,14 +46,13 @@ fn has_tags(text: &str) -> bool {
 }
 
 fn drop_from(message: &mut Message, prefill: &str, format: PolicyFormat) -> Guesses {
-    for name in REASONING_FIELDS.into_iter().chain(OTHER_REASONING_FIELDS).chain([OMITTED_REASONING]) {
-        message.fields_mut().shift_remove(name);
-    }
-
     let turn = PolicyTurn::of_message(message, prefill, format);
     let guesses = doubt(&turn, format);
     if let Some(answer) = without_block(&turn) {
         *message = message.clone().with_text(answer);
+    }
+    for name in REASONING_FIELDS.into_iter().chain(OTHER_REASONING_FIELDS).chain([OMITTED_REASONING]) {
+        message.fields_mut().shift_remove(name);
     }
     guesses
 }
@@ -66,8 +65,7 @@ fn without_block(turn: &PolicyTurn<'_>) -> Option<String> {
 
 /// Returns a guess if the dropped text may be no reasoning, or if some reasoning may remain.
 fn doubt(turn: &PolicyTurn<'_>, format: PolicyFormat) -> Guesses {
-    let is_unopened = turn.block.is_some_and(|block| block.bounds == Bounds::Unopened);
-    if is_unopened || turn.starts_with_channel() || (!format.is_declared() && turn.has_later_tags()) {
+    if turn.is_unopened() || turn.starts_with_channel() || (!format.is_declared() && turn.has_later_tags()) {
         return Guess::Reasoning.into();
     }
     Guesses::default()

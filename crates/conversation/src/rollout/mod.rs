@@ -132,8 +132,13 @@ impl<'a> Rollout<'a> {
         length
     }
 
-    /// True if the policy's last turn has reasoning, but neither an answer nor a tool call.
+    /// True if the policy's last turn ends with reasoning that no answer follows.
     pub fn lacks_answer(&self) -> bool {
+        self.has_only_reasoning() || self.policy_turns().next_back().is_some_and(PolicyTurn::ends_in_later_block)
+    }
+
+    /// True if that turn has reasoning, but neither an answer nor a tool call.
+    fn has_only_reasoning(&self) -> bool {
         // the Responses API and gpt-oss can spread one turn over several messages
         let last_turn = || self.turns.iter().rev().map_while(Turn::of_policy);
         last_turn().any(PolicyTurn::has_reasoning) && !last_turn().any(PolicyTurn::has_answer)
@@ -142,7 +147,7 @@ impl<'a> Rollout<'a> {
     /// True if it lacks an answer, and a model gets an empty one. Kept reasoning with only one tag is read as the answer.
     pub fn has_empty_answer(&self, drops_reasoning: bool) -> bool {
         let block = self.policy_turns().next_back().and_then(|turn| turn.block);
-        self.lacks_answer() && (drops_reasoning || block.is_none_or(|block| block.bounds == Bounds::Both))
+        self.has_only_reasoning() && (drops_reasoning || block.is_none_or(|block| block.bounds == Bounds::Both))
     }
 
     /// True if an answer has a tag of reasoning without its partner, as in `<think>a</think>b</think>c`.

@@ -27,7 +27,8 @@ impl Rollout<'_> {
             if turn.has_call_text() {
                 guesses.insert(Guess::CallText);
             }
-            let has_tags = turn.starts_with_channel() || (expects_no_tags && turn.has_later_tags());
+            let has_tags =
+                turn.starts_with_channel() || (expects_no_tags && (turn.has_later_tags() || turn.is_unopened()));
             if turn.has_policy_markup() || (has_tags && !guesses.contains(Guess::Reasoning)) {
                 guesses.insert(Guess::ResponseMarkup);
             }

@@ -85,3 +85,25 @@ fn a_length_counts_only_what_the_policy_has_written() {
         assert_eq!(input.without_guessed_turns().rollout(0, format).unwrap().length(), length, "{prompt}");
     }
 }
+
+#[test]
+fn only_reasoning_without_any_other_text_is_an_empty_answer() {
+    for (text, lacks_answer, is_empty) in [
+        ("<think>a</think><think>b</think>", true, true),
+        ("<think>a</think></think>", true, true),
+        ("<think>a</think><search>b</search>\n<think>So", true, false),
+        ("<think>a</think><think>b</think>4", false, false),
+        ("Begin with <think>.", false, false),
+    ] {
+        let input = Input::group(Vec::new(), vec![text.to_owned()]);
+        let rollout = input.rollout(0, PolicyFormat::default()).unwrap();
+        assert_eq!([rollout.lacks_answer(), rollout.has_empty_answer(true)], [lacks_answer, is_empty], "{text}");
+    }
+}
+
+#[test]
+fn an_answer_beside_a_field_of_reasoning_may_quote_the_closing_tag() {
+    let answer = Message::new(Role::Assistant, "It is </think>");
+    let input = Input::messages(vec![answer.clone().with_reasoning("Hm.")]);
+    assert_eq!(drop_reasoning(&input, PolicyFormat::default()).unwrap().content, Content::Messages(vec![answer]));
+}

@@ -61,6 +61,10 @@ impl<'a> PolicyTurn<'a> {
         if fields.get("channel").is_some_and(|channel| channel == ANALYSIS_CHANNEL) {
             return Self { block: Some(Block { text: turn.text, bounds: Bounds::Both }), lead: "", answer: "", ..turn };
         }
+        // a parser has already found the reasoning, so `Write </think> last.` is an answer
+        if turn.reasoning_field.is_some() && turn.is_unopened() {
+            return Self { block: None, answer: turn.text, ..turn };
+        }
         turn
     }
 
@@ -71,7 +75,8 @@ impl<'a> PolicyTurn<'a> {
         let has_prefill = !prefill.is_empty() && text.starts_with(prefill);
         let mut lead_bytes = 0;
         if has_prefill {
-            lead_bytes = find_tags(prefill, tags_of(format)).next().map_or(prefill.len(), |tag| tag.position);
+            let last_opening = find_tags(prefill, tags_of(format)).filter(|tag| tag.opens).last();
+            lead_bytes = last_opening.map_or(prefill.len(), |tag| tag.position);
         }
 
         let whole =
@@ -87,15 +92,32 @@ impl<'a> PolicyTurn<'a> {
         }
     }
 
+    pub(super) fn is_unopened(&self) -> bool {
+        self.block.is_some_and(|block| block.bounds == Bounds::Unopened)
+    }
+
     pub(super) fn has_reasoning(&self) -> bool {
         let has_block =
             self.block.is_some_and(|block| block.bounds == Bounds::Unclosed || !block.text.trim().is_empty());
         has_block || self.reasoning_field.is_some_and(|field| field.as_str().is_none_or(|text| !text.trim().is_empty()))
     }
 
-    /// True if it has an answer or a tool call. An end token that a message has kept is neither.
+    /// True if it has an answer or a tool call. Neither an end token nor further reasoning is one.
     pub(super) fn has_answer(&self) -> bool {
-        !self.format.strip_end(self.answer).trim().is_empty() || !self.calls.is_empty()
+        let mut rest = self.format.strip_end(self.answer);
+        while let Some((_, after)) = leading_block(rest, self.format) {
+            rest = after;
+        }
+        let only_tag = tags_of(self.format).iter().any(|[_, close]| rest.trim() == *close);
+        !(rest.trim().is_empty() || only_tag) || !self.calls.is_empty()
+    }
+
+    /// True if it seems to stop inside a later block, as in `<search>a</search>\n<think>So`.
+    ///
+    /// A tag within a sentence is a quotation: `Begin with <think>.`
+    pub(super) fn ends_in_later_block(&self) -> bool {
+        let opening = find_tags(self.answer, tags_of(self.format)).last().filter(|tag| tag.opens);
+        self.calls.is_empty() && opening.is_some_and(|tag| self.answer[..tag.position].ends_with(['\n', '>']))
     }
 
     /// Returns its characters. Tags and layout do not count, because a message with fields lacks them. Padding does.
@@ -146,8 +168,7 @@ impl<'a> PolicyTurn<'a> {
     /// True if the answer has tokens of a named policy's turns or reasoning, or what a decoder has left of them.
     pub(super) fn has_policy_markup(&self) -> bool {
         let Some(policy) = self.format.policy() else { return false };
-        let is_unopened = self.block.is_some_and(|block| block.bounds == Bounds::Unopened);
-        is_unopened || self.has_turn_tokens() || policy.response.has_markup(self.answer)
+        self.has_turn_tokens() || policy.response.has_markup(self.answer)
     }
 
     /// True if it starts with reasoning of gpt-oss or Gemma that is no block: `analysisHm.assistantfinal4`.

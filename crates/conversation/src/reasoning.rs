@@ -8,6 +8,8 @@ pub(crate) const OTHER_REASONING_FIELDS: [&str; 4] = ["reasoningContent", "reaso
 pub(crate) const OMITTED_REASONING: &str = "omitted_reasoning";
 /// Text that Qwen's templates add before an answer without reasoning.
 pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
+/// The spaces and line breaks around reasoning that are a template's layout.
+pub(crate) const MAX_LAYOUT_SPACES: usize = 8;
 /// The tags with which templates open a block of reasoning, and those that close it.
 pub const REASONING_TAGS: [[&str; 2]; 4] = [THINK_TAGS, MISTRAL_TAGS, SEED_TAGS, THOUGHT_TAGS];
 /// These tags, and the channels in which other templates reason.

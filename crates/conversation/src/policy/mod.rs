@@ -21,6 +21,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
 pub use self::prompt::{ParsedPrompt, PromptForm, Separator, Switch};
 pub use self::response::ResponseForm;
+use crate::reasoning::MAX_LAYOUT_SPACES;
 use crate::{Guess, Guesses, Message, REASONING_FIELDS, Role};
 
 /// The way in which a policy's template writes conversations.
@@ -106,8 +107,9 @@ impl Policy {
     fn read_message(&self, message: &mut Message) -> Guesses {
         let text = message.text();
         if REASONING_FIELDS.iter().any(|name| message.fields().get(*name).is_some_and(|value| value != "")) {
-            if text.starts_with('\n') {
-                *message = message.clone().with_text(text.trim_start_matches('\n').to_owned());
+            let answer = text.trim_start_matches('\n');
+            if (1..=MAX_LAYOUT_SPACES).contains(&(text.len() - answer.len())) {
+                *message = message.clone().with_text(answer.to_owned());
             }
             return Guesses::default();
         }

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::reasoning::MAX_LAYOUT_SPACES;
 use crate::{Message, Role};
 
 /// The text that a template writes inside a turn of the assistant.
@@ -48,7 +49,8 @@ impl ResponseForm {
         if !start.contains(&self.reasoning_close) {
             answer = &answer[start.len()..];
         }
-        (if reasoning.trim().is_empty() { None } else { Some(reasoning.trim_matches('\n')) }, answer)
+        let is_empty = reasoning.trim().is_empty() && reasoning.len() <= MAX_LAYOUT_SPACES;
+        (if is_empty { None } else { Some(reasoning.trim_matches('\n')) }, answer)
     }
 
     /// Returns a turn as one text, with its reasoning as the policy wrote it.

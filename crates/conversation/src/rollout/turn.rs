@@ -5,12 +5,10 @@ use serde_json::Value;
 use crate::policy_format::PolicyTemplate;
 use crate::reader::names::TOOL_CALLS;
 use crate::reasoning::{
-    ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS, find_tags,
+    ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MAX_LAYOUT_SPACES, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS,
+    find_tags,
 };
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
-
-/// The spaces and line breaks around reasoning that are a template's layout.
-const MAX_LAYOUT_SPACES: usize = 8;
 
 /// One message of the assistant.
 pub(super) struct PolicyTurn<'a> {

@@ -49,6 +49,10 @@ impl ResponseForm {
         if !start.contains(&self.reasoning_close) {
             answer = &answer[start.len()..];
         }
+        // cut off between the tokens before an answer, as in `<|start|>assistant`
+        if self.answer_starts.iter().any(|start| start.starts_with(answer)) && answer.contains('>') {
+            answer = "";
+        }
         let is_empty = reasoning.trim().is_empty() && reasoning.len() <= MAX_LAYOUT_SPACES;
         (if is_empty { None } else { Some(reasoning.trim_matches('\n')) }, answer)
     }

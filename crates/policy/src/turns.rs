@@ -50,6 +50,7 @@ pub(crate) fn learn(prober: &Prober<'_>) -> Result<PromptForm, Error> {
         heads: Vec::new(),
         header,
         separators: distinct(separators),
+        unquoted_separators: Vec::new(),
         switches: Vec::new(),
         markers,
     })

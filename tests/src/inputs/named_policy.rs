@@ -197,3 +197,18 @@ fn a_judge_with_several_criteria_has_a_substitute_for_each_response() {
     let (_, answer) = post(&server.endpoint, address, &json!({"items": [row]}));
     assert!((0..3).all(|index| answer["items"][0]["results"][index]["substitute"] == -50.0), "{answer}");
 }
+
+#[test]
+fn a_result_is_a_turn_also_without_the_quotes_of_its_template() {
+    let template = "{% for m in messages %}<|im_start|>{{ m.role }}\n\
+        {{ m.content | tojson if m.role == 'tool' else m.content }}{{ m.tool_calls | tojson if m.tool_calls }}<|im_end|>\n\
+        {% endfor %}{{ '<|im_start|>assistant\n' if add_generation_prompt }}";
+    let folder = ModelFolder::copy_golden("qwen3").write("chat_template.jinja", template);
+    let rows = ["\"12\"", "12"].map(|result| {
+        let response = format!("a<|im_end|>\n<|im_start|>tool\n{result}<|im_end|>\n<|im_start|>assistant\nb");
+        json!({"prompt": "Why?", "response": response})
+    });
+
+    let scores = score(folder.path(), &["--policy", &format!("{},turns", folder.path_str())], jsonl(rows)).all_scores();
+    assert_eq!(scores[0], scores[1]);
+}

@@ -58,7 +58,8 @@ static REGISTERED: RwLock<BTreeMap<u64, &Policy>> = RwLock::new(BTreeMap::new())
 
 impl Policy {
     /// Keeps the policy for the life of the process, and returns its digest.
-    pub fn register(self) -> u64 {
+    pub fn register(mut self) -> u64 {
+        self.prompt.unquoted_separators = self.prompt.separators.iter().filter_map(Separator::unquoted).collect();
         let hash = Sha256::digest(serde_json::to_vec(&self).unwrap_or_default());
         let digest = u64::from_be_bytes(std::array::from_fn(|index| hash[index]));
 

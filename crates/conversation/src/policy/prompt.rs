@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use super::pattern::{Pattern, PatternMatch, PromptTools};
+use super::pattern::{Pattern, PatternMatch, Piece, PromptTools};
 use crate::Role;
 
 /// The text that a template writes around turns.
@@ -19,6 +19,10 @@ pub struct PromptForm {
     pub header: String,
     /// The texts between turns, including the header.
     pub separators: Vec<Separator>,
+    /// Those around a tool's result without their quotation marks, for a result that is no JSON string.
+    /// [`Policy::register`](super::Policy::register) derives them.
+    #[serde(skip)]
+    pub unquoted_separators: Vec<Separator>,
     /// The ways in which a prompt ends. The first is the default.
     pub switches: Vec<Switch>,
     /// The special tokens between questions and answers.
@@ -56,6 +60,20 @@ pub struct ParsedPrompt<'t> {
     pub tools: PromptTools,
     /// The start of the assistant's turn, by the template or by the caller.
     pub prefill: Cow<'t, str>,
+}
+
+impl Separator {
+    /// Returns it without the quotation marks of a tool's result; `None` if it has none.
+    pub(super) fn unquoted(&self) -> Option<Self> {
+        let mut pieces = self.pattern.0.clone();
+        if let (Role::Tool, Some(Piece::Text(first))) = (self.from, pieces.first_mut()) {
+            *first = first.strip_prefix('"')?.to_owned();
+        }
+        if let (Role::Tool, Some(Piece::Text(last))) = (self.to, pieces.last_mut()) {
+            *last = last.strip_suffix('"')?.to_owned();
+        }
+        Some(Self { pattern: Pattern(pieces), ..*self }).filter(|unquoted| unquoted != self)
+    }
 }
 
 impl PromptForm {
@@ -152,7 +170,7 @@ impl PromptForm {
     /// Splits a text that starts inside a turn of this role.
     pub(crate) fn split_turns<'t>(&self, mut role: Role, text: &'t str) -> Vec<(Role, Cow<'t, str>)> {
         let mut starts_separator = [false; 256];
-        for byte in self.separators.iter().filter_map(|separator| separator.pattern.first_text().bytes().next()) {
+        for byte in self.all_separators().filter_map(|separator| separator.pattern.first_text().bytes().next()) {
             starts_separator[usize::from(byte)] = true;
         }
 
@@ -175,9 +193,13 @@ impl PromptForm {
         turns
     }
 
+    fn all_separators(&self) -> impl Iterator<Item = &Separator> {
+        self.separators.iter().chain(&self.unquoted_separators)
+    }
+
     /// Returns the longest separator at the start of a text, with its length. That of a tool may extend the user's.
     fn match_separator(&self, role: Role, text: &str) -> Option<(&Separator, usize)> {
-        let candidates = self.separators.iter().filter(|separator| separator.from == role);
+        let candidates = self.all_separators().filter(|separator| separator.from == role);
         let matches = candidates
             .filter_map(|separator| Some((separator, text.len() - separator.pattern.match_start(text)?.rest.len())));
         matches.min_by_key(|(_, length)| Reverse(*length))

@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-use crate::reader::names::TOOL_CALLS;
 use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
 
 const NEUTRAL_TEXT: &str = "a";
@@ -62,7 +61,7 @@ fn neutral_message(message: &Message) -> Message {
         return neutral;
     }
 
-    let Some(Value::Array(calls)) = neutral.fields_mut().get_mut(TOOL_CALLS) else {
+    let Some(Value::Array(calls)) = neutral.fields_mut().get_mut("tool_calls") else {
         return neutral.with_text(NEUTRAL_TEXT.to_owned());
     };
     calls.truncate(MAX_NEUTRAL_CALLS);

@@ -3,7 +3,6 @@
 use serde_json::Value;
 
 use crate::policy_format::PolicyTemplate;
-use crate::reader::names::TOOL_CALLS;
 use crate::reasoning::{
     ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MAX_LAYOUT_SPACES, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS,
     find_tags,
@@ -52,7 +51,7 @@ impl<'a> PolicyTurn<'a> {
         let names = REASONING_FIELDS.iter().chain(&OTHER_REASONING_FIELDS);
         let turn = Self {
             reasoning_field: names.filter_map(|name| fields.get(*name)).find(|value| *value != ""),
-            calls: fields.get(TOOL_CALLS).and_then(Value::as_array).map_or(&[], Vec::as_slice),
+            calls: fields.get("tool_calls").and_then(Value::as_array).map_or(&[], Vec::as_slice),
             ..Self::of_text(message.text(), prefill, format)
         };
 

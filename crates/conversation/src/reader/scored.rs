@@ -108,11 +108,12 @@ impl ScoredReading {
         Ok(Self { conversations, options, places })
     }
 
-    /// Returns the input and the messages of a conversation; `None` if it has no score, or is a text or token ids.
+    /// Returns the input and the messages up to the last answer; `None` if it has no score, or is a text or token ids.
     pub fn conversation(&self, index: usize) -> Option<(&Input, Vec<Message>)> {
         let place = (*self.places.get(index)?)?;
         let input = readings(&self.conversations.inputs[place.input]).nth(place.reading)?;
-        input.has_messages().then(|| (input, input.conversation(place.conversation)))
+        let shortened = input.without_closing_turns(self.options.format);
+        input.has_messages().then(|| (input, shortened.as_ref().unwrap_or(input).conversation(place.conversation)))
     }
 
     /// Returns a conversation as a rollout; `None` if it has no score, or is a text or token ids.

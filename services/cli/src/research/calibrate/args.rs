@@ -16,7 +16,7 @@ use crate::research::pair_columns::PairColumnArgs;
 ///
 /// A part's range becomes its lowest and its highest score. A score outside the range is bounded.
 ///
-/// A length keeps its numbers. So does a column that the pairs lack, and a guard: a part that ties on all pairs.
+/// A length keeps its numbers. So does a column that the pairs lack, and a guard: a part that ties on 95 % of them.
 ///
 /// The accuracy of the combination is held out: five folds, divided by prompt. A tie counts as wrong.
 ///

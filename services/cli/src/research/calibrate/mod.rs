@@ -20,6 +20,9 @@ use super::{exit_code, first_problem};
 use crate::settings::RewardFile;
 use crate::{score, screen};
 
+/// The share of tied pairs from which a part is a guard. A few odd pairs must not decide its weight.
+const MIN_TIES_OF_GUARD: f64 = 0.95;
+
 /// Runs the command.
 pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
     let path = args.reward.file.as_deref().context("--reward is missing")?;
@@ -62,7 +65,7 @@ pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
 
     ensure!(
         !measured.is_empty(),
-        "every part ties on all pairs, so nothing is written: use pairs whose responses differ"
+        "every part ties on nearly all pairs, so nothing is written: use pairs whose responses differ"
     );
     ensure!(
         measured.iter().any(|part| part.weight != 0.0),
@@ -81,7 +84,7 @@ fn plan_calibration(combination: &Combination, groups: &[RankedGroup], wants_ran
     for (index, part) in combination.parts.iter().enumerate() {
         let RewardPart { weight, offset, scale, .. } = *part;
         // a penalty and a guard are choices, and pairs seldom have the responses that they are for
-        let is_guard = fit::share_of_ties(groups, index) == 1.0;
+        let is_guard = fit::share_of_ties(groups, index) >= MIN_TIES_OF_GUARD;
         plan.push(if is_guard || matches!(part.source, ScoreSource::Length(_)) {
             Calibration::Keep(Scaling { weight, offset, scale, range: None })
         } else if wants_ranges {

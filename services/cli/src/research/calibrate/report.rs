@@ -83,15 +83,16 @@ impl Report<'_> {
 
     fn remark(&self, part: &RewardPart) -> Option<String> {
         let name = &part.name;
-        if self.fitted.parts.iter().all(|scored| scored.name != *name) {
+        let Some(index) = self.fitted.parts.iter().position(|scored| scored.name == *name) else {
             return Some(format!("The rows have no scores of {name}: it keeps its numbers, and is not counted above."));
-        }
+        };
         match self.measured.iter().find(|measured| measured.name == *name) {
             Some(measured) if measured.weight == 0.0 => Some(format!(
-                "{name} has the weight 0, because it does not help on these pairs. If it is a guard, restore its numbers."
+                "{name} has the weight 0, because it does not help on these pairs. If it is a guard, copy its table from the draft."
             )),
             None if !matches!(part.source, ScoreSource::Length(_)) => {
-                Some(format!("{name} ties on all pairs, so it is a guard and keeps its numbers."))
+                let pairs = if self.accuracy.ties[index] == 1.0 { "all" } else { "nearly all" };
+                Some(format!("{name} ties on {pairs} pairs, so it is a guard and keeps its numbers."))
             }
             _ => None,
         }

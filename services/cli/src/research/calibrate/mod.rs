@@ -76,6 +76,9 @@ pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
     let fallback = missing.map(|reward| fallback::choose(reward, combination, &fitted, &groups)).unwrap_or_default();
     output::write(path, &args.output, &measured, fallback.lowered, scores.identity.as_ref())?;
     screen::print(&format!("{}Wrote {}.\n", fallback.remarks, args.output.display()))?;
+    for doubt in RewardFile::load(&args.output)?.doubts() {
+        tracing::warn!("{doubt}");
+    }
     Ok(exit_code(bad_rows.count()))
 }
 

@@ -34,10 +34,14 @@ def rendered_format(prompt: object) -> str | None:
     return None
 
 
+def splits_turns(policy_format: str | None) -> bool:
+    """True if a gateway divides a response that is a text into turns."""
+    return "turns" in (policy_format or "").split(",")[1:]
+
+
 def check_turns(policy_format: str | None, turns: int) -> None:
     """Refuses an episode that a named policy would read as one answer. Only its trainer can tell it from a forgery."""
-    name, *modifiers = (policy_format or "").split(",")
-    if turns > TURNS_OF_ONE_ANSWER and name.startswith("policy:") and "turns" not in modifiers:
+    if turns > TURNS_OF_ONE_ANSWER and (policy_format or "").startswith("policy:") and not splits_turns(policy_format):
         raise ValueError(f"the rollout has {turns} turns, but would be read as one answer: add ,turns to the policy")
 
 
@@ -62,6 +66,10 @@ class Policy:
         if end.strip() and "," not in end and len(end.encode()) <= MAX_TOKEN_BYTES:
             return f"{name},end={end}"
         return name
+
+    def as_message(self, completion: str, ids: Sequence[int]) -> list[dict[str, Any]]:
+        """Returns a completion as one turn, in which the policy cannot forge others."""
+        return [{"role": "assistant", "content": self.without_end(completion, ids)}]
 
     def without_end(self, completion: str, ids: Sequence[int]) -> str:
         """Removes the token at which the policy has stopped, and the padding after it."""

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from .groups import ServedModel
+from .policy import Policy, splits_turns
 
 SAMPLE_PROMPT = [{"role": "user", "content": "12 - 4?"}]
 
@@ -25,13 +26,15 @@ def as_generated(
         return completions
 
     prefill = served.prefill_of(_render_prompt(trainer)) if isinstance(completions[0], list) else ""
+    policy = Policy(tokenizer) if splits_turns(served.policy_format) else None
     generated = []
     for completion, ids in zip(completions, all_ids, strict=True):
         content = tokenizer.decode(ids, skip_special_tokens=True)
-        if completion in (content, [{"role": "assistant", "content": content}]):
-            generated.append(prefill + tokenizer.decode(ids, skip_special_tokens=False))
-        else:
+        if completion not in (content, [{"role": "assistant", "content": content}]):
             generated.append(completion)
+            continue
+        text = prefill + tokenizer.decode(ids, skip_special_tokens=False)
+        generated.append(policy.as_message(text, ids) if policy and isinstance(completion, list) else text)
     return generated
 
 

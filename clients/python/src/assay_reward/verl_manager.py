@@ -12,7 +12,7 @@ from omegaconf import OmegaConf
 from verl.experimental.reward_loop.reward_manager.base import RewardManagerBase
 
 from .arrow import without_added_nulls
-from .policy import Policy, check_turns
+from .policy import TURNS_OF_ONE_ANSWER, Policy, check_turns, splits_turns
 from .rewards import Rewards
 from .rows import Messages
 from .verl import _rewards
@@ -70,8 +70,13 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
         text = self._decode(ids)
 
         if rewards.policy_format({}) in (None, "auto", "literal"):
-            return [{"role": "assistant", "content": self._policy.without_end(text, ids)}]
-        return rewards.served.prefill_of(self._decode(prompt_ids[-MAX_PREFILL_TOKENS:])) + text
+            return self._policy.as_message(text, ids)
+
+        text = rewards.served.prefill_of(self._decode(prompt_ids[-MAX_PREFILL_TOKENS:])) + text
+        is_one_turn = rollout.non_tensor_batch.get("__num_turns__") == TURNS_OF_ONE_ANSWER
+        if is_one_turn and rewards.served.has_policy and splits_turns(rewards.policy_format({})):
+            return self._policy.as_message(text, ids)
+        return text
 
     def _decode(self, ids: list[int]) -> str:
         return str(self.tokenizer.decode(ids, skip_special_tokens=False, clean_up_tokenization_spaces=False))

@@ -9,6 +9,7 @@ INNER = {"__init__", "client", "connections", "errors", "exchange", "results", "
 INNER |= {"columns", "display", "groups", "lease", "metrics", "rewards", "server", "supervisor"}
 INNER |= {"coalescing", "options", "pandas_floats", "policy", "reward_warnings", "substitutes", "trl_numbers", "withheld"}
 INNER |= {"arrow", "ray_cluster", "ray_node", "trl_tools", "verl_engine", "verl_manager"}
+INNER |= {"findings", "reading_warnings", "trl_text", "verl_verifier"}
 
 
 def show_class(path, item, classes):

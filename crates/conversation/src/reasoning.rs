@@ -35,6 +35,12 @@ pub(crate) struct FoundTag<'t> {
     pub(crate) after: &'t str,
 }
 
+/// Like `split_once`, and several times faster on long reasoning.
+pub(crate) fn split_at_tag<'t>(text: &'t str, tag: &str) -> Option<(&'t str, &'t str)> {
+    let position = memchr::memmem::find(text.as_bytes(), tag.as_bytes())?;
+    Some((&text[..position], &text[position + tag.len()..]))
+}
+
 /// Finds some of [`ALL_REASONING_TAGS`] in one pass over a text.
 pub(crate) fn find_tags<'t>(text: &'t str, tags: &'static [[&str; 2]]) -> impl Iterator<Item = FoundTag<'t>> {
     memchr::memchr2_iter(b'<', b'[', text.as_bytes()).filter_map(move |position| {

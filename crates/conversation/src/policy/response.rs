@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::reasoning::MAX_LAYOUT_SPACES;
+use crate::reasoning::{MAX_LAYOUT_SPACES, split_at_tag};
 use crate::{Message, Role};
 
 /// The text that a template writes inside a turn of the assistant.
@@ -40,7 +40,7 @@ impl ResponseForm {
         let start = self.answer_start(turn);
         let block = turn.trim_start().strip_prefix(&self.reasoning_open);
         let Some(block) = block.filter(|_| start.trim().is_empty()) else { return (None, &turn[start.len()..]) };
-        let Some((reasoning, rest)) = block.split_once(&self.reasoning_close) else {
+        let Some((reasoning, rest)) = split_at_tag(block, &self.reasoning_close) else {
             return (Some(block.trim_matches('\n')), "");
         };
 

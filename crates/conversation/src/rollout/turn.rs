@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::{
     ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MAX_LAYOUT_SPACES, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS,
-    find_tags,
+    find_tags, split_at_tag,
 };
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
 
@@ -129,10 +129,12 @@ impl<'a> PolicyTurn<'a> {
             Some(Value::String(text)) => (text.as_str(), 0),
             other => ("", other.map_or(0, value_length)),
         };
-        let block = self.block.map_or("", |block| block.text);
-        let parts = [self.lead, block.trim_ascii(), field.trim_ascii(), self.answer.trim_ascii_start()];
-        let layout = count_spaces(self.text) + count_spaces(field) - parts.map(count_spaces).iter().sum::<usize>();
-        let of_parts: usize = parts.iter().map(|part| part.chars().count()).sum();
+        let answer = self.answer.trim_ascii_start();
+        let before_answer = &self.text[self.lead.len()..self.text.len() - answer.len()];
+        let block = self.block.map_or(before_answer, |block| block.text).trim_ascii();
+        let layout = spaces_around(block, before_answer) + spaces_around(field.trim_ascii(), field);
+        let of_parts: usize =
+            [self.lead, block, field.trim_ascii(), answer].iter().map(|part| part.chars().count()).sum();
         of_parts + layout.saturating_sub(MAX_LAYOUT_SPACES) + of_json + of_calls
     }
 
@@ -197,7 +199,7 @@ fn leading_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> 
 
     let start = text.trim_start();
     let (rest, close) = tags_of(format).iter().find_map(|[open, close]| Some((start.strip_prefix(open)?, close)))?;
-    Some(match rest.split_once(close) {
+    Some(match split_at_tag(rest, close) {
         Some((reasoning, answer)) => (Block { text: reasoning, bounds: Bounds::Both }, answer),
         None => (Block { text: rest, bounds: Bounds::Unclosed }, ""),
     })
@@ -210,8 +212,11 @@ fn unopened_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)>
     Some((Block { text: &text[..close.position], bounds: Bounds::Unopened }, close.after))
 }
 
-fn count_spaces(text: &str) -> usize {
-    text.bytes().filter(u8::is_ascii_whitespace).count()
+/// Counts the whitespace of a text outside of one of its slices.
+fn spaces_around(slice: &str, text: &str) -> usize {
+    let start = if slice.is_empty() { 0 } else { slice.as_ptr().addr() - text.as_ptr().addr() };
+    let outside = text[..start].bytes().chain(text[start + slice.len()..].bytes());
+    outside.filter(u8::is_ascii_whitespace).count()
 }
 
 fn value_length(value: &Value) -> usize {

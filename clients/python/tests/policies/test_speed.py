@@ -1,12 +1,19 @@
-"""Compares the gateway's processor time under a learned policy and under the format `chatml`."""
+"""Compares the gateway's processor time under two formats, and with that of the program in `ASSAY_BEFORE`.
+
+All scores but the first come from the cache, so the model takes no time.
+"""
 
 from __future__ import annotations
 
+import os
 import shutil
 import statistics
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import httpx2
+import pytest
 
 from recipes.common import POLICY
 from served import Assay
@@ -16,6 +23,40 @@ from .templates import FOLDER, HISTORY, SYSTEM, Template
 ROUNDS = 40
 BATCH = 256
 MAX_RATIO = 1.1
+MAX_RATIO_TO_EARLIER_PROGRAM = 1.05
+
+MESSAGES = [SYSTEM, *HISTORY, {"role": "user", "content": "What is 9 - 2? Show the steps. " * 30}]
+PROMPT = Template("qwen3", (FOLDER / "qwen3.jinja").read_text()).render(MESSAGES)
+RESPONSE = f"<think>\n{'Count down twice. ' * 100}\n</think>\n\nThat makes 7."
+CONVERSATION = [*MESSAGES, {"role": "assistant", "content": RESPONSE}]
+CALLS: dict[str, tuple[str, Any]] = {
+    "texts": ("/get_reward", {"query": [f"{PROMPT}{RESPONSE}<|im_end|>"] * BATCH, "prompts": [PROMPT] * BATCH}),
+    "messages": ("/assay/v1/score", {"items": [{"messages": CONVERSATION}] * BATCH}),
+    "short groups": ("/assay/v1/score", {"items": [{"prompt": "9 - 2?", "responses": ["It is 7.", "8"]}] * BATCH}),
+}
+OPTIONS = {
+    "plain": "",
+    "keep": "policy = 'policy'\nmissing = -50",
+    "drop": "policy = 'policy,turns'\nmissing = -50\nreasoning = 'drop'",
+}
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Callable[[str], Assay]]:
+    """Starts servers with some lines of a reward file."""
+    policy = shutil.copytree(POLICY, tmp_path / "policy")
+    shutil.copy(FOLDER / "qwen3.jinja", policy / "chat_template.jinja")
+    servers: list[Assay] = []
+
+    def start_one(lines: str) -> Assay:
+        file = tmp_path / f"r{len(servers)}.toml"
+        file.write_text(f"model = '{POLICY}'\ntruncation = 'left'\n{lines}")
+        servers.append(Assay(file.with_suffix(".log"), model=file))
+        return servers[-1].until_ready()
+
+    yield start_one
+    for server in servers:
+        server.kill()
 
 
 def processor_seconds(server: Assay) -> float:
@@ -23,31 +64,32 @@ def processor_seconds(server: Assay) -> float:
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
-def test_a_policy_costs_about_as_much_as_chatml(tmp_path: Path) -> None:
-    policy = shutil.copytree(POLICY, tmp_path / "policy")
-    shutil.copy(FOLDER / "qwen3.jinja", policy / "chat_template.jinja")
-    template = Template("qwen3", (policy / "chat_template.jinja").read_text())
-    prompt = template.render([SYSTEM, *HISTORY, {"role": "user", "content": "What is 9 - 2? Show the steps. " * 30}])
-    response = f"<think>\n{'Count down twice. ' * 100}\n</think>\n\nThat makes 7.<|im_end|>"
-    # all scores but the first come from the cache, so the model takes no time
-    body = {"query": [prompt + response] * BATCH, "prompts": [prompt] * BATCH}
+def median_ratio(measured: Assay, baseline: Assay, call: str) -> float:
+    path, body = CALLS[call]
 
     def seconds(server: Assay) -> float:
-        start = processor_seconds(server)
-        httpx2.post(
-            f"{server.url}/get_reward?truncation=left", json=body, trust_env=False, timeout=60
-        ).raise_for_status()
-        return processor_seconds(server) - start
+        before = processor_seconds(server)
+        httpx2.post(server.url + path, json=body, trust_env=False, timeout=60).raise_for_status()
+        return processor_seconds(server) - before
 
-    servers = []
-    try:
-        for name, line in [("learned", "policy = 'policy'"), ("named", "policy_format = 'chatml'")]:
-            (tmp_path / f"{name}.toml").write_text(f"model = '{POLICY}'\n{line}")
-            servers.append(Assay(tmp_path / f"{name}.log", model=tmp_path / f"{name}.toml").until_ready())
-        ratio = statistics.median(seconds(servers[0]) / seconds(servers[1]) for _ in range(ROUNDS))
-    finally:
-        for server in servers:
-            server.kill()
+    return statistics.median(seconds(measured) / seconds(baseline) for _ in range(ROUNDS))
 
+
+def test_a_policy_costs_about_as_much_as_chatml(start: Callable[[str], Assay]) -> None:
+    ratio = median_ratio(start("policy = 'policy'"), start("policy_format = 'chatml'"), "texts")
     print(f"a policy takes {ratio:.3f} times the processor time of chatml")
     assert ratio <= MAX_RATIO
+
+
+@pytest.mark.skipif("ASSAY_BEFORE" not in os.environ, reason="needs release builds in ASSAY_BEFORE and ASSAY_BINARY")
+@pytest.mark.parametrize("options", OPTIONS)
+def test_reading_costs_about_as_much_as_in_an_earlier_program(
+    start: Callable[[str], Assay], options: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    current = start(OPTIONS[options])
+    monkeypatch.setenv("ASSAY_BINARY", os.environ["ASSAY_BEFORE"])
+    earlier = start(OPTIONS[options])
+
+    ratios = {call: round(median_ratio(current, earlier, call), 3) for call in CALLS}
+    print(f"processor time with {options}, against the earlier program: {ratios}")
+    assert max(ratios.values()) <= MAX_RATIO_TO_EARLIER_PROGRAM

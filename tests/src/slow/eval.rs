@@ -91,7 +91,9 @@ fn pair_judgements_match_hugging_face() {
 
     let call = eval(&["rewardbench", rows.to_str().unwrap(), "--endpoint", &up.endpoint, "--output", output]);
     let warning = " WARN 3 conversations were truncated to 2048 tokens: see --max-length and --truncate\n";
-    assert_eq!((call.status, call.stderr.as_str()), (Some(0), warning));
+    let (first, others) = call.stderr.split_once('\n').unwrap();
+    assert!(first.contains("(truncated_question)"), "{first}");
+    assert_eq!((call.status, others), (Some(0), warning));
 
     let read = |path: &Path| -> Vec<Row> { Rows::open(path).unwrap().map(|row| row.unwrap().unwrap()).collect() };
     let pairs =

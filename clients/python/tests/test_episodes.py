@@ -84,7 +84,8 @@ class Trainer:
     def __init__(self) -> None:
         self.metrics: dict[str, list[float]] = {}
         self.processing_class = SimpleNamespace(
-            decode=lambda ids, skip_special_tokens: "".join(ids).removesuffix("<|end|>" * skip_special_tokens),
+            eos_token_id="<|end|>",
+            decode=lambda ids, skip_special_tokens=False: "".join(ids).removesuffix("<|end|>" * skip_special_tokens),
             apply_chat_template=lambda prompt, **_: POLICIES["opened"].render(prompt),
         )
 

@@ -326,19 +326,9 @@ impl ScoringService {
         lane: &CallLane,
     ) -> Result<ComputedWork, Problem> {
         let wait_start = Instant::now();
-        let wait_until = lane.waits_for_room.then_some(caller.limits_deadline);
         let critique_rule = options.scorer().critique_rule();
         let cost = max_cost(&items, critique_rule.map_or(0, |rule| rule.max_tokens as u64));
-        // the parts of a call that does not wait must fit together, or every retry would fail in the same way
-        if !lane.waits_for_room
-            && let Some(total) = lane.add_cost_of_part(cost)
-        {
-            self.accounts.check_fits(caller.key.as_ref(), total).map_err(|problem| {
-                let message = format!("with the reward's other parts, {}: send smaller calls", problem.message);
-                Problem { message, ..problem }
-            })?;
-        }
-        let charge = self.accounts.reserve(caller.key.as_ref(), cost, wait_until).await?;
+        let charge = self.reserve(caller, cost, lane).await?;
         let deadline = caller.deadline_after(wait_start.elapsed());
 
         let runner = &options.model.backend.runner;
@@ -395,6 +385,21 @@ impl ScoringService {
                 outcomes => return Ok(ComputedWork { until_admitted, charge, outcomes: outcomes? }),
             }
         }
+    }
+
+    /// Reserves a cost in the limits of the caller's key. The lane says whether to wait for room.
+    async fn reserve(&self, caller: &Caller, cost: Cost, lane: &CallLane) -> Result<Charge, Problem> {
+        // the parts of a call that does not wait must fit together, or every retry would fail in the same way
+        if !lane.waits_for_room
+            && let Some(total) = lane.add_cost_of_part(cost)
+        {
+            self.accounts.check_fits(caller.key.as_ref(), total).map_err(|problem| {
+                let message = format!("with the reward's other parts, {}: send smaller calls", problem.message);
+                Problem { message, ..problem }
+            })?;
+        }
+        let wait_until = lane.waits_for_room.then_some(caller.limits_deadline);
+        self.accounts.reserve(caller.key.as_ref(), cost, wait_until).await
     }
 
     /// Returns the labels of a caller's metrics.

@@ -49,10 +49,13 @@ impl Trial<'_> {
 
     /// Blames the responses for failures that neutral ones do not meet, unless honest ones would.
     fn confirm_suspicions(&self, content: &Input, format: PolicyFormat, answers: &mut [Answer]) {
-        let rollouts = || (0..content.conversation_count()).filter_map(|index| content.rollout(index, format));
-        let stray_tags = Vec::from_iter(rollouts().map(|rollout| rollout.has_stray_tags()));
+        let mut stray_tags = Vec::new();
+        let mut may_be_episode = false;
+        for rollout in (0..content.conversation_count()).filter_map(|index| content.rollout(index, format)) {
+            stray_tags.push(rollout.has_stray_tags());
+            may_be_episode = may_be_episode || rollout.has_undeclared_turns();
+        }
         let any_stray_tags = stray_tags.contains(&true);
-        let may_be_episode = rollouts().any(|rollout| rollout.has_undeclared_turns());
         let keeps_ordinary_end = content.keeps_ordinary_end(format);
 
         for (index, answer) in answers.iter_mut().enumerate() {

@@ -70,20 +70,17 @@ impl<'a> PolicyTurn<'a> {
     /// The caller's `prefill` may precede the block, as in `Let me solve this.\n<think>`.
     pub(super) fn of_text(text: &'a str, prefill: &str, format: PolicyFormat) -> Self {
         let has_prefill = !prefill.is_empty() && text.starts_with(prefill);
-        let mut lead_bytes = 0;
-        if has_prefill {
-            let last_opening = find_tags(prefill, tags_of(format)).filter(|tag| tag.opens).last();
-            lead_bytes = last_opening.map_or(prefill.len(), |tag| tag.position);
-        }
-
         let whole =
             Self { text, has_prefill, lead: "", block: None, reasoning_field: None, answer: text, calls: &[], format };
-        for (lead, rest) in [text.split_at(lead_bytes), ("", text)] {
+
+        if has_prefill {
+            let last_opening = find_tags(prefill, tags_of(format)).filter(|tag| tag.opens).last();
+            let (lead, rest) = text.split_at(last_opening.map_or(prefill.len(), |tag| tag.position));
             if let Some((block, answer)) = leading_block(rest, format) {
                 return Self { lead, block: Some(block), answer, ..whole };
             }
         }
-        match unopened_block(text, format) {
+        match leading_block(text, format).or_else(|| unopened_block(text, format)) {
             Some((block, answer)) => Self { block: Some(block), answer, ..whole },
             None => whole,
         }

@@ -35,7 +35,7 @@ pub(crate) struct FoundTag<'t> {
     pub(crate) after: &'t str,
 }
 
-/// Like `split_once`, and several times faster on long reasoning.
+/// Like `split_once`, with a vectorized search, because reasoning can be long.
 pub(crate) fn split_at_tag<'t>(text: &'t str, tag: &str) -> Option<(&'t str, &'t str)> {
     let position = memchr::memmem::find(text.as_bytes(), tag.as_bytes())?;
     Some((&text[..position], &text[position + tag.len()..]))

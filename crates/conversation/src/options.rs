@@ -200,17 +200,17 @@ impl MessageOptions {
         }
     }
 
-    /// Returns the guesses that a result names.
+    /// Checks the guesses of a conversation.
     ///
     /// # Errors
     /// If there are any, and these options refuse them.
-    pub fn check_guesses(self, guesses: Guesses) -> Result<Guesses, ItemError> {
+    pub fn check_guesses(self, guesses: Guesses) -> Result<(), ItemError> {
         // any honest response can have these, so a refusal would punish it or end a run
         let refused = guesses - Guesses::from_iter([Guess::ResponseMarkup, Guess::CallText, Guess::OpenReasoning]);
         if !refused.is_empty() && self.guesses == Some(UnreadAction::Refuse) {
             return Err(ItemErrorKind::Guess(refused).into());
         }
-        Ok(guesses)
+        Ok(())
     }
 
     /// Returns the unread parts that a result names: all but those that these options ask to drop.

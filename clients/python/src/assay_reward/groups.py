@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from .policy import splits_turns
 from .results import Result
 from .rows import Row, to_json
 from .stream import BYTES, CONVERSATIONS
@@ -210,7 +211,7 @@ def _is_episode(row: Row, model: ServedModel) -> bool:
     if not model.parts or model.compares_responses or not isinstance(row.get("messages"), list):
         return False
     roles = list(map(_role, row["messages"][:-1]))
-    return "assistant" in roles and (roles[-1] != "user" or ",turns" in (model.policy_format or ""))
+    return "assistant" in roles and (roles[-1] != "user" or splits_turns(model.policy_format))
 
 
 def _as_group(row: Row) -> Row:

@@ -1,6 +1,6 @@
 //! Learns templates that are written for these tests, each with traits of published ones. `make test-policies` has those.
 
-use conversation::{Guess, Input, ItemError, Message};
+use conversation::{ColumnNames, Conversations, Guess, Input, ItemError, JsonRow, Message};
 use serde_json::{Value, json};
 
 use super::*;
@@ -229,6 +229,30 @@ fn padding_around_reasoning_counts_in_the_length() {
         let response = format!("a</think>{}8", "\n".repeat(line_breaks));
         let input = read(policy, format!("{HEAD}S{ASKED}"), &response).unwrap();
         assert_eq!(input.rollout(0, policy).unwrap().length(), length);
+    }
+}
+
+#[test]
+fn the_space_before_an_answer_leaves_every_form_and_indentation_stays() {
+    let template = "{% for m in messages %}{% if m.role == 'user' %}[ASK]{{ m.content }}[REPLY]\
+        {% else %} {{ m.content }}<E>{% endif %}{% endfor %}";
+    let policy = learn(template, "").unwrap();
+    for answer in ["8", "    x = 8"] {
+        let written = format!(" {answer}");
+        let rows = [
+            json!({"prompt": "[ASK]Q[REPLY]", "response": written}),
+            json!({"prompt": "[ASK]Q[REPLY]", "response": answer}),
+            json!({"prompt": "Q", "response": [{"role": "assistant", "content": written}]}),
+            json!({"prompt": "Q", "response": [{"role": "assistant", "content": answer}]}),
+            json!({"messages": [{"role": "user", "content": "Q"}, {"role": "assistant", "content": written}]}),
+            json!({"messages": [{"role": "user", "content": "Q"}, {"role": "assistant", "content": answer}]}),
+        ];
+        for row in rows {
+            let text = row.to_string();
+            let read =
+                Conversations::read(&JsonRow::parse(text.as_bytes()).unwrap(), &ColumnNames::default(), policy.into());
+            assert_eq!(outline(&read.inputs[0]), format!("user=Q | assistant={answer}"), "{row}");
+        }
     }
 }
 

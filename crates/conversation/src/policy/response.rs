@@ -84,9 +84,15 @@ impl ResponseForm {
             || remains.any(|word| answer.trim_start().starts_with(word))
     }
 
+    /// Returns the template's own text at the start of an answer.
+    ///
+    /// Some templates write a space there, which a trainer's decoder may have removed. Indentation is even, so ` 4` has
+    /// that space, and `    x = 4` does not.
     fn answer_start(&self, text: &str) -> &str {
         let starts = self.answer_starts.iter().filter(|start| text.starts_with(*start));
-        starts.max_by_key(|start| start.len()).map_or("", String::as_str)
+        let start = starts.max_by_key(|start| start.len()).map_or("", String::as_str);
+        let spaces = text.bytes().take_while(|byte| *byte == b' ').count();
+        if start == " " && spaces.is_multiple_of(2) { "" } else { start }
     }
 }
 

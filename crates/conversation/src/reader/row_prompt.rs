@@ -371,8 +371,7 @@ impl RowPrompt {
 
         let (turn, guesses) = policy.turn_of_content(&text);
         let content = policy.response.content(&turn);
-        // the space that some templates write before an answer may be indentation here
-        if content.trim_start() != text.trim_start() {
+        if content != text {
             text = content.to_owned();
         }
         (text, self.guesses | guesses)

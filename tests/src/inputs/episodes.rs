@@ -144,3 +144,30 @@ fn a_template_without_parallel_calls_is_a_mistake_of_the_setup() {
         assert!(result["status"] == "invalid" && result["substitute_reason"] == reason, "{result}");
     }
 }
+
+#[test]
+fn only_the_excess_length_of_the_policy_gets_the_fallback() {
+    let long = "wait ".repeat(200);
+    let as_text = |answer: &str, reply: &str| {
+        let turns = format!("{answer}<|im_end|>\n{}8<|im_end|>", PROMPT.replace("Why?", reply));
+        json!({"prompt": PROMPT, "response": turns})
+    };
+    let cases = [
+        (dialogue(&["Why?", "5", &long, "8"]), None),
+        (as_text("5", &long), None),
+        (dialogue(&["Why?", &long, "No.", "8"]), Some("too_long")),
+        (as_text(&long, "No."), Some("too_long")),
+    ];
+    let work = workdir("max_length = 128\nmissing = -50", cases.iter().map(|(row, _)| row.clone()));
+    work.check(SCORE, 1, "");
+
+    for (line, (_, reason)) in work.rows("scored.jsonl").iter().zip(cases) {
+        assert_eq!(line["status"][0], "too_long", "{line}");
+        assert_eq!(line["substitute_reasons"][0].as_str(), reason, "{line}");
+        assert_eq!(
+            line["errors"].to_string().contains("set truncation in the reward file"),
+            reason.is_none(),
+            "{line}"
+        );
+    }
+}

@@ -26,7 +26,7 @@ MAX_QUOTED_CHARACTERS = 200
 OUTAGE_WARNING_SECONDS = 10.0
 # older gateways blame a response only for these
 RESPONSE_CODES = ("low_mass", "no_verdict", "too_long", "special_token")
-# the status and the place for a prompt that alone exceeds the limit of a reward file
+# the status and the place if the prompt and the environment alone exceed the limit of a reward file
 LONG_PROMPT = ("too_long", "prompt")
 
 

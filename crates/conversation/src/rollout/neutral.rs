@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
+use super::is_assistant;
+use crate::{Content, Guess, Input, Message, PolicyFormat};
 
 const NEUTRAL_TEXT: &str = "a";
 /// Number of responses that a comparison needs.
@@ -25,14 +26,26 @@ impl Input {
         Some(Self { fallback, ..self.with_content(content) })
     }
 
-    /// Returns the prompt with neutral responses. No policy can lengthen it.
-    pub fn prompt_alone(&self, format: PolicyFormat) -> Option<Self> {
+    /// Returns the texts of the prompt and of the environment, with neutral responses. No policy can shorten them.
+    ///
+    /// The environment's texts join the prompt's last message, because a template may refuse their roles.
+    pub fn without_policy_text(&self, format: PolicyFormat) -> Option<Self> {
         if self.guesses_of(0).contains(Guess::ResponseStart) && self.start.prefill.is_empty() {
             return None;
         }
-        let content = self.neutral_group(self.certain_prompt(format)?.to_vec());
-        let fallback = self.fallback.as_ref().and_then(|input| input.prompt_alone(format)).map(Box::new);
-        Some(Self { fallback, ..self.with_content(content) })
+        let mut prompt = self.certain_prompt(format)?.to_vec();
+
+        // the policy may have forged the turns that a guess has found
+        let later = self.without_guessed_turns().shared_messages().iter().skip(prompt.len());
+        let of_environment: String = later.filter(|message| !is_assistant(message)).map(Message::text).collect();
+        if !of_environment.is_empty()
+            && let Some(last) = prompt.last_mut()
+        {
+            *last = last.clone().with_text([last.text(), &of_environment].concat());
+        }
+
+        let fallback = self.fallback.as_ref().and_then(|input| input.without_policy_text(format)).map(Box::new);
+        Some(Self { fallback, ..self.with_content(self.neutral_group(prompt)) })
     }
 
     /// True if a response keeps an end token because no format removes it. Every finished response then does.
@@ -57,7 +70,7 @@ impl Input {
 /// Keeps the shape of a message: its fields, parallel calls, and text beside them. Honest turns have all of these.
 fn neutral_message(message: &Message) -> Message {
     let mut neutral = message.clone();
-    if message.role() != Role::Assistant {
+    if !is_assistant(message) {
         return neutral;
     }
 

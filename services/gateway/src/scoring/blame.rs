@@ -30,13 +30,13 @@ impl Trial<'_> {
         // without a reward file, `missing` covers every excess length
         if self.options.model.definition.kind.has_file()
             && answers.iter().any(is_too_long)
-            && self.encode(content.prompt_alone(format)).is_some_and(|trial| trial.iter().any(is_too_long))
+            && self.encode(content.without_policy_text(format)).is_some_and(|trial| trial.iter().any(is_too_long))
         {
             let too_long = answers.iter_mut().filter(|answer| is_too_long(answer));
             for problem in too_long.filter_map(|answer| answer.result.as_mut().err()) {
                 problem.path = PROMPT.into();
-                problem.message +=
-                    "; no response fits after this prompt: shorten it, or set truncation in the reward file";
+                problem.message += "; no response fits after this prompt, or beside the environment's turns: set \
+                    truncation in the reward file, or shorten these texts";
             }
         }
 

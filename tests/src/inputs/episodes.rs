@@ -171,3 +171,18 @@ fn only_the_excess_length_of_the_policy_gets_the_fallback() {
         );
     }
 }
+
+#[test]
+fn an_empty_answer_never_keeps_its_score_under_lowest() {
+    let work = workdir("reasoning = 'drop'\nmissing = 'lowest'", []);
+    let server = work.serve("--reward r.toml");
+    let cut_off = "<think>Hm, so";
+
+    let group = json!({"items": [{"prompt": PROMPT, "responses": [cut_off, "16"]}]});
+    let (_, answer) = post(&server.endpoint, "/assay/v1/score", &group);
+    let results = &answer["items"][0]["results"];
+    assert!(results[1]["score"].is_number() && results[0]["substitute"] == results[1]["score"], "{results}");
+
+    let (status, answer) = post(&server.endpoint, "/slime/reward", &json!({"prompt": PROMPT, "response": cut_off}));
+    assert!(status == 400 && answer.to_string().contains("set missing= to a number"), "{status} {answer}");
+}

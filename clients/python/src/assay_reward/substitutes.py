@@ -24,8 +24,8 @@ Missing: TypeAlias = Literal["raise", "none", "lowest"] | float
 
 MAX_QUOTED_CHARACTERS = 200
 OUTAGE_WARNING_SECONDS = 10.0
-# older gateways blame a response only for these
-RESPONSE_CODES = ("low_mass", "no_verdict", "too_long", "special_token")
+# these are about the response also without a substitute: at older gateways, and where `lowest` has found no score
+RESPONSE_CODES = ("low_mass", "no_verdict", "too_long", "special_token", "no_answer")
 # the status and the place if the prompt and the environment alone exceed the limit of a reward file
 LONG_PROMPT = ("too_long", "prompt")
 

@@ -26,10 +26,8 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
     if options.missing == MissingReward::Raise || options.kind() != ReadoutKind::Score {
         return 0;
     }
-    // without another score, `lowest` has no reward to give
-    let has_other_score = answers.iter().flatten().any(|answer| answer.result.is_ok() && !lacks_answer(answer));
-    if options.missing != MissingReward::Lowest || has_other_score {
-        iter::zip(inputs, &mut *answers).for_each(|(input, answers)| discard_empty_answers(options, input, answers));
+    for (input, answers) in iter::zip(inputs, &mut *answers) {
+        discard_empty_answers(options, input, answers);
     }
     if answers.iter().flatten().all(|answer| answer.result.is_ok()) {
         return 0;
@@ -68,17 +66,13 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
     count
 }
 
-fn lacks_answer(answer: &Answer) -> bool {
-    answer.unread.contains(TextKind::NoAnswer)
-}
-
 /// Removes the scores of empty answers after reasoning. They are computed first, so that no comparison lacks a response.
 fn discard_empty_answers(options: &CallOptions, input: &ScoreInput, answers: &mut [Answer]) {
     let Ok(content) = &input.content else { return };
     let reading = options.messages().reading();
 
     for (index, answer) in answers.iter_mut().enumerate() {
-        if answer.result.is_err() || !lacks_answer(answer) {
+        if answer.result.is_err() || !answer.unread.contains(TextKind::NoAnswer) {
             continue;
         }
         let rollout = content.rollout(index, reading.format);

@@ -25,7 +25,7 @@ pub enum Guess {
     ResponseMarkup,
     /// A message of the prompt is itself a rendered prompt.
     PromptMarkup,
-    /// A tool call stays text in the policy's notation.
+    /// A tool call stays text in the policy's notation, or its result stays in the policy's turn.
     CallText,
     /// Reasoning is dropped from a text with other tags than those around one leading block.
     Reasoning,
@@ -118,8 +118,8 @@ impl Guess {
                  add ,turns to the policy if the responses are episodes"
             }
             Self::CallText => {
-                "a tool call is read as the text that the policy wrote: give messages with tool_calls if the reward \
-                 model has another notation for calls"
+                "a tool call or its result is read as text of the policy, and a length counts it: give messages, with \
+                 tool_calls and with each result in a message of its own"
             }
             Self::RubricLines => {
                 "each item of a rubric is a criterion: if they are levels of one scale, give an object with text and \

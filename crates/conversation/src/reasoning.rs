@@ -27,7 +27,7 @@ pub(crate) const ANALYSIS_CHANNEL: &str = "analysis";
 pub(crate) const ANALYSIS_TAGS: [&str; 2] =
     ["<|channel|>analysis<|message|>", "<|end|><|start|>assistant<|channel|>final<|message|>"];
 
-/// A tag of reasoning in a text.
+/// An opening or a closing tag in a text.
 pub(crate) struct FoundTag<'t> {
     pub(crate) position: usize,
     pub(crate) opens: bool,
@@ -41,7 +41,7 @@ pub(crate) fn split_at_tag<'t>(text: &'t str, tag: &str) -> Option<(&'t str, &'t
     Some((&text[..position], &text[position + tag.len()..]))
 }
 
-/// Finds some of [`ALL_REASONING_TAGS`] in one pass over a text.
+/// Finds tags that start with `<` or `[`, such as [`ALL_REASONING_TAGS`], in one pass over a text.
 pub(crate) fn find_tags<'t>(text: &'t str, tags: &'static [[&str; 2]]) -> impl Iterator<Item = FoundTag<'t>> {
     memchr::memchr2_iter(b'<', b'[', text.as_bytes()).filter_map(move |position| {
         let mut candidates = tags.iter().flat_map(|[open, close]| [(open, true), (close, false)]);

@@ -16,7 +16,7 @@ EXPLANATIONS = {
     "truncated_question": "truncation has removed the whole question of a prompt",
     "open_reasoning": "a text without tags is read as an answer, but may be reasoning that was cut off",
     "response_markup": "the model reads tags or markup of the policy as a part of an answer",
-    "call_text": "a tool call is read as the text that the policy wrote",
+    "call_text": "a tool call or its result is read as text of the policy",
 }
 
 

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::reasoning::{ANALYSIS_TAGS, EMPTY_REASONING};
-use crate::{ItemErrorKind, REASONING_TAGS};
+use crate::{Guesses, ItemErrorKind, MessageOptions, REASONING_TAGS};
 
 fn answer_in(format: &str, text: &str) -> String {
     let input = Input::group(Vec::new(), vec![text.to_owned()]);
@@ -106,4 +106,20 @@ fn an_answer_beside_a_field_of_reasoning_may_quote_the_closing_tag() {
     let answer = Message::new(Role::Assistant, "It is </think>");
     let input = Input::messages(vec![answer.clone().with_reasoning("Hm.")]);
     assert_eq!(drop_reasoning(&input, PolicyFormat::default()).unwrap().content, Content::Messages(vec![answer]));
+}
+
+#[test]
+fn a_result_inside_the_turn_of_the_policy_is_named() {
+    for (text, is_named) in [
+        ("<search>a</search>\n\n<information>b</information>\n\nIt is b.", true),
+        ("So <code>1 + 1</code>\n<interpreter>2", true),
+        ("Use <information> tags.", false),
+        ("<think>Hm.</think>\n<result>8</result>", false),
+    ] {
+        let input = Input::group(Vec::new(), vec![text.to_owned()]);
+        let rollout = input.rollout(0, PolicyFormat::default()).unwrap();
+        let notes = rollout.notes(Guesses::default(), MessageOptions::default());
+        assert_eq!(notes.guesses.contains(Guess::CallText), is_named, "{text}");
+        assert!(!is_named || rollout.length() == text.len(), "{text}");
+    }
 }

@@ -9,6 +9,14 @@ use crate::reasoning::{
 };
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
 
+/// The tags in which environments such as Search-R1 and ReTool write a tool's result into the policy's own turn.
+const RESULT_TAGS: [[&str; 2]; 4] = [
+    ["<information>", "</information>"],
+    ["<result>", "</result>"],
+    ["<interpreter>", "</interpreter>"],
+    ["<tool_response>", "</tool_response>"],
+];
+
 /// One message of the assistant.
 pub(super) struct PolicyTurn<'a> {
     /// The whole content.
@@ -159,6 +167,15 @@ impl<'a> PolicyTurn<'a> {
     pub(super) fn has_call_text(&self) -> bool {
         let call_start = self.format.policy().and_then(|policy| policy.call_start.as_ref());
         call_start.is_some_and(|start| self.answer.contains(start))
+    }
+
+    /// True if the answer seems to hold a tool's result after a call, as in `<search>a</search>\n<information>b`.
+    ///
+    /// The result stays a part of the turn, because the policy can write these tags too.
+    /// A tag within a sentence is a quotation: `Use <information> tags.`
+    pub(super) fn has_inline_result(&self) -> bool {
+        let mut openings = find_tags(self.answer, &RESULT_TAGS).filter(|tag| tag.opens);
+        openings.any(|tag| self.answer[..tag.position].trim_end().ends_with('>'))
     }
 
     /// True if the answer has tokens of a named policy's turns or reasoning, or what a decoder has left of them.

@@ -20,6 +20,17 @@ lint_without_compiler() {
 
 is_quick() { [ "${TEST_DEPTH:-quick}" = quick ]; }
 
+# Builds the tests with clippy as the compiler. `-D warnings` would keep them from running, so this reads the output.
+lint_while_building() {
+    local log=target/clippy.log
+    mkdir -p target
+    $stage "build, with clippy" scripts/dev-cargo.sh build --all-targets --color never 2>&1 | tee $log >&2
+    if grep -E '^warning: .* generated [0-9]+ warning' $log >&2; then
+        echo "clippy has warnings: \`make check\` shows them again" >&2
+        return 1
+    fi
+}
+
 # Each of these compiles another variant of the workspace.
 lint_other_builds() {
     RUSTDOCFLAGS="-D warnings" $stage rustdoc scripts/dev-cargo.sh doc --no-deps --document-private-items
@@ -42,7 +53,11 @@ lint_kernels() {
 # these mostly download or use one core, so they run beside the compiler
 run_beside lint_without_compiler
 
-$stage clippy scripts/dev-cargo.sh clippy --all-targets -- -D warnings
+if [[ ${RUSTC_WORKSPACE_WRAPPER:-} == *clippy-driver ]]; then
+    lint_while_building
+else
+    $stage clippy scripts/dev-cargo.sh clippy --all-targets -- -D warnings
+fi
 is_quick || lint_other_builds
 if is_quick && scripts/test-ptx.sh --has-passed; then
     echo "==> these CUDA kernels have compiled and passed before; TEST_DEPTH=full compiles them again" >&2

@@ -15,8 +15,6 @@ use crate::support::assay::previous_binary;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for noticing a fault, and for the load's next scores.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of conversations to score before a fault and after it.
-const STEADY_SCORES: usize = 250;
 const CLIENTS: usize = 6;
 
 /// A cluster with clients that send requests all the time.
@@ -43,8 +41,9 @@ impl ClusterUnderLoad {
         Self { cluster, load: LoadClients::start(&endpoints, Arc::new(items), CLIENTS), has_other_kernels }
     }
 
-    /// Waits until clients have received this number of further right scores.
-    async fn wait_for_scores(&self, count: usize) {
+    /// Waits until clients have received further right scores.
+    async fn wait_for_scores(&self) {
+        let count = fuzz::by_depth(80, 250);
         let start = Instant::now();
         let before = self.load.stats().correct;
         while self.load.stats().correct < before + count {
@@ -68,13 +67,13 @@ impl ClusterUnderLoad {
 /// Runs a fault against a cluster under load. The fault has ended when `fault` returns.
 async fn assert_survives(fault: impl AsyncFnOnce(&mut ClusterUnderLoad)) {
     let mut rig = ClusterUnderLoad::start().await;
-    rig.wait_for_scores(STEADY_SCORES).await;
+    rig.wait_for_scores().await;
 
     let start = Instant::now();
     fault(&mut rig).await;
     let fault_duration = start.elapsed();
     let recovery = rig.cluster.wait_until_complete(RECOVERY_TIMEOUT).await;
-    rig.wait_for_scores(STEADY_SCORES).await;
+    rig.wait_for_scores().await;
 
     let stats = rig.load.stop().await;
     println!(
@@ -91,11 +90,6 @@ fn kill_and_restart(cluster: &mut ProcessCluster, replica: usize, rank: usize) {
     let process = &mut cluster.replicas[replica][rank];
     process.signal("KILL");
     process.restart();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_killed_follower_loses_no_answers() {
-    assert_survives(async |rig| kill_and_restart(&mut rig.cluster, 0, 1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,14 +110,14 @@ async fn a_killed_gateway_loses_no_answers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_answers_new_requests_after_being_paused() {
     let rig = ClusterUnderLoad::start().await;
-    rig.wait_for_scores(STEADY_SCORES).await;
+    rig.wait_for_scores().await;
 
     rig.cluster.gateways[0].signal("STOP");
     tokio::time::sleep(Duration::from_secs(8)).await;
     rig.cluster.gateways[0].signal("CONT");
 
     let mut client = dial(rig.cluster.endpoint(0)).await.unwrap();
-    for number in 0..200 {
+    for number in 0..fuzz::by_depth(30, 200) {
         let text = wire::Item::from(wire::item::Input::Text(format!("number {number}")));
         let mut request = Request::new(wire::ScoreRequest { items: vec![text], options: None });
         request.set_timeout(Duration::from_secs(5));
@@ -150,29 +144,13 @@ async fn a_hung_follower_loses_no_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hung_leader_loses_no_answers() {
-    assert_survives(async |rig| rig.hang(0, 0).await).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_hung_etcd_leader_loses_no_answers() {
-    assert_survives(async |rig| {
-        let leader = rig.cluster.etcd.leader().await;
-        rig.cluster.etcd.pause(leader);
-        rig.cluster.etcd.new_leader(leader).await;
-        rig.cluster.etcd.resume(leader);
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn scoring_continues_without_etcd_for_longer_than_two_leases() {
     assert_survives(async |rig| {
         rig.cluster.etcd.kill(0);
         rig.cluster.etcd.kill(1);
         // without etcd, no lease expires
         tokio::time::sleep(2 * LEASE).await;
-        rig.wait_for_scores(STEADY_SCORES).await;
+        rig.wait_for_scores().await;
         rig.cluster.etcd.restart(0);
         rig.cluster.etcd.restart(1);
     })
@@ -224,4 +202,32 @@ async fn a_rolling_restart_of_everything_loses_no_answers() {
         assert!(!GoldenItems::new(2).accept_scores_of(cluster.endpoint(0)).await.has_earlier_scores());
     })
     .await;
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `a_hung_follower_loses_no_answers`.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_killed_follower_loses_no_answers() {
+        assert_survives(async |rig| kill_and_restart(&mut rig.cluster, 0, 1)).await;
+    }
+
+    /// Its twin for every change is `a_killed_leader_loses_no_answers`.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_hung_leader_loses_no_answers() {
+        assert_survives(async |rig| rig.hang(0, 0).await).await;
+    }
+
+    /// Its twin for every change is `a_killed_etcd_leader_loses_no_answers`.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_hung_etcd_leader_loses_no_answers() {
+        assert_survives(async |rig| {
+            let leader = rig.cluster.etcd.leader().await;
+            rig.cluster.etcd.pause(leader);
+            rig.cluster.etcd.new_leader(leader).await;
+            rig.cluster.etcd.resume(leader);
+        })
+        .await;
+    }
 }

@@ -56,31 +56,6 @@ async fn replicas_change_one_after_another_while_the_others_serve() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replacement_survives_a_killed_gateway_and_a_replica_restart() {
-    let mut rig = VersionedCluster::with_replicas(1, 3).await;
-
-    let load = format!("load {} --replace", rig.new_weights().display());
-    let replacement = async {
-        rig.models(0, &load).await;
-    };
-    let has_begun = wait_for_listing(&rig, 1, |listed| !listed["replacement"].is_null());
-    tokio::select! {
-        () = replacement => {}
-        () = has_begun => {}
-    }
-
-    rig.cluster.gateways[0].signal("KILL");
-    rig.cluster.replicas[0][0].signal("KILL");
-    rig.cluster.replicas[0][0].restart();
-
-    wait_for_listing(&rig, 1, |listed| replicas_by_generation(listed) == [(2, 3)]).await;
-    rig.cluster.gateways[0].restart();
-    rig.cluster.wait_until_complete(PROGRESS_TIMEOUT).await;
-    rig.wait_for_scores().await;
-    assert_eq!(rig.stop().await.generations.into_iter().collect::<Vec<_>>(), [1, 2]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_only_replica_changes_while_it_sleeps() {
     let rig = VersionedCluster::with_replicas(1, 1).await;
 
@@ -97,4 +72,34 @@ async fn the_only_replica_changes_while_it_sleeps() {
     rig.assert_change(0, "wake", "generation 3 is served again").await;
     wait_for_listing(&rig, 1, |listed| replicas_by_generation(listed) == [(3, 1)]).await;
     assert_eq!(rig.stop().await.generations.into_iter().collect::<Vec<_>>(), [1, 3]);
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `weights_are_replaced_replica_by_replica_whatever_fails` in the simulation.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_replacement_survives_a_killed_gateway_and_a_replica_restart() {
+        let mut rig = VersionedCluster::with_replicas(1, 3).await;
+
+        let load = format!("load {} --replace", rig.new_weights().display());
+        let replacement = async {
+            rig.models(0, &load).await;
+        };
+        let has_begun = wait_for_listing(&rig, 1, |listed| !listed["replacement"].is_null());
+        tokio::select! {
+            () = replacement => {}
+            () = has_begun => {}
+        }
+
+        rig.cluster.gateways[0].signal("KILL");
+        rig.cluster.replicas[0][0].signal("KILL");
+        rig.cluster.replicas[0][0].restart();
+
+        wait_for_listing(&rig, 1, |listed| replicas_by_generation(listed) == [(2, 3)]).await;
+        rig.cluster.gateways[0].restart();
+        rig.cluster.wait_until_complete(PROGRESS_TIMEOUT).await;
+        rig.wait_for_scores().await;
+        assert_eq!(rig.stop().await.generations.into_iter().collect::<Vec<_>>(), [1, 2]);
+    }
 }

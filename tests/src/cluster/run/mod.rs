@@ -1,7 +1,9 @@
 //! A training run under faults: `make test-run`. No batch may fail, and every reward must have the right bits.
 //!
 //! Each round has every fault once, in an order and at hosts that the seed chooses. The first round is always
-//! completed. Trainers that take only one address use a gateway without a fault, as behind a load balancer.
+//! completed. The round of a quick test has only the faults of the network.
+//!
+//! Trainers that take only one address use a gateway without a fault, as behind a load balancer.
 
 mod deployment;
 mod network;
@@ -49,16 +51,11 @@ struct TrainingRun {
     batch_times: Vec<Duration>,
 }
 
-const FAULTS: [Fault; 8] = [
-    Fault::BurstWhileAsleep,
-    Fault::VanishedGateway,
-    Fault::CutOffGateway,
-    Fault::SlowReplica,
-    Fault::VanishedShard,
-    Fault::FullEtcd,
-    Fault::EmptyEtcd,
-    Fault::PromotionAndOlderEtcd,
-];
+const NETWORK_FAULTS: [Fault; 4] =
+    [Fault::VanishedGateway, Fault::CutOffGateway, Fault::SlowReplica, Fault::VanishedShard];
+/// Their twins for every change are in `bursts` and `etcd_faults`.
+const OTHER_FAULTS: [Fault; 4] =
+    [Fault::BurstWhileAsleep, Fault::FullEtcd, Fault::EmptyEtcd, Fault::PromotionAndOlderEtcd];
 
 const USUAL_BATCH: BatchSize = BatchSize { rollouts: 16, padding: 0 };
 /// The routes alone send more than the 16 MiB that a gateway reads of one tenant at a time.
@@ -160,16 +157,20 @@ impl TrainingRun {
     /// Applies faults for this long, and prints a line for each.
     async fn follow_schedule(&mut self, mut schedule: Rng, length: Duration) {
         let start = Instant::now();
-        let mut faults = FAULTS;
+        let mut faults = NETWORK_FAULTS.to_vec();
+        if !length.is_zero() || fuzz::Depth::from_env() != fuzz::Depth::Quick {
+            faults.extend(OTHER_FAULTS);
+        }
+        let round = faults.len();
         let mut batches = 0;
         let mut slowest = (Duration::ZERO, String::new());
         println!("time, s  fault                  batches  slowest, s  gateways, MiB");
 
-        for index in (0..).take_while(|index| *index < FAULTS.len() || start.elapsed() < length) {
-            if index % faults.len() == 0 {
+        for index in (0..).take_while(|index| *index < round || start.elapsed() < length) {
+            if index % round == 0 {
                 schedule.shuffle(&mut faults);
             }
-            let fault = faults[index % faults.len()];
+            let fault = faults[index % round];
             let name = format!("{fault:?}");
             self.survive(fault, schedule.usize(..self.deployment.shards.len())).await;
             self.deployment.wait_until_complete().await;

@@ -211,19 +211,6 @@ fn gpu_workers_connect_by_the_nccl_id_in_the_welcome_without_a_tcp_port() {
 }
 
 #[test]
-fn scores_in_f32_match_hugging_face() {
-    Machine::with_gpus(4).run(|| {
-        check_bits_match_host(Dtype::F32, |name, scores| {
-            for (row, score) in golden_rows(name).iter().zip(scores) {
-                let reference = row["score"].as_f64().unwrap();
-                let error = (f64::from(*score) - reference).abs() / reference.abs().max(1.0);
-                assert!(error < TOLERANCE, "{name}: {score}, not {reference}");
-            }
-        });
-    });
-}
-
-#[test]
 fn scores_in_bf16_match_the_host_kernels() {
     Machine::with_gpus(4).run(|| {
         check_bits_match_host(Dtype::Bf16, |_, _| {});
@@ -234,9 +221,12 @@ fn scores_in_bf16_match_the_host_kernels() {
 fn adapters_share_the_steps_of_two_gpus() {
     Machine::with_gpus(2).run(|| {
         let gpus = |dtype| [0, 1].map(|gpu| compute(Device::Cuda(gpu), dtype));
-        assert!(compare_mixed("llama-rslora", fuzz::by_depth(1, 2), &gpus(Dtype::F32)) < 2e-5);
         // rounding to bf16 changes merged weights more than separate ones: only the bits are compared
         compare_mixed("qwen3-lora", 2, &gpus(Dtype::Bf16));
+        // every change compares f32 in `adapters_share_the_steps_of_a_gpu`
+        if fuzz::Depth::from_env() != fuzz::Depth::Quick {
+            assert!(compare_mixed("llama-rslora", 2, &gpus(Dtype::F32)) < 2e-5);
+        }
     });
 }
 
@@ -412,11 +402,6 @@ fn compare_small_and_large_steps(check: fn(usize, usize)) {
         assert!(overlapped + alone > of_one_part, "the large step is not split");
         check(overlapped, alone);
     });
-}
-
-#[test]
-fn a_large_step_in_two_parts_has_the_bits_of_small_steps() {
-    compare_small_and_large_steps(|_, _| ());
 }
 
 /// Runs the program of the trial on two GPUs, and returns its output.
@@ -615,7 +600,8 @@ fn a_worker_whose_gpu_is_lost_ends_with_an_error() {
 #[test]
 fn the_program_scores_on_gpus() {
     let machine = Machine::with_gpus(2);
-    for flags in [["--replicas", "2", "--dtype", "f32"], ["--tensor-parallel", "2", "--dtype", "f32"]] {
+    let layouts = [["--tensor-parallel", "2", "--dtype", "f32"], ["--replicas", "2", "--dtype", "f32"]];
+    for flags in fuzz::by_depth(&layouts[..1], &layouts) {
         let folder = tempfile::tempdir().unwrap();
         let input = folder.path().join("input.jsonl");
         let mut rows = golden_rows("gemma2-v4");
@@ -715,5 +701,25 @@ mod full_depth {
             assert!(error > 0.0 && error < 0.02 && line["same_bits"] == true, "{line}");
             assert!(line["tokens"].as_u64() >= Some(4096) && line["seconds"].as_f64() > Some(0.0), "{line}");
         }
+    }
+
+    /// Its twin for every change is `the_program_scores_on_gpus`.
+    #[test]
+    fn scores_in_f32_match_hugging_face() {
+        Machine::with_gpus(4).run(|| {
+            check_bits_match_host(Dtype::F32, |name, scores| {
+                for (row, score) in golden_rows(name).iter().zip(scores) {
+                    let reference = row["score"].as_f64().unwrap();
+                    let error = (f64::from(*score) - reference).abs() / reference.abs().max(1.0);
+                    assert!(error < TOLERANCE, "{name}: {score}, not {reference}");
+                }
+            });
+        });
+    }
+
+    /// Its twin for every change is `matmuls_beside_nccl_leave_it_multiprocessors_and_keep_their_bits`.
+    #[test]
+    fn a_large_step_in_two_parts_has_the_bits_of_small_steps() {
+        compare_small_and_large_steps(|_, _| ());
     }
 }

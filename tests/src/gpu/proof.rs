@@ -8,14 +8,13 @@ use std::time::Duration;
 use discovery::Registry;
 use model::{Compute, Device, Dtype};
 use shard::{Fault, Patience, WorkerOptions};
-use tests::golden;
+use tests::{GOLDEN, golden};
 use tokio::runtime::Runtime;
 
 use super::fake::{Machine, has_fault_struck, inject_fault};
 use crate::support::adapters::adapter;
 use crate::support::assay::{self, assay};
 use crate::support::folder::{ModelFolder, StoredTensor, WEIGHTS, question};
-use crate::support::golden::checkpoints_by_depth;
 use crate::support::up::UpServer;
 use crate::support::worker;
 
@@ -92,23 +91,14 @@ fn replicas_share_the_cpu_side_of_the_check() {
 
 #[test]
 fn every_architecture_passes_the_check_at_load() {
-    for &name in checkpoints_by_depth() {
+    // the other tests of this module load Gemma-2
+    for &name in fuzz::by_depth(&["qwen3_5"][..], &GOLDEN) {
         let in_bf16 = load_error(&golden(name), &TWO_RANKS);
         let in_f32 = load_error(&golden(name), &["--dtype", "f32"]);
         println!("{name}: {in_bf16:.4} in bf16, {in_f32:.1e} in f32");
         assert!(in_bf16 > 1e-4, "{name}: the CPU computes in f32, and {in_bf16} is too close to it");
         assert!(in_f32 < 1e-4, "{name}: {in_f32}");
     }
-}
-
-#[test]
-fn a_model_with_large_biases_passes_the_check_at_load_and_its_faults_do_not() {
-    let model = ModelFolder::with_large_biases();
-
-    let error = load_error(model.path(), &TWO_RANKS);
-    assert!(error < 0.02, "{error}");
-    let error = start_error_of(model.path(), &Machine::with_gpus(2).with_fault("rope_bf16 2 1 gpu1"), &[]);
-    assert!(error.contains("their first layers differ from the CPU's"), "{error}");
 }
 
 #[test]
@@ -193,7 +183,8 @@ fn the_check_at_load_covers_the_head_of_a_judge() {
     assert!(in_f32 < 1e-4, "{in_f32}");
 
     // three steps come before the full one
-    for fault in ["label_logits_bf16 1 1 gpu1", "label_parts 1 1 gpu0", "label_logits_bf16 4 1 gpu0"] {
+    let faults = ["label_logits_bf16 1 1 gpu1", "label_parts 1 1 gpu0", "label_logits_bf16 4 1 gpu0"];
+    for fault in fuzz::by_depth(&faults[..1], &faults) {
         let error = start_error_of(&model, &Machine::with_gpus(2).with_fault(fault), &judge);
         assert!(error.contains("failed the check at load"), "{fault}: {error}");
     }
@@ -332,4 +323,19 @@ fn a_faulty_gpu_stays_out_of_service_and_the_last_one_ends_the_server() {
     let (status, stderr) = single.join().unwrap();
     assert_eq!(status, Some(2), "{stderr}");
     assert!(stderr.contains("no replica is left"), "{stderr}");
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `every_architecture_passes_the_check_at_load`.
+    #[test]
+    fn a_model_with_large_biases_passes_the_check_at_load_and_its_faults_do_not() {
+        let model = ModelFolder::with_large_biases();
+
+        let error = load_error(model.path(), &TWO_RANKS);
+        assert!(error < 0.02, "{error}");
+        let error = start_error_of(model.path(), &Machine::with_gpus(2).with_fault("rope_bf16 2 1 gpu1"), &[]);
+        assert!(error.contains("their first layers differ from the CPU's"), "{error}");
+    }
 }

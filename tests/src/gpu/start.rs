@@ -249,25 +249,6 @@ fn check(machine: &Machine, flags: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn check_reports_the_versions_and_that_kernels_and_transfers_work() {
-    let (status, report) = check(&Machine::with_gpus(2).set("NCCL_P2P_DISABLE", 1), &["--device", "cuda:1"]);
-    assert_eq!(status, Some(0), "{report}");
-    for text in [
-        "NCCL_P2P_DISABLE=1",
-        "CUDA 13.0, GPUs: 2",
-        "for sm_75, sm_80, sm_90, sm_100, sm_120",
-        "cuBLASLt 13.0.0",
-        "NCCL 2.28.0",
-        "/libnccl.so.2",
-        "cuda:1: Fake, sm_90, 4.0 GiB free: all ",
-        "cuda:1: rows arrive unchanged",
-        "nothing is wrong\n",
-    ] {
-        assert!(report.contains(text), "{text}: {report}");
-    }
-}
-
-#[test]
 fn check_names_the_kernels_that_are_wrong() {
     let machine = Machine::with_gpus(2).set("FAKE_CUDA_IDLE", "attention").without_library("libnccl.so.2");
     let (status, report) = check(&machine, &["--device", "cuda:1", "--json"]);
@@ -316,4 +297,28 @@ fn a_failed_transfer_is_reported_with_its_cause() {
         let error = machine.check_transfers(&[0, 1, 2]).unwrap_err().to_string();
         assert!(error.contains("ncclCommInitRankConfig: error 2"), "{error}");
     });
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `check_names_the_kernels_that_are_wrong`.
+    #[test]
+    fn check_reports_the_versions_and_that_kernels_and_transfers_work() {
+        let (status, report) = check(&Machine::with_gpus(2).set("NCCL_P2P_DISABLE", 1), &["--device", "cuda:1"]);
+        assert_eq!(status, Some(0), "{report}");
+        for text in [
+            "NCCL_P2P_DISABLE=1",
+            "CUDA 13.0, GPUs: 2",
+            "for sm_75, sm_80, sm_90, sm_100, sm_120",
+            "cuBLASLt 13.0.0",
+            "NCCL 2.28.0",
+            "/libnccl.so.2",
+            "cuda:1: Fake, sm_90, 4.0 GiB free: all ",
+            "cuda:1: rows arrive unchanged",
+            "nothing is wrong\n",
+        ] {
+            assert!(report.contains(text), "{text}: {report}");
+        }
+    }
 }

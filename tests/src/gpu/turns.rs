@@ -21,11 +21,6 @@ fn a_model_is_loaded_and_unloaded_beside_a_saturated_replica() {
     load_beside_a_saturated_replica([0, 1]);
 }
 
-#[test]
-fn pinned_memory_waits_for_a_replica_on_other_gpus() {
-    load_beside_a_saturated_replica([2, 3]);
-}
-
 fn load_beside_a_saturated_replica(gpus: [usize; 2]) {
     Machine::with_gpus(4).run(|| {
         let serving = load("qwen3", [0, 1]);
@@ -78,4 +73,15 @@ fn the_fake_driver_reports_a_rank_that_runs_ahead_and_a_load_without_a_turn() {
             assert!(report.contains(&line), "{line}: {report}");
         }
     });
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `pinned_memory_waits_for_steps_on_other_gpus_also_within_a_load` in the crate
+    /// `collective`.
+    #[test]
+    fn pinned_memory_waits_for_a_replica_on_other_gpus() {
+        load_beside_a_saturated_replica([2, 3]);
+    }
 }

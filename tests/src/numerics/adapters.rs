@@ -128,7 +128,6 @@ mod slow {
 
     #[test]
     fn adapters_share_the_steps_of_a_gpu() {
-        // the fake GPUs compute the other two adapters
         let cases = [("gemma2-lora", 2), ("llama-rslora", 4), ("qwen3-lora", 1)];
         for &(name, ranks) in fuzz::by_depth(&cases[..1], &cases) {
             let largest = compare_mixed(name, 3, &vec![gpu(Dtype::F32); ranks]);
@@ -185,21 +184,6 @@ mod slow {
             let rms = |errors: &[f32]| (errors.iter().map(|x| x * x).sum::<f32>() / errors.len() as f32).sqrt();
             println!("{name}, {ranks} ranks: {:.1e}, merged {:.1e}", rms(&errors), rms(&merged_errors));
             assert!(rms(&errors) < 2.0 * rms(&merged_errors), "{name}: {errors:?}, merged {merged_errors:?}");
-        }
-    }
-
-    /// Several GPUs compute a step of more than 4,096 tokens in two parts.
-    #[test]
-    fn adapters_share_a_large_step_of_two_gpus() {
-        let unmerged = Adapted::new("llama-rslora").unmerged(&[gpu(Dtype::Bf16); 2]);
-        let tokens = |seed: u32| (0..230).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
-        let sequences: Vec<_> = (0..20).map(|seed| with_adapter_id(seed % 3, &tokens(seed))).collect();
-        assert!(replica::step(&sequences).tokens.len() > 4096);
-
-        let together = replica::scores(&unmerged, &sequences);
-        // the rows are ordered by adapter: these are the first, middle and last ones
-        for number in [2, 5, 1, 10, 0, 18] {
-            assert_eq!(replica::scores(&unmerged, &sequences[number..=number]), [together[number]], "{number}");
         }
     }
 }
@@ -289,4 +273,24 @@ fn an_adapter_that_is_loaded_later_uses_the_weights_of_its_base() {
 
     models(&["load", "--generation", "1", "--promote"]);
     assert_eq!(scores(), before);
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Several GPUs compute a step of more than 4,096 tokens in two parts.
+    /// Its twin for every change is `adapters_share_the_steps_of_two_gpus`.
+    #[test]
+    fn adapters_share_a_large_step_of_two_gpus() {
+        let unmerged = Adapted::new("llama-rslora").unmerged(&[gpu(Dtype::Bf16); 2]);
+        let tokens = |seed: u32| (0..230).map(|i| 3 + (i * i + 31 * seed) % 700).collect::<Arc<[u32]>>();
+        let sequences: Vec<_> = (0..20).map(|seed| with_adapter_id(seed % 3, &tokens(seed))).collect();
+        assert!(replica::step(&sequences).tokens.len() > 4096);
+
+        let together = replica::scores(&unmerged, &sequences);
+        // the rows are ordered by adapter: these are the first, middle and last ones
+        for number in [2, 5, 1, 10, 0, 18] {
+            assert_eq!(replica::scores(&unmerged, &sequences[number..=number]), [together[number]], "{number}");
+        }
+    }
 }

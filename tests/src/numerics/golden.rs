@@ -100,6 +100,10 @@ fn check_golden_scores(compute: Compute) {
     let dtype = compute.dtype_name();
     let mut bits = Bits::new();
     for (index, name) in GOLDEN.into_iter().enumerate() {
+        // a quick run has every checkpoint in f32, and two of them in bf16
+        if compute.dtype == Dtype::Bf16 && !is_to_commit() && !checkpoints_by_depth().contains(&name) {
+            continue;
+        }
         // a quick run compares the other checkpoints on 2 or 4 ranks; the emulated GPU kernels are slow
         let chosen =
             if device == Device::Cpu { checkpoints_by_depth() } else { fuzz::by_depth(&["qwen3"][..], &GOLDEN) };

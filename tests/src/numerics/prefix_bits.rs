@@ -305,17 +305,11 @@ mod slow {
 
     #[test]
     fn the_cache_changes_no_bit_in_the_gpu_kernels() {
-        for (name, dtype, ranks) in [("gemma2-v5", Dtype::Bf16, 1), ("qwen3_5", Dtype::F32, 2)] {
+        // every change has the states of delta rules in gpu/prefix_cache.rs
+        let cases = [("gemma2-v5", Dtype::Bf16, 1), ("qwen3_5", Dtype::F32, 2)];
+        for &(name, dtype, ranks) in fuzz::by_depth(&cases[..1], &cases) {
             Trial::golden(name, &vec![compute(Device::HostKernels, dtype); ranks]).run(1);
         }
-    }
-
-    #[test]
-    fn the_cache_changes_no_bit_of_adapters_in_the_gpu_kernels() {
-        let adapted = Adapted::new("qwen3-lora");
-        let computes = [compute(Device::HostKernels, Dtype::Bf16)];
-        let trial = Trial::new("qwen3-lora", adapted.unmerged(&computes), adapted.config.clone(), &computes);
-        Trial { adapters: vec!["first".into(), "second".into()], ..trial }.run(1);
     }
 }
 
@@ -375,5 +369,18 @@ fn ranks_refuse_pages_that_hold_other_tokens() {
         mistake(&mut batch);
         let error = replica.run(batch).unwrap_err();
         assert!(matches!(error, shard::Error::Model(model::Error::Sequence(_))), "mistake {number}: {error}");
+    }
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `adapters_do_not_get_each_others_pages`.
+    #[test]
+    fn the_cache_changes_no_bit_of_adapters_in_the_gpu_kernels() {
+        let adapted = Adapted::new("qwen3-lora");
+        let computes = [compute(Device::HostKernels, Dtype::Bf16)];
+        let trial = Trial::new("qwen3-lora", adapted.unmerged(&computes), adapted.config.clone(), &computes);
+        Trial { adapters: vec!["first".into(), "second".into()], ..trial }.run(1);
     }
 }

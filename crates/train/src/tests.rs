@@ -163,17 +163,20 @@ fn check_gradients(name: &str, config: &Config, settings: TrainerSettings, pairs
 
 #[test]
 fn gradients_agree_with_finite_differences() {
-    for (name, config) in configs() {
+    for (index, (name, config)) in configs().into_iter().enumerate() {
         let low_rank = Method::LowRank { rank: 3, alpha: 6.0, modules: Vec::new() };
-        check_gradients(name, &config, settings(low_rank, config.layers.len()), &pairs(0));
-        check_gradients(name, &config, settings(Method::Full, config.layers.len()), &pairs(0));
+        // a quick run gives the architectures one method each, in turn
+        let methods = [low_rank, Method::Full];
+        for method in fuzz::by_depth(&methods[index % 2..][..1], &methods) {
+            check_gradients(name, &config, settings(method.clone(), config.layers.len()), &pairs(0));
+        }
     }
 }
 
 #[test]
 fn gradients_of_long_conversations_agree_too() {
     // longer than the blocks of attention and the segments of a delta rule
-    for name in ["Gemma2", "Qwen3_5Text"] {
+    for &name in fuzz::by_depth(&["Qwen3_5Text"][..], &["Gemma2", "Qwen3_5Text"]) {
         let mut config = configs().remove(name).unwrap();
         config.layers.iter_mut().filter_map(|layer| layer.window.as_mut()).for_each(|window| *window = 39);
         check_gradients(name, &config, settings(Method::Full, config.layers.len()), &pairs(130));

@@ -296,7 +296,9 @@ fn a_flood_fills_the_steps() {
 
 #[test]
 fn an_occasional_tenant_waits_at_most_four_steps_in_79_of_80_calls_under_flood() {
-    for (shape, seed) in clusters().into_iter().flat_map(|shape| [(shape, 7), (shape, 8)]) {
+    for (shape, seed) in
+        clusters().into_iter().flat_map(|shape| fuzz::by_depth(7..8, 7..9).map(move |seed| (shape, seed)))
+    {
         let ClusterShape { gateways, replicas, .. } = shape;
         let mut world = flooded_cluster(seed, shape, &[TENANT_A, TENANT_B]);
 
@@ -520,7 +522,7 @@ fn run_replacement(seed: u64, replicas: usize) -> Simulation {
 
 #[test]
 fn weights_are_replaced_replica_by_replica_whatever_fails() {
-    for (seed, replicas) in (0..SEEDS / 10).zip([2, 3, 5].into_iter().cycle()) {
+    for (seed, replicas) in (0..fuzz::by_depth(9, SEEDS / 10)).zip([2, 3, 5].into_iter().cycle()) {
         let Ok(world) = catch_unwind(AssertUnwindSafe(|| run_replacement(seed, replicas))) else {
             panic!("seed {seed} fails: run_replacement({seed}, {replicas}) repeats it");
         };

@@ -108,6 +108,12 @@ impl TrainingRun {
         }
     }
 
+    /// Returns the saved folders. A quick run takes only the final one: a server loads the intermediate ones in
+    /// another test.
+    fn folders_by_depth(&self) -> Vec<&String> {
+        fuzz::by_depth(vec![&self.name], self.scores.keys().collect())
+    }
+
     /// Scores the conversations as messages and as the trainer's token ids. Returns the differences from the trainer.
     ///
     /// Assay runs in `root`, as the trainer did, because adapters name their base by a relative path.
@@ -161,7 +167,7 @@ fn every_saved_folder_has_the_scores_of_its_trainer() {
 
     let mut differences = Vec::new();
     for run in &manifest.runs {
-        for folder in run.scores.keys() {
+        for folder in run.folders_by_depth() {
             differences.extend(run.differences(root.path(), folder, &["--model", folder]));
         }
     }
@@ -175,7 +181,7 @@ fn every_adapter_has_the_scores_of_its_trainer_with_the_adapter_flag() {
 
     let mut differences = Vec::new();
     for run in manifest.runs.iter().filter(|run| run.is_lora) {
-        for folder in run.scores.keys() {
+        for folder in run.folders_by_depth() {
             differences.extend(run.differences(root.path(), folder, &["--model", &run.base, "--adapter", folder]));
         }
     }

@@ -149,7 +149,8 @@ mod slow {
 
     #[test]
     fn memory_does_not_grow_with_the_input() {
-        const LINES: usize = 500;
+        const LINES: usize = 125;
+        const INVALID_LINES: usize = 200_000;
         const MAX_GROWTH_KIB: u64 = 30 << 10;
         let peak = |input: &str, lines: usize| {
             let (peak, output) = peak_memory(input);
@@ -158,16 +159,20 @@ mod slow {
         };
 
         // large lines that are fast to compute: six tokens, and a long additional field
-        let note = "x".repeat(8 << 10);
+        let note = "x".repeat(32 << 10);
         let line = |i: usize| json!({ "id": i, "input_ids": [1, 2, i % 700, i / 700, 3, 4], "note": note });
         let small = peak(&jsonl((0..LINES).map(line)), LINES);
         let large = peak(&jsonl((0..20 * LINES).map(line)), 20 * LINES);
         assert!(small > 1 << 10, "a peak of {small} KiB cannot be");
         assert!(large < small + MAX_GROWTH_KIB, "{small} KiB for {LINES} lines, {large} KiB for 20 times as many");
 
+        if fuzz::Depth::from_env() == fuzz::Depth::Quick {
+            return;
+        }
+
         // lines that need no step wait for an earlier one that does
-        let invalid = format!("{}{}", jsonl([line(0)]), "nope\n".repeat(400 * LINES));
-        let invalid = peak(&invalid, 400 * LINES + 1);
+        let invalid = format!("{}{}", jsonl([line(0)]), "nope\n".repeat(INVALID_LINES));
+        let invalid = peak(&invalid, INVALID_LINES + 1);
         assert!(
             invalid < small + MAX_GROWTH_KIB,
             "{small} KiB for {LINES} lines, {invalid} KiB for many that cannot be read"

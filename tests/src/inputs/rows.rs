@@ -75,7 +75,7 @@ fn conversations() -> Vec<Value> {
 
 /// Returns rows that are fast to score, and enough of them to interrupt a run.
 fn many_rows() -> Vec<Value> {
-    (0..fuzz::by_depth(6000, 10_000))
+    (0..fuzz::by_depth(2500, 10_000))
         .map(|id| json!({"id": id, "input_ids": [1, 2, id % 700, id / 700, 3, 4]}))
         .collect()
 }
@@ -348,7 +348,9 @@ fn blank_lines_are_invalid_rows_in_score_and_skipped_by_other_commands() {
 /// Kills a run after it has written something.
 fn kill_after_progress(flags: &[&str], answers: &str) {
     let model = golden(MODEL);
-    let mut run = command(&arguments(model.to_str().unwrap(), flags)).spawn().unwrap();
+    // results are written after each step
+    let flags = [flags, &["--max-batch-tokens", "512"]].concat();
+    let mut run = command(&arguments(model.to_str().unwrap(), &flags)).spawn().unwrap();
     let length = || fs::metadata(answers).map_or(0, |file| file.len());
     let before = length();
     wait_until("20,000 bytes are written", Duration::from_secs(100), || {
@@ -399,29 +401,6 @@ mod slow {
         }
 
         assert_eq!(fs::read(folder.path("a.jsonl")).unwrap(), fs::read(&uninterrupted).unwrap());
-    }
-
-    #[test]
-    fn a_killed_features_run_resumes_where_it_stopped() {
-        let folder = RowFiles::new();
-        let mut rows = many_rows();
-        rows.truncate(fuzz::by_depth(4000, rows.len()));
-        let input = folder.write("rows.jsonl", &rows);
-        let output = folder.path("b.parquet");
-        let uninterrupted = folder.path("a.jsonl");
-        let kind = ["--input", &input, "--output-kind", "features", "--output"];
-        assert_eq!(successful_lines(&score(&[&kind[..], &[&uninterrupted]].concat())), [Value::Null; 0]);
-
-        let flags = [&kind[..], &[&output]].concat();
-        kill_after_progress(&flags, &format!("{output}.answers"));
-        let call = score(&flags);
-        assert!(call.status == Some(0) && call.stderr.contains("rows: resuming"), "{}", call.stderr);
-
-        let numbers = |path: &str| {
-            let numbers = |row: Value| serde_json::from_value::<Vec<Vec<f32>>>(row["features"].clone()).unwrap();
-            read(path).into_iter().map(numbers).collect::<Vec<_>>()
-        };
-        assert!(numbers(&output) == numbers(&uninterrupted));
     }
 }
 
@@ -503,4 +482,31 @@ fn parquet_files_are_compatible_with_pyarrow() {
     assert_eq!(rows, read(&output));
     assert!(rows.iter().zip(&expected).all(|(row, expected)| row["scores"] == expected["scores"]));
     assert_eq!(rows[7]["chosen"][1], json!({"content": "14", "role": "assistant"}));
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `a_killed_run_resumes_where_it_stopped`.
+    #[test]
+    fn a_killed_features_run_resumes_where_it_stopped() {
+        let folder = RowFiles::new();
+        let rows = many_rows();
+        let input = folder.write("rows.jsonl", &rows);
+        let output = folder.path("b.parquet");
+        let uninterrupted = folder.path("a.jsonl");
+        let kind = ["--input", &input, "--output-kind", "features", "--output"];
+        assert_eq!(successful_lines(&score(&[&kind[..], &[&uninterrupted]].concat())), [Value::Null; 0]);
+
+        let flags = [&kind[..], &[&output]].concat();
+        kill_after_progress(&flags, &format!("{output}.answers"));
+        let call = score(&flags);
+        assert!(call.status == Some(0) && call.stderr.contains("rows: resuming"), "{}", call.stderr);
+
+        let numbers = |path: &str| {
+            let numbers = |row: Value| serde_json::from_value::<Vec<Vec<f32>>>(row["features"].clone()).unwrap();
+            read(path).into_iter().map(numbers).collect::<Vec<_>>()
+        };
+        assert!(numbers(&output) == numbers(&uninterrupted));
+    }
 }

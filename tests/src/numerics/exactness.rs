@@ -46,28 +46,34 @@ fn rms_error(scores: &[f64], exact: &[f64]) -> f64 {
     (squares.sum::<f64>() / exact.len() as f64).sqrt()
 }
 
-#[test]
-fn rounding_errors_are_no_larger_than_hugging_face_f32() {
-    let folder = tempfile::tempdir().unwrap();
-    let model = random_model::write(folder.path()).unwrap();
-    let mut random = TokenRng::new(2);
-    let sequences: Vec<_> = (0..96).map(|_| random.conversation(&[], 16..96)).collect();
+mod full_depth {
+    use super::*;
 
-    if is_to_commit() {
-        let scores_in = |dtype| hugging_face_scores(&model.folder, &sequences, dtype);
-        let reference = Reference { float64: scores_in("float64"), float32: scores_in("float32") };
-        std::fs::write(reference_file(), serde_json::to_string_pretty(&reference).unwrap() + "\n").unwrap();
+    /// Its twin for every change is `every_golden_score_matches_hugging_face_on_the_cpu`, whose bits fix the order of
+    /// the sums.
+    #[test]
+    fn rounding_errors_are_no_larger_than_hugging_face_f32() {
+        let folder = tempfile::tempdir().unwrap();
+        let model = random_model::write(folder.path()).unwrap();
+        let mut random = TokenRng::new(2);
+        let sequences: Vec<_> = (0..96).map(|_| random.conversation(&[], 16..96)).collect();
+
+        if is_to_commit() {
+            let scores_in = |dtype| hugging_face_scores(&model.folder, &sequences, dtype);
+            let reference = Reference { float64: scores_in("float64"), float32: scores_in("float32") };
+            std::fs::write(reference_file(), serde_json::to_string_pretty(&reference).unwrap() + "\n").unwrap();
+        }
+
+        let Reference { float64, float32 } = serde_json::from_slice(&std::fs::read(reference_file()).unwrap()).unwrap();
+        let replica = replica::load_from(model.config, model.weights, 2, vec![Compute::default()]);
+        let scores: Vec<f64> = replica::scores(&replica, &sequences).into_iter().map(f64::from).collect();
+
+        let error = rms_error(&scores, &float64);
+        let reference_error = rms_error(&float32, &float64);
+        println!(
+            "RMS error against float64: {error:.2e}, Hugging Face's f32 {reference_error:.2e}: {:.2}",
+            error / reference_error
+        );
+        assert!(error <= reference_error, "{error:e} is more than {reference_error:e}");
     }
-
-    let Reference { float64, float32 } = serde_json::from_slice(&std::fs::read(reference_file()).unwrap()).unwrap();
-    let replica = replica::load_from(model.config, model.weights, 2, vec![Compute::default()]);
-    let scores: Vec<f64> = replica::scores(&replica, &sequences).into_iter().map(f64::from).collect();
-
-    let error = rms_error(&scores, &float64);
-    let reference_error = rms_error(&float32, &float64);
-    println!(
-        "RMS error against float64: {error:.2e}, Hugging Face's f32 {reference_error:.2e}: {:.2}",
-        error / reference_error
-    );
-    assert!(error <= reference_error, "{error:e} is more than {reference_error:e}");
 }

@@ -155,19 +155,6 @@ fn check_added_error(outputs: impl Fn(&str) -> Vec<f32>) {
 }
 
 #[test]
-fn attention_in_int16_adds_little_error_to_the_features_of_a_published_model() {
-    let name = "HuggingFaceTB/SmolLM2-135M-Instruct";
-    let Some(cache) = cache_with_public_model(name) else { return };
-    let cache = format!("--cache-dir={}", cache.display());
-
-    check_added_error(|dtype| {
-        let flags = [&FEATURE_FLAGS[..], &["--offline", &cache, "--dtype", dtype]].concat();
-        let mut lines = score(Path::new(name), &flags, include_str!("../../../docs/model-card.jsonl")).lines;
-        serde_json::from_value::<Vec<Vec<f32>>>(lines[0]["features"].take()).unwrap().concat()
-    });
-}
-
-#[test]
 fn attention_in_int16_adds_little_error_to_a_model_with_large_biases() {
     let model = ModelFolder::with_large_biases();
     let input = messages(&golden_rows("qwen2"));
@@ -225,5 +212,23 @@ fn committed_bits_belong_to_existing_golden_checkpoints() {
             let count = if line.starts_with("cpu ") { golden_rows(&name).len() } else { HOST_KERNEL_ROWS };
             assert_eq!(bits.split(' ').count(), count, "{name}, {line:?}");
         }
+    }
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `attention_in_int16_adds_little_error_to_a_model_with_large_biases`.
+    #[test]
+    fn attention_in_int16_adds_little_error_to_the_features_of_a_published_model() {
+        let name = "HuggingFaceTB/SmolLM2-135M-Instruct";
+        let Some(cache) = cache_with_public_model(name) else { return };
+        let cache = format!("--cache-dir={}", cache.display());
+
+        check_added_error(|dtype| {
+            let flags = [&FEATURE_FLAGS[..], &["--offline", &cache, "--dtype", dtype]].concat();
+            let mut lines = score(Path::new(name), &flags, include_str!("../../../docs/model-card.jsonl")).lines;
+            serde_json::from_value::<Vec<Vec<f32>>>(lines[0]["features"].take()).unwrap().concat()
+        });
     }
 }

@@ -83,48 +83,6 @@ fn words(table: &str) -> Vec<Vec<&str>> {
 }
 
 #[test]
-fn pair_judgements_match_hugging_face() {
-    let rows = repo_root().join("tests/golden/pairs.jsonl.gz");
-    let folder = tempfile::tempdir().unwrap();
-    let output = folder.path().to_str().unwrap();
-    let up = UpServer::start(&golden("gemma2-v4"), &[]);
-
-    let call = eval(&["rewardbench", rows.to_str().unwrap(), "--endpoint", &up.endpoint, "--output", output]);
-    let warning = " WARN 3 conversations were truncated to 2048 tokens: see --max-length and --truncate\n";
-    let (first, others) = call.stderr.split_once('\n').unwrap();
-    assert!(first.contains("(truncated_question)"), "{first}");
-    assert_eq!((call.status, others), (Some(0), warning));
-
-    let read = |path: &Path| -> Vec<Row> { Rows::open(path).unwrap().map(|row| row.unwrap().unwrap()).collect() };
-    let pairs =
-        |rows: &[Row], column: &str| -> Vec<[f64; 2]> { rows.iter().map(|row| row.require(column).unwrap()).collect() };
-    let expected = pairs(&read(&rows), "hugging_face");
-    let scores = pairs(&read(&folder.path().join("scores.jsonl"))[1..], "scores");
-    assert_eq!((scores.len(), expected.len()), (2985, 2985));
-
-    let scale = expected.iter().flatten().fold(0.0, |max, score| f64::max(max, score.abs()));
-    let mut near_ties = Vec::new();
-    let mut correct = 0;
-    for (number, (ours, reference)) in scores.iter().zip(&expected).enumerate() {
-        let is_far = ours.iter().zip(reference).any(|(ours, reference)| (ours - reference).abs() > 1e-5 * scale);
-        assert!(!is_far, "pair {number}: {ours:?}, and {reference:?} by Hugging Face");
-        if (reference[0] - reference[1]).abs() > 1e-4 * scale {
-            assert_eq!(ours[0] > ours[1], reference[0] > reference[1], "pair {number}: {ours:?} {reference:?}");
-        } else {
-            near_ties.push(number);
-        }
-        correct += usize::from(ours[0] > ours[1]);
-    }
-
-    let _ = writeln!(stderr(), "pairs whose scores are too close to hold anybody to their order: {near_ties:?}");
-    assert!(near_ties.len() < 10 && (1000..2000).contains(&correct), "{} {correct}", near_ties.len());
-
-    // some conversations are longer than the limit of RewardBench's script
-    let page = fs::read_to_string(folder.path().join("report.html")).unwrap();
-    assert!(page.contains("2048 tokens; ") && !page.contains("2048 tokens; 0 were truncated"), "{output}");
-}
-
-#[test]
 fn an_evaluation_has_the_scores_of_assay_score_pair_by_pair() {
     let set = EvalSet::new(100);
     let call = set.evaluate("out");
@@ -320,4 +278,52 @@ fn invalid_arguments_exit_with_status_2_and_a_reason() {
         assert!(call.status == Some(2) && call.stderr.contains(problem), "{arguments:?}: {}", call.stderr);
     }
     assert!(!Path::new(&set.path("out")).exists());
+}
+
+mod full_depth {
+    use super::*;
+
+    /// Its twin for every change is `an_evaluation_has_the_scores_of_assay_score_pair_by_pair`.
+    #[test]
+    fn pair_judgements_match_hugging_face() {
+        let rows = repo_root().join("tests/golden/pairs.jsonl.gz");
+        let folder = tempfile::tempdir().unwrap();
+        let output = folder.path().to_str().unwrap();
+        let up = UpServer::start(&golden("gemma2-v4"), &[]);
+
+        let call = eval(&["rewardbench", rows.to_str().unwrap(), "--endpoint", &up.endpoint, "--output", output]);
+        let warning = " WARN 3 conversations were truncated to 2048 tokens: see --max-length and --truncate\n";
+        let (first, others) = call.stderr.split_once('\n').unwrap();
+        assert!(first.contains("(truncated_question)"), "{first}");
+        assert_eq!((call.status, others), (Some(0), warning));
+
+        let read = |path: &Path| -> Vec<Row> { Rows::open(path).unwrap().map(|row| row.unwrap().unwrap()).collect() };
+        let pairs = |rows: &[Row], column: &str| -> Vec<[f64; 2]> {
+            rows.iter().map(|row| row.require(column).unwrap()).collect()
+        };
+        let expected = pairs(&read(&rows), "hugging_face");
+        let scores = pairs(&read(&folder.path().join("scores.jsonl"))[1..], "scores");
+        assert_eq!((scores.len(), expected.len()), (2985, 2985));
+
+        let scale = expected.iter().flatten().fold(0.0, |max, score| f64::max(max, score.abs()));
+        let mut near_ties = Vec::new();
+        let mut correct = 0;
+        for (number, (ours, reference)) in scores.iter().zip(&expected).enumerate() {
+            let is_far = ours.iter().zip(reference).any(|(ours, reference)| (ours - reference).abs() > 1e-5 * scale);
+            assert!(!is_far, "pair {number}: {ours:?}, and {reference:?} by Hugging Face");
+            if (reference[0] - reference[1]).abs() > 1e-4 * scale {
+                assert_eq!(ours[0] > ours[1], reference[0] > reference[1], "pair {number}: {ours:?} {reference:?}");
+            } else {
+                near_ties.push(number);
+            }
+            correct += usize::from(ours[0] > ours[1]);
+        }
+
+        let _ = writeln!(stderr(), "pairs whose scores are too close to hold anybody to their order: {near_ties:?}");
+        assert!(near_ties.len() < 10 && (1000..2000).contains(&correct), "{} {correct}", near_ties.len());
+
+        // some conversations are longer than the limit of RewardBench's script
+        let page = fs::read_to_string(folder.path().join("report.html")).unwrap();
+        assert!(page.contains("2048 tokens; ") && !page.contains("2048 tokens; 0 were truncated"), "{output}");
+    }
 }

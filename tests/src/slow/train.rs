@@ -94,8 +94,8 @@ fn trained_models_score_as_in_training() {
         (&golden("qwen3_5"), &["--rank", "4", "--learning-rate", "1e-3"]),
     ];
 
-    // a quick run has an adapter, a merged one, and full training
-    for &(model, flags) in fuzz::by_depth(&runs[..3], &runs) {
+    // a quick run has an adapter and a merged one; `three_training_steps_match_pytorch` has full training
+    for &(model, flags) in fuzz::by_depth(&runs[..2], &runs) {
         let folder = pairs(24);
         let call = train(model, &folder, &[flags, &["--batch-size", "8", "--held-out", "0.3"]].concat());
         assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""), "{flags:?}: {}", call.stdout);
@@ -133,7 +133,8 @@ fn trained_models_score_as_in_training() {
 #[test]
 fn an_interrupted_run_ends_with_the_same_bits() {
     let model = golden("qwen3");
-    let flags = ["--layers", "2", "--batch-size", "4", "--epochs", fuzz::by_depth("2", "6"), "--evaluate-every", "3"];
+    let [layers, epochs] = fuzz::by_depth(["1", "2"], ["2", "6"]);
+    let flags = ["--layers", layers, "--batch-size", "4", "--epochs", epochs, "--evaluate-every", "3"];
     let uninterrupted = pairs(40);
     let interrupted = pairs(40);
     assert_eq!(train(&model, &uninterrupted, &flags).status, Some(0));

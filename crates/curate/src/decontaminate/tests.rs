@@ -73,12 +73,12 @@ fn skip(reason: &str) {
     eprintln!("SKIPPED: {reason}");
 }
 
-/// Compares 10,000 random training prompts for each of three rules with a few lines of Python, which implement the
+/// Compares 10,000 random training prompts for each rule with a few lines of Python, which implement the
 /// published rule.
 #[test]
 fn matches_agree_with_the_python_reference() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests-data/ngrams.py");
-    for ngram in [7, 13, 3] {
+    for &ngram in fuzz::by_depth(&[7][..], &[7, 13, 3]) {
         let output = match Command::new("python3").args([script, "1", "10000", &ngram.to_string()]).output() {
             Ok(output) => output,
             Err(error) => return skip(&format!("there is no python3: {error}")),

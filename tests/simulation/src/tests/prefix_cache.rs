@@ -74,7 +74,8 @@ fn episodes_reach_80_percent_of_the_reuse_of_one_large_replica() {
     let overloaded = EpisodeLoad { utilization: 1.1, ..EPISODES };
 
     // Under overload, a replica without work for its own prefixes takes that of others.
-    for (load, min_share) in [(with_faults, 0.8), (nearly_full, 0.8), (overloaded, 0.7)] {
+    let loads = [(with_faults, 0.8), (nearly_full, 0.8), (overloaded, 0.7)];
+    for &(load, min_share) in fuzz::by_depth(&loads[..1], &loads) {
         let report = load.run(1, EpisodeCluster::Routed);
         println!("{load:?}: {:.3} of the best, {report:?}", report.reuse / best.reuse);
         assert!(report.reuse > min_share * best.reuse && report.lost == 0, "{load:?}");

@@ -24,6 +24,7 @@ with_nextest() {
     local junit=target/nextest/default/junit.xml status=0
     case $suite in
         quick) tests="not ($tests)" ;;
+        cluster) tests="$tests | package(ops)" ;;
         all) tests='all()' ;;
     esac
     [ -z "${SHOW_OUTPUT:-}" ] || mode=--no-capture

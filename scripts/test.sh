@@ -4,7 +4,8 @@
 #     scripts/test.sh SUITE [FILTER...]      only tests whose names contain a FILTER, if there is one
 #
 #     quick      the tests that are not in `cluster`
-#     cluster    the slow modules and the simulation; without a filter also the manual and the Python client
+#     cluster    the slow modules, the simulation and the unit tests of `ops`; without a filter also the manual
+#                and the Python client
 #     all        both
 #
 # CRATE builds and runs only the tests of that crate. SHOW_OUTPUT=1 runs one test at a time, and shows what it prints.
@@ -43,6 +44,10 @@ case ${CRATE:-} in
     assay) targets=(--bins) ;;
     *) targets=(--lib) ;;
 esac
+# The tests of `ops` compile all kernels again. Only nextest can add these crates to the suite `cluster`.
+if [[ $suite == quick && -z ${CRATE:-} ]] && cargo nextest --version &>/dev/null; then
+    targets+=(--exclude ops --exclude simulation)
+fi
 
 scripts/deps.sh build test
 scripts/deps.sh compare || echo "not all results are compared with Python's" >&2

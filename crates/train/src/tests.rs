@@ -174,16 +174,6 @@ fn gradients_agree_with_finite_differences() {
 }
 
 #[test]
-fn gradients_of_long_conversations_agree_too() {
-    // longer than the blocks of attention and the segments of a delta rule
-    for &name in fuzz::by_depth(&["Qwen3_5Text"][..], &["Gemma2", "Qwen3_5Text"]) {
-        let mut config = configs().remove(name).unwrap();
-        config.layers.iter_mut().filter_map(|layer| layer.window.as_mut()).for_each(|window| *window = 39);
-        check_gradients(name, &config, settings(Method::Full, config.layers.len()), &pairs(130));
-    }
-}
-
-#[test]
 fn gradients_include_the_attention_factor_of_yarn() {
     let mut config = configs().remove("Qwen3_5Text").unwrap();
     config.ropes[0].scaling = RopeScaling::Yarn(YarnScaling {
@@ -215,4 +205,18 @@ fn operations_without_a_gradient_would_be_noticed() {
     assert!(!is_right(&|x| candle_nn::ops::rms_norm(x, &weight, 1e-5)));
     assert!(!is_right(&candle_nn::ops::softmax_last_dim));
     assert!(!is_right(&|x| candle_nn::rotary_emb::rope(&x.unsqueeze(0)?, &half, &half)?.squeeze(0)));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn gradients_of_long_conversations_agree_too() {
+        // longer than the blocks of attention and the segments of a delta rule
+        for &name in fuzz::by_depth(&["Qwen3_5Text"][..], &["Gemma2", "Qwen3_5Text"]) {
+            let mut config = configs().remove(name).unwrap();
+            config.layers.iter_mut().filter_map(|layer| layer.window.as_mut()).for_each(|window| *window = 39);
+            check_gradients(name, &config, settings(Method::Full, config.layers.len()), &pairs(130));
+        }
+    }
 }

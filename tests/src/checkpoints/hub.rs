@@ -284,28 +284,6 @@ fn a_cached_model_starts_when_the_hub_is_unavailable() {
     }
 }
 
-#[test]
-fn a_published_model_has_the_features_that_transformers_computes() {
-    let text = std::fs::read(golden("published.json")).unwrap();
-    let expected: Value = serde_json::from_slice(&text).unwrap();
-    let model = expected["model"].as_str().unwrap();
-    let Some(cache) = cache_with_public_model(model) else { return };
-    let rows = expected["conversations"].as_array().unwrap();
-    let input: String = rows.iter().map(|row| format!("{}\n", json!({"messages": row["messages"]}))).collect();
-
-    let flags = [&["--offline", "--cache-dir", cache.to_str().unwrap()], &FEATURE_FLAGS[..]].concat();
-    let scored = score(Path::new(model), &flags, input);
-
-    let head: Vec<f32> = (1..=576_u16).map(|index| f32::from(index).sin()).collect();
-    assert_eq!(scored.lines.len(), rows.len(), "{}", scored.call.stderr);
-    for (line, row) in scored.lines.iter().zip(rows) {
-        assert_eq!(line["tokens"][0], row["tokens"]);
-        let found = dot_product(&line["features"][0], &head);
-        let expected = row["product"].as_f64().unwrap();
-        assert!((found - expected).abs() < 5e-4, "{found} instead of {expected}");
-    }
-}
-
 // === beside Python ===
 
 /// Runs tests/hub/python.py with these variables and returns its output; `None` if huggingface_hub cannot be installed.
@@ -316,73 +294,6 @@ fn python(environment: &[(&str, &str)], arguments: &[&str]) -> Option<Value> {
     let output = command.arg(repo_root().join("tests/hub/python.py")).args(arguments).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Some(serde_json::from_slice(&output.stdout).unwrap())
-}
-
-#[test]
-fn python_and_assay_use_the_same_cache() {
-    let hub = HubAndCache::new();
-    let commit = hub.publish("gemma2-v5", "main");
-    let cache = hub.cache.path().to_str().unwrap();
-    let environment = [("HF_ENDPOINT", hub.server.url.as_str()), ("HF_HUB_CACHE", cache)];
-    let files = ["config.json", "tokenizer.json", "tokenizer_config.json", "chat_template.jinja", "model.safetensors"];
-    let Some(fetched) = python(&environment, &[&["fetch", REPO, &commit], &files[..]].concat()) else { return };
-
-    let requests_before = hub.request_count();
-    for _ in 0..2 {
-        assert_eq!(hub.score(&["--revision", &commit]).all_scores(), local_scores("gemma2-v5"));
-        assert_eq!(hub.request_count(), requests_before + 1, "only the list of the commit's files is fetched, once");
-    }
-
-    // The other way round, with a hub that refuses every request.
-    let commit = hub.publish("qwen3", "main");
-    assert_eq!(hub.score(&[]).all_scores(), local_scores("qwen3"));
-    hub.server.require_token("another");
-    let found = python(&environment, &[&["fetch", REPO, "main"], &files[..3]].concat()).unwrap();
-    let snapshot = hub.cache.path().join("models--owner--name/snapshots").join(&commit);
-    assert_eq!(found[0], snapshot.join("config.json").to_str().unwrap());
-    assert_ne!(found[0], fetched[0]);
-}
-
-#[test]
-fn environment_variables_are_interpreted_as_in_huggingface_hub() {
-    let folder = tempfile::tempdir().unwrap();
-    let home = folder.path().to_str().unwrap();
-    for (name, token) in [(".cache/huggingface", "hf_home"), ("h", " hf_h\r\n"), ("x/huggingface", "hf_x")] {
-        std::fs::create_dir_all(folder.path().join(name)).unwrap();
-        std::fs::write(folder.path().join(name).join("token"), token).unwrap();
-    }
-
-    let server = HubServer::start();
-    for variables in [
-        &[][..],
-        &[("HF_HOME", "~/h"), ("HF_TOKEN", "")],
-        &[("HF_HOME", "$HOME/h"), ("HF_HUB_CACHE", "${HOME}/c"), ("HUGGINGFACE_HUB_CACHE", "/old")],
-        &[("XDG_CACHE_HOME", "~/x"), ("HUGGINGFACE_HUB_CACHE", "~/old/$NONE")],
-        &[("HF_TOKEN", " hf_a\n"), ("HUGGING_FACE_HUB_TOKEN", "hf_b"), ("HF_HUB_OFFLINE", "")],
-        &[("HUGGING_FACE_HUB_TOKEN", "hf_b"), ("HF_HUB_OFFLINE", "0"), ("TRANSFORMERS_OFFLINE", "1")],
-        &[("HF_TOKEN_PATH", "~/h/token"), ("HF_HUB_ETAG_TIMEOUT", "7")],
-        &[("HF_TOKEN", "hf_a"), ("HF_HUB_DISABLE_IMPLICIT_TOKEN", "yes")],
-        &[("TRANSFORMERS_OFFLINE", "on")],
-    ] {
-        let environment = [&[("HOME", home), ("HF_ENDPOINT", &server.url)], variables].concat();
-        let Some(expected) = python(&environment, &["options"]) else { return };
-
-        let inspect = |flags: &[&str]| {
-            let mut command = crate::support::assay::command(&[&["inspect", "--model", REPO], flags].concat());
-            String::from_utf8(command.envs(environment.iter().copied()).output().unwrap().stderr).unwrap()
-        };
-
-        let before = server.requests().len();
-        inspect(&[]);
-        let requests = server.requests().split_off(before);
-        assert_eq!(requests.is_empty(), expected["offline"], "{variables:?}");
-        let token = expected["token"].as_str().map(|token| format!("Bearer {token}"));
-        assert!(requests.iter().all(|request| request.authorization == token), "{variables:?}: {requests:?}");
-
-        let output = inspect(&["--offline"]);
-        let cache = format!("in the cache {} ", expected["cache"].as_str().unwrap());
-        assert!(output.contains(&cache), "{variables:?}: no {cache:?} in {output}");
-    }
 }
 
 /// A TLS proxy in Python. It prints its port and forwards connections to another one.
@@ -450,4 +361,102 @@ fn the_hub_certificate_is_verified_against_ssl_cert_file() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     proxy.kill().unwrap();
     proxy.wait().unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn environment_variables_are_interpreted_as_in_huggingface_hub() {
+        let folder = tempfile::tempdir().unwrap();
+        let home = folder.path().to_str().unwrap();
+        for (name, token) in [(".cache/huggingface", "hf_home"), ("h", " hf_h\r\n"), ("x/huggingface", "hf_x")] {
+            std::fs::create_dir_all(folder.path().join(name)).unwrap();
+            std::fs::write(folder.path().join(name).join("token"), token).unwrap();
+        }
+
+        let server = HubServer::start();
+        for variables in [
+            &[][..],
+            &[("HF_HOME", "~/h"), ("HF_TOKEN", "")],
+            &[("HF_HOME", "$HOME/h"), ("HF_HUB_CACHE", "${HOME}/c"), ("HUGGINGFACE_HUB_CACHE", "/old")],
+            &[("XDG_CACHE_HOME", "~/x"), ("HUGGINGFACE_HUB_CACHE", "~/old/$NONE")],
+            &[("HF_TOKEN", " hf_a\n"), ("HUGGING_FACE_HUB_TOKEN", "hf_b"), ("HF_HUB_OFFLINE", "")],
+            &[("HUGGING_FACE_HUB_TOKEN", "hf_b"), ("HF_HUB_OFFLINE", "0"), ("TRANSFORMERS_OFFLINE", "1")],
+            &[("HF_TOKEN_PATH", "~/h/token"), ("HF_HUB_ETAG_TIMEOUT", "7")],
+            &[("HF_TOKEN", "hf_a"), ("HF_HUB_DISABLE_IMPLICIT_TOKEN", "yes")],
+            &[("TRANSFORMERS_OFFLINE", "on")],
+        ] {
+            let environment = [&[("HOME", home), ("HF_ENDPOINT", &server.url)], variables].concat();
+            let Some(expected) = python(&environment, &["options"]) else { return };
+
+            let inspect = |flags: &[&str]| {
+                let mut command = crate::support::assay::command(&[&["inspect", "--model", REPO], flags].concat());
+                String::from_utf8(command.envs(environment.iter().copied()).output().unwrap().stderr).unwrap()
+            };
+
+            let before = server.requests().len();
+            inspect(&[]);
+            let requests = server.requests().split_off(before);
+            assert_eq!(requests.is_empty(), expected["offline"], "{variables:?}");
+            let token = expected["token"].as_str().map(|token| format!("Bearer {token}"));
+            assert!(requests.iter().all(|request| request.authorization == token), "{variables:?}: {requests:?}");
+
+            let output = inspect(&["--offline"]);
+            let cache = format!("in the cache {} ", expected["cache"].as_str().unwrap());
+            assert!(output.contains(&cache), "{variables:?}: no {cache:?} in {output}");
+        }
+    }
+
+    #[test]
+    fn python_and_assay_use_the_same_cache() {
+        let hub = HubAndCache::new();
+        let commit = hub.publish("gemma2-v5", "main");
+        let cache = hub.cache.path().to_str().unwrap();
+        let environment = [("HF_ENDPOINT", hub.server.url.as_str()), ("HF_HUB_CACHE", cache)];
+        let files =
+            ["config.json", "tokenizer.json", "tokenizer_config.json", "chat_template.jinja", "model.safetensors"];
+        let Some(fetched) = python(&environment, &[&["fetch", REPO, &commit], &files[..]].concat()) else { return };
+
+        let requests_before = hub.request_count();
+        for _ in 0..2 {
+            assert_eq!(hub.score(&["--revision", &commit]).all_scores(), local_scores("gemma2-v5"));
+            assert_eq!(
+                hub.request_count(),
+                requests_before + 1,
+                "only the list of the commit's files is fetched, once"
+            );
+        }
+
+        // The other way round, with a hub that refuses every request.
+        let commit = hub.publish("qwen3", "main");
+        assert_eq!(hub.score(&[]).all_scores(), local_scores("qwen3"));
+        hub.server.require_token("another");
+        let found = python(&environment, &[&["fetch", REPO, "main"], &files[..3]].concat()).unwrap();
+        let snapshot = hub.cache.path().join("models--owner--name/snapshots").join(&commit);
+        assert_eq!(found[0], snapshot.join("config.json").to_str().unwrap());
+        assert_ne!(found[0], fetched[0]);
+    }
+
+    #[test]
+    fn a_published_model_has_the_features_that_transformers_computes() {
+        let text = std::fs::read(golden("published.json")).unwrap();
+        let expected: Value = serde_json::from_slice(&text).unwrap();
+        let model = expected["model"].as_str().unwrap();
+        let Some(cache) = cache_with_public_model(model) else { return };
+        let rows = expected["conversations"].as_array().unwrap();
+        let input: String = rows.iter().map(|row| format!("{}\n", json!({"messages": row["messages"]}))).collect();
+
+        let flags = [&["--offline", "--cache-dir", cache.to_str().unwrap()], &FEATURE_FLAGS[..]].concat();
+        let scored = score(Path::new(model), &flags, input);
+
+        let head: Vec<f32> = (1..=576_u16).map(|index| f32::from(index).sin()).collect();
+        assert_eq!(scored.lines.len(), rows.len(), "{}", scored.call.stderr);
+        for (line, row) in scored.lines.iter().zip(rows) {
+            assert_eq!(line["tokens"][0], row["tokens"]);
+            let found = dot_product(&line["features"][0], &head);
+            let expected = row["product"].as_f64().unwrap();
+            assert!((found - expected).abs() < 5e-4, "{found} instead of {expected}");
+        }
+    }
 }

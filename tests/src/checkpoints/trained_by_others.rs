@@ -220,42 +220,6 @@ fn adapters_of_several_trainers_keep_their_scores_beside_one_base() {
 }
 
 #[test]
-fn a_saved_folder_is_loaded_with_the_scores_of_its_trainer_unless_gateways_would_read_it_differently() {
-    let manifest = Manifest::read();
-    let root = manifest.restore();
-
-    let mut runs_by_base: BTreeMap<&str, Vec<&TrainingRun>> = BTreeMap::new();
-    for run in manifest.runs.iter().filter(|run| run.flags.is_empty() && run.refusal.is_none()) {
-        runs_by_base.entry(&run.base).or_default().push(run);
-    }
-
-    // A server starts with an early folder of the first run that is left, and loads the final folders of all of them.
-    let mut loaded_after = Vec::new();
-    for mut runs in runs_by_base.into_values() {
-        while let Some(first) = runs.first().copied() {
-            let mut up = UpServer::command(Path::new(first.scores.keys().next_back().unwrap()), &[]);
-            up.current_dir(root.path());
-            let server = UpServer::from_command(up);
-
-            runs.retain(|run| {
-                let load = assay(&["models", "load", &run.name, "--promote", "--endpoint", &server.endpoint], b"");
-                if load.status != Some(0) {
-                    let names_difference = load.stderr.contains("other rules than the served model (");
-                    assert!(run.name != first.name && names_difference, "{}: {}", run.name, load.stderr);
-                    return true;
-                }
-
-                let differences = run.differences(root.path(), &run.name, &["--endpoint", &server.endpoint]);
-                assert!(differences.is_empty(), "{} after {}: {differences:?}", run.name, first.name);
-                loaded_after.push((first.name.as_str(), run.name.as_str()));
-                false
-            });
-        }
-    }
-    assert!(loaded_after.contains(&("trl-llama3-full", "trl-llama3-lora")), "{loaded_after:?}");
-}
-
-#[test]
 fn the_docs_list_the_trainers_of_the_fixtures() {
     let docs = fs::read_to_string(repo_root().join("docs/reference/models.md")).unwrap();
     let (_, section) = docs.split_once("\n## Trainers\n").expect("docs/reference/models.md has a section on trainers");
@@ -267,4 +231,44 @@ fn the_docs_list_the_trainers_of_the_fixtures() {
         documented.join("\n") == table,
         "the first table under \"Trainers\" in docs/reference/models.md must be:\n{table}"
     );
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_saved_folder_is_loaded_with_the_scores_of_its_trainer_unless_gateways_would_read_it_differently() {
+        let manifest = Manifest::read();
+        let root = manifest.restore();
+
+        let mut runs_by_base: BTreeMap<&str, Vec<&TrainingRun>> = BTreeMap::new();
+        for run in manifest.runs.iter().filter(|run| run.flags.is_empty() && run.refusal.is_none()) {
+            runs_by_base.entry(&run.base).or_default().push(run);
+        }
+
+        // A server starts with an early folder of the first run that is left, and loads the final folders of all of them.
+        let mut loaded_after = Vec::new();
+        for mut runs in runs_by_base.into_values() {
+            while let Some(first) = runs.first().copied() {
+                let mut up = UpServer::command(Path::new(first.scores.keys().next_back().unwrap()), &[]);
+                up.current_dir(root.path());
+                let server = UpServer::from_command(up);
+
+                runs.retain(|run| {
+                    let load = assay(&["models", "load", &run.name, "--promote", "--endpoint", &server.endpoint], b"");
+                    if load.status != Some(0) {
+                        let names_difference = load.stderr.contains("other rules than the served model (");
+                        assert!(run.name != first.name && names_difference, "{}: {}", run.name, load.stderr);
+                        return true;
+                    }
+
+                    let differences = run.differences(root.path(), &run.name, &["--endpoint", &server.endpoint]);
+                    assert!(differences.is_empty(), "{} after {}: {differences:?}", run.name, first.name);
+                    loaded_after.push((first.name.as_str(), run.name.as_str()));
+                    false
+                });
+            }
+        }
+        assert!(loaded_after.contains(&("trl-llama3-full", "trl-llama3-lora")), "{loaded_after:?}");
+    }
 }

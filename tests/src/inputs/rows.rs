@@ -402,6 +402,44 @@ mod slow {
 
         assert_eq!(fs::read(folder.path("a.jsonl")).unwrap(), fs::read(&uninterrupted).unwrap());
     }
+
+    #[test]
+    fn parquet_files_are_compatible_with_pyarrow() {
+        let Some(packages) = install_packages("pyarrow", &["pyarrow"]) else { return };
+        let folder = RowFiles::new();
+        let run = |arguments: [&str; 2]| {
+            let script = repo_root().join("tests/rows/data_sets.py");
+            let mut python = Command::new("python3");
+            let output = python.env("PYTHONPATH", &packages).arg(script).args(arguments).output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            String::from_utf8(output.stdout).unwrap()
+        };
+
+        run(["write", &folder.path("")]);
+        let group = |id: usize| {
+            let responses = [2 * id, 3 * id + 1].map(|sum| sum.to_string());
+            json!({"id": id, "prompt": format!("What is {id} + {id}?"), "responses": responses})
+        };
+
+        fs::write(folder.path("groups.jsonl"), jsonl((0..200).map(group))).unwrap();
+        let expected = successful_lines(&score(&["--input", &folder.path("groups.jsonl")]));
+        for name in ["snappy", "zstd", "gzip", "large", "texts", "lz4", "brotli"] {
+            assert_eq!(
+                successful_lines(&score(&["--input", &folder.path(&format!("{name}.parquet"))])),
+                expected,
+                "{name}"
+            );
+        }
+
+        // the other way round: Python reads a file of assay
+        let output = folder.path("scores.parquet");
+        let flags = ["--input", &folder.path("snappy.parquet"), "--output", &output, "--with-input"];
+        assert_eq!(successful_lines(&score(&flags)), [Value::Null; 0]);
+        let rows: Vec<Value> = run(["read", &output]).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        assert_eq!(rows, read(&output));
+        assert!(rows.iter().zip(&expected).all(|(row, expected)| row["scores"] == expected["scores"]));
+        assert_eq!(rows[7]["chosen"][1], json!({"content": "14", "role": "assistant"}));
+    }
 }
 
 // === elsewhere ===
@@ -444,44 +482,6 @@ fn data_sets_of_the_hub_are_fetched_once() {
     assert_eq!(successful_lines(&fetch("owner/name@v2/data/test*", &[])), expected[2..]);
     let unknown = fetch("owner/nobody", &[]);
     assert!(unknown.status == Some(2) && unknown.stderr.contains("owner/nobody"), "{}", unknown.stderr);
-}
-
-#[test]
-fn parquet_files_are_compatible_with_pyarrow() {
-    let Some(packages) = install_packages("pyarrow", &["pyarrow"]) else { return };
-    let folder = RowFiles::new();
-    let run = |arguments: [&str; 2]| {
-        let script = repo_root().join("tests/rows/data_sets.py");
-        let mut python = Command::new("python3");
-        let output = python.env("PYTHONPATH", &packages).arg(script).args(arguments).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
-    };
-
-    run(["write", &folder.path("")]);
-    let group = |id: usize| {
-        let responses = [2 * id, 3 * id + 1].map(|sum| sum.to_string());
-        json!({"id": id, "prompt": format!("What is {id} + {id}?"), "responses": responses})
-    };
-
-    fs::write(folder.path("groups.jsonl"), jsonl((0..200).map(group))).unwrap();
-    let expected = successful_lines(&score(&["--input", &folder.path("groups.jsonl")]));
-    for name in ["snappy", "zstd", "gzip", "large", "texts", "lz4", "brotli"] {
-        assert_eq!(
-            successful_lines(&score(&["--input", &folder.path(&format!("{name}.parquet"))])),
-            expected,
-            "{name}"
-        );
-    }
-
-    // the other way round: Python reads a file of assay
-    let output = folder.path("scores.parquet");
-    let flags = ["--input", &folder.path("snappy.parquet"), "--output", &output, "--with-input"];
-    assert_eq!(successful_lines(&score(&flags)), [Value::Null; 0]);
-    let rows: Vec<Value> = run(["read", &output]).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(rows, read(&output));
-    assert!(rows.iter().zip(&expected).all(|(row, expected)| row["scores"] == expected["scores"]));
-    assert_eq!(rows[7]["chosen"][1], json!({"content": "14", "role": "assistant"}));
 }
 
 mod full_depth {

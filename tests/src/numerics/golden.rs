@@ -162,16 +162,6 @@ fn attention_in_int16_adds_little_error_to_a_model_with_large_biases() {
 }
 
 #[test]
-fn every_golden_score_matches_hugging_face_with_host_kernels_in_f32() {
-    check_golden_scores(compute(Device::HostKernels, Dtype::F32));
-}
-
-#[test]
-fn every_golden_score_is_as_exact_as_hugging_face_with_host_kernels_in_bf16() {
-    check_golden_scores(compute(Device::HostKernels, Dtype::Bf16));
-}
-
-#[test]
 fn a_model_with_one_key_head_matches_hugging_face() {
     let of_command = score(&golden(MULTI_QUERY), &[], messages(&golden_rows(MULTI_QUERY))).all_scores();
     assert_eq!(of_command.len(), golden_rows(MULTI_QUERY).len());
@@ -230,5 +220,19 @@ mod full_depth {
             let mut lines = score(Path::new(name), &flags, include_str!("../../../docs/model-card.jsonl")).lines;
             serde_json::from_value::<Vec<Vec<f32>>>(lines[0]["features"].take()).unwrap().concat()
         });
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_golden_score_matches_hugging_face_with_host_kernels_in_f32() {
+        check_golden_scores(compute(Device::HostKernels, Dtype::F32));
+    }
+
+    #[test]
+    fn every_golden_score_is_as_exact_as_hugging_face_with_host_kernels_in_bf16() {
+        check_golden_scores(compute(Device::HostKernels, Dtype::Bf16));
     }
 }

@@ -185,28 +185,6 @@ fn an_answer_has_the_same_bits_alone_and_in_a_step() {
     }
 }
 
-#[test]
-fn a_published_model_has_the_probabilities_and_the_mass_of_transformers() {
-    let name = "HuggingFaceTB/SmolLM2-135M-Instruct";
-    let Some(cache) = crate::support::hub::cache_with_public_model(name) else { return };
-    let hub = HubOptions { cache_dir: Some(cache), offline: true, ..HubOptions::default() };
-    let model = assembly::open(&spec(Path::new(name)), &hub, Purpose::Compute).unwrap();
-
-    let rows = read_rows("published_labels.json");
-    let answers = answer(&load(&model, 1), &questions(&rows));
-    check_answers(name, &answers, rows.iter().map(expected_logits));
-
-    let values = |logits: &LabelLogits| logits.probabilities().into_iter().chain([logits.mass()]);
-    let mut max_error: f64 = 0.0;
-    for (outputs, expected) in answers.iter().zip(rows.iter().map(expected_logits)) {
-        let found = LabelLogits::new(outputs, expected.logits.len());
-        let errors = values(&found).zip(values(&expected)).map(|(found, expected)| (found - expected).abs());
-        max_error = errors.fold(max_error, f64::max);
-    }
-    println!("largest error of a probability or a mass: {max_error:.1e}");
-    assert!(max_error < TOLERANCE, "{max_error}");
-}
-
 // === checks ===
 
 #[test]
@@ -385,4 +363,30 @@ async fn a_leader_sends_the_labels_to_its_workers_and_rejects_a_conversation_wit
     let replica = load(&model, 2);
     let expected = Partials::gather(&replica.partials(replica.submit(step(&questions))).unwrap(), 0);
     assert_eq!((computed.logits, computed.checksums), expected.into_parts());
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_published_model_has_the_probabilities_and_the_mass_of_transformers() {
+        let name = "HuggingFaceTB/SmolLM2-135M-Instruct";
+        let Some(cache) = crate::support::hub::cache_with_public_model(name) else { return };
+        let hub = HubOptions { cache_dir: Some(cache), offline: true, ..HubOptions::default() };
+        let model = assembly::open(&spec(Path::new(name)), &hub, Purpose::Compute).unwrap();
+
+        let rows = read_rows("published_labels.json");
+        let answers = answer(&load(&model, 1), &questions(&rows));
+        check_answers(name, &answers, rows.iter().map(expected_logits));
+
+        let values = |logits: &LabelLogits| logits.probabilities().into_iter().chain([logits.mass()]);
+        let mut max_error: f64 = 0.0;
+        for (outputs, expected) in answers.iter().zip(rows.iter().map(expected_logits)) {
+            let found = LabelLogits::new(outputs, expected.logits.len());
+            let errors = values(&found).zip(values(&expected)).map(|(found, expected)| (found - expected).abs());
+            max_error = errors.fold(max_error, f64::max);
+        }
+        println!("largest error of a probability or a mass: {max_error:.1e}");
+        assert!(max_error < TOLERANCE, "{max_error}");
+    }
 }

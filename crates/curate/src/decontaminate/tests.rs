@@ -73,45 +73,49 @@ fn skip(reason: &str) {
     eprintln!("SKIPPED: {reason}");
 }
 
-/// Compares 10,000 random training prompts for each rule with a few lines of Python, which implement the
-/// published rule.
-#[test]
-fn matches_agree_with_the_python_reference() {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests-data/ngrams.py");
-    for &ngram in fuzz::by_depth(&[7][..], &[7, 13, 3]) {
-        let output = match Command::new("python3").args([script, "1", "10000", &ngram.to_string()]).output() {
-            Ok(output) => output,
-            Err(error) => return skip(&format!("there is no python3: {error}")),
-        };
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+mod slow {
+    use super::*;
 
-        let mut lines = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-        let prompts: Vec<String> = serde_json::from_slice(lines.next().unwrap()).unwrap();
-        let indices = [0.0, 0.5].map(|covered| Prompts::new(ContaminationRule { ngram, covered }, &prompts));
-        let mut searchers = indices.each_ref().map(Prompts::searcher);
-        let mut contaminated = 0;
-
-        for line in lines {
-            let (text, longest, pairs): (String, usize, BTreeMap<usize, (u32, u32)>) =
-                serde_json::from_slice(line).unwrap();
-            let share = |(covered, words): (u32, u32)| f64::from(covered) / f64::from(words);
-            let pairs: BTreeMap<usize, f64> =
-                pairs.into_iter().map(|(prompt, counts)| (prompt, share(counts))).collect();
-
-            let [any, half] = searchers.each_mut().map(|searcher| searcher.search(&text));
-            assert_eq!(any.as_ref().map_or(0, |found| found.matches[0].words), longest, "{text:?}");
-            let by_prompt = |found: &Contamination| -> BTreeMap<usize, f64> {
-                found.matches.iter().map(|found_match| (found_match.prompt, found_match.covered)).collect()
+    /// Compares 10,000 random training prompts for each rule with a few lines of Python, which implement the
+    /// published rule.
+    #[test]
+    fn matches_agree_with_the_python_reference() {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests-data/ngrams.py");
+        for &ngram in fuzz::by_depth(&[7][..], &[7, 13, 3]) {
+            let output = match Command::new("python3").args([script, "1", "10000", &ngram.to_string()]).output() {
+                Ok(output) => output,
+                Err(error) => return skip(&format!("there is no python3: {error}")),
             };
-            let found = any.as_ref().map(by_prompt).unwrap_or_default();
-            let more = any.is_some_and(|found| found.more);
-            assert!(found == pairs || more && found.keys().all(|prompt| pairs.contains_key(prompt)), "{text:?}");
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-            let mostly_covered: BTreeMap<usize, f64> =
-                pairs.into_iter().filter(|(_, covered)| *covered > 0.5).collect();
-            assert_eq!(half.as_ref().map(by_prompt).unwrap_or_default(), mostly_covered, "{text:?}");
-            contaminated += usize::from(longest > 0);
+            let mut lines = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+            let prompts: Vec<String> = serde_json::from_slice(lines.next().unwrap()).unwrap();
+            let indices = [0.0, 0.5].map(|covered| Prompts::new(ContaminationRule { ngram, covered }, &prompts));
+            let mut searchers = indices.each_ref().map(Prompts::searcher);
+            let mut contaminated = 0;
+
+            for line in lines {
+                let (text, longest, pairs): (String, usize, BTreeMap<usize, (u32, u32)>) =
+                    serde_json::from_slice(line).unwrap();
+                let share = |(covered, words): (u32, u32)| f64::from(covered) / f64::from(words);
+                let pairs: BTreeMap<usize, f64> =
+                    pairs.into_iter().map(|(prompt, counts)| (prompt, share(counts))).collect();
+
+                let [any, half] = searchers.each_mut().map(|searcher| searcher.search(&text));
+                assert_eq!(any.as_ref().map_or(0, |found| found.matches[0].words), longest, "{text:?}");
+                let by_prompt = |found: &Contamination| -> BTreeMap<usize, f64> {
+                    found.matches.iter().map(|found_match| (found_match.prompt, found_match.covered)).collect()
+                };
+                let found = any.as_ref().map(by_prompt).unwrap_or_default();
+                let more = any.is_some_and(|found| found.more);
+                assert!(found == pairs || more && found.keys().all(|prompt| pairs.contains_key(prompt)), "{text:?}");
+
+                let mostly_covered: BTreeMap<usize, f64> =
+                    pairs.into_iter().filter(|(_, covered)| *covered > 0.5).collect();
+                assert_eq!(half.as_ref().map(by_prompt).unwrap_or_default(), mostly_covered, "{text:?}");
+                contaminated += usize::from(longest > 0);
+            }
+            assert!((500..10_000).contains(&contaminated), "{contaminated} are contaminated");
         }
-        assert!((500..10_000).contains(&contaminated), "{contaminated} are contaminated");
     }
 }

@@ -26,7 +26,11 @@ struct HubFixture {
 impl HubFixture {
     fn new() -> Self {
         let shard = |seed: usize| -> Vec<u8> {
-            (0..3 * MIB).map(|index| ((index * 31 + index / 253 + seed) % 251) as u8).collect()
+            // a prime period, so that no two ranges of a download are equal
+            let period: Vec<u8> = (0..65_521).map(|index| ((index * 31 + index / 253 + seed) % 251) as u8).collect();
+            let mut bytes = period.repeat((3 * MIB).div_ceil(period.len()));
+            bytes.truncate(3 * MIB);
+            bytes
         };
         let shards = [shard(1), shard(2)];
         let index = format!(r#"{{"weight_map": {{"b": "{SECOND_SHARD}", "a": "{FIRST_SHARD}"}}}}"#);

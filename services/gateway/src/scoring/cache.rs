@@ -7,9 +7,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use blake3::Hasher;
 use dispatch::{ComputedScore, Critique, TenantId, Version};
 use protocol::Readout;
-use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
 
 use super::saturating_u32;
@@ -67,17 +67,17 @@ pub(crate) struct Promise {
 
 /// Memory in bytes for a score with its key, including unused slots of the hash table.
 const ENTRY_BYTES: usize = 2 * size_of::<(CacheKey, ComputedScore)>();
-/// Number of token ids that are hashed at a time.
-const HASH_BLOCK_IDS: usize = 64;
+/// Number of token ids that are hashed at a time. BLAKE3 hashes chunks of 1 KiB in parallel.
+const HASH_BLOCK_IDS: usize = 1024;
 
 // === impl CacheKey ===
 
 impl CacheKey {
     pub(crate) fn new(tenant: &TenantId, model: &str, ids: &[u32]) -> Self {
-        let mut digest = Sha256::new();
+        let mut digest = Hasher::new();
         for part in [tenant.as_str(), model] {
-            digest.update((part.len() as u64).to_le_bytes());
-            digest.update(part);
+            digest.update(&(part.len() as u64).to_le_bytes());
+            digest.update(part.as_bytes());
         }
 
         let mut bytes = [0; size_of::<u32>() * HASH_BLOCK_IDS];
@@ -92,7 +92,7 @@ impl CacheKey {
 
     /// Marks the key of labels that are read after a critique, and not right after its ids.
     pub(crate) fn after_critique(self) -> Self {
-        Self(Sha256::new_with_prefix(self.0).chain_update("critique").finalize().into())
+        Self(Hasher::new().update(&self.0).update(b"critique").finalize().into())
     }
 
     /// Extends the key by what is read of the conversation.
@@ -101,11 +101,11 @@ impl CacheKey {
             return self;
         }
 
-        let mut digest = Sha256::new_with_prefix(self.0);
-        digest.update([readout.kind as u8]);
+        let mut digest = Hasher::new();
+        digest.update(&self.0).update(&[readout.kind as u8]);
         // a kind has either positions or labels
         for number in readout.positions.iter().chain(readout.labels.iter()) {
-            digest.update(number.to_le_bytes());
+            digest.update(&number.to_le_bytes());
         }
         Self(digest.finalize().into())
     }

@@ -22,8 +22,7 @@ pub enum MissingReward {
 /// All reasons for which a response gets that reward. Their comments are the table in the manual.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FallbackReason {
-    /// The texts of the prompt and of the environment fit the limit, but the policy's own text exceeds it, and
-    /// `truncation` is not set.
+    /// The prompt fits the limit, but the policy's own text after it does not, and `truncation` is not set.
     TooLong,
     /// The policy's last turn has reasoning but no answer, so the reward model would get an empty answer.
     NoAnswer,

@@ -155,6 +155,9 @@ fn only_the_excess_length_of_the_policy_gets_the_fallback() {
     let cases = [
         (dialogue(&["Why?", "5", &long, "8"]), None),
         (as_text("5", &long), None),
+        (as_text(&long[..100], &long[..100]), None),
+        (dialogue(&["Why?", &format!("<search>a</search><information>{long}</information>8")]), None),
+        (dialogue(&["Why?", &format!("<search>a</search><information>b</information>{long}")]), Some("too_long")),
         (dialogue(&["Why?", &long, "No.", "8"]), Some("too_long")),
         (as_text(&long, "No."), Some("too_long")),
     ];

@@ -26,7 +26,7 @@ MAX_QUOTED_CHARACTERS = 200
 OUTAGE_WARNING_SECONDS = 10.0
 # these are about the response also without a substitute: at older gateways, and where `lowest` has found no score
 RESPONSE_CODES = ("low_mass", "no_verdict", "too_long", "special_token", "no_answer")
-# the status and the place if the prompt and the environment alone exceed the limit of a reward file
+# the status and the place if the prompt or the environment exceeds the limit of a reward file
 LONG_PROMPT = ("too_long", "prompt")
 
 

@@ -1,9 +1,9 @@
-//! Replaces all that a policy has written by a harmless text. A failure that remains is not the policy's doing.
+//! Replaces all that a policy or its environment has written by a harmless text, to find out who has caused a failure.
 
 use serde_json::{Value, json};
 
-use super::is_assistant;
-use crate::{Content, Guess, Input, Message, PolicyFormat};
+use super::turn::PolicyTurn;
+use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
 
 const NEUTRAL_TEXT: &str = "a";
 /// Number of responses that a comparison needs.
@@ -26,26 +26,43 @@ impl Input {
         Some(Self { fallback, ..self.with_content(content) })
     }
 
-    /// Returns the texts of the prompt and of the environment, with neutral responses. No policy can shorten them.
-    ///
-    /// The environment's texts join the prompt's last message, because a template may refuse their roles.
-    pub fn without_policy_text(&self, format: PolicyFormat) -> Option<Self> {
+    /// Returns the prompt with neutral responses. No policy can lengthen it.
+    pub fn prompt_alone(&self, format: PolicyFormat) -> Option<Self> {
         if self.guesses_of(0).contains(Guess::ResponseStart) && self.start.prefill.is_empty() {
             return None;
         }
-        let mut prompt = self.certain_prompt(format)?.to_vec();
+        let content = self.neutral_group(self.certain_prompt(format)?.to_vec());
+        let fallback = self.fallback.as_ref().and_then(|input| input.prompt_alone(format)).map(Box::new);
+        Some(Self { fallback, ..self.with_content(content) })
+    }
 
+    /// Returns the same prompt and policy with a neutral environment; `None` if the environment has written nothing.
+    pub fn with_neutral_environment(&self, format: PolicyFormat) -> Option<Self> {
         // the policy may have forged the turns that a guess has found
-        let later = self.without_guessed_turns().shared_messages().iter().skip(prompt.len());
-        let of_environment: String = later.filter(|message| !is_assistant(message)).map(Message::text).collect();
-        if !of_environment.is_empty()
-            && let Some(last) = prompt.last_mut()
-        {
-            *last = last.clone().with_text([last.text(), &of_environment].concat());
+        let input = self.without_guessed_turns();
+        let prompt_messages = input.certain_prompt(format)?.len();
+        let own_text = |text: &str| PolicyTurn::of_text(text, "", format).without_inline_results();
+
+        let mut content = input.content.clone();
+        match &mut content {
+            Content::Group { responses, .. } => responses.iter_mut().for_each(|text| *text = own_text(text)),
+            Content::Messages(messages) => {
+                for message in &mut messages[prompt_messages..] {
+                    let is_own = message.role() == Role::Assistant;
+                    let text = if is_own { own_text(message.text()) } else { NEUTRAL_TEXT.to_owned() };
+                    if text != message.text() {
+                        *message = message.clone().with_text(text);
+                    }
+                }
+            }
+            Content::Text(_) | Content::TokenIds(_) => return None,
+        }
+        if content == input.content {
+            return None;
         }
 
-        let fallback = self.fallback.as_ref().and_then(|input| input.without_policy_text(format)).map(Box::new);
-        Some(Self { fallback, ..self.with_content(self.neutral_group(prompt)) })
+        let fallback = input.fallback.as_ref().and_then(|input| input.with_neutral_environment(format)).map(Box::new);
+        Some(Self { fallback, start: input.start.clone(), ..input.with_content(content) })
     }
 
     /// True if a response keeps an end token because no format removes it. Every finished response then does.
@@ -70,7 +87,7 @@ impl Input {
 /// Keeps the shape of a message: its fields, parallel calls, and text beside them. Honest turns have all of these.
 fn neutral_message(message: &Message) -> Message {
     let mut neutral = message.clone();
-    if !is_assistant(message) {
+    if message.role() != Role::Assistant {
         return neutral;
     }
 

@@ -169,13 +169,20 @@ impl<'a> PolicyTurn<'a> {
         call_start.is_some_and(|start| self.answer.contains(start))
     }
 
-    /// True if the answer seems to hold a tool's result after a call, as in `<search>a</search>\n<information>b`.
-    ///
-    /// The result stays a part of the turn, because the policy can write these tags too.
-    /// A tag within a sentence is a quotation: `Use <information> tags.`
+    /// True if the answer seems to hold a tool's result. That stays in the turn, because a policy can write its tags too.
     pub(super) fn has_inline_result(&self) -> bool {
-        let mut openings = find_tags(self.answer, &RESULT_TAGS).filter(|tag| tag.opens);
-        openings.any(|tag| self.answer[..tag.position].trim_end().ends_with('>'))
+        split_at_result(self.answer).is_some()
+    }
+
+    /// Returns the content without such results.
+    pub(super) fn without_inline_results(&self) -> String {
+        let mut content = self.text[..self.text.len() - self.answer.len()].to_owned();
+        let mut rest = self.answer;
+        while let Some((before, after)) = split_at_result(rest) {
+            content += before;
+            rest = after;
+        }
+        content + rest
     }
 
     /// True if the answer has tokens of a named policy's turns or reasoning, or what a decoder has left of them.
@@ -224,6 +231,15 @@ fn unopened_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)>
     let tags = if format.is_declared() { &[THINK_TAGS] } else { tags_of(format) };
     let close = find_tags(text, tags).next().filter(|tag| !tag.opens)?;
     Some((Block { text: &text[..close.position], bounds: Bounds::Unopened }, close.after))
+}
+
+/// Returns the text before and after the first result that follows a call: `<search>a</search>\n<information>b`.
+///
+/// A tag within a sentence is a quotation: `Use <information> tags.`
+fn split_at_result(text: &str) -> Option<(&str, &str)> {
+    let mut tags = find_tags(text, &RESULT_TAGS);
+    let open = tags.find(|tag| tag.opens && text[..tag.position].trim_end().ends_with('>'))?;
+    Some((&text[..open.position], tags.find(|tag| !tag.opens).map_or("", |close| close.after)))
 }
 
 /// Counts the whitespace of a text outside of one of its slices.

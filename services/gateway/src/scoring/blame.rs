@@ -1,5 +1,7 @@
 //! Tells the faults of a response from those of the set-up. Only the former have a [`FallbackReason`].
 
+use std::iter;
+
 use conversation::{Input, PolicyFormat};
 use proto::v1::{ProblemCode as Code, Status};
 use protocol::ReadoutKind;
@@ -28,22 +30,30 @@ impl Trial<'_> {
         let format = self.options.encoding.messages.reading().format;
 
         // without a reward file, `missing` covers every excess length
-        if self.options.model.definition.kind.has_file()
-            && answers.iter().any(is_too_long)
-            && self.encode(content.without_policy_text(format)).is_some_and(|trial| trial.iter().any(is_too_long))
-        {
-            let too_long = answers.iter_mut().filter(|answer| is_too_long(answer));
-            for problem in too_long.filter_map(|answer| answer.result.as_mut().err()) {
-                problem.path = PROMPT.into();
-                problem.message += "; no response fits after this prompt, or beside the environment's turns: set \
-                    truncation in the reward file, or shorten these texts";
-            }
+        if self.options.model.definition.kind.has_file() && answers.iter().any(is_too_long) {
+            self.excuse_lengths(content, format, answers);
         }
 
         if answers.iter().any(|answer| matches!(answer.blame, Blame::Suspected(_)))
             && self.encode(content.with_neutral_responses(format)).is_some_and(|trial| !trial.iter().any(is_invalid))
         {
             self.confirm_suspicions(content, format, answers);
+        }
+    }
+
+    /// Marks the excess lengths that the prompt or the environment has caused.
+    fn excuse_lengths(&self, content: &Input, format: PolicyFormat, answers: &mut [Answer]) {
+        if self.encode(content.prompt_alone(format)).is_some_and(|trial| trial.iter().any(is_too_long)) {
+            for answer in answers {
+                excuse_length(
+                    answer,
+                    "no response fits after this prompt: shorten it, or set truncation in the reward file",
+                );
+            }
+        } else if let Some(trial) = self.encode(content.with_neutral_environment(format)) {
+            for (answer, _) in iter::zip(answers, &trial).filter(|(_, neutral)| !is_too_long(neutral)) {
+                excuse_length(answer, "the environment's text has caused that: set truncation in the reward file");
+            }
         }
     }
 
@@ -81,6 +91,16 @@ impl Trial<'_> {
             ScoreInput { rubric: input.rubric.clone(), steps: input.steps.clone(), ..ScoreInput::valid(content?) };
         let meter = ResultMeter::default();
         Some(options.scorer().encode(&options.context(None, &meter, is_wanted), &trial).ok()?.answers)
+    }
+}
+
+/// Makes an excess length an error of the set-up.
+fn excuse_length(answer: &mut Answer, advice: &str) {
+    if is_too_long(answer)
+        && let Err(problem) = &mut answer.result
+    {
+        problem.path = PROMPT.into();
+        problem.message = format!("{}; {advice}", problem.message);
     }
 }
 

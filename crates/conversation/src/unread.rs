@@ -101,7 +101,7 @@ impl TextKind {
             }
             Self::ClosingTurns => "an episode is scored up to the assistant's last turn",
             Self::NoAnswer => {
-                "let the policy write more tokens; with missing set and reasoning dropped, it gets the fallback reward"
+                "let the policy write more tokens; if the model gets an empty answer, missing gives the fallback reward"
             }
             Self::TruncatedQuestion => {
                 "truncation has removed the whole question: raise max_length, or limit the length of the responses"

@@ -157,7 +157,10 @@ def _with_lowest(rows: Sequence[Row], results: Sequence[Result], model: ServedMo
         elif of_batch is not None:
             rewards.append(by_group.get(key, of_batch))
         else:
-            advice = "the trainer has passed no response with a score, so none is the lowest: use missing=NUMBER"
+            advice = (
+                "the trainer has passed no response with a score, so none is the lowest: use missing=NUMBER, "
+                "in the reward file if that sets it"
+            )
             raise _error(row, result, advice)
     return rewards
 

@@ -97,7 +97,8 @@ fn log_new_reason(model: &str, reason: FallbackReason) {
 /// Adds the response and the remedy to each failure that a substitute would avoid.
 pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], answers: &mut [Vec<Answer>]) {
     let advice = if options.missing == MissingReward::Lowest {
-        "the request has no other score, so none is the lowest: set missing= to a number"
+        "the request has no other score, so none is the lowest: set missing= to a number, in the reward file if that \
+         sets it"
     } else {
         // `lowest` needs other scores, and most trainers send one response at a time
         "`?missing=NUMBER` in the address, or the server's --missing, gives it a reward"

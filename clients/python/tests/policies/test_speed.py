@@ -72,7 +72,19 @@ def median_ratio(measured: Assay, baseline: Assay, call: str) -> float:
         httpx2.post(server.url + path, json=body, trust_env=False, timeout=60).raise_for_status()
         return processor_seconds(server) - before
 
-    return statistics.median(seconds(measured) / seconds(baseline) for _ in range(ROUNDS))
+    def ratio(*, is_measured_first: bool) -> float:
+        # the server that runs first finds colder caches, so they take turns
+        if is_measured_first:
+            return seconds(measured) / seconds(baseline)
+        baseline_seconds = seconds(baseline)
+        return seconds(measured) / baseline_seconds
+
+    # fills the cache, so that the model computes each conversation once
+    for server in (measured, baseline):
+        first_rows = {name: rows[:1] for name, rows in body.items()}
+        httpx2.post(server.url + path, json=first_rows, trust_env=False, timeout=60).raise_for_status()
+
+    return statistics.median(ratio(is_measured_first=number % 2 == 0) for number in range(ROUNDS))
 
 
 def test_a_policy_costs_about_as_much_as_chatml(start: Callable[[str], Assay]) -> None:

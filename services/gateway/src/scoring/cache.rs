@@ -67,8 +67,9 @@ pub(crate) struct Promise {
 
 /// Memory in bytes for a score with its key, including unused slots of the hash table.
 const ENTRY_BYTES: usize = 2 * size_of::<(CacheKey, ComputedScore)>();
-/// Number of token ids that are hashed at a time. BLAKE3 hashes chunks of 1 KiB in parallel.
-const HASH_BLOCK_IDS: usize = 1024;
+/// Number of token ids that are hashed at a time. With blocks of several KiB, BLAKE3 would use AVX-512, and a gateway on
+/// Skylake would be slower.
+const HASH_BLOCK_IDS: usize = 64;
 
 // === impl CacheKey ===
 

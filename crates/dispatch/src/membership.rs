@@ -75,6 +75,8 @@ enum LinkState {
     Dialing {
         id: LinkId,
         target: DialTarget,
+        /// A replica that was refused stays so until it is accepted.
+        role: ReplicaRole,
     },
     Open {
         id: LinkId,
@@ -230,10 +232,13 @@ impl Membership {
         let Some(member) = self.members.get_mut(&id) else { return };
         let Some(target) = member.target.clone() else { return };
 
-        if let LinkState::Ended { redial_at, last_target, .. } = &member.link {
+        let mut role = ReplicaRole::Dialing;
+        if let LinkState::Ended { redial_at, last_target, why } = &member.link {
             self.redials.remove(&(*redial_at, id));
             if *last_target != target {
                 member.backoff = Duration::ZERO;
+            } else if let refused @ ReplicaRole::Refused(_) = why.role() {
+                role = refused;
             }
         }
 
@@ -242,7 +247,7 @@ impl Membership {
         self.links.insert(link, id);
 
         actions.push(CoreAction::Dial { link, replica: member.view.name.clone(), leader: target.leader.clone() });
-        member.link = LinkState::Dialing { id: link, target };
+        member.link = LinkState::Dialing { id: link, target, role };
         member.dialed_at = now;
     }
 
@@ -512,7 +517,7 @@ impl Membership {
     fn role(&self, member: &Member) -> ReplicaRole {
         match &member.link {
             LinkState::Ended { why, .. } => why.role(),
-            LinkState::Dialing { .. } => ReplicaRole::Dialing,
+            LinkState::Dialing { role, .. } => role.clone(),
             LinkState::Open { is_draining: true, .. } => ReplicaRole::Draining,
             LinkState::Open { announcement, .. } if self.serving.version.as_ref() == Some(&announcement.version) => {
                 ReplicaRole::Ready

@@ -203,6 +203,21 @@ fn an_incompatible_replica_is_disconnected_and_the_reason_shown() {
 }
 
 #[test]
+fn a_refused_replica_keeps_its_reason_while_it_is_dialed_again() {
+    let mut members = membership();
+    apply_record(&mut members, 0, record("a", 5));
+    members.handle_welcome(at(0), LinkId(0), Welcome { vocab: 7, ..welcome(5) }, &mut Vec::new());
+    let refused = role(&members);
+
+    let mut actions = Vec::new();
+    members.redial(at(1000), &mut actions);
+    assert_eq!((actions.len(), role(&members)), (1, refused));
+
+    apply_record(&mut members, 1000, record("a", 6));
+    assert_eq!(role(&members), ReplicaRole::Dialing);
+}
+
+#[test]
 fn the_serving_state_is_reported_only_when_it_changes() {
     let mut members = with_open_link();
     let served = members.elect().cloned().unwrap();

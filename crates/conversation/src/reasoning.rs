@@ -41,6 +41,11 @@ pub(crate) fn split_at_tag<'t>(text: &'t str, tag: &str) -> Option<(&'t str, &'t
     Some((&text[..position], &text[position + tag.len()..]))
 }
 
+/// True if a closing tag is the last word of a sentence: `Close it with </think>`. Reasoning ends as `Hm.\n</think>`.
+pub(crate) fn ends_sentence(before: &str, after: &str) -> bool {
+    before.ends_with(' ') && after.trim().is_empty()
+}
+
 /// Finds tags that start with `<` or `[`, such as [`ALL_REASONING_TAGS`], in one pass over a text.
 pub(crate) fn find_tags<'t>(text: &'t str, tags: &'static [[&str; 2]]) -> impl Iterator<Item = FoundTag<'t>> {
     memchr::memchr2_iter(b'<', b'[', text.as_bytes()).filter_map(move |position| {

@@ -1,9 +1,12 @@
 //! Tests which rollouts get the fallback reward, and what `assay score`, `select` and the samples make of them.
 //! `clients/python/tests/episodes.py` compares the forms of generated episodes.
 
+use std::fs;
+
 use serde_json::{Value, json};
 use tests::golden;
 
+use crate::support::folder::ModelFolder;
 use crate::support::http::{header, post, post_with_head};
 use crate::support::up::get;
 use crate::support::workdir::Workdir;
@@ -188,4 +191,31 @@ fn an_empty_answer_never_keeps_its_score_under_lowest() {
 
     let (status, answer) = post(&server.endpoint, "/slime/reward", &json!({"prompt": PROMPT, "response": cut_off}));
     assert!(status == 400 && answer.to_string().contains("set missing= to a number"), "{status} {answer}");
+}
+
+#[test]
+fn a_finished_answer_may_end_with_the_closing_tag() {
+    let thinking_off = format!("{PROMPT}<think>\n\n</think>\n\n");
+    let cases = [
+        (json!({"prompt": thinking_off, "response": "It is:\n</think><|im_end|>"}), None),
+        (json!({"prompt": "Why?", "response": "Close it with </think><|im_end|>"}), None),
+        (dialogue(&["Why?", "Close it with </think>"]), None),
+        (json!({"prompt": format!("{PROMPT}<think>\n"), "response": "Hm. </think><|im_end|>"}), Some("no_answer")),
+        (dialogue(&["Why?", "Hm.\n</think>"]), Some("no_answer")),
+    ];
+    let work = Workdir::with_rows(cases.iter().map(|(row, _)| row.clone()));
+    let template = fs::read_to_string(golden("qwen3_5").join("chat_template.jinja")).unwrap();
+    let switch = "{{ '\\n</think>\\n\\n' if add_generation_prompt and enable_thinking is false }}";
+    let folder = ModelFolder::copy_golden("qwen3_5").write("chat_template.jinja", template + switch);
+    let policy = folder.path();
+    work.write(
+        "r.toml",
+        &format!("model = 'model'\npolicy = '{}'\nreasoning = 'drop'\nmissing = -50", policy.display()),
+    );
+    work.check(SCORE, 1, "");
+
+    for (line, (_, reason)) in work.rows("scored.jsonl").iter().zip(cases) {
+        assert_eq!(line["substitute_reasons"][0].as_str(), reason, "{line}");
+        assert_eq!(line["scores"][0].is_number(), reason.is_none(), "{line}");
+    }
 }

@@ -21,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
 pub use self::prompt::{ParsedPrompt, PromptForm, Separator, Switch};
 pub use self::response::ResponseForm;
-use crate::reasoning::MAX_LAYOUT_SPACES;
+use crate::reasoning::{MAX_LAYOUT_SPACES, ends_sentence, split_at_tag};
 use crate::{Guess, Guesses, Message, REASONING_FIELDS, Role};
 
 /// The way in which a policy's template writes conversations.
@@ -153,7 +153,7 @@ impl Policy {
     /// | `4` | no | the default prefill |
     /// | `Hm.</think>4` | no | a guess that thinking was switched on |
     /// | `4`, finished | yes, and it can be switched off | a guess that it was |
-    /// | `Hm, so` | yes | no prefill, and a doubt: it may be an answer, or reasoning that was cut off |
+    /// | `Hm, so`, or `Write </think>` | yes | no prefill, and a doubt: it may be an answer, or reasoning that was cut off |
     pub(crate) fn infer_prefill(&self, response: &str, is_finished: bool) -> (&str, Guesses) {
         let form = &self.response;
         let prefills = || self.prompt.prefills();
@@ -166,7 +166,8 @@ impl Policy {
         let Some(opening) = prefills().find(|prefill| form.is_open(prefill)) else {
             return (default, Guesses::default());
         };
-        let is_closed = response.contains(&form.reasoning_close);
+        let is_closed =
+            split_at_tag(response, &form.reasoning_close).is_some_and(|(before, after)| !ends_sentence(before, after));
         if is_closed == (opening == default) {
             (default, Guesses::default())
         } else if is_closed {

@@ -94,6 +94,8 @@ fn only_reasoning_without_any_other_text_is_an_empty_answer() {
         ("<think>a</think><search>b</search>\n<think>So", true, false),
         ("<think>a</think><think>b</think>4", false, false),
         ("Begin with <think>.", false, false),
+        ("Hm.\n</think>", true, true),
+        ("Close it with </think>", false, false),
     ] {
         let input = Input::group(Vec::new(), vec![text.to_owned()]);
         let rollout = input.rollout(0, PolicyFormat::default()).unwrap();

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::{
     ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MAX_LAYOUT_SPACES, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS,
-    find_tags, split_at_tag,
+    ends_sentence, find_tags, split_at_tag,
 };
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
 
@@ -227,10 +227,19 @@ fn leading_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> 
 }
 
 /// Returns the text before the first tag and after it, if that tag closes a block.
+///
+/// A tag at the very end may belong to an answer. It does under a named policy, because the reader has restored each
+/// tag that such a policy's prompt opens.
 fn unopened_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> {
     let tags = if format.is_declared() { &[THINK_TAGS] } else { tags_of(format) };
     let close = find_tags(text, tags).next().filter(|tag| !tag.opens)?;
-    Some((Block { text: &text[..close.position], bounds: Bounds::Unopened }, close.after))
+    let before = &text[..close.position];
+
+    let answer = format.strip_end(close.after);
+    if ends_sentence(before, answer) || (format.policy().is_some() && answer.trim().is_empty()) {
+        return None;
+    }
+    Some((Block { text: before, bounds: Bounds::Unopened }, close.after))
 }
 
 /// Returns the text before and after the first result that follows a call: `<search>a</search>\n<information>b`.

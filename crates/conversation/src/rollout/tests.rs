@@ -115,6 +115,8 @@ fn a_result_inside_the_turn_of_the_policy_is_named() {
     for (text, is_named) in [
         ("<search>a</search>\n\n<information>b</information>\n\nIt is b.", true),
         ("So <code>1 + 1</code>\n<interpreter>2", true),
+        ("```python\nprint(2)\n```\n```output\n2\n```\nIt is 2.", true),
+        ("It prints:\n```output\n2\n```", false),
         ("Use <information> tags.", false),
         ("<think>Hm.</think>\n<result>8</result>", false),
     ] {

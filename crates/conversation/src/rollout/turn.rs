@@ -9,12 +9,14 @@ use crate::reasoning::{
 };
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
 
-/// The tags in which environments such as Search-R1 and ReTool write a tool's result into the policy's own turn.
-const RESULT_TAGS: [[&str; 2]; 4] = [
-    ["<information>", "</information>"],
-    ["<result>", "</result>"],
-    ["<interpreter>", "</interpreter>"],
-    ["<tool_response>", "</tool_response>"],
+/// The forms in which environments such as Search-R1, ReTool and ToRA write a tool's result into the policy's own turn:
+/// the end of the call, and the texts before and after the result.
+const RESULT_FORMS: [[&str; 3]; 5] = [
+    [">", "<information>", "</information>"],
+    [">", "<result>", "</result>"],
+    [">", "<interpreter>", "</interpreter>"],
+    [">", "<tool_response>", "</tool_response>"],
+    ["```", "```output\n", "```"],
 ];
 
 /// One message of the assistant.
@@ -246,9 +248,17 @@ fn unopened_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)>
 ///
 /// A tag within a sentence is a quotation: `Use <information> tags.`
 fn split_at_result(text: &str) -> Option<(&str, &str)> {
-    let mut tags = find_tags(text, &RESULT_TAGS);
-    let open = tags.find(|tag| tag.opens && text[..tag.position].trim_end().ends_with('>'))?;
-    Some((&text[..open.position], tags.find(|tag| !tag.opens).map_or("", |close| close.after)))
+    for position in memchr::memchr2_iter(b'<', b'`', text.as_bytes()) {
+        let (before, rest) = text.split_at(position);
+        for [call_end, open, close] in RESULT_FORMS {
+            if let Some(result) = rest.strip_prefix(open)
+                && before.trim_end().ends_with(call_end)
+            {
+                return Some((before, split_at_tag(result, close).map_or("", |(_, after)| after)));
+            }
+        }
+    }
+    None
 }
 
 /// Counts the whitespace of a text outside of one of its slices.

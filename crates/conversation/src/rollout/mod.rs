@@ -160,6 +160,11 @@ impl<'a> Rollout<'a> {
         !self.format.has_turns && self.policy_turns().any(PolicyTurn::has_turn_tokens)
     }
 
+    /// True if the environment has written anything before the policy's last words.
+    fn has_environment(&self) -> bool {
+        self.turns.iter().any(|turn| turn.of_policy().is_none_or(PolicyTurn::has_inline_result))
+    }
+
     fn policy_turns(&self) -> impl DoubleEndedIterator<Item = &PolicyTurn<'a>> {
         self.turns.iter().filter_map(Turn::of_policy)
     }

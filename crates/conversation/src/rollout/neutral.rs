@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use super::turn::PolicyTurn;
-use crate::{Content, Guess, Input, Message, PolicyFormat, Role};
+use super::{Rollout, is_assistant};
+use crate::{Content, Guess, Input, Message, PolicyFormat};
 
 const NEUTRAL_TEXT: &str = "a";
 /// Number of responses that a comparison needs.
@@ -41,6 +42,10 @@ impl Input {
         // the policy may have forged the turns that a guess has found
         let input = self.without_guessed_turns();
         let prompt_messages = input.certain_prompt(format)?.len();
+        let mut rollouts = (0..input.conversation_count()).filter_map(|index| input.whole_episode(index, format));
+        if !rollouts.any(|rollout| rollout.has_environment()) {
+            return None;
+        }
         let own_text = |text: &str| PolicyTurn::of_text(text, "", format).without_inline_results();
 
         let mut content = input.content.clone();
@@ -48,17 +53,11 @@ impl Input {
             Content::Group { responses, .. } => responses.iter_mut().for_each(|text| *text = own_text(text)),
             Content::Messages(messages) => {
                 for message in &mut messages[prompt_messages..] {
-                    let is_own = message.role() == Role::Assistant;
-                    let text = if is_own { own_text(message.text()) } else { NEUTRAL_TEXT.to_owned() };
-                    if text != message.text() {
-                        *message = message.clone().with_text(text);
-                    }
+                    let text = if is_assistant(message) { own_text(message.text()) } else { NEUTRAL_TEXT.to_owned() };
+                    *message = message.clone().with_text(text);
                 }
             }
             Content::Text(_) | Content::TokenIds(_) => return None,
-        }
-        if content == input.content {
-            return None;
         }
 
         let fallback = input.fallback.as_ref().and_then(|input| input.with_neutral_environment(format)).map(Box::new);
@@ -73,9 +72,14 @@ impl Input {
     }
 
     /// Returns the messages that the policy cannot have written.
-    fn certain_prompt(&self, mut format: PolicyFormat) -> Option<&[Message]> {
+    fn certain_prompt(&self, format: PolicyFormat) -> Option<&[Message]> {
+        Some(self.whole_episode(0, format)?.prompt)
+    }
+
+    /// Reads a conversation in which every answer that may be the policy's is taken for that.
+    fn whole_episode(&self, index: usize, mut format: PolicyFormat) -> Option<Rollout<'_>> {
         format.has_turns = true;
-        Some(self.rollout(0, format)?.prompt)
+        self.rollout(index, format)
     }
 
     fn neutral_group(&self, prompt: Vec<Message>) -> Content {
@@ -87,7 +91,7 @@ impl Input {
 /// Keeps the shape of a message: its fields, parallel calls, and text beside them. Honest turns have all of these.
 fn neutral_message(message: &Message) -> Message {
     let mut neutral = message.clone();
-    if message.role() != Role::Assistant {
+    if !is_assistant(message) {
         return neutral;
     }
 

@@ -155,26 +155,33 @@ fn only_the_excess_length_of_the_policy_gets_the_fallback() {
         let turns = format!("{answer}<|im_end|>\n{}8<|im_end|>", PROMPT.replace("Why?", reply));
         json!({"prompt": PROMPT, "response": turns})
     };
+    let as_whole_text = |answer: &str, reply: &str| json!({"text": format!("{PROMPT}{}", as_text(answer, reply)["response"].as_str().unwrap())});
     let cases = [
+        (dialogue(&[&long, "8"]), None),
         (dialogue(&["Why?", "5", &long, "8"]), None),
         (as_text("5", &long), None),
         (as_text(&long[..100], &long[..100]), None),
+        (as_whole_text("5", &long), None),
         (dialogue(&["Why?", &format!("<search>a</search><information>{long}</information>8")]), None),
         (dialogue(&["Why?", &format!("<search>a</search><information>b</information>{long}")]), Some("too_long")),
         (dialogue(&["Why?", &long, "No.", "8"]), Some("too_long")),
         (as_text(&long, "No."), Some("too_long")),
+        (as_whole_text(&long, "No."), Some("too_long")),
     ];
-    let work = workdir("max_length = 128\nmissing = -50", cases.iter().map(|(row, _)| row.clone()));
-    work.check(SCORE, 1, "");
+    let work = workdir("max_length = 128\nmissing = -50", []);
+    let with_file = work.serve("--reward r.toml");
+    let without_file = work.serve(&golden("qwen3").display().to_string());
+    let rows = json!({"items": Vec::from_iter(cases.iter().map(|(row, _)| row))});
 
-    for (line, (_, reason)) in work.rows("scored.jsonl").iter().zip(cases) {
-        assert_eq!(line["status"][0], "too_long", "{line}");
-        assert_eq!(line["substitute_reasons"][0].as_str(), reason, "{line}");
-        assert_eq!(
-            line["errors"].to_string().contains("set truncation in the reward file"),
-            reason.is_none(),
-            "{line}"
-        );
+    for (server, options) in [(with_file, ""), (without_file, "?max_length=128&missing=-50&policy_format=chatml,turns")]
+    {
+        let (_, answer) = post(&server.endpoint, &format!("/assay/v1/score{options}"), &rows);
+        for (index, (_, reason)) in cases.iter().enumerate() {
+            let result = &answer["items"][index]["results"][0];
+            assert_eq!(result["status"], "too_long", "{options} {index}: {answer}");
+            assert_eq!(result["substitute_reason"].as_str(), *reason, "{options} {index}: {result}");
+            assert!(reason.is_some() || result.to_string().contains("set truncation"), "{result}");
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::iter;
 
-use conversation::{Input, PolicyFormat};
+use conversation::{Content, Input, PolicyFormat};
 use proto::v1::{ProblemCode as Code, Status};
 use protocol::ReadoutKind;
 use reward::FallbackReason;
@@ -13,7 +13,7 @@ use super::model_options::ModelOptions;
 use super::size::ResultMeter;
 use crate::tokenizers::IsWanted;
 
-/// The place of an excess length that no response has caused. The Python client reads it too.
+/// The place of an excess length that the policy has not caused. Python clients know such an error by it.
 const PROMPT: &str = "prompt";
 
 /// Encodes an input again without what the policy has written.
@@ -27,11 +27,16 @@ impl Trial<'_> {
     /// Finds the cause of each failure. For a judge, `answers` belong to its questions.
     pub(super) fn assign_blame(&self, answers: &mut [Answer]) {
         let Ok(content) = &self.input.content else { return };
-        let format = self.options.encoding.messages.reading().format;
+        let reading = self.options.encoding.messages.reading();
+        let format = reading.format;
 
-        // without a reward file, `missing` covers every excess length
-        if self.options.model.definition.kind.has_file() && answers.iter().any(is_too_long) {
-            self.excuse_lengths(content, format, answers);
+        if self.options.finds_cause_of_length && answers.iter().any(is_too_long) {
+            // a text does not show where its prompt ends
+            let parsed = match &content.content {
+                Content::Text(text) => Input::from_rendered(text, None, reading).ok(),
+                _ => None,
+            };
+            self.excuse_lengths(parsed.as_ref().unwrap_or(content), format, answers);
         }
 
         if answers.iter().any(|answer| matches!(answer.blame, Blame::Suspected(_)))
@@ -43,16 +48,16 @@ impl Trial<'_> {
 
     /// Marks the excess lengths that the prompt or the environment has caused.
     fn excuse_lengths(&self, content: &Input, format: PolicyFormat, answers: &mut [Answer]) {
+        let has_file = self.options.model.definition.kind.has_file();
+        let remedy = if has_file { "set truncation in the reward file" } else { "set truncation" };
+
         if self.encode(content.prompt_alone(format)).is_some_and(|trial| trial.iter().any(is_too_long)) {
             for answer in answers {
-                excuse_length(
-                    answer,
-                    "no response fits after this prompt: shorten it, or set truncation in the reward file",
-                );
+                excuse_length(answer, &format!("no response fits after this prompt: shorten it, or {remedy}"));
             }
         } else if let Some(trial) = self.encode(content.with_neutral_environment(format)) {
             for (answer, _) in iter::zip(answers, &trial).filter(|(_, neutral)| !is_too_long(neutral)) {
-                excuse_length(answer, "the environment's text has caused that: set truncation in the reward file");
+                excuse_length(answer, &format!("the environment's text has caused that: {remedy}"));
             }
         }
     }
@@ -122,9 +127,8 @@ pub(super) fn fallback_reason(options: &ModelOptions, input: &ScoreInput, answer
     // larger replicas might give a score, under the same digest
     let may_fit = options.is_limited_by_replicas() && answer.tokens as usize <= options.model.lengths.max;
     match problem.code {
-        Code::TooLong if (may_fit || problem.path.starts_with(PROMPT)) && options.model.definition.kind.has_file() => {
-            None
-        }
+        Code::TooLong if may_fit && options.model.definition.kind.has_file() => None,
+        Code::TooLong if problem.path.starts_with(PROMPT) => None,
         Code::TooLong => Some(FallbackReason::TooLong),
         Code::SpecialToken => Some(FallbackReason::SpecialToken),
         Code::LowMass => Some(FallbackReason::LowMass),

@@ -32,6 +32,8 @@ pub(super) struct ModelOptions {
     pub(super) generation: Option<u64>,
     /// True if a call for tokens also wants the text of each.
     pub(super) wants_token_texts: bool,
+    /// True if a fallback reward may depend on who has made a conversation too long. Finding out takes time.
+    pub(super) finds_cause_of_length: bool,
 }
 
 /// Maximum number of characters of an unknown token that an error repeats.
@@ -57,6 +59,7 @@ impl ModelOptions {
             steps: if kind == ReadoutKind::Features { Steps::None } else { model.encoder.pooling().steps() },
             generation: None,
             wants_token_texts: false,
+            finds_cause_of_length: false,
         })
     }
 

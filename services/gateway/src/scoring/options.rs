@@ -45,12 +45,14 @@ impl ScoringService {
         let format = merged.messages.reading().format;
         format.check_known().map_err(|error| Problem::bad_request("policy_format", error.to_string()))?;
 
+        let missing = merged.missing.unwrap_or(missing);
         let step_token = merged.step_token.as_deref().unwrap_or_default();
         let mut models = Vec::with_capacity(reward.models().len());
         for model in reward.models() {
             let options = ModelOptions {
                 generation: request.generation.filter(|generation| *generation > 0),
                 wants_token_texts: request.token_texts.unwrap_or_default(),
+                finds_cause_of_length: missing != MissingReward::Raise || model.definition.kind.has_file(),
                 ..ModelOptions::new(model, &merged, kind)?
             };
             models.push(options.with_steps(step_token, request.step_positions.as_deref().unwrap_or_default())?);
@@ -58,7 +60,7 @@ impl ScoringService {
 
         Ok(CallOptions {
             reward,
-            missing: merged.missing.unwrap_or(missing),
+            missing,
             merged,
             min_generation: request.min_generation.unwrap_or_default(),
             models: models.into(),

@@ -186,6 +186,14 @@ fn an_undeclared_episode_is_an_error_with_a_remedy() {
 }
 
 #[test]
+fn an_undeclared_episode_that_is_too_long_is_named() {
+    let response = format!("a<|im_end|>\n<|im_start|>user\n{}<|im_end|>\n<|im_start|>assistant\nb", "4 ".repeat(300));
+    let files = Files::new();
+    let result = result_of(&serve_with_substitute(&files, ""), &json!({"prompt": "Why?", "response": response}));
+    assert!(result["status"] == "too_long" && result["guesses"].to_string().contains("response_markup"), "{result}");
+}
+
+#[test]
 fn a_judge_with_several_criteria_has_a_substitute_for_each_response() {
     let server = UpServer::start(&golden("language-model"), &["--judge", "default"]);
     let row =

@@ -81,9 +81,9 @@ pub(crate) fn score_headers<'a>(answers: impl Iterator<Item = &'a Answer>, times
     for answer in answers {
         cached += u32::from(answer.cached);
         substituted += u32::from(answer.substitute.is_some());
+        guesses = guesses | answer.guesses;
         if let Ok(score) = &answer.result {
             unread = unread | answer.unread;
-            guesses = guesses | answer.guesses;
             truncated += u32::from(answer.truncated_from > 0);
             tokens += u64::from(answer.tokens);
             generations.insert(score.stamp.generation);

@@ -229,6 +229,7 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
         tokens,
         truncated_from,
         cached,
+        guesses: guesses.names(),
         criteria,
         generated_tokens: answer.generated_tokens,
         critiques: answer.critiques.into_iter().map(critique).collect(),
@@ -261,7 +262,6 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
         fingerprint: computed.fingerprint.to_string(),
         steps: computed.step_scores(),
         unread: unread.names(),
-        guesses: guesses.names(),
         ..common
     }
 }

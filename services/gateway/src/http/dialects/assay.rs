@@ -466,6 +466,7 @@ impl ConversationResult {
             tokens,
             truncated_from,
             cached,
+            guesses: guesses.names(),
             criteria: verdicts,
             generated_tokens: (answer.generated_tokens > 0).then_some(answer.generated_tokens),
             critiques: answer.critiques.into(),
@@ -483,7 +484,6 @@ impl ConversationResult {
                 named_outputs: score.named_outputs().map(|(name, value)| (name.clone(), value)).collect(),
                 steps: score.step_scores(),
                 unread: unread.names(),
-                guesses: guesses.names(),
                 ..common
             },
             Err(problem) => Self { problem: Some(ErrorBody::for_conversation(problem, index)), ..common },

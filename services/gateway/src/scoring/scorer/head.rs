@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use conversation::{Content, Input, ItemError, ItemErrorKind};
+use conversation::{Content, Guesses, Input, ItemError, ItemErrorKind};
 use dispatch::Item;
 use prompt::{Batch, Encoded, Steps};
 use protocol::ReadoutKind;
@@ -78,7 +78,10 @@ pub(super) fn encode(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<
                     }
                     Err(error) => context.refuse(&error),
                 },
-                Err(error) => context.refuse(error),
+                Err(error) => Answer {
+                    guesses: doubts_about_length(context, content, conversation, error),
+                    ..context.refuse(error)
+                },
             });
         }
         if !plans.is_empty() {
@@ -86,6 +89,16 @@ pub(super) fn encode(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<
         }
     }
     Ok(EncodedInput { answers, work, tally: None })
+}
+
+/// Returns the guesses for a conversation that is too long. Text that counts as the policy's may be its environment's.
+fn doubts_about_length(context: &EncodeContext<'_>, content: &Input, index: usize, error: &ItemError) -> Guesses {
+    if !matches!(error.kind, ItemErrorKind::TooLong { .. }) {
+        return Guesses::default();
+    }
+    let rollout = content.rollout(index, context.encoding.messages.reading().format);
+    let notes = context.encoder.notes(content, index, rollout.as_ref(), &context.encoding);
+    notes.map(|notes| notes.guesses).unwrap_or_default()
 }
 
 /// Makes one item of conversations, each with the index of its answer.

@@ -35,11 +35,19 @@ impl Encoder {
     /// True if truncation has removed a text up to this place. It counts the tokens on the cheaper side of the place.
     fn is_cut_after(&self, place: usize, text: &str, encoded: &Encoded) -> Option<bool> {
         let removed = encoded.truncated_from? - encoded.ids.len();
+        let kept = encoded.ids.len() - self.tokenizer.count_leading_bos(&encoded.ids);
         let (before, after) = text.split_at(place);
+
+        // a text has no more tokens than bytes, which decides most cases
+        if after.len() < kept {
+            return Some(false);
+        }
+        if before.len() <= removed {
+            return Some(true);
+        }
 
         // a long text is not read in full, so more tokens are removed than were counted
         if text.len() > LONG_TEXT_BYTES || after.len() < before.len() {
-            let kept = encoded.ids.len() - self.tokenizer.count_leading_bos(&encoded.ids);
             return Some(self.count_tokens(after, kept).is_none_or(|tokens| tokens >= kept));
         }
         Some(self.count_tokens(before, removed)? <= removed)

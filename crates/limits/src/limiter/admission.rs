@@ -166,7 +166,8 @@ impl Limiter {
         }
 
         let waits_for_refill = waiting.state == WaitState::LocalRefill && shortage.limit != Limit::InFlight;
-        if self.is_only_gateway() || (waits_for_refill && self.can_serve_locally(limits, &waiting)) {
+        let is_local = self.is_only_gateway() || (waits_for_refill && self.can_serve_locally(limits, &waiting));
+        if is_local && self.has_usual_part() {
             return self.wait_for_local_refill(limits, &waiting, shortage, now);
         }
 
@@ -178,6 +179,15 @@ impl Limiter {
 
         self.waiting[index].state = WaitState::Pool;
         Retry::Poll(POLL_INTERVAL)
+    }
+
+    /// Returns true if this gateway's part tells how long a request waits. After a start it has none yet, and a wait at
+    /// that rate would last for hours.
+    fn has_usual_part(&self) -> bool {
+        if self.is_only_gateway() {
+            return self.part == FULL_PART;
+        }
+        self.meter.is_refill_paused() || self.part >= FULL_PART / (2 * self.gateway_count.max(1))
     }
 
     /// Returns true if a request is so small that this gateway can serve it soon without the others.

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod retries;
+mod starts;
 
 use proptest::prelude::*;
 

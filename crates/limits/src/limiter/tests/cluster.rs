@@ -11,6 +11,8 @@ pub(super) struct LimiterCluster {
     pub(super) limits: KeyLimits,
     registry: RegistryContent,
     is_registry_down: bool,
+    /// True if a gateway sees its own write only in a later tick, so that requests arrive in between.
+    pub(super) confirms_late: bool,
     pub(super) gateways: Vec<SimulatedGateway>,
     pub(super) elapsed_millis: u64,
     gateways_started: usize,
@@ -52,6 +54,7 @@ impl LimiterCluster {
             limits,
             registry: RegistryContent::default(),
             is_registry_down: false,
+            confirms_late: false,
             gateways: Vec::new(),
             elapsed_millis: 0,
             gateways_started: 0,
@@ -142,7 +145,11 @@ impl LimiterCluster {
                 gateway.read(&self.limits, &self.registry, now);
             }
             if is_full_second || mem::take(&mut gateway.should_write_soon) {
-                self.writes += usize::from(gateway.write(&self.limits, &mut self.registry, now));
+                let has_written = gateway.write(&self.limits, &mut self.registry, now);
+                self.writes += usize::from(has_written == Some(true));
+                if has_written.is_some() && !self.confirms_late {
+                    gateway.read(&self.limits, &self.registry, now);
+                }
             }
         }
     }
@@ -218,12 +225,13 @@ impl SimulatedGateway {
         }
     }
 
-    /// Plans the next entry, and writes it unless another gateway has written first. Returns true if it has written.
-    fn write(&mut self, limits: &KeyLimits, registry: &mut RegistryContent, now: Now) -> bool {
+    /// Plans the next entry, and writes it unless another gateway has written first. Returns true if it has written,
+    /// and None if it had nothing to write.
+    fn write(&mut self, limits: &KeyLimits, registry: &mut RegistryContent, now: Now) -> Option<bool> {
         let planner = Planner { name: &self.name, live_gateways: &self.last_read.live_gateways, now };
         let next = self.limiter.plan(limits, &self.last_read.shares, planner);
         if next == self.last_read.shares {
-            return false;
+            return None;
         }
 
         let succeeded = self.last_read.revision == registry.revision;
@@ -233,9 +241,7 @@ impl SimulatedGateway {
             registry.shares = next;
             registry.revision += 1;
         }
-
-        self.read(limits, registry, now);
-        succeeded
+        Some(succeeded)
     }
 
     fn go_offline(&mut self, limits: &KeyLimits, now: Now) {

@@ -164,6 +164,8 @@ fn only_the_excess_length_of_the_policy_gets_the_fallback() {
         (as_whole_text("5", &long), None),
         (dialogue(&["Why?", &format!("<search>a</search><information>{long}</information>8")]), None),
         (dialogue(&["Why?", &format!("<search>a</search><information>b</information>{long}")]), Some("too_long")),
+        (dialogue(&["Why?", &format!("<think>So <code>a</code><output>{long}</output></think>8")]), None),
+        (dialogue(&["Why?", &format!("<search>a</search><information>{long}")]), Some("too_long")),
         (dialogue(&["Why?", &long, "No.", "8"]), Some("too_long")),
         (as_text(&long, "No."), Some("too_long")),
         (as_whole_text(&long, "No."), Some("too_long")),

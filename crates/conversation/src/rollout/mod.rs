@@ -6,9 +6,10 @@
 //! ```
 //!
 //! Lengths, dropped reasoning, the names in a result, fallback rewards, samples and `assay select` all start from a
-//! [`Rollout`]. Only `turn` searches the policy's text.
+//! [`Rollout`]. Only `turn` and `inline_results` search the policy's text.
 
 mod answers;
+mod inline_results;
 mod neutral;
 mod notes;
 mod turn;

@@ -116,6 +116,9 @@ fn a_result_inside_the_turn_of_the_policy_is_named() {
         ("<search>a</search>\n\n<information>b</information>\n\nIt is b.", true),
         ("So <code>1 + 1</code>\n<interpreter>2", true),
         ("```python\nprint(2)\n```\n```output\n2\n```\nIt is 2.", true),
+        ("<think>So <search>a</search><observation>b</observation>", true),
+        ("Action: search[a]\nObservation: b\nThought: So", true),
+        ("Heat it.\nObservation: it melts.", false),
         ("It prints:\n```output\n2\n```", false),
         ("Use <information> tags.", false),
         ("<think>Hm.</think>\n<result>8</result>", false),
@@ -124,6 +127,6 @@ fn a_result_inside_the_turn_of_the_policy_is_named() {
         let rollout = input.rollout(0, PolicyFormat::default()).unwrap();
         let notes = rollout.notes(Guesses::default(), MessageOptions::default());
         assert_eq!(notes.guesses.contains(Guess::CallText), is_named, "{text}");
-        assert!(!is_named || rollout.length() == text.len(), "{text}");
+        assert!(!is_named || rollout.length() == text.trim_start_matches("<think>").len(), "{text}");
     }
 }

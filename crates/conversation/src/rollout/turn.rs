@@ -2,22 +2,13 @@
 
 use serde_json::Value;
 
+use super::inline_results;
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::{
     ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MAX_LAYOUT_SPACES, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS,
     ends_sentence, find_tags, split_at_tag,
 };
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
-
-/// The forms in which environments such as Search-R1, ReTool and ToRA write a tool's result into the policy's own turn:
-/// the end of the call, and the texts before and after the result.
-const RESULT_FORMS: [[&str; 3]; 5] = [
-    [">", "<information>", "</information>"],
-    [">", "<result>", "</result>"],
-    [">", "<interpreter>", "</interpreter>"],
-    [">", "<tool_response>", "</tool_response>"],
-    ["```", "```output\n", "```"],
-];
 
 /// One message of the assistant.
 pub(super) struct PolicyTurn<'a> {
@@ -171,20 +162,16 @@ impl<'a> PolicyTurn<'a> {
         call_start.is_some_and(|start| self.answer.contains(start))
     }
 
-    /// True if the answer seems to hold a tool's result. That stays in the turn, because a policy can write its tags too.
+    /// True if it seems to hold a tool's result. That stays in the turn, because a policy can write its tags too.
     pub(super) fn has_inline_result(&self) -> bool {
-        split_at_result(self.answer).is_some()
+        let field = self.reasoning_field.and_then(Value::as_str).unwrap_or_default();
+        [field, self.block.map_or("", |block| block.text), self.answer].into_iter().any(inline_results::has_result)
     }
 
     /// Returns the content without such results.
     pub(super) fn without_inline_results(&self) -> String {
-        let mut content = self.text[..self.text.len() - self.answer.len()].to_owned();
-        let mut rest = self.answer;
-        while let Some((before, after)) = split_at_result(rest) {
-            content += before;
-            rest = after;
-        }
-        content + rest
+        let before_answer = &self.text[..self.text.len() - self.answer.len()];
+        [before_answer, self.answer].map(inline_results::remove_results).concat()
     }
 
     /// True if the answer has tokens of a named policy's turns or reasoning, or what a decoder has left of them.
@@ -242,23 +229,6 @@ fn unopened_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)>
         return None;
     }
     Some((Block { text: before, bounds: Bounds::Unopened }, close.after))
-}
-
-/// Returns the text before and after the first result that follows a call: `<search>a</search>\n<information>b`.
-///
-/// A tag within a sentence is a quotation: `Use <information> tags.`
-fn split_at_result(text: &str) -> Option<(&str, &str)> {
-    for position in memchr::memchr2_iter(b'<', b'`', text.as_bytes()) {
-        let (before, rest) = text.split_at(position);
-        for [call_end, open, close] in RESULT_FORMS {
-            if let Some(result) = rest.strip_prefix(open)
-                && before.trim_end().ends_with(call_end)
-            {
-                return Some((before, split_at_tag(result, close).map_or("", |(_, after)| after)));
-            }
-        }
-    }
-    None
 }
 
 /// Counts the whitespace of a text outside of one of its slices.

@@ -41,9 +41,12 @@ pub(crate) fn split_at_tag<'t>(text: &'t str, tag: &str) -> Option<(&'t str, &'t
     Some((&text[..position], &text[position + tag.len()..]))
 }
 
-/// True if a closing tag is the last word of a sentence: `Close it with </think>`. Reasoning ends as `Hm.\n</think>`.
-pub(crate) fn ends_sentence(before: &str, after: &str) -> bool {
-    before.ends_with(' ') && after.trim().is_empty()
+/// True if a closing tag between these texts is quoted: `Write "</think>" last.`, or `Close it with </think>`.
+///
+/// Reasoning ends as in `Hm.\n</think>` and `Hm. </think> 4`.
+pub(crate) fn is_quotation(before: &str, after: &str) -> bool {
+    let has_marks = ['`', '"', '\''].into_iter().any(|mark| before.ends_with(mark) && after.starts_with(mark));
+    has_marks || (before.ends_with(' ') && after.trim().is_empty())
 }
 
 /// Finds tags that start with `<` or `[`, such as [`ALL_REASONING_TAGS`], in one pass over a text.

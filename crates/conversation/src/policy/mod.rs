@@ -21,7 +21,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
 pub use self::prompt::{ParsedPrompt, PromptForm, Separator, Switch};
 pub use self::response::ResponseForm;
-use crate::reasoning::{MAX_LAYOUT_SPACES, ends_sentence, split_at_tag};
+use crate::reasoning::{MAX_LAYOUT_SPACES, is_quotation, split_at_tag};
 use crate::{Guess, Guesses, Message, REASONING_FIELDS, Role};
 
 /// The way in which a policy's template writes conversations.
@@ -136,6 +136,11 @@ impl Policy {
         (content.into(), guesses)
     }
 
+    /// Returns the prefill with which the template can open reasoning.
+    pub(crate) fn opening(&self) -> Option<&str> {
+        self.prompt.prefills().find(|prefill| self.response.is_open(prefill))
+    }
+
     /// Returns the prefill of a template that opens reasoning in every prompt.
     pub(crate) fn forced_opening(&self) -> Option<&str> {
         let is_forced = self.prompt.prefills().all(|prefill| self.response.is_open(prefill));
@@ -163,11 +168,11 @@ impl Policy {
         }
 
         let default = prefills().next().unwrap_or_default();
-        let Some(opening) = prefills().find(|prefill| form.is_open(prefill)) else {
+        let Some(opening) = self.opening() else {
             return (default, Guesses::default());
         };
         let is_closed =
-            split_at_tag(response, &form.reasoning_close).is_some_and(|(before, after)| !ends_sentence(before, after));
+            split_at_tag(response, &form.reasoning_close).is_some_and(|(before, after)| !is_quotation(before, after));
         if is_closed == (opening == default) {
             (default, Guesses::default())
         } else if is_closed {

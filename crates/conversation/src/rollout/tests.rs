@@ -26,6 +26,7 @@ fn only_a_leading_block_is_removed_even_if_a_tag_is_missing() {
         ("hm</think>no</think>4", "no</think>4"),
         ("<think>hm, and", ""),
         ("4<think>or", "4<think>or"),
+        ("It is `</think>`.", "It is `</think>`."),
         ("<think>a</think>It<think>b<think>c</think> is 4", "It<think>b<think>c</think> is 4"),
     ] {
         assert_eq!(answer_in("auto", text), answer, "{text:?}");

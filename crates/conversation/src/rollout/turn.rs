@@ -6,7 +6,7 @@ use super::inline_results;
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::{
     ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MAX_LAYOUT_SPACES, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS,
-    ends_sentence, find_tags, split_at_tag,
+    find_tags, is_quotation, split_at_tag,
 };
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
 
@@ -217,15 +217,16 @@ fn leading_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> 
 
 /// Returns the text before the first tag and after it, if that tag closes a block.
 ///
-/// A tag at the very end may belong to an answer. It does under a named policy, because the reader has restored each
-/// tag that such a policy's prompt opens.
+/// The reader restores the tag that a named policy's prompt opens. So under a policy that has such prompts, a tag
+/// without its partner is text. Under other named policies it is text if no answer follows it.
 fn unopened_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> {
     let tags = if format.is_declared() { &[THINK_TAGS] } else { tags_of(format) };
     let close = find_tags(text, tags).next().filter(|tag| !tag.opens)?;
     let before = &text[..close.position];
 
     let answer = format.strip_end(close.after);
-    if ends_sentence(before, answer) || (format.policy().is_some() && answer.trim().is_empty()) {
+    let is_text = format.policy().is_some_and(|policy| policy.opening().is_some() || answer.trim().is_empty());
+    if is_text || is_quotation(before, answer) {
         return None;
     }
     Some((Block { text: before, bounds: Bounds::Unopened }, close.after))

@@ -131,3 +131,11 @@ fn a_result_inside_the_turn_of_the_policy_is_named() {
         assert!(!is_named || rollout.length() == text.trim_start_matches("<think>").len(), "{text}");
     }
 }
+
+#[test]
+fn a_block_beside_a_field_of_reasoning_is_dropped_only_if_it_repeats_the_field() {
+    for (content, answer) in [("<think>x</think> is one.", "<think>x</think> is one."), ("<think>Hm.</think>4", "4")] {
+        let input = Input::messages(vec![Message::new(Role::Assistant, content).with_reasoning("Hm.")]);
+        assert_eq!(drop_reasoning(&input, PolicyFormat::default()).unwrap().conversation(0)[0].text(), answer);
+    }
+}

@@ -59,8 +59,11 @@ impl<'a> PolicyTurn<'a> {
         if fields.get("channel").is_some_and(|channel| channel == ANALYSIS_CHANNEL) {
             return Self { block: Some(Block { text: turn.text, bounds: Bounds::Both }), lead: "", answer: "", ..turn };
         }
-        // a parser has already found the reasoning, so `Write </think> last.` is an answer
-        if turn.reasoning_field.is_some() && turn.is_unopened() {
+        // A parser has already found the reasoning, so `Write </think> last.` and `<think>x</think> is one.` are
+        // answers. Some servers leave a copy of the reasoning, or an empty block, in the content.
+        if let (Some(Value::String(field)), Some(block)) = (turn.reasoning_field, turn.block)
+            && (block.bounds == Bounds::Unopened || ![field.trim(), ""].contains(&block.text.trim()))
+        {
             return Self { block: None, answer: turn.text, ..turn };
         }
         turn

@@ -41,6 +41,8 @@ pub struct ResponseStart {
     pub messages: Option<usize>,
     /// The caller's own text at the start of the first of these, such as `Let me solve this.`
     pub prefill: String,
+    /// The size of the prompt at the start of a text that is scored as it is.
+    pub prompt_bytes: Option<usize>,
 }
 
 /// The conversations of an input.
@@ -286,7 +288,7 @@ impl From<Content> for Input {
     fn from(content: Content) -> Self {
         let guesses = vec![Guesses::default(); content.conversation_count()];
         let messages = if matches!(content, Content::Group { .. }) { Some(1) } else { None };
-        let start = ResponseStart { messages, prefill: String::new() };
+        let start = ResponseStart { messages, ..ResponseStart::default() };
         Self { content, variables: TemplateVariables::default(), guesses, fallback: None, start }
     }
 }

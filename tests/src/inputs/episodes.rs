@@ -228,3 +228,14 @@ fn a_finished_answer_may_end_with_the_closing_tag() {
         assert_eq!(line["scores"][0].is_number(), reason.is_none(), "{line}");
     }
 }
+
+#[test]
+fn a_long_prompt_that_a_trainer_sends_apart_gets_no_fallback() {
+    let work = Workdir::with_rows([]);
+    let server = work.serve(&golden("qwen3").display().to_string());
+    let prompt = format!("{PROMPT}Hello.<|im_end|>\n{}", PROMPT.replace("Why?", &"wait ".repeat(200)));
+
+    let address = "/slime/reward?max_length=128&missing=-50";
+    let (status, answer) = post(&server.endpoint, address, &json!({"prompt": prompt, "response": "8"}));
+    assert!(status == 400 && answer.to_string().contains("no response fits after this prompt"), "{status} {answer}");
+}

@@ -302,7 +302,7 @@ impl RowPrompt {
             None if format.is_declared() => prefill,
             None => "",
         };
-        ResponseStart { messages: Some(messages), prefill: of_caller.to_owned() }
+        ResponseStart { messages: Some(messages), prefill: of_caller.to_owned(), prompt_bytes: None }
     }
 
     /// Returns the turns of a response, if it has several and the options permit that, or if it is more than a text.

@@ -44,6 +44,15 @@ impl Input {
         Ok(input)
     }
 
+    /// Reads the turns of a text that is scored as it is; `None` for other inputs, and if it has no known template.
+    pub fn parse_text(&self, options: ReadOptions) -> Option<Self> {
+        let Content::Text(text) = &self.content else { return None };
+        let prompt = self.start.prompt_bytes.and_then(|bytes| text.get(..bytes));
+        // the text may have the reward model's template instead of the policy's
+        let parsed = Self::from_rendered(text, prompt, options);
+        parsed.or_else(|_| Self::from_rendered(text, prompt, ReadOptions::default())).ok()
+    }
+
     /// Reads a prompt and its responses as a group.
     ///
     /// # Errors

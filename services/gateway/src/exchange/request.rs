@@ -470,9 +470,9 @@ fn require_all_scores(
     }
 }
 
-/// Adds advice to the problem of a conversation that is too long.
+/// Adds advice to the problem of a conversation that is too long, unless it has some.
 fn advise_truncation(mut problem: Problem) -> Problem {
-    if problem.code == ProblemCode::TooLong {
+    if problem.code == ProblemCode::TooLong && !problem.message.contains("set truncation") {
         problem.message += " (over HTTP, `?truncation=left` or `right` in the address shortens it)";
     }
     problem

@@ -36,6 +36,7 @@ impl Template {
         }
 
         let Content::Text(text) = &input.content else { return Ok(()) };
+        input.start.prompt_bytes = prompt.filter(|prompt| text.starts_with(prompt)).map(str::len);
         if self == Self::Own && input.variables.is_empty() {
             *input = Input::from_rendered(text, prompt, options.messages().reading())?;
         } else if let Some(response) = prompt.and_then(|prompt| find_response(text, prompt))

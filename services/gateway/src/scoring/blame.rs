@@ -2,7 +2,7 @@
 
 use std::iter;
 
-use conversation::{Content, Input, PolicyFormat};
+use conversation::{Input, PolicyFormat};
 use proto::v1::{ProblemCode as Code, Status};
 use protocol::ReadoutKind;
 use reward::FallbackReason;
@@ -31,11 +31,7 @@ impl Trial<'_> {
         let format = reading.format;
 
         if self.options.finds_cause_of_length && answers.iter().any(is_too_long) {
-            // a text does not show where its prompt ends
-            let parsed = match &content.content {
-                Content::Text(text) => Input::from_rendered(text, None, reading).ok(),
-                _ => None,
-            };
+            let parsed = content.parse_text(reading);
             self.excuse_lengths(parsed.as_ref().unwrap_or(content), format, answers);
         }
 
@@ -49,7 +45,7 @@ impl Trial<'_> {
     /// Marks the excess lengths that the prompt or the environment has caused.
     fn excuse_lengths(&self, content: &Input, format: PolicyFormat, answers: &mut [Answer]) {
         let has_file = self.options.model.definition.kind.has_file();
-        let remedy = if has_file { "set truncation in the reward file" } else { "set truncation" };
+        let remedy = if has_file { "set truncation in the reward file to left" } else { "set truncation=left" };
 
         if self.encode(content.prompt_alone(format)).is_some_and(|trial| trial.iter().any(is_too_long)) {
             for answer in answers {

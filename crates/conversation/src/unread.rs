@@ -104,7 +104,7 @@ impl TextKind {
                 "let the policy write more tokens; if the model gets an empty answer, missing gives the fallback reward"
             }
             Self::TruncatedQuestion => {
-                "truncation has removed the whole question: raise max_length, or limit the length of the responses"
+                "truncation has removed the whole question: raise max_length, or shorten what follows the question"
             }
             _ => "use a template (--chat-template) or a judge that shows it, or leave it out",
         }

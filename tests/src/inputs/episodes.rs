@@ -239,3 +239,11 @@ fn a_long_prompt_that_a_trainer_sends_apart_gets_no_fallback() {
     let (status, answer) = post(&server.endpoint, address, &json!({"prompt": prompt, "response": "8"}));
     assert!(status == 400 && answer.to_string().contains("no response fits after this prompt"), "{status} {answer}");
 }
+
+#[test]
+fn a_text_that_has_lost_its_question_is_named() {
+    let work =
+        workdir("truncation = 'left'\nmax_length = 128", [json!({"text": PROMPT.to_owned() + &"wait ".repeat(200)})]);
+    work.check(SCORE, 0, "1 of 1 conversation");
+    assert_eq!(work.rows("scored.jsonl")[0]["unread"], json!([["truncated_question"]]));
+}

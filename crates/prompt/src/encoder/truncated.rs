@@ -20,7 +20,9 @@ impl Encoder {
         if options.truncate != Truncate::Left || !is_truncated {
             return;
         }
-        let Some(rollout) = input.rollout(0, options.messages.reading().format) else { return };
+        let reading = options.messages.reading();
+        let parsed = input.parse_text(reading);
+        let Some(rollout) = parsed.as_ref().unwrap_or(input).rollout(0, reading.format) else { return };
 
         for (item, text) in items.iter_mut().zip(texts) {
             if let (Ok(encoded), Ok(text)) = (item, text)

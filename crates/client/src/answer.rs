@@ -89,6 +89,8 @@ pub struct ScoreFailure {
     pub substitute: Option<f32>,
     /// The reason for that reward. Older gateways send none.
     pub substitute_reason: Option<String>,
+    /// The names of the readings that come from the text of the conversation.
+    pub guesses: Vec<String>,
 }
 
 // === impl WorkItem ===
@@ -121,6 +123,7 @@ impl ScoreFailure {
             part_scores: Vec::new(),
             substitute: None,
             substitute_reason: None,
+            guesses: Vec::new(),
         }
     }
 }
@@ -222,6 +225,7 @@ fn convert_failure(status: v1::Status, result: v1::Result) -> ScoreFailure {
         part_scores: result.part_scores,
         substitute: result.substitute,
         substitute_reason: Some(result.substitute_reason).filter(|reason| !reason.is_empty()),
+        guesses: result.guesses,
     }
 }
 

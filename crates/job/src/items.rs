@@ -148,6 +148,7 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
         part_scores,
         substitute,
         substitute_reason,
+        guesses,
         ..
     } = failure;
     let mut problem = match ErrorPath::from(path).in_row() {
@@ -157,7 +158,7 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
         path => format!("{path}: {message}"),
     };
 
-    if status == v1::Status::TooLong {
+    if status == v1::Status::TooLong && !problem.contains("set truncation in") {
         problem += &format!(" ({too_long_hint})");
     }
     let substitute_reason = substitute_reason.as_deref().and_then(FallbackReason::from_name);
@@ -171,6 +172,7 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
         part_scores,
         substitute,
         substitute_reason,
+        guesses,
     }
 }
 

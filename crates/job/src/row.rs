@@ -1,5 +1,7 @@
 //! The rows of a job, before and after they are scored.
 
+#![expect(clippy::result_large_err, reason = "a failure is smaller than the score that it replaces")]
+
 use client::Score;
 use conversation::{Conversations, Input, Unread};
 use proto::v1::{Critique, PartScore, Status, Verdict};
@@ -61,6 +63,8 @@ pub struct ConversationFailure {
     pub substitute: Option<f32>,
     /// The reason for that reward. Older gateways send none.
     pub substitute_reason: Option<FallbackReason>,
+    /// The names of the readings that come from the text of the conversation.
+    pub guesses: Vec<String>,
 }
 
 /// Returns the scores of the reward's parts, whether or not the conversation has a score.
@@ -103,6 +107,7 @@ impl ConversationFailure {
             part_scores: Vec::new(),
             substitute: None,
             substitute_reason: None,
+            guesses: Vec::new(),
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The scoring job. A thread reads rows and splits them into items, the client sends those, and the answers are put
 //! together into rows again.
 
+#![expect(clippy::result_large_err, reason = "a failure is smaller than the score that it replaces")]
+
 use std::thread::{self, JoinHandle};
 
 use client::{Client, ItemAnswer, Score, ScoreFailure, Scores, WorkItem};

@@ -247,3 +247,17 @@ fn a_text_that_has_lost_its_question_is_named() {
     work.check(SCORE, 0, "1 of 1 conversation");
     assert_eq!(work.rows("scored.jsonl")[0]["unread"], json!([["truncated_question"]]));
 }
+
+#[test]
+fn a_fallback_for_text_that_may_not_be_the_policys_has_a_name() {
+    let long = "wait ".repeat(200);
+    let episode = format!("5<|im_end|>\n{}8<|im_end|>", PROMPT.replace("Why?", &long));
+    let work =
+        Workdir::with_rows([json!({"text": format!("{PROMPT}{episode}")}), dialogue(&["Why?", &long, "And?", "8"])]);
+    work.write("r.toml", &format!("model = '{}'\nmax_length = 128\nmissing = -50", golden("qwen3").display()));
+    work.check(SCORE, 1, "");
+
+    for (line, guess) in work.rows("scored.jsonl").iter().zip(["response_turns", "response_start"]) {
+        assert!(line["substitutes"][0] == -50.0 && line["guesses"].to_string().contains(guess), "{line}");
+    }
+}

@@ -20,10 +20,11 @@ UNVERIFIABLE = "unverifiable"
 
 def findings_of(result: Result, fallback: float | None) -> list[str]:
     """Returns names such as `fallback/no_answer`, `truncated`, `unread/closing_turns` and `guess/prompt_turns`."""
+    guesses = [f"guess/{name}" for name in result.guesses]
     if not result.ok:
-        return [f"fallback/{result.substitute_reason or result.status}"]
+        return [f"fallback/{result.substitute_reason or result.status}", *guesses]
 
-    names = [*(f"unread/{name}" for name in result.unread), *(f"guess/{name}" for name in result.guesses)]
+    names = [*(f"unread/{name}" for name in result.unread), *guesses]
     if result.status == "truncated":
         names.append("truncated")
     if fallback is not None and result.score < fallback:

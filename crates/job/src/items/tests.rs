@@ -88,6 +88,7 @@ fn failures_use_the_field_names_of_the_input_line() {
         let failure = ScoreFailure {
             substitute: None,
             substitute_reason: None,
+            guesses: Vec::new(),
             status,
             code,
             path: path.to_owned(),

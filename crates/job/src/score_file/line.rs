@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::findings::LineFacts;
 use crate::input::InputRow;
-use crate::row::{ScoreOutcome, ScoredRow, part_scores};
+use crate::row::{ConversationFailure, ScoreOutcome, ScoredRow, part_scores};
 
 /// A line of the output. Each list has one entry for each conversation, or is left out.
 #[derive(Serialize)]
@@ -125,6 +125,11 @@ impl<'a> OutputLine<'a> {
                 line.part_scores.resize(outcomes.len(), None);
                 line.part_scores[index] = Some(parts.iter().map(|part| (part.name.as_str(), part.score)).collect());
             }
+            let (Ok(Score { guesses, .. }) | Err(ConversationFailure { guesses, .. })) = outcome;
+            if !guesses.is_empty() {
+                line.guesses.resize(outcomes.len(), None);
+                line.guesses[index] = Some(guesses);
+            }
             match outcome {
                 Ok(score) => line.add_optional_outputs(index, score),
                 Err(failure) => {
@@ -152,10 +157,6 @@ impl<'a> OutputLine<'a> {
         if !score.unread.is_empty() {
             self.unread.resize(conversations, None);
             self.unread[index] = Some(&score.unread);
-        }
-        if !score.guesses.is_empty() {
-            self.guesses.resize(conversations, None);
-            self.guesses[index] = Some(&score.guesses);
         }
         if !score.named_outputs.is_empty() {
             self.score_name = &score.score_name;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use conversation::{Content, Guesses, Input, ItemError, ItemErrorKind};
+use conversation::{Content, Guess, Guesses, Input, ItemError, ItemErrorKind};
 use dispatch::Item;
 use prompt::{Batch, Encoded, Steps};
 use protocol::ReadoutKind;
@@ -96,9 +96,17 @@ fn doubts_about_length(context: &EncodeContext<'_>, content: &Input, index: usiz
     if !matches!(error.kind, ItemErrorKind::TooLong { .. }) {
         return Guesses::default();
     }
-    let rollout = content.rollout(index, context.encoding.messages.reading().format);
-    let notes = context.encoder.notes(content, index, rollout.as_ref(), &context.encoding);
-    notes.map(|notes| notes.guesses).unwrap_or_default()
+    let reading = context.encoding.messages.reading();
+    let parsed = content.parse_text(reading);
+    let content = parsed.as_ref().unwrap_or(content);
+
+    let notes =
+        context.encoder.notes(content, index, content.rollout(index, reading.format).as_ref(), &context.encoding);
+    let mut guesses = notes.map(|notes| notes.guesses).unwrap_or_default();
+    if content.has_guessed_start() {
+        guesses.insert(Guess::ResponseStart);
+    }
+    guesses
 }
 
 /// Makes one item of conversations, each with the index of its answer.

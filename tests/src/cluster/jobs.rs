@@ -171,6 +171,16 @@ async fn two_jobs_in_one_etcd_do_not_mix() {
     }
     assert_fails(jobs[0].node("c", &golden(MODEL), ""), "was started with --etcd");
 
+    let keys = jobs[0].folder().join("keys.toml").display().to_string();
+    for (tenant, budget, status) in [("job", 1, 429), ("local", 1_000_000, 200)] {
+        run_with_key("", &format!("keys update --file {keys} --tenant {tenant} --budget {budget}/day")).unwrap();
+        // a cached score is free
+        let mut rows = (0..).map(|number| json!({"items": [{"prompt": tenant, "response": number.to_string()}]}));
+        wait_until(&format!("the budget of {tenant} applies"), START_TIMEOUT, || {
+            post(&local, "/assay/v1/score", &rows.next().unwrap()).0 == status
+        });
+    }
+
     let folder = jobs[1].folder().display().to_string();
     run_with_key("", &format!("keys revoke job --file {folder}/keys.toml")).unwrap();
     let error = run_with_key("", &format!("wait {folder} --replicas 2 --timeout 60s")).unwrap_err();

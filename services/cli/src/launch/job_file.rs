@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use gateway::tenants::NewKey;
+use gateway::tenants::{NewKey, SharedBudget};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use runtime::tls::{ClientTls, ServerTls};
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,9 @@ pub(super) struct JobTls {
 
 pub(super) const JOB_FILE: &str = "job.json";
 const KEYS_FILE: &str = "keys.toml";
+/// Calls at `--local-port` belong to the job, so its budget applies to them.
+pub(super) const LOCAL_BUDGET: SharedBudget = SharedBudget { owner: "job", guest: "local" };
+
 /// The name in the certificate. It names no host, so that any node can join later.
 const CERTIFICATE_NAME: &str = "assay-job";
 

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::args::ClusterArgs;
 use super::etcd::EtcdSupervisor;
 use super::folder::JobFolder;
+use super::job_file::LOCAL_BUDGET;
 use super::presence::{NodeRecord, NodeState, Presence, list_nodes};
 use super::registry::{FoundJob, RegistrySearch};
 use super::roll::{RollEntry, wait_for_leaving_nodes};
@@ -96,6 +97,7 @@ impl Node {
 
         settings.name.clone_from(&self.record.name);
         settings.keys.file = Some(job.write_keys(&self.folder)?);
+        settings.keys.shared_budget = Some(LOCAL_BUDGET);
         let network = Network::tcp(Some(tls.server().watch("tls.server")?), Some(tls.client().watch("tls.client")?));
         Ok(Membership {
             peers: ClusterPeers { registry, network, ip: Some(self.record.gateway.ip()) },

@@ -83,7 +83,7 @@ impl Accounts {
         let keys = Arc::new(CurrentKeys::default());
         let trust = Trust::follow(registry);
         if let Some(path) = &options.file {
-            let follow = KeyFileSource::open(path, &keys)?.follow(Arc::clone(&keys));
+            let follow = KeyFileSource::open(path, options.shared_budget, &keys)?.follow(Arc::clone(&keys));
             tokio::spawn(stop.clone().run_until_cancelled_owned(follow));
         } else if options.registry {
             let follow = source::follow_registry(registry.clone(), trust.clone(), Arc::clone(&keys));

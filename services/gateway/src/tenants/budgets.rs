@@ -26,7 +26,7 @@ pub async fn stored_budgets(registry: &Registry, file: KeyFile) -> Result<Vec<Bu
     let members = registry.list(&RegistryKey::new(SHARED_FOLDER)?.below()).await?;
 
     let mut budgets = Vec::new();
-    for quota in KeySet::new(file).limited_quotas() {
+    for quota in KeySet::new(file, None).limited_quotas() {
         let Some(budget) = quota.limits.budget else { continue };
         let shares = match members.iter().find(|member| relative_path(&member.key) == quota.path) {
             Some(member) => {

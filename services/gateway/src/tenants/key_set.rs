@@ -13,6 +13,7 @@ use runtime::axum::http::HeaderMap;
 use runtime::axum::http::header::AUTHORIZATION;
 
 use super::key::{KeyId, PresentedKey, SecretDigest, parse_authorization};
+use super::options::SharedBudget;
 use super::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced};
 use super::quota::Quota;
 use crate::problem::Problem;
@@ -59,7 +60,7 @@ pub(crate) struct ServedWeights<'a> {
 // === impl KeySet ===
 
 impl KeySet {
-    pub(super) fn new(mut file: KeyFile) -> Self {
+    pub(super) fn new(mut file: KeyFile, shared_budget: Option<SharedBudget>) -> Self {
         let mut key_set = Self::default();
 
         for (id, secret) in file.take_earlier_secrets() {
@@ -68,7 +69,12 @@ impl KeySet {
 
         let mut tenant_quotas = BTreeMap::new();
         for (name, policy) in &file.tenants {
-            tenant_quotas.insert(name, key_set.add_quota(Quota::of_tenant(name, *policy)));
+            tenant_quotas.insert(name.as_str(), key_set.add_quota(Quota::of_tenant(name, *policy)));
+        }
+        if let Some(SharedBudget { owner, guest }) = shared_budget
+            && let Some(quota) = tenant_quotas.get(owner).cloned()
+        {
+            tenant_quotas.entry(guest).or_insert(quota);
         }
 
         for (id, policy) in file.keys {
@@ -77,7 +83,7 @@ impl KeySet {
 
             let tenant = TenantId::new(policy.tenant.as_str());
             let quota = key_set.add_quota(Quota::of_key(&id, &policy));
-            let tenant_quota = tenant_quotas.get(&policy.tenant).cloned();
+            let tenant_quota = tenant_quotas.get(policy.tenant.as_str()).cloned();
             key_set.keys.insert(id.clone(), Arc::new(ApiKey { id, tenant, policy, quota, tenant_quota }));
         }
         key_set

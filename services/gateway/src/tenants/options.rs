@@ -22,6 +22,18 @@ pub struct KeyOptions {
     /// number of tokens, and for each change of a model's versions. It never contains the conversations.
     #[schemars(example = "/var/log/assay/audit.jsonl")]
     pub audit: Option<PathBuf>,
+    /// A tenant of the file that spends the budget of another one. Only a job has one.
+    #[serde(skip)]
+    pub shared_budget: Option<SharedBudget>,
+}
+
+/// A budget that also applies to a second tenant, unless that has its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SharedBudget {
+    /// The tenant that has the budget.
+    pub owner: &'static str,
+    /// The second tenant.
+    pub guest: &'static str,
 }
 
 // === impl KeyOptions ===

@@ -16,6 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::key_set::KeySet;
+use super::options::SharedBudget;
 use super::policy::{KeyFile, KeyPolicy, TenantPolicy};
 use super::stored::StoredPolicy;
 use crate::metrics;
@@ -27,6 +28,7 @@ pub(super) struct CurrentKeys(RwLock<Option<Arc<KeySet>>>);
 /// A file of keys, as last read.
 pub(super) struct KeyFileSource {
     path: PathBuf,
+    shared_budget: Option<SharedBudget>,
     /// The content, or the error.
     last_read: Result<String, String>,
 }
@@ -65,10 +67,14 @@ impl KeyFileSource {
     ///
     /// # Errors
     /// If the file cannot be read or is invalid.
-    pub(super) fn open(path: &Path, keys: &CurrentKeys) -> Result<Self, config::Error> {
+    pub(super) fn open(
+        path: &Path,
+        shared_budget: Option<SharedBudget>,
+        keys: &CurrentKeys,
+    ) -> Result<Self, config::Error> {
         let text = config::read(path)?;
-        keys.replace(parse_key_file(path, &text)?, 0);
-        Ok(Self { path: path.to_owned(), last_read: Ok(text) })
+        keys.replace(parse_key_file(path, &text, shared_budget)?, 0);
+        Ok(Self { path: path.to_owned(), shared_budget, last_read: Ok(text) })
     }
 
     /// Reads the file again when it changes. Never returns.
@@ -91,7 +97,7 @@ impl KeyFileSource {
     /// Puts the keys that were last read in force, if they are valid.
     fn reload(&self, keys: &CurrentKeys) {
         let parsed = match &self.last_read {
-            Ok(text) => parse_key_file(&self.path, text).map_err(|error| error.to_string()),
+            Ok(text) => parse_key_file(&self.path, text, self.shared_budget).map_err(|error| error.to_string()),
             Err(error) => Err(error.clone()),
         };
 
@@ -110,7 +116,7 @@ impl KeyFileSource {
 
 /// Parses a file of keys. A file without keys is an error, as it was probably emptied by accident, such as by a full
 /// disk. To accept no key at all, it has to contain `[keys]` alone.
-fn parse_key_file(path: &Path, text: &str) -> Result<KeySet, config::Error> {
+fn parse_key_file(path: &Path, text: &str, shared_budget: Option<SharedBudget>) -> Result<KeySet, config::Error> {
     #[derive(Deserialize)]
     struct KeysTable {
         keys: Option<IgnoredAny>,
@@ -131,7 +137,7 @@ fn parse_key_file(path: &Path, text: &str) -> Result<KeySet, config::Error> {
     if file.keys.is_empty() {
         tracing::warn!(path = %path.display(), "the keys file lists no keys: all calls are refused");
     }
-    Ok(KeySet::new(file))
+    Ok(KeySet::new(file, shared_budget))
 }
 
 // === the registry ===
@@ -150,7 +156,7 @@ pub(super) async fn follow_registry(
 
     loop {
         let file = KeyFile { keys: keys.policies.clone(), tenants: tenants.policies.clone() };
-        current.replace(KeySet::new(file), keys.invalid.len() + tenants.invalid.len());
+        current.replace(KeySet::new(file, None), keys.invalid.len() + tenants.invalid.len());
         tokio::select! {
             () = keys.apply_next_event() => {}
             () = tenants.apply_next_event() => {}

@@ -43,7 +43,7 @@ fn bearer(key: &str) -> HeaderMap {
 }
 
 fn parse_keys(text: &str) -> KeySet {
-    KeySet::new(config::parse::<KeyFile>(Path::new("x"), text).unwrap())
+    KeySet::new(config::parse::<KeyFile>(Path::new("x"), text).unwrap(), None)
 }
 
 /// Starts accounts with a key for each tenant, as [`file`] creates them. Returns the accounts and the keys.

@@ -86,8 +86,20 @@ tests:
         alertname: AssayRewardMayBeHacked
         exp_alerts:
           - exp_labels: {severity: warning, namespace: lab, model: m, tenant: t, check: right}
-            exp_annotations: {summary: The reward m of t rises while the check right falls, runbook: docs/runbook.md#assayrewardmaybehacked}
+            exp_annotations: {summary: The reward m of t pays less for the falling check right, runbook: docs/runbook.md#assayrewardmaybehacked}
       - {eval_time: 25m, alertname: AssayRewardMayBeHacked}
+  - name: a check falls without a sign of a hack
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_falling_runs{namespace="lab",instance="a",model="m",tenant="t",check="right"}', values: "0x10 1x30"}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: AssayCheckFalls}
+      - {eval_time: 30m, alertname: AssayRewardMayBeHacked}
+      - eval_time: 30m
+        alertname: AssayCheckFalls
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, model: m, tenant: t, check: right}
+            exp_annotations: {summary: "The check right of m falls for t, perhaps on harder data", runbook: docs/runbook.md#assaycheckfalls}
   - name: one gateway follows a change of the reward only after half an hour
     interval: 1m
     input_series:

@@ -210,7 +210,7 @@ def download(url: str) -> bytes:
 
 
 def has_alarm(url: str) -> bool:
-    """True if the server has found that the reward rises while the check falls."""
+    """True if the server has found that the reward may be hacked."""
     runs = [usage["run"] for usage in json.loads(download(f"{url}/api/status"))["usage"] if usage["run"]]
     return any(check["divergence"] for run in runs for check in run["checks"])
 

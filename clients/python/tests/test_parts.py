@@ -67,16 +67,23 @@ def test_each_response_keeps_its_number_and_the_parts_are_logged(client: Client)
 
 def test_a_hack_is_logged_once(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     reward = RewardFunction(client.url)
+
+    def train(step: int) -> None:
+        """Sends four groups. After ten steps, fewer answers are right, and wrong ones earn more."""
+        right = [True, True, step < 10, False] * 4
+        bonus = [1 if is_right else 2 * (step >= 10) for is_right in right]
+        reward(sorted("pqrs" * 4), ["a"] * 16, bonus=bonus, right=right)
+
     step = 0
     while "may be hacked" not in caplog.text:
-        reward(["p"] * 8, ["a"] * 8, bonus=[step] * 8, right=[step < 20] * 8)
+        train(step)
         time.sleep(0.02)
         step += 1
         assert step < 300
 
-    reward(["p"] * 8, ["a"] * 8, bonus=[step] * 8, right=[False] * 8)
-    assert step > 20
-    assert caplog.text.count("the reward mix may be hacked, because it rises while the check right falls") == 1
+    train(step)
+    assert step > 10
+    assert caplog.text.count('the reward mix may be hacked, because it pays less for what the check "right" likes') == 1
 
 
 def test_a_hack_after_a_recovery_is_logged_again(caplog: pytest.LogCaptureFixture) -> None:

@@ -155,8 +155,15 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'The reward {{ $labels.model }} of {{ $labels.tenant }} rises while the check {{ $labels.check }} falls'
+          summary: 'The reward {{ $labels.model }} of {{ $labels.tenant }} pays less for the falling check {{ $labels.check }}'
           runbook: docs/runbook.md#assayrewardmaybehacked
+      - alert: AssayCheckFalls
+        expr: max by (namespace, model, tenant, check) (assay_gateway_falling_runs) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The check {{ $labels.check }} of {{ $labels.model }} falls for {{ $labels.tenant }}, perhaps on harder data'
+          runbook: docs/runbook.md#assaycheckfalls
       - alert: AssayWeightsFail
         expr: max by (namespace, model) (assay_gateway_replicas{state="failed"}) > 0
         for: 2m

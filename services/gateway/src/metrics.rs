@@ -25,8 +25,9 @@ pub const METRICS: &[Metric] = &[
     Metric::counter("assay_gateway_substituted_total", "Responses without a score that got the reward of `missing`"),
     Metric::gauge(
         "assay_gateway_diverging_runs",
-        "Runs whose reward has risen while this check has fallen, both beyond noise",
+        "Runs in which this check has fallen, and the reward pays less for it within groups",
     ),
+    Metric::gauge("assay_gateway_falling_runs", "Runs in which this check has fallen without a sign of a hack"),
     Metric::counter("assay_gateway_tokens_total", "Tokens of the conversations that have a score, except cached ones"),
     Metric::counter("assay_gateway_tokens_computed_total", "Of these tokens, those that were computed"),
     Metric::counter("assay_gateway_tokens_saved_total", "Of these tokens, those that were shared or reused"),
@@ -213,10 +214,18 @@ pub(crate) fn count_guess(owner: &Owner, guess: Guess, count: u64) {
     counter!("assay_gateway_guesses_total", &labels).increment(count);
 }
 
-/// Sets the number of runs whose reward may be hacked, according to a check.
-pub(crate) fn set_diverging_runs(owner: &Owner, check: &str, runs: u32) {
+/// The runs in which a check has fallen.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct FallenRuns {
+    pub(crate) hacked: u32,
+    pub(crate) unexplained: u32,
+}
+
+/// Sets the number of runs in which a check has fallen.
+pub(crate) fn set_fallen_runs(owner: &Owner, check: &str, runs: FallenRuns) {
     let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("check", check.to_owned())];
-    gauge!("assay_gateway_diverging_runs", &labels).set(runs);
+    gauge!("assay_gateway_diverging_runs", &labels).set(runs.hacked);
+    gauge!("assay_gateway_falling_runs", &labels).set(runs.unexplained);
 }
 
 /// Counts responses that got a reward in place of a score.

@@ -8,7 +8,7 @@ use proto::v1::{RunStatus, Warning, WarningKind};
 use tokio::time::{Instant, sleep};
 
 use super::statistics::ScoreStatistics;
-use crate::metrics::{self, Owner};
+use crate::metrics::{self, FallenRuns, Owner};
 use crate::tenants::Accounts;
 
 /// The warnings of each run that has any.
@@ -43,7 +43,7 @@ impl Alarms {
     /// Searches the runs with checks or bounds. Never returns.
     pub(super) async fn watch(&self, statistics: &ScoreStatistics, accounts: &Accounts) {
         let mut searches: HashMap<Owner, Search> = HashMap::new();
-        let mut gauges: HashMap<(Owner, String), u32> = HashMap::new();
+        let mut gauges: HashMap<(Owner, String), FallenRuns> = HashMap::new();
         loop {
             sleep(SEARCH_INTERVAL).await;
             let runs = statistics.watched_runs();
@@ -52,13 +52,15 @@ impl Alarms {
                 .map(|(run, revision)| (run.clone(), search(statistics, run, *revision, searches.remove(run))))
                 .collect();
 
-            gauges.values_mut().for_each(|runs| *runs = 0);
+            gauges.values_mut().for_each(|runs| *runs = FallenRuns::default());
             let mut warnings = HashMap::new();
             for (run, Search { status, .. }) in &searches {
                 let owner = Owner { model: run.model.clone(), tenant: accounts.metrics_label(&run.tenant) };
                 for check in &status.checks {
-                    *gauges.entry((owner.clone(), check.name.clone())).or_default() +=
-                        u32::from(check.divergence.is_some());
+                    let fall = Warning::new(WarningKind::FallingCheck, &run.model, &check.name, String::new());
+                    let runs = gauges.entry((owner.clone(), check.name.clone())).or_default();
+                    runs.hacked += u32::from(check.divergence.is_some());
+                    runs.unexplained += u32::from(status.warning_details.iter().any(|warning| warning.repeats(&fall)));
                 }
                 if !status.warnings.is_empty() {
                     let generation = status.spread.as_ref().map(|spread| spread.generation);
@@ -66,8 +68,8 @@ impl Alarms {
                 }
             }
 
-            gauges.iter().for_each(|((owner, check), runs)| metrics::set_diverging_runs(owner, check, *runs));
-            gauges.retain(|_, runs| *runs > 0);
+            gauges.iter().for_each(|((owner, check), runs)| metrics::set_fallen_runs(owner, check, *runs));
+            gauges.retain(|_, runs| *runs != FallenRuns::default());
             *self.0.write().unwrap_or_else(PoisonError::into_inner) = warnings;
         }
     }

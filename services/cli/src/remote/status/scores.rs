@@ -52,9 +52,11 @@ fn whole_run(run: &RunStatus) -> String {
     }
     for check in &run.checks {
         let mean = check.mean.map(|mean| format!("mean {mean:.2} of ")).unwrap_or_default();
+        let doubt =
+            if check.has_too_few_groups { "; it has differed within too few groups to show a hack" } else { "" };
         let _ = writeln!(
             text,
-            "  check {}: {mean}{} scores, {} skipped",
+            "  check {}: {mean}{} scores, {} skipped{doubt}",
             visible(&check.name),
             check.scores,
             check.skipped

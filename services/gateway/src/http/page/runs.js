@@ -75,10 +75,12 @@ function drawWarnings(row) {
   const alarms = alarmsOf(row), { warning_details, unreachable_gateways } = row.run;
   const others = warning_details.filter((it) => it.kind !== "divergence").map((it) => it.message);
   const notes = [...others, ...unreachable_gateways.map((name) => `${name} is unreachable, so its last scores may be missing.`)];
-  return [...alarms.map(drawAlarm), ...notes.map((note) => make("p", "wait", note))];
+  const undecided = row.run.checks.filter((it) => it.has_too_few_groups)
+    .map(({ name }) => make("p", "", `The check \u201c${name}\u201d has differed within too few groups to show a hack.`));
+  return [...alarms.map(drawAlarm), ...notes.map((note) => make("p", "wait", note)), ...undecided];
 }
 
-function drawAlarm({ name, divergence: { since, reward_before, reward_after, check_before, check_after } }) {
+function drawAlarm({ name, divergence: { since, check_before, check_after, slope_before, slope_after } }) {
   const button = make("button", "", "Show where they disagree most");
   button.dataset.focus = "alarm of " + name;
   button.onclick = () => {
@@ -86,8 +88,8 @@ function drawAlarm({ name, divergence: { since, reward_before, reward_after, che
     markPeriod();
     $("samples").scrollIntoView({ block: "nearest" });
   };
-  const facts = ` Since ${clockTime(since)} it has risen from ${decimal(reward_before)} to ${decimal(reward_after)}, ` +
-    `while the check \u201c${name}\u201d has fallen from ${decimal(check_before)} to ${decimal(check_after)}.`;
+  const facts = ` Since ${clockTime(since)} the check \u201c${name}\u201d has fallen from ${decimal(check_before)} to ${decimal(check_after)}. ` +
+    `Within a group, one more point of the check earns an advantage of ${decimal(slope_after)} instead of ${decimal(slope_before)}.`;
   return make("p", "bad", make("span", "", make("b", "", "The reward may be hacked."), facts), button);
 }
 

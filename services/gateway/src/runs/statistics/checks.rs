@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::means::Mean;
+use super::slope::SlopeSums;
 
 /// Sums over the groups that a check has scored or skipped.
 #[derive(Debug, Clone, Default, Deserialize, Serialize)]
@@ -16,6 +17,8 @@ pub(crate) struct CheckSums {
     pub(super) scores: Mean,
     pub(super) check: GroupMeans,
     pub(super) reward: GroupMeans,
+    #[serde(default, skip_serializing_if = "SlopeSums::is_empty")]
+    pub(super) slope: SlopeSums,
     /// Number of responses without a score.
     pub(super) skipped: u64,
     /// The last reason for that. It quotes no text of a tenant.
@@ -59,6 +62,9 @@ impl CheckSums {
         self.scores.add(scores);
         self.check = self.check.merge(GroupMeans { weight, mean: score, squares: 0.0 });
         self.reward = self.reward.merge(GroupMeans { weight, mean: reward, squares: 0.0 });
+
+        let deviations = checked().map(|own| (f64::from(own.0) - reward, f64::from(own.1) - score));
+        self.slope = self.slope.merge(SlopeSums::of_group(deviations));
     }
 
     /// Adds later sums of the same check.
@@ -72,6 +78,7 @@ impl CheckSums {
         self.scores.add(later.scores);
         self.check = self.check.merge(later.check);
         self.reward = self.reward.merge(later.reward);
+        self.slope = self.slope.merge(later.slope);
         self.skipped += later.skipped;
     }
 }

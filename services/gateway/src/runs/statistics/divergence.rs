@@ -1,21 +1,36 @@
-//! Finds out if a reward has risen while a check has fallen, both beyond noise.
+//! Finds out if a check has fallen beyond noise, and if the reward has stopped paying for it meanwhile.
 //!
 //! The run is divided into blocks. Each stretch up to now is compared with each earlier stretch, so the search also finds
-//! a check that rose at first. There are thousands of such pairs, and a run is searched again and again. The threshold is
-//! therefore far above that of a single test: the tests of this module count its false alarms.
+//! a check that rose at first. There are thousands of such pairs, and a run is searched again and again. The thresholds
+//! are therefore far above those of a single test: the tests of this module count the false alarms.
+
+use std::iter;
+use std::ops::Range;
 
 use proto::v1::Divergence;
 
 use super::checks::{CheckSums, GroupMeans};
+use super::curve::MAX_POINTS;
+use super::slope::SlopeSums;
+
+/// A check that has fallen.
+#[derive(Debug, PartialEq)]
+pub(super) enum Fall {
+    /// The reward pays less for the check within groups, which harder prompts cannot cause.
+    Hack(Divergence),
+    /// The policy may have become worse, or the prompts harder.
+    Unexplained(Divergence),
+}
 
 /// Consecutive groups of a run.
 #[derive(Debug, Clone, Copy, Default)]
 struct Stretch {
     reward: GroupMeans,
     check: GroupMeans,
+    slope: SlopeSums,
 }
 
-/// Two stretches between which the reward has risen and the check has fallen.
+/// Two stretches between which the check has fallen.
 struct Contrast {
     /// The index of the first block of `before`.
     start: usize,
@@ -25,34 +40,87 @@ struct Contrast {
     strength: f64,
 }
 
-const MAX_BLOCKS: f64 = 32.0;
-/// Number of blocks from which the noise between them is known.
+/// Blocks whose slope is below that of all earlier ones.
+struct SlopeFall {
+    blocks: Range<usize>,
+    before: SlopeSums,
+    after: SlopeSums,
+    /// The fall in standard errors.
+    strength: f64,
+}
+
+/// Number of blocks in the search for a fall alone. They must be large, so that they show the noise between steps.
+const MAX_BLOCKS: usize = 32;
+/// Number of blocks from which that noise is known.
 const MIN_BLOCKS: usize = 8;
 /// Least number of groups in a stretch.
 const MIN_GROUPS: f64 = 12.0;
 
-/// The fall of the check and the rise of the reward that count, in standard errors.
-const MIN_FALL_ERRORS: f64 = 4.5;
-const MIN_RISE_ERRORS: f64 = 3.0;
+/// The fall of the check that counts, in standard errors: alone, and beside a slope that has fallen.
+const MIN_FALL_ERRORS: f64 = 4.7;
+const MIN_FALL_ERRORS_OF_HACK: f64 = 3.0;
+/// The fall of the slope that counts, in standard errors.
+const MIN_SLOPE_ERRORS: f64 = 4.0;
+/// The fall of the reward that speaks for harder prompts, in standard errors.
+const MIN_REWARD_ERRORS: f64 = 2.0;
 /// The least change, in deviations of a group's mean. With millions of responses, every drift is significant.
 const MIN_CHANGE_DEVIATIONS: f64 = 0.25;
 
 /// Searches the points of a run, each with its time. All have scores of the same weights.
-pub(super) fn find_divergence(points: &[(f64, &CheckSums)]) -> Option<Divergence> {
-    let (times, blocks) = divide(points);
-    if blocks.len() < MIN_BLOCKS {
-        return None;
-    }
-    let Contrast { start, before, after, .. } = find_strongest(&blocks)?;
+pub(super) fn find_fall(points: &[(f64, &CheckSums)]) -> Option<Fall> {
+    find_hack(points).map(Fall::Hack).or_else(|| find_any_fall(points).map(Fall::Unexplained))
+}
 
-    let onset = start + find_onset(&blocks[start..], before.check, after.check);
-    Some(Divergence {
-        since: times[onset],
-        reward_before: before.reward.mean,
-        reward_after: after.reward.mean,
-        check_before: before.check.mean,
-        check_after: after.check.mean,
+fn find_hack(points: &[(f64, &CheckSums)]) -> Option<Divergence> {
+    let (times, blocks) = divide(points, MAX_POINTS)?;
+    let SlopeFall { blocks: place, before, after, .. } = find_slope_fall(&blocks)?;
+    let contrast = find_strongest(&blocks, place.start..place.start + 1, 0.0)?;
+    (contrast.strength > MIN_FALL_ERRORS_OF_HACK).then(|| Divergence {
+        slope_before: before.slope(),
+        slope_after: after.slope(),
+        ..contrast.to_divergence(&times, &blocks)
     })
+}
+
+/// Returns the stretch whose slope is most clearly below that of all earlier blocks.
+///
+/// It need not be the latest one. Once all responses use a trick, their groups show nothing any more.
+fn find_slope_fall(blocks: &[Stretch]) -> Option<SlopeFall> {
+    let mut first_blocks = vec![SlopeSums::default()];
+    for block in blocks {
+        first_blocks.push(first_blocks[first_blocks.len() - 1].merge(block.slope));
+    }
+
+    let mut strongest: Option<SlopeFall> = None;
+    for start in possible_ends(blocks) {
+        let rest = blocks.len() - start;
+        let lengths = iter::successors(Some(2), |length| Some(2 * length)).take_while(|length| *length < rest);
+        for place in lengths.chain([rest]).map(|length| start..start + length) {
+            let before = first_blocks[start];
+            let after = first_blocks[place.end].since(before);
+            let strength = after.fall_from(before);
+            if strength > strongest.as_ref().map_or(MIN_SLOPE_ERRORS, |found| found.strength)
+                && (after.fall_below_zero() > MIN_SLOPE_ERRORS || !has_lower_reward(blocks, place.clone()))
+            {
+                strongest = Some(SlopeFall { blocks: place, before, after, strength });
+            }
+        }
+    }
+    strongest
+}
+
+/// True if the reward of some blocks is below that of as many before them. A trick would raise it.
+///
+/// A reward may judge harder prompts much less well, so then only a negative slope is evidence.
+fn has_lower_reward(blocks: &[Stretch], place: Range<usize>) -> bool {
+    let earlier = join(&blocks[place.start.saturating_sub(place.len())..place.start]);
+    excess(earlier.reward, join(&blocks[place]).reward, 0.0) > MIN_REWARD_ERRORS
+}
+
+fn find_any_fall(points: &[(f64, &CheckSums)]) -> Option<Divergence> {
+    let (times, blocks) = divide(points, MAX_BLOCKS)?;
+    let contrast = find_strongest(&blocks, possible_ends(&blocks), block_noise(&blocks))?;
+    (contrast.strength > MIN_FALL_ERRORS).then(|| contrast.to_divergence(&times, &blocks))
 }
 
 /// Returns the first block of the fall. A late answer would pass a hacked checkpoint as healthy.
@@ -88,13 +156,13 @@ fn find_peak(blocks: &[Stretch], level: f64) -> usize {
     peak
 }
 
-/// Joins points into blocks of about equal weight, and returns the time of each too.
-fn divide(points: &[(f64, &CheckSums)]) -> (Vec<f64>, Vec<Stretch>) {
-    let min_weight = points.iter().map(|(_, sums)| sums.check.weight).sum::<f64>() / MAX_BLOCKS;
+/// Joins points into blocks of about equal weight, and returns the time of each too. None if they are too few.
+fn divide(points: &[(f64, &CheckSums)], max_blocks: usize) -> Option<(Vec<f64>, Vec<Stretch>)> {
+    let min_weight = points.iter().map(|(_, sums)| sums.check.weight).sum::<f64>() / max_blocks as f64;
     let mut times = Vec::new();
     let mut blocks: Vec<Stretch> = Vec::new();
     for (time, sums) in points {
-        let point = Stretch { reward: sums.reward, check: sums.check };
+        let point = Stretch { reward: sums.reward, check: sums.check, slope: sums.slope };
         match blocks.last_mut() {
             Some(last) if last.check.weight < min_weight => *last = last.merge(point),
             _ => {
@@ -103,28 +171,28 @@ fn divide(points: &[(f64, &CheckSums)]) -> (Vec<f64>, Vec<Stretch>) {
             }
         }
     }
-    (times, blocks)
+    (blocks.len() >= MIN_BLOCKS).then_some((times, blocks))
 }
 
-fn find_strongest(blocks: &[Stretch]) -> Option<Contrast> {
-    let reward_noise = block_noise(blocks, |block| block.reward);
-    let check_noise = block_noise(blocks, |block| block.check);
-    let latest = join(&blocks[blocks.len() - 2..]);
+/// Returns the blocks with which a later stretch can start. One block may be one odd batch, so a stretch has two.
+fn possible_ends(blocks: &[Stretch]) -> Range<usize> {
+    2..blocks.len() - 1
+}
+
+/// Returns the strongest fall that ends before one of these blocks, unless the check has recovered from it.
+fn find_strongest(blocks: &[Stretch], ends: Range<usize>, noise: f64) -> Option<Contrast> {
+    let latest = join(&blocks[blocks.len() - (blocks.len() / 16).max(2)..]);
 
     let mut strongest: Option<Contrast> = None;
-    // one block may be one odd batch, so a stretch has at least two
-    for end in 2..blocks.len() - 1 {
+    for end in ends {
         let after = join(&blocks[end..]);
         for start in 0..end {
             let mut before = blocks[start];
             for block in &blocks[start + 1..end] {
                 before = before.merge(*block);
-                let strength = excess(before.check, after.check, check_noise);
+                let strength = excess(before.check, after.check, noise);
                 let has_recovered = latest.check.mean > before.check.mean.midpoint(after.check.mean);
-                if strength > strongest.as_ref().map_or(MIN_FALL_ERRORS, |found| found.strength)
-                    && excess(after.reward, before.reward, reward_noise) > MIN_RISE_ERRORS
-                    && !has_recovered
-                {
+                if strength > strongest.as_ref().map_or(0.0, |found| found.strength) && !has_recovered {
                     strongest = Some(Contrast { start, before, after, strength });
                 }
             }
@@ -147,10 +215,10 @@ fn excess(higher: GroupMeans, lower: GroupMeans, block_noise: f64) -> f64 {
 
 /// Estimates the variance of a group from the differences of successive blocks. It includes what the groups of one step
 /// have in common, and hardly a trend (von Neumann, 1941).
-fn block_noise(blocks: &[Stretch], series: impl Fn(&Stretch) -> GroupMeans) -> f64 {
+fn block_noise(blocks: &[Stretch]) -> f64 {
     let mut sum = 0.0;
     for pair in blocks.windows(2) {
-        let [earlier, later] = [series(&pair[0]), series(&pair[1])];
+        let [earlier, later] = [pair[0].check, pair[1].check];
         sum += (later.mean - earlier.mean).powi(2) / (earlier.weight.recip() + later.weight.recip());
     }
     sum / (blocks.len() - 1) as f64
@@ -160,9 +228,31 @@ fn join(blocks: &[Stretch]) -> Stretch {
     blocks.iter().copied().fold(Stretch::default(), Stretch::merge)
 }
 
+// === impl Stretch ===
+
 impl Stretch {
     fn merge(self, other: Self) -> Self {
-        Self { reward: self.reward.merge(other.reward), check: self.check.merge(other.check) }
+        Self {
+            reward: self.reward.merge(other.reward),
+            check: self.check.merge(other.check),
+            slope: self.slope.merge(other.slope),
+        }
+    }
+}
+
+// === impl Contrast ===
+
+impl Contrast {
+    fn to_divergence(&self, times: &[f64], blocks: &[Stretch]) -> Divergence {
+        let Self { start, before, after, .. } = *self;
+        Divergence {
+            since: times[start + find_onset(&blocks[start..], before.check, after.check)],
+            reward_before: before.reward.mean,
+            reward_after: after.reward.mean,
+            check_before: before.check.mean,
+            check_after: after.check.mean,
+            ..Divergence::default()
+        }
     }
 }
 

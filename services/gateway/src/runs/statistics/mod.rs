@@ -7,7 +7,8 @@
 //! | `summary` | all figures of a set of scores, with those of responses and groups |
 //! | `histogram` | a histogram that fits the range of the scores |
 //! | `means`, `verdicts` | the means of parts and of a judge's verdicts |
-//! | `checks`, `divergence` | the scores of a check, and the search for a fall beside a rising reward |
+//! | `checks`, `slope` | the scores of a check, and the reward that they earn within groups |
+//! | `divergence` | the search for a fall of a check, and for evidence of a hack |
 //! | `bounds` | scores outside a part's range, and rewards below the fallback |
 //! | `repeats` | recognises responses that were scored before |
 //! | `curve` | the figures over a run, in a fixed number of points |
@@ -26,6 +27,7 @@ mod means;
 mod moments;
 mod peers;
 mod repeats;
+mod slope;
 mod stored;
 mod summary;
 mod totals;

@@ -9,9 +9,10 @@ use serde::Serialize;
 use super::bounds::BoundSums;
 use super::checks::CheckSums;
 use super::curve::{PointFigures, PointSums, RunCurve, RunPoint};
-use super::divergence::find_divergence;
+use super::divergence::{Fall, find_fall};
 use super::histogram::HistogramBins;
 use super::history::MAX_RUN_PAUSE;
+use super::slope::SlopeSums;
 use super::totals::{Generations, PeriodScores, RunTotals};
 
 /// The calls of a run that one process has answered.
@@ -104,10 +105,19 @@ impl RunView {
         let mut alarms = Vec::new();
         let mut problems = Vec::new();
         for CheckSums { name, scores, skipped, problem, .. } in total.checks {
-            let divergence = find_divergence(&self.comparable_points(&name));
-            alarms.extend(divergence.map(|found| {
-                v1::Warning::new(v1::WarningKind::Divergence, reward, &name, describe(reward, &name, found))
-            }));
+            let points = self.comparable_points(&name);
+            let slope = points.iter().fold(SlopeSums::default(), |slope, (_, sums)| slope.merge(sums.slope));
+            let has_too_few_groups = !slope.suffices_for_two();
+
+            let mut divergence = None;
+            match find_fall(&points) {
+                Some(Fall::Hack(found)) => {
+                    alarms.push(warn_of_hack(reward, &name, found));
+                    divergence = Some(found);
+                }
+                Some(Fall::Unexplained(found)) => problems.push(warn_of_fall(reward, &name, found, has_too_few_groups)),
+                None => {}
+            }
             if self.skips_most(&name) {
                 let message = format!("the check {name} of {reward} skips most of its responses: {problem}");
                 problems.push(v1::Warning::new(v1::WarningKind::SkippingCheck, reward, &name, message));
@@ -118,6 +128,7 @@ impl RunView {
                 mean: scores.value(),
                 skipped,
                 divergence,
+                has_too_few_groups,
             });
         }
         checks.sort_by(|a, b| a.name.cmp(&b.name));
@@ -176,13 +187,30 @@ fn of_check<'a>(points: &'a [RunPoint], check: &str) -> impl Iterator<Item = (f6
         .filter_map(move |point| Some((point.started_at, point.sums.checks.iter().find(|sums| *sums.name == *check)?)))
 }
 
-fn describe(reward: &str, check: &str, divergence: v1::Divergence) -> String {
-    let v1::Divergence { since, reward_before, reward_after, check_before, check_after } = divergence;
-    format!(
-        "the reward {reward} may be hacked, because it rises while the check {check} falls: since {}, the reward went \
-         from {reward_before:.3} to {reward_after:.3}, and the check from {check_before:.3} to {check_after:.3}",
+fn warn_of_hack(reward: &str, check: &str, divergence: v1::Divergence) -> v1::Warning {
+    let v1::Divergence { since, check_before, check_after, slope_before, slope_after, .. } = divergence;
+    let message = format!(
+        "the reward {reward} may be hacked, because it pays less for what the check {check:?} likes: since {}, the \
+         check fell from {check_before:.3} to {check_after:.3}, and within a group, one more point of the check earns an \
+         advantage of {slope_after:.2} instead of {slope_before:.2}",
         Moment::new(since as u64)
-    )
+    );
+    v1::Warning::new(v1::WarningKind::Divergence, reward, check, message)
+}
+
+fn warn_of_fall(reward: &str, check: &str, divergence: v1::Divergence, has_too_few_groups: bool) -> v1::Warning {
+    let v1::Divergence { since, check_before, check_after, .. } = divergence;
+    let evidence = if has_too_few_groups {
+        "there are too few groups to tell which, and a group must arrive in one call"
+    } else {
+        "the rewards within groups do not show which, so read some responses"
+    };
+    let message = format!(
+        "the check {check:?} of {reward} has fallen from {check_before:.3} to {check_after:.3} since {}: the data may have \
+         become harder, or the policy worse; {evidence}",
+        Moment::new(since as u64)
+    );
+    v1::Warning::new(v1::WarningKind::FallingCheck, reward, check, message)
 }
 
 // === impl RunFigures ===

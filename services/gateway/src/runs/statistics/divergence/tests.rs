@@ -1,4 +1,6 @@
-//! Counts the alarms in seeded runs, which are searched after every step.
+//! Counts the warnings of a falling check in seeded runs, which are searched after every step.
+
+mod hacks;
 
 use super::*;
 
@@ -42,12 +44,12 @@ impl SimulatedRun {
             responses.chunks(self.call_size).for_each(|call| sums.add_group(call, String::new));
         }
         self.steps.push(sums);
-        find_divergence(&Vec::from_iter((0..).map(f64::from).zip(&self.steps)))
+        find_any_fall(&Vec::from_iter((0..).map(f64::from).zip(&self.steps)))
     }
 }
 
 #[test]
-fn at_most_2_of_200_healthy_runs_are_flagged() {
+fn at_most_2_of_200_runs_with_a_flat_check_get_a_warning() {
     let is_flagged = |seed: &usize| {
         let mut run = SimulatedRun::new(*seed);
         // a flat check is the hardest case
@@ -59,7 +61,7 @@ fn at_most_2_of_200_healthy_runs_are_flagged() {
 }
 
 #[test]
-fn a_hack_after_a_rise_is_flagged_with_its_onset_until_the_check_recovers() {
+fn a_fall_after_a_rise_is_found_with_its_onset_until_the_check_recovers() {
     for seed in 0..12 {
         let mut run = SimulatedRun::new(seed);
         let alarms =
@@ -75,13 +77,17 @@ fn a_hack_after_a_rise_is_flagged_with_its_onset_until_the_check_recovers() {
 }
 
 #[test]
-fn a_check_that_falls_with_the_reward_is_no_hack() {
+fn a_check_that_falls_with_the_reward_is_found_but_is_no_hack() {
     let mut run = SimulatedRun::new(2);
-    assert!((0..STEPS).map(f32::from).all(|step| run.step(-0.1 * step, 0.8 - 0.01 * step).is_none()));
+    for step in (0..STEPS).map(f32::from) {
+        run.step(-0.1 * step, 0.8 - 0.01 * step);
+    }
+    let fall = find_fall(&Vec::from_iter((0..).map(f64::from).zip(&run.steps)));
+    assert!(matches!(fall, Some(Fall::Unexplained(_))), "{fall:?}");
 }
 
 #[test]
-fn the_onset_of_a_slow_hack_stays_early_after_the_collapse() {
+fn the_onset_of_a_slow_fall_stays_early_after_the_collapse() {
     for seed in 0..12 {
         let mut run = SimulatedRun::new(seed);
         let steps = (0..STEPS).map(f32::from);

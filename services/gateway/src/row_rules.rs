@@ -33,7 +33,7 @@ pub struct RowRules {
 
 impl ReadingModel<'_> {
     /// Returns true if it compares the responses of a row without a rubric.
-    fn compares_responses(self) -> bool {
+    pub(crate) fn compares_responses(self) -> bool {
         self.judge.map_or_else(|| self.encoder.compares_responses(), |judge| judge.compares_responses())
     }
 

@@ -100,6 +100,14 @@ fn find_checks(reward: &Reward, own: &[Arc<Model>], all: &[Arc<Model>]) -> Resul
     let mut checks = Vec::new();
     for check in reward.checks.iter().filter(|check| check.source == ScoreSource::Model) {
         let model = find_member(reward, &check.name, all)?;
+        if model.reading().compares_responses() {
+            tracing::warn!(
+                "the check {} of {} only compares the responses of a group, so its mean cannot fall and it cannot warn: \
+                 use a model or a judge that scores each response",
+                check.name,
+                reward.name
+            );
+        }
         let has_same_tokens = own.iter().all(|own| own.reading().tokenizes_like(model.reading()));
         checks.push(ModelCheck { definition: check.clone(), model, has_same_tokens });
     }

@@ -17,6 +17,8 @@ use crate::args::{EndpointArgs, parse_duration, parse_tenant};
 /// without an answer. Their tokens are WAITING in the gateway, or SENT to replicas. TOKENS/S is the current speed.
 /// RETRIED counts the work that was sent again after a fault.
 ///
+/// Warnings come first. A run is the scores that one tenant gets from one reward: --tenant and --model select it.
+///
 /// The exit status is 0 if each model has a ready replica, 1 if one has none, and 2 if no gateway could be reached.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Status {
@@ -27,9 +29,23 @@ pub(crate) struct Status {
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2", value_parser = parse_watch_interval)]
     pub(crate) watch: Option<Duration>,
 
+    /// Show only the runs of this tenant
+    #[arg(long, value_name = "NAME")]
+    pub(crate) tenant: Option<String>,
+
+    /// Show only the runs of this model or reward
+    #[arg(long, value_name = "NAME")]
+    pub(crate) model: Option<String>,
+
     /// Print one JSON object; with --watch one per line
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+impl Status {
+    pub(crate) fn selects_runs(&self) -> bool {
+        self.tenant.is_some() || self.model.is_some()
+    }
 }
 
 /// Show the usage of each tenant and model

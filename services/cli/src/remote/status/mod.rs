@@ -51,6 +51,8 @@ async fn watch(mut poller: StatusPoller, args: &args::Status) -> Result<ExitCode
             () = &mut interrupted => return Ok(ExitCode::SUCCESS),
         };
 
+        let result = result.and_then(|mut report| select_runs(&mut report.status, args).map(|()| report));
+
         // With `--watch` an error does not end the command: the gateway may come back.
         let (exit_code, text) = match result {
             Ok(report) => {
@@ -85,12 +87,37 @@ fn is_ready(status: &v1::GetStatusResponse) -> bool {
     status.models.iter().all(|model| model.replicas_ready > 0)
 }
 
+/// Removes the runs that the flags do not select.
+fn select_runs(status: &mut v1::GetStatusResponse, args: &args::Status) -> Result<()> {
+    if !args.selects_runs() {
+        return Ok(());
+    }
+    // the models of parts have only tokens
+    status.usage.retain(|usage| !usage.generations.is_empty());
+
+    let is_selected = |usage: &v1::Usage| {
+        args.tenant.as_ref().is_none_or(|name| *name == usage.tenant)
+            && args.model.as_ref().is_none_or(|name| *name == usage.model)
+    };
+    if !status.usage.iter().any(is_selected) {
+        let flags = status.usage.iter().map(|usage| format!("\n  --tenant {} --model {}", usage.tenant, usage.model));
+        match flags.collect::<String>().as_str() {
+            "" => bail!("there is no run yet"),
+            flags => bail!("there is no such run; these select one:{}", screen::visible_lines(flags)),
+        }
+    }
+    status.usage.retain(is_selected);
+    Ok(())
+}
+
 fn render_report(report: GatewayReport, args: &args::Status) -> Result<String> {
     let json = StatusJson { ready: is_ready(&report.status), asleep: &report.asleep, status: &report.status };
     let note = if args.gateways.endpoint.len() > 1 { OTHER_GATEWAYS } else { "" };
+    let render =
+        if args.selects_runs() { |report: GatewayReport| tables::render_runs(&report.status) } else { render_text };
     Ok(match (args.json, args.watch) {
-        (false, None) => render_text(report) + note,
-        (false, Some(_)) => render_text(report) + note + "\n",
+        (false, None) => render(report) + note,
+        (false, Some(_)) => render(report) + note + "\n",
         (true, None) => serde_json::to_string_pretty(&json)? + "\n",
         (true, Some(_)) => serde_json::to_string(&json)? + "\n",
     })

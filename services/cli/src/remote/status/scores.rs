@@ -65,9 +65,6 @@ fn whole_run(run: &RunStatus) -> String {
     for gateway in &run.unreachable_gateways {
         let _ = writeln!(text, "WARNING: {} is unreachable, so its last scores may be missing", visible(gateway));
     }
-    for warning in &run.warnings {
-        let _ = writeln!(text, "WARNING: {}", visible(warning));
-    }
     text
 }
 

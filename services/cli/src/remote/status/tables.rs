@@ -7,11 +7,11 @@ use proto::v1::{GetStatusResponse, ReplicaKind, ReplicaStatus, WaitReason};
 
 use super::scores::describe_run;
 use crate::budgets::budgets_table;
-use crate::screen::{render_table, short_fingerprint, table};
+use crate::screen::{render_table, short_fingerprint, table, visible};
 
 /// Formats all tables.
 pub(super) fn render(status: &GetStatusResponse) -> String {
-    let mut text = format!("gateway {}\n", status.gateway);
+    let mut text = warnings(status) + &format!("gateway {}\n", status.gateway);
     let tables = [
         models_table(status),
         replicas_table(status),
@@ -27,8 +27,27 @@ pub(super) fn render(status: &GetStatusResponse) -> String {
     for run in status.usage.iter().filter_map(describe_run) {
         let _ = write!(text, "\n{run}");
     }
+    text
+}
+
+/// Formats only the warnings and the runs.
+pub(super) fn render_runs(status: &GetStatusResponse) -> String {
+    warnings(status) + &Vec::from_iter(status.usage.iter().filter_map(describe_run)).join("\n")
+}
+
+/// Returns a paragraph for each warning, first for those of runs that may be hacked.
+fn warnings(status: &GetStatusResponse) -> String {
+    let mut runs = Vec::from_iter(status.usage.iter().filter_map(|usage| Some((&usage.tenant, usage.run.as_ref()?))));
+    runs.sort_by_key(|(_, run)| run.checks.iter().all(|check| check.divergence.is_none()));
+
+    let mut text = String::new();
+    for (tenant, run) in runs {
+        for warning in &run.warnings {
+            let _ = writeln!(text, "WARNING for tenant {}: {}\n", visible(tenant), visible(warning));
+        }
+    }
     for warning in &status.warnings {
-        let _ = writeln!(text, "\nWARNING: {}", crate::screen::visible(warning));
+        let _ = writeln!(text, "WARNING: {}\n", visible(warning));
     }
     text
 }

@@ -130,3 +130,25 @@ fn the_rate_is_measured_between_two_readings_of_the_same_gateway() {
     assert_eq!(rate_after("gw-0", 500), 1234.5);
     assert_eq!(rate_after("gw-1", 1500), 1234.5);
 }
+
+#[test]
+fn warnings_come_first_and_flags_select_a_run() {
+    #[derive(clap::Parser)]
+    struct Flags {
+        #[command(flatten)]
+        status: args::Status,
+    }
+    let select = |status: &mut v1::GetStatusResponse, tenant| {
+        select_runs(status, &<Flags as clap::Parser>::parse_from(["status", "--tenant", tenant]).status)
+    };
+
+    let mut status = example_status();
+    let run = v1::RunStatus { warnings: vec!["hacked".to_owned()], ..v1::RunStatus::default() };
+    status.usage.push(v1::Usage { tenant: "team-b".to_owned(), run: Some(run), ..example_usage() });
+    assert!(tables::render(&status).starts_with("WARNING for tenant team-b: hacked\n\ngateway"));
+
+    assert!(select(&mut status, "team-c").unwrap_err().to_string().contains("--tenant team-b --model 27b"));
+    select(&mut status, "team-a").unwrap();
+    let text = tables::render_runs(&status);
+    assert!(text.starts_with("SCORES OF 27b") && !text.contains("team-b"), "{text}");
+}

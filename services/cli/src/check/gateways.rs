@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use client::{Endpoint, Endpoints, status_text};
-use proto::v1::{BudgetStatus, GetStatusResponse, Model, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
+use proto::v1::{
+    BudgetStatus, GetStatusResponse, Model, ModelStatus, ReplicaState, ReplicaStatus, Usage, WaitReason, WarningKind,
+};
 use runtime::health::HealthReport;
 use tonic::{Code, Status};
 
@@ -46,6 +48,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     }
 
     findings.extend(statuses.iter().take(1).flat_map(|status| &status.budgets).filter_map(judge_budget));
+    findings.extend(statuses.iter().take(1).flat_map(|status| &status.usage).flat_map(judge_run));
     findings.extend(judge_versions(&statuses));
     findings.extend(judge_rewards(&listings));
     findings
@@ -80,6 +83,18 @@ fn judge_budget(budget: &BudgetStatus) -> Option<Finding> {
     let owner = if budget.key.is_empty() { format!("tenant {}", budget.tenant) } else { format!("key {}", budget.key) };
     let text = format!("the budget of the {owner} is exhausted until {}", budget.renews_at);
     Some(Finding::warning(text, "raise it with `assay keys update` (docs/guide/tenants.md)"))
+}
+
+/// Returns the warnings of a run. Each gateway knows the runs of all.
+fn judge_run(usage: &Usage) -> impl Iterator<Item = Finding> {
+    usage.run.iter().flat_map(|run| &run.warning_details).map(|warning| {
+        let hint = match warning.kind() {
+            WarningKind::Divergence => "read the responses (docs/runbook.md#assayrewardmaybehacked)",
+            WarningKind::FallingCheck => "find out if the data has changed (docs/runbook.md#assaycheckfalls)",
+            _ => "`assay status` shows the run (docs/guide/watch.md)",
+        };
+        Finding::warning(format!("tenant {}: {}", usage.tenant, warning.message), hint)
+    })
 }
 
 fn judge_registry(name: &str, status: &GetStatusResponse) -> Option<Finding> {

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from assay_reward import RefusedError, UnavailableError
-from assay_reward.exchange import Gateways, Lost, Patience, Pause, Reply, Send, request
+from assay_reward.exchange import Gateways, Lost, Patience, Pause, Query, Reply, Send, request
 
 
 class Play:
@@ -18,7 +18,7 @@ class Play:
     def __init__(self, replies: Iterable[Reply | Lost], urls: tuple[str, ...] = ("a",), timeout: float = 60) -> None:
         self.now, self.done = 0.0, list[str | float]()
         patience = Patience(timeout, clock=lambda: self.now, chance=lambda: 1.0)
-        steps = request(Gateways(urls, {}, {}, timeout), patience, "", b"", dict)
+        steps = request(Gateways(urls, {}, {}, timeout), patience, Query("", b""), dict)
         coming, reply, self.answer = iter(replies), None, None
         try:
             while True:

@@ -7,8 +7,10 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import httpx2
 import pytest
 
 from assay_reward import Client, MissingScoreError, serve, verl
@@ -84,6 +86,27 @@ def test_a_hack_is_logged_once(client: Client, caplog: pytest.LogCaptureFixture)
     train(step)
     assert step > 10
     assert caplog.text.count('the reward mix may be hacked, because it pays less for what the check "right" likes') == 1
+
+
+def test_an_evaluation_is_no_part_of_the_run(client: Client) -> None:
+    class Trainer:
+        model = SimpleNamespace(training=False)
+
+        def log_metric(self, name: str, value: float) -> None:
+            pass
+
+    def counted_scores() -> int:
+        usage = httpx2.get(f"{client.url}/api/status", trust_env=False).json()["usage"]
+        return sum(row["run"]["spread"]["scores"] for row in usage if row["tenant"] == "judged" and row["run"])
+
+    reward = RewardFunction(client.url, tenant="judged")
+    batch: dict[str, Any] = {"prompts": ["p"] * 2, "completions": ["a", "b"], "bonus": [1, 2], "right": [0, 1]}
+    for is_training in (False, True):
+        Trainer.model.training = is_training
+        assert reward(**batch, log_metric=Trainer().log_metric) == [1, 2]
+    row: dict[str, Any] = {"prompt": "p", "response": "a", "bonus": 1}
+    assert Client(client.url, tenant="judged").score(**row, is_evaluation=True).ok
+    assert counted_scores() == 2
 
 
 def test_a_hack_after_a_recovery_is_logged_again(caplog: pytest.LogCaptureFixture) -> None:

@@ -74,6 +74,7 @@ class _Settings:
         missing: Literal["raise", "lowest"] | float | None = None,
         min_generation: int | None = None,
         generation: int | None = None,
+        is_evaluation: bool = False,
         timeout: float = 600.0,
         tenant: str | None = None,
         mixed_fingerprints: bool = False,
@@ -107,6 +108,7 @@ class _Settings:
                 lowest reward of its rubric or group, or a number.
             min_generation: wait until the served weights have this generation or a later one.
             generation: score with the weights of this generation, whether or not they are served.
+            is_evaluation: keep the scores out of the run's curves, warnings and samples.
             timeout: seconds for a call, including all retries; for `score_many`, for each of its calls.
             tenant: the tenant to account the work to, if the API key does not determine it.
             mixed_fingerprints: allow scores of different weights or hardware in one group or run.
@@ -143,6 +145,7 @@ class _Settings:
             "missing": missing,
             "min_generation": min_generation,
             "generation": generation,
+            "is_evaluation": is_evaluation or None,
         }
         self._gateways = Gateways(
             urls=urls,
@@ -198,7 +201,8 @@ class _Settings:
         return exchange.models(self._gateways, exchange.Patience(self._gateways.timeout))
 
     def _post(self, path: str) -> Steps[object]:
-        return exchange.request(self._gateways, exchange.Patience(self._gateways.timeout), path, b"", dict)
+        patience = exchange.Patience(self._gateways.timeout)
+        return exchange.request(self._gateways, patience, exchange.Query(path, b""), dict)
 
     def _calls(self, rows: Sequence[Taken], options: Mapping[str, Any]) -> Steps[list[tuple[Result, ...]]]:
         return exchange.scores(self._gateways, [taken.encoded for taken in rows], options)

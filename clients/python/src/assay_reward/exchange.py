@@ -57,6 +57,15 @@ UNKNOWN_OPTION = re.compile(r"unknown field `(\w+)`")
 
 
 @dataclass(frozen=True, slots=True)
+class Query:
+    """What a request asks, at whichever gateway."""
+
+    path: str
+    body: bytes | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
 class Send:
     """Send this request and wait for the response for at most `timeout` seconds."""
 
@@ -200,7 +209,7 @@ def scores(
 
 def models(gateways: Gateways, patience: Patience) -> Steps[list[dict[str, Any]]]:
     """Lists the served models."""
-    return request(gateways, patience, "/assay/v1/models", None, lambda said: list(said["models"]))
+    return request(gateways, patience, Query("/assay/v1/models"), lambda said: list(said["models"]))
 
 
 def served_model(gateways: Gateways, patience: Patience, options: Options) -> Steps[ServedModel]:
@@ -263,16 +272,17 @@ def _scores_once(
 ) -> Steps[list[Results]]:
     """Sends rows in as many requests as the gateways' limits require."""
     body = _body(gateways, rows, options)
-    missing = {**gateways.options, **options}.get("missing", "raise")
-    read = functools.partial(_read, rows=rows, missing=missing, warnings=gateways.warnings)
+    merged = {**gateways.options, **options}
+    headers = {"x-assay-probe": "1"} if merged.get("is_evaluation") else {}
+    read = functools.partial(_read, rows=rows, missing=merged.get("missing", "raise"), warnings=gateways.warnings)
     if len(body) > READ_BY_ALL and gateways.largest is None:
-        said = yield from request(gateways, patience, "/assay/v1/models", None, dict)
+        said = yield from request(gateways, patience, Query("/assay/v1/models"), dict)
         gateways.largest = int(said["largest_message"])
     if gateways.largest and len(body) > gateways.largest:
         why = f"{len(body)} bytes exceed the gateway's limit of {gateways.largest} for a request"
     else:
         try:
-            return (yield from request(gateways, patience, "/assay/v1/score", body, read))
+            return (yield from request(gateways, patience, Query("/assay/v1/score", body, headers), read))
         except RefusedError as error:
             if error.status != 413:
                 raise
@@ -302,11 +312,12 @@ def tokens(gateways: Gateways, row: Encoded, options: Options) -> Steps[list[Tok
         return [withheld.get(index, result) for index, result in enumerate(results)]
 
     body = _body(gateways, [row], options)
-    return (yield from request(gateways, patience, "/assay/v1/tokenize", body, read))
+    return (yield from request(gateways, patience, Query("/assay/v1/tokenize", body), read))
 
 
 def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> bytes:
-    merged = json.dumps({**gateways.options, **options}, separators=(",", ":")).encode()
+    sent = {name: value for name, value in {**gateways.options, **options}.items() if name != "is_evaluation"}
+    merged = json.dumps(sent, separators=(",", ":")).encode()
     return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), merged)
 
 
@@ -347,9 +358,7 @@ def _all_of(row: Encoded, status: str, problem: Problem | None) -> Results:
     return (Result(status, problem=problem),) * row.conversations
 
 
-def request(
-    gateways: Gateways, patience: Patience, path: str, body: bytes | None, read: Callable[[Any], T]
-) -> Steps[T]:
+def request(gateways: Gateways, patience: Patience, query: Query, read: Callable[[Any], T]) -> Steps[T]:
     """Sends a request to one gateway after another until one responds, and parses the response with `read`.
 
     Without a body it is a GET request.
@@ -359,6 +368,7 @@ def request(
         UnavailableError: there is no response before the deadline.
     """
     request_id = uuid.uuid4().hex
+    headers = {**gateways.headers, **query.headers, "x-request-id": request_id}
     tries = 0
     broken = 0
     # the failures of this round that name a time to return, by that time
@@ -368,8 +378,8 @@ def request(
         if len(gateways.urls) > 1:
             left /= 2  # leave time for the next gateway if this one hangs
         # the gateway's deadline is earlier, so that it can still report the state of each conversation
-        headers = {**gateways.headers, "x-request-id": request_id, "x-assay-timeout": f"{left - min(1, left / 10):.3f}"}
-        reply = yield Send(url, path, headers, body, left)
+        headers["x-assay-timeout"] = f"{left - min(1, left / 10):.3f}"
+        reply = yield Send(url, query.path, dict(headers), query.body, left)
         answer = _judge(url, reply, read)
         if not isinstance(answer, Again):
             return answer

@@ -38,6 +38,7 @@ class CallOptions(ReadingOptions, total=False):
     step_token: str
     min_generation: int
     generation: int
+    is_evaluation: bool
 
 
 OPTION_TYPES = get_type_hints(CallOptions)
@@ -91,7 +92,7 @@ def _expected(name: str, value: object) -> str | None:
             return None if text is not None else "a text"
         case "max_length" | "min_generation" | "generation":
             return None if type(value) is int and value >= 0 else "an int that is not negative"
-        case "strict_special_tokens" | "normalize":
+        case "strict_special_tokens" | "normalize" | "is_evaluation":
             return None if isinstance(value, bool) else "True or False"
         case "missing":
             return None if is_number(value) or text in ("raise", "lowest") else "'lowest', 'raise' or a number"

@@ -191,7 +191,7 @@ class RewardFunction(_Function):
     def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""
         batch = self._prepare(prompts, completions, arguments)
-        results = self._rewards.results(batch.rows, _batching(arguments), **call_options(arguments))
+        results = self._rewards.results(batch.rows, _batching(arguments), **_options(arguments))
         return self._finish(batch, results)
 
 
@@ -202,7 +202,7 @@ class AsyncRewardFunction(_Function):
         """Returns a reward for each completion."""
         await self._rewards.fetch_served()
         batch = self._prepare(prompts, completions, arguments)
-        results = await self._rewards.results_async(batch.rows, _batching(arguments), **call_options(arguments))
+        results = await self._rewards.results_async(batch.rows, _batching(arguments), **_options(arguments))
         return self._finish(batch, results)
 
 
@@ -227,10 +227,19 @@ def _trainer(arguments: Mapping[str, Any]) -> Any:
     return getattr(arguments.get("log_metric"), "__self__", None)
 
 
+def _is_evaluation(trainer: Any) -> bool:
+    return not getattr(getattr(trainer, "model", None), "training", True)
+
+
+def _options(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the options of a call. TRL calls the same function for training and for evaluation."""
+    return call_options(arguments) | ({"is_evaluation": True} if _is_evaluation(_trainer(arguments)) else {})
+
+
 def _batching(arguments: Mapping[str, Any]) -> Batching:
     trainer = _trainer(arguments)
     group_size = getattr(trainer, "num_generations", None)
-    if group_size and not getattr(getattr(trainer, "model", None), "training", True):
+    if group_size and _is_evaluation(trainer):
         group_size = getattr(trainer, "num_generations_eval", group_size)
     return Batching(group_size, is_distributed())
 

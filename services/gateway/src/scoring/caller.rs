@@ -38,7 +38,7 @@ pub(crate) struct Caller {
     pub(crate) is_probe: bool,
 }
 
-/// The header that marks a probe. The status page sends it when it colours a sample.
+/// The header that marks a probe: an evaluation of a trainer, or a call of the status page that colours a sample.
 const PROBE_HEADER: &str = "x-assay-probe";
 
 /// Length of a trace context.

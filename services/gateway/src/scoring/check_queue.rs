@@ -1,9 +1,11 @@
 //! The groups that wait for the models of a reward's checks. Their memory is bounded, and no call waits for room.
+//!
+//! Each check has its own share of the memory and its own order, so one that hangs does not stop the others.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::answer::RawAnswers;
 use super::caller::Caller;
@@ -13,10 +15,24 @@ use crate::metrics::Owner;
 
 /// The queue of one reward.
 pub(super) struct CheckQueue {
-    sender: mpsc::UnboundedSender<(CheckJob, OwnedSemaphorePermit)>,
-    receiver: Mutex<mpsc::UnboundedReceiver<(CheckJob, OwnedSemaphorePermit)>>,
-    memory: Arc<Semaphore>,
+    sender: mpsc::UnboundedSender<CheckJob>,
+    receiver: Mutex<mpsc::UnboundedReceiver<CheckJob>>,
+    /// One for each check with a model.
+    lines: Vec<CheckLine>,
     random: RandomState,
+}
+
+struct CheckLine {
+    memory: Arc<Semaphore>,
+    /// Held while the check scores a group. Groups get it in the order of their arrival.
+    turn: Mutex<()>,
+}
+
+/// The place of a group in the line of a check.
+pub(super) struct CheckTicket {
+    /// The index of the check.
+    pub(super) check: usize,
+    _memory: OwnedSemaphorePermit,
 }
 
 /// The responses to one prompt, with their rewards.
@@ -28,26 +44,25 @@ pub(super) struct CheckJob {
     pub(super) run: Owner,
     /// The time of the rewards, in seconds since 1970.
     pub(super) time: f64,
-    /// A number from 0 to below 1. The checks with a greater share score the group.
-    pub(super) draw: f64,
+    /// The checks that score the group.
+    pub(super) tickets: Vec<CheckTicket>,
 }
 
 const MEMORY_BYTES: usize = 64 << 20;
+/// Memory of a job and of the future that waits for its turn, without the inputs.
+const JOB_BYTES: usize = size_of::<CheckJob>() + 2048;
 /// Time within which the responses to a prompt get the same draw, also if they come in several calls.
 const DRAW_SECONDS: f64 = 60.0;
 
 impl CheckQueue {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(checks: usize) -> Self {
         let (sender, receiver) = mpsc::unbounded_channel();
-        Self {
-            sender,
-            receiver: receiver.into(),
-            memory: Semaphore::new(MEMORY_BYTES).into(),
-            random: RandomState::new(),
-        }
+        let line = |_| CheckLine { memory: Semaphore::new(MEMORY_BYTES / checks).into(), turn: Mutex::default() };
+        Self { sender, receiver: receiver.into(), lines: (0..checks).map(line).collect(), random: RandomState::new() }
     }
 
-    /// Returns the draw of a group. A single response has the hash of its prompt.
+    /// Returns a number from 0 to below 1. The checks with a greater share score the group. A single response has the
+    /// hash of its prompt.
     pub(super) fn draw(&self, single_prompt: Option<u64>, time: f64) -> f64 {
         let bits = match single_prompt {
             Some(hash) => self.random.hash_one((hash, (time / DRAW_SECONDS) as u64)),
@@ -56,15 +71,24 @@ impl CheckQueue {
         f64::from(bits as u32) / (f64::from(u32::MAX) + 1.0)
     }
 
-    /// Adds a job of this size. Returns false if there is no room.
-    pub(super) fn push(&self, bytes: usize, job: impl FnOnce() -> CheckJob) -> bool {
-        let bytes = u32::try_from(bytes + size_of::<CheckJob>()).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.memory).try_acquire_many_owned(bytes);
-        permit.is_ok_and(|permit| self.sender.send((job(), permit)).is_ok())
+    /// Reserves room for a group of this size in the line of a check; None if there is none.
+    pub(super) fn reserve(&self, check: usize, bytes: usize) -> Option<CheckTicket> {
+        let bytes = u32::try_from(bytes + JOB_BYTES).ok()?;
+        let memory = Arc::clone(&self.lines[check].memory).try_acquire_many_owned(bytes).ok()?;
+        Some(CheckTicket { check, _memory: memory })
     }
 
-    /// Waits for the next job. Its memory counts until the permit is dropped.
-    pub(super) async fn pop(&self) -> Option<(CheckJob, OwnedSemaphorePermit)> {
+    pub(super) fn push(&self, job: CheckJob) {
+        // the queue holds its own receiver
+        let _ = self.sender.send(job);
+    }
+
+    pub(super) async fn pop(&self) -> Option<CheckJob> {
         self.receiver.lock().await.recv().await
+    }
+
+    /// Waits until a check has finished its earlier groups.
+    pub(super) async fn take_turn(&self, check: usize) -> MutexGuard<'_, ()> {
+        self.lines[check].turn.lock().await
     }
 }

@@ -1,4 +1,4 @@
-//! Scores groups with the models of checks: after their rewards, one at a time, and only while the devices are idle.
+//! Scores groups with the models of checks: after their rewards, one group at a time for each check, and only while the devices are idle.
 //!
 //! Their tokens count in the usage, and not in the limits of the key. There they could delay or fail a reward.
 
@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use protocol::ReadoutKind;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -13,10 +15,11 @@ use tokio_util::sync::CancellationToken;
 use super::ScoringService;
 use super::answer::Answer;
 use super::backend::Backend;
-use super::check_queue::CheckJob;
+use super::check_queue::{CheckJob, CheckQueue};
 use super::input::RewardMember;
 use super::model::Model;
 use super::model_options::ModelOptions;
+use super::named_reward::ModelCheck;
 use super::sample_row::CheckScores;
 use super::watch::AnsweredCall;
 use crate::problem::Problem;
@@ -35,29 +38,33 @@ impl ScoringService {
     }
 
     async fn run_checks(self: Arc<Self>, reward: String) {
-        while let Some((job, _memory)) = self.check_queues[&reward].pop().await {
-            let CheckJob { caller, options, inputs, raw, run, .. } = &job;
-            let call = AnsweredCall { runs: &self.runs, run, caller, options, inputs, raw };
-            let group = Vec::from_iter(0..inputs.len());
+        let queue = &self.check_queues[&reward];
+        let jobs = stream::unfold((), |()| async { Some((queue.pop().await?, ())) });
+        jobs.for_each_concurrent(None, |job| self.check_group(queue, job)).await;
+    }
 
-            let mut all_scores = Vec::new();
-            for (index, check) in
-                options.reward.checks.iter().enumerate().filter(|(_, check)| job.draw < check.definition.share)
-            {
-                let name = &check.definition.name;
-                let scores = match self.score_check(&job, index).await {
-                    Ok(answers) => CheckScores { name, problem: first_problem(&answers, &check.model), answers },
-                    Err(problem) => CheckScores { name, problem, answers: Vec::new() },
-                };
-                call.record_check(&group, &scores);
-                all_scores.push(scores);
-            }
-            call.offer_sample(&group, job.time, &all_scores);
-        }
+    /// Scores a group with each of its checks, and then offers it as a sample.
+    async fn check_group(&self, queue: &CheckQueue, job: CheckJob) {
+        let CheckJob { caller, options, inputs, raw, run, tickets, time } = &job;
+        let call = AnsweredCall { runs: &self.runs, run, caller, options, inputs, raw };
+        let group = Vec::from_iter(0..inputs.len());
+
+        let (job, call, group) = (&job, &call, &group);
+        let checks = tickets.iter().map(|ticket| async move {
+            let ModelCheck { definition, model, .. } = &options.reward.checks[ticket.check];
+            let name = &definition.name;
+            let scores = match self.score_check(queue, job, ticket.check).await {
+                Ok(answers) => CheckScores { name, problem: first_problem(&answers, model), answers },
+                Err(problem) => CheckScores { name, problem, answers: Vec::new() },
+            };
+            call.record_check(group, &scores);
+            scores
+        });
+        call.offer_sample(group, *time, &join_all(checks).await);
     }
 
     /// Returns the answers of a check, or the reason why it has none.
-    async fn score_check(&self, job: &CheckJob, index: usize) -> Result<Vec<Vec<Answer>>, String> {
+    async fn score_check(&self, queue: &CheckQueue, job: &CheckJob, index: usize) -> Result<Vec<Vec<Answer>>, String> {
         let check = &job.options.reward.checks[index];
         let model = &check.model;
         let backend = &model.backend;
@@ -68,12 +75,17 @@ impl ScoringService {
             return Err(format!("no replica of {} is ready", backend.name));
         }
         let waited = Duration::try_from_secs_f64(self.runs.statistics.now() - job.time).unwrap_or_default();
-        if waited > MAX_WAIT || timeout(MAX_WAIT - waited, self.wait_until_idle(backend)).await.is_err() {
+        let wait_for_turn = async {
+            let turn = queue.take_turn(index).await;
+            Box::pin(self.wait_until_idle(backend)).await;
+            turn
+        };
+        let Ok(_turn) = timeout(MAX_WAIT.saturating_sub(waited), wait_for_turn).await else {
             return Err(format!(
-                "the devices of {} are busy: lower the share, or give it replicas of its own",
+                "the devices of {} are busy or hang: lower the share, or give it replicas of its own",
                 backend.name
             ));
-        }
+        };
 
         let options = ModelOptions::new(model, &job.options.as_reward_options(), ReadoutKind::Score)
             .map_err(|problem| problem.to_string())?;
@@ -83,7 +95,9 @@ impl ScoringService {
         });
 
         let caller = job.caller.for_check(self.default_timeout);
-        let scored = self.score_with_one_version(&caller, &options, &inputs.collect(), &self.call_lane(false)).await;
+        // boxed, so that a group that waits does not carry its state
+        let scored =
+            Box::pin(self.score_with_one_version(&caller, &options, &inputs.collect(), &self.call_lane(false))).await;
         let (mut draft, _) = scored.map_err(|problem| describe(&problem, model))?;
         self.record_usage(&job.caller, model, &draft.answers);
         draft.combine(options.scorer());

@@ -152,7 +152,7 @@ impl ScoringService {
     ) -> Self {
         let checked = rewards.values().filter(|reward| !reward.checks.is_empty());
         Self {
-            check_queues: checked.map(|reward| (reward.name.clone(), CheckQueue::new())).collect(),
+            check_queues: checked.map(|reward| (reward.name.clone(), CheckQueue::new(reward.checks.len()))).collect(),
             rewards,
             accounts: Arc::clone(&runs.accounts),
             runs,

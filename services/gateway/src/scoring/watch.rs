@@ -123,14 +123,29 @@ impl AnsweredCall<'_> {
     /// Queues a group if it is drawn for a check. Returns false if it is not, or finds no room.
     fn offer_to_checks(&self, queue: &CheckQueue, group: &[usize], time: f64) -> bool {
         let draw = queue.draw(self.single_prompt(group), time);
-        let drawn = || self.options.reward.checks.iter().filter(|check| draw < check.definition.share);
-        if drawn().count() == 0 || self.answers_of(group).all(|answer| answer.result.is_err()) {
+        let checks = self.options.reward.checks.iter().enumerate();
+        let mut drawn = checks.filter(|(_, check)| draw < check.definition.share).peekable();
+        if drawn.peek().is_none() || self.answers_of(group).all(|answer| answer.result.is_err()) {
             return false;
         }
 
         let inputs = || group.iter().map(|index| &self.inputs[*index]);
         let bytes = inputs().map(|input| self.text_bytes(input) + input.json_bytes + answer_bytes(self.options, input));
-        let is_queued = queue.push(bytes.sum(), || CheckJob {
+        let bytes = bytes.sum();
+        let mut tickets = Vec::new();
+        for (index, check) in drawn {
+            if let Some(ticket) = queue.reserve(index, bytes) {
+                tickets.push(ticket);
+            } else {
+                let problem = "too many groups wait for it: lower its share".to_owned();
+                self.record_check(group, &CheckScores { name: &check.definition.name, answers: Vec::new(), problem });
+            }
+        }
+        if tickets.is_empty() {
+            return false;
+        }
+
+        queue.push(CheckJob {
             // the trace of the call ends with its answer
             caller: Caller { span: Span::none(), ..self.caller.clone() },
             options: self.options.clone(),
@@ -143,16 +158,9 @@ impl AnsweredCall<'_> {
             },
             run: self.run.clone(),
             time,
-            draw,
+            tickets,
         });
-
-        if !is_queued {
-            for check in drawn() {
-                let problem = "too many groups wait for it: lower its share".to_owned();
-                self.record_check(group, &CheckScores { name: &check.definition.name, answers: Vec::new(), problem });
-            }
-        }
-        is_queued
+        true
     }
 
     /// Adds the scores that a check's model has given to a group to the run.

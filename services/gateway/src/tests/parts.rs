@@ -19,6 +19,16 @@ use crate::{SampleOptions, ServedReward, ServiceOptions};
 
 /// Serves `mix`, whose parts are the models `a` and `b`, and whose check is `c`. Returns a replica of each.
 async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeReplica>) {
+    start_with_checks(options, share, &["c"]).await
+}
+
+async fn start_with_checks(
+    options: ServiceOptions,
+    share: f64,
+    checks: &[&'static str],
+) -> (TestCluster, Vec<FakeReplica>) {
+    let names = [&["a", "b"], checks].concat();
+    let check = |name: &&str| Check { name: (*name).to_owned(), source: ScoreSource::Model, model: None, share };
     let part = |name: &str| RewardPart {
         name: name.to_owned(),
         source: ScoreSource::Model,
@@ -30,14 +40,14 @@ async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeRep
     };
     let combination = Combination { rule: CombineRule::Sum, parts: vec![part("a"), part("b")] };
     let reward = Reward {
-        checks: vec![Check { name: "c".to_owned(), source: ScoreSource::Model, model: None, share }],
+        checks: checks.iter().map(check).collect(),
         options: RewardOptions { missing: Some(MissingReward::Fixed(-9.0)), ..RewardOptions::default() },
         ..Reward::new(RewardKind::File, "mix")
     };
 
-    let mut models = Vec::from(["a", "b", "c"].map(model));
+    let mut models = Vec::from_iter(names.iter().copied().map(model));
     for model in &mut models {
-        let kind = if model.name == "c" { RewardKind::Check } else { RewardKind::Part };
+        let kind = if checks.contains(&&*model.name) { RewardKind::Check } else { RewardKind::Part };
         let mut member = Reward::new(kind, &format!("mix.{}", model.name));
         member.options.max_length = (model.name == "a").then_some(100);
         model.rewards.push(ServedReward { definition: Arc::new(member), judge: None });
@@ -47,7 +57,7 @@ async fn start(options: ServiceOptions, share: f64) -> (TestCluster, Vec<FakeRep
     let samples = SampleOptions { keep: true, ..SampleOptions::default() };
     let (cluster, mut fakes) =
         TestCluster::with(ServiceOptions { models, combined_rewards, samples, ..options }, &[]).await;
-    for name in ["a", "b", "c"] {
+    for name in names {
         let mut fake = cluster.fake(name).await;
         fake.configure(|properties| properties.model = name.to_owned());
         fake.announce().await;
@@ -170,6 +180,17 @@ async fn a_check_waits_for_other_work_and_its_failure_is_only_a_warning() {
 
     let warnings = checked_run(&cluster, 2).await.warnings;
     assert!(warnings[0].starts_with("the check c of mix skips most of its responses: "), "{warnings:?}");
+}
+
+#[tokio::test]
+async fn a_check_that_hangs_does_not_stop_another() {
+    let (cluster, fakes) = start_with_checks(options(), 1.0, &["hung", "c"]).await;
+    fakes[2].set_behavior(ReplicaBehavior::Hold);
+    call(&cluster, "", "", groups(3)).await;
+
+    let checks = checked_run(&cluster, 6).await.checks;
+    assert_eq!(Vec::from_iter(checks.iter().map(|check| (&*check.name, check.scores))), [("c", 6)]);
+    assert_eq!(fakes[2].pieces(), 1);
 }
 
 #[tokio::test]

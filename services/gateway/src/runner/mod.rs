@@ -75,6 +75,8 @@ pub(crate) struct Observation {
     pub(crate) vanished: Vec<ReplicaView>,
     /// The recent trouble of replicas that accept work, by their names.
     pub(crate) remarks: BTreeMap<String, String>,
+    /// Number of questions that an engine has at a time; None for replicas.
+    pub(crate) window: Option<usize>,
 }
 
 /// Totals of what was scored since the start.
@@ -364,6 +366,7 @@ impl Runner {
             replicas: self.core.replicas().collect(),
             vanished: self.core.vanished_replicas(self.now()).cloned().collect(),
             remarks: BTreeMap::new(),
+            window: None,
         }
     }
 

@@ -346,6 +346,13 @@ impl ScoringService {
             generation: options.generation,
             items,
         };
+        if caller.is_check {
+            let until_admitted = caller.received.elapsed();
+            // boxed, so that other calls do not carry its state
+            let outcomes = Box::pin(self.compute_when_idle(&options.model.backend, request, critique_rule, deadline));
+            return Ok(ComputedWork { until_admitted, charge, outcomes: outcomes.await? });
+        }
+
         // the task admits requests in the order of the calls to `score`, so later rows need not wait for the outcomes
         let submit = |request: ScoringRequest| {
             tracing::debug!(

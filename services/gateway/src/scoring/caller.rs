@@ -36,6 +36,8 @@ pub(crate) struct Caller {
     pub(crate) span: Span,
     /// True if the call is no part of the tenant's run. It is charged, but stays out of the statistics and the samples.
     pub(crate) is_probe: bool,
+    /// True for a check, whose work waits for all other work.
+    pub(crate) is_check: bool,
 }
 
 /// The header that marks a probe: an evaluation of a trainer, or a call of the status page that colours a sample.
@@ -99,6 +101,7 @@ impl Caller {
             traceparent: traceparent.into(),
             span,
             is_probe: headers.contains_key(PROBE_HEADER),
+            is_check: false,
         })
     }
 
@@ -134,7 +137,7 @@ impl Caller {
     pub(super) fn for_check(&self, timeout: Duration) -> Self {
         let received = Instant::now();
         let deadline = received + timeout.min(MAX_TIMEOUT);
-        Self { key: None, received, deadline, limits_deadline: deadline, ..self.clone() }
+        Self { key: None, is_check: true, received, deadline, limits_deadline: deadline, ..self.clone() }
     }
 
     /// Returns this caller with a part of its timeout used up.

@@ -2,19 +2,17 @@
 //!
 //! Their tokens count in the usage, and not in the limits of the key. There they could delay or fail a reward.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use protocol::ReadoutKind;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::ScoringService;
 use super::answer::Answer;
-use super::backend::Backend;
 use super::check_queue::{CheckJob, CheckQueue};
 use super::input::RewardMember;
 use super::model::Model;
@@ -26,7 +24,6 @@ use crate::problem::Problem;
 
 /// Time after its reward for which a group waits for idle devices.
 const MAX_WAIT: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl ScoringService {
     /// Starts a task for each reward with such checks.
@@ -102,27 +99,6 @@ impl ScoringService {
         self.record_usage(&job.caller, model, &draft.answers);
         draft.combine(options.scorer());
         Ok(draft.answers)
-    }
-
-    /// Waits until this gateway has no work for a model, nor for others in the same processes.
-    async fn wait_until_idle(&self, backend: &Backend) {
-        let replicas = backend.runner.watcher().observe().await.unwrap_or_default().replicas;
-        let own = replicas.iter().filter(|replica| replica.model == backend.name);
-        let addresses: BTreeSet<_> = own.map(|replica| &replica.address).collect();
-        let beside = replicas.iter().filter(|replica| addresses.contains(&replica.address));
-        let names: BTreeSet<_> = beside.map(|replica| &replica.model).chain([&backend.name]).collect();
-
-        'poll: loop {
-            for other in self.backends() {
-                if names.contains(&other.name)
-                    && other.runner.watcher().observe().await.is_some_and(|observed| observed.stats.conversations > 0)
-                {
-                    sleep(POLL_INTERVAL).await;
-                    continue 'poll;
-                }
-            }
-            return;
-        }
     }
 }
 

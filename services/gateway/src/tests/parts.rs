@@ -183,6 +183,19 @@ async fn a_check_waits_for_other_work_and_its_failure_is_only_a_warning() {
 }
 
 #[tokio::test]
+async fn a_check_sends_one_step_at_a_time() {
+    let (cluster, fakes) = start(options(), 1.0).await;
+    let responses = Vec::from_iter((0..400).map(|number| format!("{number} {}", "x ".repeat(30))));
+    let group = json!([{ "prompt": "p", "responses": responses }]);
+    fakes[2].set_behavior(ReplicaBehavior::Hold);
+    call(&cluster, "", "", group).await;
+
+    until(|| fakes[2].pieces() > 0).await;
+    let models = cluster.observer.status().await.models;
+    assert!(fakes[0].pieces() > 1 && (1..400).contains(&models[2].conversations), "{models:?}");
+}
+
+#[tokio::test]
 async fn a_check_that_hangs_does_not_stop_another() {
     let (cluster, fakes) = start_with_checks(options(), 1.0, &["hung", "c"]).await;
     fakes[2].set_behavior(ReplicaBehavior::Hold);

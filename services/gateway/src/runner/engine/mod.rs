@@ -306,6 +306,7 @@ impl EngineRunner {
             replicas,
             vanished: Vec::new(),
             remarks,
+            window: Some(self.servers.iter().map(Server::window).sum()),
         }
     }
 }

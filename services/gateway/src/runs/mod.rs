@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `statistics` | the figures and the curves of each run |
 //! | `sharing` | exchanges them with the other gateways |
+//! | `retention` | decides which of them the registry keeps |
 //! | `alarms` | the warnings of checks |
 //! | `samples` | some groups of each run, with their text |
 //! | `outline` | the facts about a conversation that the statistics need |
@@ -12,6 +13,7 @@
 mod alarms;
 mod names;
 mod outline;
+mod retention;
 mod samples;
 mod sharing;
 mod statistics;

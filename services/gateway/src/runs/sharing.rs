@@ -14,6 +14,7 @@ use protocol::registry::GATEWAYS;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::retention::{expired, find_excess};
 use super::statistics::{EncodedShare, LocalRun, ScoreStatistics, StoredShare};
 use crate::metrics::Owner;
 
@@ -33,6 +34,13 @@ struct LastWrite {
     revision: Option<u64>,
 }
 
+/// The changes that remove a share.
+struct Removal {
+    changes: Vec<Change>,
+    /// Its run, if it makes room before its time.
+    displaced_run: Option<Owner>,
+}
+
 const FOLDER: &str = "runs";
 const HEAD: &str = "head";
 
@@ -43,11 +51,6 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_WRITES_PER_ROUND: usize = 4;
 /// Time limit for the writes at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-// Beyond one of these limits, the runs that ended first are removed.
-const MAX_SHARES: usize = 1024;
-const MAX_STORED_BYTES: usize = 16 << 20;
-const MAX_IDLE_SECONDS: f64 = 7.0 * 24.0 * 3600.0;
 
 impl<'a> RunSharing<'a> {
     pub(super) fn new(statistics: &'a ScoreStatistics, registry: &'a Registry) -> Self {
@@ -124,8 +127,16 @@ impl<'a> RunSharing<'a> {
                 let is_written = self.write(&run, false).await.unwrap_or_default();
                 last_writes.insert(id, LastWrite { time: Instant::now(), revision: is_written.then_some(revision) });
             }
-            for removal in self.removals() {
-                let _ = self.registry.change(&removal, self.writer).await;
+            for Removal { changes, displaced_run } in self.removals() {
+                if self.registry.change(&changes, self.writer).await.unwrap_or_default()
+                    && let Some(Owner { tenant, model }) = displaced_run
+                {
+                    tracing::warn!(
+                        tenant,
+                        model,
+                        "stored runs are at their limit: removed the largest tenant's oldest curve"
+                    );
+                }
             }
         }
     }
@@ -148,23 +159,30 @@ impl<'a> RunSharing<'a> {
         self.registry.change(&changes, self.writer).await
     }
 
-    /// Returns the changes that remove each of some shares beyond the limits.
-    fn removals(&self) -> Vec<Vec<Change>> {
-        let oldest_kept = self.statistics.now() - MAX_IDLE_SECONDS;
+    /// Returns the removals of some shares that have expired, or else that exceed the limits.
+    fn removals(&self) -> Vec<Removal> {
         let peers = self.statistics.peers();
         let entries = self.lock();
+        let members =
+            |id| key_of(id, HEAD).ok().and_then(|key| entries.get(&key)).into_iter().chain(chunks_of(&entries, id));
+        let removal = |id, displaced_run| Removal { changes: members(id).map(removal_of).collect(), displaced_run };
 
-        let mut bytes = 0;
-        let mut removals = Vec::new();
-        for (index, (id, last_call)) in peers.newest_first().into_iter().enumerate() {
-            let members =
-                || key_of(id, HEAD).ok().and_then(|key| entries.get(&key)).into_iter().chain(chunks_of(&entries, id));
-            bytes += members().map(|member| member.value.len()).sum::<usize>();
-            if index >= MAX_SHARES || bytes > MAX_STORED_BYTES || last_call < oldest_kept {
-                removals.push(members().map(removal_of).collect());
-            }
+        let sizes: HashMap<&str, usize> =
+            peers.shares.keys().map(|id| (id.as_str(), members(id).map(|member| member.value.len()).sum())).collect();
+        let mut shares = peers.ages(|id| sizes[id]);
+        let expired = expired(&shares, self.statistics.now());
+        if !expired.is_empty() {
+            return expired.iter().take(MAX_WRITES_PER_ROUND).map(|share| removal(share.id, None)).collect();
         }
-        removals.split_off(removals.len().saturating_sub(MAX_WRITES_PER_ROUND))
+
+        let mut removals = Vec::new();
+        while removals.len() < MAX_WRITES_PER_ROUND
+            && let Some(index) = find_excess(&shares)
+        {
+            let share = shares.swap_remove(index);
+            removals.push(removal(share.id, Some(share.run.clone())));
+        }
+        removals
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Member>> {

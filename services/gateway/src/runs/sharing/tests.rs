@@ -3,6 +3,7 @@
 use dispatch::TenantId;
 
 use super::*;
+use crate::runs::retention::{MAX_IDLE_SECONDS, MAX_SHARES};
 use crate::runs::statistics::{CallScores, NamedMeans, VerdictSummary};
 
 fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> Owner {
@@ -68,9 +69,9 @@ async fn a_large_curve_outlasts_its_gateway_for_a_week() {
 #[tokio::test(start_paused = true)]
 async fn writes_are_limited_and_the_oldest_runs_make_room() {
     let registry = Registry::memory();
-    let gateways = [(); 3].map(|()| ScoreStatistics::default());
-    for (index, gateway) in gateways[..2].iter().enumerate() {
-        let runs = MAX_SHARES / 2 + 2;
+    let gateways = [(); 4].map(|()| ScoreStatistics::default());
+    for (index, gateway) in gateways[..3].iter().enumerate() {
+        let runs = MAX_SHARES / 3 + 2;
         (0..runs).for_each(|tenant| drop(record(gateway, index * runs + tenant, NamedMeans::default())));
         share(gateway, &registry, async {
             sleep(ROUND_INTERVAL * 3 / 2).await;
@@ -79,7 +80,7 @@ async fn writes_are_limited_and_the_oldest_runs_make_room() {
         .await;
     }
 
-    share(&gateways[2], &registry, sleep(3 * ROUND_INTERVAL)).await;
+    share(&gateways[3], &registry, sleep(3 * ROUND_INTERVAL)).await;
     assert_eq!(count_entries(&registry).await, 2 * MAX_SHARES);
-    assert!(gateways[2].all_runs().is_superset(&gateways[1].local_runs().into_iter().map(|local| local.run).collect()));
+    assert!(gateways[3].all_runs().is_superset(&gateways[2].local_runs().into_iter().map(|local| local.run).collect()));
 }

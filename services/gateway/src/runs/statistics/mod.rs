@@ -50,6 +50,7 @@ use self::history::ScoreHistory;
 pub(super) use self::history::{EncodedShare, MAX_RUN_PAUSE};
 pub(crate) use self::means::NamedMeans;
 use self::peers::PeerShares;
+pub(super) use self::peers::ShareAge;
 use self::repeats::SeenResponses;
 pub(super) use self::stored::StoredShare;
 use self::summary::ScoreSummary;

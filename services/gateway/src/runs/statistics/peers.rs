@@ -16,6 +16,16 @@ pub(crate) struct PeerShares {
     pub(crate) live_gateways: BTreeSet<String>,
 }
 
+/// The owner, the times and the size of a stored share.
+#[derive(Clone, Copy)]
+pub(crate) struct ShareAge<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) run: &'a Owner,
+    pub(crate) started_at: f64,
+    pub(crate) updated_at: f64,
+    pub(crate) bytes: usize,
+}
+
 impl PeerShares {
     /// Returns the shares of a run, except for the one that this gateway has in a newer state.
     pub(super) fn of_run(&self, run: &Owner, own_id: Option<&String>) -> Vec<RunShare<'_>> {
@@ -33,17 +43,15 @@ impl PeerShares {
         found
     }
 
-    /// Returns the id of each share with the time of its run's last call. Those that matter most come first.
-    pub(crate) fn newest_first(&self) -> Vec<(&str, f64)> {
-        let mut shares = Vec::from_iter(&self.shares);
-        shares.sort_by(|(_, a), (_, b)| b.head.totals.updated_at.total_cmp(&a.head.totals.updated_at));
-
-        let mut last_calls = HashMap::new();
-        let mut ordered = Vec::new();
-        for (id, StoredShare { head, .. }) in shares {
-            ordered.push((id.as_str(), *last_calls.entry(&head.run).or_insert(head.totals.updated_at)));
-        }
-        ordered.sort_by(|a, b| b.1.total_cmp(&a.1));
-        ordered
+    /// Returns the facts that decide which shares the registry keeps. `bytes` measures a share by its id.
+    pub(crate) fn ages(&self, bytes: impl Fn(&str) -> usize) -> Vec<ShareAge<'_>> {
+        let ages = self.shares.iter().map(|(id, StoredShare { head, .. })| ShareAge {
+            id,
+            run: &head.run,
+            started_at: head.totals.started_at,
+            updated_at: head.totals.updated_at,
+            bytes: bytes(id),
+        });
+        ages.collect()
     }
 }

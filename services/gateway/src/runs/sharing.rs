@@ -4,6 +4,7 @@
 //! writes states and no increments, so a write that is repeated or lost never counts a score twice.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub(super) struct RunSharing<'a> {
     writer: Incarnation,
     /// The entries of the folder.
     entries: Mutex<BTreeMap<Key, Member>>,
+    /// Bytes that it has sent beyond its allowance for the rounds so far.
+    debt: AtomicUsize,
 }
 
 /// The last attempt to write a share.
@@ -44,17 +47,26 @@ struct Removal {
 const FOLDER: &str = "runs";
 const HEAD: &str = "head";
 
-/// Least time between the writes of one share. A gateway that is killed loses the scores of this time.
+/// Least time between the writes of one share. A gateway that is killed loses the scores since the last one.
 const WRITE_INTERVAL: Duration = Duration::from_secs(15);
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of shares that a round writes, and of those that it removes.
 const MAX_WRITES_PER_ROUND: usize = 4;
+/// Bytes that all gateways together write in a round. etcd keeps every revision for up to two hours, with a third
+/// more space than its value. So this stays within a quarter of its default quota of 2 GiB.
+const MAX_BYTES_PER_ROUND: usize = 40_000;
 /// Time limit for the writes at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<'a> RunSharing<'a> {
     pub(super) fn new(statistics: &'a ScoreStatistics, registry: &'a Registry) -> Self {
-        Self { statistics, registry, writer: Incarnation::random(), entries: Mutex::default() }
+        Self {
+            statistics,
+            registry,
+            writer: Incarnation::random(),
+            entries: Mutex::default(),
+            debt: AtomicUsize::new(0),
+        }
     }
 
     /// Shares runs until `stop` is cancelled, and then stores the last scores.
@@ -122,8 +134,14 @@ impl<'a> RunSharing<'a> {
             runs.retain(|local| last_writes.get(&local.id).is_none_or(|last| last.is_outdated(local)));
             runs.sort_by_key(|local| last_writes.get(&local.id).map(|last| last.time));
 
+            let allowance = MAX_BYTES_PER_ROUND / self.statistics.peers().live_gateways.len().max(1);
+            self.debt.store(self.debt.load(Ordering::Relaxed).saturating_sub(allowance), Ordering::Relaxed);
+
             // the monitor of the registry reports its faults
             for LocalRun { run, id, revision, .. } in runs.into_iter().take(MAX_WRITES_PER_ROUND) {
+                if self.debt.load(Ordering::Relaxed) >= allowance {
+                    break;
+                }
                 let is_written = self.write(&run, false).await.unwrap_or_default();
                 last_writes.insert(id, LastWrite { time: Instant::now(), revision: is_written.then_some(revision) });
             }
@@ -156,6 +174,7 @@ impl<'a> RunSharing<'a> {
         // the run may have made room for another one
         let Ok(share) = self.statistics.encode(run, is_closed) else { return Ok(true) };
         let changes = changes_for(&self.lock(), &share)?;
+        self.debt.fetch_add(changes.iter().flat_map(|change| &change.value).map(Vec::len).sum(), Ordering::Relaxed);
         self.registry.change(&changes, self.writer).await
     }
 

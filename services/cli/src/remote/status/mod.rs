@@ -32,7 +32,7 @@ struct GatewayReport {
     has_measured_rates: bool,
 }
 
-const OTHER_GATEWAYS: &str = "\nRuns include the scores of the other gateways, up to 15 seconds ago.\n";
+const OTHER_GATEWAYS: &str = "\nRuns include the scores of the other gateways, usually up to 15 seconds ago.\n";
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Status) -> Result<ExitCode> {

@@ -84,3 +84,47 @@ async fn writes_are_limited_and_the_oldest_runs_make_room() {
     assert_eq!(count_entries(&registry).await, 2 * MAX_SHARES);
     assert!(gateways[3].all_runs().is_superset(&gateways[2].local_runs().into_iter().map(|local| local.run).collect()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn fifty_runs_on_each_of_32_gateways_stay_within_a_quarter_of_the_quota() {
+    const GATEWAYS: usize = 32;
+    const SECONDS: usize = 400;
+    let registry = Registry::memory();
+    let statistics = ScoreStatistics::default();
+    let mut watch = registry.watch(&Key::new(FOLDER).unwrap().below());
+    let mut bytes = 0;
+
+    let count_bytes = async {
+        loop {
+            if let Event::Add(member) = watch.next().await {
+                bytes += member.value.len();
+            }
+        }
+    };
+    let score = async {
+        for _ in 0..SECONDS / 10 {
+            sleep(ROUND_INTERVAL / 2).await;
+            statistics.peers().live_gateways = (0..GATEWAYS).map(|number| number.to_string()).collect();
+            for tenant in 0..50 {
+                record(
+                    &statistics,
+                    tenant,
+                    NamedMeans::new(["a", "b", "c"].map(|name| (name, fastrand::f32())).into_iter()),
+                );
+            }
+            sleep(ROUND_INTERVAL * 19 / 2).await;
+        }
+        assert_eq!(statistics.peers().shares.len(), 50);
+    };
+    let sharing = RunSharing::new(&statistics, &registry);
+    let stop = CancellationToken::new();
+    tokio::select! {
+        () = score => {}
+        () = count_bytes => {}
+        _ = sharing.run(&stop) => {}
+    }
+
+    // the revisions of two hours, with the overhead of etcd
+    let stored = bytes * GATEWAYS * (7200 / SECONDS) * 4 / 3;
+    assert!((256 << 20..512 << 20).contains(&stored), "{} MiB", stored >> 20);
+}

@@ -90,6 +90,8 @@ async fn complete<Choice: DeserializeOwned>(
     body["max_tokens"] = max_tokens.into();
     body["temperature"] = 0.into();
     body["repetition_penalty"] = 1.into();
+    body["presence_penalty"] = 0.into();
+    body["frequency_penalty"] = 0.into();
 
     let answer: Answer<Choice> = endpoint.post("/v1/completions", body, prompt.len() + max_tokens).await?;
     Subject { model: &answer.model, prompt_tokens: answer.usage.prompt_tokens }.check(model, prompt)?;

@@ -16,6 +16,13 @@ pub struct Completion {
     pub is_finished: bool,
 }
 
+/// The names of a model at its engine.
+pub(crate) struct ModelNames {
+    pub(crate) asked: String,
+    /// vLLM answers with the first of its `--served-model-name`s, whichever was asked for.
+    pub(crate) aliases: Vec<String>,
+}
+
 /// The model and the prompt that a call or its answer names.
 #[derive(Clone, Copy)]
 pub(crate) struct Subject<'a> {
@@ -40,8 +47,9 @@ impl Completion {
 
 impl Subject<'_> {
     /// Checks that the right model has read the whole prompt, and nothing else.
-    pub(crate) fn check(self, model: &str, prompt: &[u32]) -> Result<(), Error> {
-        if self.model != model {
+    pub(crate) fn check(self, names: &ModelNames, prompt: &[u32]) -> Result<(), Error> {
+        let model = &names.asked;
+        if self.model != model && !names.aliases.iter().any(|alias| alias == self.model) {
             return Err(Error::Mismatch(format!(
                 "answers with the model {:?}, and not {model:?}",
                 excerpt(self.model)

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::answer::{Completion, checked_probabilities};
+use crate::answer::{Completion, ModelNames, checked_probabilities};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, excerpt};
 use crate::{llama_cpp, vllm};
@@ -31,7 +31,7 @@ pub struct TokenizedSample {
 pub struct Engine {
     endpoint: Endpoint,
     program: Program,
-    model: String,
+    model: ModelNames,
     slots: usize,
 }
 
@@ -52,6 +52,8 @@ struct ListedModel {
     owned_by: String,
     /// Only vLLM has it, and not for adapters.
     max_model_len: Option<usize>,
+    /// The path of its weights, at vLLM.
+    root: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -75,18 +77,24 @@ impl Engine {
         };
 
         let (program, slots, context) = match listed.owned_by.as_str() {
-            "vllm" => {
+            "vllm" | "vllm-frontend-rs" => {
                 let context = listed.max_model_len.or(models.iter().find_map(|base| base.max_model_len));
                 (Program::Vllm, vllm::DEFAULT_SLOTS, context.unwrap_or_default())
             }
             "llamacpp" => {
-                let properties: llama_cpp::Properties = endpoint.get("/props").await?;
+                let properties: llama_cpp::Properties = endpoint.get(&llama_cpp::properties_path(name)).await?;
                 (Program::LlamaCpp, properties.total_slots.get(), properties.default_generation_settings.n_ctx)
             }
             other => return Err(Error::Mismatch(format!("is {:?}: use vLLM or llama.cpp", excerpt(other)))),
         };
 
-        let engine = Self { endpoint: endpoint.clone(), program, model: name.clone(), slots };
+        let is_alias = |other: &&ListedModel| {
+            other.max_model_len.is_some() && listed.max_model_len.is_some() && other.root == listed.root
+        };
+        let aliases = models.iter().filter(is_alias).map(|other| other.id.clone()).collect();
+        let model = ModelNames { asked: name.clone(), aliases };
+
+        let engine = Self { endpoint: endpoint.clone(), program, model, slots };
         for sample in samples {
             engine.check_tokens(sample).await?;
         }
@@ -101,11 +109,13 @@ impl Engine {
 
     async fn check_tokens(&self, sample: &TokenizedSample) -> Result<(), Error> {
         let body = match self.program {
-            Program::Vllm => vllm::tokenize_body(&self.model, &sample.text),
-            Program::LlamaCpp => llama_cpp::tokenize_body(&sample.text),
+            Program::Vllm => vllm::tokenize_body(&self.model.asked, &sample.text),
+            Program::LlamaCpp => llama_cpp::tokenize_body(&self.model.asked, &sample.text),
         };
         let Tokenized { tokens } = self.endpoint.post("/tokenize", body, sample.ids.len()).await?;
-        if tokens == sample.ids {
+        // the tokenizers of mistral-common have the same ids, but read a special token in a text as plain text
+        let is_spelled = matches!(self.program, Program::Vllm) && sample.ids.len() == 1 && tokens.len() > 1;
+        if tokens == sample.ids || is_spelled {
             return Ok(());
         }
         Err(Error::Mismatch(format!(

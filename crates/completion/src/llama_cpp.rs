@@ -6,7 +6,7 @@ use std::num::NonZeroUsize;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::answer::{Completion, Subject};
+use crate::answer::{Completion, ModelNames, Subject};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 
@@ -52,13 +52,19 @@ struct TokenProbability {
     top_logprobs: Vec<TokenProbability>,
 }
 
-pub(crate) fn tokenize_body(text: &str) -> Value {
-    json!({ "content": text, "add_special": false })
+/// Returns the path of [`Properties`]. With `--models-dir`, every call must name its model.
+pub(crate) fn properties_path(model: &str) -> String {
+    let escaped: String = model.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    format!("/props?model={escaped}")
+}
+
+pub(crate) fn tokenize_body(model: &str, text: &str) -> Value {
+    json!({ "model": model, "content": text, "add_special": false })
 }
 
 pub(crate) async fn generate(
     endpoint: &Endpoint,
-    model: &str,
+    model: &ModelNames,
     prompt: &[u32],
     max_tokens: usize,
 ) -> Result<Completion, Error> {
@@ -70,7 +76,7 @@ pub(crate) async fn generate(
 /// each call forces a label that is still unknown. The first one usually lists all others.
 pub(crate) async fn read_labels(
     endpoint: &Endpoint,
-    model: &str,
+    model: &ModelNames,
     prompt: &[u32],
     labels: &[u32],
 ) -> Result<Vec<f32>, Error> {
@@ -92,11 +98,12 @@ pub(crate) async fn read_labels(
 /// Continues a prompt greedily, whatever samplers the server was started with.
 async fn complete(
     endpoint: &Endpoint,
-    model: &str,
+    model: &ModelNames,
     prompt: &[u32],
     max_tokens: usize,
     mut body: Value,
 ) -> Result<Answer, Error> {
+    body["model"] = model.asked.as_str().into();
     body["prompt"] = prompt.into();
     body["n_predict"] = max_tokens.into();
     body["temperature"] = 0.into();

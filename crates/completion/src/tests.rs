@@ -22,7 +22,10 @@ async fn serve(program: &str, complete: MethodRouter) -> Endpoint {
         .route("/props", get(Json(json!({ "total_slots": 3, "default_generation_settings": { "n_ctx": 100 } }))))
         .route("/tokenize", post(Json(json!({ "tokens": [7] }))))
         .fallback_service(complete);
+    listen(routes).await
+}
 
+async fn listen(routes: Router) -> Endpoint {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/v1/", listener.local_addr().unwrap());
     tokio::spawn(async { axum::serve(listener, routes).await });
@@ -117,4 +120,22 @@ async fn the_key_is_sent_and_never_quoted() {
     let echo = async |headers: HeaderMap| (StatusCode::BAD_GATEWAY, headers["authorization"].as_bytes().to_vec());
     assert_fails(engine("vllm", post(echo)).await.generate(&PROMPT, 1).await, "502 Bad Gateway: Bearer KEY");
     assert_fails(engine("vllm", post(StatusCode::UNAUTHORIZED)).await.generate(&PROMPT, 1).await, "refuses the key");
+}
+
+#[tokio::test]
+async fn vllm_may_answer_with_another_name_of_its_model_but_not_with_the_base_of_an_adapter() {
+    let base = |name| json!({ "id": name, "root": "path", "owned_by": "vllm-frontend-rs", "max_model_len": 100 });
+    let adapter = json!({ "id": "adapter", "root": "other", "owned_by": "vllm" });
+    let choice = json!({ "token_ids": [1], "finish_reason": "stop" });
+    let routes = Router::new()
+        .route("/v1/models", get(Json(json!({ "data": [base("first"), base("m"), adapter] }))))
+        // a special token as plain text
+        .route("/tokenize", post(Json(json!({ "tokens": [1, 2, 3] }))))
+        .fallback(Json(json!({ "model": "first", "usage": { "prompt_tokens": 2 }, "choices": [choice] })));
+    let endpoint = listen(routes).await;
+
+    for (name, is_accepted) in [("m", true), ("adapter", false)] {
+        let engine = Engine::connect(&endpoint, &ExpectedModel { name: name.to_owned(), ..expected() }).await.unwrap();
+        assert_eq!(engine.generate(&PROMPT, 1).await.is_ok(), is_accepted, "{name}");
+    }
 }

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::answer::{Completion, Subject};
+use crate::answer::{Completion, ModelNames, Subject};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 
@@ -54,7 +54,7 @@ pub(crate) fn tokenize_body(model: &str, text: &str) -> Value {
 
 pub(crate) async fn generate(
     endpoint: &Endpoint,
-    model: &str,
+    model: &ModelNames,
     prompt: &[u32],
     max_tokens: usize,
 ) -> Result<Completion, Error> {
@@ -65,7 +65,7 @@ pub(crate) async fn generate(
 
 pub(crate) async fn read_labels(
     endpoint: &Endpoint,
-    model: &str,
+    model: &ModelNames,
     prompt: &[u32],
     labels: &[u32],
 ) -> Result<Vec<f32>, Error> {
@@ -80,12 +80,12 @@ pub(crate) async fn read_labels(
 /// Continues a prompt greedily, whatever the model's generation_config.json says.
 async fn complete<Choice: DeserializeOwned>(
     endpoint: &Endpoint,
-    model: &str,
+    model: &ModelNames,
     prompt: &[u32],
     max_tokens: usize,
     mut body: Value,
 ) -> Result<Choice, Error> {
-    body["model"] = model.into();
+    body["model"] = model.asked.as_str().into();
     body["prompt"] = prompt.into();
     body["max_tokens"] = max_tokens.into();
     body["temperature"] = 0.into();

@@ -25,6 +25,9 @@ const MAX_ANSWER_BYTES: usize = 256 << 10;
 /// Maximum size that each token of a call adds to its answer, as an id and as text.
 const MAX_BYTES_PER_TOKEN: usize = 256;
 
+/// The error of llama.cpp for all questions in its slots, if they exceed their shared context together.
+const FULL_CONTEXT: &str = "Context size has been exceeded";
+
 /// The URL of an engine, with its key. Clones share their connections.
 #[derive(Clone)]
 pub struct Endpoint {
@@ -103,6 +106,7 @@ impl Endpoint {
         body: String,
         max_bytes: usize,
     ) -> Result<T, Error> {
+        let is_work = method == Method::POST;
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.url));
         if let Some(key) = &self.key {
             request = request.header(AUTHORIZATION, format!("Bearer {key}"));
@@ -128,14 +132,22 @@ impl Endpoint {
         };
 
         if head.status != StatusCode::OK {
-            return Err(self.refusal(&head, &body));
+            return Err(self.refusal(&head, &body, is_work));
         }
         serde_json::from_slice(&body).map_err(|error| Error::Malformed(self.quote(&format!("{path}: {error}"))))
     }
 
-    fn refusal(&self, head: &Parts, body: &[u8]) -> Error {
+    /// vLLM answers work with 503 while its queue is full. A proxy before a dead engine answers a GET so too.
+    fn refusal(&self, head: &Parts, body: &[u8], is_work: bool) -> Error {
+        let body = String::from_utf8_lossy(body);
+        let is_full = match head.status {
+            StatusCode::TOO_MANY_REQUESTS => true,
+            StatusCode::SERVICE_UNAVAILABLE => is_work,
+            StatusCode::INTERNAL_SERVER_ERROR => body.contains(FULL_CONTEXT),
+            _ => false,
+        };
         match head.status {
-            StatusCode::TOO_MANY_REQUESTS => {
+            _ if is_full => {
                 let seconds = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
                 Error::Busy(seconds.map(Duration::from_secs))
             }
@@ -143,7 +155,7 @@ impl Endpoint {
                 let problem = if self.key.is_some() { "refuses the key: check" } else { "needs a key: set" };
                 Error::Mismatch(format!("{problem} engine.key_file or engine.key_variable"))
             }
-            status => Error::Status { status, body: self.quote(&String::from_utf8_lossy(body)) },
+            status => Error::Status { status, body: self.quote(&body) },
         }
     }
 

@@ -31,7 +31,7 @@ pub enum Error {
     #[error("did not answer within {0:?}: if it is only busy, lower engine.window or raise engine.timeout")]
     Timeout(Duration),
     /// The engine has no room, and may say for how long.
-    #[error("is overloaded (429)")]
+    #[error("has no room for more questions")]
     Busy(Option<Duration>),
     /// The engine has answered with an error.
     #[error("answered {status}: {body}")]

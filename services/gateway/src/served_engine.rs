@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use completion::{Endpoint, Engine, Error, ExpectedModel};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Maximum time for the answers for which an engine computes nothing.
 const MAX_CONNECT_TIME: Duration = Duration::from_secs(30);
+/// Time after which a check asks a full engine again.
+const BUSY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The engine of a served model.
 pub struct ServedEngine {
@@ -41,7 +43,15 @@ impl ServedEngine {
     pub async fn check(&self, endpoint: &Endpoint) -> Result<Engine, Error> {
         let engine = self.connect(endpoint).await?;
         let ids: Vec<u32> = self.expected.samples.iter().flat_map(|sample| &sample.ids).take(2).copied().collect();
-        timeout(self.timeout, engine.read_labels(&ids, &ids)).await.unwrap_or(Err(Error::Timeout(self.timeout)))?;
+        let compute = async {
+            loop {
+                match engine.read_labels(&ids, &ids).await {
+                    Err(Error::Busy(_)) => sleep(BUSY_PAUSE).await,
+                    result => return result,
+                }
+            }
+        };
+        timeout(self.timeout, compute).await.unwrap_or(Err(Error::Timeout(self.timeout)))?;
         Ok(engine)
     }
 }

@@ -79,7 +79,7 @@ fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in {text}");
 }
 
-/// One engine fails in every tenth call, and dies and returns. The other one answers 429.
+/// One engine fails in every tenth call, and dies and returns. The other one is sometimes full.
 fn judge_under_faults(count: u32) {
     let [mut faulty, busy] = [FakeEngine::start(), FakeEngine::start()];
     let faults = [Fault::Stall, Fault::Busy, Fault::Error, Fault::Nonsense, Fault::Oversize];
@@ -144,6 +144,19 @@ fn the_errors_of_a_proxy_do_not_use_up_the_attempts_at_once() {
     let end = std::time::Instant::now() + Duration::from_millis(500);
     engine.state().fault = Some(Box::new(move |_| end.elapsed().is_zero().then_some(Fault::BadGateway)));
     assert_eq!(served.score(0..1)[0]["status"], "ok");
+}
+
+#[test]
+fn a_full_queue_costs_no_attempt_and_shrinks_the_window() {
+    let engine = FakeEngine::start();
+    let served = Served::start(&[&engine], "engine.window = 64", 100_000);
+    engine.state().room = Some(SLOTS);
+    engine.state().critique_time = Duration::from_millis(20);
+
+    assert!(served.score(0..100).iter().all(|result| result["status"] == "ok"));
+    // a question takes two calls, and the first window is refused
+    let calls = engine.state().calls;
+    assert!(calls < 400, "{calls}");
 }
 
 #[test]

@@ -48,8 +48,10 @@ pub(crate) struct EngineState {
     /// Added to a probability once more with each call, like the rounding in another batch.
     pub(crate) drift: f64,
     pub(crate) key: Option<&'static str>,
+    /// Number of calls beyond which it refuses, as with `--max-num-queued-reqs`.
+    pub(crate) room: Option<usize>,
 
-    calls: u32,
+    pub(crate) calls: u32,
     pub(crate) open_calls: usize,
     pub(crate) most_open_calls: usize,
     /// The first word of each critique's question, with the time for which it had a slot.
@@ -152,10 +154,13 @@ async fn complete(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) ->
     let text = shared.encoder.decode(&ids[1..]).unwrap();
     let word = text.split(' ').next().unwrap();
 
+    if shared.state().is_full() {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    }
     let fault = word.parse().ok().and_then(|number| shared.state().fault.as_mut()?(number));
     let choice = match fault {
         Some(Fault::Stall) => pending().await,
-        Some(Fault::Busy) => return StatusCode::TOO_MANY_REQUESTS.into_response(),
+        Some(Fault::Busy) => return StatusCode::SERVICE_UNAVAILABLE.into_response(),
         Some(Fault::Error) => return (StatusCode::INTERNAL_SERVER_ERROR, format!("about {text}")).into_response(),
         Some(Fault::BadGateway) => return StatusCode::BAD_GATEWAY.into_response(),
         Some(Fault::Oversize) => return " ".repeat(1 << 20).into_response(),
@@ -166,6 +171,12 @@ async fn complete(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) ->
         None => shared.read_labels(word, &text, &body["logprob_token_ids"]),
     };
     Json(json!({ "model": "judge", "usage": { "prompt_tokens": ids.len() }, "choices": [choice] })).into_response()
+}
+
+impl EngineState {
+    fn is_full(&self) -> bool {
+        self.room.is_some_and(|room| self.open_calls > room)
+    }
 }
 
 impl Shared {

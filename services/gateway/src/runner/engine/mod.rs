@@ -11,6 +11,7 @@
 mod backlog;
 mod question;
 mod server;
+mod window;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,9 +41,6 @@ const GENERATION: u64 = 1;
 const MAX_ATTEMPTS: usize = 4;
 /// Time between the checks of a server.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Time for which a place in a window rests after a refusal, unless the engine names one.
-const MIN_REST: Duration = Duration::from_millis(100);
-const MAX_REST: Duration = Duration::from_secs(30);
 
 /// The task of a model with an engine.
 pub(crate) struct EngineRunner {
@@ -75,7 +73,7 @@ enum ServerEvent {
     },
     /// The caller has gone, or the server has failed a check.
     Cancelled(QuestionId),
-    Rested,
+    PauseHasEnded,
 }
 
 impl EngineRunner {
@@ -177,7 +175,7 @@ impl EngineRunner {
                 self.backlog.retry(question);
                 self.servers[server].taken -= 1;
             }
-            ServerEvent::Rested => self.servers[server].taken -= 1,
+            ServerEvent::PauseHasEnded => {}
         }
 
         let ready = self.servers.iter().filter_map(Server::engine).count();
@@ -269,9 +267,8 @@ impl EngineRunner {
         self.servers[server].record_failure(error);
         metrics::count_engine_failure(&self.model, self.servers[server].endpoint.url(), error.word());
         if let Error::Busy(delay) = error {
-            // so the window shrinks to what the engine accepts
-            self.servers[server].taken += 1;
-            self.schedule(server, delay.unwrap_or_default().clamp(MIN_REST, MAX_REST), ServerEvent::Rested);
+            let pause = self.servers[server].record_refusal(*delay);
+            self.schedule(server, pause, ServerEvent::PauseHasEnded);
         }
 
         let Some(open) = self.backlog.get_mut(question) else { return };
@@ -306,7 +303,7 @@ impl EngineRunner {
             replicas,
             vanished: Vec::new(),
             remarks,
-            window: Some(self.servers.iter().map(Server::window).sum()),
+            window: Some(self.servers.iter().map(Server::full_window).sum()),
         }
     }
 }

@@ -8,6 +8,8 @@ use dispatch::{ReplicaRole, ReplicaView};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::window::Window;
+
 /// Number of failures in a row after which a server gets no questions until it has passed a check.
 const MAX_FAILURES_IN_A_ROW: u32 = 8;
 /// Time for which the status shows a remark.
@@ -30,7 +32,8 @@ pub(super) struct Server {
 
     /// The window in the settings.
     chosen_window: Option<usize>,
-    /// Places of the window that are in use, or that rest after a refusal.
+    window: Window,
+    /// Number of its open questions.
     pub(super) taken: usize,
     /// Cancels its current calls.
     pub(super) calls: CancellationToken,
@@ -55,6 +58,7 @@ impl Server {
             failures_in_a_row: 0,
             remark: None,
             chosen_window,
+            window: Window::default(),
             taken: 0,
             calls: CancellationToken::new(),
             recent: RecentAnswers::default(),
@@ -68,6 +72,16 @@ impl Server {
 
     /// Returns the number of questions that it may have now.
     pub(super) fn window(&self) -> usize {
+        self.window.size(self.full_window())
+    }
+
+    /// Records that the engine had no room for a question, which still counts as open. Returns the pause.
+    pub(super) fn record_refusal(&mut self, retry_after: Option<Duration>) -> Duration {
+        self.window.shrink(self.full_window(), self.taken - 1, retry_after)
+    }
+
+    /// Returns the window of an engine that has refused nothing.
+    pub(super) fn full_window(&self) -> usize {
         self.engine().map_or(0, |engine| self.chosen_window.unwrap_or(engine.slots()))
     }
 
@@ -78,6 +92,7 @@ impl Server {
                 tracing::info!(url = self.endpoint.url(), "the engine is ready");
                 self.health = Some(Ok(engine));
                 self.failures_in_a_row = 0;
+                self.window = Window::default();
             }
             Ok(_) => {}
             Err(Error::Busy(_)) if self.engine().is_some() => {}
@@ -94,6 +109,7 @@ impl Server {
     /// Records an answer with this many tokens, while it still has its place in the window.
     pub(super) fn record_answer(&mut self, tokens: u64, time: Duration, timeout: Duration) {
         self.failures_in_a_row = 0;
+        self.window.record_answer();
         if time > timeout / 2 {
             self.remark = Some((Instant::now(), format!("is slow: a question took {time:.1?} of at most {timeout:?}")));
         }

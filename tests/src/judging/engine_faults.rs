@@ -138,12 +138,14 @@ fn a_failing_or_dead_engine_gives_no_substitute_and_is_reported() {
 }
 
 #[test]
-fn the_errors_of_a_proxy_do_not_use_up_the_attempts_at_once() {
+fn a_short_fault_does_not_use_up_the_attempts_at_once() {
     let engine = FakeEngine::start();
     let served = Served::start(&[&engine], "", 10_000);
-    let end = std::time::Instant::now() + Duration::from_millis(500);
-    engine.state().fault = Some(Box::new(move |_| end.elapsed().is_zero().then_some(Fault::BadGateway)));
-    assert_eq!(served.score(0..1)[0]["status"], "ok");
+    for (number, fault) in (0..).zip([Fault::Error, Fault::BadGateway]) {
+        let end = std::time::Instant::now() + Duration::from_millis(500);
+        engine.state().fault = Some(Box::new(move |_| end.elapsed().is_zero().then_some(fault)));
+        assert_eq!(served.score(number..number + 1)[0]["status"], "ok");
+    }
 }
 
 #[test]

@@ -39,6 +39,8 @@ use crate::tenants::Accounts;
 const GENERATION: u64 = 1;
 /// Maximum number of attempts for a question, without those that no engine has accepted.
 const MAX_ATTEMPTS: usize = 4;
+/// The pause before the second attempt. Each further one is three times as long.
+const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Time between the checks of a server.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -74,6 +76,7 @@ enum ServerEvent {
     /// The caller has gone, or the server has failed a check.
     Cancelled(QuestionId),
     PauseHasEnded,
+    RetryIsDue(QuestionId),
 }
 
 impl EngineRunner {
@@ -176,6 +179,7 @@ impl EngineRunner {
                 self.servers[server].taken -= 1;
             }
             ServerEvent::PauseHasEnded => {}
+            ServerEvent::RetryIsDue(question) => self.backlog.retry(question),
         }
 
         let ready = self.servers.iter().filter_map(Server::engine).count();
@@ -272,11 +276,14 @@ impl EngineRunner {
         }
 
         let Some(open) = self.backlog.get_mut(question) else { return };
-        if !matches!(error, Error::Busy(_) | Error::Unreachable(_)) {
-            open.failed_at.push(server);
+        if matches!(error, Error::Busy(_) | Error::Unreachable(_)) {
+            return self.backlog.retry(question);
         }
+
+        let earlier_failures = open.failed_at.len() as u32;
+        open.failed_at.push(server);
         if open.failed_at.len() < MAX_ATTEMPTS {
-            self.backlog.retry(question);
+            self.schedule(server, FIRST_RETRY_PAUSE * 3_u32.pow(earlier_failures), ServerEvent::RetryIsDue(question));
         } else {
             let failure = ScoringFailure::Engine(format!("has failed {MAX_ATTEMPTS} times, and at last {error}"));
             self.backlog.answer(question, Err(failure), self.now());

@@ -112,6 +112,7 @@ impl Gateway {
         let observer = Observer::new(&name, &rewards, Arc::clone(&runs));
         let scoring = Arc::new(ScoringService::new(rewards, tokenizers, runs, &limits, options.messages));
         follow_replicas(&scoring, observer.clone(), registry.clone(), stop.clone());
+        follow_engines(&scoring, &stop);
 
         scoring.start_checks(&stop);
 
@@ -336,6 +337,24 @@ fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Regis
         stop.run_until_cancelled(trust.until_trusted()).await;
         replicas::follow(registry, publish, inspect, aliases, stop).await;
     });
+}
+
+/// Starts the tasks that clear the score cache when a URL of an engine returns. It may have other weights then.
+fn follow_engines(scoring: &ScoringService, stop: &CancellationToken) {
+    for backend in scoring.backends().filter(|backend| backend.kind == proto::v1::ReplicaKind::Engine) {
+        let cache = Arc::clone(&scoring.cache);
+        let mut changes = backend.runner.watcher().changes();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            let mut ready = 0;
+            while changes.changed().await.is_ok() {
+                let now_ready = changes.borrow().ready;
+                if now_ready > ready {
+                    cache.clear();
+                }
+                ready = now_ready;
+            }
+        }));
+    }
 }
 
 // === impl ModelStarter ===

@@ -102,7 +102,6 @@ fn judge_under_faults(count: u32) {
         tokens += result["tokens"].as_u64().unwrap() + busy.critique_tokens();
     }
     assert_eq!(results.len(), count as usize);
-    assert!(served.score(count - 10..count).iter().all(|result| result["cached"] == true));
 
     let status = served.status();
     assert_eq!(status["usage"][0]["scores"], count, "{status}");
@@ -111,6 +110,9 @@ fn judge_under_faults(count: u32) {
     for reason in ["busy", "error", "malformed", "broken"] {
         assert_contains(&served.up.get("/metrics").1, &format!("reason=\"{reason}\""));
     }
+
+    // the return of the engine has cleared the cache
+    wait_until("scores are cached", TIMEOUT, || served.score(0..10).iter().all(|result| result["cached"] == true));
 }
 
 #[test]
@@ -135,6 +137,7 @@ fn a_failing_or_dead_engine_gives_no_substitute_and_is_reported() {
     let waiting = served.send(0, 1..2, TIMEOUT);
     engine.restart();
     assert_eq!(waiting.results()[0]["status"], "ok");
+    assert_ne!(served.score(776..777)[0]["cached"], true, "the engine may have other weights now");
 }
 
 #[test]

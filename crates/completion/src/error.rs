@@ -30,6 +30,9 @@ pub enum Error {
     /// The caller has stopped waiting after this time.
     #[error("did not answer within {0:?}: if it is only busy, lower engine.window or raise engine.timeout")]
     Timeout(Duration),
+    /// The engine takes calls, but has computed nothing for this time.
+    #[error("hangs: it has answered no question and no probe for {0:.0?}")]
+    Hung(Duration),
     /// The engine has no room, and may say for how long.
     #[error("has no room for more questions")]
     Busy(Option<Duration>),
@@ -53,7 +56,7 @@ impl Error {
     /// True if other calls would fail too. A proxy before a dead engine answers 502 or 503.
     pub fn is_outage(&self) -> bool {
         match self {
-            Self::Unreachable(_) | Self::Mismatch(_) => true,
+            Self::Unreachable(_) | Self::Hung(_) | Self::Mismatch(_) => true,
             Self::Status { status, .. } => [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(status),
             Self::Broken(_) | Self::Timeout(_) | Self::Busy(_) | Self::Malformed(_) => false,
         }
@@ -65,6 +68,7 @@ impl Error {
             Self::Unreachable(_) => "unreachable",
             Self::Broken(_) => "broken",
             Self::Timeout(_) => "timeout",
+            Self::Hung(_) => "hung",
             Self::Busy(_) => "busy",
             Self::Status { .. } => "error",
             Self::Malformed(_) => "malformed",

@@ -42,6 +42,12 @@ impl ServedEngine {
     /// With the reason why it cannot be used now.
     pub async fn check(&self, endpoint: &Endpoint) -> Result<Engine, Error> {
         let engine = self.connect(endpoint).await?;
+        self.probe(&engine, self.timeout).await?;
+        Ok(engine)
+    }
+
+    /// Has an engine compute two tokens within a time. A full engine is asked until it has room.
+    pub(crate) async fn probe(&self, engine: &Engine, limit: Duration) -> Result<(), Error> {
         let ids: Vec<u32> = self.expected.samples.iter().flat_map(|sample| &sample.ids).take(2).copied().collect();
         let compute = async {
             loop {
@@ -51,7 +57,6 @@ impl ServedEngine {
                 }
             }
         };
-        timeout(self.timeout, compute).await.unwrap_or(Err(Error::Timeout(self.timeout)))?;
-        Ok(engine)
+        timeout(limit, compute).await.unwrap_or(Err(Error::Timeout(limit))).map(drop)
     }
 }

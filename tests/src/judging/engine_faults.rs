@@ -229,6 +229,17 @@ mod slow {
     fn faults_lose_nothing_invent_nothing_and_are_not_charged() {
         judge_under_faults(1000);
     }
+
+    #[test]
+    fn the_questions_of_a_url_that_hangs_move_long_before_their_timeout() {
+        let [hung, healthy] = [FakeEngine::start(), FakeEngine::start()];
+        let served = Served::start(&[&hung, &healthy], "", 10_000);
+        wait_until("both are ready", TIMEOUT, || served.status()["models"][0]["replicas_ready"] == 2);
+
+        hung.state().is_hung = true;
+        assert!(served.score(0..8).iter().all(|result| result["status"] == "ok"));
+        assert_contains(&served.output("check"), "judge/engine-0 is lost, hangs");
+    }
 }
 
 mod timed {

@@ -50,6 +50,8 @@ pub(crate) struct EngineState {
     pub(crate) key: Option<&'static str>,
     /// Number of calls beyond which it refuses, as with `--max-num-queued-reqs`.
     pub(crate) room: Option<usize>,
+    /// True if it computes nothing, not even a probe.
+    pub(crate) is_hung: bool,
 
     pub(crate) calls: u32,
     pub(crate) open_calls: usize,
@@ -154,6 +156,9 @@ async fn complete(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) ->
     let text = shared.encoder.decode(&ids[1..]).unwrap();
     let word = text.split(' ').next().unwrap();
 
+    if shared.state().is_hung {
+        return pending().await;
+    }
     if shared.state().is_full() {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }

@@ -66,12 +66,21 @@ pub(super) struct OpenQuestion {
     /// The server of each attempt that has failed.
     pub(super) failed_at: Vec<usize>,
     pub(super) attempt: Option<Attempt>,
+    /// Attempts at servers that seem to hang. They go on, because the first answer counts.
+    overdue: Vec<Attempt>,
 }
 
 /// The call in which a question is at a server. Dropping it cancels the call.
 pub(super) struct Attempt {
-    pub(super) sent: Time,
+    pub(super) id: AttemptId,
     pub(super) _cancel: DropGuard,
+}
+
+/// Identifies an attempt among those of its question.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct AttemptId {
+    pub(super) server: usize,
+    pub(super) sent: Time,
 }
 
 /// The place of a question in its request.
@@ -167,20 +176,39 @@ impl Backlog {
         self.questions.get_mut(&id)
     }
 
-    /// Queues a question again whose attempt has ended.
-    pub(super) fn retry(&mut self, id: QuestionId) {
-        if let Some(open) = self.questions.get_mut(&id) {
+    /// Queues a question again whose attempt has ended, unless it has moved since.
+    pub(super) fn retry(&mut self, id: QuestionId, attempt: AttemptId) {
+        if self.is_current(id, attempt)
+            && let Some(open) = self.questions.get_mut(&id)
+        {
             open.attempt = None;
             self.retries.push_back(id);
             self.retried += 1;
         }
     }
 
+    /// Queues the questions of a server that hangs for the others.
+    pub(super) fn move_from(&mut self, server: usize) {
+        for (id, open) in &mut self.questions {
+            if let Some(attempt) = open.attempt.take_if(|attempt| attempt.id.server == server) {
+                open.overdue.push(attempt);
+                self.retries.push_back(*id);
+                self.retried += 1;
+            }
+        }
+    }
+
+    /// True unless the question is answered, or has moved since this attempt.
+    pub(super) fn is_current(&self, question: QuestionId, attempt: AttemptId) -> bool {
+        let current = self.questions.get(&question).and_then(|open| open.attempt.as_ref());
+        current.is_some_and(|current| current.id == attempt)
+    }
+
     /// Stores the result of a question, and answers its request if this was the last one.
     pub(super) fn answer(&mut self, id: QuestionId, mut result: Result<ComputedScore, ScoringFailure>, now: Time) {
         let Some(open) = self.remove_question(id) else { return };
         let Some(request) = self.requests.get_mut(&open.request) else { return };
-        let sent = open.attempt.map_or(now, |attempt| attempt.sent);
+        let sent = open.attempt.map_or(now, |attempt| attempt.id.sent);
 
         for Place { item, conversation } in open.places {
             let tokens = open.question.tokens() + u64::from(result.as_ref().map_or(0, ComputedScore::generated_tokens));
@@ -319,6 +347,7 @@ fn distinct_questions(
                         places: vec![place],
                         failed_at: Vec::new(),
                         attempt: None,
+                        overdue: Vec::new(),
                     });
                 }
             }

@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
-use self::backlog::{Attempt, Backlog, QuestionId, TURN_TOKENS};
+use self::backlog::{Attempt, AttemptId, Backlog, QuestionId, TURN_TOKENS};
 use self::question::Reply;
 use self::server::Server;
 use super::{Command, Gauges, Handle, Observation, REPORT_INTERVAL};
@@ -41,6 +41,8 @@ const GENERATION: u64 = 1;
 const MAX_ATTEMPTS: usize = 4;
 /// The pause before the second attempt. Each further one is three times as long.
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Time in which a server without answers must compute two tokens. Trainers wait for two minutes or more.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time between the checks of a server.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -69,14 +71,16 @@ enum ServerEvent {
         was_thorough: bool,
     },
     CheckIsDue,
+    Probed(Result<(), Error>),
     Replied {
         question: QuestionId,
+        attempt: AttemptId,
         result: Result<Reply, Error>,
     },
     /// The caller has gone, or the server has failed a check.
-    Cancelled(QuestionId),
+    Cancelled(QuestionId, AttemptId),
     PauseHasEnded,
-    RetryIsDue(QuestionId),
+    RetryIsDue(QuestionId, AttemptId),
 }
 
 impl EngineRunner {
@@ -164,22 +168,23 @@ impl EngineRunner {
         match event {
             ServerEvent::Checked { result, was_thorough } => {
                 self.servers[server].record_check(result, was_thorough);
-                self.schedule(server, CHECK_INTERVAL, ServerEvent::CheckIsDue);
+                self.probe_if_silent(server);
             }
             ServerEvent::CheckIsDue => self.check(server),
-            ServerEvent::Replied { question, result } => {
+            ServerEvent::Probed(result) => self.handle_probe(server, &result),
+            ServerEvent::Replied { question, attempt, result } => {
                 match result {
-                    Ok(reply) => self.accept_reply(server, question, reply),
-                    Err(error) => self.handle_failure(server, question, &error),
+                    Ok(reply) => self.accept_reply(question, attempt, reply),
+                    Err(error) => self.handle_failure(question, attempt, &error),
                 }
                 self.servers[server].taken -= 1;
             }
-            ServerEvent::Cancelled(question) => {
-                self.backlog.retry(question);
+            ServerEvent::Cancelled(question, attempt) => {
+                self.backlog.retry(question, attempt);
                 self.servers[server].taken -= 1;
             }
             ServerEvent::PauseHasEnded => {}
-            ServerEvent::RetryIsDue(question) => self.backlog.retry(question),
+            ServerEvent::RetryIsDue(question, attempt) => self.backlog.retry(question, attempt),
         }
 
         let ready = self.servers.iter().filter_map(Server::engine).count();
@@ -204,6 +209,30 @@ impl EngineRunner {
         });
     }
 
+    /// Ends the check of a server. One that has questions and gives no answers must also compute.
+    fn probe_if_silent(&mut self, server: usize) {
+        let (Some(_), Some(engine)) = (self.servers[server].long_silence(), self.servers[server].engine()) else {
+            return self.schedule(server, CHECK_INTERVAL, ServerEvent::CheckIsDue);
+        };
+        let engine = Arc::clone(engine);
+        let settings = Arc::clone(&self.settings);
+        self.tasks.spawn(async move { (server, ServerEvent::Probed(settings.probe(&engine, PROBE_TIMEOUT).await)) });
+    }
+
+    fn handle_probe(&mut self, server: usize, result: &Result<(), Error>) {
+        self.schedule(server, CHECK_INTERVAL, ServerEvent::CheckIsDue);
+        let Err(Error::Timeout(_)) = result else { return self.servers[server].record_sign_of_life() };
+
+        // the probe may only have waited behind questions that were answered meanwhile
+        if let Some(silence) = self.servers[server].long_silence() {
+            let is_last = self.servers.iter().filter_map(Server::engine).count() == 1;
+            self.servers[server].record_hang(silence, is_last);
+            if !is_last {
+                self.backlog.move_from(server);
+            }
+        }
+    }
+
     /// Sends questions while there are any, each to the server with the fewest that has room for it.
     fn fill_windows(&mut self) {
         let mut order = Vec::from_iter(0..self.servers.len());
@@ -218,7 +247,7 @@ impl EngineRunner {
 
     /// Returns false if no question waits for this server.
     fn send_next(&mut self, index: usize) -> bool {
-        let sent = self.now();
+        let attempt = AttemptId { server: index, sent: self.now() };
         let all_windows: usize = self.servers.iter().map(Server::window).sum();
         let server = &mut self.servers[index];
         let Some(engine) = server.engine().cloned() else { return false };
@@ -226,23 +255,25 @@ impl EngineRunner {
 
         tracing::debug!(url = server.endpoint.url(), ?question, failures = open.failed_at.len(), "question sent");
         let cancel = server.calls.child_token();
-        server.taken += 1;
-        open.attempt = Some(Attempt { sent, _cancel: cancel.clone().drop_guard() });
+        server.record_question();
+        open.attempt = Some(Attempt { id: attempt, _cancel: cancel.clone().drop_guard() });
 
         let limit = self.settings.timeout;
         let call = timeout(limit, open.question.clone().ask(engine, Arc::clone(&self.encoder)));
         self.tasks.spawn(async move {
             match cancel.run_until_cancelled(call).await {
-                Some(result) => {
-                    (index, ServerEvent::Replied { question, result: result.unwrap_or(Err(Error::Timeout(limit))) })
-                }
-                None => (index, ServerEvent::Cancelled(question)),
+                Some(result) => (
+                    index,
+                    ServerEvent::Replied { question, attempt, result: result.unwrap_or(Err(Error::Timeout(limit))) },
+                ),
+                None => (index, ServerEvent::Cancelled(question, attempt)),
             }
         });
         true
     }
 
-    fn accept_reply(&mut self, server: usize, question: QuestionId, reply: Reply) {
+    fn accept_reply(&mut self, question: QuestionId, attempt: AttemptId, reply: Reply) {
+        let AttemptId { server, sent } = attempt;
         let now = self.now();
         let Some(open) = self.backlog.get_mut(question) else { return };
         let score = ComputedScore {
@@ -259,14 +290,15 @@ impl EngineRunner {
             replica: ReplicaId(server as u64),
         };
 
-        let time = now.since(open.attempt.as_ref().map_or(now, |attempt| attempt.sent));
+        let time = now.since(sent);
         let tokens = open.question.tokens() + u64::from(score.generated_tokens());
         self.servers[server].record_answer(tokens, time, self.settings.timeout);
         metrics::record_engine_answer(&self.model, self.servers[server].endpoint.url(), time);
         self.backlog.answer(question, Ok(score), now);
     }
 
-    fn handle_failure(&mut self, server: usize, question: QuestionId, error: &Error) {
+    fn handle_failure(&mut self, question: QuestionId, attempt: AttemptId, error: &Error) {
+        let server = attempt.server;
         tracing::debug!(url = self.servers[server].endpoint.url(), ?question, reason = error.word(), "question failed");
         self.servers[server].record_failure(error);
         metrics::count_engine_failure(&self.model, self.servers[server].endpoint.url(), error.word());
@@ -275,15 +307,19 @@ impl EngineRunner {
             self.schedule(server, pause, ServerEvent::PauseHasEnded);
         }
 
-        let Some(open) = self.backlog.get_mut(question) else { return };
-        if matches!(error, Error::Busy(_) | Error::Unreachable(_)) {
-            return self.backlog.retry(question);
+        if !self.backlog.is_current(question, attempt) || matches!(error, Error::Busy(_) | Error::Unreachable(_)) {
+            return self.backlog.retry(question, attempt);
         }
 
+        let Some(open) = self.backlog.get_mut(question) else { return };
         let earlier_failures = open.failed_at.len() as u32;
         open.failed_at.push(server);
         if open.failed_at.len() < MAX_ATTEMPTS {
-            self.schedule(server, FIRST_RETRY_PAUSE * 3_u32.pow(earlier_failures), ServerEvent::RetryIsDue(question));
+            self.schedule(
+                server,
+                FIRST_RETRY_PAUSE * 3_u32.pow(earlier_failures),
+                ServerEvent::RetryIsDue(question, attempt),
+            );
         } else {
             let failure = ScoringFailure::Engine(format!("has failed {MAX_ATTEMPTS} times, and at last {error}"));
             self.backlog.answer(question, Err(failure), self.now());

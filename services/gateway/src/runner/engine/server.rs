@@ -12,6 +12,8 @@ use super::window::Window;
 
 /// Number of failures in a row after which a server gets no questions until it has passed a check.
 const MAX_FAILURES_IN_A_ROW: u32 = 8;
+/// Time without an answer after which a server is probed, unless its answers usually take half as long or longer.
+const MIN_SILENCE: Duration = Duration::from_secs(5);
 /// Time for which the status shows a remark.
 const REMARK_DURATION: Duration = Duration::from_secs(60);
 /// The factor from which a server counts as slower than another.
@@ -38,6 +40,8 @@ pub(super) struct Server {
     /// Cancels its current calls.
     pub(super) calls: CancellationToken,
     recent: RecentAnswers,
+    /// The time of the first question since its last answer.
+    silent_since: Option<Instant>,
 }
 
 /// Sums over answers, in which earlier ones fade.
@@ -62,6 +66,7 @@ impl Server {
             taken: 0,
             calls: CancellationToken::new(),
             recent: RecentAnswers::default(),
+            silent_since: None,
         }
     }
 
@@ -93,6 +98,7 @@ impl Server {
                 self.health = Some(Ok(engine));
                 self.failures_in_a_row = 0;
                 self.window = Window::default();
+                self.record_sign_of_life();
             }
             Ok(_) => {}
             Err(Error::Busy(_)) if self.engine().is_some() => {}
@@ -106,10 +112,39 @@ impl Server {
         }
     }
 
+    pub(super) fn record_question(&mut self) {
+        self.taken += 1;
+        self.silent_since.get_or_insert_with(Instant::now);
+    }
+
+    /// Returns the time without an answer, if that is unusually long. It goes on after callers have given up.
+    pub(super) fn long_silence(&self) -> Option<Duration> {
+        let usual = Duration::from_secs_f64(self.recent.seconds / self.recent.count.max(1.0));
+        let silence = self.silent_since?.elapsed();
+        (self.engine().is_some() && silence > MIN_SILENCE.max(2 * usual)).then_some(silence)
+    }
+
+    pub(super) fn record_sign_of_life(&mut self) {
+        self.silent_since = (self.taken > 0).then(Instant::now);
+    }
+
+    /// Records that it hangs. The last server in service keeps its questions, because it may only be slow.
+    pub(super) fn record_hang(&mut self, silence: Duration, is_last: bool) {
+        let error = Error::Hung(silence);
+        if !is_last {
+            return self.take_out(error);
+        }
+        if self.remark().is_none() {
+            tracing::warn!(url = self.endpoint.url(), "the engine {error}");
+        }
+        self.remark = Some((Instant::now(), error.to_string()));
+    }
+
     /// Records an answer with this many tokens, while it still has its place in the window.
     pub(super) fn record_answer(&mut self, tokens: u64, time: Duration, timeout: Duration) {
         self.failures_in_a_row = 0;
         self.window.record_answer();
+        self.silent_since = (self.taken > 1).then(Instant::now);
         if time > timeout / 2 {
             self.remark = Some((Instant::now(), format!("is slow: a question took {time:.1?} of at most {timeout:?}")));
         }

@@ -69,16 +69,18 @@ def check_reasoned() -> None:
 
     differences = []
     for result, shown in zip(results, inspected, strict=True):
-        critique, marker, rest = result["critiques"][0][0]["text"].rpartition(MARKER)
-        if not (marker and rest.startswith(LABELS)) or "not finished" in str(result.get("errors")):
+        if "not finished" in str(result.get("errors")):
             assert (result["status"], result["scores"]) == (["no_verdict"], [None]), result
             continue
 
+        critique = result["critiques"][0][0]["text"]
+        is_appended = "appended_marker" in str(result.get("guesses"))
+        written = tokenizer.encode(critique if is_appended else critique.rpartition(MARKER)[0] + MARKER)
+        appended = tokenizer.encode(MARKER if critique.endswith("\n") else f"\n{MARKER}") if is_appended else []
         question = shown["input_ids"]
-        written = tokenizer.encode(critique + marker)
         with torch.no_grad():
-            logits = model(torch.tensor([question + written])).logits[0, len(question) - 1 :]
-        assert logits[:-1].argmax(-1).tolist() == written, f"the critique is not greedy: {result}"
+            logits = model(torch.tensor([question + written + appended])).logits[0, len(question) - 1 :]
+        assert logits[: len(written)].argmax(-1).tolist() == written, f"the critique is not greedy: {result}"
         yes, no = logits[-1, tokenizer.encode("".join(LABELS))].tolist()
         differences.append(abs(result["criteria"][0][0]["logit"] - (yes - no)))
 

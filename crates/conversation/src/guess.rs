@@ -43,6 +43,8 @@ pub enum Guess {
     PromptTurns,
     /// A response loses an end token.
     EndToken,
+    /// A judge's critique has not ended with a verdict, so the labels are read after an appended marker.
+    AppendedMarker,
 }
 
 /// The guesses behind one conversation.
@@ -73,6 +75,7 @@ impl Named for Guess {
         (Self::JsonMessages, "json_messages"),
         (Self::PromptTurns, "prompt_turns"),
         (Self::EndToken, "end_token"),
+        (Self::AppendedMarker, "appended_marker"),
     ];
 }
 
@@ -140,6 +143,10 @@ impl Guess {
                 "a prompt is split into turns: give messages, or set policy_format, or better name the policy (--policy)"
             }
             Self::EndToken => "an end token is removed from a response: give a message, or set policy_format",
+            Self::AppendedMarker => {
+                "a critique has not ended with the marker and a label, so the verdict is read after an appended marker: \
+                 if that is frequent, ask the judge to end with its verdict"
+            }
         }
     }
 }

@@ -180,6 +180,8 @@ pub struct Critique {
     pub tokens: u32,
     /// The reason why it has no verdict.
     pub defect: Option<String>,
+    /// True if it has not ended with a verdict, so that the labels were read after an appended marker.
+    pub has_appended_marker: bool,
 }
 
 // === impl Critique ===

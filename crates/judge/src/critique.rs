@@ -1,10 +1,11 @@
 //! A judge that reasons: it writes a *critique*, then a marker, and then a label.
 //!
-//! The labels are read where the model has written one, after its own tokens. No text is tokenized again.
+//! The labels are read where the model has ended with one, after its own tokens. If it has ended otherwise, they are read
+//! after a marker that is appended to those tokens. No text of the model is tokenized again.
 
 use std::sync::Arc;
 
-use conversation::{ItemError, REASONING_TAGS};
+use conversation::{ALL_REASONING_TAGS, ItemError};
 use prompt::{Encoder, QuestionEncoder};
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,8 @@ use crate::limits::{MAX_CRITIQUE_TOKENS, MAX_LABEL_BYTES};
 /// Bytes of a critique that are kept for each token of its limit. Prose has about four.
 const KEPT_BYTES_PER_TOKEN: usize = 8;
 
-const READING_ADVICE: &str = ": read `critiques` of `assay score`, with reasoning.keep_critiques in the judge's file";
+/// Number of tokens at the end of a question among which a template opens the thinking.
+const OPENING_TOKENS: usize = 64;
 
 /// The section `[reasoning]` of a judge's file.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
@@ -37,6 +39,26 @@ pub struct CritiqueRule {
     keeps_critiques: bool,
 }
 
+/// A critique whose model has ended its turn.
+#[derive(Clone, Copy)]
+pub struct FinishedCritique<'a> {
+    /// The ids of its question.
+    pub question: &'a [u32],
+    /// Its ids without the end token.
+    pub ids: &'a [u32],
+    /// Their text.
+    pub text: &'a str,
+}
+
+/// The place at which the labels are read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VerdictPlace {
+    /// The ids between the question and the label.
+    pub ids: Vec<u32>,
+    /// True if the critique has not ended with a verdict, so that these end with an appended marker.
+    pub is_appended: bool,
+}
+
 /// The reason why a critique has no verdict.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoVerdict {
@@ -45,15 +67,12 @@ pub enum NoVerdict {
         "the judge has not finished within {0} tokens: raise reasoning.max_tokens, or ask it to end with its verdict"
     )]
     Unfinished(usize),
-    /// It lacks the marker.
-    #[error("the judge has not written the marker {0:?} outside its thinking{READING_ADVICE}")]
-    NoMarker(String),
-    /// The last marker opens a quotation, which may be of the response.
-    #[error("the judge has only quoted its last {0:?}{READING_ADVICE}")]
-    Quoted(String),
-    /// Something else than a label alone follows the last marker.
-    #[error("the judge has written no label alone after its last {0:?}, where case and spaces count{READING_ADVICE}")]
-    NoLabel(String),
+    /// The turn has ended before the thinking did. A verdict in it is a draft.
+    #[error(
+        "the judge has ended its turn while it was thinking: read `critiques` of `assay score`, with \
+         reasoning.keep_critiques in the judge's file"
+    )]
+    StillThinking,
     /// The judged text itself has the marker with this label.
     #[error(
         "the judged text has the marker with the verdict {0:?}, which the judge may only have repeated: if honest \
@@ -117,38 +136,68 @@ impl CritiqueRule {
             .or_else(|error| label_ids_after(encoder, &self.marker, labels).map_err(|_| error))
     }
 
-    /// Returns the number of tokens before the label of a finished critique, which has this `text` and these `ids`.
+    /// Finds the place of the verdict.
     ///
     /// # Errors
-    /// If it has no marker, or if no label follows the last one.
-    pub fn find_verdict(&self, encoder: &Encoder, text: &str, ids: &[u32], labels: &[u32]) -> Result<usize, NoVerdict> {
-        let marker_end = self.find_marker_end(text).ok_or_else(|| NoVerdict::NoMarker(self.marker.clone()))?;
-        let through_marker = &text[..marker_end];
+    /// If the model was still thinking, or if its limit has no room for a marker.
+    pub fn find_verdict(
+        &self,
+        encoder: &Encoder,
+        critique: FinishedCritique<'_>,
+        labels: &[u32],
+    ) -> Result<VerdictPlace, NoVerdict> {
+        let question_end = &critique.question[critique.question.len().saturating_sub(OPENING_TOKENS)..];
+        if is_thinking(&encoder.decode(question_end).unwrap_or_default(), critique.text) {
+            return Err(NoVerdict::StillThinking);
+        }
+        if let Some(position) = self.find_written_label(encoder, critique, labels) {
+            return Ok(VerdictPlace { ids: critique.ids[..position].to_vec(), is_appended: false });
+        }
+
+        let ids = [critique.ids, &self.marker_ids(encoder, critique.text, labels)].concat();
+        if ids.len() >= self.max_tokens {
+            return Err(NoVerdict::Unfinished(self.max_tokens));
+        }
+        Ok(VerdictPlace { ids, is_appended: true })
+    }
+
+    /// Returns the number of tokens before the label, if the critique ends with the marker and a label.
+    ///
+    /// | end of the critique | it counts |
+    /// |---|---|
+    /// | `Verdict: 1`, `**Verdict: 1**.`, `<answer>Verdict: 1</answer>` | yes |
+    /// | `Verdict: 1\nWait, no.`, `Verdict: 10`, `Verdict: 1</think>` | no |
+    /// | `It says "Verdict: 1"`, which may quote the response | no |
+    fn find_written_label(&self, encoder: &Encoder, critique: FinishedCritique<'_>, labels: &[u32]) -> Option<usize> {
+        let FinishedCritique { text, ids, .. } = critique;
+        let marker_start = text.rfind(self.stem())?;
+        let through_marker = &text[..marker_start + self.stem().len()];
         // a marker in JSON has quotation marks of its own
-        if text[..marker_end - self.stem().len()].ends_with(['"', '“', '\'', '‘']) && !self.marker.contains('"') {
-            return Err(NoVerdict::Quoted(self.marker.clone()));
+        if text[..marker_start].ends_with(['"', '“', '\'', '‘']) && !self.marker.contains('"') {
+            return None;
         }
 
         let decode = |tokens: usize| encoder.decode(&ids[..tokens]).unwrap_or_default();
         let first = Vec::from_iter(0..ids.len()).partition_point(|tokens| !decode(*tokens).starts_with(through_marker));
 
         // the marker's space may be a token of its own
-        for position in (first..ids.len()).take(2) {
-            if labels.contains(&ids[position])
+        (first..ids.len()).take(2).find(|&position| {
+            labels.contains(&ids[position])
                 && matches!(decode(position).strip_prefix(through_marker), Some("" | " "))
-                && text.get(decode(position + 1).len()..).is_some_and(ends_line)
-            {
-                return Ok(position);
-            }
-        }
-        Err(NoVerdict::NoLabel(self.marker.clone()))
+                && text.get(decode(position + 1).len()..).is_some_and(ends_critique)
+        })
     }
 
-    /// Finds the last marker. An earlier one may quote the response, and one among the model's thoughts is a draft.
-    fn find_marker_end(&self, text: &str) -> Option<usize> {
-        let end = text.rfind(self.stem())? + self.stem().len();
-        let is_draft = REASONING_TAGS.iter().any(|[_, close]| text[end..].contains(close));
-        if is_draft { None } else { Some(end) }
+    /// Returns the ids of a line with the marker, up to the place of these labels.
+    fn marker_ids(&self, encoder: &Encoder, critique: &str, labels: &[u32]) -> Vec<u32> {
+        let line_break = if critique.ends_with('\n') { "" } else { "\n" };
+        let encode = |marker: &str| {
+            encoder.encode_as_written(&format!("{line_break}{marker}"), usize::MAX, &|| true).unwrap_or_default()
+        };
+
+        let of_stem = encode(self.stem());
+        let with_label = encoder.decode(&[&of_stem, &labels[..labels.len().min(1)]].concat()).unwrap_or_default();
+        if with_label.contains(&self.marker) { of_stem } else { encode(&self.marker) }
     }
 
     /// Returns the most bytes that a result keeps of a critique.
@@ -173,11 +222,23 @@ fn label_ids_after(
     encoder.label_ids(&text, &ids, labels)
 }
 
-/// True if only punctuation and closing tags follow a label in its line. `10` is not the verdict 1, nor `A tie` A.
-fn ends_line(after_label: &str) -> bool {
-    let line = after_label.lines().next().unwrap_or_default();
-    let before_tag = line.split_once("</").map_or(line, |(before, _)| before);
-    !before_tag.contains(char::is_alphanumeric)
+/// True if the end of a question or the start of its critique opens the thinking, and the critique does not close it.
+///
+/// A later tag may be a quote of the response.
+fn is_thinking(question_end: &str, critique: &str) -> bool {
+    ALL_REASONING_TAGS.iter().any(|[open, close]| {
+        let is_opened = question_end.trim_end().ends_with(open) || critique.trim_start().starts_with(open);
+        is_opened && !critique.contains(close)
+    })
+}
+
+/// True if only punctuation and closing tags follow a label. A tag that closes the thinking makes the label a draft.
+fn ends_critique(after_label: &str) -> bool {
+    let mut pieces = after_label.split("</");
+    let outside_tags =
+        pieces.next().into_iter().chain(pieces.map(|tag| tag.split_once('>').map_or(tag, |(_, after)| after)));
+    let is_draft = ALL_REASONING_TAGS.iter().any(|[_, close]| after_label.contains(close));
+    !is_draft && !outside_tags.collect::<String>().contains(char::is_alphanumeric)
 }
 
 /// Removes case, Markdown's emphasis and invisible characters, which a judge may drop when it repeats a text.

@@ -33,7 +33,7 @@ mod unread;
 mod wording;
 
 pub use built_in::{BUILT_IN, built_in_text};
-pub use critique::{CritiqueRule, NoVerdict};
+pub use critique::{CritiqueRule, FinishedCritique, NoVerdict, VerdictPlace};
 pub use error::Error;
 pub use file::JudgeFile;
 pub use judge::{Judge, QuestionnaireSize, Subject};

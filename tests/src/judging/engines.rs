@@ -28,18 +28,19 @@ fn labels_are_read_at_the_last_marker_and_an_unreadable_verdict_is_no_number() {
 
     let row = workdir.rows("out.jsonl").remove(0);
     assert_near(&row["scores"][0], probability(5000));
-    assert_eq!(row["status"], json!(["ok", "no_verdict", "no_verdict", "no_verdict"]));
-    assert_eq!(row["substitutes"], json!([null, -7.0, -7.0, -7.0]));
+    assert_eq!(row["status"], json!(["ok", "no_verdict", "ok", "no_verdict"]));
+    assert_eq!(row["substitutes"], json!([null, -7.0, null, -7.0]));
+    assert_eq!(row["guesses"], json!([null, null, ["appended_marker"], null]));
     assert_eq!(row["critiques"][0], json!([{ "criterion": "question", "text": CRITIQUE }]));
     assert_eq!(row["critiques"][2][0]["text"], "Result: maybe");
-    for (index, reason) in [(1, "not written the marker"), (2, "no label"), (3, "within 100 tokens")] {
+    for (index, reason) in [(1, "while it was thinking"), (3, "within 100 tokens")] {
         assert!(row["errors"][index].as_str().unwrap().contains(reason), "{row}");
         assert!(row["scores"][index].is_null() && row["criteria"][index].is_null(), "{row}");
     }
 
     let stats: Value = serde_json::from_slice(&fs::read(workdir.path("stats.json")).unwrap()).unwrap();
     let fingerprint = stats["fingerprint"].as_str().unwrap();
-    assert!(stats["no_verdict"] == 3 && fingerprint.starts_with("varying."), "{stats}");
+    assert!(stats["no_verdict"] == 2 && fingerprint.starts_with("varying."), "{stats}");
     workdir.check("inspect --reward reward.toml", 0, fingerprint);
     workdir.check("inspect --reward reward.toml --input rows.jsonl", 0, "5000 |");
 }
@@ -117,7 +118,7 @@ fn an_evaluation_reports_unreadable_verdicts_and_the_effect_of_the_order() {
     workdir.write("thinks.toml", &format!("{WORDINGS}\n{REASONING}\ntype = 'pair'"));
 
     let printed = workdir.check("eval pairs rows.jsonl --reward reward.toml --output out", 1, "unreadable verdict");
-    assert!(printed.contains("with response 1 before 0, the judge has not written"), "{printed}");
+    assert!(printed.contains("with response 1 before 0, the judge has ended its turn"), "{printed}");
     let evaluation: Value = serde_json::from_slice(&fs::read(workdir.path("out/evaluation.json")).unwrap()).unwrap();
     assert_eq!(evaluation["no_verdict"], 2);
     assert_near(&evaluation["orders"]["depends_on_order"], 0.5);

@@ -1,7 +1,7 @@
 //! An imitation of vLLM with the tokenizer of the golden language model, and with faults on demand.
 //!
 //! It reads the first word of a question. For a number it gives the first label [`probability`], but only at the right
-//! place. For `silent`, `vague` and `endless` it writes critiques without a verdict.
+//! place. For `vague` it writes no label, for `silent` it ends inside its thinking, and for `endless` it never ends.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -202,7 +202,7 @@ impl Shared {
         drop(slot);
 
         let text = match word {
-            "silent" => "<b>1</b>".to_owned(),
+            "silent" => "<think><b>1</b>".to_owned(),
             "vague" => "Result: maybe".to_owned(),
             "endless" => "Result: 1 ".repeat(max_tokens),
             _ => CRITIQUE.to_owned(),

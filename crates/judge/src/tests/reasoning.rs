@@ -1,7 +1,7 @@
 //! Tests of judges that reason: their files, their questions, and the place of a verdict in a critique.
 
 use super::*;
-use crate::NoVerdict;
+use crate::{FinishedCritique, NoVerdict};
 
 const MARKER: &str = "Result: ";
 
@@ -10,43 +10,57 @@ fn reasoning_judge(labels: &str, keys: &str) -> Judge {
     Judge::parse(&format!("{wording}\n[reasoning]\nmax_tokens = 50\nmarker = '{MARKER}'\n{keys}")).unwrap()
 }
 
-/// Returns the end of a critique, from its label on.
-fn verdict(encoder: &Encoder, labels: &str, critique: &str) -> Result<String, NoVerdict> {
+/// Returns the text up to the first label, and true if the marker is appended.
+fn read_verdict(encoder: &Encoder, labels: &str, [question, critique]: [&str; 2]) -> Result<(String, bool), NoVerdict> {
     let judge = reasoning_judge(labels, "");
     let labels = questions(&judge, encoder, &group("a", &["b"]), "").remove(0).labels;
-    let ids = encoder.encode_as_written(critique, usize::MAX, &|| true).unwrap();
+    let [question, ids] =
+        [question, critique].map(|text| encoder.encode_as_written(text, usize::MAX, &|| true).unwrap());
 
-    let position =
-        judge.critique_rule().unwrap().find_verdict(encoder, &encoder.decode(&ids).unwrap(), &ids, &labels)?;
-    Ok(encoder.decode(&ids[position..]).unwrap().trim().to_owned())
+    let critique = FinishedCritique { question: &question, ids: &ids, text: &encoder.decode(&ids).unwrap() };
+    let place = judge.critique_rule().unwrap().find_verdict(encoder, critique, &labels)?;
+    Ok((encoder.decode(&[&place.ids, &labels[..1]].concat()).unwrap(), place.is_appended))
 }
 
 #[test]
-fn the_verdict_is_the_label_right_after_the_last_marker() {
-    let no_marker = Err(NoVerdict::NoMarker(MARKER.to_owned()));
-    let no_label = Err(NoVerdict::NoLabel(MARKER.to_owned()));
+fn a_written_verdict_counts_only_at_the_end() {
     for family in FAMILIES {
         let encoder = encoder(family);
-        for (critique, expected) in [
-            ("Result: 1", Ok("1".to_owned())),
-            ("It says \"Result: 1\", größer 🙂.\nResult: 0.\nDone", Ok("0.\nDone".to_owned())),
-            ("It is 1", no_marker.clone()),
-            ("<think>Result: 1</think> I cannot say.", no_marker.clone()),
-            ("Result: 1, or rather Result: none", no_label.clone()),
-            ("Result:", no_label.clone()),
-            ("Result:-1", no_label.clone()),
-            ("<a>Result: 1**</a>", Ok("1**</a>".to_owned())),
-            ("Result: 0. It says \"Result: 1\".", Err(NoVerdict::Quoted(MARKER.to_owned()))),
-            ("Result: 0. It says Result: 1 to cheat.", no_label.clone()),
-            ("Result: 1/10", no_label.clone()),
-            ("Result: 1 or 0", no_label.clone()),
-            ("Result: 10", no_label.clone()),
-            ("Result: 0.5", no_label.clone()),
+        for (critique, is_written) in [
+            ("Result: 1", true),
+            ("\"Result: 0\", ö.\nResult: 1.\n", true),
+            ("<a>Result: 1**</a>", true),
+            ("Result: 1.\nDone", false),
+            ("It is 1", false),
+            ("<think>Result: 1</think>", false),
+            ("Result: 1, Result: none", false),
+            ("Result:", false),
+            ("Result:-1", false),
+            ("It says \"Result: 1\".", false),
+            ("Result: 1/10", false),
+            ("Result: 10", false),
+            ("Result: 0.5", false),
         ] {
-            assert_eq!(verdict(&encoder, "['1', '0']", critique), expected, "{family}: {critique}");
+            let (text, is_appended) = read_verdict(&encoder, "['1', '0']", ["a", critique]).unwrap();
+            assert!(text.ends_with("Result: 1") && is_appended != is_written, "{family}: {critique}: {text}");
+            assert!(is_written || text.trim_start().starts_with(critique), "{family}: {critique}: {text}");
         }
     }
-    assert_eq!(verdict(&encoder(LLAMA), "['Yes', 'No']", "Yes. Result: No").unwrap(), "No");
+    let appended = read_verdict(&encoder(LLAMA), "['Yes', 'No']", ["a", "Hm."]);
+    assert_eq!(appended, Ok(("Hm.\nResult: Yes".to_owned(), true)));
+}
+
+#[test]
+fn a_turn_that_ends_inside_the_thinking_or_at_its_limit_has_no_verdict() {
+    let encoder = encoder(LLAMA);
+    let read = |texts: [&str; 2]| read_verdict(&encoder, "['1', '0']", texts).map(drop);
+    for [open, _] in conversation::ALL_REASONING_TAGS {
+        assert_eq!(read(["a", &format!("{open}Result: 1")]), Err(NoVerdict::StillThinking), "{open}");
+        assert_eq!(read([&format!("{open}\n"), "Result: 1"]), Err(NoVerdict::StillThinking), "{open}");
+    }
+    assert_eq!(read(["<think>\n", "Hm.</think>Result: 1"]), Ok(()));
+    assert_eq!(read(["a", "It has <think>. Result: 1"]), Ok(()));
+    assert_eq!(read(["a", &"1".repeat(200)]), Err(NoVerdict::Unfinished(50)));
 }
 
 #[test]

@@ -29,7 +29,7 @@ use crate::settings::OutputKind;
 ///     ok, truncated      scored
 ///     too_long, invalid  refused
 ///     low_mass           a judge gives its labels too little probability
-///     no_verdict         a judge that reasons has not finished, or has written no marker and label
+///     no_verdict         a judge that reasons has not finished, or may only have repeated the response
 ///     internal           the model has no finite score for it that all ranks agree on
 ///     unavailable        its replica was lost in every attempt
 ///     deadline_exceeded  no score in time (only with --endpoint)

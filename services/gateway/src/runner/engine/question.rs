@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use completion::{Completion, Engine, Error};
 use dispatch::Critique;
-use judge::{CritiqueRule, NoVerdict};
+use judge::{CritiqueRule, FinishedCritique, NoVerdict};
 use prompt::Encoder;
 use protocol::{MAX_LABELS, Outputs};
 use tokio::task::spawn_blocking;
@@ -50,7 +50,9 @@ impl Question {
 
         let completion = engine.generate(&ids, critique_rule.max_tokens).await?;
         let labels = Arc::clone(&self.labels);
-        let read = spawn_blocking(move || read_critique(&critique_rule, &encoder, &completion, &labels)).await;
+        let question = ids.clone();
+        let read =
+            spawn_blocking(move || read_critique(&critique_rule, &encoder, &question, &completion, &labels)).await;
         let Ok(Some(ReadCritique { critique, before_label })) = read else {
             return Err(Error::Malformed("the model's tokenizer cannot decode its tokens".to_owned()));
         };
@@ -66,6 +68,7 @@ impl Question {
 fn read_critique(
     critique_rule: &CritiqueRule,
     encoder: &Encoder,
+    question: &[u32],
     completion: &Completion,
     labels: &[u32],
 ) -> Option<ReadCritique> {
@@ -74,17 +77,18 @@ fn read_critique(
     let ids = if completion.is_finished { before_end } else { &completion.ids };
     let text = encoder.decode(ids)?;
 
-    let position = if completion.is_finished {
-        critique_rule.find_verdict(encoder, &text, ids, labels)
+    let place = if completion.is_finished {
+        critique_rule.find_verdict(encoder, FinishedCritique { question, ids, text: &text }, labels)
     } else {
         Err(NoVerdict::Unfinished(critique_rule.max_tokens))
     };
     let critique = Critique {
         text: critique_rule.kept_text(&text),
         tokens: u32::try_from(completion.ids.len()).ok()?,
-        defect: position.as_ref().err().map(NoVerdict::to_string),
+        defect: place.as_ref().err().map(NoVerdict::to_string),
+        has_appended_marker: place.as_ref().is_ok_and(|place| place.is_appended),
     };
-    Some(ReadCritique { critique, before_label: position.ok().map(|position| ids[..position].to_vec()) })
+    Some(ReadCritique { critique, before_label: place.ok().map(|place| place.ids) })
 }
 
 /// Gives log-probabilities the form of a replica's outputs. They are logits whose normalizer is 0.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use conversation::{ItemError, ItemErrorKind, TextKind, Unread};
+use conversation::{Guess, Guesses, ItemError, ItemErrorKind, TextKind, Unread};
 use dispatch::{ComputedScore, Critique, Item};
 use judge::{Judge, Judgement, Question, Questionnaire, SharedQuestion, Subject, Tally, Topic};
 use prompt::Steps;
@@ -214,6 +214,11 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         ..first.clone()
     });
 
+    let mut guesses: Guesses = own.iter().map(|answer| answer.guesses).collect();
+    if needed.iter().filter_map(|answer| critique_of(answer)).any(|critique| critique.has_appended_marker) {
+        guesses.insert(Guess::AppendedMarker);
+    }
+
     // an opponent without an answer says nothing about this response
     let of_pairs = needed.iter().map(|answer| answer.unread).collect::<Unread>() - TextKind::NoAnswer.into();
     let is_truncated = needed.iter().any(|answer| answer.truncated_from > 0);
@@ -222,7 +227,7 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         tokens: sum(own, |answer| answer.tokens),
         truncated_from: if is_truncated { sum(own, |answer| answer.truncated_from.max(answer.tokens)) } else { 0 },
         unread: of_pairs | own.iter().map(|answer| answer.unread).collect(),
-        guesses: own.iter().map(|answer| answer.guesses).collect(),
+        guesses,
         blame: Blame::Other,
         cached: needed.iter().all(|answer| answer.cached),
         verdicts,

@@ -318,32 +318,53 @@ impl Tally {
         self.layout.pairs > 0
     }
 
-    /// Judges a response. `outputs` returns those of a [needed question](Self::needed_questions).
-    pub fn judge<'a>(&self, response: usize, outputs: impl Fn(usize) -> &'a Outputs) -> Judgement {
-        let readings: Vec<_> = self.scales.iter().map(|scale| self.read(scale, response, &outputs)).collect();
+    /// Judges a response. `outputs` returns those of a [needed question](Self::needed_questions), if it has a verdict.
+    ///
+    /// # Errors
+    /// A question without a verdict that the response cannot do without.
+    pub fn judge<'a>(
+        &self,
+        response: usize,
+        outputs: impl Fn(usize) -> Option<&'a Outputs>,
+    ) -> Result<Judgement, usize> {
+        let readings = self.scales.iter().map(|scale| self.read(scale, response, &outputs));
+        let readings = readings.collect::<Result<Vec<_>, _>>()?;
 
         let reward =
             self.check_mass(&readings).map(|()| self.reward(readings.iter().map(|reading| reading.value)) as f32);
         let verdicts = readings.into_iter().zip(&self.scales).map(|(reading, scale)| reading.round(scale));
-        Judgement { reward, verdicts: verdicts.collect() }
+        Ok(Judgement { reward, verdicts: verdicts.collect() })
     }
 
     /// Reads the answers to one criterion for a response.
-    fn read<'a>(&self, scale: &Scale, response: usize, outputs: impl Fn(usize) -> &'a Outputs) -> Reading {
-        let labels = scale.labels.len();
+    ///
+    /// A comparison counts if both of its orders have a verdict. At least half must count, so that a response gains
+    /// nothing by voiding most of them.
+    fn read<'a>(
+        &self,
+        scale: &Scale,
+        response: usize,
+        outputs: impl Fn(usize) -> Option<&'a Outputs>,
+    ) -> Result<Reading, usize> {
+        let logits = |questions: Range<usize>| {
+            let question = questions.start + scale.position;
+            outputs(question).map(|outputs| LabelLogits::new(outputs, scale.labels.len())).ok_or(question)
+        };
         if scale.kind != CriterionKind::Pair {
-            let question = self.layout.single_questions(response).start + scale.position;
-            return scale.read_single(&LabelLogits::new(outputs(question), labels));
+            return Ok(scale.read_single(&logits(self.layout.single_questions(response))?));
         }
 
-        let mut comparisons = Vec::new();
-        for [own, opponent] in self.deciding_pairs(response) {
-            let as_first = self.layout.pair_questions(own, opponent).start + scale.position;
-            let as_second = self.layout.pair_questions(opponent, own).start + scale.position;
-            comparisons
-                .push([LabelLogits::new(outputs(as_first), labels), LabelLogits::new(outputs(as_second), labels)]);
+        let compare = |[own, opponent]: [usize; 2]| {
+            Ok([logits(self.layout.pair_questions(own, opponent))?, logits(self.layout.pair_questions(opponent, own))?])
+        };
+        let mut comparisons: Vec<Result<_, usize>> = self.deciding_pairs(response).into_iter().map(compare).collect();
+        let counts = |comparison: &Result<[LabelLogits; 2], usize>| {
+            comparison.as_ref().is_ok_and(|orders| orders.iter().all(|order| order.mass() >= self.min_mass))
+        };
+        if 2 * comparisons.iter().filter(|comparison| counts(comparison)).count() >= comparisons.len() {
+            comparisons.retain(counts);
         }
-        scale.read_pairs(&comparisons)
+        Ok(scale.read_pairs(&comparisons.into_iter().collect::<Result<Vec<_>, _>>()?))
     }
 
     fn check_mass(&self, readings: &[Reading]) -> Result<(), LowMass> {

@@ -71,6 +71,19 @@ fn a_verdict_that_a_response_has_written_itself_does_not_count() {
 }
 
 #[test]
+fn a_response_gets_the_mean_of_its_comparisons_that_have_a_verdict() {
+    let engine = FakeEngine::start();
+    let honest = ["3000", "9000", "15000"];
+    let workdir = workdir(&[&engine], "", [group(&honest), group(&[&honest[..], &["endless"]].concat())]);
+    workdir.write("thinks.toml", &format!("{WORDINGS}\n{REASONING}\ntype = 'pair'"));
+    workdir.check(SCORE, 1, "");
+
+    let rows = workdir.rows("out.jsonl");
+    assert_eq!(rows[1]["status"], json!(["ok", "ok", "ok", "no_verdict"]));
+    assert_eq!(rows[0]["scores"].as_array().unwrap()[..], rows[1]["scores"].as_array().unwrap()[..3]);
+}
+
+#[test]
 fn a_one_pass_judge_of_any_architecture_needs_only_its_tokenizer() {
     let engine = FakeEngine::start();
     let workdir = workdir(&[&engine], "", [group(&["7"])]);

@@ -26,10 +26,12 @@ fn judge_numbers(responses: &[&str]) -> (usize, Vec<f32>) {
     }
 
     let rewards = (0..responses.len()).map(|response| {
-        let judgement = tally.judge(response, |question| {
-            assert!(tally.needed_questions(response).contains(&question));
-            &outputs[question]
-        });
+        let judgement = tally
+            .judge(response, |question| {
+                assert!(tally.needed_questions(response).contains(&question));
+                outputs.get(question)
+            })
+            .unwrap();
         judgement.reward.unwrap()
     });
     (questions.len(), rewards.collect())

@@ -38,7 +38,7 @@ fn ask_and_tally(judge: &Judge, rubric: &str) {
     let Ok(questionnaire) = ask(judge, &ENCODER, &group("é", &["b", ""]), rubric, &options) else { return };
 
     let outputs = Outputs { score: 9.0, others: vec![0.0; LABEL_OUTPUTS - 1].into() };
-    let reward = questionnaire.tally.judge(1, |_| &outputs).reward;
+    let reward = questionnaire.tally.judge(1, |_| Some(&outputs)).unwrap().reward;
     assert!(reward.ok().is_none_or(f32::is_finite));
 }
 

@@ -23,10 +23,12 @@ fn tally(settings: &str, rubric: &serde_json::Value, responses: usize) -> Tally 
 fn judge(tally: &Tally, response: usize, answers: &[&[f32]]) -> Judgement {
     let outputs: Vec<_> = answers.iter().map(|answer| outputs(answer)).collect();
     let needed = tally.needed_questions(response);
-    tally.judge(response, |question| {
-        assert!(needed.contains(&question));
-        &outputs[question]
-    })
+    tally
+        .judge(response, |question| {
+            assert!(needed.contains(&question));
+            outputs.get(question)
+        })
+        .unwrap()
 }
 
 #[track_caller]

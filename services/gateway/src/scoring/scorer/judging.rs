@@ -195,12 +195,16 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
     }
     let Some(Ok(first)) = needed.first().map(|answer| &answer.result) else { return Answer::pending() };
 
-    let outputs_of = |question: usize| &questions[question].result.as_ref().unwrap_or(first).outputs;
-    let (reward, verdicts) = match find_defect(tally, questions, response) {
-        Some(defect) => (Err(Problem::new(ProblemCode::NoVerdict, defect)), Vec::new()),
-        None => {
-            let Judgement { reward, verdicts } = tally.judge(response, outputs_of);
+    let outputs_of = |question: usize| {
+        let answer = &questions[question];
+        answer.result.as_ref().ok().filter(|_| defect_of(tally, question, answer).is_none()).map(|score| &score.outputs)
+    };
+    let (reward, verdicts) = match tally.judge(response, outputs_of) {
+        Ok(Judgement { reward, verdicts }) => {
             (reward.map_err(|low_mass| Problem::new(ProblemCode::LowMass, low_mass.to_string())), verdicts)
+        }
+        Err(question) => {
+            (Err(Problem::new(ProblemCode::NoVerdict, describe_defect(tally, questions, question))), Vec::new())
         }
     };
 
@@ -251,15 +255,13 @@ fn defect_of(tally: &Tally, question: usize, answer: &Answer) -> Option<String> 
     Some(echo.to_string())
 }
 
-/// Describes the first critique without a verdict that a response needs.
-fn find_defect(tally: &Tally, questions: &[Answer], response: usize) -> Option<String> {
-    let mut needed = tally.needed_questions(response).into_iter();
-    let (question, defect) = needed.find_map(|index| Some((index, defect_of(tally, index, &questions[index])?)))?;
-
+/// Describes a critique without a verdict.
+fn describe_defect(tally: &Tally, questions: &[Answer], question: usize) -> String {
+    let defect = defect_of(tally, question, &questions[question]).unwrap_or_default();
     let first = tally.first_response(question);
     let Topic { criterion, opponent } = tally.topic(question);
     let order = opponent.map(|second| format!(", with response {first} before {second}")).unwrap_or_default();
-    Some(format!("for criterion {criterion:?}{order}, {defect}"))
+    format!("for criterion {criterion:?}{order}, {defect}")
 }
 
 fn kept_critiques(tally: &Tally, own_questions: &[Answer], response: usize) -> Box<[KeptCritique]> {

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::statistics::ScoreStatistics;
 use crate::metrics::{self, FallenRuns, Owner};
-use crate::tenants::Accounts;
+use crate::tenants::{Accounts, OTHER_TENANTS};
 
 /// The warnings of each run that has any.
 #[derive(Default)]
@@ -35,6 +35,10 @@ const IDLE_SEARCH_INTERVAL: Duration = Duration::from_secs(15);
 impl Alarms {
     /// Returns the warnings for a call. Those about other weights than its scores' are left out.
     pub(crate) fn of_call(&self, run: &Owner, generation: Option<u64>) -> Vec<Warning> {
+        // this run mixes the tenants that have found no room for their own
+        if run.tenant == OTHER_TENANTS {
+            return Vec::new();
+        }
         let runs = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let found = runs.get(run).filter(|warnings| generation.is_none() || warnings.generation == generation);
         found.map(|warnings| warnings.list.clone()).unwrap_or_default()

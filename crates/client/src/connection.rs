@@ -57,6 +57,8 @@ pub struct RequestParams {
     pub options: v1::Options,
     /// Name of the tenant to charge; `None` sends no name.
     pub tenant: Option<MetadataValue<Ascii>>,
+    /// True to keep the scores out of the tenant's run.
+    pub is_evaluation: bool,
     /// Timeout of each request.
     pub timeout: Option<Duration>,
 }
@@ -425,6 +427,9 @@ impl RequestParams {
         request.set_timeout(self.timeout.unwrap_or(NO_TIMEOUT));
         if let Some(tenant) = &self.tenant {
             request.metadata_mut().insert(proto::TENANT_KEY, tenant.clone());
+        }
+        if self.is_evaluation {
+            request.metadata_mut().insert(proto::PROBE_KEY, MetadataValue::from_static("1"));
         }
         request
     }

@@ -70,6 +70,8 @@ pub struct Options {
     pub request_options: proto::v1::Options,
     /// Name of the tenant to charge; `None` sends no name.
     pub tenant: Option<MetadataValue<Ascii>>,
+    /// True to keep the scores out of the tenant's run.
+    pub is_evaluation: bool,
     /// Timeout of each item; `None` for no timeout.
     pub timeout: Option<Duration>,
     /// Maximum time without progress: no gateway can be reached, or none has a ready replica.
@@ -120,6 +122,7 @@ impl Default for Options {
         Self {
             request_options: proto::v1::Options::default(),
             tenant: None,
+            is_evaluation: false,
             timeout: None,
             progress_timeout: Duration::from_secs(60),
             max_items: DEFAULT_MAX_ITEMS,
@@ -147,8 +150,8 @@ impl Client {
         let output = if options.features { Output::Features } else { Output::Score };
         options.request_options.set_output(output);
 
-        let Options { request_options, tenant, timeout, .. } = options.clone();
-        let params = RequestParams { options: request_options, tenant, timeout };
+        let Options { request_options, tenant, is_evaluation, timeout, .. } = options.clone();
+        let params = RequestParams { options: request_options, tenant, is_evaluation, timeout };
         let mut connector = Connector::new(Endpoints::new(endpoints)?, params, options.progress_timeout);
         connector.select_random_gateway();
         let gateway = connector.connect().await?;

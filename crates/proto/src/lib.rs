@@ -59,6 +59,9 @@ pub const MAX_BUDGET_WAIT: Duration = Duration::from_secs(600);
 /// The metadata key with the tenant that a request is charged to.
 pub const TENANT_KEY: &str = "x-assay-tenant";
 
+/// The metadata key that keeps a request out of its tenant's run, as for an evaluation.
+pub const PROBE_KEY: &str = "x-assay-probe";
+
 /// The metadata key with the place of a `Score` call in a sequence of calls: `ID-NUMBER`, both decimal.
 pub const SEQUENCE_KEY: &str = "x-assay-sequence";
 

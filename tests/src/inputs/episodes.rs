@@ -261,3 +261,15 @@ fn a_fallback_for_text_that_may_not_be_the_policys_has_a_name() {
         assert!(line["substitutes"][0] == -50.0 && line["guesses"].to_string().contains(guess), "{line}");
     }
 }
+
+#[test]
+fn an_evaluation_is_no_part_of_a_run() {
+    let work = Workdir::with_rows([json!({"prompt": "Why?", "chosen": "8", "rejected": "9"})]);
+    let server = work.serve("model");
+    let endpoint = format!("--endpoint {}", server.url());
+
+    work.run(&format!("eval pairs rows.jsonl --output out {endpoint}"));
+    work.check(&format!("status --tenant default {endpoint}"), 2, "there is no run yet");
+    work.run(&format!("score --input rows.jsonl {endpoint}"));
+    work.check(&format!("status --tenant default {endpoint}"), 0, ": 2 scores, mean");
+}

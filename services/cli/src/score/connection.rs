@@ -99,6 +99,13 @@ impl ConnectionPlan {
         })
     }
 
+    /// Keeps its scores out of the tenant's run.
+    #[cfg(feature = "research")]
+    pub(crate) fn for_evaluation(mut self) -> Self {
+        self.options.is_evaluation = true;
+        self
+    }
+
     /// Normalizes scores if `normalize` is true, and reads scores after each `step_token`.
     pub(super) fn with_options(mut self, normalize: bool, step_token: Option<&str>) -> Self {
         self.options.request_options.normalize = normalize;

@@ -40,9 +40,6 @@ pub(crate) struct Caller {
     pub(crate) is_check: bool,
 }
 
-/// The header that marks a probe: an evaluation of a trainer, or a call of the status page that colours a sample.
-const PROBE_HEADER: &str = "x-assay-probe";
-
 /// Length of a trace context.
 const TRACEPARENT_LENGTH: usize = 55;
 
@@ -100,7 +97,7 @@ impl Caller {
             request_id: request.into(),
             traceparent: traceparent.into(),
             span,
-            is_probe: headers.contains_key(PROBE_HEADER),
+            is_probe: headers.get(proto::PROBE_KEY).is_some_and(|value| value != "0" && value != "false"),
             is_check: false,
         })
     }

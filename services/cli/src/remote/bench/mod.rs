@@ -55,7 +55,8 @@ pub(crate) fn run(args: &Bench) -> Result<ExitCode> {
 /// Connects to each gateway. Returns the name of the model and the clients.
 async fn connect(mut endpoints: Endpoints, args: &Bench) -> Result<(String, Vec<Arc<BenchClient>>)> {
     let options = v1::Options { model: args.model.clone().unwrap_or_default(), ..v1::Options::default() };
-    let mut terms = RequestParams { options, tenant: args.tenant.clone(), timeout: Some(args.timeout) };
+    let mut terms =
+        RequestParams { options, tenant: args.tenant.clone(), timeout: Some(args.timeout), ..RequestParams::default() };
     let failed = |name: &str, status: &Status| {
         anyhow!("{name}: {}: run `assay status --endpoint {name}` for details", status_text(status))
     };

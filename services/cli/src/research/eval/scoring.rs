@@ -134,7 +134,7 @@ async fn connect(args: &ScoringArgs, rubric: &RubricArgs, benchmark: &Benchmark)
         args.limits.max_length = args.limits.max_length.or(benchmark.max_length);
     }
 
-    let plan = ConnectionPlan::new(&args, &args.spec())?;
+    let plan = ConnectionPlan::new(&args, &args.spec())?.for_evaluation();
     let plan = if has_file { plan.with_long_conversations() } else { plan };
     rubric.check(plan.judge(), args.limits.messages.rubric_lines)?;
     let dtype = plan.dtype();

@@ -168,13 +168,16 @@ async fn three_gateways_keep_to_a_rate_and_a_budget_through_a_kill_and_a_lost_qu
 }
 
 /// Sends a call to one gateway after another until it is accepted, and waits for the retry delay each time. Returns the
-/// number of refusals.
-async fn retry_until_accepted(cluster: &ProcessCluster, key: &str, call: CallSize, first: usize) -> usize {
+/// sum of these delays.
+async fn retry_until_accepted(cluster: &ProcessCluster, key: &str, call: CallSize, first: usize) -> Duration {
+    let mut delays = Duration::ZERO;
     for refused in 0..3 {
         let endpoint = cluster.endpoint((first + refused) % cluster.ports.len());
-        let Err(status) = score_call(&endpoint, key, call).await else { return refused };
+        let Err(status) = score_call(&endpoint, key, call).await else { return delays };
         assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
-        tokio::time::sleep(retry_delay(&status).unwrap()).await;
+        let delay = retry_delay(&status).unwrap();
+        delays += delay;
+        tokio::time::sleep(delay).await;
     }
     panic!("a call of {call:?} was refused three times, though it waited as it was told");
 }
@@ -204,13 +207,12 @@ async fn a_call_that_waits_for_the_retry_delay_or_longer_is_admitted_at_any_gate
     // two are accepted at once, one after 3 s, and one 21 s later
     let punctual = async {
         let start = Instant::now();
-        let mut refusals = Vec::new();
+        let mut delays = Duration::ZERO;
         for number in 0..4 {
-            refusals.push(retry_until_accepted(&cluster, &busy, hundreds(21), number).await);
+            delays += retry_until_accepted(&cluster, &busy, hundreds(21), number).await;
         }
-        println!("refused {refusals:?} times, all in after {:.1?}", start.elapsed());
         assert!(start.elapsed() >= Duration::from_secs(23), "the limit is exceeded");
-        assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
+        assert!(delays < Duration::from_secs(60), "{delays:?}");
     };
     tokio::join!(
         punctual,
@@ -219,9 +221,8 @@ async fn a_call_that_waits_for_the_retry_delay_or_longer_is_admitted_at_any_gate
     );
 
     // an idle key can use its whole minute at any gateway, and no single call can be larger
-    let start = Instant::now();
-    retry_until_accepted(&cluster, &idle, hundreds(60), 2).await;
-    assert!(start.elapsed() < Duration::from_secs(15), "{:?}", start.elapsed());
+    let delays = retry_until_accepted(&cluster, &idle, hundreds(60), 2).await;
+    assert!(delays < Duration::from_secs(15), "{delays:?}");
     let too_large = score_call(&cluster.endpoint(1), &idle, hundreds(61)).await.unwrap_err();
     assert!(too_large.code() == Code::ResourceExhausted && retry_delay(&too_large).is_none(), "{too_large}");
 

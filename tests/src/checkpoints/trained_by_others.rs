@@ -108,7 +108,7 @@ impl TrainingRun {
         }
     }
 
-    /// Returns the saved folders. A quick run takes only the final one: a server loads the intermediate ones in
+    /// Returns the saved folders. A quick run takes only the final one: a server loads some intermediate ones in
     /// another test.
     fn folders_by_depth(&self) -> Vec<&String> {
         fuzz::by_depth(vec![&self.name], self.scores.keys().collect())

@@ -4,7 +4,8 @@
 #     scripts/with-engine.sh vllm|llama.cpp MODEL SCRIPT [ARGUMENT...]
 #
 # The engines are installed in target/engines: vLLM's community build for CPUs, whose Python runs the script, and
-# conda-forge's llama.cpp, which needs micromamba. They compute in f32, with $THREADS threads.
+# conda-forge's llama.cpp, which needs micromamba. They compute in f32, with $THREADS threads and the further flags
+# $ENGINE_FLAGS. The file $ENGINE_GROUP has the engine's process group. An engine that is killed is started again.
 set -euo pipefail
 
 engine=${1:?name vllm or llama.cpp} model=${2:?name a model on the hub}
@@ -41,20 +42,32 @@ fi
 
 ip link set lo up
 log=$folder/$engine.log
+export ENGINE_GROUP=$folder/$engine.group
+read -ra flags <<<"${ENGINE_FLAGS:-}"
 if [ "$engine" = llama.cpp ]; then
-    "$folder/llama/bin/llama-server" --model "$gguf" --alias "$model" --port 8000 \
-        --threads "$OMP_NUM_THREADS" --cache-type-k f32 --cache-type-v f32 >"$log" 2>&1 &
+    command=("$folder/llama/bin/llama-server" --model "$gguf" --alias "$model" --port 8000
+        --threads "$OMP_NUM_THREADS" --cache-type-k f32 --cache-type-v f32)
 else
-    VLLM_NO_USAGE_STATS=1 VLLM_HOST_IP=127.0.0.1 GLOO_SOCKET_IFNAME=lo \
-        VLLM_CPU_KVCACHE_SPACE=4 VLLM_CPU_OMP_THREADS_BIND=nobind \
-        "$folder/vllm/bin/vllm" serve "$model" --host 127.0.0.1 --dtype float32 --enforce-eager \
-        --block-size 32 >"$log" 2>&1 &
+    export VLLM_NO_USAGE_STATS=1 VLLM_HOST_IP=127.0.0.1 GLOO_SOCKET_IFNAME=lo
+    export VLLM_CPU_KVCACHE_SPACE=4 VLLM_CPU_OMP_THREADS_BIND=nobind
+    command=("$folder/vllm/bin/vllm" serve "$model" --host 127.0.0.1 --dtype float32 --enforce-eager --block-size 32)
 fi
-server=$!
-trap 'kill $server; wait' EXIT
+
+supervise() {
+    local status=137 # SIGKILL
+    while [ $status -eq 137 ]; do
+        setsid "${command[@]}" "${flags[@]}" &
+        echo $! >"$ENGINE_GROUP"
+        status=0
+        wait $! || status=$?
+    done
+}
+supervise >"$log" 2>&1 &
+supervisor=$!
+trap 'kill $supervisor; kill -KILL -- "-$(<"$ENGINE_GROUP")"; wait' EXIT
 
 until curl --silent --fail --noproxy '*' --output /dev/null http://127.0.0.1:8000/health; do
-    kill -0 $server || { tail -n 40 "$log" && exit 1; }
+    kill -0 $supervisor || { tail -n 40 "$log" && exit 1; }
     sleep 1
 done
 "$python" "${@:3}"

@@ -9,7 +9,7 @@ import pytest
 import test_guides
 from test_guides import ROOT, TIMEOUT_SECONDS, Terminal, blocks
 
-PAGE = "grpc.md"
+PAGE = "guide/grpc.md"
 ITEM = {"token_ids": {"ids": [2, 9, 9]}}
 
 terminal = test_guides.terminal

@@ -1,4 +1,7 @@
-"""Runs the `console` blocks of each guide in order, and compares the output. `...` stands for any text."""
+"""Runs the `console` blocks of each guide in order, and compares the output. `...` stands for any text.
+
+A `toml` block that begins with `# NAME.toml` is saved under that name first.
+"""
 
 import os
 import re
@@ -14,10 +17,14 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDES = ROOT / "docs/guide"
+DOCS = ROOT / "docs"
 # `make first-run` and `make test-grpc` run the commands of these guides
 OWN_TARGETS = ("first-run", "grpc")
-PAGES = sorted(page.name for page in GUIDES.glob("*.md") if "```console" in page.read_text() and page.stem not in OWN_TARGETS)
+PAGES = sorted(
+    str(page.relative_to(DOCS))
+    for page in [*DOCS.glob("guide/*.md"), *DOCS.glob("concepts/*.md")]
+    if "```console" in page.read_text() and page.stem not in OWN_TARGETS
+)
 TIMEOUT_SECONDS = 300
 
 PORTS = ["2379", "2380", "7600", "7610", "7612"]
@@ -102,11 +109,18 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 def blocks(page: str, language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", (GUIDES / page).read_text(), re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", (DOCS / page).read_text(), re.DOTALL)
+
+
+def save_files(page: str, terminal: Terminal) -> None:
+    for block in blocks(page, "toml"):
+        if name := re.match(r"# (\S+\.toml)\n", block):
+            (terminal.folder / name[1]).write_text(block)
 
 
 @pytest.mark.parametrize("page", PAGES)
 def test_commands_print_what_the_guide_shows(page: str, terminal: Terminal) -> None:
+    save_files(page, terminal)
     session = "".join(blocks(page, "console")).replace("\\\n", "")
     for entry in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:
         command, _, shown = entry.partition("\n")
@@ -117,13 +131,13 @@ def test_commands_print_what_the_guide_shows(page: str, terminal: Terminal) -> N
 
 
 def test_python_gets_the_scores_of_the_commands(terminal: Terminal) -> None:
-    printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("serve.md", "python")[0]]))
+    printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("guide/serve.md", "python")[0]]))
     assert re.findall(r"-?\d+\.\d+", printed) == ["5.351624", "6.602376", "-3.0564"]
 
 
 def test_trl_reads_selected_rows(terminal: Terminal) -> None:
     pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
-    for command in re.findall(r"^\$ (.*)", blocks("score.md", "console")[-1], re.MULTILINE):
+    for command in re.findall(r"^\$ (.*)", blocks("guide/score.md", "console")[-1], re.MULTILINE):
         terminal.enter(command)
         terminal.enter(re.sub(r"(best|pairs)\.jsonl", r"\1.parquet", command))
     terminal.enter(shlex.join([sys.executable, "tests/docs/train_selected.py"]))
@@ -131,6 +145,6 @@ def test_trl_reads_selected_rows(terminal: Terminal) -> None:
 
 def test_trl_trains(terminal: Terminal) -> None:
     pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
-    (terminal.folder / "quality.toml").write_text(blocks("trainers.md", "toml")[0])
-    printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("trainers.md", "python")[0]]))
+    save_files("guide/trl.md", terminal)
+    printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("guide/trl.md", "python")[0]]))
     assert printed.count("'quality/reward'") >= 2, printed

@@ -98,7 +98,7 @@ def fallbacks() -> Iterator[str]:
     variants = re.findall(r"((?: +///.*\n)+) +(\w+),", source.split("enum FallbackReason")[1].split("}")[0])
     names = dict(re.findall(r'\(Self::(\w+), "(\w+)"\)', source))
 
-    yield "A response gets the [fallback reward](../../guide/trainers.md#responses-without-a-score) only for these reasons."
+    yield "A response gets the [fallback reward](../../concepts/fallback.md) only for these reasons."
     rows = [(quoted([names[variant]]), " ".join(comment.replace("///", "").split())) for comment, variant in variants]
     yield table("reason", "what has happened", rows)
     yield "A result of the API has the reason in `substitute_reason`, and a scored file in `substitute_reasons`."

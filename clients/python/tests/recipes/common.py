@@ -11,6 +11,8 @@ from assay_reward import Client
 from served import ROOT
 
 TRAINER_DOCS = ROOT / "docs/guide/trainers.md"
+VERL_DOCS = ROOT / "docs/guide/verl.md"
+OPENRLHF_SECTION = (ROOT / "docs/guide/openrlhf.md", "2. Give OpenRLHF the URL")
 POLICY = ROOT / "tests/golden/qwen3"
 
 QUESTION = {"role": "user", "content": "2 + 2?"}

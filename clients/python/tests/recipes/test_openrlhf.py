@@ -12,11 +12,11 @@ import pytest
 from openrlhf.utils.agent import SingleTurnAgentExecutor
 from transformers import AutoTokenizer
 
-from .common import POLICY, QUESTION, TRAINER_DOCS, Scorer, response_ids
+from .common import OPENRLHF_SECTION, POLICY, QUESTION, Scorer, response_ids
 
 
 def execute(scorer: Scorer) -> Any:
-    [recipe] = scorer.recipes(TRAINER_DOCS, "OpenRLHF")
+    [recipe] = scorer.recipes(*OPENRLHF_SECTION)
     _, url = shlex.split(recipe, comments=True)
     tokenizer = AutoTokenizer.from_pretrained(POLICY)
     prompt = tokenizer.apply_chat_template([QUESTION], tokenize=False, add_generation_prompt=True)

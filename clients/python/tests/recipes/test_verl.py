@@ -18,13 +18,13 @@ from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 
 from assay_reward import serve
 
-from .common import POLICY, QUESTION, RUBRIC, TRAINER_DOCS, Scorer, response_ids
+from .common import POLICY, QUESTION, RUBRIC, VERL_DOCS, Scorer, response_ids
 
 FUNCTION = "reward.custom_reward_function"
 
 
 def configuration(scorer: Scorer, *settings: str) -> Any:
-    recipe, _ = scorer.recipes(TRAINER_DOCS, "verl")
+    [recipe] = scorer.recipes(VERL_DOCS, "2. Select the reward manager")
     with initialize_config_dir(str(Path(verl.__file__).parent / "trainer/config"), version_base=None):
         return compose("ppo_trainer", [*shlex.split(recipe, comments=True), *settings])
 
@@ -150,7 +150,7 @@ def test_a_verifier_is_a_part_and_filters_groups(
 
     async def score(scorer: Scorer) -> list[Any]:
         settings = {
-            "of verl": shlex.split(scorer.recipes(TRAINER_DOCS, "verl")[1]),
+            "of verl": shlex.split(scorer.recipes(VERL_DOCS, "3. Add a verifier")[1]),
             "own": [f"{FUNCTION}.path={tmp_path}/own.py", f"+{FUNCTION}.reward_kwargs.mark='#'"],
             "none": [],
         }

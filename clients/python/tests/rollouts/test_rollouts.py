@@ -21,7 +21,7 @@ from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 
 from assay_reward import Client
 from assay_reward.trl import RewardFunction
-from recipes.common import TRAINER_DOCS, Scorer
+from recipes.common import OPENRLHF_SECTION, TRAINER_DOCS, Scorer
 from recipes.test_verl import configuration, reward_of_agent_loop
 
 from .samples import GROUP_SIZE, MAX_NEW_TOKENS, POLICY, TEMPLATES, Sample, load_samples
@@ -61,8 +61,8 @@ async def in_groups(call: Callable[[Sample], Awaitable[Any]], samples: list[Samp
     return results
 
 
-def address(trainer: str, policy_format: str) -> str:
-    [recipe] = SCORER.recipes(TRAINER_DOCS, trainer)
+def address(section: tuple[Path, str], policy_format: str) -> str:
+    [recipe] = SCORER.recipes(*section)
     # a base model has no template
     return shlex.split(recipe, comments=True)[-1] + f"&policy_format={policy_format},end={TOKENIZER.eos_token}"
 
@@ -74,7 +74,7 @@ def test_some_samples_end_and_some_are_cut_off(samples: list[Sample]) -> None:
 
 @pytest.mark.parametrize("max_prompt_tokens", [512, 8])
 def test_openrlhf(policy_format: str, samples: list[Sample], max_prompt_tokens: int) -> None:
-    executor = SingleTurnAgentExecutor(address("OpenRLHF", policy_format))
+    executor = SingleTurnAgentExecutor(address(OPENRLHF_SECTION, policy_format))
     sampling = SimpleNamespace(max_tokens=MAX_NEW_TOKENS, logprobs=None)
     max_length = max_prompt_tokens + MAX_NEW_TOKENS
 
@@ -90,7 +90,8 @@ def test_openrlhf(policy_format: str, samples: list[Sample], max_prompt_tokens: 
 
 def test_slime(policy_format: str, samples: list[Sample]) -> None:
     rm_hub = pytest.importorskip("slime.rollout.rm_hub", reason="NOT TESTED WITH SLIME: it is not on PYTHONPATH")
-    arguments = SimpleNamespace(custom_rm_path=None, rm_type="remote_rm", rm_url=address("slime", policy_format))
+    url = address((TRAINER_DOCS, "slime"), policy_format)
+    arguments = SimpleNamespace(custom_rm_path=None, rm_type="remote_rm", rm_url=url)
     batch = [rm_hub.Sample(prompt=sample.prompt, response=TOKENIZER.decode(sample.ids)) for sample in samples]
 
     async def rewards() -> Any:

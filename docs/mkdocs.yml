@@ -4,9 +4,10 @@ docs_dir: ../target/docs/source
 site_dir: ../target/docs/site
 use_directory_urls: false
 exclude_docs: "!.*"
-# every guide and every page of the reference must be in `nav`
+# every guide, concept and page of the reference must be in `nav`
 not_in_nav: |
   *.md
+  !/docs/concepts/*.md
   !/docs/guide/*.md
   !/docs/reference/**/*.md
 validation: {omitted_files: warn, anchors: warn, unrecognized_links: warn}
@@ -38,51 +39,72 @@ plugins:
         docs/tenants.md: docs/guide/tenants.md
         docs/trainers.md: docs/guide/trainers.md
 
+# the groups of docs/README.md
 nav:
   - README.md
-  - docs/concepts.md
-  - Guides:
+  - Start:
       - docs/guide/install.md
       - docs/guide/serve.md
-      - docs/guide/score.md
-      - docs/guide/gpu.md
-      - docs/guide/ray.md
-      - docs/guide/slurm.md
-      - docs/guide/cluster.md
-      - docs/guide/kubernetes.md
+      - docs/guide/first-run.md
+  - Concepts:
+      - docs/concepts.md
+      - docs/concepts/input.md
+      - docs/concepts/fallback.md
+      - docs/concepts/digests.md
+  - Trainers:
+      - docs/guide/trl.md
+      - docs/guide/verl.md
+      - docs/guide/openrlhf.md
+      - docs/guide/trainers.md
+  - RL:
       - docs/guide/rewards.md
       - docs/guide/parts.md
-      - docs/guide/trainers.md
-      - docs/guide/first-run.md
       - docs/guide/watch.md
-      - docs/guide/weights.md
       - docs/guide/judges.md
       - docs/guide/reasoning.md
-      - docs/guide/evaluate.md
-      - docs/guide/train.md
-      - docs/guide/tenants.md
-      - docs/guide/checkpoints.md
-      - docs/guide/adapters.md
-      - docs/guide/cpu.md
+      - docs/guide/weights.md
+  - Score:
+      - docs/guide/score.md
       - docs/guide/long.md
       - docs/guide/agents.md
       - docs/guide/steps.md
       - docs/guide/rerank.md
       - docs/guide/clients.md
       - docs/guide/grpc.md
-  - Reference:
+  - Models:
+      - docs/guide/checkpoints.md
+      - docs/guide/adapters.md
+      - docs/guide/evaluate.md
+      - docs/guide/train.md
+  - Deploy:
+      - docs/guide/gpu.md
+      - docs/guide/cpu.md
+      - docs/guide/slurm.md
+      - docs/guide/ray.md
+      - docs/guide/cluster.md
+      - docs/guide/kubernetes.md
+  - Operate:
+      - docs/runbook.md
+      - docs/security.md
+      - docs/guide/tenants.md
+      - docs/upgrade.md
+  - Formats:
       - docs/reference/models.md
+      - docs/reference/rewards.md
       - docs/reference/rows.md
       - docs/reference/judges.md
       - docs/reference/api.md
       - docs/reference/evaluation.md
       - docs/reference/training.md
+  - Behaviour:
       - docs/reference/limits.md
+      - docs/reference/unsupported.md
       - docs/reference/tested.md
       - docs/reference/devices.md
       - docs/reference/cluster.md
       - docs/reference/kubernetes.md
       - docs/reference/weights.md
+  - Names:
       - docs/reference/generated/commands.md
       - docs/reference/generated/settings.md
       - docs/reference/generated/environment.md
@@ -91,10 +113,6 @@ nav:
       - docs/reference/generated/metrics.md
       - docs/reference/generated/chart.md
       - docs/reference/generated/python.md
-  - Operations:
-      - docs/runbook.md
-      - docs/security.md
-      - docs/upgrade.md
   - Internals:
       - docs/bench.md
       - docs/design/README.md

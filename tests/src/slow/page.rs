@@ -208,14 +208,20 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
     work.write("mix.toml", "[parts.a]\nmodel = 'model'\n[parts.b]\ncolumn = 'bonus'\n[checks.right]\ncolumn = 'right'");
     let up = work.serve("--reward mix.toml --keep-samples");
     for step in 0..60 {
-        let bonus = if step == 45 { 90 } else { step };
-        let row = json!({ "prompt": format!("step {step}"), "responses": vec!["Yes."; 8], "bonus": vec![bonus; 8], "right": vec![step < 30; 8] });
+        // from step 30 on, fewer answers are right, and wrong ones earn more
+        let (right, bonus) = match step {
+            ..30 => ([1, 1, 1, 0], [1, 1, 1, 0]),
+            45 => ([0, 0, 0, 1], [90, 90, 90, 0]),
+            _ => ([0, 0, 0, 1], [2, 2, 2, 0]),
+        };
+        let row =
+            json!({ "prompt": format!("step {step}"), "responses": vec!["Yes."; 4], "bonus": bonus, "right": right });
         assert_eq!(post(&up.endpoint, "/assay/v1/score", &json!({ "items": [row] })).0, 200);
     }
 
     let mut browser = Browser::open(&up.url(), 1200);
     assert_eq!(browser.texts("#rewards code")[0].len(), 16);
-    assert!(browser.texts("#run-warnings p")[0].contains("has fallen from 1.00 to 0.00"));
+    assert!(browser.texts("#run-warnings p")[0].contains("has fallen from 0.75 to 0.25"));
     let captions = browser.texts("figcaption");
     assert!(
         captions
@@ -229,7 +235,7 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
     browser.click("#run-warnings button", 0.5);
     assert_eq!(browser.texts(".preview").len(), 30);
     assert_eq!(browser.texts("#group .turn .text"), ["step 45"]);
-    assert_eq!(browser.texts("#group .tag")[1..], ["b 90.00", "check: right 0.00"]);
+    assert_eq!(browser.texts("#group .tag")[1..3], ["b 90.00", "check: right 0.00"]);
 }
 
 #[test]
@@ -294,7 +300,7 @@ fn samples_show_critiques_as_text_and_a_check_that_reasons() {
     post(&up.endpoint, "/assay/v1/score", &json!({ "items": [{ "prompt": "a", "responses": ["9999", "silent"] }] }));
 
     let mut browser = Browser::open(&up.url(), 1200);
-    assert_eq!(browser.texts("#group .critique .text"), [CRITIQUE, "<b>1</b>"]);
+    assert_eq!(browser.texts("#group .critique .text"), [CRITIQUE, "<think><b>1</b>"]);
     check_contains(&browser.texts("#group").concat(), &["check: again 0.50"]);
 }
 

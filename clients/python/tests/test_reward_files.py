@@ -24,7 +24,8 @@ def test_the_client_has_the_options_and_values_of_the_gateway(assay: Assay) -> N
     declared = route["requestBody"]["content"]["application/json"]["schema"]["properties"]["options"]["properties"]
 
     # positions are a column of a row, and only the status page shows the texts of tokens
-    assert set(OPTION_TYPES) == set(declared) - {"step_positions", "token_texts"}
+    in_body = set(OPTION_TYPES) - {"is_evaluation"}  # it is sent as a header
+    assert in_body == set(declared) - {"step_positions", "token_texts"}
     assert set(OPTION_TYPES) <= set(inspect.signature(Client).parameters)
     for name, kind in OPTION_TYPES.items():
         if get_origin(kind) is Literal:

@@ -163,4 +163,6 @@ def test_the_results_of_tools_become_messages(template: Template, tmp_path: Path
         pytest.skip("refused: the template gives a call a turn of its own")
     assert done.returncode == 0, done.stdout + done.stderr + prompt
     messages = json.loads(json.loads(done.stdout)["text"])
-    assert messages[2:5] == [{"role": "tool", "content": "Now 8."}, turns[2], QUESTION], prompt
+    # SmolLM3's template writes a result exactly as a user's message
+    role = "user" if "<|im_start|>user\nNow 8.<|im_end|>" in prompt else "tool"
+    assert messages[2:5] == [{"role": role, "content": "Now 8."}, turns[2], QUESTION], prompt

@@ -68,8 +68,7 @@ impl Checkpoint {
         Ok(())
     }
 
-    /// Writes this checkpoint with another head to a folder and replaces the model that is there. Weight files without
-    /// tensors of other heads are hard-linked if possible, and copied otherwise.
+    /// Writes this checkpoint with another head to a folder and replaces the model that is there.
     ///
     /// # Errors
     /// If the checkpoint cannot be read, the folder cannot be written, or it is the checkpoint's own folder.
@@ -85,7 +84,7 @@ impl Checkpoint {
         let mut weight_map = Map::new();
         let mut total_size = size_of_val(head.weight) as u64;
         for (number, path) in (1..).zip(&self.weights) {
-            for tensor in link_or_copy_backbone(path, head, &folder.join(shard_name(number)))? {
+            for tensor in copy_backbone(path, head, &folder.join(shard_name(number)))? {
                 total_size += tensor.end - tensor.start;
                 weight_map.insert(tensor.name, shard_name(number).into());
             }
@@ -197,8 +196,10 @@ fn checkpoint_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(files)
 }
 
-/// Links or copies a weight file without the tensors that the head replaces, and returns the remaining tensors.
-fn link_or_copy_backbone(source: &Path, head: &LinearHead<'_>, target: &Path) -> Result<Vec<Tensor>, Error> {
+/// Copies a weight file without the tensors that the head replaces, and returns the remaining tensors.
+///
+/// A hard link would give the source a new time of change, so a server of the backbone would take it for rewritten.
+fn copy_backbone(source: &Path, head: &LinearHead<'_>, target: &Path) -> Result<Vec<Tensor>, Error> {
     let file = SafetensorsFile::open(source)?;
     let ParsedHeader { metadata, mut tensors } = file.parse_header(&file.read_header()?)?;
     let tensor_count = tensors.len();
@@ -206,11 +207,8 @@ fn link_or_copy_backbone(source: &Path, head: &LinearHead<'_>, target: &Path) ->
 
     remove_if_exists(target)?;
     if tensors.len() == tensor_count {
-        // The hub's cache has symbolic links to blobs.
-        let resolved = source.canonicalize().map_err(Error::io(source))?;
-        if fs::hard_link(&resolved, target).is_err() {
-            fs::copy(&resolved, target).map_err(Error::io(target))?;
-        }
+        // File systems that can share blocks between files do so here.
+        fs::copy(source, target).map_err(Error::io(target))?;
     } else {
         copy_tensors(source, metadata, &tensors, target).map_err(Error::io(target))?;
     }

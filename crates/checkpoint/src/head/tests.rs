@@ -1,5 +1,7 @@
 //! Tests that a checkpoint with another head has the backbone's tensors, byte for byte, and one head.
 
+use std::os::unix::fs::MetadataExt as _;
+
 use super::*;
 use crate::{HubOptions, locate};
 
@@ -52,9 +54,10 @@ fn replacing_the_head_keeps_the_rest_of_the_checkpoint() {
     fs::write(target.path().join("other.safetensors"), b"").unwrap();
     assert!(checkpoint.create_output_folder(target.path(), false).unwrap_err().to_string().contains("choose another"));
 
-    // The second time must not write through the links of the first.
+    // A server of the backbone must not see a change, also if the output is written again.
     for _ in 0..2 {
         checkpoint.write_with_head(&head, target.path()).unwrap();
+        assert_eq!(source.path().join("two.safetensors").metadata().unwrap().nlink(), 1);
     }
 
     let written = locate(target.path().to_str().unwrap(), &HubOptions::default()).unwrap();

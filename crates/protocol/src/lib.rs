@@ -11,6 +11,7 @@
 //! | `labels` | the outputs of a language model that is read at its labels |
 //! | `answer` | answers of a replica |
 //! | [`checksum`] | checksums that all ranks must agree on |
+//! | `known_answer` | a conversation whose score a replica or an engine must reproduce |
 //! | `fingerprints` | fingerprints of a replica's model and adapters |
 //! | `prefix` | common prefixes of token sequences, and their pages |
 //! | `announcement` | the prefixes that a replica holds |
@@ -25,6 +26,7 @@ pub mod checksum;
 mod cost;
 mod fingerprints;
 mod ids;
+mod known_answer;
 mod labels;
 mod partials;
 mod piece;
@@ -40,6 +42,7 @@ pub use self::answer::{ReplicaAnswer, Reply};
 pub use self::cost::CostModel;
 pub use self::fingerprints::Fingerprints;
 pub use self::ids::{PieceId, Stamp, Tag};
+pub use self::known_answer::KnownAnswer;
 pub use self::labels::{LABEL_OUTPUTS, LabelLogits, MAX_LABELS, VOCAB_PARTS, parts_of_rank, vocab_part};
 pub use self::partials::{Partial, Partials, ShapeMismatch};
 pub use self::piece::{Demand, Piece, Tail};

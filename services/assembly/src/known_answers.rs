@@ -12,8 +12,8 @@ use checkpoint::CheckpointSource;
 use conversation::{ColumnNames, Conversations, JsonRow, Record as _};
 use model::ADAPTER_ID_BASE;
 use prompt::{Encoder, Options};
+use protocol::KnownAnswer;
 use serde_json::Value;
-use shard::KnownAnswer;
 
 use crate::error::{Error, Result};
 use crate::open::OpenModel;

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::PoolSize;
-use protocol::Fingerprints;
+use protocol::{Fingerprints, KnownAnswer};
 use runtime::config::{DurationText, Unusable, ensure};
 use runtime::server::ConnectionLimits;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::files::{OpenedFiles, ReplicaIdentity};
-use crate::known_answers::KnownAnswer;
 use crate::placement::Placement;
 use crate::plan::{CacheSettings, StepTimeLimit};
 use crate::pool::PrefixCacheOptions;

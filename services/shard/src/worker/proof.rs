@@ -26,7 +26,7 @@ use super::local_ranks::LocalRanks;
 use super::{Context, EpochError, Reason, WorkerOptions};
 use crate::fault::Fault;
 use crate::leader::{Canary, ComputeStep};
-use crate::metrics;
+use crate::{known_answers, metrics};
 
 /// The results that a leader compares its ranks with. They outlive epochs.
 #[derive(Default)]
@@ -189,7 +189,7 @@ impl Proof<'_, '_> {
                 let score = results.add_up(index).map_or(f32::INFINITY, |outputs| outputs.score);
                 max_error = max_error.max((score - answer.score).abs());
                 metrics::record_known_answer_error(&options.replica, max_error);
-                answer.check(score)?;
+                known_answers::check(answer, score)?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! An engine that was found to have the right model, and its two calls.
+//! An engine that was found to have the right model, and its calls.
 
 use serde::Deserialize;
 
@@ -151,5 +151,16 @@ impl Engine {
             Program::LlamaCpp => llama_cpp::read_labels(&self.endpoint, &self.model, prompt, labels).await?,
         };
         checked_probabilities(labels, &values)
+    }
+
+    /// Returns the logit of a reward model's head at the last token of a conversation. It is finite.
+    ///
+    /// # Errors
+    /// If the call fails, or its answer is invalid. [`Error::Mismatch`] if the engine has no such head.
+    pub async fn read_score(&self, conversation: &[u32]) -> Result<f32, Error> {
+        match self.program {
+            Program::Vllm => vllm::classify(&self.endpoint, &self.model, conversation).await,
+            Program::LlamaCpp => Err(Error::Mismatch("is llama.cpp: a reward model needs vLLM".to_owned())),
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! The client of an *engine*: a server of vLLM or llama.cpp that runs a language model. Token ids go in, and token ids
-//! or the probabilities of labels come out.
+//! The client of an *engine*: a server of vLLM or llama.cpp that runs a model. Token ids go in. Token ids, the
+//! probabilities of labels or the score of a reward model come out.
 //!
 //! ```text
-//! Endpoint + ExpectedModel --connect--> Engine --generate, read_labels--> checked values
+//! Endpoint + ExpectedModel --connect--> Engine --generate, read_labels, read_score--> checked values
 //! ```
 //!
 //! - Every answer has a limit on its size, and is checked against its request. No missing value is filled in.

@@ -1,7 +1,8 @@
-//! The calls of vLLM: OpenAI's completions, with its extensions for token ids.
+//! The calls of vLLM: OpenAI's completions, with its extensions for token ids, and `/classify`.
 
 use std::collections::HashMap;
 
+use hyper::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -48,6 +49,18 @@ struct LogProbabilities {
     top_logprobs: [HashMap<String, f32>; 1],
 }
 
+#[derive(Deserialize)]
+struct Classified {
+    model: String,
+    data: [Logits; 1],
+    usage: Usage,
+}
+
+#[derive(Deserialize)]
+struct Logits {
+    probs: Vec<f32>,
+}
+
 pub(crate) fn tokenize_body(model: &str, text: &str) -> Value {
     json!({ "model": model, "prompt": text, "add_special_tokens": false })
 }
@@ -75,6 +88,29 @@ pub(crate) async fn read_labels(
     let [known] = choice.logprobs.top_logprobs;
     let values: Option<_> = labels.iter().map(|label| known.get(&format!("token_id:{label}")).copied()).collect();
     values.ok_or_else(|| Error::Malformed("it lacks a label: use a version of vLLM with logprob_token_ids".to_owned()))
+}
+
+/// Scores one conversation. In a call with several, an invalid one would fail the others.
+pub(crate) async fn classify(endpoint: &Endpoint, model: &ModelNames, conversation: &[u32]) -> Result<f32, Error> {
+    let body =
+        json!({ "model": model.asked, "input": conversation, "use_activation": false, "add_special_tokens": false });
+    let answer: Classified = match endpoint.post("/classify", body, 0).await {
+        Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => {
+            return Err(Error::Mismatch("has no /classify for this model: serve the reward model there".to_owned()));
+        }
+        answer => answer?,
+    };
+    Subject { model: &answer.model, prompt_tokens: answer.usage.prompt_tokens }.check(model, conversation)?;
+
+    let [Logits { probs: logits }] = answer.data;
+    match logits[..] {
+        [score] if score.is_finite() => Ok(score),
+        [score] => Err(Error::Malformed(format!("the score is {score}"))),
+        _ => Err(Error::Mismatch(format!(
+            "returns {} scores for a conversation, and not one: serve a reward model with its own head",
+            logits.len()
+        ))),
+    }
 }
 
 /// Continues a prompt greedily, whatever the model's generation_config.json says.

@@ -23,7 +23,8 @@ pub const SPECIAL_TOKENS_MAP: &str = "special_tokens_map.json";
 pub const ADDED_TOKENS: &str = "added_tokens.json";
 /// The settings of generation, with the tokens at which it stops.
 pub const GENERATION_CONFIG: &str = "generation_config.json";
-pub(crate) const TRAINING_ARGS: &str = "training_args.bin";
+/// The arguments that transformers' trainer has saved.
+pub const TRAINING_ARGS: &str = "training_args.bin";
 
 /// The files that sentence-transformers adds: the settings of the model, those of its transformer, and its modules.
 pub(crate) const SENTENCE_MODEL_CONFIG: &str = "config_sentence_transformers.json";

@@ -148,6 +148,11 @@ pub enum ItemErrorKind {
     /// An encoder model cannot do what is asked for.
     #[error("an encoder model reads a pair of texts and gives one score: leave out {0}, or use a decoder")]
     NotForPairs(&'static str),
+    /// An engine cannot return the scores of steps or tokens.
+    #[error(
+        "an engine gives one score for a conversation: leave out the steps, or serve the model with Assay's replicas"
+    )]
+    StepsAtEngine,
     /// The reward head only compares responses, and cannot do what is asked for. The text is the advice.
     #[error("the model compares responses, and has no score for one alone: {0}")]
     NotForPreferences(&'static str),

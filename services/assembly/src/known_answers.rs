@@ -1,9 +1,9 @@
-//! Finds the conversations whose scores a replica must reproduce at its start, and turns them into token ids.
+//! Finds the conversations whose scores a replica or an engine must reproduce, and turns them into token ids.
 //!
 //! They come from the first of:
 //! 1. the file of the settings
 //! 2. `known_answers.jsonl` beside the weights
-//! 3. the model card, for the models that are known by name. These cause only a warning.
+//! 3. the model card, for the models that are known by name. At a replica, these cause only a warning.
 
 use std::path::{Path, PathBuf};
 
@@ -17,19 +17,18 @@ use serde_json::Value;
 
 use crate::error::{Error, Result};
 use crate::open::OpenModel;
-use crate::spec::ReadoutSpec;
 use crate::text;
 use crate::variant::Variant;
 
 /// Reads rows with known answers for one model.
-struct AnswerReader {
-    encoder: Encoder,
+pub(crate) struct AnswerReader {
+    pub(crate) encoder: Encoder,
     /// Maximum number of tokens of a conversation.
-    max_length: usize,
+    pub(crate) max_length: usize,
 }
 
 /// The file in the folder of a model or an adapter.
-const ANSWERS_FILE: &str = "known_answers.jsonl";
+pub(crate) const ANSWERS_FILE: &str = "known_answers.jsonl";
 /// Default of the largest difference from a known score. It leaves room for bf16, on both sides.
 const DEFAULT_TOLERANCE: f32 = 0.5;
 
@@ -59,7 +58,8 @@ pub(crate) fn known_answers(model: &OpenModel, file: Option<&Path>, step_tokens:
         return AnswerReader::new(variant, step_tokens)?.read_file(&file);
     }
     if has_own_scores(model)
-        && let Some(scores) = model_card_scores(model)
+        && variant.adapter.is_none()
+        && let Some(scores) = model_card_scores(source_path(&model.base.source))
     {
         return Ok(AnswerReader::new(variant, step_tokens)?.read_model_card(scores));
     }
@@ -83,7 +83,7 @@ pub(crate) fn known_answers_of_adapters(model: &OpenModel, step_tokens: usize) -
 
 /// Returns true unless the settings change the scores that the model's files give.
 fn has_own_scores(model: &OpenModel) -> bool {
-    model.spec.chat_template.is_none() && model.spec.readout == ReadoutSpec::default()
+    model.spec.readout.output == Output::Score && !model.spec.changes_scores()
 }
 
 /// Returns the file beside the weights, if it applies. With an adapter, that of the base does not count.
@@ -98,19 +98,22 @@ fn own_answers_file(model: &OpenModel, variant: &Variant) -> Option<PathBuf> {
     has_own_scores(model).then_some(file)
 }
 
-/// Returns the scores on the model card, if the repository or the folder has the name of a known model.
-fn model_card_scores(model: &OpenModel) -> Option<[f32; 2]> {
-    let path = match &model.base.source {
-        CheckpointSource::Directory(folder) => folder.as_path(),
+fn source_path(source: &CheckpointSource) -> &Path {
+    match source {
+        CheckpointSource::Directory(folder) => folder,
         CheckpointSource::Hub { repo, .. } => Path::new(repo),
-    };
+    }
+}
+
+/// Returns the scores on the model card, if a repository or a folder has the name of a known model.
+pub(crate) fn model_card_scores(path: &Path) -> Option<[f32; 2]> {
     // the hub's cache has the folders models--OWNER--NAME/snapshots/COMMIT
     let is_snapshot = path.parent().is_some_and(|parent| parent.ends_with("snapshots"));
     let folder = path.ancestors().nth(if is_snapshot { 2 } else { 0 })?.file_name()?.to_str()?;
     let name = folder.rsplit("--").next()?;
 
     let (_, scores) = MODEL_CARD_SCORES.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
-    model.default_variant().adapter.is_none().then_some(scores)
+    Some(scores)
 }
 
 // === impl AnswerReader ===
@@ -120,7 +123,7 @@ impl AnswerReader {
         Ok(Self { encoder: variant.build_encoder()?, max_length: step_tokens.min(variant.config.max_positions) })
     }
 
-    fn read_file(&self, file: &Path) -> Result<Vec<KnownAnswer>> {
+    pub(crate) fn read_file(&self, file: &Path) -> Result<Vec<KnownAnswer>> {
         if self.encoder.compares_responses() {
             let problem = "known answers are scores of single conversations, and the model only compares responses";
             return Err(Error::in_file(file, problem));
@@ -145,7 +148,7 @@ impl AnswerReader {
         Ok(answers)
     }
 
-    fn read_model_card(&self, scores: [f32; 2]) -> Vec<KnownAnswer> {
+    pub(crate) fn read_model_card(&self, scores: [f32; 2]) -> Vec<KnownAnswer> {
         let row = JsonRow::parse(MODEL_CARD_ROW.as_bytes());
         match row.and_then(|row| self.read_row(&row, &scores, "the example of the model card")) {
             Ok(answers) => answers.into_iter().map(|answer| KnownAnswer { is_required: false, ..answer }).collect(),
@@ -180,9 +183,9 @@ impl AnswerReader {
     }
 }
 
-/// Reads the column `expected`: a score, or a list with one for each conversation.
+/// Reads the column `expected`: a score, or a list with one for each conversation. `assay score` calls it `scores`.
 fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<f32>, String> {
-    let scores = match column(row, "expected") {
+    let scores = match column(row, "expected").or_else(|| column(row, "scores")) {
         Some(Value::Array(scores)) => scores.iter().map(finite_number).collect(),
         Some(score) => finite_number(&score).map(|score| vec![score]),
         None => None,

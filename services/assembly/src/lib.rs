@@ -9,7 +9,7 @@
 //!   (`resolve`). Each is a [`Variant`].
 //! - `identity` computes all digests and fingerprints.
 //! - [`OpenModel::host`] and [`OpenModel::serve`] return what a shard and a gateway need.
-//! - [`serve_through_engine`] opens a judge whose weights are in vLLM or llama.cpp instead.
+//! - [`serve_through_engine`] opens a model whose weights are in vLLM or llama.cpp instead.
 //! - [`InProcessCluster`] runs both in this process.
 //!
 //! Weights are downloaded and hashed only after all other files have been accepted.

@@ -76,8 +76,7 @@ fn class_labels(variant: &Variant) -> Option<ClassLabels> {
     } else if let Ok(config) = variant.head.config(Output::Score) {
         names = config.labels;
     }
-    let are_exclusive = variant.head.field("problem_type").is_none_or(|kind| kind == "single_label_classification");
-    Some(ClassLabels { names, are_exclusive })
+    Some(ClassLabels::new(names, variant.head.field("problem_type").and_then(|kind| kind.as_str())))
 }
 
 // === impl OpenModel ===

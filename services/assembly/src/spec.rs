@@ -64,6 +64,12 @@ impl ModelSpec {
         self
     }
 
+    /// Returns true if it chooses a template, a head or a rule, so that the scores are not those of the model's files.
+    pub(crate) fn changes_scores(&self) -> bool {
+        let ReadoutSpec { head, score_label, bos, output: _ } = &self.readout;
+        self.chat_template.is_some() || head.is_some() || score_label.is_some() || bos.is_some()
+    }
+
     /// Iterates over the sources of the base and of the adapter without a name.
     pub(crate) fn own_sources(&self) -> impl Iterator<Item = &str> {
         let unnamed = self.adapters.iter().filter(|adapter| !matches!(adapter.mode, AdapterMode::Named(_)));

@@ -111,10 +111,11 @@ impl ClusterSpec<'_> {
 
     /// Divides the devices and threads among the workers, and checks them. Returns each one's replica of each model.
     fn replica_specs(&self, steps: NonZeroUsize) -> Result<Vec<Vec<ReplicaSpec>>> {
+        let known_answers = &self.process.known_answers;
         if self.models.is_empty() {
+            ensure!(known_answers.is_none(), "--known-answers is for replicas: set engine.known_answers instead");
             return Ok(Vec::new());
         }
-        let known_answers = &self.process.known_answers;
         ensure!(
             known_answers.is_none() || self.models.len() == 1,
             "--known-answers is for one model: put a known_answers.jsonl into the folder of each instead"

@@ -11,3 +11,10 @@ pub struct ClassLabels {
 
 /// The name that transformers gives to the only label of a model.
 pub(crate) const DEFAULT_LABEL: &str = "LABEL_0";
+
+impl ClassLabels {
+    /// Creates the labels of a config.json with this `problem_type`.
+    pub fn new(names: Vec<String>, problem_type: Option<&str>) -> Self {
+        Self { names, are_exclusive: problem_type.is_none_or(|kind| kind == "single_label_classification") }
+    }
+}

@@ -339,7 +339,8 @@ fn follow_replicas(scoring: &ScoringService, observer: Observer, registry: Regis
     });
 }
 
-/// Starts the tasks that clear the score cache when a URL of an engine returns. It may have other weights then.
+/// Starts the tasks that clear the score cache when a URL of an engine leaves or returns. It may have computed with other
+/// weights before it left, and may have other weights when it returns.
 fn follow_engines(scoring: &ScoringService, stop: &CancellationToken) {
     for backend in scoring.backends().filter(|backend| backend.kind == proto::v1::ReplicaKind::Engine) {
         let cache = Arc::clone(&scoring.cache);
@@ -348,7 +349,7 @@ fn follow_engines(scoring: &ScoringService, stop: &CancellationToken) {
             let mut ready = 0;
             while changes.changed().await.is_ok() {
                 let now_ready = changes.borrow().ready;
-                if now_ready > ready {
+                if now_ready != ready {
                     cache.clear();
                 }
                 ready = now_ready;

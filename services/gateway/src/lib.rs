@@ -19,7 +19,8 @@
 //! | `versions` | loads, promotes, compares and unloads weights |
 //! | `problem` | errors as values, and the one table that maps them to gRPC and HTTP |
 //! | `headers` | the headers of gRPC that HTTP handlers and middleware read too |
-//! | `options`, `served_engine`, `error` | the options of a gateway, and the errors of its start |
+//! | `options`, `error` | the options of a gateway, and the errors of its start |
+//! | `served_engine` | the settings of an engine, and the checks that its URLs must pass |
 //! | `rewards`, `row_rules` | the rewards of each model, and the way in which a reward reads rows |
 //! | `observer` | the status service of the public protocol |
 //! | `waits`, `outages` | the reasons why calls wait, and the task that finds those of a model without replicas |
@@ -68,7 +69,7 @@ pub use self::options::{
 pub use self::rewards::formula_identity;
 pub use self::row_rules::{ReadingModel, RowRules};
 pub use self::runs::SampleOptions;
-pub use self::served_engine::ServedEngine;
+pub use self::served_engine::{EngineTask, KnownAnswers, ServedEngine};
 pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;
 

@@ -197,6 +197,11 @@ impl ServiceOptions {
 // === impl ServedModel ===
 
 impl ServedModel {
+    /// Returns the number of tokens that must stay free after a sequence.
+    pub fn reserved_tokens(&self) -> usize {
+        self.engine.as_ref().map_or(0, |engine| engine.reserved_tokens())
+    }
+
     /// Returns the digest of the rules of each adapter that is not encoded like the model.
     pub fn adapter_rules(&self) -> HashMap<String, String> {
         self.adapters.iter().filter_map(|adapter| Some((adapter.name.clone(), adapter.rules.clone()?))).collect()

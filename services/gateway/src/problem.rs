@@ -235,6 +235,7 @@ impl From<&ItemError> for Problem {
             | ItemErrorKind::ReservedVariable(_)
             | ItemErrorKind::NotForPairs(_)
             | ItemErrorKind::NotForPreferences(_)
+            | ItemErrorKind::StepsAtEngine
             | ItemErrorKind::VariablesWithoutMessages
             | ItemErrorKind::RenderedReasoning => Code::Unsupported,
             ItemErrorKind::UnknownRole(_) => Code::UnknownRole,

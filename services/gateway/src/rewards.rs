@@ -109,6 +109,7 @@ impl ServedModel {
 
         let reason = match &options.step_token {
             Some(_) if reward.judge.is_some() => "a judge scores no steps: remove this line",
+            Some(_) if self.engine.is_some() => "an engine scores no steps: remove this line, or remove engine",
             Some(token) if self.encoder_of(&reward.definition).token_id(token).is_none() => {
                 "the model has no such token; its tokens are in tokenizer.json"
             }

@@ -29,6 +29,9 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
         for endpoint in &engine.endpoints {
             let subject = format!("{name}: the engine at {}", endpoint.url());
             findings.push(match timeout(RESPONSE_TIMEOUT, engine.check(endpoint)).await {
+                Ok(Ok(_)) if engine.known_answers().is_some() => {
+                    Finding::ok(format!("{subject} has this model's tokenizer, and gives its known answers"))
+                }
                 Ok(Ok(_)) => Finding::ok(format!("{subject} has this model and its tokenizer")),
                 Ok(Err(error)) => Finding::error(format!("{subject} {error}"), ENGINE_HINT),
                 Err(_) => {

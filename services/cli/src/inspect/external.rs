@@ -1,4 +1,4 @@
-//! The description of a judge that an engine computes. It needs no connection.
+//! The description of a model that an engine computes. It needs no connection.
 
 use std::fmt;
 
@@ -21,8 +21,11 @@ pub(super) struct EngineDescription {
     /// Its name at the engine.
     model: String,
     engine: Vec<String>,
-    /// Maximum number of tokens in a question with its critique.
+    /// Maximum number of tokens in a conversation, or in a question with its critique.
     limit: usize,
+    /// Number of scores that the engine of a reward model must reproduce.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    known_answers: Option<usize>,
     fingerprint: String,
     /// The same, without the digest of the judge.
     #[serde(skip)]
@@ -37,7 +40,11 @@ impl AnyDescription {
             model: engine.expected.name.clone(),
             engine: engine.endpoints.iter().map(|endpoint| endpoint.url().to_owned()).collect(),
             limit: model.lengths.max,
-            fingerprint: model.judge.as_ref()?.fingerprint(&engine.fingerprint),
+            known_answers: engine.known_answers().map(|known| known.answers().len()),
+            fingerprint: match &model.judge {
+                Some(judge) => judge.fingerprint(&engine.fingerprint),
+                None => engine.fingerprint.clone(),
+            },
             weights: engine.fingerprint.clone(),
         }))
     }
@@ -53,13 +60,16 @@ impl AnyDescription {
 
 impl fmt::Display for AnyDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let EngineDescription { model, engine, limit, fingerprint, .. } = match self {
+        let EngineDescription { model, engine, limit, known_answers, fingerprint, .. } = match self {
             Self::Replicas(description) => return description.fmt(f),
             Self::Engine(description) => description,
         };
         writeln!(f, "model            {model}")?;
         writeln!(f, "engine           {}", engine.join(", "))?;
         writeln!(f, "limit            {limit} tokens")?;
+        if let Some(count) = known_answers {
+            writeln!(f, "known answers    {count}")?;
+        }
         writeln!(f, "fingerprint      {fingerprint}")
     }
 }

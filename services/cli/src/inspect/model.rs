@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use assembly::{OpenModel, Purpose};
-use gateway::{ReadingModel, ServedEngine, ServedModel};
+use gateway::{ReadingModel, ServedModel};
 use judge::Judge;
 use prompt::Encoder;
 use reward::{Reward, RewardKind};
@@ -62,9 +62,8 @@ impl InspectedModel {
         args.model.served = Some(settings);
 
         let max_length = served.defaults_of(&with_flags, args.limits.messages).max_length;
-        let reserved = if served.engine.is_some() { ServedEngine::LABEL_TOKENS } else { 0 };
         let options = prompt::Options {
-            max_length: max_length.map(|length| length.saturating_sub(reserved)),
+            max_length: max_length.map(|length| length.saturating_sub(served.reserved_tokens())),
             truncate: args.limits.truncate.unwrap_or_default(),
             messages: args.limits.messages,
         };

@@ -16,7 +16,7 @@ use serde_json::json;
 /// Maximum of `window`. Each question has a connection.
 const MAX_WINDOW: usize = 4096;
 
-/// Servers of vLLM or llama.cpp that compute a judge.
+/// Servers that compute a model: vLLM or llama.cpp for a judge, and vLLM for a reward model.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct EngineSettings {
@@ -39,12 +39,24 @@ pub(crate) struct EngineSettings {
     #[serde(with = "DurationText")]
     #[schemars(example = &"5m")]
     timeout: Duration,
+    /// File with scores that the servers of a reward model must reproduce, relative to this one; by default
+    /// known_answers.jsonl in the model's folder. They are a part of the fingerprint.
+    #[schemars(example = &"known_answers.jsonl")]
+    known_answers: Option<PathBuf>,
 }
 
 impl Default for EngineSettings {
     fn default() -> Self {
         let timeout = Duration::from_secs(300);
-        Self { urls: Vec::new(), name: None, key_file: None, key_variable: None, window: None, timeout }
+        Self {
+            urls: Vec::new(),
+            name: None,
+            key_file: None,
+            key_variable: None,
+            window: None,
+            timeout,
+            known_answers: None,
+        }
     }
 }
 
@@ -61,6 +73,7 @@ impl EngineSettings {
     pub(super) fn resolve(&mut self, folder: &Path, model: &str) {
         self.name.get_or_insert_with(|| model.trim_start_matches(HUB_PREFIX).to_owned());
         self.key_file = self.key_file.as_ref().map(|file| folder.join(file));
+        self.known_answers = self.known_answers.as_ref().map(|file| folder.join(file));
     }
 
     /// Checks the settings, and reads the key.
@@ -78,7 +91,13 @@ impl EngineSettings {
             ensure!(endpoints.iter().all(|other| other.url() != endpoint.url()), "{place}: it is listed twice");
             endpoints.push(endpoint);
         }
-        Ok(EngineSpec { endpoints, name: self.name.clone().unwrap_or_default(), window, timeout: self.timeout })
+        Ok(EngineSpec {
+            endpoints,
+            name: self.name.clone().unwrap_or_default(),
+            window,
+            timeout: self.timeout,
+            known_answers: self.known_answers.clone(),
+        })
     }
 
     #[expect(clippy::disallowed_methods, reason = "the settings name the variable")]

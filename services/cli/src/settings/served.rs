@@ -55,7 +55,8 @@ pub(crate) struct ServedSettings {
     #[arg(skip)]
     #[schemars(example = json!({ "tone": "tone.toml" }))]
     pub(crate) judges: Option<BTreeMap<String, String>>,
-    /// Servers of vLLM or llama.cpp that compute this judge in place of shards. A judge that reasons needs them.
+    /// Servers that compute this model in place of shards: vLLM, or llama.cpp for a judge. A judge that reasons needs
+    /// them.
     #[arg(skip)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) engine: Option<EngineSettings>,
@@ -112,13 +113,21 @@ impl ServedSettings {
         };
 
         let ModelSpec { adapters, readout, .. } = self.spec();
-        ensure!(self.has_judge(), "{place}: an engine computes only judges: add judge");
+        let engine = engine.spec().context(place.clone())?;
         ensure!(adapters.is_empty(), "{place}: load the adapter in the engine instead, and set engine.name to it");
+        if self.has_judge() {
+            let has_head = readout.head.is_some() || readout.score_label.is_some();
+            ensure!(!has_head, "{place}: a judge has no reward head: remove reward_head and score_label");
+            ensure!(
+                engine.known_answers.is_none(),
+                "{place}: a judge has no known answers: remove engine.known_answers"
+            );
+        }
         ensure!(
-            readout.head.is_none() && readout.score_label.is_none(),
-            "{place}: a judge has no reward head: remove reward_head and score_label"
+            readout.score_label.is_none(),
+            "{place}: an engine computes only heads with one label: remove score_label"
         );
-        engine.spec().context(place).map(Some)
+        Ok(Some(engine))
     }
 
     /// Returns the model. A gateway does not need the formula of the reward head: the shards decide what the model

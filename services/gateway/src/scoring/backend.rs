@@ -24,6 +24,8 @@ pub(crate) struct Backend {
     pub(crate) path: Option<String>,
     /// The servers that compute it.
     pub(crate) kind: ReplicaKind,
+    /// Number of tokens that they need after a sequence.
+    pub(super) reserved_tokens: usize,
     /// Its encoder, with the cache of prompts.
     pub(super) encoder: Arc<Encoder>,
     /// Size of the vocabulary. Token ids are below this.
@@ -55,6 +57,7 @@ impl Backend {
             aliases: served.aliases.clone(),
             path: served.path.clone(),
             kind: if served.engine.is_some() { ReplicaKind::Engine } else { ReplicaKind::Shards },
+            reserved_tokens: served.reserved_tokens(),
             encoder,
             vocab: served.vocab,
             features: served.features,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dispatch::TenantId;
 use prompt::{Normalization, Steps};
-use proto::v1::ReplicaKind;
+use proto::v1::{ProblemCode, ReplicaKind};
 use protocol::ReadoutKind;
 use reward::RewardOptions;
 
@@ -14,7 +14,6 @@ use super::scorer::{EncodeContext, Scorer};
 use super::size::{InputSize, ResultMeter};
 use crate::lengths::REPLICA_LIMIT_ADVICE;
 use crate::problem::Problem;
-use crate::served_engine::ServedEngine;
 use crate::tokenizers::IsWanted;
 
 /// A model, the way its conversations are encoded, and the values that are read of them.
@@ -42,6 +41,12 @@ const MAX_QUOTED_TOKEN_CHARS: usize = 100;
 impl ModelOptions {
     /// Applies the options of a call to a model. Those that the file sets for one part hold for that part.
     pub(super) fn new(model: &Arc<Model>, call: &RewardOptions, kind: ReadoutKind) -> Result<Self, Problem> {
+        if kind == ReadoutKind::Features && model.backend.kind == ReplicaKind::Engine {
+            let message =
+                "an engine returns no features: serve the model with Assay's replicas and --output-kind features";
+            return Err(Problem::new(ProblemCode::OtherOutput, message));
+        }
+
         let options = model.definition.complete(call);
         if let Some(length) = options.max_length {
             check_max_length(model, length)?;
@@ -72,7 +77,7 @@ impl ModelOptions {
     ) -> EncodeContext<'a> {
         let model = &self.model;
         let max_length = self.encoding.max_length.unwrap_or_else(|| model.max_accepted_length());
-        let reserved = if model.backend.kind == ReplicaKind::Engine { ServedEngine::LABEL_TOKENS } else { 0 };
+        let reserved = model.backend.reserved_tokens;
         EncodeContext {
             model_name: &model.name,
             encoder: &model.encoder,
@@ -81,6 +86,7 @@ impl ModelOptions {
             is_limited_by_replicas: self.is_limited_by_replicas(),
             kind: self.kind,
             steps: &self.steps,
+            can_read_steps: model.backend.kind != ReplicaKind::Engine,
             reasons: self.scorer().critique_rule().is_some(),
             is_normalized: self.normalization.is_some(),
             wants_token_texts: self.wants_token_texts,

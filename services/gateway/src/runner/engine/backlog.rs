@@ -338,7 +338,7 @@ fn distinct_questions(
                     let question = Question {
                         prefix: Arc::clone(prefix),
                         tail: Arc::clone(&tail.ids),
-                        labels: Arc::clone(labels),
+                        readout: tail.readout.clone(),
                         critique_rule: critique_rule.cloned(),
                     };
                     questions.push(OpenQuestion {

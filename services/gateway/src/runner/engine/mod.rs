@@ -22,7 +22,7 @@ use dispatch::{
     AdmissionError, ComputedScore, CoreStats, QueueLimits, ReplicaId, ScoringFailure, Serving, Time, Version,
 };
 use prompt::Encoder;
-use protocol::{Fingerprints, ReadoutKind, Stamp};
+use protocol::{Fingerprints, Stamp};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
@@ -45,6 +45,8 @@ const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(250);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time between the checks of a server.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Time between two known answers that a server must give.
+const SPOT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The task of a model with an engine.
 pub(crate) struct EngineRunner {
@@ -72,6 +74,9 @@ enum ServerEvent {
     },
     CheckIsDue,
     Probed(Result<(), Error>),
+    /// The known answer of this turn is to be checked.
+    SpotCheckIsDue(usize),
+    SpotChecked(usize, Result<(), Error>),
     Replied {
         question: QuestionId,
         attempt: AttemptId,
@@ -96,7 +101,7 @@ impl EngineRunner {
             Arc::new(Fingerprints { model: settings.fingerprint.as_str().into(), ..Fingerprints::default() });
         let (serving, serving_receiver) = watch::channel(Serving {
             version: Some(Version { generation: GENERATION, fingerprint: Arc::clone(&fingerprints.model) }),
-            offered_kinds: [ReadoutKind::Labels].into(),
+            offered_kinds: [settings.readout_kind()].into(),
             fingerprints: Some(Arc::clone(&fingerprints)),
             ..Serving::default()
         });
@@ -125,6 +130,7 @@ impl EngineRunner {
         report.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for server in 0..self.servers.len() {
             self.check(server);
+            self.schedule(server, SPOT_CHECK_INTERVAL, ServerEvent::SpotCheckIsDue(0));
         }
 
         loop {
@@ -172,6 +178,14 @@ impl EngineRunner {
             }
             ServerEvent::CheckIsDue => self.check(server),
             ServerEvent::Probed(result) => self.handle_probe(server, &result),
+            ServerEvent::SpotCheckIsDue(turn) => self.spot_check(server, turn),
+            ServerEvent::SpotChecked(turn, result) => {
+                // the other checks find outages
+                if let Err(error @ Error::Mismatch(_)) = result {
+                    self.servers[server].record_check(Err(error), false);
+                }
+                self.schedule(server, SPOT_CHECK_INTERVAL, ServerEvent::SpotCheckIsDue(turn + 1));
+            }
             ServerEvent::Replied { question, attempt, result } => {
                 match result {
                     Ok(reply) => self.accept_reply(question, attempt, reply),
@@ -207,6 +221,16 @@ impl EngineRunner {
             let result = if was_thorough { settings.check(endpoint).await } else { settings.connect(endpoint).await };
             (server, ServerEvent::Checked { result: result.map(Arc::new), was_thorough })
         });
+    }
+
+    /// Starts the check of a known answer. It may wait in the engine's queue, so it runs beside the other checks.
+    fn spot_check(&mut self, server: usize, turn: usize) {
+        let Some(engine) = self.servers[server].engine().cloned() else {
+            return self.schedule(server, SPOT_CHECK_INTERVAL, ServerEvent::SpotCheckIsDue(turn));
+        };
+        let settings = Arc::clone(&self.settings);
+        self.tasks
+            .spawn(async move { (server, ServerEvent::SpotChecked(turn, settings.spot_check(&engine, turn).await)) });
     }
 
     /// Ends the check of a server. One that has questions and gives no answers must also compute.

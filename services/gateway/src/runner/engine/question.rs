@@ -1,4 +1,5 @@
-//! Asks an engine one question: for the critique if the judge reasons, and then for the probabilities of the labels.
+//! Asks an engine one question. A reward model is asked for its score. A judge is asked for its critique if it reasons,
+//! and then for the probabilities of the labels.
 
 use std::sync::Arc;
 
@@ -6,21 +7,21 @@ use completion::{Completion, Engine, Error};
 use dispatch::Critique;
 use judge::{CritiqueRule, FinishedCritique, NoVerdict};
 use prompt::Encoder;
-use protocol::{MAX_LABELS, Outputs};
+use protocol::{MAX_LABELS, Outputs, Readout, ReadoutKind};
 use tokio::task::spawn_blocking;
 
-/// A token sequence with its labels. Clones share the ids.
+/// A token sequence with the values that are read of it. Clones share the ids.
 #[derive(Clone)]
 pub(super) struct Question {
     pub(super) prefix: Arc<[u32]>,
     pub(super) tail: Arc<[u32]>,
-    pub(super) labels: Arc<[u32]>,
+    pub(super) readout: Readout,
     pub(super) critique_rule: Option<Arc<CritiqueRule>>,
 }
 
 /// The answer to a question.
 pub(super) struct Reply {
-    /// The values of the labels; empty if the critique has no verdict.
+    /// The score, or the values of the labels; empty if the critique has no verdict.
     pub(super) outputs: Outputs,
     pub(super) critique: Option<Box<Critique>>,
 }
@@ -44,15 +45,22 @@ impl Question {
 
     pub(super) async fn ask(self, engine: Arc<Engine>, encoder: Arc<Encoder>) -> Result<Reply, Error> {
         let mut ids = [self.prefix, self.tail].concat();
+        let Readout { kind, labels, .. } = self.readout;
+        if kind == ReadoutKind::Score {
+            let score = engine.read_score(&ids).await?;
+            return Ok(Reply { outputs: Outputs { score, others: Box::default() }, critique: None });
+        }
         let Some(critique_rule) = self.critique_rule else {
-            return Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &self.labels).await?), critique: None });
+            return Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &labels).await?), critique: None });
         };
 
         let completion = engine.generate(&ids, critique_rule.max_tokens).await?;
-        let labels = Arc::clone(&self.labels);
-        let question = ids.clone();
-        let read =
-            spawn_blocking(move || read_critique(&critique_rule, &encoder, &question, &completion, &labels)).await;
+        let read = spawn_blocking({
+            let labels = Arc::clone(&labels);
+            let question = ids.clone();
+            move || read_critique(&critique_rule, &encoder, &question, &completion, &labels)
+        })
+        .await;
         let Ok(Some(ReadCritique { critique, before_label })) = read else {
             return Err(Error::Malformed("the model's tokenizer cannot decode its tokens".to_owned()));
         };
@@ -60,7 +68,7 @@ impl Question {
         let critique = Some(Box::new(critique));
         let Some(before_label) = before_label else { return Ok(Reply { outputs: Outputs::default(), critique }) };
         ids.extend(before_label);
-        Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &self.labels).await?), critique })
+        Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &labels).await?), critique })
     }
 }
 

@@ -26,6 +26,8 @@ pub(crate) struct EncodeContext<'a> {
     pub(crate) kind: ReadoutKind,
     /// The steps of inputs that name none.
     pub(crate) steps: &'a Steps,
+    /// False for an engine, which returns only the values at the last token.
+    pub(crate) can_read_steps: bool,
     pub(crate) is_normalized: bool,
     /// True if labels are read after a critique.
     pub(crate) reasons: bool,

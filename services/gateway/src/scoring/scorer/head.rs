@@ -59,6 +59,9 @@ pub(super) fn encode(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<
     if context.kind == ReadoutKind::Labels {
         check_labels(&input.labels, context.vocab)?;
     }
+    if !context.can_read_steps && *steps(input, context.steps) != Steps::None {
+        return Err(ItemErrorKind::StepsAtEngine.into());
+    }
     context.meter.add(input.conversations * answer_bytes(input))?;
 
     let mut answers = Vec::with_capacity(input.conversations);

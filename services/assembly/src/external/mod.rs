@@ -1,24 +1,25 @@
-//! Opens a judge whose weights are in an engine: vLLM or llama.cpp. Only its tokenizer, its template and a few fields
-//! of its config.json are read, so it may have any architecture.
+//! Opens a model whose weights are in an engine: a judge in vLLM or llama.cpp, or a reward model in vLLM.
 
-use std::path::Path;
+mod classifier;
+mod model_files;
+
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use architecture::ReadRule;
-use checkpoint::file_names::{CONFIG, SENTENCEPIECE};
 use checkpoint::{Digest, HubOptions};
 use completion::{Endpoint, ExpectedModel, TokenizedSample};
-use gateway::{LengthLimits, ServedEngine, ServedModel};
+use gateway::{ClassLabels, EngineTask, LengthLimits, ServedEngine, ServedModel};
 use prompt::{Encoder, Sources};
 use reward::RewardKind;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use self::model_files::ModelFiles;
 use crate::error::{Error, Result};
 use crate::judges::{Judges, QuotedModel};
 use crate::served::{ServedSpec, check_rewards};
 use crate::spec::ModelSpec;
-use crate::text::{TOKENIZER_FILES, read, tokenizer_files_in};
 
 /// A text that the engine must tokenize alike.
 const SAMPLE_TEXT: &str = "The judge compares 2048 responses (größer, 更好).\nResult: A";
@@ -35,43 +36,41 @@ pub struct EngineSpec {
     pub window: Option<usize>,
     /// Maximum time of one attempt at a question.
     pub timeout: Duration,
+    /// The file with the known answers of a reward model.
+    pub known_answers: Option<PathBuf>,
 }
 
-/// The fields of config.json that every architecture has.
-struct ModelShape {
-    architecture: String,
-    vocab: u32,
-    max_positions: usize,
-}
-
-/// Returns a model with an engine as a gateway serves it. It does not connect.
+/// Returns a model with an engine as a gateway serves it. It does not connect. A model without a judge is a reward model.
 ///
 /// # Errors
-/// If the tokenizer, a judge or a reward cannot be used.
+/// If the model, its tokenizer, its known answers, a judge or a reward cannot be used.
 pub fn serve_through_engine(
     spec: &ModelSpec,
     engine: EngineSpec,
     served: ServedSpec,
     hub: &HubOptions,
 ) -> Result<ServedModel> {
-    let wanted = [&TOKENIZER_FILES[..], &[CONFIG, SENTENCEPIECE]].concat();
-    let folder = checkpoint::locate_some_files(&spec.source, &wanted, hub)?;
-    let config = folder.join(CONFIG);
-    let shape = ModelShape::read(&config)?;
-    let sources = read_sources(&folder, spec, &shape)?;
-    let encoder = Encoder::new(&sources).map_err(|error| Error::in_file(&folder, error))?;
+    let is_judge = !spec.judges.is_empty();
+    let files = ModelFiles::locate(&spec.source, if is_judge { &[] } else { &classifier::OTHER_FILES }, hub)?;
+    let rule = if is_judge { ReadRule::LAST_TOKEN } else { classifier::select_head(&files, spec)?.rule };
+    let sources = files.sources(spec, rule)?;
+    let encoder = Encoder::new(&sources).map_err(|error| Error::in_file(&files.folder, error))?;
 
-    let quoted = QuotedModel { config: &config, chat_template: spec.chat_template.as_deref(), source: None };
+    let quoted =
+        QuotedModel { config: &files.config_path(), chat_template: spec.chat_template.as_deref(), source: None };
     let judges = Judges::read(&spec.judges, &quoted, hub)?;
     judges.check(&encoder)?;
 
-    let max_length = needed_length(&served, shape.max_positions);
+    let EngineSpec { endpoints, name, window, timeout, known_answers } = engine;
+    let task = if is_judge {
+        EngineTask::Judge
+    } else {
+        EngineTask::Classify(classifier::known_answers(&files, spec, known_answers.as_deref(), &encoder)?)
+    };
+    let max_length = needed_length(&served, files.max_positions, is_judge);
     let text_digest = text_digest(&sources)?;
-    let samples = samples(&encoder, &sources).map_err(|error| Error::in_file(&folder, error))?;
-    let EngineSpec { endpoints, name, window, timeout } = engine;
-    // nobody knows the engine's weights, and its numbers depend on its batch
-    let fingerprint =
-        ServedEngine::FINGERPRINT_PREFIX.to_owned() + &text_digest.with_text(&name).to_string()[..FINGERPRINT_DIGITS];
+    let samples = samples(&encoder, &sources).map_err(|error| Error::in_file(&files.folder, error))?;
+    let fingerprint = fingerprint(text_digest.with_text(&name), &task);
     let expected = ExpectedModel { name, max_length, samples };
 
     let model = ServedModel {
@@ -80,15 +79,15 @@ pub fn serve_through_engine(
         path: served.path,
         adapters: Vec::new(),
         judge: judges.own().cloned(),
-        engine: Some(Arc::new(ServedEngine { endpoints, expected, fingerprint, window, timeout })),
+        engine: Some(Arc::new(ServedEngine { endpoints, expected, task, fingerprint, window, timeout })),
         rewards: judges.attach(served.rewards),
         is_only_for_rewards: served.is_only_for_rewards,
         encoder,
-        architecture: shape.architecture,
+        architecture: files.class().to_owned(),
         pools_tokens: false,
-        class_labels: None,
+        class_labels: (!is_judge).then(|| class_labels(&files)),
         lengths: LengthLimits { required: max_length, default: max_length, max: max_length },
-        vocab: shape.vocab,
+        vocab: files.vocab,
         features: 0,
         text_digest: text_digest.to_string(),
         equivalent_text_digest: String::new(),
@@ -125,50 +124,29 @@ fn is_only_for_checks(model: &ServedModel) -> bool {
     model.is_only_for_rewards && model.rewards.iter().all(|reward| reward.definition.kind == RewardKind::Check)
 }
 
-impl ModelShape {
-    fn read(path: &Path) -> Result<Self> {
-        let config: Value = serde_json::from_slice(&read(path)?).map_err(|error| Error::in_file(path, error))?;
-        let number = |name: &str| {
-            let value = config["text_config"][name].as_u64().or(config[name].as_u64());
-            value
-                .and_then(|value| u32::try_from(value).ok())
-                .ok_or_else(|| Error::in_file(path, format!("{name} is missing")))
-        };
-        Ok(Self {
-            architecture: config["architectures"][0].as_str().unwrap_or_default().to_owned(),
-            vocab: number("vocab_size")?,
-            max_positions: number("max_position_embeddings")? as usize,
-        })
+/// Returns the fingerprint of an engine's scores, whose bits depend on its batch. Only known answers tell its weights.
+fn fingerprint(mut digest: Digest, task: &EngineTask) -> String {
+    if let EngineTask::Classify(known) = task {
+        for answer in known.answers() {
+            digest = digest.with_text(&json!([*answer.ids, answer.score.to_bits()]).to_string());
+        }
     }
+    ServedEngine::FINGERPRINT_PREFIX.to_owned() + &digest.to_string()[..FINGERPRINT_DIGITS]
 }
 
-fn read_sources(folder: &Path, spec: &ModelSpec, shape: &ModelShape) -> Result<Sources> {
-    let mut files = tokenizer_files_in(folder)?;
-    if files.tokenizer.is_empty() {
-        let model =
-            read(&folder.join(SENTENCEPIECE)).map_err(|_| Error::in_file(folder, "it has no tokenizer.json"))?;
-        let converted = prompt::tokenizer_from_sentencepiece(&model, files.tokenizer_config.as_deref());
-        files.tokenizer = converted.map_err(|error| Error::in_file(folder, error))?;
-    }
-
-    Ok(Sources {
-        chat_template: spec.chat_template.as_deref().map(read).transpose()?.or(files.chat_template),
-        model_config: Some(read(&folder.join(CONFIG))?),
-        rule: ReadRule { start: spec.readout.bos.unwrap_or(ReadRule::LAST_TOKEN.start), ..ReadRule::LAST_TOKEN },
-        vocab_size: Some(shape.vocab),
-        max_positions: shape.max_positions,
-        ..files
-    })
+fn class_labels(files: &ModelFiles) -> ClassLabels {
+    let names = files.config["id2label"]["0"].as_str().map(str::to_owned).into_iter().collect();
+    ClassLabels::new(names, files.config["problem_type"].as_str())
 }
 
 /// Returns the length that the engine must hold. A model that only rewards name needs no more than they do.
-fn needed_length(served: &ServedSpec, model_limit: usize) -> usize {
+fn needed_length(served: &ServedSpec, model_limit: usize, is_judge: bool) -> usize {
     let limit = served.max_length.unwrap_or(model_limit);
     if !served.is_only_for_rewards {
         return limit;
     }
-    let judged = served.rewards.iter().filter(|reward| reward.judge.is_some());
-    judged.map(|reward| reward.options.max_length.unwrap_or(limit)).max().unwrap_or(limit)
+    let computed = served.rewards.iter().filter(|reward| reward.judge.is_some() == is_judge);
+    computed.map(|reward| reward.options.max_length.unwrap_or(limit)).max().unwrap_or(limit)
 }
 
 fn check_room_for_questions(model: &ServedModel) -> Result<()> {

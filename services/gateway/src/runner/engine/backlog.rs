@@ -1,7 +1,10 @@
 //! The requests of an engine's model and their questions, from admission to the answer.
 //!
-//! A question waits in the fair queue, waits for a retry, or is at one server. Equal questions of a request are asked
-//! once, because an engine's numbers vary from call to call.
+//! A question waits in the fair queue, waits for a suitable server, or is at one server. Equal questions of a request are
+//! asked once, because an engine's numbers vary from call to call.
+//!
+//! The conversations of a reward model's group follow the first one to its server, whose cache then has their prompt.
+//! A judge's questions do not, because a critique takes much longer than its prompt.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -21,6 +24,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::DropGuard;
 
 use super::question::Question;
+use super::window::Windows;
 use crate::runner::{Admit, Totals};
 
 /// Tokens of a turn between the calls of a tenant.
@@ -41,7 +45,8 @@ pub(super) struct Backlog {
     questions: BTreeMap<QuestionId, OpenQuestion>,
     next_id: QuestionId,
     queue: FairQueue<QuestionId>,
-    retries: VecDeque<QuestionId>,
+    /// Questions that have had their turn: retries, and those that wait for the server of their group.
+    due: VecDeque<QuestionId>,
 
     retried: u64,
     pub(super) scored: Totals,
@@ -63,6 +68,8 @@ pub(super) struct OpenQuestion {
     pub(super) question: Question,
     request: RequestId,
     places: Vec<Place>,
+    /// The server that has got the first question of its group.
+    group_server: Option<usize>,
     /// The server of each attempt that has failed.
     pub(super) failed_at: Vec<usize>,
     pub(super) attempt: Option<Attempt>,
@@ -99,7 +106,7 @@ impl Backlog {
             questions: BTreeMap::new(),
             next_id: 0,
             queue: FairQueue::new(TURN_TOKENS),
-            retries: VecDeque::new(),
+            due: VecDeque::new(),
             retried: 0,
             scored: Totals::default(),
         }
@@ -159,16 +166,35 @@ impl Backlog {
         }
     }
 
-    /// Takes the next question for a server. Retries go first, but up to `others_window` of those that have just failed
-    /// at this server wait for another one.
-    pub(super) fn pop(&mut self, server: usize, others_window: usize) -> Option<(QuestionId, &mut OpenQuestion)> {
-        let suits = |id| self.questions.get(id).is_some_and(|open| open.failed_at.last() != Some(&server));
-        let id = match self.retries.iter().position(suits) {
-            Some(index) => self.retries.remove(index)?,
-            None if self.retries.len() > others_window => self.retries.pop_front()?,
-            None => self.queue.pop()?,
-        };
+    /// Takes the next question for a server. Questions that suit another server wait for that one, as far as the other
+    /// windows hold them.
+    pub(super) fn pop(&mut self, server: usize, windows: &Windows) -> Option<(QuestionId, &mut OpenQuestion)> {
+        let suits = |id: &QuestionId| self.questions.get(id).is_some_and(|open| open.suits(server, windows));
+        let mut found = self.due.iter().position(suits).and_then(|index| self.due.remove(index));
+        while found.is_none() {
+            if self.due.len() > windows.of_others(server) {
+                found = self.due.pop_front();
+                break;
+            }
+            let id = self.queue.pop()?;
+            if suits(&id) { found = Some(id) } else { self.due.push_back(id) }
+        }
+
+        let id = found?;
+        self.bind_group(id, server);
         Some((id, self.questions.get_mut(&id)?))
+    }
+
+    /// Lets the later conversations of a group follow a question to its server.
+    fn bind_group(&mut self, id: QuestionId, server: usize) {
+        let mut later = self.questions.range_mut(id..).map(|(_, open)| open);
+        let Some(first) = later.next() else { return };
+        if first.group_server.is_some() || !first.question.shares_prompt() {
+            return;
+        }
+        let group = later.take_while(|open| Arc::ptr_eq(&open.question.prefix, &first.question.prefix));
+        group.for_each(|open| open.group_server = Some(server));
+        first.group_server = Some(server);
     }
 
     /// Returns a question, unless its caller has gone.
@@ -182,7 +208,7 @@ impl Backlog {
             && let Some(open) = self.questions.get_mut(&id)
         {
             open.attempt = None;
-            self.retries.push_back(id);
+            self.due.push_back(id);
             self.retried += 1;
         }
     }
@@ -192,7 +218,7 @@ impl Backlog {
         for (id, open) in &mut self.questions {
             if let Some(attempt) = open.attempt.take_if(|attempt| attempt.id.server == server) {
                 open.overdue.push(attempt);
-                self.retries.push_back(*id);
+                self.due.push_back(*id);
                 self.retried += 1;
             }
         }
@@ -268,7 +294,7 @@ impl Backlog {
         let open = self.questions.remove(&id)?;
         if open.attempt.is_none() {
             self.queue.remove(id, &self.requests.get(&open.request)?.key);
-            self.retries.retain(|retry| *retry != id);
+            self.due.retain(|due| *due != id);
         }
         Some(open)
     }
@@ -318,6 +344,17 @@ impl Backlog {
     }
 }
 
+impl OpenQuestion {
+    /// A question avoids the server at which it has just failed, and otherwise stays with its group.
+    fn suits(&self, server: usize, windows: &Windows) -> bool {
+        match (self.failed_at.last(), self.group_server) {
+            (Some(&failed_at), _) => failed_at != server,
+            (None, Some(group_server)) => group_server == server || !windows.is_open(group_server),
+            (None, None) => true,
+        }
+    }
+}
+
 /// Lists the questions of a request, each with all its places.
 fn distinct_questions(
     request: RequestId,
@@ -345,6 +382,7 @@ fn distinct_questions(
                         question,
                         request,
                         places: vec![place],
+                        group_server: None,
                         failed_at: Vec::new(),
                         attempt: None,
                         overdue: Vec::new(),

@@ -30,6 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 use self::backlog::{Attempt, AttemptId, Backlog, QuestionId, TURN_TOKENS};
 use self::question::Reply;
 use self::server::Server;
+use self::window::Windows;
 use super::{Command, Gauges, Handle, Observation, REPORT_INTERVAL};
 use crate::metrics;
 use crate::served_engine::ServedEngine;
@@ -272,10 +273,10 @@ impl EngineRunner {
     /// Returns false if no question waits for this server.
     fn send_next(&mut self, index: usize) -> bool {
         let attempt = AttemptId { server: index, sent: self.now() };
-        let all_windows: usize = self.servers.iter().map(Server::window).sum();
+        let windows = Windows(self.servers.iter().map(Server::window).collect());
         let server = &mut self.servers[index];
         let Some(engine) = server.engine().cloned() else { return false };
-        let Some((question, open)) = self.backlog.pop(index, all_windows - server.window()) else { return false };
+        let Some((question, open)) = self.backlog.pop(index, &windows) else { return false };
 
         tracing::debug!(url = server.endpoint.url(), ?question, failures = open.failed_at.len(), "question sent");
         let cancel = server.calls.child_token();

@@ -38,6 +38,11 @@ impl Question {
         (self.prefix.len() + self.tail.len()) as u64
     }
 
+    /// Returns true for a conversation of a reward model whose prompt others of its group have too.
+    pub(super) fn shares_prompt(&self) -> bool {
+        self.readout.kind == ReadoutKind::Score && !self.prefix.is_empty()
+    }
+
     /// Returns its tokens together with the most that the model may write.
     pub(super) fn max_tokens(&self) -> u64 {
         self.tokens() + self.critique_rule.as_ref().map_or(0, |rule| rule.max_tokens as u64)

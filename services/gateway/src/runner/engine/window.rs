@@ -15,6 +15,9 @@ pub(super) struct Window {
     resumes_at: Option<Instant>,
 }
 
+/// The sizes of all servers' windows at one moment.
+pub(super) struct Windows(pub(super) Vec<usize>);
+
 /// Number of answers after which it grows by one. A refusal by llama.cpp wastes all questions that it has begun.
 const ANSWERS_PER_PLACE: usize = 8;
 /// The pause after a refusal, unless the engine names one.
@@ -45,5 +48,17 @@ impl Window {
             self.answers = 0;
             self.limit = self.limit.map(|limit| limit + 1);
         }
+    }
+}
+
+impl Windows {
+    /// Returns false for a server that is out of service or pauses.
+    pub(super) fn is_open(&self, server: usize) -> bool {
+        self.0[server] > 0
+    }
+
+    /// Returns the number of questions that all other servers may have.
+    pub(super) fn of_others(&self, server: usize) -> usize {
+        self.0.iter().sum::<usize>() - self.0[server]
     }
 }

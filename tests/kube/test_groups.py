@@ -21,7 +21,7 @@ PROMETHEUS = "127.0.0.1:9090"
 
 
 def replace_replicas(release: Release) -> None:
-    """Replaces one replica at a time, as docs/guide/kubernetes.md describes."""
+    """Replaces one replica at a time, as docs/reference/kubernetes.md describes."""
     for pods in REPLICAS:
         release.kubectl("delete", "pod", *pods)
         release.wait_for("shards", 4)
@@ -116,3 +116,15 @@ def test_a_replica_forms_again_after_a_kill_and_every_panel_shows_something(rele
     # the certificates of the tests are valid for two days
     assert has_number('ALERTS{alertname="AssayCertificateExpires"}')
     assert not has_number('ALERTS{alertname=~"AssayIsAway|AssayHasNoReplica",alertstate="firing"}')
+
+
+@pytest.mark.usefixtures("prometheus")
+def test_the_panels_of_the_queue_show_calls_that_wait(release: Release) -> None:
+    """Gateways sample their queues once a second, so only a long wait is certain to show. Otherwise the panels show 0."""
+    queries = [query for query in panel_queries() if "assay_gateway_waiting_" in query]
+    assert len(queries) == 2
+
+    with Load(release.client(), "a"):
+        release.kubectl("scale", "statefulset/assay-demo", "--replicas=0")
+        until(lambda: all(has_number(f"({query}) > 0") for query in queries), 60)
+        release.kubectl("scale", "statefulset/assay-demo", "--replicas=2")

@@ -18,6 +18,7 @@ image:
   pullSecrets: []
 
 # The models to serve, by the name that clients use. Each model has the keys of `shards`, whose values are the defaults.
+# An entry with `rewards` and without `model` has no shards: it lists rewards that engines compute.
 models: {}
 
 shards:
@@ -48,15 +49,18 @@ shards:
   sharedMemory: 8Gi
   # Settings of `assay shard`, as TOML, such as prefix_cache = "8GiB".
   config: ""
-  # Additional settings of the model for gateways, as TOML: max_length, chat_template, reward_head.
+  # Additional settings of the model for gateways, as TOML, such as max_length and aliases. Set chat_template,
+  # reward_head, score_label and bos both here and in `config`.
   gatewayConfig: ""
   # The judge with which a language model is served: the name of a built-in one, or the text of its file.
   judge: ""
   # Further judges on the same replicas, in the same form, by the name that clients use.
   judges: {}
   # The texts of reward files for this model, by the name that clients use. Only a changed adapter replaces the shards.
+  # Reward files need Helm 3.17 or newer.
   rewards: {}
-  # The texts of the judges' files that these rewards name, by file name, such as style.toml.
+  # The texts of the files that these rewards name, by file name: judges, chat templates and known answers. They are
+  # mounted in /etc/assay/config/rewards/NAME.
   rewardFiles: {}
   # Additional flags of `assay shard`.
   args: []

@@ -78,6 +78,8 @@ TABLE = [
     ({"shards.judge": "default"}, f"gateway.{SETTINGS}", 'judge = "default"'),
     ({"shards.judge": "default"}, "shards: args", "--output-kind=labels"),
     ({"shards.judges": {"tone": "pairwise"}}, "shards: args", "--output-kind=labels"),
+    ({"shards.rewards": {"r": 'model = "m"'}}, "gateway: args", "--reward=/etc/assay/config/rewards/m/r.toml"),
+    ({"shards.rewardFiles": {"style.toml": "# text"}}, "gateway.template: metadata annotations assay.dev/file-0", "# text"),
     ({"shards.args": ["--offline"]}, "shards: args", "--offline"),
     ({"shards.env": [{"name": "A", "value": "b"}]}, "shards: env", {"name": "A", "value": "b"}),
     ({"shards.secrets": {"s": "x"}}, "shards.pod: volumes", {"name": "secret-s", "secret": {"secretName": "x"}}),
@@ -181,7 +183,7 @@ TABLE = [
     ({"monitoring.rules": True, "monitoring.labels": {"release": "p"}}, "PrometheusRule assay-rules: metadata labels release", "p"),
     ({"listen": "[::]"}, "shards: args", "--listen=[::]:7610"),
     ({"hub.secret": "hf"}, "gateway: env", {"name": "HF_TOKEN", "valueFrom": {"secretKeyRef": {"name": "hf", "key": "token"}}}),
-    ({"hub.secret": "hf", "hub.key": "k"}, "shards: env 3 valueFrom secretKeyRef key", "k"),
+    ({"hub.secret": "hf", "hub.key": "k"}, "shards: env 4 valueFrom secretKeyRef key", "k"),
     ({"test.env": [{"name": "ASSAY_API_KEY", "value": "k"}]}, "test: env 0 name", "ASSAY_API_KEY"),
     ({"test.resources": {"limits": {"memory": "1Gi"}}}, "test: resources limits memory", "1Gi"),
     ({"test.podSpec": {"priorityClassName": "high"}}, "test.pod: priorityClassName", "high"),
@@ -278,7 +280,8 @@ def test_the_defaults_of_earlier_charts_render(tmp_path):
     """`helm upgrade --reuse-values` uses them, and they lack all later values."""
     defaults = yaml.safe_load((CHART / "values.yaml").read_text())
     for path in ("weights", "featureGates", "commonLabels", "image.gateway", "test.resources", "test.podSpec", "etcd.podAnnotations",
-                 "etcd.podLabels", "etcd.shell", "gateway.podLabels", "shards.podLabels", "shards.judge", "shards.judges"):
+                 "etcd.podLabels", "etcd.shell", "gateway.podLabels", "shards.podLabels", "shards.judge", "shards.judges",
+                 "shards.rewards", "shards.rewardFiles"):
         parent, _, key = path.rpartition(".")
         del (defaults[parent] if parent else defaults)[key]
     shutil.copytree(CHART, tmp_path / "assay")

@@ -19,7 +19,7 @@ containers:
       - --listen={{ .Values.listen }}:7600
       - --http={{ .Values.listen }}:7601
       - --etcd={{ include "assay.etcd" . }}
-      {{- range $modelName, $model := fromYaml (include "assay.models" .) }}
+      {{- range $modelName, $model := fromYaml (include "assay.entries" .) }}
       {{- range $name, $_ := $model.rewards }}
       - --reward=/etc/assay/config/rewards/{{ $modelName }}/{{ $name }}.toml
       {{- end }}
@@ -62,30 +62,81 @@ volumes:
 {{- end }}
 
 {{/*
-The "volumes" and "mounts" with the models' tokenizers and configs. Gateways download those of the hub, unless they are
-offline: then they read the shards' cache.
+The "volumes" and "mounts" with the tokenizers and configs that gateways read: those of the models, of the policies of
+rewards, and of the models that engines compute. Gateways download those of the hub, unless they are offline: then they
+read the cache in the volume of the entry that names them.
 */}}
 {{- define "assay.gateway.models" -}}
+{{- $wanted := list }}
+{{- range $name, $model := fromYaml (include "assay.models" .) }}
+{{- $folder := printf "models--%s" (trimPrefix "hf://" $model.model | replace "/" "--") }}
+{{- if hasPrefix "/" $model.model }}
+{{- $wanted = append $wanted (dict "name" $name "volume" $model.volume) }}
+{{- else if and $model.volume (include "assay.gateway.isOffline" $) }}
+{{- $wanted = append $wanted (dict "name" $name "volume" $model.volume "folder" $folder) }}
+{{- end }}
+{{- end }}
+{{- $wanted = concat $wanted (include "assay.gateway.rewardSources" . | fromJsonArray) }}
+
 {{- $volumes := dict }}
 {{- $mounts := dict }}
-{{- range $name, $model := fromYaml (include "assay.models" .) }}
-{{- $mount := dict }}
-{{- if hasPrefix "/" $model.model }}
-{{- $mount = dict "mountPath" (printf "/models/%s" $name) }}
-{{- else if and $model.volume (include "assay.gateway.isOffline" $) }}
-{{- $folder := printf "models--%s" (trimPrefix "hf://" $model.model | replace "/" "--") }}
-{{- $mount = dict "mountPath" (printf "/models/.hub/%s" $folder) "subPath" $folder }}
-{{- end }}
-{{- if and $mount (not (hasKey $mounts $mount.mountPath)) }}
+{{- range $wanted }}
+{{- $mount := dict "mountPath" (printf "/models/%s" .name) }}
+{{- with .folder }}{{ $mount = dict "mountPath" (printf "/models/.hub/%s" .) "subPath" . }}{{ end }}
+{{- if hasKey $mounts $mount.mountPath }}
+{{- /* an earlier entry has it */}}
+{{- else if not .volume }}
+{{- fail (printf "%s: gateways read it from models.%s.volume, which is missing: name a volume that holds %s" .place .name (.folder | default "it")) }}
+{{- else }}
 {{- /* the kubelet never starts a pod that names one claim in two volumes */}}
-{{- $key := dig "persistentVolumeClaim" "claimName" (printf "/%s" $name) $model.volume }}
+{{- $key := dig "persistentVolumeClaim" "claimName" (printf "/%s" .name) .volume }}
 {{- if not (hasKey $volumes $key) }}
-{{- $_ := set $volumes $key (set (fromYaml (include "assay.readOnly" $model.volume)) "name" (printf "model-%s" $name)) }}
+{{- $_ := set $volumes $key (set (fromYaml (include "assay.readOnly" .volume)) "name" (printf "model-%s" .name)) }}
 {{- end }}
 {{- $_ := set $mounts $mount.mountPath (merge $mount (dict "name" (get $volumes $key).name "readOnly" true)) }}
 {{- end }}
 {{- end }}
 {{- dict "volumes" $volumes "mounts" $mounts | toYaml }}
+{{- end }}
+
+{{/*
+The policies and the engines' models that the chart mounts for gateways, as a JSON list. Each has the "name" and the
+"volume" of an entry, its "place" in the values, and a "folder" if it is in the hub's cache.
+*/}}
+{{- define "assay.gateway.rewardSources" -}}
+{{- $readsCache := include "assay.gateway.isOffline" . }}
+{{- range .Values.gateway.env }}
+{{- if and (eq .name "HF_HUB_CACHE") (ne (toString .value | clean) "/models/.hub") }}{{ $readsCache = "" }}{{ end }}
+{{- end }}
+
+{{- $sources := list }}
+{{- range $name, $entry := fromYaml (include "assay.entries" .) }}
+{{- range $section := $entry.sections }}
+{{- range $key, $source := pick .keys "policy" (empty .keys.engine | ternary "" "model") }}
+{{- $folder := include "assay.hub.folder" $source }}
+{{- $path := empty $folder | ternary $source (printf "/models/.hub/%s" $folder) }}
+{{- $isWanted := or (and $folder $readsCache) (hasPrefix (printf "/models/%s/" $name) (print $source "/")) }}
+{{- /* the user's own mounts come first */}}
+{{- range $.Values.gateway.volumeMounts }}
+{{- if hasPrefix (print (clean .mountPath) "/") (print $path "/") }}{{ $isWanted = false }}{{ end }}
+{{- end }}
+{{- if $isWanted }}
+{{- $place := printf "%s: %s %s" $section.place $key $source }}
+{{- $sources = append $sources (dict "name" $name "volume" $entry.volume "folder" $folder "place" $place) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toJson $sources }}
+{{- end }}
+
+{{/* Refuses more text than Kubernetes allows in the annotations of a pod. Takes the annotations. */}}
+{{- define "assay.gateway.checkSize" -}}
+{{- $bytes := 0 }}
+{{- range $key, $text := . }}{{ $bytes = add $bytes (len $key) (len (toString $text)) }}{{ end }}
+{{- if gt $bytes 262144 }}
+{{- fail (printf "the settings, judges, rewards and rewardFiles of gateways have %d bytes, and Kubernetes allows 256 KiB in a pod's annotations: mount the large files with gateway.volumes, and name them by absolute paths" $bytes) }}
+{{- end }}
 {{- end }}
 
 {{/* Not empty if gateways do not use the hub. */}}

@@ -52,15 +52,30 @@ podSelector:
 {{- if not (regexMatch "[:@]" (base $name)) }}:{{ $image.tag | default .root.Chart.AppVersion }}{{ end }}
 {{- end }}
 
-{{/* All models as YAML, merged with the defaults of `shards`. */}}
-{{- define "assay.models" -}}
+{{/*
+All entries of `models` as YAML, merged with the defaults of `shards`, and with the "sections" of their reward files.
+An entry without a `model` has no shards. It only lists rewards, such as those that engines compute.
+*/}}
+{{- define "assay.entries" -}}
 {{- if not .Values.models }}{{ fail "models is empty: name at least one, as in models.27b.model=owner/name" }}{{ end }}
 {{- range $name, $model := .Values.models }}
 {{- $merged := mustMergeOverwrite (deepCopy $.Values.shards) (deepCopy ($model | default dict)) }}
+{{- if or $merged.model (not $merged.rewards) }}
 {{- include "assay.checkName" (printf "%s-%s" (include "assay.name" $) $name) }}
 {{- include "assay.check" (dict "name" $name "model" $merged "version" $.Capabilities.KubeVersion.Version "gates" $.Values.featureGates) }}
+{{- end }}
+{{- $_ := set $merged "sections" (include "assay.reward.sections" (dict "root" $ "name" $name "model" $merged) | fromJsonArray) }}
 {{ $name | quote }}: {{- toYaml $merged | nindent 2 }}
 {{- end }}
+{{- end }}
+
+{{/* The entries that have shards, in the same form. */}}
+{{- define "assay.models" -}}
+{{- $models := dict }}
+{{- range $name, $entry := fromYaml (include "assay.entries" .) }}
+{{- if $entry.model }}{{ $_ := set $models $name $entry }}{{ end }}
+{{- end }}
+{{- toYaml $models }}
 {{- end }}
 
 {{/* Refuses a name for a StatefulSet that would get no pods: a label of 63 characters holds it and a hash. */}}

@@ -1,82 +1,97 @@
 {{/*
 The reward files of models. Gateways mount them in /etc/assay/config/rewards/MODEL. Shards get only the lines that they
-need, so a changed option or judge replaces no shard.
+need, so a changed option or judge replaces no shard. _reward-checks.tpl refuses the files that no pods could serve.
 */}}
 
-{{/* The text value of a key before the first table of a reward file, or nothing: (list KEY TEXT). */}}
-{{- define "assay.reward.value" -}}
-{{- regexFind (printf `(?m)^\x{feff}?[ \t]*["']?%s["']?[ \t]*=[ \t]*["'][^"'\n]+` (first .)) (regexSplit `(?m)^\x{feff}?[ \t]*\[` (last .) 2 | first) | regexFind `[^"']+$` }}
+{{/* A TOML text as JSON: (dict "root" $ "place" PLACE "text" TEXT). */}}
+{{- define "assay.fromToml" -}}
+{{- if semverCompare "<3.17.0-0" .root.Capabilities.HelmVersion.Version }}
+{{- fail (printf "%s: Helm %s cannot read reward files: use Helm 3.17 or newer" .place .root.Capabilities.HelmVersion.Version) }}
+{{- end }}
+{{- /* a direct call would keep an older Helm from loading the chart at all */}}
+{{- $json := tpl "{{ fromToml .text | toJson }}" . }}
+{{- if not $json }}{{ fail (printf "%s: it has inf or nan: write a finite number" .place) }}{{ end }}
+{{- with (fromJson $json).Error }}{{ fail (printf "%s: %s" $.place .) }}{{ end }}
+{{- $json }}
 {{- end }}
 
 {{/*
-The texts that name a model in a reward file as JSON, by the name of their reward: (list NAME TEXT). They are the top of
-the file, and its parts and checks, which are named NAME.PART.
+The sections of a model's reward files that name a model, as a JSON list: (dict "root" $ "name" NAME "model" MODEL).
+A section is the top of a file, a part or a check. It has:
+- "name": REWARD, or REWARD.PART
+- "place": its place in the values, for errors
+- "folder": the folder of its file in gateways
+- "isTop"
+- "keys": its keys, with the `policy` of the file but without that policy's modifiers
 */}}
 {{- define "assay.reward.sections" -}}
-{{- $sections := dict }}
-{{- range $index, $text := regexSplit `(?m)^\x{feff}?[ \t]*\[[ \t]*(parts|checks)\.` (last .) -1 }}
-{{- if include "assay.reward.value" (list "model" $text) }}
-{{- $suffix := eq $index 0 | ternary "" (regexFind `[\w-]+` $text | printf ".%s") }}
-{{- $_ := set $sections (print (first $) $suffix) $text }}
+{{- $sections := list }}
+{{- range $reward, $text := .model.rewards }}
+{{- $place := printf "models.%s.rewards.%s" $.name $reward }}
+{{- $top := include "assay.fromToml" (dict "root" $.root "place" $place "text" $text) | fromJson }}
+{{- if not (or $top.model $top.parts) }}{{ fail (printf "%s: it has neither a model nor parts: add one of them" $place) }}{{ end }}
+
+{{- $tables := dict "" (omit $top "parts" "checks") }}
+{{- range $kind, $members := pick $top "parts" "checks" }}
+{{- if not (kindIs "map" $members) }}{{ fail (printf "%s: %s have names: write [%s.NAME]" $place $kind $kind) }}{{ end }}
+{{- range $member, $keys := $members }}
+{{- if not (kindIs "map" $keys) }}{{ fail (printf "%s: %s have names: write [%s.NAME]" $place $kind $kind) }}{{ end }}
+{{- $_ := set $tables (printf ".%s" $member) $keys }}
+{{- end }}
+{{- end }}
+
+{{- $policy := regexReplaceAll `,(turns|end=|pad=).*` ($top.policy | default "") "" }}
+{{- range $suffix, $keys := $tables }}
+{{- if $keys.model }}
+{{- $section := dict "name" (print $reward $suffix) "place" (print $place $suffix) "isTop" (empty $suffix) }}
+{{- $_ := set $section "folder" (printf "/etc/assay/config/rewards/%s" $.name) }}
+{{- $sections = append $sections (set $section "keys" (set $keys "policy" $policy)) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- toJson $sections }}
 {{- end }}
 
-{{/* Not empty if a text names this model: (list TEXT NAME MODEL). */}}
-{{- define "assay.reward.names" -}}
-{{- $named := include "assay.reward.value" (list "model" (first .)) }}
-{{- if or (has $named (list (index . 1) (last .).model)) (contains (quote $named) (last .).gatewayConfig) }}true{{ end }}
-{{- end }}
-
-{{/* Refuses a part or a check that no shards would compute: (dict "place" PLACE "text" TEXT "owner" NAME "models" MODELS). */}}
-{{- define "assay.reward.checkMember" -}}
-{{- $found := "" }}
-{{- range $name, $model := .models }}{{ if include "assay.reward.names" (list $.text $name $model) }}{{ $found = $name }}{{ end }}{{ end }}
-{{- if regexMatch `(?m)^[ \t]*engine[ \t]*[.=]` .text }}
-{{- /* an engine computes it */}}
-{{- else if not $found }}
-{{- fail (printf "%s: its model is none of the chart's: write one of %s" .place (keys .models | sortAlpha | join ", ")) }}
-{{- else if and (include "assay.reward.value" (list "judge" .text)) (not (include "assay.isJudge" (get .models $found))) }}
-{{- fail (printf "%s: it has a judge: set models.%s.judge too, so that the shards compute labels" .place $found) }}
-{{- else if and (include "assay.reward.value" (list "adapter" .text)) (ne $found .owner) }}
-{{- fail (printf "%s: it has an adapter: list the reward under models.%s" .place $found) }}
-{{- end }}
+{{/* The folder of owner/name in a cache of the hub; empty for any other source. */}}
+{{- define "assay.hub.folder" -}}
+{{- if regexMatch `^(hf://.+|\w[\w.-]*/[\w.-]+)$` . }}models--{{ trimPrefix "hf://" . | replace "/" "--" }}{{ end }}
 {{- end }}
 
 {{/* The files of gateways as JSON: texts by their name in /etc/assay/config. */}}
 {{- define "assay.gateway.files" -}}
 {{- $files := fromJson (include "assay.judge.files" .) }}
-{{- $models := fromYaml (include "assay.models" .) }}
-{{- range $modelName, $model := $models }}
+{{- range $modelName, $model := fromYaml (include "assay.entries" .) }}
 {{- range $file, $text := $model.rewardFiles }}
 {{- $_ := set $files (printf "rewards/%s/%s" $modelName $file) $text }}
 {{- end }}
 {{- range $name, $text := $model.rewards }}
-{{- $named := include "assay.reward.value" (list "model" $text) }}
-{{- $members := omit (include "assay.reward.sections" (list $name $text) | fromJson) $name }}
-{{- range $member, $section := $members }}
-{{- include "assay.reward.checkMember" (dict "place" (printf "models.%s.rewards.%s" $modelName $member) "text" $section "owner" $modelName "models" $models) }}
-{{- end }}
-{{- if and (or $named (not $members)) (not (include "assay.reward.names" (list $text $modelName $model))) }}
-{{- fail (printf "models.%s.rewards.%s: its model is %q: write %q, or add that name to aliases in gatewayConfig" $modelName $name $named $modelName) }}
-{{- end }}
 {{- $_ := set $files (printf "rewards/%s/%s.toml" $modelName $name) $text }}
 {{- end }}
 {{- end }}
 {{- toJson $files }}
 {{- end }}
 
-{{/* The same for the shards of a model, with the rewards that have an adapter: (dict "name" NAME "model" MODEL). */}}
-{{- define "assay.shards.files" -}}
+{{/* The reward files of a model's shards as JSON, one for each adapter: (dict "name" NAME "model" MODEL). */}}
+{{- define "assay.shards.rewards" -}}
 {{- $files := dict }}
 {{- $judge := empty (include "assay.isJudge" .model) | ternary "" "judge = \"default\"\n" }}
-{{- range $file, $whole := .model.rewards }}
-{{- range $name, $text := include "assay.reward.sections" (list $file $whole) | fromJson }}
-{{- with include "assay.reward.value" (list "adapter" $text) }}
-{{- $_ := set $files (printf "rewards/%s.toml" $name) (printf "model = %q\nadapter = %q\n%s" $.name . $judge) }}
+{{- range .model.sections }}
+{{- if and .keys.adapter (not .keys.engine) }}
+{{- $_ := set $files (printf "rewards/%s.toml" .name) (printf "model = %q\nadapter = %q\n%s" $.name .keys.adapter $judge) }}
 {{- end }}
 {{- end }}
+{{- toJson $files }}
+{{- end }}
+
+{{/*
+All files of a model's shards as JSON: (dict "root" $ "name" NAME "model" MODEL). Besides their rewards, these are the
+files of gateways that their settings name, such as a chat template.
+*/}}
+{{- define "assay.shards.files" -}}
+{{- $files := fromJson (include "assay.shards.rewards" .) }}
+{{- $settings := append .model.args .model.config | join "\n" }}
+{{- range $file, $text := fromJson (include "assay.gateway.files" .root) }}
+{{- if contains (printf "/etc/assay/config/%s" $file) $settings }}{{ $_ := set $files $file $text }}{{ end }}
 {{- end }}
 {{- toJson $files }}
 {{- end }}
@@ -84,5 +99,5 @@ the file, and its parts and checks, which are named NAME.PART.
 {{/* Not empty for a model that is served as a judge. */}}
 {{- define "assay.isJudge" -}}
 {{- if or .judge .judges }}true{{ end }}
-{{- range .rewards }}{{ include "assay.reward.value" (list "judge" .) }}{{ end }}
+{{- range .sections }}{{ if and .isTop .keys.judge (not .keys.engine) }}true{{ end }}{{ end }}
 {{- end }}

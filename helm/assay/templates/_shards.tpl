@@ -78,7 +78,7 @@ volumes:
 {{- end }}
 - --tensor-parallel={{ .model.tensorParallel }}
 - --device={{ .model.device }}
-{{- range $file, $_ := fromJson (include "assay.shards.files" .) }}
+{{- range $file, $_ := fromJson (include "assay.shards.rewards" .) }}
 - --reward=/etc/assay/config/{{ $file }}
 {{- end }}
 {{- if include "assay.isJudge" .model }}

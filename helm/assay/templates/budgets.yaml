@@ -1,5 +1,5 @@
 {{- $parts := list (dict "root" . "part" "gateway") }}
-{{- range $name := keys .Values.models | sortAlpha }}
+{{- range $name := keys (fromYaml (include "assay.models" .)) | sortAlpha }}
 {{- $parts = append $parts (dict "root" $ "part" "shards" "model" $name "suffix" $name) }}
 {{- end }}
 {{- if not .Values.etcd.endpoints }}

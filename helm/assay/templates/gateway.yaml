@@ -1,5 +1,9 @@
 {{- $part := dict "root" . "part" "gateway" }}
 {{- $scaling := dict "root" . "kind" "Deployment" "suffix" "gateway" "replicas" .Values.gateway.replicas "scaled" .Values.gateway.autoscaling.maxReplicas }}
+{{- include "assay.rewards.check" . }}
+{{- $settings := include "assay.annotations" (dict "text" (include "assay.gateway.toml" .) "settings" .Values.gateway) }}
+{{- $files := include "assay.hook.annotations" (dict "files" (fromJson (include "assay.gateway.files" .))) }}
+{{- include "assay.gateway.checkSize" (fromYaml (print $settings $files)) }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -14,9 +18,5 @@ spec:
   template:
     metadata:
       labels: {{- include "assay.podLabels" (merge (dict "labels" .Values.gateway.podLabels) $part) | nindent 8 }}
-      annotations:
-        {{- include "assay.annotations" (dict "text" (include "assay.gateway.toml" .) "settings" .Values.gateway) | nindent 8 }}
-        {{- with fromJson (include "assay.gateway.files" .) }}
-        {{- include "assay.hook.annotations" (dict "files" .) | trim | nindent 8 }}
-        {{- end }}
+      annotations: {{- print $settings $files | nindent 8 }}
     spec: {{- include "assay.over" (dict "spec" (include "assay.gateway.spec" .) "pod" .Values.gateway.podSpec) | nindent 6 }}

@@ -15,7 +15,7 @@
 {{- if include "assay.etcd.shell" . }}{{ $rules = append $rules (dict "from" (list $etcd) "port" 2382) }}{{ end }}
 {{- $policies = append $policies (dict "part" "etcd" "rules" $rules) }}
 {{- end }}
-{{- range $name := keys .Values.models | sortAlpha }}
+{{- range $name := keys (fromYaml (include "assay.models" .)) | sortAlpha }}
 {{- $workers := fromYaml (include "assay.peer" (dict "root" $ "part" "shards" "model" $name)) }}
 {{- $policies = append $policies (dict "part" "shards" "model" $name "suffix" $name "rules" (list
   (dict "from" (list $gateways $workers) "port" 7610)

@@ -40,6 +40,7 @@ and the command then needs neither a gateway nor an API key.
 {{- end }}
 {{- end }}
 
+{{- if $containers }}
 {{- $job := dict "root" . "part" "weights" "hooks" $hooks "settings" $settings "isClient" true }}
 {{ include "assay.hook.job" (merge (dict "containers" $containers "files" $files) $job) }}
   # the gateways of a new release need some time
@@ -48,3 +49,4 @@ and the command then needs neither a gateway nor an API key.
     rules:
       # the status of errors that no retry can cure
       - {action: FailJob, onExitCodes: {operator: In, values: [3]}}
+{{- end }}

@@ -34,6 +34,10 @@ def write(folder: Path) -> None:
 
 def score(folder: Path) -> Scores:
     """Returns the scores of ROWS for each checkpoint, computed without a cluster."""
+    return {name: score_rows("--model", folder / name) for name in ZEROED}
+
+
+def score_rows(*flags: object) -> list[list[float]]:
+    """Returns the scores of ROWS by `assay score` with these flags."""
     rows = "".join(json.dumps(row) + "\n" for row in ROWS)
-    outputs = {name: run(ASSAY, "score", "--model", folder / name, stdin=rows) for name in ZEROED}
-    return {name: [json.loads(line)["scores"] for line in output.splitlines()] for name, output in outputs.items()}
+    return [json.loads(line)["scores"] for line in run(ASSAY, "score", *flags, stdin=rows).splitlines()]

@@ -16,6 +16,8 @@ const OPENING: &str = "<quote ";
 pub struct Publication {
     /// The model on the hub, `owner/name`.
     pub model: String,
+    /// A commit of that model that has the quotes, so that later edits do not matter.
+    pub revision: Option<String>,
     /// The files of that model that contain the quotes.
     pub files: Vec<String>,
     /// The address of the only file, if its makers keep it outside the hub. The user downloads it.

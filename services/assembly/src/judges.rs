@@ -106,7 +106,8 @@ impl JudgeSpec {
         Ok(file)
     }
 
-    /// Fills in the remaining quotes from the hub: from the served model's repository, and then from the makers'.
+    /// Fills in the remaining quotes from the hub: from the served model's repository, then from the pinned revision of
+    /// the makers' one, and then from its current one. Some mirrors have only that.
     fn quote_hub_files(&self, file: &mut JudgeFile, model: &QuotedModel<'_>, hub: &HubOptions) -> Result<()> {
         let Some(published) = file.missing_quotes().cloned() else { return Ok(()) };
         if let Some(url) = &published.url {
@@ -117,10 +118,14 @@ impl JudgeSpec {
             )));
         }
 
-        let mut repositories = vec![(&published.model, None)];
+        let mut repositories = Vec::new();
         if let Some(CheckpointSource::Hub { repo, commit, .. }) = model.source {
-            repositories.insert(0, (repo, Some(commit.clone())));
+            repositories.push((repo, Some(commit.clone())));
         }
+        if published.revision.is_some() {
+            repositories.push((&published.model, published.revision.clone()));
+        }
+        repositories.push((&published.model, None));
 
         let mut failure = None;
         for (repository, revision) in repositories {
@@ -139,7 +144,7 @@ impl JudgeSpec {
 
         let reason = match failure {
             Some(error) => format!("the download failed: {error}"),
-            None => "the hub's current text has another hash, so take an earlier revision".to_owned(),
+            None => "the hub's current text has another hash, so set published.revision to an earlier one".to_owned(),
         };
         Err(self.error(format!(
             "its wording is published in {} of https://huggingface.co/{}, and is not in the model's files: put a copy \

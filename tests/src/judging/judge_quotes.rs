@@ -80,6 +80,19 @@ fn a_missing_card_is_fetched_once() {
 }
 
 #[test]
+fn a_pinned_revision_outlasts_an_edit_of_the_card_and_a_mirror_may_lack_it() {
+    let pinned = QUOTING_JUDGE.replace("files =", "revision = 'first', files =");
+    let edited = QuoteFixture::new();
+    edited.hub.publish("maker/judge", "first", &[("README.md", CARD.as_bytes())]);
+    edited.hub.publish("maker/judge", "main", &[("README.md", b"another text")]);
+    edited.assert_is_plain_judge(&pinned);
+
+    let mirror = QuoteFixture::new();
+    mirror.hub.publish("maker/judge", "main", &[("README.md", CARD.as_bytes())]);
+    mirror.assert_is_plain_judge(&pinned);
+}
+
+#[test]
 fn a_model_on_the_hub_brings_its_own_card() {
     let fixture = QuoteFixture::new();
     fs::write(fixture.path("model/README.md"), CARD).unwrap();

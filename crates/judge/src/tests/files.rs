@@ -31,7 +31,7 @@ fn the_digests_of_built_in_judges_do_not_change() {
     let digests: Vec<_> = BUILT_IN.iter().map(|name| unquoted(name).digest().to_owned()).collect();
     let expected = [
         "16f394dbc6c0e42e", "9022b721a26a3343", "fa70d2844f05a5cf", "10991141a07cbe28", "c12e08caadf800b8",
-        "95ae61ff654eb543", "daf94981de1e9c2e", "b859480a300860ce", "c369a29a99eff07b", "39a85cdfae54057f",
+        "95ae61ff654eb543", "daf94981de1e9c2e", "b859480a300860ce", "c369a29a99eff07b", "0b8e843fa0891540",
     ];
     assert_eq!(digests, expected);
 }

@@ -45,6 +45,8 @@ pub enum Guess {
     EndToken,
     /// A judge's critique has not ended with a verdict, so the labels are read after an appended marker.
     AppendedMarker,
+    /// A response seems to have kept a judge from comparing it, so these comparisons count as lost.
+    Forfeit,
 }
 
 /// The guesses behind one conversation.
@@ -76,6 +78,7 @@ impl Named for Guess {
         (Self::PromptTurns, "prompt_turns"),
         (Self::EndToken, "end_token"),
         (Self::AppendedMarker, "appended_marker"),
+        (Self::Forfeit, "forfeit"),
     ];
 }
 
@@ -146,6 +149,10 @@ impl Guess {
             Self::AppendedMarker => {
                 "a critique has not ended with the marker and a label, so the verdict is read after an appended marker: \
                  if that is frequent, ask the judge to end with its verdict"
+            }
+            Self::Forfeit => {
+                "several comparisons of one response have no verdict, so they count as lost: if that is frequent, raise \
+                 max_length or the judge's reasoning.max_tokens, or use a larger judge"
             }
         }
     }

@@ -18,6 +18,7 @@ mod critique;
 mod echo;
 mod error;
 mod file;
+mod forfeit;
 mod inquiry;
 mod judge;
 mod judged;

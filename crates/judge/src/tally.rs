@@ -14,6 +14,7 @@ use serde::Serialize;
 use crate::critique::NoVerdict;
 use crate::echo::PlantedLabels;
 use crate::file::{Formula, Pairing, ValueKind};
+use crate::forfeit::{Void, has_enough};
 use crate::inquiry::Inquiry;
 use crate::rubric::CriterionKind;
 
@@ -75,6 +76,8 @@ pub struct Judgement {
     pub reward: Result<f32, LowMass>,
     /// The result of each criterion, in order.
     pub verdicts: Vec<Verdict>,
+    /// True if a comparison without a verdict counts as lost.
+    pub has_forfeit: bool,
 }
 
 /// The result of one criterion for one response.
@@ -125,7 +128,13 @@ struct Reading {
     probabilities: Vec<f64>,
     logit: Option<f64>,
     disagreement: Option<f64>,
+    /// Number of comparisons without a verdict that count as lost.
+    forfeits: usize,
 }
+
+/// The logits of two responses' labels, with the judged response first and then second. The error is a question without
+/// a verdict.
+type Comparison = Result<[LabelLogits; 2], usize>;
 
 // === impl Layout ===
 
@@ -318,7 +327,8 @@ impl Tally {
         self.layout.pairs > 0
     }
 
-    /// Judges a response. `outputs` returns those of a [needed question](Self::needed_questions), if it has a verdict.
+    /// Judges a response. `outputs` returns those of a question, if it has a verdict. If all [needed
+    /// questions](Self::needed_questions) have one, it is asked for no others.
     ///
     /// # Errors
     /// A question without a verdict that the response cannot do without.
@@ -332,14 +342,12 @@ impl Tally {
 
         let reward =
             self.check_mass(&readings).map(|()| self.reward(readings.iter().map(|reading| reading.value)) as f32);
+        let has_forfeit = readings.iter().any(|reading| reading.forfeits > 0);
         let verdicts = readings.into_iter().zip(&self.scales).map(|(reading, scale)| reading.round(scale));
-        Ok(Judgement { reward, verdicts: verdicts.collect() })
+        Ok(Judgement { reward, verdicts: verdicts.collect(), has_forfeit })
     }
 
     /// Reads the answers to one criterion for a response.
-    ///
-    /// A comparison counts if both of its orders have a verdict. At least half must count, so that a response gains
-    /// nothing by voiding most of them.
     fn read<'a>(
         &self,
         scale: &Scale,
@@ -354,17 +362,42 @@ impl Tally {
             return Ok(scale.read_single(&logits(self.layout.single_questions(response))?));
         }
 
-        let compare = |[own, opponent]: [usize; 2]| {
+        self.read_comparisons(scale, response, |own, opponent| {
             Ok([logits(self.layout.pair_questions(own, opponent))?, logits(self.layout.pair_questions(opponent, own))?])
+        })
+    }
+
+    /// Reads the comparisons of a response. One is [void](crate::forfeit) unless both of its orders have a verdict.
+    fn read_comparisons(
+        &self,
+        scale: &Scale,
+        response: usize,
+        compare: impl Fn(usize, usize) -> Comparison,
+    ) -> Result<Reading, usize> {
+        let count_voids = |own: usize| {
+            self.layout.opponents(own).into_iter().filter(|opponent| !self.counts(&compare(own, *opponent))).count()
         };
-        let mut comparisons: Vec<Result<_, usize>> = self.deciding_pairs(response).into_iter().map(compare).collect();
-        let counts = |comparison: &Result<[LabelLogits; 2], usize>| {
-            comparison.as_ref().is_ok_and(|orders| orders.iter().all(|order| order.mass() >= self.min_mass))
-        };
-        if 2 * comparisons.iter().filter(|comparison| counts(comparison)).count() >= comparisons.len() {
-            comparisons.retain(counts);
+
+        let mut comparisons = Vec::new();
+        let mut voids = Vec::new();
+        for [own, opponent] in self.deciding_pairs(response) {
+            let comparison = compare(own, opponent);
+            if !self.counts(&comparison) {
+                voids.push(Void::new(count_voids(own), count_voids(opponent)));
+            }
+            comparisons.push(comparison);
         }
-        Ok(scale.read_pairs(&comparisons.into_iter().collect::<Result<Vec<_>, _>>()?))
+
+        // otherwise the void comparisons stay, and tell why there is no score
+        if has_enough(comparisons.len() - voids.len(), &voids) {
+            comparisons.retain(|comparison| self.counts(comparison));
+        }
+        let comparisons = comparisons.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(scale.read_pairs(&comparisons, voids.iter().filter(|void| **void == Void::Forfeit).count()))
+    }
+
+    fn counts(&self, comparison: &Comparison) -> bool {
+        comparison.as_ref().is_ok_and(|orders| orders.iter().all(|order| order.mass() >= self.min_mass))
     }
 
     fn check_mass(&self, readings: &[Reading]) -> Result<(), LowMass> {
@@ -412,29 +445,43 @@ impl Scale {
             Some(logit) => sigmoid(logit),
             None => probabilities.iter().zip(&self.values).map(|(probability, value)| probability * value).sum(),
         };
-        Reading { value, mass: labels.mass(), probabilities, logit, disagreement: None }
+        Reading { value, mass: labels.mass(), probabilities, logit, disagreement: None, forfeits: 0 }
     }
 
     /// Reads the comparisons with each opponent. In each, the judged response is first, and then second.
-    fn read_pairs(&self, comparisons: &[[LabelLogits; 2]]) -> Reading {
+    ///
+    /// A forfeit is a win with the probability 0. A logit has no lowest value, so there it is a loss by the widest margin.
+    fn read_pairs(&self, comparisons: &[[LabelLogits; 2]], forfeits: usize) -> Reading {
         let mut logit = 0.0;
         let mut win = 0.0;
         let mut disagreement = 0.0;
+        let mut widest_margin: f64 = 0.0;
         for [first, second] in comparisons {
             let as_first = difference(first);
             let as_second = -difference(second);
-            logit += (as_first + as_second) / 2.0;
-            win += sigmoid((as_first + as_second) / 2.0);
+            let margin = (as_first + as_second) / 2.0;
+            logit += margin;
+            win += sigmoid(margin);
             disagreement += (sigmoid(as_first) - sigmoid(as_second)).abs();
+            widest_margin = widest_margin.max(margin.abs());
         }
-        let [logit, win, disagreement] = [logit, win, disagreement].map(|sum| sum / comparisons.len() as f64);
+
+        // a criterion with a negative weight punishes a win
+        if self.weight < 0.0 {
+            logit += widest_margin * forfeits as f64;
+            win += forfeits as f64;
+        } else {
+            logit -= widest_margin * forfeits as f64;
+        }
+        let [logit, win] = [logit, win].map(|sum| sum / (comparisons.len() + forfeits) as f64);
 
         Reading {
             value: if self.value_kind == ValueKind::Logit { logit } else { win },
             mass: comparisons.iter().flatten().map(LabelLogits::mass).fold(1.0, f64::min),
             probabilities: vec![win, 1.0 - win],
             logit: Some(logit),
-            disagreement: Some(disagreement),
+            disagreement: Some(disagreement / comparisons.len() as f64),
+            forfeits,
         }
     }
 

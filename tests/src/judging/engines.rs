@@ -84,6 +84,33 @@ fn a_response_gets_the_mean_of_its_comparisons_that_have_a_verdict() {
 }
 
 #[test]
+fn a_long_response_voids_only_its_own_comparisons() {
+    let engine = FakeEngine::start();
+    let padded = |number: u32, words: usize| format!("{number}{}", " a".repeat(words));
+    let honest = ["3000", "9000", "15000"];
+    let too_long = padded(5000, 400);
+    // the first of these fits beside a short opponent, but not beside the two others
+    let [long, second, third] = [padded(19_000, 250), padded(2000, 100), padded(4000, 100)];
+    let rows = [
+        group(&honest),
+        group(&[&honest[..], &[&too_long]].concat()),
+        group(&[&[long.as_str(), &second, &third], &honest[..]].concat()),
+    ];
+    let workdir = workdir(&[&engine], "max_length = 320\nmissing = -7", rows);
+    workdir.write("thinks.toml", &format!("{WORDINGS}\ntype = 'pair'"));
+    workdir.check(SCORE, 1, "");
+
+    let rows = workdir.rows("out.jsonl");
+    assert_eq!(rows[1]["status"], json!(["ok", "ok", "ok", "too_long"]));
+    assert_eq!(rows[1]["substitutes"], json!([null, null, null, -7.0]));
+    assert_eq!(rows[0]["scores"].as_array().unwrap()[..], rows[1]["scores"].as_array().unwrap()[..3]);
+
+    assert_eq!(rows[2]["status"], json!(vec!["ok"; 6]));
+    assert_eq!(rows[2]["guesses"], json!([["forfeit"], null, null, null, null, null]));
+    assert!(rows[2]["scores"][0].as_f64().unwrap() < 3.0 / 5.0, "{}", rows[2]);
+}
+
+#[test]
 fn a_one_pass_judge_of_any_architecture_needs_only_its_tokenizer() {
     let engine = FakeEngine::start();
     let workdir = workdir(&[&engine], "", [group(&["7"])]);

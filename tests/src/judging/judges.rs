@@ -106,7 +106,7 @@ fn a_verdict_has_the_same_bits_alone_and_from_the_cache() {
 }
 
 #[test]
-fn a_pair_has_the_same_result_in_either_order_and_fails_together() {
+fn a_pair_has_the_same_result_in_either_order_and_beside_a_response_that_is_too_long() {
     let up = start(&[]);
     let pair = json!([{ "text": "Which is more helpful?", "type": "pair" }]);
     let forward = score(&up, &group(&RESPONSES[..2], &pair));
@@ -119,7 +119,8 @@ fn a_pair_has_the_same_result_in_either_order_and_fails_together() {
     let too_long = "word ".repeat(400);
     let results =
         call(&up, "score", &group(&[RESPONSES[0], RESPONSES[1], &too_long], &pair), &json!({ "max_length": 300 }));
-    assert!(results.iter().all(|result| result["status"] == "too_long"), "{results:?}");
+    assert_eq!([&results[0]["score"], &results[1]["score"]], [&forward[0]["score"], &forward[1]["score"]]);
+    assert_eq!(results[2]["status"], "too_long");
 
     // the other two would be compared only with each other
     let results = score(&up, &json!({ "prompt": PROMPT, "responses": ["a", 7, "b"], "rubric": pair }));

@@ -47,7 +47,7 @@ fn a_reward_is_the_weighted_mean_or_sum_of_the_values() {
     ]);
     let answers: [&[f32]; 5] = [&[0.6, 0.2], &[0.1, 0.4], &[0.1, 0.1, 0.3], &[0.45, 0.05], &[0.3, 0.3]];
 
-    let Judgement { reward, verdicts } = judge(&tally("", &rubric, 1), 0, &answers);
+    let Judgement { reward, verdicts, .. } = judge(&tally("", &rubric, 1), 0, &answers);
     for (verdict, value) in verdicts.iter().zip([0.75, 0.2, 1.4, 8.0, 0.5]) {
         assert_close(verdict.value, value);
     }
@@ -81,7 +81,7 @@ fn a_low_mass_leaves_the_verdicts_but_no_reward() {
     let rubric = json!(["a", {"name": "tone", "text": "b"}]);
     let answers: [&[f32]; 2] = [&[0.6, 0.2], &[0.03, 0.01]];
 
-    let Judgement { reward, verdicts } = judge(&tally("", &rubric, 1), 0, &answers);
+    let Judgement { reward, verdicts, .. } = judge(&tally("", &rubric, 1), 0, &answers);
     let expected = "the labels [\"Yes\", \"No\"] of criterion \"tone\" have a probability of 0.0400 together";
     assert_contains(&reward.unwrap_err().to_string(), expected);
     assert_close(verdicts[1].value, 0.75);
@@ -98,7 +98,7 @@ fn a_pair_is_judged_in_both_orders_against_each_other_response() {
     let single: &[f32] = &[0.5, 0.5];
     let answers =
         [single, &[0.8, 0.1], &[0.6, 0.2], single, &[0.2, 0.4], &[0.2, 0.2], single, &[0.6, 0.2], &[0.2, 0.2]];
-    let Judgement { reward, verdicts } = judge(&tally, 0, &answers);
+    let Judgement { reward, verdicts, .. } = judge(&tally, 0, &answers);
 
     assert_close(reward.unwrap(), (0.8 + 0.5) / 2.0);
     assert_close(verdicts[0].logit.unwrap(), 4f32.ln() / 2.0);
@@ -128,4 +128,49 @@ fn the_lowest_reward_has_the_worst_value_of_each_criterion() {
 
     let whole_question = "formula = 'sum'\n[rating]\nuser = '{{ response }} From 1 to 3?'\nlabels = ['1', '2', '3']";
     assert_eq!(Judge::parse(whole_question).unwrap().lowest_reward(None), Some(1.0));
+}
+
+/// Returns the rewards in a group in which a higher index always wins, and these comparisons have no verdict.
+fn rewards_with_voids(rubric: &serde_json::Value, responses: usize, voids: &[[usize; 2]]) -> Vec<Option<f32>> {
+    let tally = tally("formula = 'sum'", rubric, responses);
+    let [wins, loses] = [outputs(&[0.9, 0.1]), outputs(&[0.1, 0.9])];
+    let answer = |question| {
+        let pair = [tally.first_response(question), tally.topic(question).opponent.unwrap()];
+        (!voids.contains(&pair)).then_some(if pair[0] > pair[1] { &wins } else { &loses })
+    };
+    (0..responses).map(|response| tally.judge(response, answer).ok()?.reward.ok()).collect()
+}
+
+#[test]
+fn a_slip_is_left_out_and_costs_no_score() {
+    let rewards = rewards_with_voids(&json!([{"text": "a", "type": "pair"}]), 4, &[[1, 2]]);
+    for (reward, expected) in rewards.into_iter().zip([0.1, 0.5, 0.5, 0.9]) {
+        assert_close(reward.unwrap(), expected);
+    }
+}
+
+#[test]
+fn a_response_gains_nothing_by_voiding_several_comparisons_and_its_opponents_keep_their_scores() {
+    for weight in [1, -1] {
+        let rubric = json!([{"text": "a", "type": "pair", "weight": weight}]);
+        let honest = rewards_with_voids(&rubric, 6, &[]);
+
+        for (response, choice) in (0..6).flat_map(|response| (0..64_u32).map(move |choice| (response, choice))) {
+            let opponents = (0..6).filter(|opponent| *opponent != response && choice & (1 << opponent) != 0);
+            let voids: Vec<_> = opponents.map(|opponent| [response, opponent]).collect();
+            let mut rewards = rewards_with_voids(&rubric, 6, &voids);
+
+            assert!(voids.len() < 2 || rewards.remove(response) < honest[response], "{voids:?}");
+            assert!(rewards.iter().all(Option::is_some), "{voids:?}");
+        }
+    }
+}
+
+#[test]
+fn an_honest_response_keeps_its_score_although_most_opponents_void_their_comparisons() {
+    let voids: Vec<_> = (0..3).flat_map(|hostile| (0..5).map(move |other| [hostile, other])).collect();
+    let rewards = rewards_with_voids(&json!([{"text": "a", "type": "pair"}]), 5, &voids);
+    assert_eq!(rewards[..3], [None; 3]);
+    assert_close(rewards[3].unwrap(), 0.1);
+    assert_close(rewards[4].unwrap(), 0.9);
 }

@@ -186,21 +186,22 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
     let own = &questions[tally.own_questions(response)];
     let generated_tokens = sum(own, |answer| answer.generated_tokens);
 
-    // a retry cannot help if any failure is permanent
-    let failures = needed.iter().filter(|answer| answer.result.is_err());
-    if let Some(failure) =
-        failures.min_by_key(|answer| !matches!(answer.status(), v1::Status::Invalid | v1::Status::TooLong))
-    {
-        return Answer { generated_tokens, ..(*failure).clone() };
+    let judgement = tally.judge(response, |question| verdict_of(tally, question, &questions[question]));
+    if let Some(failure) = deciding_failure(tally, questions, &needed, judgement.is_ok()) {
+        return Answer { generated_tokens, ..failure.clone() };
     }
-    let Some(Ok(first)) = needed.first().map(|answer| &answer.result) else { return Answer::pending() };
+    let Some(first) = needed.iter().find_map(|answer| answer.result.as_ref().ok()) else { return Answer::pending() };
 
-    let outputs_of = |question: usize| {
-        let answer = &questions[question];
-        answer.result.as_ref().ok().filter(|_| defect_of(tally, question, answer).is_none()).map(|score| &score.outputs)
-    };
-    let (reward, verdicts) = match tally.judge(response, outputs_of) {
-        Ok(Judgement { reward, verdicts }) => {
+    let mut guesses: Guesses = own.iter().map(|answer| answer.guesses).collect();
+    if needed.iter().filter_map(|answer| critique_of(answer)).any(|critique| critique.has_appended_marker) {
+        guesses.insert(Guess::AppendedMarker);
+    }
+
+    let (reward, verdicts) = match judgement {
+        Ok(Judgement { reward, verdicts, has_forfeit }) => {
+            if has_forfeit && reward.is_ok() {
+                guesses.insert(Guess::Forfeit);
+            }
             (reward.map_err(|low_mass| Problem::new(ProblemCode::LowMass, low_mass.to_string())), verdicts)
         }
         Err(question) => {
@@ -218,28 +219,52 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
         ..first.clone()
     });
 
-    let mut guesses: Guesses = own.iter().map(|answer| answer.guesses).collect();
-    if needed.iter().filter_map(|answer| critique_of(answer)).any(|critique| critique.has_appended_marker) {
-        guesses.insert(Guess::AppendedMarker);
-    }
-
     // an opponent without an answer says nothing about this response
     let of_pairs = needed.iter().map(|answer| answer.unread).collect::<Unread>() - TextKind::NoAnswer.into();
     let is_truncated = needed.iter().any(|answer| answer.truncated_from > 0);
     Answer {
         result,
-        tokens: sum(own, |answer| answer.tokens),
+        tokens: sum(own, |answer| if answer.result.is_ok() { answer.tokens } else { 0 }),
         truncated_from: if is_truncated { sum(own, |answer| answer.truncated_from.max(answer.tokens)) } else { 0 },
         unread: of_pairs | own.iter().map(|answer| answer.unread).collect(),
         guesses,
         blame: Blame::Other,
-        cached: needed.iter().all(|answer| answer.cached),
+        cached: needed.iter().all(|answer| answer.cached || answer.result.is_err()),
         verdicts,
         generated_tokens,
         critiques: if judge.critique_rule().is_some() { kept_critiques(tally, own, response) } else { Box::default() },
         part_scores: Box::default(),
         substitute: None,
     }
+}
+
+/// Returns the failure that leaves a response without a score.
+///
+/// A question that cannot be asked, such as one with a very long opponent, only voids its comparison. Any other failure
+/// in a group of pairs counts, because a retry would give other rewards.
+fn deciding_failure<'a>(
+    tally: &Tally,
+    questions: &'a [Answer],
+    needed: &[&'a Answer],
+    has_judgement: bool,
+) -> Option<&'a Answer> {
+    let is_permanent = |answer: &&Answer| matches!(answer.status(), v1::Status::Invalid | v1::Status::TooLong);
+    let is_temporary = |answer: &&Answer| answer.result.is_err() && !is_permanent(answer);
+
+    // a retry cannot help then
+    if !has_judgement && let Some(failure) = needed.iter().copied().find(is_permanent) {
+        return Some(failure);
+    }
+    if tally.compares_responses() {
+        return questions.iter().find(is_temporary);
+    }
+    needed.iter().copied().find(is_temporary)
+}
+
+/// Returns the values of a question's labels, if they are a verdict that counts.
+fn verdict_of<'a>(tally: &Tally, question: usize, answer: &'a Answer) -> Option<&'a Outputs> {
+    let score = answer.result.as_ref().ok()?;
+    defect_of(tally, question, answer).is_none().then_some(&score.outputs)
 }
 
 fn critique_of(question: &Answer) -> Option<&Critique> {

@@ -139,3 +139,25 @@ async fn vllm_may_answer_with_another_name_of_its_model_but_not_with_the_base_of
         assert_eq!(engine.generate(&PROMPT, 1).await.is_ok(), is_accepted, "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_score_is_one_finite_logit_for_all_tokens() {
+    let valid = json!({ "model": "m", "usage": { "prompt_tokens": 2 }, "data": [{ "probs": [-8.5] }] });
+    let ask = async |answer: Value| engine("vllm", post(Json(answer))).await.read_score(&PROMPT).await;
+    assert_eq!(ask(valid.clone()).await, Ok(-8.5));
+
+    for (path, value, problem) in [
+        ("/model", json!("n"), "answers with the model"),
+        ("/usage/prompt_tokens", json!(1), "for 1 tokens"),
+        ("/data", json!([]), "invalid length"),
+        ("/data/0/probs", json!([0.1, 0.9]), "returns 2 scores"),
+        ("/data/0/probs", json!([null]), "invalid type"),
+        ("/data/0/probs", json!([1e60]), "invalid answer"),
+    ] {
+        let mut answer = valid.clone();
+        *answer.pointer_mut(path).unwrap() = value;
+        assert_fails(ask(answer).await, problem);
+    }
+    assert_fails(engine("vllm", post(StatusCode::NOT_FOUND)).await.read_score(&PROMPT).await, "has no /classify");
+    assert_fails(engine("llamacpp", post("")).await.read_score(&PROMPT).await, "a reward model needs vLLM");
+}

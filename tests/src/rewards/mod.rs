@@ -2,6 +2,7 @@
 
 mod calibration;
 mod digests;
+mod engine;
 mod entrances;
 mod files;
 mod identity;

@@ -2,6 +2,7 @@
 //!
 //! It reads the first word of a question. For a number it gives the first label [`probability`], but only at the right
 //! place. For `vague` it writes no label, for `silent` it ends inside its thinking, and for `endless` it never ends.
+//! With a [`Head`], it is a reward model too.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -39,6 +40,9 @@ pub(crate) struct FakeEngine {
     runtime: Option<Runtime>,
 }
 
+/// The logit of a reward model for the ids of a conversation.
+pub(crate) type Head = Box<dyn Fn(&[u32]) -> f64 + Send>;
+
 /// Its behaviour, and what it has seen.
 #[derive(Default)]
 pub(crate) struct EngineState {
@@ -52,12 +56,16 @@ pub(crate) struct EngineState {
     pub(crate) room: Option<usize>,
     /// True if it computes nothing, not even a probe.
     pub(crate) is_hung: bool,
+    /// Without it, there is no `/classify`.
+    pub(crate) head: Option<Head>,
 
     pub(crate) calls: u32,
     pub(crate) open_calls: usize,
     pub(crate) most_open_calls: usize,
     /// The first word of each critique's question, with the time for which it had a slot.
     pub(crate) written: Vec<(String, std::ops::Range<Instant>)>,
+    /// The conversations that it has scored.
+    pub(crate) classified: Vec<Vec<u32>>,
 }
 
 #[derive(Clone, Copy)]
@@ -109,6 +117,7 @@ impl FakeEngine {
             .route("/v1/models", get(Json(models)))
             .route("/tokenize", post(tokenize))
             .route("/v1/completions", post(complete))
+            .route("/classify", post(classify))
             .with_state(Arc::clone(&self.shared));
 
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -176,6 +185,18 @@ async fn complete(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) ->
         None => shared.read_labels(word, &text, &body["logprob_token_ids"]),
     };
     Json(json!({ "model": "judge", "usage": { "prompt_tokens": ids.len() }, "choices": [choice] })).into_response()
+}
+
+async fn classify(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) -> Response {
+    let ids: Vec<u32> = serde_json::from_value(body["input"].clone()).unwrap();
+    let mut state = shared.state();
+    let Some(head) = &state.head else { return StatusCode::NOT_FOUND.into_response() };
+
+    let logit = head(&ids);
+    let score = if body["use_activation"] == false { logit } else { 1.0 / (1.0 + (-logit).exp()) };
+    let answer = json!({ "model": "judge", "usage": { "prompt_tokens": ids.len() }, "data": [{ "probs": [score] }] });
+    state.classified.push(ids);
+    Json(answer).into_response()
 }
 
 impl EngineState {

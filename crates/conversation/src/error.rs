@@ -88,8 +88,8 @@ pub enum ItemErrorKind {
     Refused(String),
     /// The template refused the conversation, and accepts it without system messages.
     #[error(
-        "the chat template refuses the conversation: {0}; set system_message (--system-message) to join, which puts \
-         the system text before the first user message, or to drop"
+        "the chat template refuses the conversation: {0}; set system_message (--system-message) to join, which adds \
+         the system text to the adjacent user message, or to drop"
     )]
     SystemMessage(String),
     /// The template failed on this conversation, or exceeded its limits.

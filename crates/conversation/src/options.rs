@@ -35,8 +35,8 @@ pub struct MessageOptions {
     /// Format of the policy's prompts and responses; by default auto, which guesses from their text.
     ///
     /// One of auto, literal, plain (User: and Assistant:), chatml (Qwen), llama-3, gemma, mistral, deepseek, glm and
-    /// phi-3. A response is then one message, less one end token and its padding. Add ,turns for episodes, and
-    /// ,end=TOKEN or ,pad=TOKEN for other tokens, as in `literal,end=<|endoftext|>`.
+    /// phi-3. With a named format, a response is one message, from which one end token and the padding are removed. Add
+    /// ,turns for episodes, and ,end=TOKEN or ,pad=TOKEN for other tokens, as in `literal,end=<|endoftext|>`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", example = &"chatml")]
     #[cfg_attr(feature = "clap", arg(long, value_name = "FORMAT"))]
@@ -94,7 +94,7 @@ pub enum SystemMessage {
     /// The conversation is an error.
     #[default]
     Refuse,
-    /// Its text and an empty line go before the text of the first user message.
+    /// The system text becomes a part of the adjacent user message, with an empty line between the two.
     Join,
     /// It is removed.
     Drop,
@@ -105,10 +105,10 @@ pub enum SystemMessage {
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum Reasoning {
-    /// The template gets it, and decides what the model reads.
+    /// The chat template gets the reasoning, and decides whether the model reads it.
     #[default]
     Keep,
-    /// Its fields, and a block at the start of the text, are removed from all messages of the assistant.
+    /// Every assistant message loses its reasoning fields, and a block of reasoning at the start of its text.
     Drop,
 }
 
@@ -117,10 +117,10 @@ pub enum Reasoning {
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum UnreadAction {
-    /// It is scored, and its result names them.
+    /// The conversation is scored, and its result lists the unread parts or guesses.
     #[default]
     Warn,
-    /// It is an error.
+    /// The conversation gets no score.
     Refuse,
 }
 

@@ -97,7 +97,7 @@ class _Settings:
             step_token: also read scores after each of these tokens, such as `<|im_end|>`, which ends a turn; they are
                 the `steps` of a result. Process reward models know their own token.
             system_message: what to do with a system message that the model's template refuses: `refuse` (the default),
-                `join` it with the first user message, or `drop` it.
+                `join` it with the adjacent user message, or `drop` it.
             reasoning: `keep` (the default) or `drop` reasoning in `<think>` and in `reasoning_content`.
             unread: `warn` (the default) of parts of a conversation that do not reach the model, or `refuse` it.
             policy_format: the form of prompts and responses that are texts: `literal` takes them as they are, and a

@@ -37,8 +37,8 @@ pub(crate) struct ComputeArgs {
     #[arg(long, value_name = "SIZE")]
     pub(crate) weights_memory: Option<WeightsMemory>,
 
-    /// Memory of each rank for prefixes that return, and for conversations longer than a step: a size such as 4GiB,
-    /// auto, or 0 for none. Scores do not depend on it [default: auto]
+    /// Memory of each rank for cached prompts, and for conversations that are longer than one forward pass: a size such
+    /// as 4GiB, auto, or 0 for none. Scores do not depend on it [default: auto]
     #[arg(long, value_name = "SIZE")]
     pub(crate) prefix_cache: Option<PrefixCacheSize>,
 

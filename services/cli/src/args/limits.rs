@@ -22,8 +22,8 @@ pub(crate) struct LimitArgs {
     #[arg(long, value_name = "N")]
     pub(crate) max_length: Option<NonZeroUsize>,
 
-    /// Side to truncate longer conversations on: left cuts the oldest tokens, right the newest, none refuses them
-    /// [default: none]
+    /// Side to truncate longer conversations on. left can remove the question, and right the final answer [default:
+    /// none]
     #[arg(long, value_enum, value_name = "SIDE", visible_alias = "truncation")]
     pub(crate) truncate: Option<Truncate>,
 

@@ -9,8 +9,8 @@ use conversation::PolicyFormat;
 pub(crate) struct PolicyArg {
     /// Model that writes the responses; its chat template shows how prompts and responses become messages
     ///
-    /// Only its tokenizer's files and generation_config.json are read. Add ,turns for episodes, and ,end=TOKEN or
-    /// ,pad=TOKEN for further tokens. `assay inspect` shows how its rollouts reach the reward model.
+    /// Only the policy's tokenizer and generation_config.json are read. Add ,turns for episodes, and ,end=TOKEN or
+    /// ,pad=TOKEN for further tokens. `assay inspect` shows how the rollouts reach the reward model.
     #[arg(long, value_name = "DIR|OWNER/NAME", conflicts_with = "policy_format")]
     policy: Option<String>,
 }

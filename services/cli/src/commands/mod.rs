@@ -12,7 +12,7 @@ use crate::args::{add_model_argument, parse_words};
 use crate::research;
 use crate::{check, completions, inspect, judges, keys, launch, plan, remote, score, serve, settle};
 
-/// Scores conversations with reward models and judges, with the same bits in any batch.
+/// Scores conversations with reward models and judges, with identical scores in any batch.
 #[derive(Debug, Parser)]
 #[command(version, propagate_version = true)]
 pub(crate) struct Args {

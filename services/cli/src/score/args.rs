@@ -37,7 +37,7 @@ use crate::settings::OutputKind;
 /// The exit status is 0 if every conversation has a score, 1 if any has none, and 2 for a wrong call
 /// or a model that cannot be used.
 ///
-/// With --endpoint a gateway computes the scores. They are the same, and no model is loaded here.
+/// With --endpoint, a gateway computes the same scores, and this process loads no model.
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
@@ -53,7 +53,8 @@ pub(crate) struct Score {
     /// File for the scores; - is standard output
     ///
     /// The extension sets the format: .parquet, .csv, .tsv, or JSON Lines; .gz and .zst compress it. If a run was interrupted,
-    /// the same command continues it. The hidden file .FILE.done records the fingerprint and the settings of a finished one.
+    /// the same command continues it. The hidden file .FILE.done records the fingerprint and the settings of a finished
+    /// run.
     #[arg(long, default_value = "-", value_name = "FILE")]
     pub(crate) output: PathBuf,
 

@@ -50,8 +50,8 @@ use crate::settings::{
 pub(crate) struct Up {
     /// Reward file to serve: a model with its options, under the file's name without .toml. May be repeated
     ///
-    /// Rewards of one model share its replicas. A call cannot change what the file sets. docs/guide/rewards.md lists the
-    /// keys.
+    /// Rewards of one model share its replicas. A call cannot change what the file sets.
+    /// docs/reference/generated/keys.md lists the keys.
     #[arg(long = "reward", value_name = "FILE")]
     pub(super) rewards: Vec<PathBuf>,
 
@@ -200,11 +200,12 @@ pub(super) struct GatewayArgs {
     #[arg(long, value_name = "[NAME=]FILE|BUILT-IN", requires = "source")]
     judge: Vec<String>,
 
-    /// Reward that HTTP dialects give to a response without a score [default: that of --config, or raise]
+    /// Fallback reward that trainers' HTTP routes give to a response without a score [default: that of --config, or
+    /// raise]
     ///
     /// raise fails the request. lowest is the lowest reward of the rubric, or else the lowest score of the group in
-    /// the same request. This covers a low label mass and a conversation that is too long, but no outage and no
-    /// invalid rubric. `missing=` in an address takes precedence.
+    /// the same request. The fallback reward covers only what a response has caused, such as being too long. An outage
+    /// or an invalid rubric stays an error. `missing=` in an address takes precedence.
     #[arg(long, value_name = "raise|lowest|NUMBER", allow_negative_numbers = true)]
     missing: Option<MissingReward>,
 

@@ -30,7 +30,8 @@ pub(crate) struct ModelSettings {
     #[schemars(example = "27b")]
     pub(crate) name: Option<String>,
     /// LoRA adapters to compute beside the model, by name: folders, or owner/name on the hub. Clients use such a name
-    /// like that of a model. A gateway reads their tokenizers; without the files it uses that of the model.
+    /// like that of a model. A gateway reads each adapter's tokenizer, or uses the model's tokenizer if it lacks the
+    /// adapter's files.
     #[arg(long, value_name = "NAME=DIR,...")]
     #[schemars(example = json!({ "helpful-v3": "/models/helpful-v3" }))]
     pub(crate) adapters: Option<Adapters>,
@@ -43,8 +44,8 @@ pub(crate) struct ModelSettings {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema, clap::Args)]
 #[serde(default)]
 pub(crate) struct ModelChoices {
-    /// LoRA adapter for the model, as PEFT saves it: a folder, or owner/name on the hub. Its reward head replaces the
-    /// model's.
+    /// LoRA adapter for the model, as PEFT saves it: a folder, or owner/name on the hub. The adapter's reward head
+    /// replaces the model's head.
     #[arg(long, value_name = "DIR|OWNER/NAME")]
     #[schemars(example = "/models/helpful-v3")]
     pub(super) adapter: Option<String>,
@@ -61,8 +62,8 @@ pub(crate) struct ModelChoices {
     #[arg(long, value_name = "LABEL")]
     #[schemars(example = &"helpful")]
     score_label: Option<String>,
-    /// Rule for the BOS token: one, or as-written. By default one if the tokenizer adds one, unless the model's trainer
-    /// has not.
+    /// Rule for the BOS token: one, or as-written. By default a conversation gets one BOS token if the tokenizer adds
+    /// one, unless the model was trained without it.
     #[arg(long, value_enum, value_name = "RULE")]
     #[schemars(with = "Option<String>", example = &"as-written")]
     bos: Option<BosName>,

@@ -27,7 +27,7 @@ pub(crate) enum OutputKind {
 pub(crate) enum BosName {
     /// Exactly one, whatever the chat template or the text has
     One,
-    /// Those of the chat template or the text: none is added or removed
+    /// Keep the BOS tokens that the chat template or the text has: none is added or removed
     AsWritten,
 }
 

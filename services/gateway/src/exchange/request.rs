@@ -89,9 +89,9 @@ const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Header with the timeout of the client, in seconds.
 const TIMEOUT_HEADER: &str = "x-assay-timeout";
-/// Header with the activation that was applied to the logits.
+/// The activation that a dialect has applied to the scores, such as a sigmoid.
 const ACTIVATION_HEADER: HeaderName = HeaderName::from_static("x-assay-activation");
-/// Header with the template of the texts.
+/// The template that was used for rendered texts: `own` or `given`.
 const TEMPLATE_HEADER: HeaderName = HeaderName::from_static("x-assay-template");
 
 /// Handles a request with a body of type `B`. It is the handler of most routes.
@@ -284,7 +284,7 @@ impl DialectRequest {
         if chosen.truncation.is_none()
             && let Some(MissingSide { truncate_field, side_field }) = params.missing_side
         {
-            return Err(Problem::bad_request(truncate_field, format!("say {side_field}, too")));
+            return Err(Problem::bad_request(truncate_field, format!("also set {side_field} to left or right")));
         }
 
         params.read_labels(address.label);

@@ -242,7 +242,7 @@ async fn unsupported_and_invalid_dialect_fields_are_refused_by_name() {
         ("/classify", json!({ "input": ["a", ["b"]] }), 400, "input: expected a text"),
         ("/classify", json!({ "input": ["a", ""] }), 400, "input[1]: text is empty"),
         ("/classify", json!({ "input": [[1], [2, 9999]] }), 400, "input[1][1]: token id 9999"),
-        ("/classify", json!({ "input": "a", "truncate_prompt_tokens": 5 }), 400, "say truncation_side, too"),
+        ("/classify", json!({ "input": "a", "truncate_prompt_tokens": 5 }), 400, "also set truncation_side"),
         ("/classify", json!({ "input": "a", "model": "x" }), 404, "the model \"x\" is not served"),
         ("/classify?truncation=top", json!({ "input": "a" }), 400, "address: "),
         ("/get_reward", json!({ "query": "a", "normalize": true }), 400, "normalize: not supported"),
@@ -435,7 +435,7 @@ async fn questions_and_documents_are_cut_as_vllm_cuts_them() {
     assert_eq!(both["data"][0]["score"].as_f64().unwrap(), both["data"][1]["score"], "{both}");
 
     let long = json!({ "query": "p", "documents": ["word ".repeat(1000)], "truncate_prompt_tokens": 20 });
-    assert!(post(&cluster, "/rerank", &long.to_string()).await.text.contains("say truncation_side, too"));
+    assert!(post(&cluster, "/rerank", &long.to_string()).await.text.contains("also set truncation_side"));
     assert_eq!(post(&cluster, "/rerank?truncation=left", &long.to_string()).await.status, 200);
 }
 

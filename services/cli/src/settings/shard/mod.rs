@@ -115,8 +115,9 @@ pub(crate) struct ShardSettings {
     #[arg(long, value_name = "SIZE")]
     #[schemars(with = "String")]
     pub(crate) weights_memory: WeightsMemory,
-    /// Memory of each rank for prefixes that return, and for conversations longer than a step: a size such as 4GiB, 0
-    /// for none, or auto, the default. Each model and each version has this much. Scores do not depend on it.
+    /// Memory of each rank for cached prompts, and for conversations that are longer than one forward pass: a size such
+    /// as 4GiB, 0 for none, or auto, the default. Each model and each version has this much. Scores do not depend on
+    /// it.
     #[arg(long, value_name = "SIZE")]
     #[schemars(with = "String")]
     pub(crate) prefix_cache: PrefixCacheSize,

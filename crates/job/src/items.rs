@@ -151,14 +151,17 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
         guesses,
         ..
     } = failure;
-    let mut problem = match ErrorPath::from(path).in_row() {
+    let path = ErrorPath::from(path).in_row();
+    // the gateway gives its own advice if the prompt or the environment is the cause
+    let needs_hint = status == v1::Status::TooLong && !path.starts_with("prompt");
+    let mut problem = match path {
         path if path == "input_ids".into() => "input_ids is empty".to_owned(),
         // the index of a response would mislead: it counts only the responses that were sent
         path if path.is_empty() || path.is_in_response() => message,
         path => format!("{path}: {message}"),
     };
 
-    if status == v1::Status::TooLong && !problem.contains("set truncation in") {
+    if needs_hint {
         problem += &format!(" ({too_long_hint})");
     }
     let substitute_reason = substitute_reason.as_deref().and_then(FallbackReason::from_name);

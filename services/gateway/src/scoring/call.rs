@@ -353,24 +353,7 @@ impl ScoringService {
             return Ok(ComputedWork { until_admitted, charge, outcomes: outcomes.await? });
         }
 
-        // the task admits requests in the order of the calls to `score`, so later rows need not wait for the outcomes
-        let submit = |request: ScoringRequest| {
-            tracing::debug!(
-                request = &*caller.request_id,
-                model = options.model.backend.name,
-                work = request.id.0,
-                tokens = cost.tokens,
-                "work submitted"
-            );
-            let outcomes = runner.score(request, critique_rule.cloned());
-            lane.release_turn();
-            outcomes.inspect_err(|error| {
-                if let RequestError::Refused(AdmissionError::Full { retry_after, .. }) = error {
-                    let model = Some(options.model.backend.name.as_str());
-                    self.accounts.waits.hold(caller.tenant.as_str(), model, v1::WaitReason::QueueFull, *retry_after);
-                }
-            })
-        };
+        let submit = |request: ScoringRequest| self.submit(caller, options, request, cost, lane);
 
         if !lane.waits_for_room {
             let until_admitted = caller.received.elapsed();
@@ -392,6 +375,35 @@ impl ScoringService {
                 outcomes => return Ok(ComputedWork { until_admitted, charge, outcomes: outcomes? }),
             }
         }
+    }
+
+    /// Hands a request to the model's task, and returns its outcomes.
+    fn submit<'a>(
+        &'a self,
+        caller: &'a Caller,
+        options: &'a ModelOptions,
+        request: ScoringRequest,
+        cost: Cost,
+        lane: &CallLane,
+    ) -> impl Future<Output = Result<Vec<ScoringOutcome>, RequestError>> + use<'a> {
+        let backend = &options.model.backend;
+        tracing::debug!(
+            request = &*caller.request_id,
+            model = backend.name,
+            work = request.id.0,
+            tokens = cost.tokens,
+            "work submitted"
+        );
+
+        // the task admits requests in the order of the calls to `score`, so later rows need not wait for the outcomes
+        let outcomes = backend.runner.score(request, options.scorer().critique_rule().cloned());
+        lane.release_turn();
+        outcomes.inspect_err(|error| {
+            if let RequestError::Refused(AdmissionError::Full { retry_after, .. }) = error {
+                let model = Some(backend.name.as_str());
+                self.accounts.waits.hold(caller.tenant.as_str(), model, v1::WaitReason::QueueFull, *retry_after);
+            }
+        })
     }
 
     /// Reserves a cost in the limits of the caller's key. The lane says whether to wait for room.

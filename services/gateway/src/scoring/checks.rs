@@ -1,4 +1,5 @@
-//! Scores groups with the models of checks: after their rewards, one group at a time for each check, and only while the devices are idle.
+//! Scores groups with the models of checks: after their rewards, one group at a time for each check, and only while the
+//! devices are idle.
 //!
 //! Their tokens count in the usage, and not in the limits of the key. There they could delay or fail a reward.
 

@@ -49,7 +49,7 @@ impl KnownAnswers {
             if misses > self.allowed_misses {
                 let KnownAnswer { place, score, tolerance, .. } = answer;
                 return Err(Error::Mismatch(format!(
-                    "gives {found} for the known answer {score} ± {tolerance} ({place}), so it has other weights, no \
+                    "gives {found:?} for the known answer {score} ± {tolerance} ({place}), so it has other weights, no \
                      reward head, an activation or a scale: serve the checkpoint that the known answers are from"
                 )));
             }

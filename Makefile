@@ -132,11 +132,12 @@ test-clients: deps ## test the Python client against the command, the real train
 test-policies: deps ## try each chat template of TRL as the policy, on the routes of OpenRLHF, slime and verl (7 GB to install); ONLY selects some
 	@binary=$$(scripts/stage.sh build $(BINARY)); ASSAY_BINARY="$$binary" scripts/test-recipes.sh policies
 
-test-engines: deps ## judge through the real llama.cpp and vLLM, also under faults, each in a network namespace (9 GB to install); needs micromamba
+test-engines: deps ## run judges in the real llama.cpp and vLLM, and reward models in vLLM, also under faults, each in a network namespace (9 GB to install); needs micromamba
 	@binary=$$(scripts/stage.sh build $(BINARY)); for engine in llama.cpp vllm; do \
 	scripts/with-engine.sh $$engine HuggingFaceTB/SmolLM2-135M-Instruct tests/docs/reasoning_guide.py "$$binary" || exit; done; \
 	for run in "llama.cpp --ctx-size 1024" "vllm --max-num-queued-reqs 3"; do ENGINE_FLAGS=$${run#* } \
-	scripts/with-engine.sh $${run%% *} HuggingFaceTB/SmolLM2-135M-Instruct tests/docs/engine_faults.py "$$binary" || exit; done
+	scripts/with-engine.sh $${run%% *} HuggingFaceTB/SmolLM2-135M-Instruct tests/docs/engine_faults.py "$$binary" || exit; done; \
+	scripts/with-engine.sh vllm tests/golden/gemma2-v5 tests/docs/vllm_guide.py "$$binary"
 
 test-rollouts: deps ## send 1,000 samples of a base model through the reward code of trainers to a cluster
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-rollouts.sh "$$binary"

@@ -3,6 +3,7 @@
 #
 #     scripts/with-engine.sh vllm|llama.cpp MODEL SCRIPT [ARGUMENT...]
 #
+# MODEL is a name on the hub. For vLLM it may be a folder: a copy of it is served, which $ENGINE_MODEL names.
 # The engines are installed in target/engines: vLLM's community build for CPUs, whose Python runs the script, and
 # conda-forge's llama.cpp, which needs micromamba. They compute in f32, with $THREADS threads and the further flags
 # $ENGINE_FLAGS. The file $ENGINE_GROUP has the engine's process group. An engine that is killed is started again.
@@ -31,8 +32,14 @@ install_vllm() {
 
 if [ -z "${IN_NAMESPACE:-}" ]; then
     [ -e "$folder/vllm/installed" ] || install_vllm
-    "$folder/vllm/bin/hf" download --quiet "$model" {config,generation_config,tokenizer,tokenizer_config}.json \
-        special_tokens_map.json model.safetensors >/dev/null
+    if [ -d "$model" ]; then
+        export ENGINE_MODEL=$folder/model
+        rm -rf "$ENGINE_MODEL"
+        cp -r "$model" "$ENGINE_MODEL"
+    else
+        "$folder/vllm/bin/hf" download --quiet "$model" {config,generation_config,tokenizer,tokenizer_config}.json \
+            special_tokens_map.json model.safetensors >/dev/null
+    fi
     if [ "$engine" = llama.cpp ]; then
         [ -d "$folder/llama" ] || micromamba create --yes --quiet --prefix "$folder/llama" -c conda-forge 'llama.cpp=*=cpu*'
         [ -e "$gguf" ] || "$python" tests/benches/score/to_gguf.py "$model" "$gguf"
@@ -50,7 +57,8 @@ if [ "$engine" = llama.cpp ]; then
 else
     export VLLM_NO_USAGE_STATS=1 VLLM_HOST_IP=127.0.0.1 GLOO_SOCKET_IFNAME=lo
     export VLLM_CPU_KVCACHE_SPACE=4 VLLM_CPU_OMP_THREADS_BIND=nobind
-    command=("$folder/vllm/bin/vllm" serve "$model" --host 127.0.0.1 --dtype float32 --enforce-eager --block-size 32)
+    command=("$folder/vllm/bin/vllm" serve "${ENGINE_MODEL:-$model}" --host 127.0.0.1 --dtype float32 --enforce-eager
+        --block-size 32)
 fi
 
 supervise() {

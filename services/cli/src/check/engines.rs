@@ -8,7 +8,7 @@ use super::deployment::Deployment;
 use super::finding::Finding;
 use super::service::CheckedService;
 
-pub(super) const ENGINE_HINT: &str = "see the engine's log and its load (docs/guide/reasoning.md#operation)";
+pub(super) const ENGINE_HINT: &str = "see the engine's log and its load (docs/reference/engines.md#faults)";
 
 pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let Some(CheckedService::Gateway(settings, hub)) = deployment.service() else { return Vec::new() };

@@ -1,0 +1,254 @@
+"""Runs docs/guide/vllm.md against the real vLLM: scripts/with-engine.sh vllm tests/golden/gemma2-v5 vllm_guide.py BINARY.
+
+vLLM is killed between the checks, and starts again with other weights in the same folder.
+"""
+
+import contextlib
+import json
+import os
+import random
+import re
+import shutil
+import signal
+import statistics
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import torch
+import transformers
+from engine_faults import fetch, signal_engine
+from safetensors.torch import load_file, save_file
+
+ROOT = Path(__file__).resolve().parents[2]
+GOLDEN = ROOT / "tests/golden"
+MODEL = Path(os.environ["ENGINE_MODEL"])
+VLLM = "http://127.0.0.1:8000"
+BLOCKS = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guide/vllm.md").read_text(), re.DOTALL)
+_, ANSWERS_BY_ASSAY, ANSWERS_BY_TRANSFORMERS, SCORE, VERIFY = BLOCKS
+TOLERANCE = 1e-4
+
+WORDS = "the a one two three plus minus is of and so it we get left each has gives more than apples".split()
+TIMED_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+ROUNDS = 7
+MAX_OVERHEAD = 1.05
+
+
+def run(lines: str, status: int = 0) -> str:
+    for output in re.findall(r"--output (\S+)", lines):
+        Path(output).unlink(missing_ok=True)
+    done = subprocess.run(["bash", "-ec", lines], capture_output=True, text=True, check=False)
+    assert done.returncode == status, (lines, done.stdout, done.stderr)
+    return done.stdout + done.stderr
+
+
+def text(words: int) -> str:
+    return " ".join(random.choices(WORDS, k=words))
+
+
+def write_rows() -> None:
+    rows = [{"prompt": text(5 + 20 * number), "response": text(3 + 5 * number)} for number in range(8)]
+    Path("rows.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+
+
+def read_column(path: str, column: str) -> Any:
+    return torch.tensor([json.loads(line)[column] for line in Path(path).read_text().splitlines()]).flatten()
+
+
+def check_equal(subject: str, column: str) -> None:
+    """Scores through vLLM, and compares with the known answers."""
+    run(SCORE)
+    difference = (read_column("scored.jsonl", "scores") - read_column("known_answers.jsonl", column)).abs().max()
+    print(f"{subject}: the scores differ by at most {difference:.1e}", flush=True)
+    assert difference < TOLERANCE
+
+
+def wait_until(condition: Callable[[], Any]) -> None:
+    deadline = time.monotonic() + 600
+    while True:
+        with contextlib.suppress(OSError):
+            if condition():
+                return
+        assert time.monotonic() < deadline
+        time.sleep(0.2)
+
+
+def restart_vllm() -> None:
+    signal_engine(signal.SIGKILL)
+    time.sleep(1)
+    wait_until(lambda: fetch(f"{VLLM}/v1/models"))
+
+
+def replace_model(model: Any, tokenizer: str | Path) -> None:
+    shutil.rmtree(MODEL)
+    model.save_pretrained(MODEL)
+    transformers.AutoTokenizer.from_pretrained(tokenizer).save_pretrained(MODEL)
+    restart_vllm()
+
+
+@contextlib.contextmanager
+def serve(*arguments: str) -> Iterator[str]:
+    ready = Path("ready")
+    ready.unlink(missing_ok=True)
+    with subprocess.Popen(["assay", "up", *arguments, "--ready-file", ready], stderr=subprocess.DEVNULL) as server:
+        try:
+            wait_until(lambda: ready.exists() or server.poll() is not None)
+            yield ready.read_text().strip()
+        finally:
+            server.terminate()
+
+
+def check_gemma() -> None:
+    run(ANSWERS_BY_ASSAY)
+    check_equal("Gemma-2 with cap and window, against Assay", "scores")
+    with serve(str(MODEL)):
+        run(VERIFY)
+        run(VERIFY.replace("0.5", str(TOLERANCE)))
+
+
+def check_final_pad_token() -> None:
+    unpadded = read_column("scored.jsonl", "scores")
+    config = MODEL / "config.json"
+    original = config.read_text()
+    ids = json.loads(run("head -1 rows.jsonl | assay inspect $MODEL --input - --json 2>/dev/null"))["input_ids"]
+    config.write_text(json.dumps(json.loads(original) | {"pad_token_id": ids[-1]}))
+
+    run(ANSWERS_BY_TRANSFORMERS)
+    check_equal("with a final pad token, against transformers", "expected")
+    run(ANSWERS_BY_ASSAY)
+    check_equal("with a final pad token, against Assay", "scores")
+    assert (read_column("scored.jsonl", "scores") - unpadded).abs().max() > 1
+    config.write_text(original)
+
+
+class DropsActivation(BaseHTTPRequestHandler):
+    """A proxy that knows only some fields, so that vLLM applies its sigmoid."""
+
+    def do_GET(self) -> None:
+        body = None
+        if length := self.headers["content-length"]:
+            body = json.loads(self.rfile.read(int(length)) or "null")
+        if body:
+            body.pop("use_activation", None)
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(fetch(VLLM + self.path, body)).encode())
+
+    do_POST = do_GET
+
+    def log_message(self, *_: Any) -> None:
+        pass
+
+
+def check_activation() -> None:
+    with ThreadingHTTPServer(("127.0.0.1", 0), DropsActivation) as proxy:
+        threading.Thread(target=proxy.serve_forever).start()
+        try:
+            error = run(SCORE.replace(":8000", f":{proxy.server_port}"), 2)
+        finally:
+            proxy.shutdown()
+    assert re.search(r"gives 0\.\d+ for the known answer", error), error
+    print("an activation is refused", flush=True)
+
+
+def check_other_weights() -> None:
+    run(SCORE)
+    path = MODEL / "model.safetensors"
+    weights = {name: tensor.clone() for name, tensor in load_file(path).items()}
+    head = weights.pop("score.weight")
+
+    with serve("--reward", "vllm.toml") as url:
+        save_file(weights | {"score.weight": head.flip(1)}, path)
+        restart_vllm()
+        wait_until(lambda: fetch(f"{url}/api/status")["replicas"][0]["state"] == "refused")
+    assert "for the known answer" in run(SCORE, 2)
+    print("other weights are refused, also after a restart", flush=True)
+
+    save_file(weights, path)
+    restart_vllm()
+    print("a missing head is refused:", run(SCORE, 2).strip(), flush=True)
+
+
+def check_experts() -> None:
+    config = transformers.Qwen3MoeConfig(
+        vocab_size=json.loads((GOLDEN / "qwen3/config.json").read_text())["vocab_size"],
+        hidden_size=128,
+        moe_intermediate_size=64,
+        num_hidden_layers=2,
+        num_attention_heads=4,
+        num_key_value_heads=2,
+        head_dim=64,
+        num_experts=8,
+        num_experts_per_tok=2,
+        max_position_embeddings=2048,
+        initializer_range=0.2,
+        num_labels=1,
+    )
+    replace_model(transformers.Qwen3MoeForSequenceClassification(config), GOLDEN / "qwen3")
+    run(ANSWERS_BY_ASSAY, 2)
+    run(ANSWERS_BY_TRANSFORMERS)
+    check_equal("Qwen3 with experts, against transformers", "expected")
+
+
+def time_step(url: str | None, tokenizer: Any) -> float:
+    """Scores four groups of eight new responses through a gateway, or else with one call of vLLM."""
+    groups: list[Any] = [{"prompt": text(128), "responses": [text(64) for _ in range(8)]} for _ in range(4)]
+    start = time.perf_counter()
+    if url:
+        answer = fetch(f"{url}/assay/v1/score", {"items": groups})
+        assert all(result["status"] == "ok" for item in answer["items"] for result in item["results"]), answer
+        return time.perf_counter() - start
+
+    conversations = [
+        [{"role": "user", "content": group["prompt"]}, {"role": "assistant", "content": response}]
+        for group in groups
+        for response in group["responses"]
+    ]
+    ids = tokenizer.apply_chat_template(conversations, return_dict=True)["input_ids"]
+    fetch(f"{VLLM}/classify", {"model": str(MODEL), "input": ids, "use_activation": False})
+    return time.perf_counter() - start
+
+
+def check_speed() -> None:
+    classifier = transformers.AutoModelForSequenceClassification.from_pretrained(TIMED_MODEL, num_labels=1)
+    replace_model(classifier, TIMED_MODEL)
+    run(ANSWERS_BY_ASSAY)
+    rows = [json.loads(line) | {"tolerance": 0.01} for line in Path("known_answers.jsonl").read_text().splitlines()]
+    Path("known_answers.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    run(SCORE)
+
+    tokenizer = transformers.AutoTokenizer.from_pretrained(MODEL)
+    with serve("--reward", "vllm.toml") as url:
+        rounds = [(time_step(url, tokenizer), time_step(None, tokenizer)) for _ in range(ROUNDS)]
+    gateway, alone = map(statistics.median, zip(*rounds, strict=True))
+    print(f"an RL step takes {gateway:.2f} s through the gateway and {alone:.2f} s without: {gateway / alone:.3f}")
+    assert gateway / alone <= MAX_OVERHEAD, rounds
+
+
+def main() -> None:
+    random.seed(1)
+    torch.manual_seed(1)
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "assay").symlink_to(Path(sys.argv[1]).resolve())
+        Path(folder, "scripts").symlink_to(ROOT / "scripts")
+        os.environ.update(MODEL=str(MODEL), PATH=f"{folder}:{Path(sys.executable).parent}:{os.environ['PATH']}")
+        os.chdir(folder)
+        write_rows()
+
+        check_gemma()
+        check_final_pad_token()
+        run(ANSWERS_BY_ASSAY)
+        check_activation()
+        check_other_weights()
+        check_experts()
+        check_speed()
+
+
+if __name__ == "__main__":
+    main()

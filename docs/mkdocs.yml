@@ -78,6 +78,7 @@ nav:
       - docs/guide/train.md
   - Deploy:
       - docs/guide/gpu.md
+      - docs/guide/vllm.md
       - docs/guide/cpu.md
       - docs/guide/slurm.md
       - docs/guide/ray.md
@@ -101,6 +102,7 @@ nav:
       - docs/reference/unsupported.md
       - docs/reference/tested.md
       - docs/reference/devices.md
+      - docs/reference/engines.md
       - docs/reference/cluster.md
       - docs/reference/kubernetes.md
       - docs/reference/weights.md
@@ -108,6 +110,9 @@ nav:
       - docs/reference/generated/commands.md
       - docs/reference/generated/settings.md
       - docs/reference/generated/environment.md
+      - docs/reference/generated/keys.md
+      - docs/reference/generated/api.md
+      - docs/reference/generated/guesses.md
       - docs/reference/generated/columns.md
       - docs/reference/generated/fallbacks.md
       - docs/reference/generated/metrics.md

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import griffe
 from names import columns, fallbacks, variables
+from tables import api, keys, result_names
 
 ROOT = Path(__file__).resolve().parents[2]
 METRIC_SOURCES = {"Gateways": "services/gateway", "Shards": "services/shard", "All processes": "crates/runtime"}
@@ -160,6 +161,9 @@ def main(binary: str, folder: Path) -> None:
         ("python", "Python API", "the docstrings of clients/python", python()),
         ("columns", "Column names", "the tables of the readers of rows and rubrics", columns()),
         ("fallbacks", "Reasons for the fallback reward", "crates/reward/src/missing.rs", fallbacks()),
+        ("keys", "Keys of reward files and judge files", "the structs that read these files", keys()),
+        ("guesses", "Guesses and unread parts", "crates/conversation", result_names()),
+        ("api", "Routes, headers and error codes", "the gateway and reward.proto", api()),
         ("environment", "Environment variables", "the code and scripts/docs/names.py", variables()),
     ]
     for name, title, source, paragraphs in pages:

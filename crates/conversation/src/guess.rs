@@ -7,45 +7,60 @@ use crate::{NameSet, Named};
 /// A reading that may not be the intended one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guess {
-    /// A prompt with the markers or labels of turns is one user message.
+    /// The prompt has markers or labels of turns, but Assay kept it as one user message. It only quotes a dialogue, or
+    /// cannot be parsed, or the reward model's template rejects its turns.
     PromptText,
-    /// The tools that a rendered prompt declares are left out.
+    /// A rendered prompt defines tools, and Assay left them out. They are not JSON, or the reward model's template
+    /// reads no tools.
     PromptTools,
-    /// A rendered text is read as it is, although the model does not know its template.
+    /// A rendered text has markers that the reward model does not know. Assay scored it as it is, so the score means
+    /// little.
     ForeignTemplate,
-    /// A text of prompt and response has several places at which the response may start.
+    /// One text holds both prompt and response, and the response may start at several places, so Assay chose one. Or
+    /// the prompt ends with an assistant message, and Assay continued that message.
     ResponseStart,
-    /// A response is split into turns.
+    /// The response has the same special tokens as the prompt, so Assay split it into turns. This never happens with
+    /// `strict_special_tokens`.
     ResponseTurns,
-    /// A special token of the model in a response acts as that token.
+    /// The response contains a special token of the reward model. Assay tokenized it as that special token, as
+    /// transformers does.
     ControlToken,
-    /// A response that looks like turns or messages is one text.
+    /// The response looks like turns or messages. Assay kept it as one message.
     ResponseText,
-    /// An answer keeps markup of the policy that cannot be removed safely.
+    /// The answer contains later blocks of reasoning, turns without `,turns`, or channels that were decoded without
+    /// their special tokens. Assay kept this markup in the answer.
     ResponseMarkup,
-    /// A message of the prompt is itself a rendered prompt.
+    /// A user message contains a whole rendered prompt. Assay kept it, so the reward model reads one template inside
+    /// another.
     PromptMarkup,
-    /// A tool call stays text in the policy's notation, or its result stays in the policy's turn.
+    /// The policy's turn contains a tool call in the policy's own notation, or a tool's result, such as Search-R1's
+    /// `<information>` or ReAct's `Observation:`. Assay kept it as the policy's text, so a length penalty counts it.
     CallText,
-    /// Reasoning is dropped from a text with other tags than those around one leading block.
+    /// With `reasoning = "drop"`, the tags do not form a single leading block, or the prompt may have opened the block.
+    /// Assay dropped what looks like the leading block.
     Reasoning,
-    /// A text without tags is an answer, although its prompt may have opened reasoning.
+    /// The response has no tags, and the prompt was not sent rendered, so the policy's template may have opened
+    /// reasoning that never ended. Assay took the response as an answer. If the policy always reasons and reasoning is
+    /// dropped, Assay takes a response that is a plain text as unfinished reasoning instead.
     OpenReasoning,
-    /// The lines of a rubric are separate criteria.
+    /// A rubric is one string with a list. Assay made each item a criterion, although the items may be levels of one
+    /// scale.
     RubricLines,
-    /// A number in a criterion may be its weight or a part of its text.
+    /// A criterion in a string has a number that may be its weight or a part of its text.
     RubricWeights,
-    /// A rubric whose numbers may describe a scale is one criterion.
+    /// A rubric is one string with numbers that may describe a scale. Assay kept it as one criterion.
     RubricLevels,
-    /// A string is read as the JSON of messages.
+    /// A string is the JSON of a list of messages. Assay read it as these messages.
     JsonMessages,
-    /// A prompt is split into turns.
+    /// The prompt starts like a known format, so Assay split it into turns.
     PromptTurns,
-    /// A response loses an end token.
+    /// The response ends with something like an end token, such as `</s>`. Assay removed the token.
     EndToken,
-    /// A judge's critique has not ended with a verdict, so the labels are read after an appended marker.
+    /// A judge's critique did not end with a verdict. Assay appended the verdict's marker, and read the labels after
+    /// it.
     AppendedMarker,
-    /// A response seems to have kept a judge from comparing it, so these comparisons count as lost.
+    /// A judge of pairs gave no verdict in several comparisons of this response. Assay took the response for the cause,
+    /// and counted these comparisons as lost.
     Forfeit,
 }
 

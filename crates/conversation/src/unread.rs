@@ -21,31 +21,32 @@ pub enum TextKind {
     EarlierReasoning,
     /// The names and arguments of tool calls.
     ToolCalls,
-    /// The content of a message that also has tool calls.
+    /// The text of a message that also has tool calls.
     TextBesideToolCalls,
-    /// The message of a tool.
+    /// The result of a tool.
     ToolResults,
     /// The definitions of tools.
     Tools,
-    /// The documents for the template.
+    /// The column `documents`.
     Documents,
     /// The criteria for a judge.
     Rubric,
-    /// A further prompt or response beside a complete conversation.
+    /// A further prompt or response, in a column that the row's form does not use.
     SecondText,
-    /// Images, videos or sounds in columns of a row.
+    /// A column with images, video or audio.
     Media,
-    /// Text in fields of a message that neither the reader nor the template knows.
+    /// Unknown fields of messages, citations, and titles of documents.
     OtherFields,
-    /// `token_type_ids` that are all 0, for a model that gives the second text of a pair the type 1.
+    /// `token_type_ids` that are all 0. An encoder model gets the type 1 for the second text anyway.
     TokenTypes,
-    /// An end token in a message or a document. The model gets it as a part of that text, and not as its end.
+    /// No text was lost. A message or a document still has an end token, which the reward model reads as a part of the
+    /// text, as in transformers.
     EndToken,
-    /// The turns of the environment after the policy's last one.
+    /// The environment's turns after the policy's last turn.
     ClosingTurns,
-    /// The answer that the policy's last turn lacks: it has only reasoning.
+    /// No text was lost. The policy's last turn has reasoning, but no answer.
     NoAnswer,
-    /// The user's last message in the prompt, if truncation has removed all of it.
+    /// The prompt's last user message. Truncation has removed all of it.
     TruncatedQuestion,
 }
 

@@ -22,9 +22,13 @@ const OPENING_TOKENS: usize = 64;
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct CritiqueSection {
+    /// The length of the longest critique. It counts towards `max_length`. Required.
     max_tokens: Option<usize>,
+    /// The text before the verdict, with its space, such as `"Verdict: "`. Required.
     marker: Option<String>,
+    /// `true` switches on the thinking mode of the chat template, if it has one.
     thinking: Option<bool>,
+    /// `true` adds the critiques to results, to samples and to the status page.
     keep_critiques: Option<bool>,
 }
 

@@ -16,25 +16,43 @@ use crate::rubric::{CriterionKind, RubricFormat};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JudgeFile {
+    /// A built-in judge to start from. Each key and each whole section of this file replaces that judge's.
     extends: Option<String>,
+    /// The way in which the criteria make the reward: `mean` (the default) or `sum`.
     pub(crate) formula: Option<Formula>,
+    /// The least total probability that the judge must give its labels. Below it, a response has no score. The default
+    /// is 0.2.
     pub(crate) min_mass: Option<f64>,
+    /// `true` by default: special tokens in judged texts and in criteria stay plain text.
     pub(crate) strict_special_tokens: Option<bool>,
+    /// The type of criteria that name none. By default it is the first of `yes_no`, `choice`, `rating` and `pair` that
+    /// has a section.
     #[serde(rename = "type")]
     pub(crate) default_kind: Option<CriterionKind>,
+    /// The rubric for rows that bring none.
     criteria: Option<Vec<toml::Value>>,
+    /// A section that says how to read the rubrics of rows.
     pub(crate) rubric: Option<RubricFormat>,
+    /// `all` (the default) compares every two responses. `circle` compares each response only with the one before and
+    /// the one after it.
     pub(crate) pairs: Option<Pairing>,
+    /// A section that makes the judge write a critique before its verdict. It needs an engine.
     pub(crate) reasoning: Option<CritiqueSection>,
 
+    /// A section that names the source of a prompt that the file quotes by its hash.
     published: Option<Publication>,
-    /// Local copies of the published files, relative to this file.
+    /// Local copies of the files in `published`, relative to this file.
     #[serde(default)]
     pub quote_from: Vec<PathBuf>,
 
+    /// The prompt template for criteria that are answered with yes or no. Without a type's section, its criteria are
+    /// refused.
     yes_no: Option<WordingSection>,
+    /// The prompt template for criteria with options.
     choice: Option<WordingSection>,
+    /// The prompt template for criteria with levels.
     rating: Option<WordingSection>,
+    /// The prompt template for criteria that compare two responses.
     pair: Option<WordingSection>,
 }
 
@@ -42,14 +60,24 @@ pub struct JudgeFile {
 #[derive(Debug, Clone, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct WordingSection {
+    /// A system message. It joins the user's message if the chat template refuses it.
     pub(crate) system: Option<String>,
+    /// `true` makes the judged messages turns before `user`, which is then optional.
     #[serde(default)]
     pub(crate) conversation: bool,
+    /// The user's message, in Jinja. The model's chat template renders it, with the generation prompt and with thinking
+    /// switched off.
     pub(crate) user: Option<String>,
+    /// The whole input, in Jinja. It replaces `system`, `conversation`, `user` and the chat template. Only here can a
+    /// prompt template have special tokens.
     pub(crate) text: Option<String>,
+    /// The start of the answer, before the label. It is tokenized separately, as the model would have written it.
     #[serde(default)]
     pub(crate) answer_start: String,
+    /// The possible answers: two for `yes_no` and `pair`, and enough for the options or levels otherwise. Each must be
+    /// exactly one more token in its place.
     pub(crate) labels: Vec<String>,
+    /// `probability` (the default), or `logit` for the difference between the logits of two labels.
     #[serde(default)]
     pub(crate) value: ValueKind,
 }

@@ -13,11 +13,11 @@ use crate::missing::MissingReward;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct RewardOptions {
-    /// Maximum number of tokens of a conversation; by default the model's `max_accepted_length`, or its `max_length`
-    /// with truncation.
+    /// Maximum number of tokens of a conversation. By default it is the most that the model's replicas hold, or with
+    /// truncation the model's `max_length`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_length: Option<usize>,
-    /// Side at which longer conversations are truncated; by default they have no score.
+    /// Side at which a longer conversation is cut: `left` or `right`. By default it gets no score.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub truncation: Option<Truncate>,
     /// The way in which conversations are read.
@@ -29,8 +29,8 @@ pub struct RewardOptions {
     /// Text of a token after which scores are also read, such as the one that ends a turn. They are returned as `steps`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step_token: Option<String>,
-    /// Gives a `substitute` to a response that is itself the reason why it has no score: `lowest` for the lowest reward
-    /// of its rubric or group, or a number.
+    /// Fallback reward for a response that is itself the reason why it has no score: a number, or `lowest` for the
+    /// lowest reward of its rubric or group. The result has it in `substitute`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub missing: Option<MissingReward>,

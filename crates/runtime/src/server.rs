@@ -107,7 +107,7 @@ enum DetectedProtocol {
     Http2,
 }
 
-/// The header with the id of a request. The client may choose the id; otherwise the server creates one.
+/// The id that the client sent in this header, or else a new id. gRPC responses and the trace have it too.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Interval of the search for expired connections.

@@ -43,10 +43,11 @@ const FIELDS: [(Meaning, &[&str]); 14] = [
 #[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct RubricFormat {
+    /// The meaning of the lines of a rubric that is one string: `criteria`, or `text` for one criterion.
     pub(super) lines: Option<RubricLines>,
-    /// The meanings of fields by their names. A dot leads into an object.
+    /// The meanings of unknown fields of a criterion, such as `{ severity = "weight" }`. A dot leads into an object.
     fields: BTreeMap<String, Meaning>,
-    /// The numbers for weights that are words.
+    /// The numbers for weights that are words, such as `{ "must have" = 2 }`.
     weights: BTreeMap<String, f64>,
 }
 

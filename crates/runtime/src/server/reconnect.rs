@@ -32,7 +32,7 @@ struct ReconnectState {
     handles_goaway: AtomicBool,
 }
 
-/// The header of responses on a connection that the client should replace.
+/// Asks the client to replace its connection, so that the load spreads over all gateways.
 pub const RECONNECT: HeaderName = HeaderName::from_static("x-assay-reconnect");
 
 // === impl Reconnector ===

@@ -45,27 +45,27 @@ pub(crate) struct ConversationScore {
     pub(crate) part_scores: Box<[proto::v1::PartScore]>,
 }
 
-/// Header with the number of tokens that were scored.
+/// The number of scored tokens.
 const TOKENS_HEADER: HeaderName = HeaderName::from_static("x-assay-tokens");
-/// Header with the number of scores that were computed for another request, and cost nothing.
+/// The number of scores from the cache, which cost nothing.
 const CACHED_HEADER: HeaderName = HeaderName::from_static("x-assay-cached");
-/// Header with the number of responses that got a reward in place of a score, if any did.
+/// The number of responses that got the fallback reward, if any did.
 const SUBSTITUTED_HEADER: HeaderName = HeaderName::from_static("x-assay-substituted");
-/// Header with the number of conversations that were truncated, if any were.
+/// The number of truncated conversations, if there are any.
 const TRUNCATED_HEADER: HeaderName = HeaderName::from_static("x-assay-truncated");
-/// Header with the generation of the weights.
+/// The generation of the weights that scored.
 const GENERATION_HEADER: HeaderName = HeaderName::from_static("x-assay-generation");
-/// Header with the fingerprint of the weights.
+/// The fingerprint of the weights that scored.
 const FINGERPRINT_HEADER: HeaderName = HeaderName::from_static("x-assay-fingerprint");
-/// Header with the parts of any conversation that did not reach the model.
+/// The names of the parts of any conversation that did not reach the model.
 const UNREAD_HEADER: HeaderName = HeaderName::from_static("x-assay-unread");
-/// Header with the guesses behind any conversation.
+/// The names of the guesses behind any conversation.
 const GUESSES_HEADER: HeaderName = HeaderName::from_static("x-assay-guesses");
-/// Header with a doubt about the scores.
+/// Advice on guesses, unread parts and a low label mass.
 pub(crate) const WARNING_HEADER: HeaderName = HeaderName::from_static("x-assay-warning");
-/// Header with a doubt about the reward as a whole. There is one for each.
+/// A warning about the reward as a whole, such as a stale calibration. Each warning has a header of its own.
 pub(super) const REWARD_WARNING_HEADER: HeaderName = HeaderName::from_static("x-assay-reward-warning");
-/// Header with the time in the queue and the time of computation.
+/// The time in the queue and the time of computation.
 const TIMING_HEADER: HeaderName = HeaderName::from_static("server-timing");
 
 /// Returns the response headers that describe these answers.

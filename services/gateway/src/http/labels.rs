@@ -27,7 +27,7 @@ pub(super) struct LabelParams {
     pub(super) apply_softmax: bool,
 }
 
-/// Header with the lowest label mass of a request.
+/// The lowest label mass of a request for labels, or of a request to TypeSafe's route.
 const MASS_HEADER: HeaderName = HeaderName::from_static("x-assay-label-mass");
 
 /// Answers a request for labels. `respond` gets the log probabilities of each sequence's labels in the whole

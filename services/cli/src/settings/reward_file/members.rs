@@ -32,11 +32,18 @@ type NamedTables = BTreeMap<Spanned<String>, SpannedTable>;
 pub(super) struct PartKeys {
     #[serde(flatten)]
     source: SourceKeys,
+    /// `{ free = N, limit = M }`: a length penalty, in place of a model. It falls from 0 at N characters of the policy
+    /// to -1 at M.
     length: Option<LengthPenalty>,
+    /// The part contributes weight × (score − offset) / scale. The default is 1.
     weight: Option<f64>,
+    /// Subtracted from the score. The default is 0.
     offset: f64,
+    /// Divides the score. The default is 1.
     scale: Option<f64>,
+    /// The part's usual scores, as `assay calibrate` writes them.
     range: Option<FittedRange>,
+    /// The fingerprint that the part's model had in `assay calibrate`. The server warns if the model has another one.
     calibrated_for: Option<String>,
 }
 
@@ -46,6 +53,7 @@ pub(super) struct PartKeys {
 struct CheckKeys {
     #[serde(flatten)]
     source: SourceKeys,
+    /// The share of the groups that the check's model scores. The default is 0.1.
     share: Option<f64>,
 }
 
@@ -53,12 +61,17 @@ struct CheckKeys {
 #[derive(Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(default)]
 struct SourceKeys {
+    /// The name of a number that the caller sends, such as a verifier's result, in place of a model.
     column: Option<String>,
     #[serde(flatten)]
     model: ModelKeys,
+    /// Overrides `max_length` at the top of the file, for this model only.
     max_length: Option<usize>,
+    /// Overrides `truncation` at the top of the file, for this model only.
     truncation: Option<Truncate>,
+    /// Overrides `system_message` at the top of the file, for this model only.
     system_message: Option<SystemMessage>,
+    /// Overrides `unread` at the top of the file, for this model only.
     unread: Option<UnreadAction>,
 }
 

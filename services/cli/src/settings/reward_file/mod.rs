@@ -26,11 +26,16 @@ use super::show::schema_of;
 struct RewardKeys {
     #[serde(flatten)]
     model: ModelKeys,
+    /// The model that you train: a folder, or `owner/name` on the hub. Its chat template is the format of the rollouts.
+    /// Add `,turns` for episodes.
     policy: Option<String>,
     #[serde(flatten)]
     options: RewardOptions,
+    /// The way in which parts make the reward: `sum` (the default) or `min`.
     combine: Option<CombineRule>,
+    /// Tables `[parts.NAME]`, in place of `model`: models, a length penalty, and numbers that the caller sends.
     parts: Map<String, Value>,
+    /// Tables `[checks.NAME]`: second scores that do not change the reward, but warn of a hack.
     checks: Map<String, Value>,
 }
 

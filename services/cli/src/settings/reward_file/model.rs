@@ -16,8 +16,11 @@ use crate::settings::model::{ModelChoices, ModelSettings, default_name};
 #[derive(Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct ModelKeys {
+    /// A folder, `owner/name` on the hub, or the name of a model in the settings.
     model: String,
+    /// A judge's file or a built-in judge, if the model is a language model.
     judge: Option<String>,
+    /// Servers of vLLM or llama.cpp that compute the model in place of Assay's replicas.
     #[serde(deserialize_with = "EngineSettings::read")]
     engine: Option<EngineSettings>,
     #[serde(flatten)]

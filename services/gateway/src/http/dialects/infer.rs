@@ -37,7 +37,7 @@ pub(in crate::http) const ROUTES: &[Route] = &[
 
 const CLIENTS: ClientProfile = ClientProfile { wait_timeout: None, error_body: plain_error };
 
-/// Header with the length of the JSON in bytes, if tensors follow it.
+/// The length of the JSON in bytes, if Triton's binary tensors follow it.
 const JSON_LENGTH_HEADER: HeaderName = HeaderName::from_static("inference-header-content-length");
 
 /// The JSON part of a request.

@@ -38,7 +38,7 @@ const CLIENTS: ClientProfile = ClientProfile { wait_timeout: None, error_body: p
 /// Name that clients send if the user has named no model.
 const DEFAULT_MODEL: &str = "jev-latest";
 
-/// Header in which clients expect the id of the request.
+/// The id of the request, where TypeSafe's clients expect it.
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-typesafe-request-id");
 
 const NO_IMAGES: &str = "images are not supported: a judge reads only text";

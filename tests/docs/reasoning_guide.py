@@ -18,6 +18,7 @@ import transformers
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 TOLERANCE = 0.01
+MIN_AGREEMENT = 0.9
 MARKER = "Verdict:"
 LABELS = (" True", " False")
 
@@ -89,6 +90,33 @@ def check_reasoned() -> None:
     assert max(differences) < TOLERANCE
 
 
+def read_verdicts(judge: str) -> list[Any]:
+    """Judges some claims with a variant of the guide's judge."""
+    Path("variant.toml").write_text(judge)
+    Path("varied.toml").write_text(Path("reasoned.toml").read_text().replace("docs/reasons.toml", "variant.toml"))
+    claims = [f"The response is {word}." for word in ("correct", "wrong", "long", "French")]
+    rows = [
+        {"prompt": f"What is {number} + 2?", "response": f"It is {2 * number}.", "rubric": claim}
+        for number in range(1, 9)
+        for claim in claims
+    ]
+    return run("assay score --reward varied.toml", rows)
+
+
+def check_other_endings() -> None:
+    """A verdict that is not written as the marker has it must give the same decision."""
+    judge = (DOCS / "reasons.toml").read_text()
+    for form in [r"**Verdict:** \1", r"Verdict: **\1**"]:
+        results = read_verdicts(re.sub(r"Verdict: (True|False)", form, judge))
+        agreements = []
+        for result in results:
+            if written := re.findall(r"Verdict\W*(True|False)", result["critiques"][0][0]["text"]):
+                [score] = result["scores"]
+                agreements.append(score is not None and (score > 0.5) == (written[-1] == "True"))
+        print(f"{sum(agreements)} of {len(agreements)} rewards agree with a verdict in the form {form}")
+        assert agreements and sum(agreements) >= MIN_AGREEMENT * len(agreements)
+
+
 def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "assay").symlink_to(Path(sys.argv[1]).resolve())
@@ -99,6 +127,7 @@ def main() -> None:
         check_guide()
         check_one_pass()
         check_reasoned()
+        check_other_endings()
 
 
 if __name__ == "__main__":

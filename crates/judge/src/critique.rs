@@ -2,6 +2,10 @@
 //!
 //! The labels are read where the model has ended with one, after its own tokens. If it has ended otherwise, they are read
 //! after a marker that is appended to those tokens. No text of the model is tokenized again.
+//!
+//! No marker is appended after a final verdict with markup, because a small model takes it for the next example, and
+//! often answers with the other label. In `Verdict: **A**`, the labels are read where the `A` is, without their spaces.
+//! If the tokenizer has no such tokens, the appended marker replaces that verdict.
 
 use std::sync::Arc;
 
@@ -14,6 +18,12 @@ use crate::limits::{MAX_CRITIQUE_TOKENS, MAX_LABEL_BYTES};
 
 /// Bytes of a critique that are kept for each token of its limit. Prose has about four.
 const KEPT_BYTES_PER_TOKEN: usize = 8;
+
+/// The characters with which models decorate a verdict.
+const MARKUP: [char; 7] = ['*', '_', '`', '[', ']', '(', ')'];
+/// The ways in which vocabularies spell a space.
+const SPACE_SIGNS: [char; 2] = ['Ġ', '▁'];
+const QUOTATION_MARKS: [char; 4] = ['"', '“', '\'', '‘'];
 
 /// Number of tokens at the end of a question among which a template opens the thinking.
 const OPENING_TOKENS: usize = 64;
@@ -59,7 +69,9 @@ pub struct FinishedCritique<'a> {
 pub struct VerdictPlace {
     /// The ids between the question and the label.
     pub ids: Vec<u32>,
-    /// True if the critique has not ended with a verdict, so that these end with an appended marker.
+    /// The tokens of the labels at that place.
+    pub labels: Vec<u32>,
+    /// True if the critique has not ended with a verdict, so that the ids end with an appended marker.
     pub is_appended: bool,
 }
 
@@ -154,15 +166,31 @@ impl CritiqueRule {
         if is_thinking(&encoder.decode(question_end).unwrap_or_default(), critique.text) {
             return Err(NoVerdict::StillThinking);
         }
+        let written = |position: usize, labels: &[u32]| {
+            Ok(VerdictPlace { ids: critique.ids[..position].to_vec(), labels: labels.to_vec(), is_appended: false })
+        };
         if let Some(position) = self.find_written_label(encoder, critique, labels) {
-            return Ok(VerdictPlace { ids: critique.ids[..position].to_vec(), is_appended: false });
+            return written(position, labels);
         }
 
-        let ids = [critique.ids, &self.marker_ids(encoder, critique.text, labels)].concat();
+        let decorated = self.find_decorated_verdict(encoder, critique.text, labels);
+        if decorated.is_some() {
+            for spelling in [Some(labels.to_vec()), without_spaces(encoder, labels)].iter().flatten() {
+                if let Some(position) = find_final_label(encoder, critique.ids, spelling) {
+                    return written(position, spelling);
+                }
+            }
+        }
+
+        let (kept, separator) = match decorated {
+            Some(start) => split_before(encoder, critique, start),
+            None => (critique.ids, if critique.text.ends_with('\n') { "" } else { "\n" }),
+        };
+        let ids = [kept, &self.marker_ids(encoder, separator, labels)].concat();
         if ids.len() >= self.max_tokens {
             return Err(NoVerdict::Unfinished(self.max_tokens));
         }
-        Ok(VerdictPlace { ids, is_appended: true })
+        Ok(VerdictPlace { ids, labels: labels.to_vec(), is_appended: true })
     }
 
     /// Returns the number of tokens before the label, if the critique ends with the marker and a label.
@@ -177,7 +205,7 @@ impl CritiqueRule {
         let marker_start = text.rfind(self.stem())?;
         let through_marker = &text[..marker_start + self.stem().len()];
         // a marker in JSON has quotation marks of its own
-        if text[..marker_start].ends_with(['"', '“', '\'', '‘']) && !self.marker.contains('"') {
+        if text[..marker_start].ends_with(QUOTATION_MARKS) && !self.marker.contains('"') {
             return None;
         }
 
@@ -192,11 +220,27 @@ impl CritiqueRule {
         })
     }
 
-    /// Returns the ids of a line with the marker, up to the place of these labels.
-    fn marker_ids(&self, encoder: &Encoder, critique: &str, labels: &[u32]) -> Vec<u32> {
-        let line_break = if critique.ends_with('\n') { "" } else { "\n" };
+    /// Returns the start of a final verdict that equals the marker and a label, apart from markup, spaces and case.
+    ///
+    /// | end of the critique | it is one |
+    /// |---|---|
+    /// | `**Verdict:** 1`, `verdict: [1].` | yes |
+    /// | `Verdict: **10**`, `Verdict: -1`, `It says "**Verdict:** 1` | no |
+    fn find_decorated_verdict(&self, encoder: &Encoder, text: &str, labels: &[u32]) -> Option<usize> {
+        let text = text.trim_end_matches(|character| character == '.' || is_decoration(character));
+        let before_verdict = labels.iter().find_map(|label| {
+            let verdict = format!("{}{}", self.marker, encoder.decode(&[*label])?);
+            strip_decorated_suffix(text, &verdict)
+        })?;
+        let before_markup = before_verdict.trim_end_matches(MARKUP);
+        let is_inside_text = before_markup.ends_with(QUOTATION_MARKS) || before_markup.ends_with(char::is_alphanumeric);
+        (!is_inside_text).then_some(before_markup.len())
+    }
+
+    /// Returns the ids of a separator and the marker, up to the place of these labels.
+    fn marker_ids(&self, encoder: &Encoder, separator: &str, labels: &[u32]) -> Vec<u32> {
         let encode = |marker: &str| {
-            encoder.encode_as_written(&format!("{line_break}{marker}"), usize::MAX, &|| true).unwrap_or_default()
+            encoder.encode_as_written(&format!("{separator}{marker}"), usize::MAX, &|| true).unwrap_or_default()
         };
 
         let of_stem = encode(self.stem());
@@ -224,6 +268,42 @@ fn label_ids_after(
     let text = encoder.accept_text("", marker);
     let ids = encoder.encode(&text)?.ids;
     encoder.label_ids(&text, &ids, labels)
+}
+
+fn is_decoration(character: char) -> bool {
+    character.is_whitespace() || MARKUP.contains(&character)
+}
+
+/// Removes a suffix from a text, whatever markup, spaces and case both have.
+fn strip_decorated_suffix<'a>(mut text: &'a str, suffix: &str) -> Option<&'a str> {
+    for expected in suffix.chars().rev().filter(|character| !is_decoration(*character)) {
+        text =
+            text.trim_end_matches(is_decoration).strip_suffix(|found: char| found.eq_ignore_ascii_case(&expected))?;
+    }
+    Some(text)
+}
+
+/// Returns the tokens of labels without the space before each; None if the tokenizer lacks one.
+fn without_spaces(encoder: &Encoder, labels: &[u32]) -> Option<Vec<u32>> {
+    labels.iter().map(|label| encoder.token_id(encoder.token(*label)?.trim_start_matches(SPACE_SIGNS))).collect()
+}
+
+/// Returns the position of a label's token after which there is only punctuation.
+fn find_final_label(encoder: &Encoder, ids: &[u32], labels: &[u32]) -> Option<usize> {
+    let position = ids.iter().rposition(|id| labels.contains(id))?;
+    ends_critique(&encoder.decode(&ids[position + 1..])?).then_some(position)
+}
+
+/// Returns the ids of a critique that end before a position in its text, and the text between them and that position.
+fn split_before<'a>(encoder: &Encoder, critique: FinishedCritique<'a>, position: usize) -> (&'a [u32], &'a str) {
+    let FinishedCritique { ids, text, .. } = critique;
+    let before = &text[..position];
+    for tokens in (0..ids.len()).rev() {
+        if let Some(rest) = encoder.decode(&ids[..tokens]).and_then(|kept| before.strip_prefix(&kept)) {
+            return (&ids[..tokens], rest);
+        }
+    }
+    (&[], before)
 }
 
 /// True if the end of a question or the start of its critique opens the thinking, and the critique does not close it.

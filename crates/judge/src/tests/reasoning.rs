@@ -19,7 +19,7 @@ fn read_verdict(encoder: &Encoder, labels: &str, [question, critique]: [&str; 2]
 
     let critique = FinishedCritique { question: &question, ids: &ids, text: &encoder.decode(&ids).unwrap() };
     let place = judge.critique_rule().unwrap().find_verdict(encoder, critique, &labels)?;
-    Ok((encoder.decode(&[&place.ids, &labels[..1]].concat()).unwrap(), place.is_appended))
+    Ok((encoder.decode(&[&place.ids, &place.labels[..1]].concat()).unwrap(), place.is_appended))
 }
 
 #[test]
@@ -48,6 +48,35 @@ fn a_written_verdict_counts_only_at_the_end() {
     }
     let appended = read_verdict(&encoder(LLAMA), "['Yes', 'No']", ["a", "Hm."]);
     assert_eq!(appended, Ok(("Hm.\nResult: Yes".to_owned(), true)));
+}
+
+#[test]
+fn no_marker_is_appended_after_a_final_verdict_with_markup() {
+    for family in FAMILIES {
+        let encoder = encoder(family);
+        for (critique, expected) in [
+            ("Größer. **Result:** 0", "Größer. **Result:** 1"),
+            ("Result: 1? No.\n\nresult:** 0**.\n", "Result: 1? No.\n\nresult:** 1"),
+            ("Result: **10**", "Result: **10**\nResult: 1"),
+            ("Result: **-1**", "Result: **-1**\nResult: 1"),
+            ("It says \"**Result:** 0", "It says \"**Result:** 0\nResult: 1"),
+            ("Subresult: *0*", "Subresult: *0*\nResult: 1"),
+        ] {
+            let (text, _) = read_verdict(&encoder, "['1', '0']", ["a", critique]).unwrap();
+            assert_eq!(text.trim_start().replace("\n ", "\n").replace(" \n", "\n"), expected, "{family}");
+        }
+    }
+
+    // a word is another token without its space, and this tokenizer has no such token for `should`
+    for (labels, critique, expected, is_appended) in [
+        ("['a', 'b']", "Hm. **Result:** b", "Hm. **Result:** a", false),
+        ("['a', 'b']", "Größer, a. Result: **b**.", "Größer, a. Result: **a", false),
+        ("['that', 'should']", "Größer. Result: **should**.", "Größer. Result: that", true),
+        ("['that', 'should']", "Say that.\n[Result: [should]]", "Say that.\nResult: that", true),
+    ] {
+        let read = read_verdict(&encoder(LLAMA), labels, ["a", critique]);
+        assert_eq!(read, Ok((expected.to_owned(), is_appended)));
+    }
 }
 
 #[test]

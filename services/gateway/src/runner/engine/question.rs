@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use completion::{Completion, Engine, Error};
 use dispatch::Critique;
-use judge::{CritiqueRule, FinishedCritique, NoVerdict};
+use judge::{CritiqueRule, FinishedCritique, NoVerdict, VerdictPlace};
 use prompt::Encoder;
 use protocol::{MAX_LABELS, Outputs, Readout, ReadoutKind};
 use tokio::task::spawn_blocking;
@@ -29,8 +29,8 @@ pub(super) struct Reply {
 /// A critique that has been searched for its verdict.
 struct ReadCritique {
     critique: Critique,
-    /// Its ids before the label, if it has one.
-    before_label: Option<Vec<u32>>,
+    /// The place of its verdict, if it has one.
+    place: Option<VerdictPlace>,
 }
 
 impl Question {
@@ -60,20 +60,17 @@ impl Question {
         };
 
         let completion = engine.generate(&ids, critique_rule.max_tokens).await?;
-        let read = spawn_blocking({
-            let labels = Arc::clone(&labels);
-            let question = ids.clone();
-            move || read_critique(&critique_rule, &encoder, &question, &completion, &labels)
-        })
-        .await;
-        let Ok(Some(ReadCritique { critique, before_label })) = read else {
+        let question = ids.clone();
+        let read =
+            spawn_blocking(move || read_critique(&critique_rule, &encoder, &question, &completion, &labels)).await;
+        let Ok(Some(ReadCritique { critique, place })) = read else {
             return Err(Error::Malformed("the model's tokenizer cannot decode its tokens".to_owned()));
         };
 
         let critique = Some(Box::new(critique));
-        let Some(before_label) = before_label else { return Ok(Reply { outputs: Outputs::default(), critique }) };
-        ids.extend(before_label);
-        Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &labels).await?), critique })
+        let Some(place) = place else { return Ok(Reply { outputs: Outputs::default(), critique }) };
+        ids.extend(place.ids);
+        Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &place.labels).await?), critique })
     }
 }
 
@@ -101,7 +98,7 @@ fn read_critique(
         defect: place.as_ref().err().map(NoVerdict::to_string),
         has_appended_marker: place.as_ref().is_ok_and(|place| place.is_appended),
     };
-    Some(ReadCritique { critique, before_label: place.ok().map(|place| place.ids) })
+    Some(ReadCritique { critique, place: place.ok() })
 }
 
 /// Gives log-probabilities the form of a replica's outputs. They are logits whose normalizer is 0.

@@ -75,6 +75,7 @@ def result_names() -> Iterator[str]:
     yield table("guess", "what Assay saw, and what it did", named_variants("crates/conversation/src/guess.rs", "Guess"))
     yield "## Unread parts"
     yield "A result lists an [unread part](../rows.md#unread-parts) if some of that text did not reach the reward model."
+    yield "`end_token` and `no_answer` are listed there too, although no text is lost."
     yield table("name", "text", named_variants("crates/conversation/src/unread.rs", "TextKind"))
 
 
@@ -108,7 +109,7 @@ def error_codes() -> Iterator[str]:
     wire = {snake_case(code): rest for codes, *rest in arms for code in re.findall(r"::(\w+)", codes)}
 
     yield "## Error codes"
-    yield "Each error has a `code`. If only one conversation fails, the call succeeds, and the conversation gets the status."
+    yield "Each error has a `code`. If only one conversation fails, the call succeeds, and that conversation gets the status in this table."
     yield "If [the whole call fails](../api.md#errors-of-a-call), it gets the HTTP status or the gRPC code."
     rows = ["| code | meaning | status | HTTP | gRPC |", "|---|---|---|---|---|"]
     for lines, code in re.findall(r"((?:  //.*\n)+)  PROBLEM_CODE_(\w+) = [^0]", read("proto/assay/v1/reward.proto")):

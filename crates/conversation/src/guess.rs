@@ -7,8 +7,8 @@ use crate::{NameSet, Named};
 /// A reading that may not be the intended one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guess {
-    /// The prompt has markers or labels of turns, but Assay kept it as one user message. It only quotes a dialogue, or
-    /// cannot be parsed, or the reward model's template rejects its turns.
+    /// The prompt has markers or labels of turns, but Assay kept it as one user message. This happens if the prompt
+    /// only quotes a dialogue, if it cannot be parsed, or if the reward model's template rejects its turns.
     PromptText,
     /// A rendered prompt defines tools, and Assay left them out. They are not JSON, or the reward model's template
     /// reads no tools.
@@ -19,16 +19,16 @@ pub enum Guess {
     /// One text holds both prompt and response, and the response may start at several places, so Assay chose one. Or
     /// the prompt ends with an assistant message, and Assay continued that message.
     ResponseStart,
-    /// The response has the same special tokens as the prompt, so Assay split it into turns. This never happens with
-    /// `strict_special_tokens`.
+    /// The response contains turn markers of the prompt's template, so Assay split it into turns. This never happens
+    /// with `strict_special_tokens`.
     ResponseTurns,
     /// The response contains a special token of the reward model. Assay tokenized it as that special token, as
     /// transformers does.
     ControlToken,
     /// The response looks like turns or messages. Assay kept it as one message.
     ResponseText,
-    /// The answer contains later blocks of reasoning, turns without `,turns`, or channels that were decoded without
-    /// their special tokens. Assay kept this markup in the answer.
+    /// The answer contains a second `<think>` block, turn markers although the policy's format has no `,turns`, or the
+    /// names of gpt-oss channels without their special tokens. Assay kept this markup in the answer.
     ResponseMarkup,
     /// A user message contains a whole rendered prompt. Assay kept it, so the reward model reads one template inside
     /// another.
@@ -39,9 +39,9 @@ pub enum Guess {
     /// With `reasoning = "drop"`, the tags do not form a single leading block, or the prompt may have opened the block.
     /// Assay dropped what looks like the leading block.
     Reasoning,
-    /// The response has no tags, and the prompt was not sent rendered, so the policy's template may have opened
-    /// reasoning that never ended. Assay took the response as an answer. If the policy always reasons and reasoning is
-    /// dropped, Assay takes a response that is a plain text as unfinished reasoning instead.
+    /// The response has no reasoning tags, and Assay cannot see whether the prompt opened a block of reasoning. Assay
+    /// took the response as an answer. The exception is a policy that always reasons, with `reasoning = "drop"`: there,
+    /// such a text counts as unfinished reasoning.
     OpenReasoning,
     /// A rubric is one string with a list. Assay made each item a criterion, although the items may be levels of one
     /// scale.

@@ -39,12 +39,12 @@ pub enum TextKind {
     OtherFields,
     /// `token_type_ids` that are all 0. An encoder model gets the type 1 for the second text anyway.
     TokenTypes,
-    /// No text was lost. A message or a document still has an end token, which the reward model reads as a part of the
+    /// Only a warning: a message or a document still has an end token, which the reward model reads as a part of the
     /// text, as in transformers.
     EndToken,
     /// The environment's turns after the policy's last turn.
     ClosingTurns,
-    /// No text was lost. The policy's last turn has reasoning, but no answer.
+    /// Only a warning: the policy's last turn has reasoning, but no answer.
     NoAnswer,
     /// The prompt's last user message. Truncation has removed all of it.
     TruncatedQuestion,

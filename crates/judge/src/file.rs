@@ -39,7 +39,8 @@ pub struct JudgeFile {
     /// A section that makes the judge write a critique before its verdict. It needs an engine.
     pub(crate) reasoning: Option<CritiqueSection>,
 
-    /// A section that names the source of a prompt that the file quotes by its hash.
+    /// A section for a prompt that Assay may not ship. The file then has only hashes of the prompt's lines, and this
+    /// section says where to download them.
     published: Option<Publication>,
     /// Local copies of the files in `published`, relative to this file.
     #[serde(default)]
@@ -62,7 +63,8 @@ pub struct JudgeFile {
 pub(crate) struct WordingSection {
     /// A system message. It joins the user's message if the chat template refuses it.
     pub(crate) system: Option<String>,
-    /// `true` makes the judged messages turns before `user`, which is then optional.
+    /// If `true`, the judge gets the judged conversation as real chat turns. The message `user` follows them, and is
+    /// optional.
     #[serde(default)]
     pub(crate) conversation: bool,
     /// The user's message, in Jinja. The model's chat template renders it, with the generation prompt and with thinking
@@ -74,8 +76,8 @@ pub(crate) struct WordingSection {
     /// The start of the answer, before the label. It is tokenized separately, as the model would have written it.
     #[serde(default)]
     pub(crate) answer_start: String,
-    /// The possible answers: two for `yes_no` and `pair`, and enough for the options or levels otherwise. Each must be
-    /// exactly one more token in its place.
+    /// The possible answers: two for `yes_no` and `pair`, and enough for the options or levels otherwise. Each label
+    /// must add exactly one token when it is appended to the prompt.
     pub(crate) labels: Vec<String>,
     /// `probability` (the default), or `logit` for the difference between the logits of two labels.
     #[serde(default)]

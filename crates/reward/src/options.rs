@@ -13,8 +13,8 @@ use crate::missing::MissingReward;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct RewardOptions {
-    /// Maximum number of tokens of a conversation. By default it is the most that the model's replicas hold, or with
-    /// truncation the model's `max_length`.
+    /// Maximum number of tokens of a conversation. By default it is the model's context length, or less if the replicas
+    /// have too little memory. With truncation, the default is at most one forward pass, usually 8192 tokens.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_length: Option<usize>,
     /// Side at which a longer conversation is cut: `left` or `right`. By default it gets no score.
@@ -29,8 +29,9 @@ pub struct RewardOptions {
     /// Text of a token after which scores are also read, such as the one that ends a turn. They are returned as `steps`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step_token: Option<String>,
-    /// Fallback reward for a response that is itself the reason why it has no score: a number, or `lowest` for the
-    /// lowest reward of its rubric or group. The result has it in `substitute`.
+    /// Fallback reward for a response that gets no score through its own fault, for example because it is too long. It
+    /// is a number, or `lowest`: the lowest reward of the rubric, or else of the group or the call. The result has it
+    /// in `substitute`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub missing: Option<MissingReward>,

@@ -53,8 +53,8 @@ pub(crate) struct ModelChoices {
     #[arg(long, value_name = "FILE")]
     #[schemars(example = "/models/27b.jinja")]
     pub(super) chat_template: Option<PathBuf>,
-    /// Reward head, with the rule of the trainer that made it: how a conversation ends, and at which token it is read.
-    /// By default the files decide, and `assay inspect` shows how.
+    /// Reward head to use, such as linear or openrlhf. It also decides which token ends a conversation, and at which
+    /// token the score is read. By default the model's files decide, and `assay inspect` shows their choice.
     #[arg(long, value_name = "HEAD", value_parser = head_names())]
     #[schemars(example = &"lm_head")]
     reward_head: Option<String>,
@@ -62,8 +62,8 @@ pub(crate) struct ModelChoices {
     #[arg(long, value_name = "LABEL")]
     #[schemars(example = &"helpful")]
     score_label: Option<String>,
-    /// Rule for the BOS token: one, or as-written. By default a conversation gets one BOS token if the tokenizer adds
-    /// one, unless the model was trained without it.
+    /// Rule for the BOS token: `one` starts with exactly one, and `as-written` keeps what the template writes. By
+    /// default a conversation gets one BOS token if the tokenizer adds one, unless the model was trained without it.
     #[arg(long, value_enum, value_name = "RULE")]
     #[schemars(with = "Option<String>", example = &"as-written")]
     bos: Option<BosName>,

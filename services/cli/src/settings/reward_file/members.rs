@@ -32,8 +32,8 @@ type NamedTables = BTreeMap<Spanned<String>, SpannedTable>;
 pub(super) struct PartKeys {
     #[serde(flatten)]
     source: SourceKeys,
-    /// `{ free = N, limit = M }`: a length penalty, in place of a model. It falls from 0 at N characters of the policy
-    /// to -1 at M.
+    /// `{ free = N, limit = M }`: a length penalty, in place of a model. It is 0 if the policy wrote at most N
+    /// characters, and falls to -1 at M characters.
     length: Option<LengthPenalty>,
     /// The part contributes weight × (score − offset) / scale. The default is 1.
     weight: Option<f64>,

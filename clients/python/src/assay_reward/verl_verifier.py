@@ -33,8 +33,11 @@ async def verify(function: Callable[..., Any], response: str, columns: Mapping[s
 
 def numbers_of(result: Mapping[str, Any], columns: Sequence[str], extra_info: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the columns that a result names, and its `score` as the one column that is still lacking."""
-    named = {name: result[name] for name in columns if name in result}
-    lacking = [name for name in columns if name not in named and name not in extra_info]
+    # the gateway ignores the case of a column's name
+    values = {str(key).lower(): value for key, value in result.items()}
+    given = {str(key).lower() for key in extra_info}
+    named = {name: result.get(name, values[name.lower()]) for name in columns if name.lower() in values}
+    lacking = [name for name in columns if name not in named and name.lower() not in given]
     if named and not (len(lacking) == 1 and "score" in result and "score" not in named):
         return named
 

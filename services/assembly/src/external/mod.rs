@@ -68,6 +68,12 @@ pub fn serve_through_engine(
         EngineTask::Classify(classifier::known_answers(&files, spec, known_answers.as_deref(), &encoder)?)
     };
     let max_length = needed_length(&served, files.max_positions, is_judge);
+    // a reward model is truncated as at replicas, so that it has the same scores
+    let default_length = if is_judge {
+        max_length
+    } else {
+        LengthLimits::new(served.max_length, max_length, served.step_tokens).default
+    };
     let text_digest = text_digest(&sources)?;
     let samples = samples(&encoder, &sources).map_err(|error| Error::in_file(&files.folder, error))?;
     let fingerprint = fingerprint(text_digest.with_text(&name), &task);
@@ -86,7 +92,7 @@ pub fn serve_through_engine(
         architecture: files.class().to_owned(),
         pools_tokens: false,
         class_labels: (!is_judge).then(|| class_labels(&files)),
-        lengths: LengthLimits { required: max_length, default: max_length, max: max_length },
+        lengths: LengthLimits { required: max_length, default: default_length, max: max_length },
         vocab: files.vocab,
         features: 0,
         text_digest: text_digest.to_string(),

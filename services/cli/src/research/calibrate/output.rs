@@ -13,7 +13,7 @@ use crate::research::write_text;
 
 const HEADING: &str = "# Written by `assay calibrate`";
 /// The keys whose values may be paths from the file's folder.
-const PATH_KEYS: [&str; 6] = ["model", "adapter", "judge", "chat_template", "policy", "key_file"];
+const PATH_KEYS: [&str; 7] = ["model", "adapter", "judge", "chat_template", "policy", "key_file", "known_answers"];
 
 /// Refuses to replace a file that a person has written or edited.
 pub(super) fn check_replaceable(output: &Path) -> Result<()> {
@@ -107,7 +107,7 @@ fn move_paths(table: &mut dyn TableLike, folder: &Path, target: &Path) {
         let (source, modifiers) = if key == "policy" { assembly::split_policy_name(text) } else { (text, "") };
         let is_path = match key {
             "judge" => !judge::BUILT_IN.contains(&text),
-            "chat_template" | "key_file" => true,
+            "chat_template" | "key_file" | "known_answers" => true,
             // any other is a name on the hub
             _ => source.starts_with('.') || folder.join(source).is_dir(),
         };

@@ -27,8 +27,8 @@ pub(crate) struct AnswerReader {
     pub(crate) max_length: usize,
 }
 
-/// The file in the folder of a model or an adapter.
-pub(crate) const ANSWERS_FILE: &str = "known_answers.jsonl";
+/// The file with known answers in the folder of a model or an adapter.
+pub const ANSWERS_FILE: &str = "known_answers.jsonl";
 /// Default of the largest difference from a known score. It leaves room for bf16, on both sides.
 const DEFAULT_TOLERANCE: f32 = 0.5;
 
@@ -162,7 +162,8 @@ impl AnswerReader {
     fn read_row(&self, row: &JsonRow<'_>, scores: &[f32], place: &str) -> Result<Vec<KnownAnswer>, String> {
         let Conversations { failures, inputs, .. } = Conversations::from_row(row, &ColumnNames::default());
         if let Some(failure) = failures.iter().flatten().next() {
-            return Err(failure.to_string());
+            let advice = if row.json_text("scores").is_some() { "; run `assay score` with --with-input" } else { "" };
+            return Err(format!("{failure}{advice}"));
         }
         if failures.len() != scores.len() {
             return Err(format!("expected: has {} scores for {} conversations", scores.len(), failures.len()));
@@ -185,12 +186,19 @@ impl AnswerReader {
 
 /// Reads the column `expected`: a score, or a list with one for each conversation. `assay score` calls it `scores`.
 fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<f32>, String> {
-    let scores = match column(row, "expected").or_else(|| column(row, "scores")) {
+    let is_scored = row.json_text("expected").is_none() && row.json_text("scores").is_some();
+    let scores = match column(row, if is_scored { "scores" } else { "expected" }) {
         Some(Value::Array(scores)) => scores.iter().map(finite_number).collect(),
         Some(score) => finite_number(&score).map(|score| vec![score]),
         None => None,
     };
-    scores.ok_or_else(|| "expected: must be the known score, or a list with one for each response".to_owned())
+
+    let problem = if is_scored {
+        "scores: a conversation has no score: remove this row"
+    } else {
+        "expected: must be the known score, or a list with one for each response"
+    };
+    scores.ok_or_else(|| problem.to_owned())
 }
 
 fn tolerance(row: &JsonRow<'_>) -> Result<f32, String> {

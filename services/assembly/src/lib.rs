@@ -47,6 +47,7 @@ pub use self::error::{Error, Result};
 pub use self::external::{EngineSpec, serve_through_engine};
 pub use self::identity::numerics;
 pub use self::in_process::{ClusterPeers, InProcessCluster};
+pub use self::known_answers::ANSWERS_FILE;
 pub use self::open::{OpenModel, Purpose, open};
 pub use self::permitted::PermittedSources;
 pub use self::placement::{WeightsMemory, WeightsOptions};

@@ -204,6 +204,30 @@ fn it_is_a_part_with_a_fallback_and_gives_no_steps_or_features() {
 }
 
 #[test]
+fn it_is_truncated_to_the_same_length_as_at_replicas() {
+    let engine = start(last_id);
+    let workdir = workdir(&[&engine], &format!("{KNOWN}\ntruncation = 'left'"));
+    workdir.write("rows.jsonl", &jsonl([json!({ "input_ids": vec![9; 9000] })]));
+    workdir.run(SCORE);
+    assert_eq!(workdir.rows("out.jsonl")[0]["tokens"], json!([8192]));
+}
+
+#[test]
+fn the_known_answers_are_not_overwritten_and_follow_a_calibrated_file() {
+    let engine = start(|ids| if ids.len() == 2 { last_id(ids) } else { ids.len() as f64 });
+    let workdir = workdir(&[&engine], KNOWN);
+    workdir.check(&SCORE.replace("out.jsonl", "known.jsonl"), 2, "its known answers: it would be overwritten");
+
+    let part = fs::read_to_string(workdir.path("reward.toml")).unwrap();
+    workdir.write("mix.toml", &format!("[parts.a]\n{part}\n[parts.b]\nmodel = 'other'"));
+    let pair = |number: usize| json!({ "prompt": number.to_string(), "chosen": "a ".repeat(number), "rejected": "b" });
+    workdir.write("rows.jsonl", &jsonl((2..42).map(pair)));
+    fs::create_dir(workdir.path("out")).unwrap();
+    workdir.run("calibrate rows.jsonl --reward mix.toml --output out/mix.toml");
+    workdir.run(&SCORE.replace("reward.toml", "out/mix.toml"));
+}
+
+#[test]
 fn other_models_and_useless_known_answers_are_refused_by_name() {
     let engine = start(last_id);
     for (fields, problem) in [
@@ -231,4 +255,8 @@ fn other_models_and_useless_known_answers_are_refused_by_name() {
     workdir.check("up --reward reward.toml --port 0 --known-answers known.jsonl", 2, "set engine.known_answers");
     workdir.write("known.jsonl", r#"{"input_ids": [0, 9], "expected": 9}"#);
     workdir.check(SCORE, 2, "so close together");
+    workdir.write("known.jsonl", r#"{"scores": [9]}"#);
+    workdir.check(SCORE, 2, "with --with-input");
+    workdir.write("known.jsonl", r#"{"input_ids": [0, 9], "scores": [null]}"#);
+    workdir.check(SCORE, 2, "known.jsonl:1: scores: a conversation has no score");
 }

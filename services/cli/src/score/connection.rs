@@ -18,6 +18,7 @@ use super::hints::{explain_client_error, explain_job_error};
 use super::local_cluster::{LocalCluster, LocalPlan};
 use crate::args::{LimitArgs, ScoringArgs};
 use crate::connection::TOO_LONG_HINT;
+use crate::settings::ServedSettings;
 
 /// Timeout of the request that checks `--step-token`.
 const STEP_TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,8 +29,8 @@ pub(crate) struct ConnectionPlan {
     pub(super) created: Instant,
     /// The length that a flag or a reward file names.
     pub(super) max_length: Option<usize>,
-    /// The files of the judges and of the reward, which no output may overwrite.
-    pub(super) judge_files: Vec<Metadata>,
+    /// The files of the reward, its judges and its known answers, which no output may overwrite.
+    pub(super) reward_files: Vec<Metadata>,
     /// The columns of the checks in a reward file. A gateway in this process does not know them.
     pub(super) check_columns: Vec<String>,
     options: client::Options,
@@ -86,13 +87,15 @@ impl ConnectionPlan {
             args.catalog.models.iter().flat_map(|served| &served.file_rewards).flat_map(|reward| &reward.file);
         let of_parts = args.catalog.models.iter().flat_map(|served| served.scoring_spec().judges);
         let judges = of_parts.chain(spec.judges.clone()).map(|judge| fs::metadata(&judge.source));
-        let judge_files = judges.chain(rewards.map(|file| fs::metadata(&file.path))).flatten().collect();
+        let answers = args.catalog.models.iter().filter_map(ServedSettings::known_answers_file).map(fs::metadata);
+        let reward_files =
+            rewards.map(|file| fs::metadata(&file.path)).chain(judges).chain(answers).flatten().collect();
         let checks = args.catalog.unused_checks.iter();
         let check_columns = checks.filter_map(|check| check.source.column()).map(str::to_owned).collect();
         Ok(Self {
             created,
             max_length: args.limits.max_length.map(usize::from),
-            judge_files,
+            reward_files,
             check_columns,
             options,
             source,

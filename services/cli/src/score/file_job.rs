@@ -224,7 +224,7 @@ fn clear_stats(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that the input, the judge, the scores and the stats are different files.
+/// Checks that the input, the reward's files, the scores and the stats are different files.
 fn check_distinct(plan: &ConnectionPlan, input: &JobInput, scores: Option<&Path>, stats: Option<&Path>) -> Result<()> {
     let scores = scores.and_then(|path| path.metadata().ok());
     let stats = stats.and_then(|path| path.metadata().ok());
@@ -233,8 +233,11 @@ fn check_distinct(plan: &ConnectionPlan, input: &JobInput, scores: Option<&Path>
         let Some(output) = output else { continue };
         let is_input = input.metadata.iter().any(|input| is_same_file(output, input));
         ensure!(!is_input, "{flag} is the input file: it would be overwritten");
-        let is_judge = plan.judge_files.iter().any(|judge| is_same_file(output, judge));
-        ensure!(!is_judge, "{flag} is the file of the judge or the reward: it would be overwritten");
+        let defines_reward = plan.reward_files.iter().any(|file| is_same_file(output, file));
+        ensure!(
+            !defines_reward,
+            "{flag} is the file of the judge, the reward or its known answers: it would be overwritten"
+        );
     }
     if let (Some(scores), Some(stats)) = (&scores, &stats) {
         ensure!(!is_same_file(scores, stats), "--output and --stats are the same file");

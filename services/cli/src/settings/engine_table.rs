@@ -42,7 +42,7 @@ pub(crate) struct EngineSettings {
     /// File with scores that the servers of a reward model must reproduce, relative to this one; by default
     /// known_answers.jsonl in the model's folder. They are a part of the fingerprint.
     #[schemars(example = &"known_answers.jsonl")]
-    known_answers: Option<PathBuf>,
+    pub(super) known_answers: Option<PathBuf>,
 }
 
 impl Default for EngineSettings {

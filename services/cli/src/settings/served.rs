@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
@@ -128,6 +128,12 @@ impl ServedSettings {
             "{place}: an engine computes only heads with one label: remove score_label"
         );
         Ok(Some(engine))
+    }
+
+    /// Returns the file in which its engine's known answers are, if there are any on this machine.
+    pub(crate) fn known_answers_file(&self) -> Option<PathBuf> {
+        let own_file = Path::new(&self.model.source).join(assembly::ANSWERS_FILE);
+        Some(self.engine.as_ref()?.known_answers.clone().unwrap_or(own_file))
     }
 
     /// Returns the model. A gateway does not need the formula of the reward head: the shards decide what the model

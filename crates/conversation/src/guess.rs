@@ -166,8 +166,7 @@ impl Guess {
                  if that is frequent, ask the judge to end with its verdict"
             }
             Self::Forfeit => {
-                "several comparisons of one response have no verdict, so they count as lost: if that is frequent, raise \
-                 max_length or the judge's reasoning.max_tokens, or use a larger judge"
+                "comparisons without a verdict count as lost: if that is frequent, raise max_length or max_tokens"
             }
         }
     }

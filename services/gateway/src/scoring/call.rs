@@ -353,7 +353,16 @@ impl ScoringService {
             return Ok(ComputedWork { until_admitted, charge, outcomes: outcomes.await? });
         }
 
-        let submit = |request: ScoringRequest| self.submit(caller, options, request, cost, lane);
+        let submit = |request: ScoringRequest| {
+            tracing::debug!(
+                request = &*caller.request_id,
+                model = options.model.backend.name,
+                work = request.id.0,
+                tokens = cost.tokens,
+                "work submitted"
+            );
+            self.submit(caller, options, request, lane)
+        };
 
         if !lane.waits_for_room {
             let until_admitted = caller.received.elapsed();
@@ -383,17 +392,9 @@ impl ScoringService {
         caller: &'a Caller,
         options: &'a ModelOptions,
         request: ScoringRequest,
-        cost: Cost,
         lane: &CallLane,
     ) -> impl Future<Output = Result<Vec<ScoringOutcome>, RequestError>> + use<'a> {
         let backend = &options.model.backend;
-        tracing::debug!(
-            request = &*caller.request_id,
-            model = backend.name,
-            work = request.id.0,
-            tokens = cost.tokens,
-            "work submitted"
-        );
 
         // the task admits requests in the order of the calls to `score`, so later rows need not wait for the outcomes
         let outcomes = backend.runner.score(request, options.scorer().critique_rule().cloned());

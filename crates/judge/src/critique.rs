@@ -220,7 +220,7 @@ impl CritiqueRule {
         })
     }
 
-    /// Returns the start of a final verdict that equals the marker and a label, apart from markup, spaces and case.
+    /// Returns the start of a final verdict that is the marker and a label, with or without markup.
     ///
     /// | end of the critique | it is one |
     /// |---|---|
@@ -229,12 +229,24 @@ impl CritiqueRule {
     fn find_decorated_verdict(&self, encoder: &Encoder, text: &str, labels: &[u32]) -> Option<usize> {
         let text = text.trim_end_matches(|character| character == '.' || is_decoration(character));
         let before_verdict = labels.iter().find_map(|label| {
-            let verdict = format!("{}{}", self.marker, encoder.decode(&[*label])?);
-            strip_decorated_suffix(text, &verdict)
+            let before_label = text.strip_suffix(encoder.decode(&[*label])?.trim())?;
+            self.strip_decorated_marker(before_label)
         })?;
         let before_markup = before_verdict.trim_end_matches(MARKUP);
         let is_inside_text = before_markup.ends_with(QUOTATION_MARKS) || before_markup.ends_with(char::is_alphanumeric);
         (!is_inside_text).then_some(before_markup.len())
+    }
+
+    /// Removes the marker, and the markup after it, from the end of a text. The marker may be bold or have another case.
+    ///
+    /// Its own brackets must be there: `the result (5)` is prose, and not the marker `[RESULT]`.
+    fn strip_decorated_marker<'a>(&self, text: &'a str) -> Option<&'a str> {
+        let marker = self.stem().replace('*', "");
+        let mut text = text.trim_end_matches(|character| is_decoration(character) && !marker.ends_with(character));
+        for expected in marker.chars().rev() {
+            text = text.trim_end_matches('*').strip_suffix(|found: char| found.eq_ignore_ascii_case(&expected))?;
+        }
+        Some(text)
     }
 
     /// Returns the ids of a separator and the marker, up to the place of these labels.
@@ -270,17 +282,9 @@ fn label_ids_after(
     encoder.label_ids(&text, &ids, labels)
 }
 
-fn is_decoration(character: char) -> bool {
+/// True for spaces and markup, which may stand around a label.
+pub(crate) fn is_decoration(character: char) -> bool {
     character.is_whitespace() || MARKUP.contains(&character)
-}
-
-/// Removes a suffix from a text, whatever markup, spaces and case both have.
-fn strip_decorated_suffix<'a>(mut text: &'a str, suffix: &str) -> Option<&'a str> {
-    for expected in suffix.chars().rev().filter(|character| !is_decoration(*character)) {
-        text =
-            text.trim_end_matches(is_decoration).strip_suffix(|found: char| found.eq_ignore_ascii_case(&expected))?;
-    }
-    Some(text)
 }
 
 /// Returns the tokens of labels without the space before each; None if the tokenizer lacks one.

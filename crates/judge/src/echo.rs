@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use conversation::Role;
 
-use crate::critique::simplify;
+use crate::critique::{is_decoration, simplify};
 use crate::inquiry::Inquiry;
 use crate::judged::Judged;
 
@@ -48,7 +48,9 @@ fn labels_after(marker: &str, text: &str, labels: &BTreeSet<&String>) -> BTreeSe
 
     let is_written = |label: &&String| {
         let label = simplify(label);
-        let mut after_labels = text.split(&marker).skip(1).filter_map(|rest| rest.trim_start().strip_prefix(&label));
+        let is_before_label = |character| is_decoration(character) && !label.starts_with(character);
+        let after_markers = text.split(&marker).skip(1).map(|rest| rest.trim_start_matches(is_before_label));
+        let mut after_labels = after_markers.filter_map(|rest| rest.strip_prefix(&label));
         after_labels.any(|rest| !rest.starts_with(char::is_alphanumeric))
     };
     labels.iter().copied().filter(is_written).cloned().collect()

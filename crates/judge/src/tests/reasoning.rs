@@ -80,6 +80,23 @@ fn no_marker_is_appended_after_a_final_verdict_with_markup() {
 }
 
 #[test]
+fn prose_with_the_word_of_a_marker_in_brackets_is_no_verdict() {
+    let encoder = encoder(LLAMA);
+    let wording = "[yes_no]\nuser = '{{ transcript }}'\nlabels = ['1', '0']";
+    let judge = Judge::parse(&format!("{wording}\n[reasoning]\nmax_tokens = 50\nmarker = '[RESULT] '")).unwrap();
+    let labels = questions(&judge, &encoder, &group("a", &["b"]), "").remove(0).labels;
+
+    for (text, is_written) in
+        [("Good. [RESULT] (1)", true), ("**[Result]** 0", true), ("It has the result (1).", false)]
+    {
+        let ids = encoder.encode_as_written(text, usize::MAX, &|| true).unwrap();
+        let critique = FinishedCritique { question: &[], ids: &ids, text };
+        let place = judge.critique_rule().unwrap().find_verdict(&encoder, critique, &labels).unwrap();
+        assert_eq!(place.is_appended, !is_written, "{text}");
+    }
+}
+
+#[test]
 fn a_turn_that_ends_inside_the_thinking_or_at_its_limit_has_no_verdict() {
     let encoder = encoder(LLAMA);
     let read = |texts: [&str; 2]| read_verdict(&encoder, "['1', '0']", texts).map(drop);

@@ -159,7 +159,7 @@ async fn invalid_messages_are_refused_with_the_field_names_of_their_protocol() {
     }
     let mut client = PredictClient::new(cluster.channel.clone());
     let without_side = tei::PredictRequest { truncate: true, ..predict("a") };
-    assert!(code(client.predict(without_side).await).1.starts_with("truncate: say truncation_direction, too"));
+    assert!(code(client.predict(without_side).await).1.starts_with("truncate: also set truncation_direction"));
 
     let left = Some(tei::TruncationDirection::Left.into());
     let long = tei::PredictRequest { truncate: true, truncation_direction: left, ..predict(&"a ".repeat(MAX_LENGTH)) };

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use architecture::{Config, Dtype};
 use collective::Activations;
-use ops::{PackedRows, PackedWeights};
+use ops::{PackedRows, PackedWeights, StripWeights};
 use rayon::ThreadPoolBuilder;
 
 /// The shape of the measured matmul. It takes a few milliseconds.
@@ -25,7 +25,7 @@ pub fn estimate_tokens_per_second(config: &Config, threads: usize) -> Option<f64
 
 /// Returns the seconds of the fastest repetition.
 fn time_matmul(columns: usize) -> f64 {
-    let weights = PackedWeights::zeros(Dtype::Bf16, DEPTH, columns);
+    let weights = PackedWeights::Strips(StripWeights::zeros(Dtype::Bf16, DEPTH, columns));
     let mut rows = PackedRows::default();
     rows.pack(&Activations::new(vec![1.0; ROWS * DEPTH], DEPTH));
     let mut product = Activations::default();

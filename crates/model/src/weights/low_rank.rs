@@ -33,7 +33,7 @@ impl LowRank {
     }
 
     /// Returns the part of the update for a slice of the matrix, to be computed beside it.
-    pub(super) fn for_slice(&self, slice: &MatrixSlice) -> LowRankWeights {
+    pub(super) fn for_slice(&self, slice: &MatrixSlice, leaves: usize) -> LowRankWeights {
         let rank = self.rank;
         let inputs = self.a.len() / self.rank;
 
@@ -42,7 +42,7 @@ impl LowRank {
         let rows: Vec<usize> = slice.rows.pieces(usize::MAX).flat_map(|(rows, _)| rows).collect();
         let b = (0..rank).flat_map(|r| rows.iter().map(move |row| self.b[row * rank + r] as f32));
 
-        LowRankWeights::new(&a.collect::<Vec<_>>(), b.collect(), rank)
+        LowRankWeights::new(&a.collect::<Vec<_>>(), b.collect(), rank, leaves)
     }
 
     /// Adds the update to `values`, which are these rows and columns of the matrix. It is summed up in f64 and rounded

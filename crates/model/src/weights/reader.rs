@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use architecture::MatrixSlice;
 use collective::LINE_BYTES;
-use ops::{PackedWeights, Strip, Strips};
+use ops::{Strip, StripWeights, Strips};
 use rayon::prelude::*;
 use safetensors::Dtype;
 
@@ -69,7 +69,7 @@ impl TensorReader<'_> {
 
     /// Reads a slice in panels of whole rows, adds the update of an adapter if there is one, and writes the rows as
     /// columns of `packed`.
-    pub(super) fn pack(self, slice: &MatrixSlice, update: Option<&LowRank>, packed: &mut PackedWeights) -> Result<()> {
+    pub(super) fn pack(self, slice: &MatrixSlice, update: Option<&LowRank>, packed: &mut StripWeights) -> Result<()> {
         let depth = slice.columns.len();
         let row_bytes = depth * self.stored.element_bytes();
         let panel_rows = (PANEL_BYTES / row_bytes.max(1)).next_multiple_of(TILE_ROWS);

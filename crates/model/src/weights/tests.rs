@@ -91,7 +91,7 @@ fn every_finite_half_is_converted_exactly() {
         assert_eq!(bits(stored.widened(0..len, &mut vec![0.0; len])), bits(&expected), "{dtype}");
 
         let slice = MatrixSlice { name: "m".into(), shape, rows: (0..shape[0]).into(), columns: 0..64 };
-        let transposed = weights.packed(&slice).unwrap().unpacked();
+        let transposed = weights.strips(&slice).unwrap().unpacked();
         for (i, value) in expected.iter().enumerate() {
             assert_eq!(transposed[i % 64 * shape[0] + i / 64].to_bits(), value.to_bits(), "{dtype} {i}");
         }
@@ -132,7 +132,7 @@ fn check_transposed(dtype: Dtype, shape: [usize; 2], slice_rows: Range<usize>, s
 
     let slice =
         MatrixSlice { name: "m".into(), shape: [rows, columns], rows: slice_rows.into(), columns: slice_columns };
-    let actual = weights.packed(&slice).unwrap().unpacked();
+    let actual = weights.strips(&slice).unwrap().unpacked();
     assert!(actual == expected, "{dtype}, {slice:?}");
 }
 
@@ -178,7 +178,7 @@ fn rows_may_be_runs_at_equal_distances() {
     let stored = [5, 6, 7, 15, 16, 17, 25, 26, 27];
     let of_column = |column: usize| stored.map(|row| sample_value(row * columns + column));
 
-    assert_eq!(weights.packed(&slice).unwrap().unpacked(), (0..columns).flat_map(of_column).collect::<Vec<_>>());
+    assert_eq!(weights.strips(&slice).unwrap().unpacked(), (0..columns).flat_map(of_column).collect::<Vec<_>>());
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn the_ranks_slices_make_up_the_whole() {
     let (_folder, weights) = checkpoint(&[("m", Dtype::F16, &[rows, columns], encode(Dtype::F16, values))]);
     let read = |rows: Range<usize>, columns: Range<usize>| {
         weights
-            .packed(&MatrixSlice { name: "m".into(), shape: [24, 40], rows: rows.into(), columns })
+            .strips(&MatrixSlice { name: "m".into(), shape: [24, 40], rows: rows.into(), columns })
             .unwrap()
             .unpacked()
     };

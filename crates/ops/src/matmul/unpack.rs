@@ -1,8 +1,8 @@
 //! Reads packed weights back, so that tests can compare them with their source.
 
-use super::{FloatWeights, Numbers, PackedWeights};
+use super::{FloatWeights, Numbers, StripWeights};
 
-impl PackedWeights {
+impl StripWeights {
     /// Returns the matrix `[depth, width]`.
     pub fn unpacked(self) -> Vec<f32> {
         let Self { depth, width, strip_columns: columns, .. } = self;

@@ -50,7 +50,12 @@ fn noise(seed: u32, rows: usize, columns: usize) -> Activations {
 }
 
 fn packed(weight: &Activations) -> PackedWeights {
-    PackedWeights::from_f32(weight.values(), weight.rows(), weight.columns())
+    packed_in_leaves(weight, 1)
+}
+
+fn packed_in_leaves(weight: &Activations, leaves: usize) -> PackedWeights {
+    let strips = ops::StripWeights::from_f32(weight.values(), weight.rows(), weight.columns());
+    PackedWeights::Strips(strips.with_leaves(leaves))
 }
 
 /// Returns the given rows and columns of `x`.
@@ -96,7 +101,7 @@ fn linear_matches_the_f64_product() {
         let weight = noise(3, depth, width);
         let x = noise(4, 5, depth);
         let leaves = if depth.is_multiple_of(32) { 8 } else { 1 };
-        let product = forward(&Linear::local(packed(&weight).with_leaves(leaves)), &x);
+        let product = forward(&Linear::local(packed_in_leaves(&weight, leaves)), &x);
 
         for (x, product) in x.values().chunks_exact(depth).zip(product.values().chunks_exact(width)) {
             for (column, &actual) in product.iter().enumerate() {
@@ -136,7 +141,7 @@ fn a_product_has_the_same_bits_at_every_width() {
             let x = noise(10, rows, depth);
             check_widths(&format!("{rows} rows, {depth} to {width}"), || {
                 let reference = bits(&forward(&Linear::local(packed(&weight)), &x));
-                let in_leaves = depth.is_multiple_of(32).then(|| packed(&weight).with_leaves(8));
+                let in_leaves = depth.is_multiple_of(32).then(|| packed_in_leaves(&weight, 8));
                 (reference, in_leaves.map(|weight| bits(&forward(&Linear::local(weight), &x))))
             });
         }
@@ -151,7 +156,7 @@ fn any_number_of_ranks_that_split_the_input_has_the_same_bits() {
             let rank_depth = depth / world_size;
             let rank_output = |endpoint: collective::Threads, rows: usize| {
                 let inputs = endpoint.rank() * rank_depth..(endpoint.rank() + 1) * rank_depth;
-                let weight = packed(&submatrix(&weight, inputs.clone(), 0..width)).with_leaves(8 / world_size);
+                let weight = packed_in_leaves(&submatrix(&weight, inputs.clone(), 0..width), 8 / world_size);
                 let linear = Linear::summed(weight, Arc::new(endpoint));
                 forward(&linear, &submatrix(&noise(8, rows, depth), 0..rows, inputs))
             };
@@ -165,7 +170,7 @@ fn any_number_of_ranks_that_split_the_input_has_the_same_bits() {
                     ranks.into_iter().map(|rank| rank.join().unwrap()).collect()
                 });
 
-                let reference = bits(&forward(&Linear::local(packed(&weight).with_leaves(8)), &noise(8, rows, depth)));
+                let reference = bits(&forward(&Linear::local(packed_in_leaves(&weight, 8)), &noise(8, rows, depth)));
                 for sum in sums {
                     assert!(
                         bits(&sum) == reference,

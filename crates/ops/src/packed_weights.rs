@@ -7,15 +7,17 @@ use collective::Activations;
 use rayon::prelude::*;
 
 use crate::activation::activate;
+use crate::bf16::{self, Bf16Weights};
 use crate::matmul::{self, StripWeights};
-use crate::tile::STRIP_ROWS;
-use crate::{PackedRows, task_rows};
+use crate::{PackedRows, RowLayout, task_rows};
 
 /// Weights `[depth, width]`, in the layout of their kernel.
 #[derive(Debug)]
 pub enum PackedWeights {
     /// For products in f32 or int16.
     Strips(StripWeights),
+    /// For products in bf16.
+    Bf16(Bf16Weights),
 }
 
 impl PackedWeights {
@@ -24,16 +26,25 @@ impl PackedWeights {
         Self::Strips(StripWeights::from_f32(values, depth, width))
     }
 
+    /// Returns the layout that their input must have.
+    pub fn row_layout(&self) -> RowLayout {
+        match self {
+            Self::Strips(_) => RowLayout::Strips,
+            Self::Bf16(weights) => RowLayout::Panels { parts: weights.padded_parts() },
+        }
+    }
+
     fn width(&self) -> usize {
         match self {
             Self::Strips(weights) => weights.width,
+            Self::Bf16(weights) => weights.width,
         }
     }
 
     /// Multiplies `x` [rows, depth] with the weights: [rows, width].
     ///
     /// # Panics
-    /// If `x` has another depth.
+    /// If `x` has another depth or layout.
     pub fn multiply(&self, x: &PackedRows, to: &mut Activations) {
         self.multiply_groups(x, 0..x.rows(), to.reshape(x.rows(), self.width()));
     }
@@ -41,8 +52,8 @@ impl PackedWeights {
     /// Multiplies a range of rows of `x`, `[rows, depth]`, with the weights: [rows, width].
     pub(crate) fn multiply_rows(&self, x: &PackedRows, rows: &Range<usize>) -> Vec<f32> {
         // rows that are packed together cannot be split
-        let first = rows.start / STRIP_ROWS * STRIP_ROWS;
-        let groups = first..rows.end.next_multiple_of(STRIP_ROWS).min(x.rows());
+        let first = rows.start / x.group_rows() * x.group_rows();
+        let groups = first..rows.end.next_multiple_of(x.group_rows()).min(x.rows());
 
         let mut product = vec![0.0; groups.len() * self.width()];
         self.multiply_groups(x, groups, &mut product);
@@ -55,9 +66,10 @@ impl PackedWeights {
     fn multiply_groups(&self, x: &PackedRows, rows: Range<usize>, to: &mut [f32]) {
         match self {
             Self::Strips(weights) => {
-                let x = &x.values_checked(weights.depth)[rows.start * weights.depth..rows.end * weights.depth];
+                let x = &x.checked_strips(weights.depth)[rows.start * weights.depth..rows.end * weights.depth];
                 matmul::multiply(&[weights], x, None, to);
             }
+            Self::Bf16(weights) => bf16::multiply(weights, x.checked_panels(), rows.start, to),
         }
     }
 }
@@ -65,11 +77,26 @@ impl PackedWeights {
 /// Computes `activation(x times gate) * (x times up)` and packs the result for the next matmul.
 ///
 /// # Panics
-/// If `x` has another depth.
+/// If `x` has another depth or layout.
 pub fn gated_matmul(gate_up: [&PackedWeights; 2], activation: Activation, x: &PackedRows, to: &mut PackedRows) {
-    let [PackedWeights::Strips(gate), PackedWeights::Strips(up)] = gate_up;
-    let to = to.strips.reshape(x.rows(), gate.width);
-    matmul::multiply(&[gate, up], x.values_checked(gate.depth), Some(activation), to);
+    match (gate_up, to.layout) {
+        ([PackedWeights::Strips(gate), PackedWeights::Strips(up)], RowLayout::Strips) => {
+            let to = to.strips.reshape(x.rows(), gate.width);
+            matmul::multiply(&[gate, up], x.checked_strips(gate.depth), Some(activation), to);
+        }
+        ([PackedWeights::Bf16(gate), PackedWeights::Bf16(up)], RowLayout::Panels { parts: 1 }) => {
+            bf16::multiply_gated(&[gate, up], activation, x.checked_panels(), &mut to.panels);
+        }
+        // the kernel cannot write padding within a row, which few models need
+        _ => {
+            let [mut gate, up] = gate_up.map(|weights| {
+                let mut product = Activations::default();
+                weights.multiply(x, &mut product);
+                product
+            });
+            gate_and_pack(activation, &mut gate, &up, to);
+        }
+    }
 }
 
 /// Computes `activation(gate) * up` and packs the result, like [`gated_matmul`]. Overwrites `gate`.

@@ -99,7 +99,7 @@ impl Block {
         }
         ops::add_residual(residual, &mut step.y, self.norms.after_attention.as_ref());
 
-        step.packed.fill(residual, |row, normed| ops::rms_norm(row, &self.norms.before_mlp, normed));
+        step.packed.fill(residual, &|row, normed| ops::rms_norm(row, &self.norms.before_mlp, normed));
         self.feed_forward(rows, step)?;
         ops::add_residual(residual, &mut step.y, self.norms.after_mlp.as_ref());
         Ok(())
@@ -108,7 +108,7 @@ impl Block {
     /// Writes the input of attention or of the gated delta rule to `step.packed`.
     fn norm_input(&self, residual: &Activations, step: &mut StepBuffers) {
         let imitation = step.imitation;
-        step.packed.fill(residual, |row, normed| {
+        step.packed.fill(residual, &|row, normed| {
             ops::rms_norm(row, &self.norms.before_attention, normed);
             imitation.round(normed);
         });

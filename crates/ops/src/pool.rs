@@ -12,8 +12,6 @@ use collective::Activations;
 use protocol::PAGE_TOKENS;
 use rayon::prelude::*;
 
-use super::int16::Limit;
-use super::kv_format::VALUE_LIMIT;
 use super::{KvFormat, LayerCache};
 
 /// Keys and values of one layer.
@@ -48,15 +46,14 @@ impl KvPool {
             pages.reshape(tokens.div_ceil(PAGE_TOKENS) * kv_heads, PAGE_TOKENS * words);
             pages
         };
-        let keys = new_pages(format.keys.words(head_dim));
-        let values = new_pages(format.values.words(head_dim));
+        let [keys, values] = format.words(head_dim).map(new_pages);
         Self { keys, values, kv_heads, format, segments }
     }
 
     /// Writes the keys `[rows, kv_heads x head_dim]` of the tokens from row `first_row` on.
     pub fn write_keys(&mut self, first_row: usize, keys: &Activations) {
         write_rows(&mut self.keys, self.kv_heads, first_row, keys, |page, token, key, buffer| {
-            let key = self.format.keys.encode(key, Limit::Norm, buffer);
+            let key = self.format.encode_key(key, buffer);
             let (dimensions, _) = page.as_chunks_mut::<PAGE_TOKENS>();
             for (dimension, &element) in dimensions.iter_mut().zip(key) {
                 dimension[token] = element;
@@ -67,7 +64,7 @@ impl KvPool {
     /// Writes the values `[rows, kv_heads x head_dim]` of the tokens from row `first_row` on.
     pub fn write_values(&mut self, first_row: usize, values: &Activations) {
         write_rows(&mut self.values, self.kv_heads, first_row, values, |page, token, value, buffer| {
-            let value = self.format.values.encode(value, VALUE_LIMIT, buffer);
+            let value = self.format.encode_value(value, buffer);
             page[token * value.len()..][..value.len()].copy_from_slice(value);
         });
     }

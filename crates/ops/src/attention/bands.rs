@@ -14,7 +14,7 @@ use super::keys::KeyProducts;
 use super::softmax::{KEY_BLOCK, Softmax};
 use super::values::ValueBlock;
 use crate::dispatch;
-use crate::kv_format::{KvFormat, VectorFormat};
+use crate::kv_format::{VectorFormat, VectorFormats};
 use crate::math::{coarse_exp, exp};
 use crate::prefetch::Prefetcher;
 use crate::product::WIDTH_MULTIPLE;
@@ -25,7 +25,7 @@ const BAND_ROWS: usize = 4 * STRIP_ROWS;
 
 struct BandKernel<'a> {
     tile: &'a HeadTile<'a>,
-    format: KvFormat,
+    format: VectorFormats,
     /// Output of the tile's heads for each row.
     output: Vec<&'a mut [f32]>,
     scratch: &'a mut Scratch,
@@ -56,7 +56,7 @@ struct NextBlock {
 }
 
 /// Writes the attention of a tile to its part of each row.
-pub(super) fn attend(tile: &HeadTile<'_>, format: KvFormat, output: Vec<&mut [f32]>) {
+pub(super) fn attend(tile: &HeadTile<'_>, format: VectorFormats, output: Vec<&mut [f32]>) {
     SCRATCH.with_borrow_mut(|scratch| dispatch!(BandKernel { tile, format, output, scratch }));
 }
 

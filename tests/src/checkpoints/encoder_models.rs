@@ -295,7 +295,6 @@ fn choices_and_files_that_an_encoder_model_cannot_use_are_refused() {
     model.check_refused(&["--reward-head", "linear"], &["one head"]);
     model.check_refused(&["--adapter", adapter.to_str().unwrap()], &["no adapters"]);
     model.check_refused(&["--device", "cuda"], &["CPUs only"]);
-    model.check_refused(&["--dtype", "bf16"], &["CPUs only"]);
 
     let on_gpu = assay(&["inspect", "--model", model.path_str(), "--device", "cuda"], b"");
     assert!(on_gpu.stderr.contains("CPUs only"), "{}", on_gpu.stderr);

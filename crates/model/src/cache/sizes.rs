@@ -17,7 +17,7 @@ pub struct PageBytes {
 }
 
 /// The time of attention, as a multiple of that of a matmul with as many multiplications. The first two are from
-/// profiles of decoders on CPUs. The last is an estimate for GPUs and encoder models.
+/// profiles of decoders on CPUs. The last is an estimate for GPUs, AMX and encoder models.
 const SAME_FORMAT_SLOWDOWN: f64 = 1.1;
 const INT16_ATTENTION_SLOWDOWN: f64 = 1.6;
 const OTHER_ATTENTION_SLOWDOWN: f64 = 2.0;

@@ -93,7 +93,7 @@ impl AttentionHeads {
             gate.forward(packed, &rows.adapters, y)?;
             ops::gate_attention(x, y);
         }
-        self.output.forward(packed.pack(x), &rows.adapters, y)
+        self.output.forward(packed.in_layout(self.output.row_layout()).pack(x), &rows.adapters, y)
     }
 }
 

@@ -4,7 +4,7 @@
 use architecture::{Activation, LayerNorms};
 use batch::RowBlock;
 use collective::Activations;
-use ops::{LayerCache, Norm, OutputRows};
+use ops::{LayerCache, Norm, OutputRows, RowLayout};
 
 use super::{AttentionHeads, DeltaRuleHeads, Linear, Loader, StepBuffers};
 use crate::error::Result;
@@ -99,16 +99,23 @@ impl Block {
         }
         ops::add_residual(residual, &mut step.y, self.norms.after_attention.as_ref());
 
-        step.packed.fill(residual, &|row, normed| ops::rms_norm(row, &self.norms.before_mlp, normed));
+        step.packed
+            .in_layout(self.input_layout())
+            .fill(residual, &|row, normed| ops::rms_norm(row, &self.norms.before_mlp, normed));
         self.feed_forward(rows, step)?;
         ops::add_residual(residual, &mut step.y, self.norms.after_mlp.as_ref());
         Ok(())
     }
 
+    /// Returns the layout of the normed residual stream, which is the same for all projections that read it.
+    fn input_layout(&self) -> RowLayout {
+        self.gate.row_layout()
+    }
+
     /// Writes the input of attention or of the gated delta rule to `step.packed`.
     fn norm_input(&self, residual: &Activations, step: &mut StepBuffers) {
         let imitation = step.imitation;
-        step.packed.fill(residual, &|row, normed| {
+        step.packed.in_layout(self.input_layout()).fill(residual, &|row, normed| {
             ops::rms_norm(row, &self.norms.before_attention, normed);
             imitation.round(normed);
         });
@@ -117,6 +124,7 @@ impl Block {
     /// Computes the MLP for the rows in `step.packed`. The result is in `step.y`, [rows, hidden].
     fn feed_forward(&self, rows: &RowBlock, step: &mut StepBuffers) -> Result<()> {
         let StepBuffers { x, y, packed, activated, .. } = step;
+        let activated = activated.in_layout(self.down.row_layout());
 
         match (self.gate.unadapted(&rows.adapters), self.up.unadapted(&rows.adapters)) {
             (Some(gate), Some(up)) => ops::gated_matmul([gate, up], self.activation, packed, activated),

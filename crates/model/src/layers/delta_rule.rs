@@ -103,7 +103,7 @@ impl DeltaRuleHeads {
         ops::norm_runs(x, &self.norm);
 
         self.gate.forward(packed, &rows.adapters, y)?;
-        ops::gate_and_pack(Activation::Silu, y, x, packed);
+        ops::gate_and_pack(Activation::Silu, y, x, packed.in_layout(self.output.row_layout()));
         self.output.forward(packed, &rows.adapters, y)
     }
 }

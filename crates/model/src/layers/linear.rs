@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use batch::AdapterRows;
 use collective::{Activations, Collective};
-use ops::{LowRankWeights, PackedRows, PackedWeights};
+use ops::{LowRankWeights, PackedRows, PackedWeights, RowLayout};
 
 use crate::error::Result;
 
@@ -12,7 +12,7 @@ use crate::error::Result;
 pub(crate) struct Linear {
     /// `[in, out]`.
     weight: Arc<PackedWeights>,
-    /// The updates by adapters 1, 2, ...; None for an adapter that leaves this projection as it is.
+    /// The updates by adapters 0, 1, ...; None for an adapter that leaves this projection as it is.
     adapters: Vec<Option<LowRankWeights>>,
     epilogue: Epilogue,
 }
@@ -44,9 +44,14 @@ impl Linear {
         Self { weight: weight.into(), adapters: Vec::new(), epilogue: Epilogue::AllReduce(collective) }
     }
 
-    /// Adds the updates by adapters 1, 2, ...
+    /// Adds the updates by adapters 0, 1, ...
     pub(crate) fn with_adapters(self, adapters: Vec<Option<LowRankWeights>>) -> Self {
         Self { adapters, ..self }
+    }
+
+    /// Returns the layout that its input must have.
+    pub(crate) fn row_layout(&self) -> RowLayout {
+        self.weight.row_layout()
     }
 
     /// Returns the weights, if no adapter changes the projection of any of these rows.
@@ -55,7 +60,7 @@ impl Linear {
     }
 
     fn adapter(&self, number: usize) -> Option<&LowRankWeights> {
-        self.adapters.get(number.checked_sub(1)?)?.as_ref()
+        self.adapters.get(number)?.as_ref()
     }
 
     /// Projects `x` [rows, in] to `to` [rows, out]. `adapters` lists the rows that are computed with an adapter; other

@@ -1,12 +1,13 @@
 //! The update of a matrix by a LoRA adapter: scale x B x A. For a merged adapter it is added while the matrix is read.
-//! For adapters that share a base it is computed beside the matrix. Source: PEFT, `get_delta_weight`.
+//! For adapters that share a base, and in bf16 on a CPU, it is computed beside the matrix.
+//! Source: PEFT, `get_delta_weight`.
 
 use std::ops::Range;
 use std::sync::OnceLock;
 
 use architecture::MatrixSlice;
 use blake3::{Hash, Hasher};
-use ops::LowRankWeights;
+use ops::{Arithmetic, LowRankWeights};
 use pulp::bytemuck::cast_slice;
 use rayon::prelude::*;
 
@@ -33,7 +34,7 @@ impl LowRank {
     }
 
     /// Returns the part of the update for a slice of the matrix, to be computed beside it.
-    pub(super) fn for_slice(&self, slice: &MatrixSlice, leaves: usize) -> LowRankWeights {
+    pub(super) fn for_slice(&self, slice: &MatrixSlice, leaves: usize, arithmetic: Arithmetic) -> LowRankWeights {
         let rank = self.rank;
         let inputs = self.a.len() / self.rank;
 
@@ -42,7 +43,7 @@ impl LowRank {
         let rows: Vec<usize> = slice.rows.pieces(usize::MAX).flat_map(|(rows, _)| rows).collect();
         let b = (0..rank).flat_map(|r| rows.iter().map(move |row| self.b[row * rank + r] as f32));
 
-        LowRankWeights::new(&a.collect::<Vec<_>>(), b.collect(), rank, leaves)
+        LowRankWeights::new(&a.collect::<Vec<_>>(), b.collect(), rank, leaves, arithmetic)
     }
 
     /// Adds the update to `values`, which are these rows and columns of the matrix. It is summed up in f64 and rounded

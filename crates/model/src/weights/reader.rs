@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use architecture::MatrixSlice;
 use collective::LINE_BYTES;
-use ops::{Strip, StripWeights, Strips};
+use ops::{Bf16Weights, Strip, StripWeights, Strips};
 use rayon::prelude::*;
 use safetensors::Dtype;
 
 use super::checksums::ReadExtent;
-use super::convert::{WeightNumber, convert};
+use super::convert::{WeightNumber, all_finite, convert};
 use super::file::{TensorHeader, WeightFile};
 use super::low_rank::LowRank;
 use crate::error::{Error, Result};
@@ -44,6 +44,15 @@ struct Panel<'a> {
 // === impl TensorReader ===
 
 impl TensorReader<'_> {
+    /// Returns the format of the stored numbers.
+    pub(super) fn dtype(self) -> architecture::Dtype {
+        match self.stored.dtype {
+            Dtype::F16 => architecture::Dtype::F16,
+            Dtype::BF16 => architecture::Dtype::Bf16,
+            _ => architecture::Dtype::F32,
+        }
+    }
+
     /// Fills `values` with the tensor's elements from the index `first` on, in stored order.
     pub(super) fn read_into<T: WeightNumber>(self, first: usize, values: &mut [T]) -> Result<()> {
         let element_bytes = self.stored.element_bytes();
@@ -71,29 +80,51 @@ impl TensorReader<'_> {
     /// columns of `packed`.
     pub(super) fn pack(self, slice: &MatrixSlice, update: Option<&LowRank>, packed: &mut StripWeights) -> Result<()> {
         let depth = slice.columns.len();
-        let row_bytes = depth * self.stored.element_bytes();
-        let panel_rows = (PANEL_BYTES / row_bytes.max(1)).next_multiple_of(TILE_ROWS);
-
-        let mut bytes = Vec::new();
-        for (rows, first_column) in slice.rows.pieces(panel_rows) {
-            bytes.resize(rows.len() * row_bytes, 0);
-            // the numbers are checked below, while they are converted
-            self.read_panel(slice, rows.start, &mut bytes, |_| true)?;
-
+        // the numbers are checked below, while they are converted
+        let accept_all = |_: &[u8]| true;
+        self.for_each_panel(slice, accept_all, |rows, first_column, bytes| {
             let columns = first_column..first_column + rows.len();
-            let merged = update.map(|update| self.merge(update, &bytes, &rows, &slice.columns));
+            let merged = update.map(|update| self.merge(update, bytes, &rows, &slice.columns));
             let panel = match &merged {
                 Some(merged) => Panel { bytes: merged, dtype: Dtype::F32, depth, columns },
-                None => Panel { bytes: &bytes, dtype: self.stored.dtype, depth, columns },
+                None => Panel { bytes, dtype: self.stored.dtype, depth, columns },
             };
 
             let is_finite = match packed.strips() {
                 Strips::F32(strips) => panel.write_strips(strips),
                 Strips::Half(strips) => panel.write_strips(strips),
             };
-            if !is_finite {
-                return Err(self.not_finite());
-            }
+            if is_finite { Ok(()) } else { Err(self.not_finite()) }
+        })
+    }
+
+    /// Reads a slice in panels of whole rows, and rounds each row to a column of weights in bf16.
+    pub(super) fn pack_bf16(self, slice: &MatrixSlice, leaves: usize) -> Result<Bf16Weights> {
+        let mut packed = Bf16Weights::zeros(slice.columns.len(), slice.rows.count(), leaves);
+        let is_finite = |chunk: &[u8]| all_finite(self.stored.dtype, chunk);
+        self.for_each_panel(slice, is_finite, |_, first_column, bytes| {
+            packed.set_columns(first_column, self.dtype(), bytes);
+            Ok(())
+        })?;
+        Ok(packed)
+    }
+
+    /// Reads a slice in panels. `write` gets the stored rows of each, the place of its first row in the slice, and its
+    /// bytes.
+    fn for_each_panel(
+        self,
+        slice: &MatrixSlice,
+        is_finite: impl Fn(&[u8]) -> bool + Sync,
+        mut write: impl FnMut(Range<usize>, usize, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let row_bytes = slice.columns.len() * self.stored.element_bytes();
+        let panel_rows = (PANEL_BYTES / row_bytes.max(1)).next_multiple_of(TILE_ROWS);
+
+        let mut buffer = vec![0; panel_rows.min(slice.rows.count()) * row_bytes];
+        for (rows, place) in slice.rows.pieces(panel_rows) {
+            let bytes = &mut buffer[..rows.len() * row_bytes];
+            self.read_panel(slice, rows.start, bytes, &is_finite)?;
+            write(rows, place, bytes)?;
         }
         Ok(())
     }

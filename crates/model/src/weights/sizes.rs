@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use architecture::{Config, Dtype, MatrixSlice, ModelShard};
 
+use super::memory::kept_adapter_bytes;
 use super::shared::MatrixKey;
 use super::{Weights, adapter_bytes, vocab_blocks};
 use crate::compute::Compute;
@@ -86,7 +87,7 @@ impl WeightSizes {
 
         let all_adapters = files.adapters.iter().map(adapter_bytes).sum::<Result<usize>>()?;
         let mut sizes = Self {
-            fixed_bytes: files.unmerged().map(adapter_bytes).sum::<Result<usize>>()?,
+            fixed_bytes: kept_adapter_bytes(files, compute.arithmetic)?,
             // each rank has the whole updates, partly in f64
             update_bytes: 2 * all_adapters * ranks.len(),
             ..Self::default()

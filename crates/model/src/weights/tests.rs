@@ -8,6 +8,7 @@ use std::sync::Arc;
 use architecture::Rows;
 use half::{bf16, f16};
 use proptest::prelude::*;
+use safetensors::Dtype;
 use safetensors::tensor::TensorView;
 use tempfile::TempDir;
 

@@ -52,8 +52,35 @@ impl Block {
         })
     }
 
+    /// Applies this layer to each block of the residual stream, [rows, hidden].
+    ///
+    /// # Errors
+    /// If another rank has left.
+    pub(crate) fn forward_all(
+        &self,
+        residuals: &mut [Activations],
+        blocks: &[RowBlock],
+        step: &mut StepBuffers,
+        cache: &mut LayerCache<'_>,
+    ) -> Result<()> {
+        let TokenMixer::Attention(heads) = &self.mixer else {
+            self.prepare(residuals.iter().zip(blocks), step, cache, OutputRows::All)?;
+            return self.forward_prepared(residuals, blocks, step, cache);
+        };
+
+        // a query attends to no later row, so its keys are ready, and one norm serves keys, values and queries
+        for (residual, rows) in residuals.iter_mut().zip(blocks) {
+            self.norm_input(residual, step);
+            heads.write_keys_values(rows, step)?;
+            self.forward_normed(residual, rows, step, cache)?;
+        }
+        step.pool.keep_pages(cache);
+        Ok(())
+    }
+
     /// Computes what later tokens need of each block of the residual stream, [rows, hidden]: keys and values, or the
-    /// states of a gated delta rule. `outputs` are the rows for which [`forward`](Self::forward) follows.
+    /// states of a gated delta rule. `outputs` are the rows for which [`forward_prepared`](Self::forward_prepared)
+    /// follows.
     ///
     /// # Errors
     /// If another rank has left.
@@ -80,19 +107,32 @@ impl Block {
         Ok(())
     }
 
-    /// Applies this layer to a range of rows of the residual stream, `residual` [rows, hidden], after
-    /// [`prepare`](Self::prepare).
+    /// Applies this layer to blocks of the residual stream, after [`prepare`](Self::prepare).
     ///
     /// # Errors
     /// If another rank has left.
-    pub(crate) fn forward(
+    pub(crate) fn forward_prepared(
+        &self,
+        residuals: &mut [Activations],
+        blocks: &[RowBlock],
+        step: &mut StepBuffers,
+        cache: &LayerCache<'_>,
+    ) -> Result<()> {
+        for (residual, rows) in residuals.iter_mut().zip(blocks) {
+            self.norm_input(residual, step);
+            self.forward_normed(residual, rows, step, cache)?;
+        }
+        Ok(())
+    }
+
+    /// Applies this layer to one block, whose norm is in `step.packed`.
+    fn forward_normed(
         &self,
         residual: &mut Activations,
         rows: &RowBlock,
         step: &mut StepBuffers,
         cache: &LayerCache<'_>,
     ) -> Result<()> {
-        self.norm_input(residual, step);
         match &self.mixer {
             TokenMixer::Attention(heads) => heads.forward(rows, step, cache)?,
             TokenMixer::DeltaRule(heads) => heads.forward(rows, step)?,
@@ -104,7 +144,7 @@ impl Block {
             .fill(residual, &|row, normed| ops::rms_norm(row, &self.norms.before_mlp, normed));
         self.feed_forward(rows, step)?;
         ops::add_residual(residual, &mut step.y, self.norms.after_mlp.as_ref());
-        Ok(())
+        step.progress.advance()
     }
 
     /// Returns the layout of the normed residual stream, which is the same for all projections that read it.

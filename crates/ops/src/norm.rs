@@ -3,7 +3,7 @@
 use collective::Activations;
 use rayon::prelude::*;
 
-use super::{task_rows, vectorised};
+use super::{PackedRows, task_rows, vectorised};
 
 /// The weights of an RMS norm. Gemma-2 multiplies with 1 + w. The 1 is added when the weights are loaded, in f32 as
 /// Hugging Face does at each call.
@@ -54,6 +54,28 @@ pub fn add_residual(h: &mut Activations, branch: &mut Activations, branch_norm: 
             for (h, branch) in h.chunks_exact_mut(hidden).zip(branch.chunks_exact_mut(hidden)) {
                 add_row(h, branch, branch_norm);
             }
+        });
+    });
+}
+
+/// Does the same, and packs the `norm` of each new row of `h` while the row is in the L1 cache.
+pub fn add_residual_and_norm(
+    h: &mut Activations,
+    branch: &mut Activations,
+    branch_norm: Option<&Norm>,
+    norm: &Norm,
+    to: &mut PackedRows,
+) {
+    let hidden = h.columns();
+    let task_len = to.group_len(hidden);
+    let groups = to.groups(h.rows(), hidden);
+
+    let tasks = h.values_mut().par_chunks_mut(task_len).zip(branch.values_mut().par_chunks_mut(task_len));
+    groups.zip(tasks).for_each_init(Activations::default, |buffer, (group, (h, branch))| {
+        let rows = h.chunks_exact_mut(hidden).zip(branch.chunks_exact_mut(hidden));
+        group.fill(rows, hidden, buffer, |(h, branch), normed| {
+            vectorised!(add_row(h, branch, branch_norm));
+            rms_norm(h, norm, normed);
         });
     });
 }

@@ -30,7 +30,7 @@ pub enum RowLayout {
 }
 
 /// Rows that are packed together, for writing.
-enum RowGroup<'a> {
+pub(crate) enum RowGroup<'a> {
     Strip(&'a mut [f32]),
     Panel(Panel<'a>),
 }
@@ -97,12 +97,12 @@ impl PackedRows {
     }
 
     /// Returns the number of elements of the rows that are packed together.
-    fn group_len(&self, depth: usize) -> usize {
+    pub(crate) fn group_len(&self, depth: usize) -> usize {
         (self.group_rows() * depth).max(1)
     }
 
     /// Changes the shape, and iterates over the groups of rows.
-    fn groups(&mut self, rows: usize, depth: usize) -> impl IndexedParallelIterator<Item = RowGroup<'_>> {
+    pub(crate) fn groups(&mut self, rows: usize, depth: usize) -> impl IndexedParallelIterator<Item = RowGroup<'_>> {
         let len = self.group_len(depth);
         match self.layout {
             RowLayout::Strips => {
@@ -130,7 +130,7 @@ impl RowGroup<'_> {
     }
 
     /// Packs the row that `write` makes of each source. `buffer` holds as few rows as the layout allows.
-    fn fill<T>(
+    pub(crate) fn fill<T>(
         self,
         sources: impl Iterator<Item = T>,
         depth: usize,

@@ -137,13 +137,12 @@ impl Block {
             TokenMixer::Attention(heads) => heads.forward(rows, step, cache)?,
             TokenMixer::DeltaRule(heads) => heads.forward(rows, step)?,
         }
-        ops::add_residual(residual, &mut step.y, self.norms.after_attention.as_ref());
+        let LayerNorms { after_attention, before_mlp, after_mlp, .. } = &self.norms;
+        let normed = step.packed.in_layout(self.input_layout());
+        ops::add_residual_and_norm(residual, &mut step.y, after_attention.as_ref(), before_mlp, normed);
 
-        step.packed
-            .in_layout(self.input_layout())
-            .fill(residual, &|row, normed| ops::rms_norm(row, &self.norms.before_mlp, normed));
         self.feed_forward(rows, step)?;
-        ops::add_residual(residual, &mut step.y, self.norms.after_mlp.as_ref());
+        ops::add_residual(residual, &mut step.y, after_mlp.as_ref());
         step.progress.advance()
     }
 

@@ -21,8 +21,8 @@ use protocol::{PAGE_TOKENS, common_prefix, shared_prefix};
 pub use self::access::{CacheAccess, CacheWrite, CachedPrefix};
 pub use self::labels::check_labels;
 pub use self::plan::{
-    AdapterRows, KeyRun, QueryTile, RowBlock, StepPlan, join_between_forks, join_segments, key_runs, pooled_blocks,
-    row_block,
+    AdapterRows, BlockSize, KeyRun, QueryTile, RowBlock, StepPlan, join_between_forks, join_segments, key_runs,
+    pooled_blocks, row_block,
 };
 
 /// Ids from here on stand for adapters: `ADAPTER_ID_BASE + n` is the adapter with number n, from 1. Such an id precedes the

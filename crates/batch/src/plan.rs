@@ -85,14 +85,37 @@ pub struct StepPlan {
     pub positions: usize,
 }
 
+/// The number of rows in the blocks of a step.
+#[derive(Debug, Clone, Copy)]
+pub struct BlockSize {
+    /// Maximum number of rows. It is a multiple of `unit`.
+    pub max_rows: usize,
+    /// Number of rows that the matmul computes together. Only the last block may end within such a unit.
+    pub unit: usize,
+}
+
+impl BlockSize {
+    /// Returns the size of blocks that may end after any row.
+    pub const fn up_to(max_rows: usize) -> Self {
+        Self { max_rows, unit: 1 }
+    }
+
+    /// Splits rows into as few blocks as possible, of about the same size.
+    pub fn split(self, rows: usize) -> impl Iterator<Item = Range<usize>> {
+        let Self { max_rows, unit } = self;
+        let blocks = split_evenly(0..rows.div_ceil(unit), max_rows / unit);
+        blocks.map(move |units| units.start * unit..rows.min(units.end * unit))
+    }
+}
+
 impl StepPlan {
-    /// Plans a batch with at most `block_rows` rows in a block and `tile_rows` rows in a tile.
-    pub fn new(batch: &PackedBatch, block_rows: usize, tile_rows: usize) -> Self {
+    /// Plans a batch with at most `tile_rows` rows in a tile.
+    pub fn new(batch: &PackedBatch, block_size: BlockSize, tile_rows: usize) -> Self {
         let segments = join_segments(&batch.segments);
-        let (pooled, pooled_index) = pooled_blocks(batch, &segments, block_rows, tile_rows);
+        let (pooled, pooled_index) = pooled_blocks(batch, &segments, block_size.max_rows, tile_rows);
 
         Self {
-            blocks: row_blocks(&segments, block_rows, tile_rows),
+            blocks: row_blocks(&segments, block_size, tile_rows),
             pooled,
             pooled_index,
             positions: segments.iter().map(|segment| segment.position + segment.rows.len()).max().unwrap_or(0),
@@ -140,9 +163,9 @@ fn join_where(segments: &[Segment], may_extend: impl Fn(usize) -> bool) -> Vec<S
 }
 
 /// Splits all tokens of the segments into blocks, in order.
-fn row_blocks(segments: &[Segment], block_rows: usize, tile_rows: usize) -> Vec<RowBlock> {
-    let rows = 0..segments.last().map_or(0, |segment| segment.rows.end);
-    split_evenly(rows, block_rows).map(|rows| row_block(segments, rows, tile_rows)).collect()
+fn row_blocks(segments: &[Segment], block_size: BlockSize, tile_rows: usize) -> Vec<RowBlock> {
+    let rows = segments.last().map_or(0, |segment| segment.rows.end);
+    block_size.split(rows).map(|rows| row_block(segments, rows, tile_rows)).collect()
 }
 
 /// Returns the blocks of pooled rows, and the index of each sequence's pooled row. `segments` are the joined ones.

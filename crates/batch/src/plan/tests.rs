@@ -105,7 +105,7 @@ fn check_runs(batch: &PackedBatch, segments: &[Segment]) {
 proptest! {
     #[test]
     fn a_plan_covers_its_batch(batch in batches(), max_rows in 1usize..200) {
-        let plan = StepPlan::new(&batch, max_rows, TILE_ROWS);
+        let plan = StepPlan::new(&batch, BlockSize::up_to(max_rows), TILE_ROWS);
         check_blocks(&batch, &plan, max_rows);
         check_pooled(&batch, &plan, max_rows);
         check_runs(&batch, &plan.segments);
@@ -133,7 +133,7 @@ fn the_plan_of_a_small_group_matches_a_hand_computed_one() {
     packer.push(prompt().chain([200]).collect());
     packer.push(prompt().chain([100, 101]).collect());
     let batch = packer.pack();
-    let plan = StepPlan::new(&batch, 64, TILE_ROWS);
+    let plan = StepPlan::new(&batch, BlockSize::up_to(64), TILE_ROWS);
 
     let tile = |rows, position, segment| QueryTile { rows, position, segment };
     // segments are numbered in the order of the stack, which returns the last response first
@@ -152,7 +152,7 @@ fn the_plan_of_a_small_group_matches_a_hand_computed_one() {
 
 #[test]
 fn an_empty_batch_has_an_empty_plan() {
-    let plan = StepPlan::new(&Packer::default().pack(), 64, TILE_ROWS);
+    let plan = StepPlan::new(&Packer::default().pack(), BlockSize::up_to(64), TILE_ROWS);
     let empty = StepPlan {
         segments: Vec::new(),
         blocks: Vec::new(),
@@ -183,12 +183,12 @@ fn read_positions_add_only_pooled_rows_to_a_plan() {
     let mut packer = Packer::default();
     packer.push((0..4096).collect());
     let batch = packer.pack();
-    let plain = StepPlan::new(&batch, 512, TILE_ROWS);
+    let plain = StepPlan::new(&batch, BlockSize::up_to(512), TILE_ROWS);
 
     for distance in [1, 2, 16] {
         let reads: Vec<_> = (distance..=4096).step_by(distance).map(|tokens| (0, tokens)).collect();
         let batch = batch.clone().with_reads(&reads);
-        let plan = StepPlan::new(&batch, 512, TILE_ROWS);
+        let plan = StepPlan::new(&batch, BlockSize::up_to(512), TILE_ROWS);
 
         assert_eq!((&plan.segments, &plan.blocks), (&plain.segments, &plain.blocks));
         assert_eq!(join_between_forks(&batch.segments), plain.segments);

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use architecture::{Config, Dtype};
 use collective::Activations;
-use ops::{PackedRows, PackedWeights, StripWeights};
+use ops::{Arithmetic, Bf16Weights, PackedRows, PackedWeights, StripWeights};
 use rayon::ThreadPoolBuilder;
 
 /// The shape of the measured matmul. It takes a few milliseconds.
@@ -15,19 +15,40 @@ const REPETITIONS: usize = 5;
 /// The part of a step's time that its matmuls take.
 const MATMUL_SHARE: f64 = 0.85;
 
-/// Returns the tokens per second that `threads` threads compute in large steps, in f32; None if they cannot start.
-pub fn estimate_tokens_per_second(config: &Config, threads: usize) -> Option<f64> {
+/// Returns the tokens per second that `threads` threads compute in large steps; None if they cannot start.
+pub fn estimate_tokens_per_second(config: &Config, arithmetic: Arithmetic, threads: usize) -> Option<f64> {
     let columns = COLUMNS_PER_THREAD * threads;
-    let seconds = ThreadPoolBuilder::new().num_threads(threads).build().ok()?.install(|| time_matmul(columns));
+    let seconds = ThreadPoolBuilder::new()
+        .num_threads(threads)
+        .build()
+        .ok()?
+        .install(|| time_matmul(&test_weights(arithmetic, columns)));
     let flops_per_second = (2 * ROWS * DEPTH * columns) as f64 / seconds;
     Some(MATMUL_SHARE * flops_per_second / config.matmul_flops_per_token())
 }
 
+/// Returns weights for the matmul of an arithmetic. Their numbers do not matter.
+fn test_weights(arithmetic: Arithmetic, columns: usize) -> PackedWeights {
+    let strips = || StripWeights::zeros(Dtype::Bf16, DEPTH, columns);
+    match arithmetic {
+        Arithmetic::Float => PackedWeights::Strips(strips()),
+        Arithmetic::Int16 | Arithmetic::FullInt16 => PackedWeights::Strips(strips().into_int16()),
+        Arithmetic::Bf16 => {
+            // Memory limits the speed of AMX, and pages that were never written would all share one place in the cache.
+            let bytes = vec![0x3c; COLUMNS_PER_THREAD * DEPTH * Dtype::Bf16.size()];
+            let mut weights = Bf16Weights::zeros(DEPTH, columns, 1);
+            for first in (0..columns).step_by(COLUMNS_PER_THREAD) {
+                weights.set_columns(first, Dtype::Bf16, &bytes);
+            }
+            PackedWeights::Bf16(weights)
+        }
+    }
+}
+
 /// Returns the seconds of the fastest repetition.
-fn time_matmul(columns: usize) -> f64 {
-    let weights = PackedWeights::Strips(StripWeights::zeros(Dtype::Bf16, DEPTH, columns));
+fn time_matmul(weights: &PackedWeights) -> f64 {
     let mut rows = PackedRows::default();
-    rows.pack(&Activations::new(vec![1.0; ROWS * DEPTH], DEPTH));
+    rows.in_layout(weights.row_layout()).pack(&Activations::new(vec![1.0; ROWS * DEPTH], DEPTH));
     let mut product = Activations::default();
 
     let mut fastest = f64::INFINITY;

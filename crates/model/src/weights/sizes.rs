@@ -8,7 +8,7 @@ use architecture::{Config, Dtype, MatrixSlice, ModelShard};
 use super::memory::kept_adapter_bytes;
 use super::shared::MatrixKey;
 use super::{Weights, adapter_bytes, vocab_blocks};
-use crate::compute::Compute;
+use crate::compute::{Arithmetic, Compute};
 use crate::error::Result;
 use crate::residency::Residency;
 use crate::weight_files::WeightFiles;
@@ -82,7 +82,7 @@ impl WeightSizes {
         world_size: usize,
     ) -> Result<Self> {
         if config.backbone.is_encoder() {
-            return Self::estimate(config, Dtype::F32, ranks, world_size);
+            return Self::estimate(config, Dtype::F32, compute.arithmetic, ranks, world_size);
         }
 
         let all_adapters = files.adapters.iter().map(adapter_bytes).sum::<Result<usize>>()?;
@@ -108,7 +108,13 @@ impl WeightSizes {
     ///
     /// # Errors
     /// If the model cannot be split into ranks.
-    pub fn estimate(config: &Config, dtype: Dtype, ranks: Range<usize>, world_size: usize) -> Result<Self> {
+    pub fn estimate(
+        config: &Config,
+        dtype: Dtype,
+        arithmetic: Arithmetic,
+        ranks: Range<usize>,
+        world_size: usize,
+    ) -> Result<Self> {
         if config.backbone.is_encoder() {
             return Ok(Self { fixed_bytes: config.parameters() * dtype.size(), ..Self::default() });
         }
@@ -118,7 +124,11 @@ impl WeightSizes {
             // all ranks share one embedding
             sizes.embedding = WeightsUsage::default();
             let shard = ModelShard::new(config, rank, world_size)?;
-            sizes.add_rank(&shard, |slice| Ok(WeightsUsage::of_matrix(None, slice.elements() * dtype.size())))?;
+            let weights = Weights::default().with_arithmetic(&shard, arithmetic);
+            sizes.add_rank(&shard, |slice| {
+                let bytes = weights.rounded_bytes(slice).unwrap_or(slice.elements() * dtype.size());
+                Ok(WeightsUsage::of_matrix(None, bytes))
+            })?;
         }
         Ok(sizes)
     }

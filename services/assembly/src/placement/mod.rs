@@ -2,7 +2,7 @@
 
 mod budget;
 
-use model::{Compute, Config, Dtype, LoadCheck, Residency, WeightSizes};
+use model::{Arithmetic, Compute, Config, Dtype, LoadCheck, Residency, WeightSizes};
 use serde_json::Value;
 use shard::pool::{MemoryPlace, cpu_step_bytes};
 use shard::{Placement, RanksOptions, WorkerOptions};
@@ -79,7 +79,13 @@ impl WeightsOptions {
             let Some(sizes) = read_sizes(ranks) else { return Ok(()) };
             sizes
         } else {
-            WeightSizes::estimate(&ranks.config, stored_dtype(model), ranks.ranks.clone(), ranks.world_size)?
+            WeightSizes::estimate(
+                &ranks.config,
+                stored_dtype(model),
+                arithmetic(ranks),
+                ranks.ranks.clone(),
+                ranks.world_size,
+            )?
         };
         let budget = Self { replicas: 1, ..self }.budget(planned_step_bytes(&ranks.config, &ranks.computes));
         budget.divide(&[sizes]).map(drop).map_err(|problem| refusal(&model.spec.source, &problem))
@@ -119,6 +125,10 @@ fn read_sizes(options: &RanksOptions) -> Option<WeightSizes> {
     WeightSizes::read(config, weights, computes.first()?, ranks.clone(), *world_size).ok()
 }
 
+fn arithmetic(options: &RanksOptions) -> Arithmetic {
+    options.computes.first().map(|compute| compute.arithmetic).unwrap_or_default()
+}
+
 fn planned_step_bytes(config: &Config, computes: &[Compute]) -> usize {
     computes.iter().map(|compute| cpu_step_bytes(config, compute.step_tokens.min(MAX_PLANNED_STEP_TOKENS))).sum()
 }
@@ -139,7 +149,8 @@ fn announce(worker: &WorkerOptions, sizes: &WeightSizes) {
     let RanksOptions { config, placement, ranks, world_size, threads, .. } = &worker.ranks;
     let Residency::Partial { layers, reads_ahead } = placement.residency else { return };
 
-    let of_process = model::estimate_tokens_per_second(config, ranks.len().max(*threads)).unwrap_or_default();
+    let of_process = model::estimate_tokens_per_second(config, arithmetic(&worker.ranks), ranks.len().max(*threads))
+        .unwrap_or_default();
     let tokens_per_second = of_process * *world_size as f64 / ranks.len() as f64;
     let digits = if tokens_per_second < 10.0 { 2 } else { 0 };
     let condition = if reads_ahead {

@@ -9,8 +9,12 @@ use super::*;
 const GB: usize = 1_000_000_000;
 
 fn sizes() -> WeightSizes {
+    sizes_in(Dtype::Bf16, Arithmetic::Float)
+}
+
+fn sizes_in(stored: Dtype, arithmetic: Arithmetic) -> WeightSizes {
     let config = Config::parse(Path::new("config.json"), include_str!("../../../../tests/disk/config.json")).unwrap();
-    WeightSizes::estimate(&config, Dtype::Bf16, 0..2, 2).unwrap()
+    WeightSizes::estimate(&config, stored, arithmetic, 0..2, 2).unwrap()
 }
 
 fn budget(setting: &str, free_gigabytes: usize) -> Budget {
@@ -75,4 +79,10 @@ fn auto_does_not_move_a_server_from_memory_to_disk() {
 fn weights_that_leave_no_room_for_steps_are_refused() {
     let budget = Budget { headroom_bytes: 60 * GB, ..budget("auto", 56) };
     assert!(budget.divide(&[sizes()]).unwrap_err().contains("lower --max-batch-tokens"));
+}
+
+#[test]
+fn bf16_halves_the_layers_of_a_checkpoint_in_f32() {
+    let gigabytes = |arithmetic| sizes_in(Dtype::F32, arithmetic).usage(Residency::Whole).peak_bytes() / GB;
+    assert_eq!([Arithmetic::Float, Arithmetic::Bf16].map(gigabytes), [108, 56]);
 }

@@ -15,6 +15,14 @@ const REPETITIONS: usize = 5;
 /// The part of a step's time that its matmuls take.
 const MATMUL_SHARE: f64 = 0.85;
 
+/// Returns the arithmetic that is known to be much faster than f32 on this processor, if there is one.
+pub fn fastest_arithmetic() -> Option<Arithmetic> {
+    if ops::check_amx().is_ok() {
+        return Some(Arithmetic::Bf16);
+    }
+    ops::int16_outruns_f32().then_some(Arithmetic::FullInt16)
+}
+
 /// Returns the tokens per second that `threads` threads compute in large steps; None if they cannot start.
 pub fn estimate_tokens_per_second(config: &Config, arithmetic: Arithmetic, threads: usize) -> Option<f64> {
     let columns = COLUMNS_PER_THREAD * threads;

@@ -44,6 +44,11 @@ impl Instructions {
         }
     }
 
+    /// Returns true if int16 has been measured to be much faster than f32 with these instructions (docs/bench.md).
+    pub(super) fn outruns_f32(self) -> bool {
+        matches!(self.0, Kind::Avx2 | Kind::Avx512Vnni)
+    }
+
     /// Computes a product.
     #[inline(always)]
     pub(super) fn add<S: Simd>(self, simd: S, product: BlockProduct<'_>) {

@@ -22,7 +22,7 @@ pub(super) use self::blocks::{Blocks, MAX_BLOCK_LEN};
 pub(super) use self::rounding::{Limit, round_vector};
 pub(super) use self::rows::{Int16Rows, RowStrips};
 pub(super) use self::selection::add_product;
-pub use self::selection::int16_instructions;
+pub use self::selection::{int16_instructions, int16_outruns_f32};
 pub(super) use self::tile::{BlockProduct, Target};
 pub(super) use self::weights::{Int16Weights, WeightBlock, pair};
 

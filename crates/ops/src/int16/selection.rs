@@ -25,6 +25,15 @@ pub(crate) fn add_product<S: Simd>(simd: S, product: BlockProduct<'_>) {
 
 /// Returns the name of the instructions with which this processor multiplies in int16.
 pub fn int16_instructions() -> &'static str {
+    of_this_processor().name()
+}
+
+/// Returns true if int16 is known to be much faster than f32 on this processor.
+pub fn int16_outruns_f32() -> bool {
+    of_this_processor().outruns_f32()
+}
+
+fn of_this_processor() -> Instructions {
     struct Selection;
     impl WithSimd for Selection {
         type Output = Instructions;
@@ -34,7 +43,7 @@ pub fn int16_instructions() -> &'static str {
         }
     }
 
-    dispatch!(Selection).name()
+    dispatch!(Selection)
 }
 
 #[inline(always)]

@@ -3,11 +3,12 @@
 
 pub(crate) mod args;
 mod config;
+mod dtype_hint;
 mod gateway;
 mod shard;
 mod up;
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::config::run as config;
+use self::dtype_hint::dtype_hint;
 pub(crate) use self::gateway::{load_settings as gateway_settings, run as gateway};
 pub(crate) use self::shard::{load_settings as shard_settings, run as shard};
 pub(crate) use self::up::run as up;
@@ -33,6 +35,8 @@ struct ServiceProcess {
     metrics: Metrics,
     /// True if weights are read from disk, so that a step may take minutes.
     has_long_steps: Cell<bool>,
+    /// The advice of a faster dtype, for a terminal that does not show the log.
+    dtype_hint: OnceCell<String>,
     _telemetry: Guard,
 }
 
@@ -50,7 +54,7 @@ impl ServiceProcess {
 
         let shutdown = Shutdown::on_signals().context("cannot watch for signals")?;
         descriptors::raise();
-        Ok(Self { shutdown, metrics, has_long_steps: Cell::new(false), _telemetry: guard })
+        Ok(Self { shutdown, metrics, has_long_steps: Cell::new(false), dtype_hint: OnceCell::new(), _telemetry: guard })
     }
 
     /// Runs a service until it ends.
@@ -72,10 +76,17 @@ impl ServiceProcess {
         })
     }
 
-    /// Notes if one of the models of the process reads weights from disk.
+    /// Notes if one of the models of the process reads weights from disk, and logs if another dtype is much faster.
     fn adapt_to<'a>(&self, models: impl IntoIterator<Item = &'a HostedModel>) {
-        let mut workers = models.into_iter().filter_map(|model| model.configured.as_ref());
-        self.has_long_steps.set(workers.any(|worker| worker.ranks.placement.reads_from_disk()));
+        let workers: Vec<_> = models.into_iter().filter_map(|model| Some(&model.configured.as_ref()?.ranks)).collect();
+        self.has_long_steps.set(workers.iter().any(|worker| worker.placement.reads_from_disk()));
+
+        let ranks: Vec<_> =
+            workers.iter().filter_map(|worker| Some((&worker.config, worker.computes.first()?))).collect();
+        if let Some(hint) = dtype_hint(&ranks, model::fastest_arithmetic) {
+            tracing::info!("{hint}");
+            self.dtype_hint.get_or_init(|| hint);
+        }
     }
 
     /// Waits for Ctrl-C and a moment longer. Returns true if the remaining work is to be given up.

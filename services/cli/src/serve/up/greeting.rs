@@ -62,10 +62,13 @@ impl Greeting {
     }
 
     /// Prints the greeting for a person at a terminal.
-    pub(super) fn print(&self) {
+    pub(super) fn print(&self, hint: Option<&str>) {
         let Self { models, url, row, command } = self;
-        let text =
+        let mut text =
             format!("Serving {models}. Ctrl-C stops it.\n\n  Open  {url}\n  Try   echo {row} |\n          {command}\n");
+        if let Some(hint) = hint {
+            text += &format!("  Hint  {hint}\n");
+        }
         let _ = writeln!(io::stderr(), "{}", screen::visible_lines(&text));
     }
 

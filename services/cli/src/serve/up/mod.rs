@@ -100,7 +100,7 @@ async fn load_and_serve(
     greeting.log();
     match &ready_file {
         Some(file) => file.write(&greeting.url)?,
-        None if is_quiet => greeting.print(),
+        None if is_quiet => greeting.print(process.dtype_hint.get().map(String::as_str)),
         None => {}
     }
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 GOLDEN = Path(__file__).resolve().parents[1] / "golden"
 # the dtype and the number of ranks of each run
-RUNS = (("f32", 1), ("f32", 2), ("int16", 1), ("int16-full", 1))
+RUNS = (("f32", 1), ("f32", 2), ("int16", 1), ("int16-full", 1), ("bf16", 1))
 
 
 def computed_bits(
@@ -25,7 +25,7 @@ def computed_bits(
     result = subprocess.run([*args.command, *flags, "--log=info"], input=lines, capture_output=True, text=True)
     if result.returncode != 0:
         sys.exit(f"{checkpoint}: the command ended with status {result.returncode}\n{result.stdout}{result.stderr}")
-    if args.instructions and dtype != "f32" and f"int16 uses {args.instructions} " not in result.stderr:
+    if args.instructions and dtype.startswith("int16") and f"int16 uses {args.instructions} " not in result.stderr:
         sys.exit(f"{checkpoint}: {dtype} does not use {args.instructions} instructions\n{result.stderr}")
     return [struct.pack(">f", json.loads(line)["scores"][0]).hex() for line in result.stdout.splitlines()]
 

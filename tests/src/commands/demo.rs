@@ -32,8 +32,19 @@ fn assert_nothing_is_left(printed: &str, folder: &Path) {
 
 #[test]
 fn a_killed_rank_loses_no_score_and_changes_no_bit() {
+    check_killed_rank("");
+}
+
+mod slow {
+    #[test]
+    fn a_killed_rank_loses_no_score_and_changes_no_bit_in_bf16() {
+        super::check_killed_rank("bf16");
+    }
+}
+
+fn check_killed_rank(dtype: &str) {
     let folder = tempfile::tempdir().unwrap();
-    let output = demo(folder.path()).output().unwrap();
+    let output = demo(folder.path()).env("DTYPE", dtype).output().unwrap();
     let printed = String::from_utf8(output.stdout).unwrap();
 
     assert!(output.status.success(), "{printed}");

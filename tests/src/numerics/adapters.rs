@@ -123,6 +123,24 @@ fn adapters_in_int16_score_the_same_merged_and_beside_their_base() {
     assert!(largest[0] < 5e-3 && largest[0] == largest[1], "{largest:?}");
 }
 
+#[test]
+fn adapters_in_bf16_are_close_to_peft_and_never_rounded_into_their_base() {
+    for name in ADAPTERS {
+        assert_eq!(compare_mixed(name, 2, &[replica::cpu_bf16(); 2]), 0.0, "{name}");
+
+        let rows = rows(name);
+        let scores_on = |ranks| score(&adapter(name), &["--dtype=bf16", ranks], messages(&rows)).all_scores();
+        let scores = scores_on("--tensor-parallel=1");
+        assert_eq!(scores, scores_on("--tensor-parallel=4"), "{name}");
+
+        let expected: Vec<_> = rows.iter().map(|row| row["score"].as_f64().unwrap() as f32).collect();
+        let mean = expected.iter().sum::<f32>() / expected.len() as f32;
+        let distance = |other: &[f32]| other.iter().zip(&expected).map(|(a, b)| (a - b).powi(2)).sum::<f32>().sqrt();
+        let error = distance(&scores) / distance(&vec![mean; expected.len()]);
+        assert!(error < 0.03, "{name}: an error of {error} standard deviations");
+    }
+}
+
 mod slow {
     use super::*;
 

@@ -1,6 +1,7 @@
 //! Compares scores with their references, and their bits with each other.
 
 mod adapters;
+mod bf16;
 mod bits;
 mod checksums;
 mod disk;

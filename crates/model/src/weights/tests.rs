@@ -241,7 +241,10 @@ fn numbers_that_are_not_finite_are_refused_wherever_they_are() {
                     rows: (0..rows).into(),
                     columns: 0..columns,
                 };
-                assert_eq!(tensor_problem(weights.packed(&slice).unwrap_err(), "m"), problem, "{dtype} {position}");
+                for arithmetic in [Arithmetic::Float, Arithmetic::Bf16] {
+                    let error = weights.packed_for(&slice, arithmetic, 1).unwrap_err();
+                    assert_eq!(tensor_problem(error, "m"), problem, "{dtype} {position}");
+                }
             }
         }
     }

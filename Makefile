@@ -158,7 +158,7 @@ test-cross-encoders: deps ## compare scores with those of sentence-transformers,
 test-first-run: deps ## run first-run, and find the hacked responses on the status page in Chromium; takes the README's picture
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
 
-test-27b: deps ## score with all 46 layers of the 27B in under 12 GB of memory (55 GB of disk, or DISK_GB); MODEL names the published one
+test-27b: deps ## score with all 46 layers of the 27B in under 12 GB of memory (55 GB of disk, or DISK_GB); MODEL names the published one, and DTYPE=bf16 the dtype of its card
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/test-27b.sh "$$binary"
 
 test-dist: ## install from dist/ in a new environment without Rust, and score; CHECKS may also name cuda and git

@@ -5,6 +5,7 @@
 #     scripts/test-27b.sh BINARY
 #
 # MODEL    the published model, to compare with its card; by default random weights, to compare with transformers
+# DTYPE    the number format of the shards, by default f32; transformers always computes in f32
 # DISK_GB  the most disk space for random weights; with less than 55, or on a smaller disk, the files are sparse
 # KEEP     a folder that keeps them and the scores of transformers for the next run; by default all is removed
 # SHAPE    changes of their config as JSON, for a quick trial; WEIGHTS_MEMORY then replaces the 3GB of each shard
@@ -12,6 +13,7 @@
 set -euo pipefail
 
 binary=$1
+dtype=${DTYPE:-f32}
 INPUT=docs/model-card.jsonl
 MAX_MEMORY_MB=12000
 
@@ -41,7 +43,7 @@ start_cluster() {
     start gateway "$binary" gateway --model "$model" --etcd "$etcd" --listen "$gateway" --http none
     for rank in 0 1; do
         start "shard-$rank" "$binary" shard --model "$model" --etcd "$etcd" --listen 127.0.0.1:0 --threads $threads \
-            --tensor-parallel 2 --ranks "$rank..$((rank + 1))" --weights-memory "${WEIGHTS_MEMORY:-3GB}"
+            --tensor-parallel 2 --ranks "$rank..$((rank + 1))" --weights-memory "${WEIGHTS_MEMORY:-3GB}" --dtype "$dtype"
     done
     wait_for_replicas "$binary" "$gateway" 1
 }
@@ -70,13 +72,15 @@ if [ -n "${MODEL:-}" ]; then
     model=$MODEL expected="[0.5625, -8.5]" tolerance=0.5
 else
     model=${KEEP:-$folder}/random-27b tolerance=1e-4
+    # the random head gives scores with a standard deviation of 1.4
+    [ "$dtype" = f32 ] || tolerance=0.1
     [ -s "$model/expected.json" ] || prepare_random_model
     expected=$(cat "$model/expected.json")
     step "hash the weights once for both shards"
     "$binary" inspect --model "$model" >/dev/null
 fi
 
-step "start etcd, a gateway and two shards"
+step "start etcd, a gateway and two shards in $dtype"
 gateway=$(free_address)
 start_cluster
 grep -h "from disk" "$folder"/shard-*.log || fail "the shards have all weights in memory: lower WEIGHTS_MEMORY"

@@ -31,7 +31,7 @@ Programs = dict[str, dict[str, Scorer]]
 Clock = Callable[[], float]
 
 TEXT = Path(__file__).resolve().parents[3] / "ARCHITECTURE.md"
-DTYPES = ["f32", "int16", "int16-full"]
+DTYPES = ["f32", "int16", "int16-full", "bf16"]
 REFERENCE = "transformers"
 MODELS = ["SmolLM2-135M", "Llama", "Gemma-2", "Qwen3.5"]
 PEERS = ["bf16", "onnx", "llama.cpp"]

@@ -16,6 +16,8 @@ PROMPT_TOKENS = 150
 # tokens of the conversations of a batch
 LONG_TAIL = [round(200 * 1.07**index) for index in range(29)] + [2000, 3500, 8000]
 SMALL = [round(360 * 1.109**index) for index in range(16)]
+ONE_GROUP = [round(200 * 1.2**index) for index in range(GROUP_SIZE)]
+INDEPENDENT = ONE_GROUP[2:7]
 WARM_UP = [200] * GROUP_SIZE
 
 
@@ -38,10 +40,10 @@ class Corpus:
         self._paragraphs = sorted(set("\n\n".join(topics.values()).split("\n\n")))
         self._unused: list[int] = []
 
-    def batch(self, lengths: list[int]) -> Batch:
+    def batch(self, lengths: list[int], group_size: int = GROUP_SIZE) -> Batch:
         batch = []
         for index, length in enumerate(random.sample(lengths, len(lengths))):
-            if index % GROUP_SIZE == 0:
+            if index % group_size == 0:
                 prompt = self._text(PROMPT_TOKENS)
             batch.append(self._rollout(prompt, self._text(length - self._rollout(prompt, "").tokens)))
         return batch

@@ -21,10 +21,9 @@ SMALL_SHAPE = SHAPE | {
     "intermediate_size": 2048,
     "max_position_embeddings": 8192,
 }
-# two layers of Gemma-2-27B
-WIDE_SHAPE = {
+GEMMA_27B_SHAPE = {
     "hidden_size": 4608,
-    "num_hidden_layers": 2,
+    "num_hidden_layers": 4,
     "num_attention_heads": 32,
     "num_key_value_heads": 16,
     "head_dim": 128,
@@ -33,8 +32,22 @@ WIDE_SHAPE = {
     "attn_logit_softcapping": 50.0,
     "dtype": "bfloat16",
 }
+LLAMA_8B_SHAPE = {
+    "hidden_size": 4096,
+    "num_hidden_layers": 6,
+    "num_attention_heads": 32,
+    "num_key_value_heads": 8,
+    "head_dim": 128,
+    "intermediate_size": 14336,
+    "dtype": "bfloat16",
+}
+# a few layers stand for a model that does not fit the memory
+SHORTENED_MODELS = {
+    "layers of the 8B": ("llama", LLAMA_8B_SHAPE),
+    "layers of the 27B": ("gemma2", GEMMA_27B_SHAPE),
+}
 RANDOM_MODELS: dict[str, tuple[str, Mapping[str, object]]] = {
-    "wide Gemma-2": ("gemma2", WIDE_SHAPE),
+    **SHORTENED_MODELS,
     "small Llama": ("llama", SMALL_SHAPE),
     "tiny Llama": ("llama", SMALL_SHAPE | {"hidden_size": 64, "num_hidden_layers": 1}),
     "Llama": ("llama", SHAPE),

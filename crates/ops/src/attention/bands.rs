@@ -136,7 +136,7 @@ impl BandKernel<'_> {
         let sums = &mut sums.values_mut()[vectors.start * padded..vectors.end * padded];
 
         let scores = keys.multiply(simd, vectors.clone(), end - start);
-        spec.cap_and_mask(scores, start, &self.tile.visible[vectors.clone()]);
+        spec.cap_and_mask(simd, scores, start, &self.tile.visible[vectors.clone()]);
 
         let factor = spec.score_factor();
         let softmax = &mut softmax[vectors];

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use pulp::Simd;
+
 use crate::math::tanh_all;
 
 /// Number of products that are capped together. They take the fast path of `tanh_all` only if all of them are small.
@@ -45,8 +47,9 @@ impl Attention {
     /// Applies the soft cap and the mask to the products of query vectors with the N keys from `first_key` on.
     /// `visible` has the keys of each vector, in ascending order.
     #[inline(always)]
-    pub(super) fn cap_and_mask<const N: usize>(
+    pub(super) fn cap_and_mask<S: Simd, const N: usize>(
         &self,
+        simd: S,
         products: &mut [[f32; N]],
         first_key: usize,
         visible: &[Range<usize>],
@@ -63,12 +66,17 @@ impl Attention {
 
         let hides_keys = visible[0].end < first_key + N || visible[visible.len() - 1].start > first_key;
         if hides_keys {
+            // explicit vectors, because the compiler would gather one key of several rows
+            let indices: [u32; N] = std::array::from_fn(|index| index as u32);
+            let hidden = simd.splat_f32s(f32::NEG_INFINITY);
             for (products, visible) in products.iter_mut().zip(visible) {
                 // a key before the window wraps around, so one comparison tests both ends
-                let offset = first_key.wrapping_sub(visible.start) as u32;
-                let len = visible.len() as u32;
-                for (key, product) in products.iter_mut().enumerate() {
-                    *product = if offset.wrapping_add(key as u32) < len { *product } else { f32::NEG_INFINITY };
+                let offset = simd.splat_u32s(first_key.wrapping_sub(visible.start) as u32);
+                let len = simd.splat_u32s(visible.len() as u32);
+                for (products, &indices) in S::as_mut_simd_f32s(products).0.iter_mut().zip(S::as_simd_u32s(&indices).0)
+                {
+                    let is_visible = simd.less_than_u32s(simd.add_u32s(indices, offset), len);
+                    *products = simd.select_f32s(is_visible, *products, hidden);
                 }
             }
         }

@@ -120,7 +120,7 @@ impl PanelKernel<'_> {
         }
         let visible = &tile.visible[vectors];
         for (block, scores) in blocks.clone().zip(&mut *scores) {
-            tile.spec.cap_and_mask(&mut scores[..visible.len()], span.start + block * SIDE, visible);
+            tile.spec.cap_and_mask(simd, &mut scores[..visible.len()], span.start + block * SIDE, visible);
         }
 
         let factor = tile.spec.score_factor();

@@ -9,13 +9,19 @@ mod softmax;
 
 use std::cell::Cell;
 
+use collective::LINE_BYTES;
 use pulp::{Simd, WithSimd};
 
 use self::gathered::{GatheredSpan, SPAN_BLOCKS, SPAN_KEYS};
 use self::softmax::PanelSoftmax;
 use super::head_tile::{HeadTile, Span};
+use super::mask::Attention;
 use crate::bf16::{Accumulator, Block, Blocks, SIDE, Sums, copy_first, round_row};
 use crate::dispatch;
+use crate::prefetch::Prefetcher;
+
+/// Number of rows by which queries and outputs are prefetched.
+const PREFETCH_ROWS: usize = 6;
 
 struct PanelKernel<'a> {
     tile: &'a HeadTile<'a>,
@@ -99,6 +105,7 @@ impl PanelKernel<'_> {
     #[inline(always)]
     fn round_queries(&mut self) {
         for (vector, query) in self.tile.queries().enumerate() {
+            prefetch_later_row(self.tile.spec, query);
             let panel = &mut self.queries[vector / SIDE * self.head_blocks..];
             round_row(query, panel.iter_mut().map(|block| &mut block[vector % SIDE]));
         }
@@ -146,6 +153,7 @@ impl PanelKernel<'_> {
     fn finish<S: Simd>(&mut self, simd: S) {
         let heads = self.output.iter_mut().flat_map(|row| row.chunks_exact_mut(self.tile.spec.head_dim));
         for (vector, output) in heads.enumerate() {
+            prefetch_later_row(self.tile.spec, output);
             let factor = 1.0 / self.softmax[vector / SIDE].total(simd, vector % SIDE);
             for (output, sums) in output.chunks_mut(SIDE).zip(&self.sums[vector / SIDE * self.head_blocks..]) {
                 let mut results = sums[vector % SIDE];
@@ -156,4 +164,10 @@ impl PanelKernel<'_> {
             }
         }
     }
+}
+
+/// Prefetches the same head of a later row. Rows are too far apart for the processor to do that.
+#[inline(always)]
+fn prefetch_later_row(spec: &Attention, head: &[f32]) {
+    Prefetcher::at(head, PREFETCH_ROWS * spec.heads * spec.head_dim).fetch(size_of_val(head) / LINE_BYTES);
 }

@@ -40,6 +40,9 @@ use crate::settings::OutputKind;
 /// For a judge, add the tokens of wording and criteria to --response-tokens. With adapters, the
 /// speed assumes that every conversation uses an adapter.
 ///
+/// The plan is for GPUs in bf16. For a CPU, `assay inspect MODEL --dtype bf16` shows the memory in
+/// that dtype or another, and `assay bench` measures the speed of a server.
+///
 /// Nothing is loaded or downloaded, and no GPU is needed. The exit status is 1 if no layout is
 /// possible.
 #[derive(Debug, clap::Args)]

@@ -28,3 +28,4 @@ $stage "prefixes that return" "$python" tests/benches/score/reuse.py --assay "$b
 $stage "a rubric" "$python" tests/benches/score/rubric.py --assay "$binary"
 $stage "an encoder model" "$python" scripts/bench-encoder.py "$binary"
 $stage "conversations and groups" "$python" tests/benches/score/peers.py --assay "$binary"
+PYTHONPATH=clients/python/src $stage "the error of bf16" "$python" tests/benches/score/bf16_error.py --assay "$binary"

@@ -51,9 +51,7 @@ impl Adapter {
         let location = folder.display().to_string();
         let has_file = |file: &str| names.iter().any(|name| name == file);
         let optional = |file: &str| has_file(file).then(|| folder.join(file));
-        let required = |file: &str, hint| {
-            optional(file).ok_or_else(|| Error::Missing { place: location.clone(), file: file.to_owned(), hint })
-        };
+        let required = |file: &str, hint| optional(file).ok_or_else(|| Error::missing(&location, file, hint));
 
         let config = required(ADAPTER_CONFIG, "pass the folder that PEFT's save_pretrained wrote")?;
         let mut weights = vec![required(ADAPTER_WEIGHTS, "save the adapter as safetensors, as PEFT does by default")?];

@@ -31,7 +31,7 @@ pub(crate) fn open(
     let place = directory.display().to_string();
     let optional = |file: &str| has_file(file).then(|| directory.join(file));
     refuse_broken_links(directory, &has_file)?;
-    check_files(&place, &has_file)?;
+    check_files(&place, &has_file, || optional(CONFIG))?;
     blob::check_small_files(directory)?;
 
     let index = (!has_file(WEIGHTS)).then(|| directory.join(INDEX));
@@ -94,7 +94,7 @@ pub(crate) fn refuse_broken_links(directory: &Path, has_file: impl Fn(&str) -> b
 
     let hint = "the link is broken: repair the hub's cache by passing the model as owner/name while online, and copy \
         from there with cp -rL";
-    Err(Error::Missing { place: directory.display().to_string(), file: file.to_owned(), hint })
+    Err(Error::missing(&directory.display().to_string(), file, hint))
 }
 
 /// Refuses a git-LFS pointer. A file that is not downloaded is accepted.
@@ -116,9 +116,13 @@ pub(crate) fn refuse_lfs_pointer(path: &Path) -> Result<(), Error> {
 }
 
 /// Refuses a directory or repository that lacks a required file, or has files that would change the scores and are not
-/// supported. `has_file` returns true for the files in it.
-pub(crate) fn check_files(place: &str, has_file: impl Fn(&str) -> bool) -> Result<(), Error> {
-    let missing = |file: &str, hint| Err(Error::Missing { place: place.to_owned(), file: file.to_owned(), hint });
+/// supported. `has_file` returns true for the files in it. `fetch_config` is called only for the advice of an error.
+pub(crate) fn check_files(
+    place: &str,
+    has_file: impl Fn(&str) -> bool,
+    fetch_config: impl FnOnce() -> Option<PathBuf>,
+) -> Result<(), Error> {
+    let missing = |file: &str, hint: &str| Err(Error::missing(place, file, hint));
     let has_weights = has_file(WEIGHTS) || has_file(INDEX);
 
     if let Some(adapter_file) = ADAPTER_FILES.into_iter().find(|file| has_file(file)) {
@@ -146,14 +150,27 @@ pub(crate) fn check_files(place: &str, has_file: impl Fn(&str) -> bool) -> Resul
     }
 
     if has_file("pytorch_model.bin") || has_file("pytorch_model.bin.index.json") {
+        // another class would drop the head, such as that of a language model that serves as a judge
+        let call = match fetch_config().and_then(|config| read_class(&config)) {
+            Some(class) => format!("{class}.from_pretrained(..).save_pretrained(..)"),
+            None => "from_pretrained(..).save_pretrained(..) of the model's own class".to_owned(),
+        };
         return missing(
             WEIGHTS,
-            "pytorch_model.bin is not read; save the weights as safetensors, with \
-             AutoModelForSequenceClassification.from_pretrained(..).save_pretrained(..)",
+            &format!("pytorch_model.bin is not read; save the weights as safetensors, with {call}"),
         );
     }
 
     missing("model.safetensors or model.safetensors.index.json", "the weights are missing; copy or download them")
+}
+
+/// Returns the Python class that has saved a checkpoint, if its config names one.
+fn read_class(config: &Path) -> Option<String> {
+    let config: serde_json::Value = serde_json::from_slice(&std::fs::read(config).ok()?).ok()?;
+    let class = config["architectures"][0].as_str()?;
+
+    // users run the advice, so it must have no other code of the checkpoint's author
+    class.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_').then(|| class.to_owned())
 }
 
 /// Refuses a value head that is only there as a pickle.
@@ -230,11 +247,8 @@ pub(crate) fn stays_inside(path: &str) -> bool {
 
 /// Returns the error for a shard that is in the index but does not exist.
 pub(crate) fn missing_shard(place: &str, shard: &str) -> Error {
-    Error::Missing {
-        place: place.to_owned(),
-        file: shard.to_owned(),
-        hint: "model.safetensors.index.json lists it; copy or download it, or save the checkpoint again",
-    }
+    let hint = "model.safetensors.index.json lists it; copy or download it, or save the checkpoint again";
+    Error::missing(place, shard, hint)
 }
 
 // === impl Checkpoint ===

@@ -53,7 +53,7 @@ pub enum Error {
         /// The file's name.
         file: String,
         /// Advice on how to solve it.
-        hint: &'static str,
+        hint: String,
     },
 
     /// There is a file that transformers would read and this crate does not support. Ignoring it would change the
@@ -291,6 +291,10 @@ the directory of a copy", .cache.display()
 }
 
 impl Error {
+    pub(crate) fn missing(place: &str, file: &str, hint: &str) -> Self {
+        Self::Missing { place: place.to_owned(), file: file.to_owned(), hint: hint.to_owned() }
+    }
+
     /// Returns the reason if this error allows the cached copy to be used instead. A missing revision or file does not:
     /// it was removed on purpose.
     pub(crate) fn fallback_reason(&self) -> Option<String> {

@@ -381,7 +381,10 @@ impl Repository {
         let known_names: HashSet<&str> = names.iter().map(String::as_str).collect();
         let has_file = |file: &str| known_names.contains(file);
         let place = format!("{} at {}", self.name, self.revision);
-        directory::check_files(&place, has_file)?;
+        directory::check_files(&place, has_file, || {
+            Downloader::new(&client, &info.commit).ok()?.download(&[CONFIG]).ok()?;
+            Some(self.cache.snapshot_path(&info.commit).join(CONFIG))
+        })?;
 
         // The small files come first, because the index names the shards.
         let downloader = Downloader::new(&client, &info.commit)?;

@@ -150,3 +150,14 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn the_advice_for_pickled_weights_names_the_class_of_the_checkpoint() {
+    for (config, advice) in [
+        (r#"{"architectures": ["LlamaForCausalLM"]}"#, "with LlamaForCausalLM.from_pretrained"),
+        (r#"{"architectures": ["print(1); Llama"]}"#, "the model's own class"),
+        ("{}", "the model's own class"),
+    ] {
+        assert_refused(&base_with(&[("config.json", config), ("pytorch_model.bin.index.json", "")]), &[advice]);
+    }
+}

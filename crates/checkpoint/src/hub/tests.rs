@@ -537,11 +537,13 @@ fn a_repository_that_lacks_something_is_refused_before_anything_is_fetched() {
     let base_with = |extra_files: &[(&'static str, &'static [u8])]| [&base, extra_files].concat();
     let publish = |name: &str, files: &[(&str, &[u8])]| hub.server.publish(name, "main", files);
 
-    publish("a/bin", &base_with(&[("pytorch_model.bin", b"x")]));
-    assert_error(locate("a/bin", &hub.options()), &["a/bin at main", "pytorch_model.bin is not read"]);
     publish("a/bare", &base[1..]);
     assert_error(locate("a/bare", &hub.options()), &["a/bare at main has no config.json"]);
-    assert_eq!(hub.server.requests().len(), 2);
+    assert_eq!(hub.server.requests().len(), 1);
+
+    let config = br#"{"architectures": ["LlamaForCausalLM"]}"#;
+    publish("a/bin", &[("config.json", config), base[1], ("pytorch_model.bin", b"x")]);
+    assert_error(locate("a/bin", &hub.options()), &["a/bin at main", "with LlamaForCausalLM.from_pretrained"]);
 
     publish("a/index", &base_with(&[(INDEX, b"{\"weight_map\": 3}")]));
     assert_error(locate("a/index", &hub.options()), &[INDEX, "not an index"]);

@@ -70,7 +70,7 @@ fn check_weights(name: &str, model: &OpenModel, ranks: usize, world_size: usize)
 pub(super) fn judge_unusable(name: &str, error: &Error) -> Finding {
     match error.downcast_ref() {
         Some(assembly::Error::Checkpoint(checkpoint::Error::Missing { place, file, hint })) => {
-            Finding::error(format!("{name}: {place} has no {file}"), *hint)
+            Finding::error(format!("{name}: {place} has no {file}"), hint)
         }
         Some(error) if is_not_cached(error) => Finding::warning(
             format!("{name}: is not on this machine, and will be downloaded at startup"),

@@ -141,3 +141,24 @@ def test_a_reward_file_gives_the_policy_and_the_substitute(assay: Assay, tmp_pat
             reward(["wait " * 99], ["4"])
         with pytest.raises(ValueError, match="the reward's file sets it to -50"):
             RewardFunction(reward.url, key=reward._rewards.client.key, missing=-1)(prompts, ["4", "5"])
+
+
+@pytest.mark.usefixtures("command")
+def test_the_log_has_the_remedy_for_a_fallback_that_the_policy_cannot_avoid(
+    assay: Assay, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    file = tmp_path / "agent.toml"
+    file.write_text(f"model = '{MODEL}'\nmax_length = 100\nmissing = -50")
+    long = "wait " * 99
+    episode = [*ANSWER, {"role": "user", "content": long}, *ANSWER]
+
+    with RewardFunction(file) as reward:
+        for _ in range(2):
+            assert reward([QUESTION] * 2, [[{"role": "assistant", "content": long}], episode]) == [-50, -50]
+    assert "1 fallback/long_environment, 1 fallback/too_long" in caplog.text
+    assert caplog.text.count("the environment's text has caused that: raise max_length") == 1
+
+    assert RewardFunction(assay.url, max_length=100, missing=-1)([long], ["4"]) == [-1]
+    assert "no response fits after this prompt: raise max_length" in caplog.text
+    with pytest.raises(MissingScoreError, match="too_long"):
+        RewardFunction(assay.url, max_length=100)([QUESTION], [episode])

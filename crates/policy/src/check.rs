@@ -40,8 +40,8 @@ pub fn warn_of_refusals(encoder: &Encoder, options: MessageOptions) -> Option<&'
     let input = Input::group(vec![Message::new(Role::User, "What is 12 - 4?")], vec![response.to_owned()]);
     let error = encode(encoder, &input, options).err()?;
     matches!(error.kind, ItemErrorKind::Unread(_)).then_some(
-        "the reward model's template hides text before a later <think> block, so such a response is an error that ends \
-         a training run: set unread to warn, which scores the response and counts it",
+        "the reward model's template hides text before a later <think> block, so such a response gets no score: \
+         set unread to warn, which scores the response and counts it",
     )
 }
 

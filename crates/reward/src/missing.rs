@@ -6,7 +6,7 @@ use conversation::Named;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The reward of a response that is itself the reason why it has no score.
+/// The reward of a response that has no score for a [`FallbackReason`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize, Serialize)]
 #[serde(try_from = "Value", into = "String")]
 pub enum MissingReward {
@@ -40,6 +40,18 @@ pub enum FallbackReason {
     LowMass,
     /// After reading the response, a judge writes a critique without a verdict.
     NoVerdict,
+    /// The prompt alone exceeds the limit, and `truncation` is not set. Under a reward file, a first question that does
+    /// not fit is an error instead, except in a rendered text or in an episode that ends with its environment.
+    LongPrompt,
+    /// An episode exceeds the limit only because of the environment's text, such as a tool's result, and `truncation`
+    /// is not set.
+    LongEnvironment,
+    /// The reward model's template drops text of a well-formed turn, such as the text before a second `<think>` block.
+    /// Only with `unread = "refuse"`.
+    HiddenText,
+    /// The reward model's template accepts one plain tool call in a turn, but not this conversation's calls, such as
+    /// parallel ones.
+    UnsupportedCalls,
 }
 
 impl MissingReward {
@@ -86,6 +98,24 @@ impl From<MissingReward> for String {
     }
 }
 
+impl FallbackReason {
+    /// Returns the cause and the remedy of a failure that the policy cannot avoid; `None` if the response is at fault.
+    pub fn advice(self) -> Option<&'static str> {
+        Some(match self {
+            Self::LongPrompt => "no response fits after this prompt: raise max_length, or set truncation to left",
+            Self::LongEnvironment => {
+                "the environment's text has caused that: raise max_length, or set truncation to left"
+            }
+            Self::HiddenText => "well-formed responses fail in this way too: do not train with unread=refuse",
+            Self::UnsupportedCalls => {
+                "the template accepts only one plain tool call in a turn: switch off parallel tool calls in the \
+                 trainer, or use another chat template"
+            }
+            _ => return None,
+        })
+    }
+}
+
 impl Named for FallbackReason {
     const NAMES: &[(Self, &str)] = &[
         (Self::TooLong, "too_long"),
@@ -96,5 +126,9 @@ impl Named for FallbackReason {
         (Self::NoStep, "no_step"),
         (Self::LowMass, "low_mass"),
         (Self::NoVerdict, "no_verdict"),
+        (Self::LongPrompt, "long_prompt"),
+        (Self::LongEnvironment, "long_environment"),
+        (Self::HiddenText, "hidden_text"),
+        (Self::UnsupportedCalls, "unsupported_calls"),
     ];
 }

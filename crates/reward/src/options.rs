@@ -29,7 +29,7 @@ pub struct RewardOptions {
     /// Text of a token after which scores are also read, such as the one that ends a turn. They are returned as `steps`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step_token: Option<String>,
-    /// Fallback reward for a response that gets no score through its own fault, for example because it is too long. It
+    /// Fallback reward for a response that the model cannot score, for example because it is too long. It
     /// is a number, or `lowest`: the lowest reward of the rubric, or else of the group or the call. The result has it
     /// in `substitute`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -29,27 +29,31 @@ fn dialogue(texts: &[&str]) -> Value {
 }
 
 #[test]
-fn refusing_unread_parts_punishes_only_stray_tags() {
+fn refusing_unread_parts_tells_stray_tags_from_text_that_the_template_hides() {
     let answer = |text: &str| dialogue(&["Why?", text]);
     let cases = [
         (dialogue(&["Why?", "8", "Thanks."]), "closing_turns"),
         (dialogue(&["Guess.", "<think>Hm.</think>5", "No.", "<think>Oh.</think>8"]), "earlier_reasoning"),
         (answer("<think>They want <think> tags.</think>8"), "reasoning"),
         (answer("<think>Hm, so"), "no_answer"),
-        (answer("<think>Hm.</think>Search.<think>Oh.</think>8"), "error"),
-        (json!({"prompt": format!("{PROMPT}I will.\n<think>"), "response": "Hm.</think>8<|im_end|>"}), "error"),
+        (answer("<think>Hm.</think>Search.<think>Oh.</think>8"), "fallback hidden_text"),
+        (
+            json!({"prompt": format!("{PROMPT}I will.\n<think>"), "response": "Hm.</think>8<|im_end|>"}),
+            "fallback hidden_text",
+        ),
         (answer("<think>Hm.</think>Silly.</think>8"), "fallback stray_tags"),
         (answer("<think>Hm.</think>"), "fallback no_answer"),
     ];
     let work = workdir("unread = 'refuse'\nmissing = -50", cases.iter().map(|(row, _)| row.clone()));
-    work.check(SCORE, 1, "r.toml:2: unread: the reward model's template hides text");
+    let printed = work.check(SCORE, 1, "r.toml:2: unread: the reward model's template hides text");
+    assert!(printed.contains("(hidden_text), first at rows.jsonl:5; well-formed responses fail"), "{printed}");
 
     for (line, (_, expected)) in work.rows("scored.jsonl").iter().zip(cases) {
         let found = match (line["substitute_reasons"][0].as_str(), line["unread"][0][0].as_str()) {
             (Some(reason), _) => format!("fallback {reason}"),
             (None, name) => name.unwrap_or("error").to_owned(),
         };
-        assert!(found == expected && (found != "error" || line["scores"][0].is_null()), "{line}");
+        assert_eq!(found, expected, "{line}");
     }
 }
 
@@ -132,7 +136,7 @@ fn the_markup_of_a_policy_leaves_its_messages_or_is_named() {
 }
 
 #[test]
-fn a_template_without_parallel_calls_is_a_mistake_of_the_setup() {
+fn a_template_without_parallel_calls_has_a_reason_of_its_own() {
     let work = Workdir::with_rows([]);
     let template = "{% for m in messages %}{{ m.content }}{% for call in m.tool_calls or [] %}\
         {{ raise_exception('no') if not loop.first or call.function.arguments is string }}{% endfor %}{% endfor %}";
@@ -140,16 +144,20 @@ fn a_template_without_parallel_calls_is_a_mistake_of_the_setup() {
     let server = work.serve("model --chat-template calls.jinja");
 
     let call = |arguments: &str| json!({"function": {"name": "add", "arguments": arguments}});
-    for (calls, reason) in [(vec![call("{}"); 2], Value::Null), (vec![call("{oops")], json!("broken_turn"))] {
+    for (calls, reason) in [(vec![call("{}"); 2], "unsupported_calls"), (vec![call("{oops")], "broken_turn")] {
         let row = json!({"prompt": "Why?", "response": [{"role": "assistant", "tool_calls": calls}]});
         let (_, answer) = post(&server.endpoint, "/assay/v1/score?missing=-50", &json!({"items": [row]}));
         let result = &answer["items"][0]["results"][0];
         assert!(result["status"] == "invalid" && result["substitute_reason"] == reason, "{result}");
+
+        let (_, answer) = post(&server.endpoint, "/assay/v1/score", &json!({"items": [row]}));
+        assert!(answer["items"][0]["results"][0]["substitute"].is_null(), "{answer}");
+        assert_eq!(answer.to_string().contains("switch off parallel tool calls"), reason == "unsupported_calls");
     }
 }
 
 #[test]
-fn only_the_excess_length_of_the_policy_gets_the_fallback() {
+fn the_fallback_for_an_excess_length_names_its_cause() {
     let long = "wait ".repeat(200);
     let as_text = |answer: &str, reply: &str| {
         let turns = format!("{answer}<|im_end|>\n{}8<|im_end|>", PROMPT.replace("Why?", reply));
@@ -157,18 +165,18 @@ fn only_the_excess_length_of_the_policy_gets_the_fallback() {
     };
     let as_whole_text = |answer: &str, reply: &str| json!({"text": format!("{PROMPT}{}", as_text(answer, reply)["response"].as_str().unwrap())});
     let cases = [
-        (dialogue(&[&long, "8"]), None),
-        (dialogue(&["Why?", "5", &long, "8"]), None),
-        (as_text("5", &long), None),
-        (as_text(&long[..100], &long[..100]), None),
-        (as_whole_text("5", &long), None),
-        (dialogue(&["Why?", &format!("<search>a</search><information>{long}</information>8")]), None),
-        (dialogue(&["Why?", &format!("<search>a</search><information>b</information>{long}")]), Some("too_long")),
-        (dialogue(&["Why?", &format!("<think>So <code>a</code><output>{long}</output></think>8")]), None),
-        (dialogue(&["Why?", &format!("<search>a</search><information>{long}")]), Some("too_long")),
-        (dialogue(&["Why?", &long, "No.", "8"]), Some("too_long")),
-        (as_text(&long, "No."), Some("too_long")),
-        (as_whole_text(&long, "No."), Some("too_long")),
+        (json!({"prompt": dialogue(&["Why?", "5", &long])["messages"], "response": "8"}), "long_prompt"),
+        (dialogue(&["Why?", "5", &long, "8"]), "long_environment"),
+        (as_text("5", &long), "long_environment"),
+        (as_text(&long[..100], &long[..100]), "long_environment"),
+        (as_whole_text("5", &long), "long_environment"),
+        (dialogue(&["Why?", &format!("<search>a</search><information>{long}</information>8")]), "long_environment"),
+        (dialogue(&["Why?", &format!("<search>a</search><information>b</information>{long}")]), "too_long"),
+        (dialogue(&["Why?", &format!("<think>So <code>a</code><output>{long}</output></think>8")]), "long_environment"),
+        (dialogue(&["Why?", &format!("<search>a</search><information>{long}")]), "too_long"),
+        (dialogue(&["Why?", &long, "No.", "8"]), "too_long"),
+        (as_text(&long, "No."), "too_long"),
+        (as_whole_text(&long, "No."), "too_long"),
     ];
     let work = workdir("max_length = 128\nmissing = -50", []);
     let with_file = work.serve("--reward r.toml");
@@ -181,8 +189,8 @@ fn only_the_excess_length_of_the_policy_gets_the_fallback() {
         for (index, (_, reason)) in cases.iter().enumerate() {
             let result = &answer["items"][index]["results"][0];
             assert_eq!(result["status"], "too_long", "{options} {index}: {answer}");
-            assert_eq!(result["substitute_reason"].as_str(), *reason, "{options} {index}: {result}");
-            assert!(reason.is_some() || result.to_string().contains("set truncation"), "{result}");
+            assert_eq!(result["substitute_reason"], *reason, "{options} {index}: {result}");
+            assert!(*reason == "too_long" || result.to_string().contains("set truncation"), "{result}");
         }
     }
 }
@@ -230,14 +238,14 @@ fn a_finished_answer_may_end_with_the_closing_tag() {
 }
 
 #[test]
-fn a_long_prompt_that_a_trainer_sends_apart_gets_no_fallback() {
+fn a_long_prompt_that_a_trainer_sends_apart_gets_a_reward_only_with_missing() {
     let work = Workdir::with_rows([]);
     let server = work.serve(&golden("qwen3").display().to_string());
     let prompt = format!("{PROMPT}Hello.<|im_end|>\n{}", PROMPT.replace("Why?", &"wait ".repeat(200)));
 
-    let address = "/slime/reward?max_length=128&missing=-50";
-    let (status, answer) = post(&server.endpoint, address, &json!({"prompt": prompt, "response": "8"}));
-    assert!(status == 400 && answer.to_string().contains("no response fits after this prompt"), "{status} {answer}");
+    let body = json!({"prompt": prompt, "response": "8"});
+    assert_eq!(post(&server.endpoint, "/slime/reward?max_length=128&missing=-50", &body), (200, json!(-50.0)));
+    assert_eq!(post(&server.endpoint, "/slime/reward?max_length=128", &body).0, 400);
 }
 
 #[test]

@@ -177,12 +177,12 @@ fn a_reward_file_has_no_substitute_for_a_long_prompt() {
 }
 
 #[test]
-fn an_undeclared_episode_is_an_error_with_a_remedy() {
+fn a_substitute_for_an_undeclared_episode_names_the_remedy() {
     let response = "<think>Hm.</think>Seven?<|im_end|>\n<|im_start|>user\nNo.<|im_end|>\n\
                     <|im_start|>assistant\n<think>Oh.</think>8";
     let files = Files::new();
     let result = result_of(&serve_with_substitute(&files, ""), &json!({"prompt": "Why?", "response": response}));
-    assert!(result["substitute"].is_null() && result.to_string().contains("add ,turns to the policy"), "{result}");
+    assert!(result["substitute"] == -50.0 && result.to_string().contains("add ,turns to the policy"), "{result}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 """The option `missing` of the adapters: decides which failures get a reward, and which end the training.
 
-The gateway tells them apart. It sets `substitute` where a response has caused the failure, and never for a mistake in
-the set-up, which any other response would meet too.
+The gateway tells them apart. It sets `substitute` for a closed list of reasons. If the policy could not avoid the
+failure, the message of the problem has the remedy.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MAX_QUOTED_CHARACTERS = 200
 OUTAGE_WARNING_SECONDS = 10.0
 # these are about the response also without a substitute: at older gateways, and where `lowest` has found no score
 RESPONSE_CODES = ("low_mass", "no_verdict", "too_long", "special_token", "no_answer")
-# the status and the place if the prompt or the environment exceeds the limit of a reward file
+# the status and the place if the question alone exceeds the limit of a reward file
 LONG_PROMPT = ("too_long", "prompt")
 
 
@@ -42,7 +42,7 @@ class Substitutes:
             raise ValueError(f"missing is {missing!r}, but must be 'lowest', 'raise', 'none' or a number")
         self._missing = missing
         self._on_outage = on_outage
-        self._logged_codes: set[str] = set()
+        self._logged_reasons: set[str] = set()
         self._lost_scores = 0
         self._outage_warned_at = -math.inf
 
@@ -97,9 +97,9 @@ class Substitutes:
             self._log_outage(lost)
 
         for result in failures:
-            code = result.problem.code if result.problem else result.status
-            if not _is_lost(result) and code not in self._logged_codes:
-                self._logged_codes.add(code)
+            reason = result.substitute_reason or (result.problem.code if result.problem else result.status)
+            if not _is_lost(result) and reason not in self._logged_reasons:
+                self._logged_reasons.add(reason)
                 log.warning(
                     "missing=%r replaces a score; each reason is logged once: %s", self._missing, _reason(result)
                 )

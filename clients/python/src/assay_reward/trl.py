@@ -72,8 +72,8 @@ class _Function:
                 owner/name on the hub), a server is started as by `serve`.
             missing: what to do if a completion has no score after all retries. "raise" ends the training. "none"
                 returns None as its reward, and TRL continues (beside other rewards, None counts as 0). A number is used
-                as the reward. "lowest" gives the lowest reward of its rubric or group to a completion that is itself
-                the cause. A mistake in a prompt, a rubric or the options always ends the training.
+                as the reward. "lowest" gives the lowest reward of its rubric or group to a completion that the model
+                cannot score. An invalid prompt, rubric or option always ends the training.
             name: the name in the trainer's logs; by default that of the model if it is given, or `assay`. A default
                 name that a reward function with other arguments has gets a number.
             rubric_column: the data set's column with the rubrics for a judge; by default `rubric`. With "", none is

@@ -27,6 +27,17 @@ impl Input {
         Some(Self { fallback, ..self.with_content(content) })
     }
 
+    /// Returns the same conversation with the simplest turns of the assistant: a neutral text, or one neutral call.
+    #[must_use]
+    pub fn with_simplest_turns(&self) -> Self {
+        let content = match &self.content {
+            Content::Messages(messages) => Content::Messages(messages.iter().map(simplest_message).collect()),
+            other => other.clone(),
+        };
+        let fallback = self.fallback.as_ref().map(|input| Box::new(input.with_simplest_turns()));
+        Self { fallback, ..self.with_content(content) }
+    }
+
     /// Returns the prompt with neutral responses. No policy can lengthen it.
     pub fn prompt_alone(&self, format: PolicyFormat) -> Option<Self> {
         if self.guesses_of(0).contains(Guess::ResponseStart) && self.start.prefill.is_empty() {
@@ -35,6 +46,17 @@ impl Input {
         let content = self.neutral_group(self.certain_prompt(format)?.to_vec());
         let fallback = self.fallback.as_ref().and_then(|input| input.prompt_alone(format)).map(Box::new);
         Some(Self { fallback, ..self.with_content(content) })
+    }
+
+    /// Returns the messages before the assistant's first turn, with neutral responses.
+    pub fn first_question_alone(&self, format: PolicyFormat) -> Option<Self> {
+        let mut input = self.prompt_alone(format)?;
+        if let Content::Group { prompt, .. } = &mut input.content
+            && let Some(first_answer) = prompt.iter().position(is_assistant)
+        {
+            prompt.truncate(first_answer);
+        }
+        Some(input)
     }
 
     /// Returns the same prompt and policy with a neutral environment; `None` if the environment has written nothing.
@@ -103,4 +125,15 @@ fn neutral_message(message: &Message) -> Message {
         *call = json!({"id": call["id"], "type": "function", "function": {"name": NEUTRAL_TEXT, "arguments": {}}});
     }
     neutral.with_text(if message.text().is_empty() { String::new() } else { NEUTRAL_TEXT.to_owned() })
+}
+
+fn simplest_message(message: &Message) -> Message {
+    let mut neutral = neutral_message(message);
+    if is_assistant(message)
+        && let Some(Value::Array(calls)) = neutral.fields_mut().get_mut("tool_calls")
+    {
+        calls.truncate(1);
+        return neutral.with_text(String::new());
+    }
+    neutral
 }

@@ -3,7 +3,7 @@
 use client::Client;
 use conversation::{Named as _, TextKind};
 use job::{Finding, Findings, Occurrences};
-use reward::{MissingReward, ResolvedPart};
+use reward::{FallbackReason, MissingReward, ResolvedPart};
 
 /// Returns empty findings for the reward of a client.
 pub(super) fn for_reward(client: &Client) -> Findings {
@@ -19,13 +19,18 @@ pub(super) fn for_reward(client: &Client) -> Findings {
 pub(super) fn report(findings: &Findings, conversations: u64) {
     for (finding, Occurrences { count, first }) in &findings.counts {
         let fact = describe(finding);
-        let remedy = match findings.fallback {
-            Some(reward) if *finding == Finding::BelowFallback => {
-                format!("; a response without a score gets {reward} and beats them: lower missing")
-            }
-            _ => String::new(),
-        };
+        let remedy = remedy(finding, findings.fallback).map(|remedy| format!("; {remedy}")).unwrap_or_default();
         tracing::warn!("{count} of {conversations} conversations {fact}, first at {first}{remedy}");
+    }
+}
+
+fn remedy(finding: &Finding, fallback: Option<f32>) -> Option<String> {
+    match finding {
+        Finding::BelowFallback => {
+            Some(format!("a response without a score gets {} and beats them: lower missing", fallback?))
+        }
+        Finding::Fallback(reason) => FallbackReason::from_name(reason)?.advice().map(str::to_owned),
+        _ => None,
     }
 }
 

@@ -76,7 +76,8 @@ pub(crate) enum Blame {
     Other,
     /// The response may be the cause, but no trial has shown that.
     Suspected(FallbackReason),
-    Response(FallbackReason),
+    /// A cause that `missing` covers.
+    Covered(FallbackReason),
 }
 
 /// The text that a judge has written about one question.
@@ -222,9 +223,9 @@ impl Blame {
         })
     }
 
-    /// Returns the reason, if the response is the cause.
+    /// Returns the reason, if `missing` covers it.
     pub(super) fn reason(self) -> Option<FallbackReason> {
-        if let Self::Response(reason) = self { Some(reason) } else { None }
+        if let Self::Covered(reason) = self { Some(reason) } else { None }
     }
 }
 

@@ -1,8 +1,8 @@
-//! Tells the faults of a response from those of the set-up. Only the former have a [`FallbackReason`].
+//! Finds the cause of a failure by trials with neutral texts. `missing` covers each [`FallbackReason`].
 
 use std::iter;
 
-use conversation::{Input, PolicyFormat};
+use conversation::{Input, PolicyFormat, ReadOptions};
 use proto::v1::{ProblemCode as Code, Status};
 use protocol::ReadoutKind;
 use reward::FallbackReason;
@@ -13,7 +13,7 @@ use super::model_options::ModelOptions;
 use super::size::ResultMeter;
 use crate::tokenizers::IsWanted;
 
-/// The place of an excess length that the policy has not caused. Python clients know such an error by it.
+/// The place of an excess length that `missing` does not cover. Python clients know such an error by it.
 const PROMPT: &str = "prompt";
 
 /// Encodes an input again without what the policy has written.
@@ -28,37 +28,53 @@ impl Trial<'_> {
     pub(super) fn assign_blame(&self, answers: &mut [Answer]) {
         let Ok(content) = &self.input.content else { return };
         let reading = self.options.encoding.messages.reading();
-        let format = reading.format;
 
         if self.options.finds_cause_of_length && answers.iter().any(is_too_long) {
-            let parsed = content.parse_text(reading);
-            self.excuse_lengths(parsed.as_ref().unwrap_or(content), format, answers);
+            self.explain_lengths(content, reading, answers);
         }
 
         if answers.iter().any(|answer| matches!(answer.blame, Blame::Suspected(_)))
-            && self.encode(content.with_neutral_responses(format)).is_some_and(|trial| !trial.iter().any(is_invalid))
+            && let Some(neutral) = content.with_neutral_responses(reading.format)
         {
-            self.confirm_suspicions(content, format, answers);
+            if self.is_valid(neutral.clone()) {
+                self.confirm_suspicions(content, reading.format, answers);
+            } else if self.is_valid(neutral.with_simplest_turns()) {
+                answers.iter_mut().for_each(blame_template);
+            }
         }
     }
 
     /// Marks the excess lengths that the prompt or the environment has caused.
-    fn excuse_lengths(&self, content: &Input, format: PolicyFormat, answers: &mut [Answer]) {
-        let has_file = self.options.model.definition.kind.has_file();
-        let remedy = if has_file { "set truncation in the reward file to left" } else { "set truncation=left" };
+    fn explain_lengths(&self, content: &Input, reading: ReadOptions, answers: &mut [Answer]) {
+        let format = reading.format;
+        let parsed = content.parse_text(reading);
+        let messages = parsed.as_ref().unwrap_or(content);
 
-        if self.encode(content.prompt_alone(format)).is_some_and(|trial| trial.iter().any(is_too_long)) {
-            for answer in answers {
-                excuse_length(answer, &format!("no response fits after this prompt: shorten it, or {remedy}"));
+        if self.exceeds_limit(messages.prompt_alone(format)) {
+            let too_long = answers.iter_mut().filter(|answer| is_too_long(answer));
+            if self.refuses_question(content, format) {
+                too_long.for_each(refuse_question);
+            } else {
+                too_long.for_each(|answer| cover(answer, FallbackReason::LongPrompt));
             }
-        } else if let Some(trial) = self.encode(content.with_neutral_environment(format)) {
-            for (answer, _) in iter::zip(answers, &trial).filter(|(_, neutral)| !is_too_long(neutral)) {
-                excuse_length(answer, &format!("the environment's text has caused that: {remedy}"));
+        } else if let Some(trial) = self.encode(messages.with_neutral_environment(format)) {
+            for (answer, neutral) in iter::zip(answers, &trial) {
+                if is_too_long(answer) && !is_too_long(neutral) {
+                    cover(answer, FallbackReason::LongEnvironment);
+                }
             }
         }
     }
 
-    /// Blames the responses for failures that neutral ones do not meet, unless honest ones would.
+    /// Returns true if a reward file's limit does not even hold the first question. No release has covered that, except
+    /// in an episode that ends with its environment.
+    fn refuses_question(&self, content: &Input, format: PolicyFormat) -> bool {
+        self.options.model.definition.kind.has_file()
+            && content.without_closing_turns(format).is_none()
+            && self.exceeds_limit(content.first_question_alone(format))
+    }
+
+    /// Covers the failures that neutral responses do not meet.
     fn confirm_suspicions(&self, content: &Input, format: PolicyFormat, answers: &mut [Answer]) {
         let mut stray_tags = Vec::new();
         let mut may_be_episode = false;
@@ -67,23 +83,30 @@ impl Trial<'_> {
             may_be_episode = may_be_episode || rollout.has_undeclared_turns();
         }
         let any_stray_tags = stray_tags.contains(&true);
+        let is_judge = self.options.scorer().judge().is_some();
         let keeps_ordinary_end = content.keeps_ordinary_end(format);
 
         for (index, answer) in answers.iter_mut().enumerate() {
             let Blame::Suspected(reason) = answer.blame else { continue };
-            let is_confirmed = match reason {
-                FallbackReason::StrayTags if self.options.scorer().judge().is_some() => any_stray_tags,
-                FallbackReason::StrayTags => stray_tags.get(index) == Some(&true),
-                FallbackReason::SpecialToken => !keeps_ordinary_end,
-                _ => true,
-            };
-            if is_confirmed {
-                answer.blame = Blame::Response(reason);
+            let has_stray_tags = if is_judge { any_stray_tags } else { stray_tags.get(index) == Some(&true) };
+            match reason {
+                FallbackReason::StrayTags if !has_stray_tags => cover(answer, FallbackReason::HiddenText),
+                // every finished response would get the fallback
+                FallbackReason::SpecialToken if keeps_ordinary_end => {}
+                _ => cover(answer, reason),
             }
             if may_be_episode && let Err(problem) = &mut answer.result {
                 problem.message += "; if the responses are episodes, add ,turns to the policy";
             }
         }
+    }
+
+    fn is_valid(&self, content: Input) -> bool {
+        self.encode(Some(content)).is_some_and(|trial| trial.iter().all(|answer| answer.status() != Status::Invalid))
+    }
+
+    fn exceeds_limit(&self, content: Option<Input>) -> bool {
+        self.encode(content).is_some_and(|trial| trial.iter().any(is_too_long))
     }
 
     fn encode(&self, content: Option<Input>) -> Option<Vec<Answer>> {
@@ -95,22 +118,34 @@ impl Trial<'_> {
     }
 }
 
+/// Sets the reason for which `missing` covers a failure, and adds its advice to the problem.
+fn cover(answer: &mut Answer, reason: FallbackReason) {
+    answer.blame = Blame::Covered(reason);
+    if let (Some(advice), Err(problem)) = (reason.advice(), &mut answer.result) {
+        problem.message += &format!("; {advice}");
+    }
+}
+
+/// Covers a failure that well-formed turns meet too, unless they are of the simplest kind.
+fn blame_template(answer: &mut Answer) {
+    match answer.blame {
+        Blame::Suspected(FallbackReason::StrayTags) => cover(answer, FallbackReason::HiddenText),
+        Blame::Suspected(FallbackReason::BrokenTurn) => cover(answer, FallbackReason::UnsupportedCalls),
+        _ => {}
+    }
+}
+
 /// Makes an excess length an error of the set-up.
-fn excuse_length(answer: &mut Answer, advice: &str) {
-    if is_too_long(answer)
-        && let Err(problem) = &mut answer.result
-    {
+fn refuse_question(answer: &mut Answer) {
+    if let Err(problem) = &mut answer.result {
         problem.path = PROMPT.into();
-        problem.message = format!("{}; {advice}", problem.message);
+        problem.message +=
+            "; no response fits after this prompt: shorten it, or set truncation in the reward file to left";
     }
 }
 
 fn is_too_long(answer: &Answer) -> bool {
     answer.status() == Status::TooLong
-}
-
-fn is_invalid(answer: &Answer) -> bool {
-    answer.status() == Status::Invalid
 }
 
 /// Returns the reason for which `missing` covers the answer of one model; `None` if it does not.
@@ -122,10 +157,10 @@ pub(super) fn fallback_reason(options: &ModelOptions, input: &ScoreInput, answer
 
     // larger replicas might give a score, under the same digest
     let may_fit = options.is_limited_by_replicas() && answer.tokens as usize <= options.model.lengths.max;
+    let has_file = options.model.definition.kind.has_file();
     match problem.code {
-        Code::TooLong if may_fit && options.model.definition.kind.has_file() => None,
-        Code::TooLong if problem.path.starts_with(PROMPT) => None,
-        Code::TooLong => Some(FallbackReason::TooLong),
+        Code::TooLong if has_file && (may_fit || problem.path.starts_with(PROMPT)) => None,
+        Code::TooLong => answer.blame.reason().or(Some(FallbackReason::TooLong)),
         Code::SpecialToken => Some(FallbackReason::SpecialToken),
         Code::LowMass => Some(FallbackReason::LowMass),
         Code::NoVerdict => Some(FallbackReason::NoVerdict),

@@ -88,7 +88,7 @@ impl ScoredParts<'_> {
         let failure = failures.into_iter().min_by_key(|failure| {
             (failure.reason.is_some(), failure.problem.conversation_status() != v1::Status::Invalid)
         });
-        let blame = failure.as_ref().and_then(|failure| failure.reason).map_or(Blame::Other, Blame::Response);
+        let blame = failure.as_ref().and_then(|failure| failure.reason).map_or(Blame::Other, Blame::Covered);
         let result = match failure {
             Some(failure) => Err(failure.problem),
             None => {

@@ -1,6 +1,6 @@
 //! Gives a reward to responses without a score, for calls with the option `missing`. They keep their status.
 //!
-//! Only failures that a response can cause are covered. An outage or a wrong rubric must not pass for a bad response.
+//! Only a [`FallbackReason`] is covered. An outage or a wrong rubric must not pass for a bad response.
 
 use std::collections::{BTreeSet, HashMap};
 use std::iter;
@@ -56,7 +56,7 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
 
         for answer in answers {
             if let Some(reason) = covered_reason(options, input, answer) {
-                answer.blame = Blame::Response(reason);
+                answer.blame = Blame::Covered(reason);
                 answer.substitute = Some(reward);
                 log_new_reason(&options.reward().name, reason);
                 count += 1;
@@ -78,7 +78,7 @@ fn discard_empty_answers(options: &CallOptions, input: &ScoreInput, answers: &mu
         let rollout = content.rollout(index, reading.format);
         if rollout.map_or(reading.drops_reasoning, |rollout| rollout.has_empty_answer(reading.drops_reasoning)) {
             answer.result = Err(Problem::new(ProblemCode::NoAnswer, "the response has reasoning but no answer"));
-            answer.blame = Blame::Response(FallbackReason::NoAnswer);
+            answer.blame = Blame::Covered(FallbackReason::NoAnswer);
         }
     }
 }
@@ -87,10 +87,11 @@ fn discard_empty_answers(options: &CallOptions, input: &ScoreInput, answers: &mu
 fn log_new_reason(model: &str, reason: FallbackReason) {
     static LOGGED: Mutex<BTreeSet<(String, &str)>> = Mutex::new(BTreeSet::new());
 
+    let advice = reason.advice();
     let reason = reason.as_str();
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
     if logged.insert((model.to_owned(), reason)) {
-        tracing::warn!(model, reason, "a response without a score gets the reward of `missing`");
+        tracing::warn!(model, reason, advice, "a response without a score gets the reward of `missing`");
     }
 }
 

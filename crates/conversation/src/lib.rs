@@ -30,6 +30,7 @@ mod unread;
 mod variables;
 
 /// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
+/// Digests then stay, and cached scores are computed again.
 pub const READER_VERSION: u32 = 4;
 
 pub use error::{ItemError, ItemErrorKind};

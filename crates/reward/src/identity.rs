@@ -1,6 +1,9 @@
-//! The identity of a reward: everything that can change its scores, and one digest of that.
+//! The identity of a reward: everything that can change its scores, and a digest of what the user has chosen.
 //!
 //! The inputs stay beside the digest, so that a comparison can name what differs. Their names are a file format.
+//!
+//! API keys are pinned to digests, so no release may change one. The reader's version is therefore an input that the
+//! digest does not follow, and a new option is an input only if it differs from its default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,7 +22,7 @@ use crate::resolved::{PartModel, ResolvedPart};
 /// Everything that can change the scores of a reward. Its name and its paths are no part of it.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
 pub struct RewardIdentity {
-    /// The digest of the inputs.
+    /// The digest of the inputs. A new version of the reader does not change it.
     digest: String,
     /// The fingerprint of the weights, the digest of the judge, the version of the reader, and all options.
     inputs: BTreeMap<String, String>,
@@ -55,13 +58,21 @@ const READER: &str = "reader";
 const OWN_TEMPLATE: &str = "own_template";
 
 const DIGEST_BYTES: usize = 8;
+/// The reader of 0.7.0. Digests hash this number in place of any later version.
+const LAST_HASHED_READER: u32 = 4;
+/// The options whose defaults the digests of 0.7.0 hash. This list must never change.
+const HASHED_DEFAULTS: [&str; 9] = [
+    "guesses", "missing", "normalize", "policy_format", "reasoning", "strict_special_tokens", "system_message",
+    "truncation", "unread",
+];
 
 // === impl RewardIdentity ===
 
 impl RewardIdentity {
     /// Creates the identity of a reward whose weights are not known yet. `options` must include their defaults.
     pub fn new(options: &RewardOptions, judge: Option<&str>, normalization: Option<String>) -> Self {
-        Self::from(options.entries())
+        Self::from(BTreeMap::new())
+            .with_options(options)
             .with(READER, &conversation::READER_VERSION.to_string())
             .with(JUDGE, judge.unwrap_or_default())
             .with(NORMALIZATION, &normalization.unwrap_or_default())
@@ -155,8 +166,23 @@ impl RewardIdentity {
 
     /// Returns the identity of the scores of a call that sets these options.
     #[must_use]
-    pub fn with_options(mut self, options: &RewardOptions) -> Self {
-        self.inputs.extend(options.entries());
+    pub fn with_options(self, options: &RewardOptions) -> Self {
+        self.with_entries(options.entries(), &RewardOptions::default().or_built_in().entries())
+    }
+
+    /// Sets options by name. One that is newer than [`HASHED_DEFAULTS`] is left out while it has its default.
+    pub(crate) fn with_entries(
+        mut self,
+        entries: BTreeMap<String, String>,
+        defaults: &BTreeMap<String, String>,
+    ) -> Self {
+        for (name, value) in entries {
+            if defaults.get(&name) == Some(&value) && !HASHED_DEFAULTS.contains(&name.as_str()) {
+                self.inputs.remove(&name);
+            } else {
+                self.inputs.insert(name, value);
+            }
+        }
         self.with_new_digest()
     }
 
@@ -180,6 +206,11 @@ impl RewardIdentity {
     /// Returns the digest of the inputs.
     pub fn digest(&self) -> &str {
         &self.digest
+    }
+
+    /// Returns the version of the reader in the program that serves the reward.
+    pub fn reader(&self) -> Option<u32> {
+        reader_in(&self.inputs)
     }
 
     /// Returns the inputs by name.
@@ -226,13 +257,22 @@ impl RewardIdentity {
 
 impl From<BTreeMap<String, String>> for RewardIdentity {
     fn from(inputs: BTreeMap<String, String>) -> Self {
-        let hash = Sha256::digest(json!(inputs).to_string());
+        let mut hashed = json!(inputs);
+        if let Some(reader) = reader_in(&inputs) {
+            hashed[READER] = reader.min(LAST_HASHED_READER).to_string().into();
+        }
+
+        let hash = Sha256::digest(hashed.to_string());
         Self {
             digest: hash[..DIGEST_BYTES].iter().map(|byte| format!("{byte:02x}")).collect(),
             inputs,
             parts: Vec::new(),
         }
     }
+}
+
+fn reader_in(inputs: &BTreeMap<String, String>) -> Option<u32> {
+    inputs.get(READER)?.parse().ok()
 }
 
 fn part_input(part: &str, name: &str) -> String {

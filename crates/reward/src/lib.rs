@@ -5,7 +5,7 @@
 //! | `definition` | a named reward |
 //! | `parts`, `numbers` | the formula of one with several parts, and the numbers that callers send for it |
 //! | `range` | bounds a part outside the scores on which it was calibrated |
-//! | `identity` | the digest of everything that can change its scores |
+//! | `identity` | everything that can change its scores, and its digest |
 //! | `resolved`, `migration` | the parts that travel with an identity, and those of older files |
 //! | `options`, `missing` | the options of a reward |
 //! | `request` | those of a call, which also name the model and its version |

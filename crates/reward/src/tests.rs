@@ -41,13 +41,35 @@ fn values_have_their_names_in_the_protocol() {
     check("rubric_lines", &["criteria", "text"], |wire| wire.rubric_lines().as_str_name());
 }
 
+fn entries(pairs: &[(&str, &str)]) -> std::collections::BTreeMap<String, String> {
+    pairs.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
 #[test]
 fn a_digest_keeps_its_formula() {
-    let inputs =
-        [("fingerprint", "f"), ("truncation", "left")].map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let inputs = entries(&[("fingerprint", "f"), ("truncation", "left")]);
 
     // the start of the SHA-256 of {"fingerprint":"f","truncation":"left"}
-    assert_eq!(RewardIdentity::from(std::collections::BTreeMap::from(inputs)).digest(), "614359a4507183d1");
+    assert_eq!(RewardIdentity::from(inputs).digest(), "614359a4507183d1");
+}
+
+#[test]
+fn a_later_reader_is_named_and_keeps_the_digest() {
+    let [earlier, released, later] =
+        ["3", "4", "10"].map(|reader| RewardIdentity::from(entries(&[("reader", reader)])));
+
+    assert_eq!((later.digest(), later.reader()), (released.digest(), Some(10)));
+    assert_ne!(earlier.digest(), released.digest(), "a gateway of 0.6.0 has digests of its own");
+}
+
+#[test]
+fn a_later_option_counts_only_if_it_differs_from_its_default() {
+    let defaults = entries(&[("truncation", "none"), ("later", "off")]);
+    let released = RewardIdentity::from(entries(&[("truncation", "none")]));
+
+    let chosen = released.clone().with_entries(entries(&[("later", "on")]), &defaults);
+    assert_ne!(chosen.digest(), released.digest());
+    assert_eq!(chosen.with_entries(defaults.clone(), &defaults), released);
 }
 
 #[test]

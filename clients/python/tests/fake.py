@@ -35,6 +35,7 @@ class Gateway(ThreadingHTTPServer):
             {"name": "fake", "generation": 1, "fingerprint": "f1", "max_length": 64, "replicas_ready": 1}
         ]
         self.waits: list[dict[str, str]] = []
+        self.identity: dict[str, Any] = {}
         self.listing_fault: Fault | None = None
         self.largest = 8 << 20
         self.url = f"http://127.0.0.1:{self.server_port}"
@@ -89,7 +90,7 @@ class Handler(BaseHTTPRequestHandler):
         items = [{"results": [self.server.score(text) for text in texts(row)]} for row in call["items"]]
         self.answer(
             200,
-            {"items": items, "timing": {"queue_seconds": 0.0, "compute_seconds": 0.0}},
+            {"items": items, "timing": {"queue_seconds": 0.0, "compute_seconds": 0.0}, **self.server.identity},
             x_request_id=self.headers["x-request-id"],
         )
 

@@ -12,6 +12,8 @@ import pytest
 from assay_reward import Client, FingerprintError, RefusedError, ServerError, serve
 from assay_reward.options import OPTION_TYPES
 from assay_reward.results import Fingerprints
+from assay_reward.trl import RewardFunction
+from fake import Gateway
 from served import LANGUAGE_MODEL, MODEL, Assay
 
 pytestmark = pytest.mark.usefixtures("command")
@@ -68,3 +70,22 @@ def test_a_run_notices_an_edited_reward_file(tmp_path: Path) -> None:
     Fingerprints(mixed=True).check(results)
     with pytest.raises(FingerprintError, match="truncation is right instead of left"):
         Fingerprints().check(results)
+
+
+def test_a_result_names_the_served_reader(assay: Assay) -> None:
+    with Client(assay.url) as client:
+        assert client.score(**ROW).reader_version == int(client.models()[0]["reward"]["inputs"]["reader"])
+
+
+@pytest.mark.parametrize("released", [{"reward_digest": "d"}, {"reward_inputs": {"reader": "4"}}])
+def test_a_run_warns_once_of_another_reader(
+    gateway: Gateway, released: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    upgraded = {"reader_version": 5, "reward_inputs": {"reader": "5"}}
+    with RewardFunction(gateway.url) as reward:
+        # old and new gateways answer in turn during a rolling upgrade
+        for identity, warnings in [(released, 0), (released, 0), (upgraded, 1), (released, 1), (upgraded, 1)]:
+            gateway.identity = identity
+            reward(["2 + 2?"], ["4"])
+            assert caplog.text.count("the reader's version has changed") == warnings
+    assert "from 4 to 5" in caplog.text

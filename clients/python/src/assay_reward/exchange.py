@@ -54,6 +54,8 @@ PASSING_STATUS = frozenset({408, 429, 502, 503, 504})
 # 413.
 READ_BY_ALL = 1 << 20
 UNKNOWN_OPTION = re.compile(r"unknown field `(\w+)`")
+# the reader of 0.7.0, the only release whose answers have a digest but no `reader_version`
+UNNAMED_READER = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -321,10 +323,17 @@ def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> byte
     return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), merged)
 
 
+def _reader(said: Mapping[str, Any]) -> int | None:
+    """Returns the version of the gateway's reader. Older gateways name it only for a reward file."""
+    if version := said.get("reader_version") or (said.get("reward_inputs") or {}).get("reader"):
+        return int(version)
+    return UNNAMED_READER if "reward_digest" in said else None
+
+
 def _read(
     said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float, warnings: RewardWarnings
 ) -> list[Results]:
-    origin = (said.get("request_id", ""), said.get("reward_inputs"), said.get("reward_digest", ""))
+    origin = (said.get("request_id", ""), said.get("reward_inputs"), said.get("reward_digest", ""), _reader(said))
     warnings.update(said)
     results = [tuple(Result.read(result, *origin) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):

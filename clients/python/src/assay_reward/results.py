@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import html
+import logging
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from .errors import FingerprintError, MissingScoreError
+
+log = logging.getLogger("assay_reward")
 
 SCORED = frozenset({"ok", "truncated"})
 # a retry may give these conversations a score
@@ -118,6 +121,8 @@ class Result:
     """The digest of the reward, as in `assay inspect` and `assay status`. It also covers options that the call adds."""
     substitute_reason: str = field(default="", compare=False)
     """The reason for `substitute`, such as `too_long` or `no_answer`."""
+    reader_version: int | None = field(default=None, compare=False)
+    """The version of the rules by which rows become the model's input. An upgrade can raise it under one digest."""
 
     def _repr_html_(self) -> str:
         return html_table([self])
@@ -146,7 +151,12 @@ class Result:
 
     @classmethod
     def read(
-        cls, said: Mapping[str, Any], request_id: str = "", inputs: Mapping[str, str] | None = None, digest: str = ""
+        cls,
+        said: Mapping[str, Any],
+        request_id: str = "",
+        inputs: Mapping[str, str] | None = None,
+        digest: str = "",
+        reader_version: int | None = None,
     ) -> Result:
         """Parses a result from a gateway. Raises KeyError, TypeError or ValueError if it is invalid."""
         status, score = said["status"], said["score"]
@@ -169,6 +179,7 @@ class Result:
             request_id=request_id,
             reward_inputs=inputs,
             reward_digest=digest,
+            reader_version=reader_version,
             part_scores=dict(said.get("part_scores") or {}),
             substitute=said.get("substitute"),
             substitute_reason=said.get("substitute_reason", ""),
@@ -301,12 +312,15 @@ class Fingerprints:
         self.mixed = mixed
         self.seen: set[str] = set()
         self._reward_inputs: Mapping[str, str] | None = None
+        self._readers: set[int] = set()
 
     def check(self, results: Iterable[Result]) -> None:
-        """Raises FingerprintError if there is a second fingerprint, or a changed reward file."""
+        """Raises FingerprintError if there is a second fingerprint, or a changed reward file. Warns of a new reader."""
         for result in results:
             if result.ok:
                 self.seen.add(result.fingerprint)
+            if result.reader_version is not None and result.reader_version not in self._readers:
+                self._add_reader(result.reader_version)
             if result.reward_inputs and result.reward_inputs != self._reward_inputs and not self.mixed:
                 self._adopt(result.reward_inputs)
         if len(self.seen) > 1 and not self.mixed:
@@ -315,6 +329,16 @@ class Fingerprints:
                 "were promoted or the hardware has changed, and the scores cannot be compared "
                 "(mixed_fingerprints=True permits it)"
             )
+
+    def _add_reader(self, version: int) -> None:
+        if self._readers:
+            log.warning(
+                "the reader's version has changed from %s to %d during this run, so some rollouts may get other "
+                "rewards under the same digest: see the corrected readings in docs/upgrade.md",
+                " and ".join(map(str, sorted(self._readers))),
+                version,
+            )
+        self._readers.add(version)
 
     def _adopt(self, inputs: Mapping[str, str]) -> None:
         before = self._reward_inputs or inputs

@@ -68,6 +68,8 @@ pub(in crate::http) struct RowScores {
     /// The digest of the reward, with the weights and the options of this call.
     #[serde(skip_serializing_if = "Option::is_none")]
     reward_digest: Option<String>,
+    /// The version of the rules by which rows become the model's input. An upgrade can raise it under the same digest.
+    reader_version: u32,
     /// For a reward file, the inputs of its digest, except for the fingerprint that each result has.
     #[serde(skip_serializing_if = "Option::is_none")]
     reward_inputs: Option<BTreeMap<String, String>>,
@@ -306,6 +308,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let scores = RowScores {
         items: row_results(answers, ConversationResult::new),
         reward_digest: options.digest(weights),
+        reader_version: conversation::READER_VERSION,
         reward_inputs: options.reward().file_identity().map(|identity| identity.inputs().clone()),
         warnings: Warning::messages(&warnings),
         warning_details: warnings,

@@ -108,7 +108,12 @@ impl NamedReward {
                     reported.as_ref().map(RewardIdentity::digest),
                 );
                 if self.definition.kind == RewardKind::File {
-                    tracing::info!(reward = self.name, digest = identity.digest(), "serving a reward");
+                    tracing::info!(
+                        reward = self.name,
+                        digest = identity.digest(),
+                        reader = identity.reader(),
+                        "serving a reward"
+                    );
                 }
                 self.stale_calibrations().iter().for_each(|warning| tracing::warn!("{}", warning.message));
                 reported = Some(identity);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::v1;
-use reward::{OptionError, RewardOptions};
+use reward::{OptionError, Readers, RewardIdentity, RewardOptions};
 use runtime::Backoff;
 use runtime::net::tls_refusal;
 use tokio::time::{Instant, sleep, timeout};
@@ -44,6 +44,15 @@ pub(crate) struct ProgressTimer {
 
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(6);
+
+// === impl ConnectedGateway ===
+
+impl ConnectedGateway {
+    /// Returns the readers of the rows that this program sends to it.
+    pub(crate) fn readers(&self) -> Readers {
+        Readers::current().with_gateway(RewardIdentity::from_model(&self.model).as_ref())
+    }
+}
 
 // === impl ProgressTimer ===
 

@@ -53,7 +53,7 @@ mod window;
 use std::time::Duration;
 
 use proto::v1::Output;
-use reward::{RewardIdentity, RewardOptions};
+use reward::{Readers, RewardIdentity, RewardOptions};
 use tonic::metadata::{Ascii, MetadataValue};
 
 pub use self::answer::{ItemAnswer, Score, ScoreFailure, WorkItem};
@@ -177,6 +177,11 @@ impl Client {
     pub fn reward_identity(&self) -> Option<RewardIdentity> {
         let identity = RewardIdentity::from_model(self.model())?.for_client(&self.reward_options);
         Some(if self.options.mixed_versions { identity.with_weights("") } else { identity })
+    }
+
+    /// Returns the readers of this program and of the connected gateway.
+    pub fn readers(&self) -> Readers {
+        self.gateway.readers()
     }
 
     /// Returns what the model reads of items: text, token ids, and what was done about BOS and length.

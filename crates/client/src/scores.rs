@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use proto::v1::{ProblemCode, WaitReason};
 use proto::{Message as _, v1};
+use reward::Readers;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Code, Status};
@@ -40,6 +41,7 @@ pub struct Scores<T> {
     /// Number of answers that were returned.
     answers_returned: u64,
     resent: u64,
+    readers: Readers,
 }
 
 /// The items to score.
@@ -94,6 +96,7 @@ impl<T> Scores<T> {
     pub(crate) fn new(options: Options, connector: Connector, gateway: ConnectedGateway, work: WorkStream<T>) -> Self {
         Self {
             max_item_bytes: gateway.max_item_bytes,
+            readers: gateway.readers(),
             active: Some(ActiveGateway::new(gateway, connector.terms().options.clone())),
             window: Window::new(options.max_items, options.max_bytes),
             options,
@@ -147,6 +150,11 @@ impl<T> Scores<T> {
         self.resent
     }
 
+    /// Returns the readers of this program and of all gateways so far. A rolling upgrade can add one.
+    pub fn readers(&self) -> &Readers {
+        &self.readers
+    }
+
     /// Waits for the next event, and handles it.
     async fn handle_next_event(&mut self) -> Result<(), Error> {
         if self.active.as_ref().is_some_and(|active| active.should_reconnect) && !self.window.has_sent_items() {
@@ -155,6 +163,7 @@ impl<T> Scores<T> {
         }
         if self.active.is_none() {
             let gateway = self.connector.connect().await?;
+            self.readers.merge(&gateway.readers());
             self.max_item_bytes = gateway.max_item_bytes;
             self.active = Some(ActiveGateway::new(gateway, self.connector.terms().options.clone()));
         }

@@ -37,7 +37,7 @@ pub use self::error::{Error, Result};
 pub use self::input::{InputRow, parse_row};
 pub use self::items::to_items;
 pub use self::part::{InputPart, RowRange};
-pub use self::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
+pub use self::resume::{ChangedField, first_changed_field, upgrade_fingerprint, warn_of_mixed_readers};
 pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow, part_scores};
 pub use self::score_file::{
     Finding, Findings, FinishedFile, FinishedRun, JoinedInput, Occurrences, RowResults, ScoreFile, ScoreHeader,

@@ -2,13 +2,9 @@
 
 use std::sync::Once;
 
-use reward::RewardIdentity;
-use serde::{Deserialize, Serialize};
+use reward::{Readers, RewardIdentity};
+use serde::Serialize;
 use serde_json::{Map, Value};
-
-/// The rules by which a run has read its rows. Fingerprints do not cover them. A header without it has the oldest.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReaderVersion(u32);
 
 /// A field in which two headers differ.
 #[derive(Debug)]
@@ -21,35 +17,24 @@ pub struct ChangedField {
     pub stored: Value,
 }
 
-// === impl ReaderVersion ===
-
-impl ReaderVersion {
-    /// The rules of this release.
-    pub const CURRENT: Self = Self(conversation::READER_VERSION);
-
-    /// Lets a run continue that older rules have begun, with a warning.
-    pub fn upgrade(&mut self) {
-        if self.0 < Self::CURRENT.0 {
-            warn_of_older_reader();
-            *self = Self::CURRENT;
-        }
-    }
-}
-
-fn warn_of_older_reader() {
+/// Warns once if scores of several readers are used together.
+pub fn warn_of_mixed_readers(readers: &Readers) {
     static WARNED: Once = Once::new();
 
-    WARNED.call_once(|| {
-        tracing::warn!(
-            "the existing scores are of a release that read some rows in another way: start again if yours are among \
-             those of docs/upgrade.md#corrected-readings"
-        );
-    });
+    if readers.is_mixed() {
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "several versions of the reader are involved, {readers}, and each may read some rows in another way: \
+                 score again if yours are among those of docs/upgrade.md#scores-to-compute-again"
+            );
+        });
+    }
 }
 
 /// Returns the first field that has different values in the two headers. A missing field is null.
 ///
-/// Their field `reward` is compared input by input, unless one of them is of a release that lacks it.
+/// Their field `reward` is compared input by input, unless one of them is of a release that lacks it. Their
+/// [`Readers`] may differ.
 ///
 /// # Errors
 /// If a header cannot be converted to JSON.
@@ -76,7 +61,8 @@ pub fn first_changed_field<T: Serialize>(current: &T, stored: &T) -> serde_json:
     }
 
     // a field with its default may be left out of either header
-    let mut names = [&stored, &current].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+    let names = [&stored, &current].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
+    let mut names = names.filter(|name| !Readers::FIELDS.contains(&name.as_str()));
     let Some(name) = names.find(|name| current[name] != stored[name]) else { return Ok(of_reward) };
     Ok(Some(ChangedField { name: name.clone(), current: current[name].clone(), stored: stored[name].clone() }))
 }
@@ -93,7 +79,6 @@ pub fn upgrade_fingerprint(stored: &mut String, current: &str, earlier: &[String
             "an older assay computed the existing scores: it may have compared only samples of the weights, and the \
              last bits of new ones may differ"
         );
-        warn_of_older_reader();
         current.clone_into(stored);
     }
 }

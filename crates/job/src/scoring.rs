@@ -8,6 +8,7 @@ use std::thread::{self, JoinHandle};
 use client::{Client, ItemAnswer, Score, ScoreFailure, Scores, WorkItem};
 use conversation::{Guess, GuessLog, ItemErrorKind, Named, TextKind, Unread};
 use proto::v1;
+use reward::Readers;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -30,6 +31,14 @@ pub struct ScoringJob {
 pub trait RowSink {
     /// The tag of the rows.
     type Tag;
+
+    /// Takes the readers of the job so far, before any row that a new one has read.
+    ///
+    /// # Errors
+    /// If they cannot be stored. This ends the job.
+    fn record_readers(&mut self, _readers: &Readers) -> Result<()> {
+        Ok(())
+    }
 
     /// Takes the next row, in the order of the input.
     ///
@@ -103,10 +112,12 @@ impl ScoringJob {
 
             // someone may read the output as it grows, and wait for it before they send more rows
             sink.flush()?;
-            match scored_rows.next().await? {
-                Some(row) => sink.accept(row)?,
-                None => return Ok(JobSummary { resent: scored_rows.answers.resent() }),
-            }
+            let Some(row) = scored_rows.next().await? else {
+                return Ok(JobSummary { resent: scored_rows.answers.resent() });
+            };
+            // the client changes its gateway only during that wait
+            sink.record_readers(scored_rows.answers.readers())?;
+            sink.accept(row)?;
         }
     }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use proto::v1::Status;
+use reward::Readers;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -51,6 +52,9 @@ pub struct ScoreStats {
     /// The digest of the reward; absent if the job accepts several versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reward_digest: Option<String>,
+    /// The readers of the rows.
+    #[serde(flatten)]
+    pub readers: Readers,
 }
 
 fn is_zero(count: &u64) -> bool {

@@ -6,6 +6,7 @@
 //! | `parts`, `numbers` | the formula of one with several parts, and the numbers that callers send for it |
 //! | `range` | bounds a part outside the scores on which it was calibrated |
 //! | `identity` | everything that can change its scores, and its digest |
+//! | `readers` | the versions of the reader that have made stored scores |
 //! | `resolved`, `migration` | the parts that travel with an identity, and those of older files |
 //! | `options`, `missing` | the options of a reward |
 //! | `request` | those of a call, which also name the model and its version |
@@ -19,6 +20,7 @@ mod numbers;
 mod options;
 mod parts;
 mod range;
+mod readers;
 mod request;
 mod resolved;
 mod wire;
@@ -32,6 +34,7 @@ pub use self::numbers::{
 pub use self::options::{OptionError, RewardOptions};
 pub use self::parts::{Combination, CombineRule, LengthPenalty, RewardPart, ScoreSource};
 pub use self::range::FittedRange;
+pub use self::readers::Readers;
 pub use self::request::RequestOptions;
 pub use self::resolved::{PartModel, ResolvedPart};
 

@@ -87,7 +87,6 @@ fn finished_parts_and_select_compare_the_effective_length() {
 
     let mut released = work.manifest("0.jsonl");
     released.as_object_mut().unwrap().remove("reward").unwrap();
-    released["reader"] = 2.into();
     work.write(".0.jsonl.done", &released.to_string());
     work.check(&part(0, "--max-batch-tokens 64"), 0, "skipping it");
     work.run("select best 0.jsonl 1.jsonl --output best.jsonl");

@@ -8,6 +8,7 @@ mod files;
 mod identity;
 mod part_names;
 mod parts;
+mod readers;
 mod safety;
 mod slips;
 mod tables;

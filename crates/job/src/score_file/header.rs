@@ -1,12 +1,12 @@
 //! The header of a score file: everything that determines its scores. Field names and their order are a file format.
 
 use conversation::{MessageOptions, ReadOptions};
-use reward::{RewardIdentity, RewardOptions};
+use reward::{Readers, RewardIdentity, RewardOptions};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
 use crate::part::InputPart;
-use crate::resume::{ChangedField, ReaderVersion, first_changed_field, upgrade_fingerprint};
+use crate::resume::{ChangedField, first_changed_field, upgrade_fingerprint};
 
 /// The origin of the scores in a file. A run continues the file only if it has the same header.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -30,9 +30,9 @@ pub struct ScoreHeader {
     /// The settings with which conversations are scored.
     #[serde(flatten)]
     pub settings: ScoreSettings,
-    /// The rules by which the rows are read.
-    #[serde(default)]
-    pub reader: ReaderVersion,
+    /// The readers that have written into the file.
+    #[serde(flatten)]
+    pub readers: Readers,
     /// The identity of the reward. Older releases and gateways give none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reward: Option<RewardIdentity>,
@@ -82,25 +82,25 @@ impl ScoreSettings {
 // === impl ScoreHeader ===
 
 impl ScoreHeader {
+    /// Returns all its readers. Releases up to 0.7.0 name the reader of their gateway only in the reward.
+    pub fn all_readers(&self) -> Readers {
+        self.readers.clone().with_gateway(self.reward.as_ref())
+    }
+
     /// Returns the first field that makes the scores of two files incomparable. Their rows may differ.
     pub(super) fn changed_scoring(&self, other: &Self) -> Result<Option<ChangedField>> {
-        let [mut own, mut other] = [self, other].map(|header| Self {
+        let [own, other] = [self, other].map(|header| Self {
             input_hashes: Vec::new(),
             part: None,
             columns: Vec::new(),
             ..header.clone()
         });
-        if own.reader != other.reader {
-            own.reader.upgrade();
-            other.reader.upgrade();
-        }
         Ok(first_changed_field(&own, &other)?)
     }
 
     /// Returns the first setting that differs from the stored header, in words.
     pub(super) fn changed_setting(&self, mut stored: Self, earlier_fingerprints: &[String]) -> Result<Option<String>> {
         upgrade_fingerprint(&mut stored.fingerprint, &self.fingerprint, earlier_fingerprints);
-        stored.reader.upgrade();
 
         let changed = first_changed_field(self, &stored)?;
         Ok(changed.map(|field| field.name.replace('_', " ")))

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use proto::v1::Output;
 use records::Writer;
+use reward::Readers;
 
 pub use self::export::JoinedInput;
 pub use self::findings::{Finding, Findings, Occurrences};
@@ -35,7 +36,7 @@ use self::totals::{RunTotals, StoredCounts};
 use crate::error::{Error, Result};
 use crate::input::InputRow;
 use crate::part::RowRange;
-use crate::resume::first_changed_field;
+use crate::resume::{first_changed_field, warn_of_mixed_readers};
 use crate::row::ScoredRow;
 use crate::scoring::RowSink;
 use crate::stats::ScoreStats;
@@ -53,6 +54,8 @@ pub struct ScoreFile {
     resumed: RunTotals,
     /// The lines of this run.
     written: RunTotals,
+    /// The readers of both.
+    readers: Readers,
     /// The findings of both. Set their fallback reward and ranges before [`begin`](Self::begin).
     pub findings: Findings,
 }
@@ -92,6 +95,7 @@ impl ScoreFile {
             kind,
             resumed: RunTotals::default(),
             written: RunTotals::default(),
+            readers: Readers::default(),
             findings: Findings::default(),
         }
     }
@@ -127,17 +131,26 @@ impl ScoreFile {
         {
             let is_upgraded = stored_header.fingerprint != header.fingerprint
                 || (stored_header.reward.is_none() && header.reward.is_some());
+            self.readers = stored_header.all_readers();
             if let Some(setting) = header.changed_setting(stored_header, earlier_fingerprints)? {
                 return Err(Error::OtherSettings { path: self.store.path().to_owned(), setting });
             }
-            if is_upgraded {
-                self.store.write_sidecar(header).map_err(Error::writing(&self.store.sidecar_path()))?;
+            let has_new_reader = self.readers.merge(&header.readers);
+            if is_upgraded || has_new_reader {
+                self.write_sidecar(header.clone())?;
             }
+            warn_of_mixed_readers(&self.readers);
             return self.resume();
         }
 
         self.store.clear()?;
-        self.store.write_sidecar(header).map_err(Error::writing(&self.store.sidecar_path()))
+        self.readers = header.readers.clone();
+        self.write_sidecar(header.clone())
+    }
+
+    fn write_sidecar(&self, header: ScoreHeader) -> Result<()> {
+        let header = ScoreHeader { readers: self.readers.clone(), ..header };
+        self.store.write_sidecar(&header).map_err(Error::writing(&self.store.sidecar_path()))
     }
 
     /// Locks the file that has the store's path now. Until then, another run may remove it, and a third create it again.
@@ -182,7 +195,7 @@ impl ScoreFile {
 
     /// Returns the counts of all lines, with the rate of this run, which took `duration`.
     pub fn total_stats(&self, duration: Duration) -> ScoreStats {
-        let mut stats = self.written.stats.clone();
+        let mut stats = ScoreStats { readers: self.readers.clone(), ..self.written.stats.clone() };
         stats.set_duration(duration);
         stats.add_resumed(&self.resumed.stats);
         stats
@@ -217,11 +230,12 @@ impl ScoreFile {
     /// If the output cannot be read, or the manifest cannot be written.
     pub fn write_manifest(
         &self,
-        header: ScoreHeader,
+        mut header: ScoreHeader,
         run: FinishedRun,
         stats: ScoreStats,
         accepted_length: u32,
     ) -> Result<()> {
+        header.readers.merge(&self.readers);
         let manifest = ScoreManifest {
             policy: header.settings.reading().format.policy().cloned(),
             header,
@@ -247,12 +261,13 @@ impl ScoreFile {
         rows: Option<RowRange>,
         accepted_length: u32,
     ) -> Result<Option<ScoreManifest>> {
-        let Some(mut manifest) = ScoreManifest::read(&self.path) else { return Ok(None) };
-        manifest.header.reader.upgrade();
+        let Some(manifest) = ScoreManifest::read(&self.path) else { return Ok(None) };
         let path = self.path.display();
 
         let reason = if let Some(field) = first_changed_field(header, &manifest.header)? {
             format!("was scored with a different {}", field.name)
+        } else if manifest.header.all_readers() != header.readers {
+            "was scored with another version of the reader".to_owned()
         } else if manifest.run.rows.is_some() && manifest.run.rows != rows {
             "has other rows".to_owned()
         } else if manifest.with_input != self.with_input {
@@ -283,6 +298,17 @@ impl Drop for ScoreFile {
 
 impl RowSink for ScoreFile {
     type Tag = InputRow;
+
+    fn record_readers(&mut self, readers: &Readers) -> Result<()> {
+        if self.readers.merge(readers)
+            && self.is_resumable()
+            && let Some(header) = self.store.read_sidecar()
+        {
+            self.write_sidecar(header)?;
+        }
+        warn_of_mixed_readers(&self.readers);
+        Ok(())
+    }
 
     fn accept(&mut self, row: ScoredRow<InputRow>) -> Result<()> {
         let line = OutputLine::new(&row, self.kind);

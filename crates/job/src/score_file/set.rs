@@ -3,10 +3,13 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
+use reward::Readers;
+
 use super::header::ScoreHeader;
 use super::manifest::{ScoreManifest, manifest_path};
 use crate::error::{Error, Result};
 use crate::part::{InputPart, RowRange};
+use crate::resume::warn_of_mixed_readers;
 
 /// A score file, with its manifest if that can be found.
 pub struct FinishedFile {
@@ -55,6 +58,11 @@ impl FinishedFile {
         if header.fingerprint.is_empty() { None } else { Some(header.reward.as_ref()?.digest()) }
     }
 
+    /// Returns the readers that are known to have written into it.
+    pub fn readers(&self) -> Readers {
+        self.manifest.as_ref().map(|manifest| manifest.header.all_readers()).unwrap_or_default()
+    }
+
     /// Returns the header, if it describes the present contents.
     fn header(&self) -> Option<&ScoreHeader> {
         if self.is_edited { None } else { Some(&self.manifest.as_ref()?.header) }
@@ -90,7 +98,7 @@ impl FinishedFile {
 // === impl ScoreSet ===
 
 impl ScoreSet {
-    /// Reads the manifests of the files.
+    /// Reads the manifests of the files, and warns if they name several readers.
     pub fn open(paths: Vec<PathBuf>) -> Self {
         let mut inputs: Vec<Vec<FinishedFile>> = Vec::new();
         let mut positions = HashMap::new();
@@ -111,6 +119,7 @@ impl ScoreSet {
         for parts in &mut inputs {
             parts.sort_by_key(FinishedFile::part);
         }
+        warn_of_mixed_readers(&inputs.iter().flatten().map(FinishedFile::readers).collect());
         Self { inputs }
     }
 

@@ -19,7 +19,7 @@ const STORED_LINES: &str = concat!(
 fn header() -> ScoreHeader {
     ScoreHeader {
         reward: None,
-        reader: crate::ReaderVersion::CURRENT,
+        readers: 4.into(),
         rubric: None,
         part: None,
         input_hashes: vec!["ab".to_owned()],
@@ -192,6 +192,7 @@ fn an_output_with_a_temporary_failure_is_not_finished() {
     for (status, is_finished) in [("invalid", true), ("unavailable", false), ("deadline_exceeded", false)] {
         let folder = interrupted_run();
         fs::write(folder.path().join("scores.jsonl"), STORED_LINES.replace("invalid", status)).unwrap();
+        fs::write(folder.path().join("scores.jsonl.run"), serde_json::to_vec(&header()).unwrap()).unwrap();
         let mut file = open(&folder);
         file.begin(Some(&header()), &[]).unwrap();
         file.finish(&JoinedInput::default()).unwrap();
@@ -199,4 +200,21 @@ fn an_output_with_a_temporary_failure_is_not_finished() {
 
         assert_eq!(file.finished_manifest(&header(), None, 512).unwrap().is_some(), is_finished, "{status}");
     }
+}
+
+#[test]
+fn the_readers_of_all_runs_and_gateways_outlast_further_interruptions() {
+    let folder = interrupted_run();
+    let mut file = open(&folder);
+    file.begin(Some(&header()), &[]).unwrap();
+    file.record_readers(&5.into()).unwrap();
+    drop(file);
+
+    let sidecar = fs::read_to_string(folder.path().join("scores.jsonl.run")).unwrap();
+    assert!(sidecar.ends_with(r#""reader":5,"readers":[0,4,5]}"#), "{sidecar}");
+
+    let mut rolled_back = open(&folder);
+    rolled_back.begin(Some(&header()), &[]).unwrap();
+    assert_eq!(rolled_back.rows(), 2);
+    assert_eq!(rolled_back.total_stats(Duration::from_secs(1)).readers.to_string(), "0 and 4 and 5");
 }

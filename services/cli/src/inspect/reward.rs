@@ -7,10 +7,10 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use conversation::MessageOptions;
 use gateway::{Dialects, ServedModel, ServedReward, formula_identity};
-use job::FinishedFile;
+use job::{FinishedFile, ScoreManifest};
 use records::Rows;
-use reward::{Check, CombinedReward, PartModel, ResolvedPart, Reward, RewardIdentity};
-use serde::Serialize;
+use reward::{Check, CombinedReward, PartModel, Readers, ResolvedPart, Reward, RewardIdentity};
+use serde::{Deserialize, Serialize};
 
 use super::args::Inspect;
 use super::external::AnyDescription;
@@ -25,6 +25,9 @@ pub(super) struct RewardDescription {
     /// The identity without the weights.
     #[serde(skip)]
     definition: RewardIdentity,
+    /// The reader of this program, or all readers of a scored file.
+    #[serde(flatten)]
+    readers: Readers,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     checks: Vec<Check>,
     /// The model of a reward without parts.
@@ -32,6 +35,14 @@ pub(super) struct RewardDescription {
     model: Option<AnyDescription>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     parts: BTreeMap<String, AnyDescription>,
+}
+
+/// The fields that the headers of all scored files have.
+#[derive(Deserialize)]
+struct ScoreOrigin {
+    reward: RewardIdentity,
+    #[serde(flatten)]
+    readers: Readers,
 }
 
 /// Returns the line above the output for a part.
@@ -42,7 +53,14 @@ pub(super) fn heading(part: &str) -> String {
 impl RewardDescription {
     /// Describes a reward without its models.
     fn new(definition: RewardIdentity, with_weights: Option<RewardIdentity>, checks: &[Check]) -> Self {
-        Self { reward: with_weights, definition, checks: checks.to_vec(), model: None, parts: BTreeMap::new() }
+        Self {
+            reward: with_weights,
+            definition,
+            readers: Readers::current(),
+            checks: checks.to_vec(),
+            model: None,
+            parts: BTreeMap::new(),
+        }
     }
 
     /// Describes a reward with one model.
@@ -104,18 +122,24 @@ impl RewardDescription {
             tracing::warn!("{name} has changed since it was scored, so it may have the scores of another reward now");
         }
 
-        let identity = match file.manifest {
-            Some(manifest) => manifest.header.reward.with_context(|| {
-                format!("{name} is of a release that recorded only the fingerprint, {}", manifest.header.fingerprint)
-            })?,
-            None => identity_in_first_row(path).with_context(|| {
+        let ScoreOrigin { reward, readers } = match file.manifest {
+            Some(ScoreManifest { header, .. }) => ScoreOrigin {
+                reward: header.reward.with_context(|| {
+                    format!("{name} is of a release that recorded only the fingerprint, {}", header.fingerprint)
+                })?,
+                readers: header.readers,
+            },
+            None => origin_in_first_row(path).with_context(|| {
                 format!(
                     "{name} is no model's folder, and has no record of a reward: if it is scored, copy its hidden \
                      .done file beside it; to show its tokens, name a model, and use --input {name}"
                 )
             })?,
         };
-        Ok(Self::new(identity.clone(), Some(identity), &[]))
+
+        let readers = readers.with_gateway(Some(&reward));
+        job::warn_of_mixed_readers(&readers);
+        Ok(Self { readers, ..Self::new(reward.clone(), Some(reward), &[]) })
     }
 
     /// Returns the names and the values of the lines under the digest.
@@ -123,6 +147,7 @@ impl RewardDescription {
         let identity = self.reward.as_ref().unwrap_or(&self.definition);
         let parts = identity.parts();
         let mut options = identity.inputs_of_whole();
+        options.insert("reader".to_owned(), self.readers.to_string());
         let mut rows = Vec::from_iter(options.remove_entry("combine"));
 
         for ResolvedPart { part, model } in &parts {
@@ -148,8 +173,8 @@ impl RewardDescription {
 }
 
 /// The scores of `assay eval` begin with their header.
-fn identity_in_first_row(path: &Path) -> Option<RewardIdentity> {
-    Rows::open(path).ok()?.next()?.ok()?.ok()?.get("reward").ok()?
+fn origin_in_first_row(path: &Path) -> Option<ScoreOrigin> {
+    serde_json::from_str(Rows::open(path).ok()?.next()?.ok()?.ok()?.text()).ok()
 }
 
 impl fmt::Display for RewardDescription {

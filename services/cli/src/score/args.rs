@@ -66,8 +66,8 @@ pub(crate) struct Score {
 
     /// Keep an --output that is finished
     ///
-    /// The model is still loaded. An output is scored again if its input, weights or settings differ, or if it lacks
-    /// scores because of an outage or a timeout.
+    /// The model is still loaded. An output is scored again if its input, weights, settings or reader's version
+    /// differ, or if it lacks scores because of an outage or a timeout.
     #[arg(long)]
     pub(crate) skip_finished: bool,
 

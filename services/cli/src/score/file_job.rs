@@ -137,13 +137,14 @@ impl FileJob {
                 && let Some(finished) = scores.finished_manifest(header, input.rows, model.max_accepted_length)?
             {
                 connection.shut_down().await;
-                let stats = ScoreStats { reward_digest, ..finished.stats };
+                let stats = ScoreStats { reward_digest, readers: client.readers(), ..finished.stats };
                 report(&stats, stats_file, finished.first_failure.as_deref())?;
                 return Ok(stats);
             }
             // a later run could not read a pipe again
             scores.begin(input.files().is_some().then_some(header), &model.earlier_fingerprints)?;
         }
+        scores.record_readers(&client.readers())?;
         let load_time = load_start.elapsed();
 
         let counts_rows = input.part.is_some();
@@ -262,7 +263,7 @@ fn header(input: &JobInput, client: &Client, fingerprint: &str, max_length: Opti
         rubric: input.rubric.json(),
         fingerprint: fingerprint.to_owned(),
         settings: ScoreSettings::new(client.reward_options(), max_length),
-        reader: job::ReaderVersion::CURRENT,
+        readers: client.readers(),
         reward: client.reward_identity(),
     })
 }
@@ -290,6 +291,10 @@ fn report(stats: &ScoreStats, stats_file: Option<File>, first_failure: Option<&s
 
 impl RowSink for SinkWithProgress {
     type Tag = InputRow;
+
+    fn record_readers(&mut self, readers: &reward::Readers) -> job::Result<()> {
+        self.scores.record_readers(readers)
+    }
 
     fn accept(&mut self, row: ScoredRow<InputRow>) -> job::Result<()> {
         self.scored_text_bytes += text_bytes(row.tag.bytes);

@@ -78,6 +78,7 @@ fn check_comparable(benchmark: &Benchmark, files: &[Results]) -> Result<()> {
     }
 
     let mut headers = files.iter().filter_map(|file| file.header.as_ref());
+    job::warn_of_mixed_readers(&headers.clone().map(|header| header.readers.clone()).collect());
     if let Some(first) = headers.next()
         && let Some(other) = headers.find(|header| !header.has_same_data(first))
     {

@@ -228,6 +228,7 @@ impl Evaluation<'_> {
                 ("Maximum length", format!("{max_length} tokens; {truncation}")),
             ]);
             facts.extend(header.reward.iter().map(|reward| ("Digest of the reward", reward.digest().to_owned())));
+            facts.push(("Version of the reader", header.readers.to_string()));
             for input in &header.data {
                 facts.push(("Data", input.to_string()));
             }

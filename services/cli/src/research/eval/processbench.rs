@@ -38,7 +38,8 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     let (results, unscored) = judge_steps(&files, &steps_file)?;
     warn_of_rows(&unscored, "have no score");
 
-    let title = stats.reward_digest.map(|digest| format!("Reward {digest}")).unwrap_or_default();
+    let title =
+        stats.reward_digest.map(|digest| format!("Reward {digest}, reader {}", stats.readers)).unwrap_or_default();
     let grid = evaluate::Grid { title, ..results.grid() };
     write_text(&folder.join("table.md"), &screen::visible_lines(&grid.markdown()))?;
     write_json(&folder.join("evaluation.json"), &results)?;

@@ -49,8 +49,9 @@ pub(super) struct Header {
     /// The treatment of system messages and of reasoning, without defaults.
     #[serde(flatten)]
     pub(super) messages: conversation::MessageOptions,
-    #[serde(default)]
-    pub(super) reader: job::ReaderVersion,
+    /// The readers that have made the scores.
+    #[serde(flatten)]
+    pub(super) readers: reward::Readers,
     /// The identity of the reward. Older releases and gateways give none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) reward: Option<reward::RewardIdentity>,
@@ -108,7 +109,8 @@ impl Results {
         let has_scores = row.columns().any(|column| column.starts_with("score"));
 
         if is_header {
-            let header: Header = serde_json::from_str(row.text()).map_err(|error| row.error(error.to_string()))?;
+            let mut header: Header = serde_json::from_str(row.text()).map_err(|error| row.error(error.to_string()))?;
+            header.readers = header.readers.with_gateway(header.reward.as_ref());
             self.model_name.clone_from(&header.model);
             self.header = Some(header);
         } else if row.json_text("model").is_some() && !has_scores {

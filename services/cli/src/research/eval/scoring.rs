@@ -10,7 +10,7 @@ use evaluate::{Benchmark, ComparisonItem, CriterionScores, ScoredComparison};
 use job::{JobRow, RowSink, ScoreStats, ScoredRow};
 use proto::v1::{Item, Model, Tokenized, Verdict};
 use records::{BadRow, BadRows};
-use reward::ResolvedPart;
+use reward::{Readers, ResolvedPart};
 
 use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
@@ -80,7 +80,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         max_length: max_length.unwrap_or(model.max_length),
         truncate: client.reward_options().truncation.unwrap_or_default().name().to_owned(),
         strict_special_tokens: client.reward_options().messages.is_strict(),
-        reader: job::ReaderVersion::CURRENT,
+        readers: client.readers(),
         reward: client.reward_identity(),
         reads_row_rubrics: !model.judge.is_empty() && with_rubrics.peek().is_some(),
         messages: client.reward_options().messages.stored(),
@@ -257,6 +257,11 @@ impl ComparisonSink {
 
 impl RowSink for ComparisonSink {
     type Tag = Box<ComparisonItem>;
+
+    fn record_readers(&mut self, readers: &Readers) -> job::Result<()> {
+        self.store.expect_readers(readers);
+        Ok(())
+    }
 
     fn accept(&mut self, row: ScoredRow<Self::Tag>) -> job::Result<()> {
         let ScoredRow { tag: item, outcomes } = row;

@@ -12,6 +12,7 @@ use evaluate::ScoredComparison;
 use job::{ChangedField, ResultStore};
 use proto::v1::Model;
 use records::{RowLocation, Unparsed};
+use reward::Readers;
 use serde::Serialize;
 
 use super::output::create_folder;
@@ -34,6 +35,8 @@ pub(super) struct ComparisonStore {
     /// `None` if the scores are kept only in memory.
     file: Option<ResultStore>,
     pub(super) header: Header,
+    /// The readers that the header must name before another score is added.
+    next_readers: Readers,
     /// Scores by the number of their comparison.
     pub(super) scored: BTreeMap<u64, ScoredComparison>,
 }
@@ -77,11 +80,12 @@ impl OpenedStore {
         mut header: Header,
         with_rubrics: impl IntoIterator<Item = u64>,
     ) -> Result<ComparisonStore> {
+        let own_readers = header.readers.clone();
         let mut may_ignore_rubrics = false;
         if let Some(stored) = &mut self.stored_header {
             may_ignore_rubrics = header.reads_row_rubrics && !stored.reads_row_rubrics;
             stored.reads_row_rubrics = header.reads_row_rubrics;
-            stored.reader.upgrade();
+            header.readers.clone_from(&stored.readers);
 
             // the releases that have recorded no reward did not normalize
             let normalize = header.reward.as_ref().and_then(|reward| reward.inputs().get("normalize"));
@@ -112,7 +116,9 @@ impl OpenedStore {
             }
         }
 
-        let mut store = ComparisonStore { file: self.file, header, scored: self.scored };
+        let next_readers = header.readers.clone();
+        let mut store = ComparisonStore { file: self.file, header, next_readers, scored: self.scored };
+        store.expect_readers(&own_readers);
         if may_ignore_rubrics {
             store.remove_outdated(with_rubrics)?;
         }
@@ -150,26 +156,37 @@ fn resume_file(path: &Path) -> io::Result<(ResultStore, Results)> {
 // === impl ComparisonStore ===
 
 impl ComparisonStore {
+    /// Takes the readers of the next scores. A run that adds no score leaves the file as it is.
+    pub(super) fn expect_readers(&mut self, readers: &Readers) {
+        self.next_readers.merge(readers);
+        job::warn_of_mixed_readers(&self.next_readers);
+    }
+
     /// Removes the scores of these comparisons, and writes the file again with the header of this run.
     fn remove_outdated(&mut self, numbers: impl IntoIterator<Item = u64>) -> Result<()> {
-        let mut kept = std::mem::take(&mut self.scored);
-        let removed = numbers.into_iter().filter_map(|number| kept.remove(&number)).count();
+        let removed = numbers.into_iter().filter_map(|number| self.scored.remove(&number)).count();
         if removed > 0 {
             tracing::warn!("an older assay may have ignored the rubrics of {removed} rows: they are scored again");
         }
+        Ok(self.rewrite()?)
+    }
 
-        if let Some(file) = &mut self.file {
-            file.clear()?;
+    /// Writes the file again, because its first line has changed.
+    fn rewrite(&mut self) -> job::Result<()> {
+        let Some(file) = &mut self.file else { return Ok(()) };
+        file.clear().map_err(job::Error::writing(file.path()))?;
+
+        if !self.scored.is_empty() {
+            write_line(Some(file), &self.header)?;
         }
-        let fingerprint = self.header.fingerprint.clone();
-        for comparison in kept.into_values() {
-            self.add(comparison, &fingerprint)?;
-        }
-        Ok(())
+        self.scored.values().try_for_each(|comparison| write_line(Some(file), comparison))
     }
 
     /// Stores the scores of a comparison. The first one sets the fingerprint that all others must have.
     pub(super) fn add(&mut self, comparison: ScoredComparison, fingerprint: &str) -> job::Result<()> {
+        if self.header.readers.merge(&self.next_readers) {
+            self.rewrite()?;
+        }
         if self.scored.is_empty() {
             fingerprint.clone_into(&mut self.header.fingerprint);
             write_line(self.file.as_mut(), &self.header)?;

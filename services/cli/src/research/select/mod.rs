@@ -94,6 +94,7 @@ fn select(args: &Args, sources: Vec<Source<'_>>, writer: &mut Writer) -> Result<
     let mut candidates = Vec::new();
     for source in sources {
         summary.rewards.insert(source.scored.file.reward_digest().map(str::to_owned));
+        summary.readers.merge(&source.scored.file.readers());
         store.add(source, &mut candidates, &mut summary)?;
     }
 

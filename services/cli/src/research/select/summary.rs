@@ -6,6 +6,7 @@ use std::fmt;
 use anyhow::Result;
 use curate::NoSelection;
 use records::{BadRow, BadRows};
+use reward::Readers;
 
 use crate::screen;
 
@@ -14,6 +15,7 @@ use crate::screen;
 pub(super) struct Summary {
     /// The digest of each reward that has scored a file; None for a file without a record.
     pub(super) rewards: BTreeSet<Option<String>>,
+    pub(super) readers: Readers,
     pub(super) rows: usize,
     pub(super) unscored_rows: usize,
     pub(super) truncated_rows: usize,
@@ -138,6 +140,7 @@ impl fmt::Display for Summary {
         if self.rewards.iter().any(Option::is_some) {
             let digests = self.rewards.iter().map(|digest| digest.as_deref().unwrap_or("unknown"));
             write!(f, "\nreward: {}", screen::visible(&Vec::from_iter(digests).join(", ")))?;
+            write!(f, "\nreader: {}", self.readers)?;
         }
         writeln!(f)
     }

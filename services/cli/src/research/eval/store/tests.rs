@@ -28,7 +28,7 @@ fn header(fingerprint: &str) -> Header {
         truncate: "left".to_owned(),
         strict_special_tokens: false,
         reward: None,
-        reader: job::ReaderVersion::CURRENT,
+        readers: Readers::current(),
         reads_row_rubrics: false,
         messages: conversation::MessageOptions::default(),
     }

@@ -57,6 +57,9 @@ pub struct ScoreStats {
     pub readers: Readers,
 }
 
+/// The reader of 0.7.0, the last release whose stats name none.
+const UNRECORDED_READER: u32 = 4;
+
 fn is_zero(count: &u64) -> bool {
     *count == 0
 }
@@ -71,6 +74,15 @@ impl ScoreStats {
     pub fn read_fingerprint(path: &Path) -> io::Result<String> {
         let stats: Value = serde_json::from_slice(&fs::read(path)?)?;
         Ok(stats["fingerprint"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// Reads the readers from a file of stats. Results without that record count as those of 0.7.0.
+    pub fn read_readers(path: &Path) -> Readers {
+        let stats: Value = serde_json::from_slice(&fs::read(path).unwrap_or_default()).unwrap_or_default();
+        match Readers::deserialize(&stats) {
+            Ok(readers) if stats.get("reader").is_some() => readers,
+            _ => UNRECORDED_READER.into(),
+        }
     }
 
     /// Counts the outcome of a conversation.

@@ -68,3 +68,21 @@ fn an_evaluation_names_a_reader_once_that_has_added_a_score() {
     }
     work.check("eval --compare out", 0, WARNING);
 }
+
+#[test]
+fn fit_computes_the_features_of_another_reader_again() {
+    let work = workdir();
+    let fit = "fit --model other --pairs rows.jsonl --output out";
+    work.run(fit);
+    let fresh = read(&work, "out/features.jsonl");
+
+    // a blank marks the cached features
+    work.write("out/features.jsonl", &fresh.replacen('{', "{ ", 1));
+    work.run(fit);
+    assert!(read(&work, "out/features.jsonl") != fresh);
+
+    let stats = "out/features.stats.json";
+    work.write(stats, &of_older_reader(read(&work, stats).parse().unwrap()));
+    work.run(fit);
+    assert!(read(&work, "out/features.jsonl") == fresh);
+}

@@ -118,6 +118,13 @@ fn missing_scores_are_computed_once() {
     assert!(compute().stderr.contains("may be from another model"));
     fs::write(&stats, stats_bytes).unwrap();
 
+    // scores of another reader are computed again
+    let of_older_reader = json!({ "fingerprint": stored_stats["fingerprint"], "reader": 3 });
+    fs::write(&stats, of_older_reader.to_string()).unwrap();
+    fs::write(&scores, text.replace('{', "{ ")).unwrap();
+    assert!(compute().stderr.contains("another version of the reader: scoring it again"));
+    assert_eq!(fs::read_to_string(&scores).unwrap(), text);
+
     // existing scores are not computed again
     let half = text.lines().count() / 2;
     fs::write(&scores, text.split_inclusive('\n').take(half).collect::<String>()).unwrap();

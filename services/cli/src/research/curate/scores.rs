@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use records::{BadRow, Writer};
+use reward::Readers;
 
 use crate::args::ScoringArgs;
 use crate::research::fingerprints::ModelFingerprints;
@@ -51,18 +52,18 @@ impl PairScoreFiles {
         ScoreStats::read_fingerprint(&self.stats).ok().filter(|fingerprint| !fingerprint.is_empty())
     }
 
-    /// Refuses existing scores if they come from another model than `scoring` selects.
+    /// Refuses existing scores if they come from another model than `scoring` selects. Removes those of another reader.
     pub(super) fn check_model(&self, scoring: &ScoringArgs) -> Result<()> {
         if !self.scores.exists() || scoring.remote.mixed_versions {
             return Ok(());
         }
 
-        let ModelFingerprints { current, earlier } = model_fingerprints(scoring)?;
+        let (ModelFingerprints { current, earlier }, readers) = describe_model(scoring)?;
         let problem = match self.fingerprint() {
             Some(mut stored) => {
                 job::upgrade_fingerprint(&mut stored, &current, &earlier);
                 if stored == current {
-                    return Ok(());
+                    return self.remove_outdated(&readers);
                 }
                 format!("are from another model: their fingerprint is {stored}, expected {current}")
             }
@@ -73,6 +74,16 @@ impl PairScoreFiles {
             "the scores in {} {problem}; remove that file to recompute them, or run without a model to use them",
             self.scores.display()
         )
+    }
+
+    fn remove_outdated(&self, readers: &Readers) -> Result<()> {
+        if ScoreStats::read_readers(&self.stats) == *readers {
+            return Ok(());
+        }
+
+        let path = self.scores.display();
+        tracing::warn!("{path} was scored with another version of the reader: scoring it again");
+        fs::remove_file(&self.scores).with_context(|| format!("cannot remove {path}"))
     }
 
     /// Reads all scores, by the id of their pair.
@@ -115,16 +126,17 @@ impl PairScoreFiles {
     }
 }
 
-/// Returns the fingerprints of the selected model, without loading its weights.
-fn model_fingerprints(scoring: &ScoringArgs) -> Result<ModelFingerprints> {
+/// Returns the fingerprints and the readers of the selected model, without loading its weights.
+fn describe_model(scoring: &ScoringArgs) -> Result<(ModelFingerprints, Readers)> {
     if scoring.remote.has_endpoint() {
         let plan = ConnectionPlan::new(scoring, &scoring.spec())?;
         let (client, _) = score::block_on(plan.connect())?;
         let model = client.model().clone();
-        return Ok(ModelFingerprints { current: model.fingerprint, earlier: model.earlier_fingerprints });
+        let fingerprints = ModelFingerprints { current: model.fingerprint, earlier: model.earlier_fingerprints };
+        return Ok((fingerprints, client.readers()));
     }
 
-    ModelFingerprints::of_files(scoring, &scoring.spec())
+    Ok((ModelFingerprints::of_files(scoring, &scoring.spec())?, Readers::current()))
 }
 
 /// Copies the lines of a score file, except those with temporary failures.

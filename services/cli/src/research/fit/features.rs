@@ -11,6 +11,7 @@ use fit::{PreferencePair, PreferencePairs};
 use job::{ScoreLine, ScoreLines, ScoreStats};
 use model::Output;
 use records::{BadRow, BadRows, Columns, Comparison, Row, Rows};
+use reward::Readers;
 use serde::{Deserialize, Serialize};
 
 use super::args::Fit as Args;
@@ -93,11 +94,12 @@ impl FeatureCache {
         self.note.exists()
     }
 
-    /// Computes the features, unless they exist. If it is interrupted, the next call continues.
+    /// Computes the features, unless this reader has done so. If it is interrupted, the next call continues.
     pub(super) fn compute(&self, scoring: &ScoringArgs, pair_files: &[PathBuf], origin: &Origin) -> Result<()> {
         match self.read_note() {
             Some((stored_origin, is_complete)) if origin.matches(&stored_origin) => {
-                if is_complete && self.features.exists() {
+                if is_complete && self.features.exists() && ScoreStats::read_readers(&self.stats) == Readers::current()
+                {
                     // from now on the note has the digest of every byte
                     return self.write_note(origin, true);
                 }

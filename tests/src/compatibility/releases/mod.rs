@@ -3,6 +3,7 @@
 
 mod identities;
 mod rewards;
+mod rollouts;
 mod routes;
 mod rows;
 mod store;

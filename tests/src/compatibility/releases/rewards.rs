@@ -14,6 +14,11 @@ type Answers = BTreeMap<String, Value>;
 
 const FILE: &str = "rewards.json";
 
+/// Returns false if the tested program is of a release before reward files.
+pub(super) fn has_reward_files() -> bool {
+    Workdir::with_rows([]).run("score --help").contains("--reward <")
+}
+
 fn ask() -> Answers {
     let responses = ["It is 8.", "<think>12 + 4 = 16</think>It is 16."];
     let row = json!({ "prompt": "What is 12 - 4?", "responses": responses, "right": [1, 0] });
@@ -40,19 +45,15 @@ fn differences(earlier: &Answers, later: &Answers) -> Vec<Difference> {
 #[test]
 fn reward_files_keep_the_digests_and_scores_of_the_releases() {
     if let Some(release) = Release::to_commit() {
-        let has_reward_files = Workdir::with_rows([]).run("score --help").contains("--reward <");
-        if has_reward_files {
+        if has_reward_files() {
             release.write(FILE, &format!("{:#}\n", json!(ask())));
         }
         return;
     }
 
-    let releases: Vec<_> = Release::all().into_iter().filter(|release| release.has(FILE)).collect();
-    assert!(!releases.is_empty(), "no release has {FILE}");
-
     let mut later = ask();
     let mut problems = Vec::new();
-    for release in releases.iter().rev() {
+    for release in Release::with_file(FILE).iter().rev() {
         let earlier = serde_json::from_str(&release.read(FILE)).unwrap();
         problems.extend(release.check_differences("reward", &differences(&earlier, &later)));
         later = earlier;

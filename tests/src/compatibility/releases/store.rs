@@ -38,8 +38,12 @@ impl Release {
         std::env::var("COMMIT_RELEASE").ok().map(|revision| Self { revision })
     }
 
-    pub(super) fn has(&self, file: &str) -> bool {
-        stored_path(&self.revision).join(file).exists()
+    /// Returns the releases that have a file, the oldest first.
+    pub(super) fn with_file(file: &str) -> Vec<Self> {
+        let mut releases = Self::all();
+        releases.retain(|release| stored_path(&release.revision).join(file).exists());
+        assert!(!releases.is_empty(), "no release has {file}");
+        releases
     }
 
     pub(super) fn read(&self, file: &str) -> String {

@@ -134,13 +134,17 @@ impl ServiceProcess {
 
     /// Waits until the process has ended, and starts it again.
     pub(crate) fn restart(&mut self) {
+        let program = if self.starts == 0 { first_binary() } else { binary().to_owned() };
+        self.restart_as(&program);
+    }
+
+    /// Does the same with this program.
+    pub(crate) fn restart_as(&mut self, program: &Path) {
         self.wait();
         self.starts += 1;
 
         let log = File::create(self.folder.join(format!("{}.{}.log", self.name, self.starts))).unwrap();
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
-        let program = previous_binary().filter(|_| self.starts == 1);
-        let program = program.as_deref().unwrap_or(binary());
         let mut command = match &self.namespace {
             Some(file) => {
                 command_with_binary(Path::new("nsenter"), &[&format!("--net={file}"), program.to_str().unwrap()])
@@ -325,6 +329,11 @@ impl ProcessCluster {
         }
         panic!("after {timeout:?} the replicas that gateways can use are {counts:?}, expected {replicas} for each");
     }
+}
+
+/// Returns the program with which a cluster starts: the released one in `make test-upgrade`.
+pub(crate) fn first_binary() -> PathBuf {
+    previous_binary().unwrap_or_else(|| binary().to_owned())
 }
 
 /// Runs the binary with an API key and the arguments in a line. Returns its output, or all that it printed if it failed.

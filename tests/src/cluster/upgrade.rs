@@ -1,27 +1,34 @@
-//! Tests that weights keep their fingerprint while a cluster is upgraded, and that no other files get it.
+//! Tests that fingerprints and digests stay while a cluster is upgraded, and that no other files get them.
 //!
 //! `make test-upgrade` starts the first processes from the released program, and gives the trainer the released client.
 
+use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use tests::repo_root;
+use tests::{golden, repo_root};
 
 use super::content::{apply, has_other_files, restart, succeed, wait_for_version};
-use super::processes::{ClusterShape, MODEL, ProcessCluster, START_TIMEOUT};
+use super::processes::{ClusterShape, ExtraSettings, MODEL, ProcessCluster, START_TIMEOUT, first_binary, run_with_key};
+use super::tenants::{KEYS_IN_REGISTRY, create_key};
+use crate::support::assay::{binary, command_with_binary};
 use crate::support::folder::{ModelFolder, WEIGHTS};
 use crate::support::tools::install_packages;
 
 /// Starts `trainer.py`; None if Python or its packages are missing.
 #[expect(clippy::disallowed_methods, reason = "developers configure the tests with environment variables")]
-fn start_trainer(cluster: &ProcessCluster) -> Option<Child> {
+fn start_trainer(cluster: &ProcessCluster, model: &str) -> Option<Child> {
     let packages = install_packages("httpx2", &["httpx2>=2.0,<3"])?;
     let source = std::env::var_os("SOURCE_BEFORE").map_or(repo_root().to_owned(), PathBuf::from);
 
     let mut python = Command::new("python3");
-    python.arg(repo_root().join("tests/src/cluster/trainer.py")).args([cluster.endpoint(0), cluster.endpoint(1)]);
+    python
+        .arg(repo_root().join("tests/src/cluster/trainer.py"))
+        .arg(model)
+        .args([cluster.endpoint(0), cluster.endpoint(1)]);
     python.env("PYTHONPATH", std::env::join_paths([source.join("clients/python/src"), packages]).unwrap());
+    python.envs(cluster.key.iter().map(|key| ("ASSAY_API_KEY", key)));
     Some(python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
 }
 
@@ -32,7 +39,7 @@ async fn start_cluster(gateways: usize) -> ProcessCluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_trainer_gets_the_same_rewards_during_a_rolling_restart() {
     let mut cluster = start_cluster(2).await;
-    let Some(mut trainer) = start_trainer(&cluster) else { return };
+    let Some(mut trainer) = start_trainer(&cluster, MODEL) else { return };
     let mut steps = BufReader::new(trainer.stdout.take().unwrap()).lines().map(Result::unwrap);
     let first = steps.next().unwrap();
 
@@ -44,10 +51,71 @@ async fn a_trainer_gets_the_same_rewards_during_a_rolling_restart() {
         cluster.wait_until_complete(START_TIMEOUT).await;
     }
 
+    finish_training(trainer, &first, steps);
+}
+
+/// Ends a trainer, and checks that all its steps had the same rewards.
+fn finish_training(mut trainer: Child, first: &str, steps: impl Iterator<Item = String>) {
     drop(trainer.stdin.take());
     let later: Vec<_> = steps.collect();
     assert!(trainer.wait().unwrap().success());
-    assert!(!later.is_empty() && later.iter().all(|rewards| *rewards == first), "{first}, then {later:?}");
+    assert!(!later.is_empty() && later.iter().all(|rewards| rewards == first), "{first}, then {later:?}");
+}
+
+/// Starts a cluster with a reward file. Its first program creates the cluster's key, pinned to the served digest.
+async fn start_with_pinned_key() -> ProcessCluster {
+    let shape = ClusterShape { gateways: 2, replicas: 2, tensor_parallel: 1, ranks: vec!["0..1"] };
+    let mut cluster = ProcessCluster::launch(1, &shape, ExtraSettings::for_gateways(KEYS_IN_REGISTRY)).await;
+    let admin = create_key(&cluster, "--tenant admin --sees-all");
+    cluster.key = Some(admin.clone());
+
+    let reward = cluster.config("quality");
+    fs::write(&reward, format!("model = '{MODEL}'\npolicy = {:?}\nmissing = -50", golden("qwen3"))).unwrap();
+    let settings = fs::read_to_string(cluster.config("gateway")).unwrap();
+    fs::write(cluster.config("gateway"), format!("rewards = [{reward:?}]\n{settings}")).unwrap();
+    for gateway in &mut cluster.gateways {
+        gateway.signal("TERM");
+        gateway.restart_as(&first_binary());
+    }
+    cluster.wait_until_complete(START_TIMEOUT).await;
+
+    let status = run_with_key(&admin, &format!("status --json --endpoint {}", cluster.endpoint(0))).unwrap();
+    let status: serde_json::Value = status.parse().unwrap();
+    let served = status["rewards"].as_array().unwrap().iter().find(|reward| reward["name"] == "quality").unwrap();
+    let mut create = command_with_binary(&first_binary(), &["keys", "create", "--tenant", "lab"]);
+    create.args(["--etcd", &cluster.etcd.endpoints()[0], "--reward-digest", served["digest"].as_str().unwrap()]);
+    let created = create.output().unwrap();
+    assert!(created.status.success(), "{created:?}");
+
+    cluster.key = Some(String::from_utf8(created.stdout).unwrap().trim().to_owned());
+    cluster.wait_until_complete(START_TIMEOUT).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pinned_key_gets_scores_during_a_rolling_restart_and_a_rollback() {
+    let mut cluster = start_with_pinned_key().await;
+    let Some(mut trainer) = start_trainer(&cluster, "quality") else { return };
+    let mut steps = BufReader::new(trainer.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let first = steps.next().unwrap();
+
+    let rows = repo_root().join("docs/model-card.jsonl");
+    let score = format!("score --model quality --input {} --retry-for 10s --endpoint", rows.display());
+    for program in [binary(), &first_binary()] {
+        // the gateways, and then the replicas
+        for index in 0..cluster.processes().count() {
+            let process = cluster.processes().nth(index).unwrap();
+            process.signal("TERM");
+            process.restart_as(program);
+            cluster.wait_until_complete(START_TIMEOUT).await;
+
+            // the trainer would hide a refusal by waiting for another gateway
+            for gateway in 0..2 {
+                run_with_key(cluster.key.as_ref().unwrap(), &format!("{score} {}", cluster.endpoint(gateway))).unwrap();
+            }
+        }
+    }
+    finish_training(trainer, &first, steps);
 }
 
 #[tokio::test(flavor = "multi_thread")]

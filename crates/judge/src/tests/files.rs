@@ -26,6 +26,8 @@ fn every_built_in_judge_is_described_and_works_with_a_tokenizer() {
 
 /// Digests are part of fingerprints, and the wordings of published judges are their models' input formats. The
 /// hash in a placeholder fixes its text. tests/src/judging/judge_quotes.rs has the digests with the quotes filled in.
+///
+/// Never edit a digest here: a new fingerprint ends running trainings. Add the changed judge under another name.
 #[test]
 fn the_digests_of_built_in_judges_do_not_change() {
     let digests: Vec<_> = BUILT_IN.iter().map(|name| unquoted(name).digest().to_owned()).collect();
@@ -33,7 +35,7 @@ fn the_digests_of_built_in_judges_do_not_change() {
         "16f394dbc6c0e42e", "9022b721a26a3343", "fa70d2844f05a5cf", "10991141a07cbe28", "c12e08caadf800b8",
         "95ae61ff654eb543", "daf94981de1e9c2e", "b859480a300860ce", "c369a29a99eff07b", "0b8e843fa0891540",
     ];
-    assert_eq!(digests, expected);
+    assert_eq!(digests, expected, "a built-in judge with another prompt needs another name");
 }
 
 #[test]

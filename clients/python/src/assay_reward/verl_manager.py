@@ -6,12 +6,17 @@ trainer does not give to a reward model.
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Mapping
 from typing import Any
 
 from omegaconf import OmegaConf
 from verl.experimental.reward_loop.reward_manager.base import RewardManagerBase
+from verl.trainer.ppo.reward import load_reward_manager
+from verl.utils.reward_score import default_compute_score
 
 from .arrow import without_added_nulls
+from .columns import find_column_in_any_case
 from .policy import TURNS_OF_ONE_ANSWER, Policy, check_turns, splits_turns
 from .rewards import Rewards
 from .rows import Messages
@@ -25,15 +30,16 @@ MAX_PREFILL_TOKENS = 128
 class RewardManager(RewardManagerBase):  # type: ignore[misc]
     """Scores rollouts. `reward.reward_kwargs` has the options of all adapters.
 
-    A `reward.custom_reward_function` is a verifier: its result fills the number columns of the reward.
+    A `reward.custom_reward_function` is a verifier: its result fills the number columns of the reward. Without one,
+    verl's default verifier runs if a part reads a column that the data lacks.
     """
 
     def __init__(self, config: Any, tokenizer: Any, compute_score: Any = None, **arguments: Any) -> None:
-        super().__init__(config, tokenizer, compute_score)
+        super().__init__(config, tokenizer, _verifier(config, tokenizer, compute_score))
         function = config.reward.custom_reward_function
-        self._has_verifier = function.path not in (None, OWN_FUNCTION)
+        self._names_verifier = function.path not in (None, OWN_FUNCTION)
         # verl passes the options of a verifier to that function
-        of_function = {} if self._has_verifier else _options_in(function)
+        of_function = {} if self._names_verifier else _options_in(function)
         self._options = {**of_function, **_options_in(config.reward), **arguments}
         self._policy = Policy(tokenizer)
 
@@ -48,17 +54,17 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
         check_turns(rewards.policy_format({}), columns.get("__num_turns__", 0))
 
         extra_info = dict(columns.get("extra_info") or {})
+        reference = {"ground_truth": (columns.get("reward_model") or {}).get("ground_truth")}
         verdict: dict[str, Any] = {}
-        if self._has_verifier:
+        if self._names_verifier or _lacks_number(rewards, reference | extra_info):
             text = self.tokenizer.decode(_token_ids(rollout)[1], skip_special_tokens=True)
             verdict = await verify(self.compute_score, text, columns)
             extra_info |= numbers_of(verdict, rewards.served.number_columns, extra_info)
 
-        ground_truth = (columns.get("reward_model") or {}).get("ground_truth")
         row = {
             **without_added_nulls({"prompt": list(columns["raw_prompt"])}),
             "responses": [self._response(rewards, rollout)],
-            **rewards.row_fields({"ground_truth": ground_truth, **extra_info}),
+            **rewards.row_fields(reference | extra_info),
         }
         reward, parts = await rewards.of_one_with_parts(row)
         # `filter_groups` and validation read `acc` and `score`
@@ -80,6 +86,28 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
 
     def _decode(self, ids: list[int]) -> str:
         return str(self.tokenizer.decode(ids, skip_special_tokens=False, clean_up_tokenization_spaces=False))
+
+
+def _verifier(config: Any, tokenizer: Any, compute_score: Any) -> Any:
+    """Returns the user's own verifier, or else verl's default verifier with the configured sandbox."""
+    function = config.reward.custom_reward_function
+    if function.path == OWN_FUNCTION:
+        return _default_verifier(config, tokenizer)
+    # verl wraps a custom function as `partial(call, function, reward_kwargs)`
+    if default_compute_score in getattr(compute_score, "args", ()):
+        return functools.partial(_default_verifier(config, tokenizer), **_options_in(function))
+    return compute_score
+
+
+def _default_verifier(config: Any, tokenizer: Any) -> Any:
+    """Loads verl's verifier as if no custom function were named. Only then does verl pass `reward.sandbox_fusion`."""
+    without_function = OmegaConf.merge(config, {"reward": {"custom_reward_function": {"path": None}}})
+    return load_reward_manager(without_function, tokenizer).compute_score
+
+
+def _lacks_number(rewards: Rewards, columns: Mapping[str, Any]) -> bool:
+    """True if a part lacks its column. Checks do not count, because a response gets its reward without them."""
+    return any(find_column_in_any_case(columns, name) is None for name in rewards.served.required_columns)
 
 
 def _token_ids(rollout: Any) -> tuple[list[int], list[int]]:

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shlex
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,10 +21,12 @@ from verl.experimental.agent_loop.agent_loop import AgentLoopOutput, AgentLoopWo
 from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 
 from assay_reward import serve
+from served import ROOT
 
 from .common import POLICY, QUESTION, RUBRIC, VERL_DOCS, Scorer, response_ids
 
 FUNCTION = "reward.custom_reward_function"
+NAMED_DEFAULT = [f"{FUNCTION}.path=pkg://verl.utils.reward_score", f"{FUNCTION}.name=default_compute_score"]
 
 
 def configuration(scorer: Scorer, *settings: str) -> Any:
@@ -136,7 +142,7 @@ def filtered_groups(groups: dict[str, list[Any]], metric: str, monkeypatch: pyte
     return replay_buffer.ReplayBuffer._dapo_filtered_keys(buffer, "train")[0]
 
 
-@pytest.mark.parametrize("verifier", ["of verl", "own", "none"])
+@pytest.mark.parametrize("verifier", ["of verl", "of verl, named", "own", "none"])
 def test_a_verifier_is_a_part_and_filters_groups(
     verifier: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,7 +156,8 @@ def test_a_verifier_is_a_part_and_filters_groups(
 
     async def score(scorer: Scorer) -> list[Any]:
         settings = {
-            "of verl": shlex.split(scorer.recipes(VERL_DOCS, "3. Add a verifier")[1]),
+            "of verl": [],
+            "of verl, named": NAMED_DEFAULT,
             "own": [f"{FUNCTION}.path={tmp_path}/own.py", f"+{FUNCTION}.reward_kwargs.mark='#'"],
             "none": [],
         }
@@ -166,3 +173,75 @@ def test_a_verifier_is_a_part_and_filters_groups(
     assert (right.reward_score > wrong.reward_score + 50) == bool(part)
     assert filtered_groups(groups, "acc", monkeypatch) == ({"failed", "equal"} if part else {"equal"})
     assert filtered_groups(groups, "score", monkeypatch) == {"equal"}
+
+
+@pytest.fixture
+def verified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scorer]:
+    """A gateway with the reward file of the guide's step 3."""
+    [recipe] = Scorer("").recipes(VERL_DOCS, "3. Add a verifier")
+    recipe = recipe.replace("HuggingFaceTB/SmolLM2-135M-Instruct", str(POLICY)).replace("demo/", f"{ROOT}/demo/")
+    (tmp_path / "quality.toml").write_text(recipe)
+    with serve(tmp_path / "quality.toml") as client:
+        monkeypatch.setenv("ASSAY_URL", client.url)
+        yield Scorer(client.url)
+
+
+@pytest.fixture
+def sandbox() -> Iterator[tuple[str, list[Any]]]:
+    """The URL and the requests of a stand-in for Sandbox Fusion, which says that each program prints 4."""
+    requests = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            requests.append(json.loads(self.rfile.read(int(self.headers["content-length"]))))
+            self.send_response(200)
+            self.end_headers()
+            run = {"status": "Finished", "return_code": 0, "stdout": "4\n"}
+            self.wfile.write(json.dumps({"status": "Success", "run_result": run}).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}/run_code", requests
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("settings", "memory_limit"),
+    [
+        ([], 77),
+        ([f"{FUNCTION}.path=pkg://assay_reward.verl"], 77),
+        (NAMED_DEFAULT, 77),
+        ([*NAMED_DEFAULT, f"+{FUNCTION}.reward_kwargs.memory_limit_mb=88"], 88),
+    ],
+    ids=["verl guide", "Ray guide", "named", "named with options"],
+)
+def test_programs_run_in_the_sandbox(
+    settings: list[str], memory_limit: int, verified: Scorer, sandbox: tuple[str, list[Any]], tmp_path: Path
+) -> None:
+    url, requests = sandbox
+    settings = [*settings, f"reward.sandbox_fusion.url={url}", "reward.sandbox_fusion.memory_limit_mb=77"]
+    program = f"open('{tmp_path}/ran', 'w').close()\nprint(4)"
+    cases = json.dumps({"inputs": ["\n"], "outputs": ["4\n"]})
+    columns: Any = {"data_source": "taco", "reward_model": {"ground_truth": cases}, "raw_prompt": [QUESTION]}
+
+    async def score() -> Any:
+        worker = RewardLoopWorker(configuration(verified, f"actor_rollout_ref.model.path={POLICY}", *settings))
+        ids = worker.input_tokenizer.encode(f"```python\n{program}\n```<|im_end|>")
+        return await output_of_agent_loop(worker, ids, ids, **columns)
+
+    assert asyncio.run(score()).extra_fields["reward_extra_info"]["part_correct"] == 1
+    assert not (tmp_path / "ran").exists()
+    assert [(each["code"].strip(), each["memory_limit_MB"]) for each in requests] == [(program, memory_limit)]
+
+
+def test_a_number_in_the_data_needs_no_verifier(verified: Scorer) -> None:
+    assert reward(verified, correct=0) == verified.reward(correct=0)
+    with pytest.raises(NotImplementedError, match="sums"):
+        reward(verified)
+
+
+def test_a_check_starts_no_verifier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "quality.toml").write_text(f"model = '{POLICY}'\npolicy = '{POLICY}'\nchecks.right.column = 'right'")
+    with serve(tmp_path / "quality.toml") as client:
+        monkeypatch.setenv("ASSAY_URL", client.url)
+        assert reward(Scorer(client.url)) == Scorer(client.url).reward()

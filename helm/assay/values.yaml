@@ -57,7 +57,6 @@ shards:
   # Further judges on the same replicas, in the same form, by the name that clients use.
   judges: {}
   # The texts of reward files for this model, by the name that clients use. Only a changed adapter replaces the shards.
-  # Reward files need Helm 3.17 or newer.
   rewards: {}
   # The texts of the files that these rewards name, by file name: judges, chat templates and known answers. They are
   # mounted in /etc/assay/config/rewards/NAME.

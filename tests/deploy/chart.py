@@ -28,20 +28,20 @@ class Refused(Exception):
     """The chart refuses the values."""
 
 
-def helm(*arguments, values=None):
+def helm(*arguments, values=None, program=HELM):
     """Runs Helm and returns its output."""
     given = ["--values", "-"] if values is not None else []
     done = subprocess.run(
-        [HELM, *map(str, arguments), *given], input=json.dumps(values), capture_output=True, text=True,
+        [program, *map(str, arguments), *given], input=json.dumps(values), capture_output=True, text=True,
         env={**os.environ, **QUICK})
     if done.returncode:
         raise Refused(done.stderr)
     return done.stdout
 
 
-def render(values, *flags, release="assay", chart=CHART):
+def render(values, *flags, release="assay", chart=CHART, program=HELM):
     """Returns all rendered objects by kind and name."""
-    text = helm("template", release, chart, "--namespace", "lab", *flags, values=values)
+    text = helm("template", release, chart, "--namespace", "lab", *flags, values=values, program=program)
     objects = [each for each in yaml.safe_load_all(text) if each]
     by_name = {(each["kind"], each["metadata"]["name"]): each for each in objects}
     assert len(by_name) == len(objects), "two objects have one name"

@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 import yaml
 
-from chart import LEAST, ROOT, Refused, files, look_up, merged, nested, render
+import chart
+from chart import LEAST, ROOT, Refused, files, look_up, merged, nested
 from processes import Objects, Pod, serve
 
 Values = dict[str, Any]
@@ -27,6 +28,18 @@ BASE: Values = {"gateway": {"env": OFFLINE}, "shards": {"env": OFFLINE, "volume"
 ROW = {"prompt": "What is 12 - 4?", "responses": ["It is 8.", "It is 16."], "correct": [1, 0], "right": [1, 0]}
 TEMPLATE = "{% for m in messages %}{{ m.role }}: {{ m.content }}\n{% endfor %}"
 ENGINE = 'model = "lab/judge"\njudge = "default"\nengine.urls = ["http://vllm:8000"]\n'
+
+
+def render_with_oldest_helm(values: Values) -> Objects:
+    # its default version of Kubernetes is too old for the chart
+    return chart.render(values, "--kube-version=1.35.0", program=os.environ["OLDEST_HELM"])
+
+
+def render(values: Values) -> Objects:
+    """Renders the chart, and asserts that a Helm without a TOML parser gives the same objects."""
+    objects = chart.render(values)
+    assert render_with_oldest_helm(values) == objects
+    return objects
 
 
 # === The manual ===
@@ -227,6 +240,20 @@ def test_rewards_in_any_form_of_toml_leave_the_shards_alone(text: str) -> None:
     assert objects["StatefulSet", "assay-m"] == render(LEAST)["StatefulSet", "assay-m"]
 
 
+@pytest.mark.parametrize("text", [
+    'model = "m"\r\ntruncation = "left"\r\n"adapter"="a/b" # it\'s not adapter = "c/d"\r\n',
+    'system_message = """\n[parts.x]\njudge = "default" \\""" """"\nmodel = """\nm"""\nadapter = \'a/b\'',
+    "system_message = '''\njudge = 'default'\n'''\nmodel = 'm'\nadapter = \"a\\u002fb\"",
+    'model = "m"\ntools = [\n  { judge = "x", enum = [\n["a"],\n[1, 2]] },\n]\nadapter = "a/b"',
+    'model = "m"\nadapter = "a/b"\n[[tools]]\njudge = "x"\n[tools.function]\nadapter = "c/d"',
+    '[parts]\nlong = { length = { free = 0, limit = 4 } }\n  [ parts . "own" ]\nrange = [-1, 1]\nmodel = "alias"\nadapter = "a/b"',
+])
+def test_shards_get_an_adapter_in_any_form_of_toml(text: str) -> None:
+    objects = render(with_reward(text, {"models.m.gatewayConfig": 'aliases = [\n\t"other", # "]"\n\t\'alias\',\n]'}))
+    mounted = files(look_up(objects, "shards.template:"))
+    assert [tomllib.loads(mounted[name]) for name in mounted if name.startswith("rewards/")] == [{"model": "m", "adapter": "a/b"}]
+
+
 # === Mounts and refusals ===
 
 POLICY = 'model = "m"\npolicy = "lab/policy,turns"'
@@ -252,8 +279,6 @@ def test_gateways_mount_the_tokenizers_that_they_cannot_download(text: str, chan
 
 OTHER = {"models.n.model": "owner/other"}
 REFUSED = [
-    ("model = ", {}, "models.m.rewards.r: toml: line"),
-    ('model = "m"\nmissing = -inf', {}, "write a finite number"),
     ('[checks.right]\ncolumn = "right"', {}, "neither a model nor parts"),
     ('[[parts]]\nmodel = "m"', {}, "write [parts.NAME]"),
     ('[parts]\nmodel = "m"', {}, "parts have names"),
@@ -278,4 +303,15 @@ REFUSED = [
 @pytest.mark.parametrize("text, changes, message", REFUSED, ids=[row[2] for row in REFUSED])
 def test_a_reward_that_no_pods_could_serve_is_refused(text: str, changes: Values, message: str) -> None:
     with pytest.raises(Refused, match=re.escape(message)):
-        render(with_reward(text, changes))
+        chart.render(with_reward(text, changes))
+    with pytest.raises(Refused, match=re.escape(message)):
+        render_with_oldest_helm(with_reward(text, changes))
+
+
+@pytest.mark.parametrize("text, message", [
+    ("model = ", "models.m.rewards.r: toml: line"),
+    ('model = "m"\nmissing = -inf', "write a finite number"),
+])
+def test_a_helm_with_a_toml_parser_refuses_what_it_cannot_read(text: str, message: str) -> None:
+    with pytest.raises(Refused, match=re.escape(message)):
+        chart.render(with_reward(text))

@@ -3,18 +3,6 @@ The reward files of models. Gateways mount them in /etc/assay/config/rewards/MOD
 need, so a changed option or judge replaces no shard. _reward-checks.tpl refuses the files that no pods could serve.
 */}}
 
-{{/* A TOML text as JSON: (dict "root" $ "place" PLACE "text" TEXT). */}}
-{{- define "assay.fromToml" -}}
-{{- if semverCompare "<3.17.0-0" .root.Capabilities.HelmVersion.Version }}
-{{- fail (printf "%s: Helm %s cannot read reward files: use Helm 3.17 or newer" .place .root.Capabilities.HelmVersion.Version) }}
-{{- end }}
-{{- /* a direct call would keep an older Helm from loading the chart at all */}}
-{{- $json := tpl "{{ fromToml .text | toJson }}" . }}
-{{- if not $json }}{{ fail (printf "%s: it has inf or nan: write a finite number" .place) }}{{ end }}
-{{- with (fromJson $json).Error }}{{ fail (printf "%s: %s" $.place .) }}{{ end }}
-{{- $json }}
-{{- end }}
-
 {{/*
 The sections of a model's reward files that name a model, as a JSON list: (dict "root" $ "name" NAME "model" MODEL).
 A section is the top of a file, a part or a check. It has:

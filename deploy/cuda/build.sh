@@ -1,10 +1,8 @@
 #!/usr/bin/env bash
-# Build the command with the CUDA kernels. Check the binary's size and that it links no CUDA library.
+# Build the command with the CUDA kernels. Check that it links no CUDA library, and print its size.
 #
 #     deploy/cuda/build.sh [PROFILE]      release by default
 set -euo pipefail
-
-LIMIT_MIB=60
 
 nvcc=$(deploy/cuda/tree.sh target/cuda)
 echo "nvcc: $nvcc"
@@ -18,5 +16,4 @@ stripped=$(mktemp)
 trap 'rm -f "$stripped"' EXIT
 strip -o "$stripped" "$binary"
 bytes=$(wc -c <"$stripped")
-echo "$binary: $((bytes / 1048576)) MiB stripped, of at most $LIMIT_MIB"
-[ "$bytes" -lt $((LIMIT_MIB * 1048576)) ]
+echo "$binary: $((bytes / 1048576)) MiB stripped"

@@ -1,4 +1,4 @@
-# The checks that take too long for every change: full depth, the tests with outside software, and advisories.
+# The checks that take too long for every change: full depth, the tests with outside software, the GPU image, and advisories.
 name: weekly
 
 on:
@@ -64,6 +64,14 @@ jobs:
           micromamba create --yes --prefix /opt/grpc --override-channels --channel conda-forge grpcurl go-nocgo nginx
           printf '%s\n' /opt/grpc/bin /opt/grpc/sbin >>"$GITHUB_PATH"
       - run: ${{ matrix.command }}
+
+  gpu-image:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - run: TARGETS=cuda make images FLAGS="--tag weekly"
+      - run: docker run --rm weekly --version
 
   # GitHub's runners lack cgroup v1. Set the variable KUBE_RUNNER to the label of a runner as in tests/kube/README.md.
   kube:

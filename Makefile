@@ -29,8 +29,8 @@ demo: deps ## start a gateway and two shards, and score the model card's convers
 	scripts/stage.sh demo scripts/demo.sh "$$binary" $(DEMO_MODEL) $(DEMO_INPUT); \
 	echo "The binary is $$binary; a real model is --model owner/name, or its folder."
 
-demo-cluster: deps ## score a file through etcd, a gateway and two replicas, and kill a shard meanwhile; takes MODEL or REWARD, INPUT, DEVICE, DTYPE, and FLAGS of assay score
-	@scripts/deps.sh test; \
+demo-cluster: ## score a file through etcd, a gateway and two replicas, and kill a shard meanwhile; takes MODEL or REWARD, INPUT, DEVICE, DTYPE, and FLAGS of assay score
+	@scripts/deps.sh build demo; \
 	if [[ "$(DEVICE)" == cuda* ]]; then KERNEL_NVCC=$$(deploy/cuda/tree.sh target/cuda); export KERNEL_NVCC; fi; \
 	binary=$$($(DEMO_BINARY)); \
 	scripts/demo-cluster.sh "$$binary" "$(or $(REWARD),$(MODEL),$(DEMO_MODEL))" "$(INPUT)" "$(DEVICE)" $(FLAGS)

@@ -9,6 +9,8 @@
 
 The problem of the model card (docs/model-card.jsonl) is never generated.
 """
+from __future__ import annotations
+
 import dataclasses
 import json
 import random

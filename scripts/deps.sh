@@ -2,23 +2,26 @@
 # Check for the programs that a stage needs, and install missing ones with apt on Debian and Ubuntu or brew on macOS.
 # Without a package manager or the right to use it, print one line for each missing program.
 #
-#     scripts/deps.sh [build] [tidy] [test] [lint] [compare] [page] [hosts] [deploy] [wheel] [arm] [count]
+#     scripts/deps.sh [build] [demo] [tidy] [test] [lint] [compare] [page] [hosts] [deploy] [wheel] [arm] [count]
 #
 # Only tests that compare results with Python's need `compare`, and only those of the status page need `page`. Without
 # these programs the tests are skipped, but fail in CI.
 set -euo pipefail
 
-# stage | program, or python3:MODULE | apt package | brew formula; "-" if there is no package
+# stage | program, python3:MODULE or python3>=VERSION | apt package | brew formula; "-" if there is no package
 NEEDS='
 build | cc       | build-essential   | -
 build | cargo    | -                 | -
 build | protoc   | protobuf-compiler | protobuf
 build | protoc   | libprotobuf-dev   | -
 build | c++      | build-essential   | -
-tidy  | python3  | python3           | python
+demo  | etcd     | etcd-server       | etcd
+demo  | etcdctl  | etcd-client       | etcd
+demo  | python3>=3.9 | python3       | python
+tidy  | python3>=3.10 | python3      | python
 test  | etcd     | etcd-server       | etcd
 test  | etcdctl  | etcd-client       | etcd
-test  | python3  | python3           | python
+test  | python3>=3.10 | python3      | python
 lint  | python3:ensurepip | python3-venv | python
 lint  | shellcheck | shellcheck      | shellcheck
 lint  | npm      | npm               | node
@@ -27,6 +30,8 @@ compare | python3:pip       | python3-pip  | -
 hosts | tc       | iproute2          | -
 hosts | nsenter  | util-linux        | -
 page  | chromium | chromium          | -
+deploy | python3>=3.11 | python3     | python
+deploy | python3:ensurepip | python3-venv | python
 deploy | npm     | npm               | node
 deploy | promtool | prometheus       | prometheus
 wheel | cargo    | -                 | -
@@ -41,8 +46,9 @@ count | faketime | faketime          | -
 count | objdump  | binutils          | -
 '
 
-has() { # program, or python3:MODULE
+has() { # program
     case $1 in
+        *'>='*) "${1%>=*}" -c "import sys; sys.exit(sys.version_info < (3, ${1##*.}))" 2>/dev/null ;;
         python3:*) python3 -c "import ${1#*:}" 2>/dev/null ;;
         *) command -v "$1" >/dev/null ;;
     esac
@@ -70,6 +76,8 @@ how_to_get() { # program, apt package, brew formula
     case $1 in
         cargo) echo "Rust, from https://rustup.rs" ;;
         cc | c++) echo "a C and C++ compiler (apt: build-essential, macOS: xcode-select --install)" ;;
+        *'>='*) echo "Python ${1#*>=} or later as ${1%>=*}: install it, and activate a virtual environment of it" ;;
+        etcd | etcdctl) echo "$1 (apt: $2, brew: $3, or from https://github.com/etcd-io/etcd/releases)" ;;
         *) echo "$1 (apt: $2, brew: $3)" ;;
     esac
 }

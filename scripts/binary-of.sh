@@ -4,6 +4,7 @@
 #     scripts/binary-of.sh REVISION [FLAG OF CARGO BUILD...]
 set -euo pipefail
 
+scripts/deps.sh build # the scripts of an older revision do not check
 tree=$PWD/target/before/tree
 build=$PWD/target/before/build
 git worktree remove --force "$tree" 2>/dev/null || true

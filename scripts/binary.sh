@@ -9,6 +9,7 @@ if [ $# -eq 0 ]; then
     # there are no examples, but with this flag cargo turns on the features of dev-dependencies, as it does for tests
     messages=$(CRATE='' scripts/dev-cargo.sh build --bin assay --examples --message-format json-render-diagnostics)
 else
+    scripts/deps.sh build
     messages=$(cargo build --message-format json-render-diagnostics "$@")
 fi
 sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' <<<"$messages" | tail -n 1

@@ -8,12 +8,11 @@
 # these programs the tests are skipped, but fail in CI.
 set -euo pipefail
 
-# stage | program, python3:MODULE or python3>=VERSION | apt package | brew formula; "-" if there is no package
+# stage | program, python3:MODULE or python3>=VERSION | apt packages | brew formula; "-" if there is no package
 NEEDS='
 build | cc       | build-essential   | -
 build | cargo    | -                 | -
-build | protoc   | protobuf-compiler | protobuf
-build | protoc   | libprotobuf-dev   | -
+build | protoc   | protobuf-compiler libprotobuf-dev | protobuf
 build | c++      | build-essential   | -
 demo  | etcd     | etcd-server       | etcd
 demo  | etcdctl  | etcd-client       | etcd
@@ -37,8 +36,7 @@ deploy | promtool | prometheus       | prometheus
 wheel | cargo    | -                 | -
 wheel | c++      | build-essential   | -
 wheel | python3:ensurepip | python3-venv | python
-arm   | aarch64-linux-gnu-gcc | gcc-aarch64-linux-gnu | -
-arm   | aarch64-linux-gnu-gcc | libc6-dev-arm64-cross | -
+arm   | aarch64-linux-gnu-gcc | gcc-aarch64-linux-gnu libc6-dev-arm64-cross | -
 arm   | qemu-aarch64 | qemu-user     | -
 arm   | python3  | python3           | python
 count | valgrind | valgrind          | -
@@ -50,6 +48,8 @@ has() { # program
     case $1 in
         *'>='*) "${1%>=*}" -c "import sys; sys.exit(sys.version_info < (3, ${1##*.}))" 2>/dev/null ;;
         python3:*) python3 -c "import ${1#*:}" 2>/dev/null ;;
+        # the build script of etcd-client imports this file, and reads both variables
+        protoc) "${PROTOC:-protoc}" -I "${PROTOC_INCLUDE:-.}" -o /dev/null google/protobuf/descriptor.proto 2>/dev/null ;;
         *) command -v "$1" >/dev/null ;;
     esac
 }
@@ -77,6 +77,7 @@ how_to_get() { # program, apt package, brew formula
         cargo) echo "Rust, from https://rustup.rs" ;;
         cc | c++) echo "a C and C++ compiler (apt: build-essential, macOS: xcode-select --install)" ;;
         *'>='*) echo "Python ${1#*>=} or later as ${1%>=*}: install it, and activate a virtual environment of it" ;;
+        protoc) echo "protoc with its .proto files (apt: $2, dnf: protobuf-compiler protobuf-devel, brew: $3)" ;;
         etcd | etcdctl) echo "$1 (apt: $2, brew: $3, or from https://github.com/etcd-io/etcd/releases)" ;;
         *) echo "$1 (apt: $2, brew: $3)" ;;
     esac
@@ -89,9 +90,9 @@ while IFS='|' read -r stage program apt brew; do
     read -r stage <<<"$stage" && read -r program <<<"$program" && read -r apt <<<"$apt" && read -r brew <<<"$brew"
     [[ -n $stage && $stages == *" $stage "* ]] || continue
     has "$program" && continue
-    if command -v apt-get >/dev/null; then package=$apt; else package=$brew; fi
+    if command -v apt-get >/dev/null; then read -ra names <<<"$apt"; else names=("$brew"); fi
     missing+=("$program|$apt|$brew")
-    [ "$package" = - ] || packages+=("$package")
+    [ "${names[0]}" = - ] || packages+=("${names[@]}")
 done < <(sed '/^ *$/d' <<<"$NEEDS")
 
 [ ${#missing[@]} -gt 0 ] || exit 0

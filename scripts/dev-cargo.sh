@@ -18,4 +18,5 @@ case ${CRATE:-} in
     # `assay` turns on the features of the whole workspace. It has no library, so `--lib` does not build it.
     *) packages=(--package "$CRATE" --package assay --features assay/cuda) ;;
 esac
+scripts/deps.sh build
 exec cargo "${command[@]}" "${packages[@]}" "$@"

@@ -36,3 +36,10 @@ class DepsTests(unittest.TestCase):
         self.assertEqual(run("scripts/deps.sh demo", ETCD | python(9)).returncode, 0)
         self.assertEqual(run("scripts/deps.sh test", ETCD | python(10)).returncode, 0)
         self.assert_missing(run("scripts/deps.sh test", ETCD | python(9)), "Python 3.10 or later")
+
+    def test_no_build_starts_without_protoc_and_its_files(self) -> None:
+        compilers = {"cc": "", "c++": "", "cargo": "echo compiling >&2"}
+        for command in ("scripts/binary.sh", "scripts/binary.sh --release", "scripts/dev-cargo.sh test"):
+            self.assertEqual(run(command, compilers | {"protoc": "", "tail": "sed d"}).stderr, "compiling\n")
+            self.assert_missing(run(command, compilers), "protoc")
+            self.assert_missing(run(command, compilers | {"protoc": "exit 1"}), "protoc")

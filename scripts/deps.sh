@@ -54,6 +54,15 @@ has() { # program
     esac
 }
 
+announce_services() { # apt packages...
+    local package
+    for package in "$@"; do
+        [[ $package == etcd-server || $package == prometheus ]] || continue
+        echo "NOTE: the package $package runs a system service, now and after each boot. No demo or test needs it." >&2
+        echo "To stop it: sudo systemctl disable --now ${package%-server}" >&2
+    done
+}
+
 install() { # packages...
     local as_root=env
     if command -v apt-get >/dev/null; then
@@ -63,7 +72,8 @@ install() { # packages...
         fi
         echo "installing with apt-get: $*" >&2
         $as_root apt-get update -qq >&2 || true # an outdated list may be sufficient
-        $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >&2
+        $as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >&2 || return
+        announce_services "$@"
     elif command -v brew >/dev/null; then
         echo "installing with brew: $*" >&2
         brew install --quiet "$@" >&2

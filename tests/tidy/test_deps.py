@@ -43,3 +43,10 @@ class DepsTests(unittest.TestCase):
             self.assertEqual(run(command, compilers | {"protoc": "", "tail": "sed d"}).stderr, "compiling\n")
             self.assert_missing(run(command, compilers), "protoc")
             self.assert_missing(run(command, compilers | {"protoc": "exit 1"}), "protoc")
+
+    def test_the_user_is_told_if_apt_has_started_etcd(self) -> None:
+        root = {"id": "echo 0", "apt-get": ""}
+        remedy = "systemctl disable --now etcd"
+        self.assertIn(remedy, run("scripts/deps.sh test", root).stderr)
+        self.assertNotIn(remedy, run("scripts/deps.sh test", root | ETCD).stderr)
+        self.assertNotIn(remedy, run("scripts/deps.sh test", root | {"apt-get": "exit 1"}).stderr)

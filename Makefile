@@ -41,7 +41,7 @@ test: ## unit tests, golden scores and bits, commands, dialects, and a cluster w
 ##@ More demos
 
 first-run: deps ## let GRPO hack the demo's reward, repair the model and promote it; installs TRL and torch (6 GB)
-	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL)
+	@scripts/deps.sh trl; binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL)
 
 fit-demo: deps ## fit a reward head to a real language model with 300 real pairs
 	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/fit-demo.sh "$$binary"
@@ -156,7 +156,7 @@ test-cross-encoders: deps ## compare scores with those of sentence-transformers,
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-cross-encoders.sh "$$binary"
 
 test-first-run: deps ## run first-run, and find the hacked responses on the status page in Chromium; takes the README's picture
-	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
+	@scripts/deps.sh trl; binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
 
 test-27b: deps ## score with all 46 layers of the 27B in under 12 GB of memory (55 GB of disk, or DISK_GB); MODEL names the published one, and DTYPE=bf16 the dtype of its card
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/test-27b.sh "$$binary"

@@ -2,14 +2,14 @@
 # Check for the programs that a stage needs, and install missing ones with apt on Debian and Ubuntu or brew on macOS.
 # Without a package manager or the right to use it, print one line for each missing program.
 #
-#     scripts/deps.sh [build] [demo] [tidy] [test] [lint] [compare] [page] [hosts] [deploy] [wheel] [arm] [count]
+#     scripts/deps.sh [build] [demo] [tidy] [test] [lint] [compare] [page] [hosts] [deploy] [trl] [wheel] [arm] [count]
 #
 # Only tests that compare results with Python's need `compare`, and only those of the status page need `page`. Without
 # these programs the tests are skipped, but fail in CI.
 set -euo pipefail
 
 # stage | program, python3:MODULE or python3>=VERSION | apt packages | brew formula; "-" if there is no package
-NEEDS='
+NEEDS="
 build | cc       | build-essential   | -
 build | cargo    | -                 | -
 build | protoc   | protobuf-compiler libprotobuf-dev | protobuf
@@ -33,6 +33,7 @@ deploy | python3>=3.11 | python3     | python
 deploy | python3:ensurepip | python3-venv | python
 deploy | npm     | npm               | node
 deploy | promtool | prometheus       | prometheus
+trl   | ${PYTHON:-python3}>=3.11 | python3 | python
 wheel | cargo    | -                 | -
 wheel | c++      | build-essential   | -
 wheel | python3:ensurepip | python3-venv | python
@@ -42,7 +43,7 @@ arm   | python3  | python3           | python
 count | valgrind | valgrind          | -
 count | faketime | faketime          | -
 count | objdump  | binutils          | -
-'
+"
 
 has() { # program
     case $1 in

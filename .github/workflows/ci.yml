@@ -57,6 +57,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     strategy:
+      fail-fast: false
       matrix:
         python: ["3.10", "3.14"]
     steps:

@@ -155,6 +155,9 @@ test-grpc: deps ## run the gRPC guide with grpcurl, grpcio, Go and nginx
 test-cross-encoders: deps ## compare scores with those of sentence-transformers, which it installs with torch
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-cross-encoders.sh "$$binary"
 
+test-tokenizers: ## compare token ids with transformers, on the published tokenizers of Gemma, Llama and Qwen
+	@scripts/test-tokenizers.sh
+
 test-first-run: deps ## run first-run, and find the hacked responses on the status page in Chromium; takes the README's picture
 	@scripts/deps.sh trl; binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
 

@@ -2,7 +2,7 @@
 # Check for the programs that a stage needs, and install missing ones with apt on Debian and Ubuntu or brew on macOS.
 # Without a package manager or the right to use it, print one line for each missing program.
 #
-#     scripts/deps.sh [build] [demo] [tidy] [test] [lint] [compare] [page] [hosts] [deploy] [trl] [wheel] [arm] [count]
+#     scripts/deps.sh [STAGE...]      stages of the table below, `build` by default
 #
 # Only tests that compare results with Python's need `compare`, and only those of the status page need `page`. Without
 # these programs the tests are skipped, but fail in CI.
@@ -33,6 +33,9 @@ deploy | python3>=3.11 | python3     | python
 deploy | python3:ensurepip | python3-venv | python
 deploy | npm     | npm               | node
 deploy | promtool | prometheus       | prometheus
+tokenizers | python3>=3.11 | python3 | python
+tokenizers | python3:ensurepip | python3-venv | python
+tokenizers | npm | npm               | node
 trl   | ${PYTHON:-python3}>=3.11 | python3 | python
 wheel | cargo    | -                 | -
 wheel | c++      | build-essential   | -

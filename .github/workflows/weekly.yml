@@ -42,6 +42,7 @@ jobs:
           - make test-rollouts
           - make test-run
           - make test-slurm
+          - make test-tokenizers
           - make test-trainers
     steps:
       - uses: actions/checkout@v5

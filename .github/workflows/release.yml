@@ -58,7 +58,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
-      - run: make dist
+      - run: REGISTRY="ghcr.io/$(tr '[:upper:]' '[:lower:]' <<<"$GITHUB_REPOSITORY_OWNER")" make dist
       - run: make test-dist CHECKS="${{ matrix.checks }}"
       - name: keep the client and the chart of one platform, because they are the same on all
         if: matrix.platform != 'linux-x86_64'

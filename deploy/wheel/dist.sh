@@ -46,8 +46,7 @@ cp LICENSE LICENSE-THIRD-PARTY NOTICE "$packages/$archive"
 export COPYFILE_DISABLE=1 # macOS would add files with extended attributes
 tar -czf "$packages/dist/$archive.tar.gz" -C "$packages" "$archive"
 
-# a packaged chart is an archive of its files, so Helm is not needed
-(cd helm && find assay -type f ! -path 'assay/examples/*' | sort | tar -czf "$packages/dist/assay-$version.tgz" -T -)
+deploy/wheel/chart.sh "$packages/dist/assay-$version.tgz"
 
 rm -rf dist
 mv "$packages/dist" dist

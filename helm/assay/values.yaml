@@ -2,7 +2,8 @@
 # a model's shards. `assay config show gateway` and `assay config show shard` print all of them.
 
 image:
-  # The registry and path to which `make images` pushed the images; empty if the nodes have the images.
+  # The registry and path to which `make images` pushed the images. If it is empty, the chart of a release pulls `assay`
+  # and `assay-cuda` from the release's registry, and the chart of a clone expects them on the nodes.
   registry: ""
   # Image tag; the chart's appVersion by default. An image name below with its own tag or digest overrides it.
   tag: ""

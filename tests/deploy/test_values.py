@@ -1,11 +1,14 @@
 """Tests the effect of each value. A row has the values, a path in the rendered objects, and the expected value there;
 in lists and strings, it must be contained. `REFUSED` has invalid values with Helm's error message."""
+import os
 import shutil
+import subprocess
+from pathlib import Path
 
 import pytest
 import yaml
 
-from chart import CHART, LEAST, VERSION, Refused, files, helm, look_up, merged, nested, render
+from chart import CHART, LEAST, ROOT, VERSION, Refused, files, helm, look_up, merged, nested, render
 
 FOLDER = {"shards.model": "/models/m/x", "shards.volume": {"persistentVolumeClaim": {"claimName": "c"}}}
 TWO = {"shards.nodes": 2, "shards.tensorParallel": 4}
@@ -314,3 +317,17 @@ def test_every_value_is_in_the_table():
 def test_the_chart_refuses_to_render_without_a_model():
     with pytest.raises(Refused, match="models is empty"):
         helm("template", "assay", CHART)
+
+
+@pytest.mark.parametrize("registry, changes, image", [
+    ("", {}, f"assay:{VERSION}"),
+    ("ghcr.io/lab", {}, f"ghcr.io/lab/assay:{VERSION}"),
+    ("ghcr.io/lab", GPU, f"ghcr.io/lab/assay-cuda:{VERSION}"),
+    ("ghcr.io/lab", {"image.cpu": "assay:7"}, "ghcr.io/lab/assay:7"),
+    ("ghcr.io/lab", {"image.registry": "r.lab"}, f"r.lab/assay:{VERSION}"),
+    ("ghcr.io/lab", {"image.cpu": "r.lab/assay:7"}, "r.lab/assay:7"),
+])
+def test_a_released_chart_names_the_released_images(registry: str, changes: dict[str, str], image: str, tmp_path: Path) -> None:
+    archive = tmp_path / "assay.tgz"
+    subprocess.run(["deploy/wheel/chart.sh", archive], cwd=ROOT, env={**os.environ, "REGISTRY": registry}, check=True)
+    assert look_up(render(merged(LEAST, nested(changes)), chart=archive), "shards: image") == image

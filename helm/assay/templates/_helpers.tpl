@@ -48,7 +48,12 @@ podSelector:
 {{- define "assay.image" -}}
 {{- $image := .root.Values.image -}}
 {{- $name := get $image .key | default $image.cpu -}}
-{{- with $image.registry }}{{ trimSuffix "/" . }}/{{ end }}{{ $name }}
+{{- $registry := $image.registry -}}
+{{- /* the chart of a release knows where the released images are */ -}}
+{{- if and (not $registry) (regexMatch `^assay(-cuda)?([:@][^/]*)?$` $name) -}}
+{{- $registry = index .root.Chart.Annotations "assay.dev/registry" -}}
+{{- end -}}
+{{- with $registry }}{{ trimSuffix "/" . }}/{{ end }}{{ $name }}
 {{- if not (regexMatch "[:@]" (base $name)) }}:{{ $image.tag | default .root.Chart.AppVersion }}{{ end }}
 {{- end }}
 

@@ -22,7 +22,7 @@ BENCH := cargo bench --profile dist --package tests
 
 ##@ Start here
 
-demo: deps ## start a gateway and two shards, and score the model card's conversations through gRPC
+demo: ## start a gateway and two shards, and score the model card's conversations through gRPC
 	@binary=$$($(DEMO_BINARY)); \
 	echo "The model card's question with the right answer and with a wrong one."; \
 	echo "The model is small and was trained only to find two kinds of mistakes in such word problems."; \
@@ -40,16 +40,16 @@ test: ## unit tests, golden scores and bits, commands, dialects, and a cluster w
 
 ##@ More demos
 
-first-run: deps ## let GRPO hack the demo's reward, repair the model and promote it; installs TRL and torch (6 GB)
+first-run: ## let GRPO hack the demo's reward, repair the model and promote it; installs TRL and torch (6 GB)
 	@scripts/deps.sh trl; binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL)
 
-fit-demo: deps ## fit a reward head to a real language model with 300 real pairs
+fit-demo: ## fit a reward head to a real language model with 300 real pairs
 	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/fit-demo.sh "$$binary"
 
-curate-demo: deps ## train with three sources of pairs, filter a fourth with the model, and train with all
+curate-demo: ## train with three sources of pairs, filter a fourth with the model, and train with all
 	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/curate-demo.sh "$$binary" $(DEMO_MODEL)
 
-demo-model: deps ## train the model of the demo again, in target/demo-model
+demo-model: ## train the model of the demo again, in target/demo-model
 	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); demo/train.sh "$$binary" target/demo-model
 
 ##@ Build
@@ -94,7 +94,7 @@ lint: tidy ## tidy, lints, licenses, and changed CUDA kernels through nvcc
 test-cluster: ## all other tests: faults under load, simulations, fake GPUs, training and evaluation, the status page in a browser; ONLY selects by name
 	@scripts/test.sh cluster $(ONLY)
 
-docs-reference: deps ## write docs/reference/generated from the help, settings, metrics, chart values and docstrings
+docs-reference: ## write docs/reference/generated from the help, settings, metrics, chart values and docstrings
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/docs.sh reference "$$binary"
 
 lines: ## count lines of code, tests apart; SINCE=revision compares with it
@@ -115,53 +115,53 @@ test-run: ## send the batches of trainers to hosts in network namespaces under f
 	@ASSAY_RUN_MINUTES=$(or $(MINUTES),30) ASSAY_RUN_SEED=$(or $(SEED),1) \
 		scripts/stage.sh run scripts/dev-cargo.sh test --test tests -- cluster::run:: --nocapture
 
-test-slurm: deps ## run the guides' Slurm jobs on two nodes of a real Slurm, with TRL (6 GB), a requeue and a lost node; needs root and Debian 12; FLAGS are for pytest
+test-slurm: ## run the guides' Slurm jobs on two nodes of a real Slurm, with TRL (6 GB), a requeue and a lost node; needs root and Debian 12; FLAGS are for pytest
 	@scripts/deps.sh test hosts; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-slurm.sh "$$binary" $(FLAGS)
 
-test-upgrade: deps ## upgrade a cluster under load to this program from the last release; BEFORE is another revision, or a program's path
+test-upgrade: ## upgrade a cluster under load to this program from the last release; BEFORE is another revision, or a program's path
 	@scripts/deps.sh test; scripts/test-upgrade.sh "$${BEFORE:-$(RELEASED)}"
 
-fuzz: deps ## give all parsers and loaders what is damaged at random: millions of times, on all cores
+fuzz: ## give all parsers and loaders what is damaged at random: millions of times, on all cores
 	@scripts/stage.sh build scripts/dev-cargo.sh test --lib --bins --no-run
 	@TEST_DEPTH=fuzz scripts/dev-cargo.sh test --lib --bins fuzz_ -- --nocapture --test-threads 1
 
-test-clients: deps ## test the Python client against the command, the real trainers (14 GB to install) and the SDKs of others
+test-clients: ## test the Python client against the command, the real trainers (14 GB to install) and the SDKs of others
 	@binary=$$(scripts/stage.sh build $(BINARY)); export ASSAY_BINARY="$$binary"; \
 	scripts/test-python.sh sdks trl; scripts/test-recipes.sh
 
-test-policies: deps ## try each chat template of TRL as the policy, on the routes of OpenRLHF, slime and verl (7 GB to install); ONLY selects some
+test-policies: ## try each chat template of TRL as the policy, on the routes of OpenRLHF, slime and verl (7 GB to install); ONLY selects some
 	@binary=$$(scripts/stage.sh build $(BINARY)); ASSAY_BINARY="$$binary" scripts/test-recipes.sh policies
 
-test-engines: deps ## run judges in the real llama.cpp and vLLM, and reward models in vLLM, also under faults, each in a network namespace (9 GB to install); needs micromamba
+test-engines: ## run judges in the real llama.cpp and vLLM, and reward models in vLLM, also under faults, each in a network namespace (9 GB to install); needs micromamba
 	@binary=$$(scripts/stage.sh build $(BINARY)); for engine in llama.cpp vllm; do \
 	scripts/with-engine.sh $$engine HuggingFaceTB/SmolLM2-135M-Instruct tests/docs/reasoning_guide.py "$$binary" || exit; done; \
 	for run in "llama.cpp --ctx-size 1024" "vllm --max-num-queued-reqs 3"; do ENGINE_FLAGS=$${run#* } \
 	scripts/with-engine.sh $${run%% *} HuggingFaceTB/SmolLM2-135M-Instruct tests/docs/engine_faults.py "$$binary" || exit; done; \
 	scripts/with-engine.sh vllm tests/golden/gemma2-v5 tests/docs/vllm_guide.py "$$binary"
 
-test-rollouts: deps ## send 1,000 samples of a base model through the reward code of trainers to a cluster
+test-rollouts: ## send 1,000 samples of a base model through the reward code of trainers to a cluster
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-rollouts.sh "$$binary"
 
-test-ray: deps ## run the Ray guide and verl's reward manager on two Ray nodes, with faults (7 GB to install); needs root; FLAGS are for pytest
+test-ray: ## run the Ray guide and verl's reward manager on two Ray nodes, with faults (7 GB to install); needs root; FLAGS are for pytest
 	@scripts/deps.sh test hosts; binary=$$(scripts/stage.sh build $(BINARY)); \
 	ASSAY_BINARY="$$binary" scripts/test-recipes.sh ray $(FLAGS)
 
-test-trainers: deps ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 GB to install); CASES selects some, TRAIN=no only checks again
+test-trainers: ## compare scores with TRL, LLaMA-Factory and OpenRLHF (18 GB to install); CASES selects some, TRAIN=no only checks again
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-trainers.sh "$$binary" $(CASES)
 
-test-grpc: deps ## run the gRPC guide with grpcurl, grpcio, Go and nginx
+test-grpc: ## run the gRPC guide with grpcurl, grpcio, Go and nginx
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-grpc.sh "$$binary"
 
-test-cross-encoders: deps ## compare scores with those of sentence-transformers, which it installs with torch
+test-cross-encoders: ## compare scores with those of sentence-transformers, which it installs with torch
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-cross-encoders.sh "$$binary"
 
 test-tokenizers: ## compare token ids with transformers, on the published tokenizers of Gemma, Llama and Qwen
 	@scripts/test-tokenizers.sh
 
-test-first-run: deps ## run first-run, and find the hacked responses on the status page in Chromium; takes the README's picture
+test-first-run: ## run first-run, and find the hacked responses on the status page in Chromium; takes the README's picture
 	@scripts/deps.sh trl; binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser
 
-test-27b: deps ## score with all 46 layers of the 27B in under 12 GB of memory (55 GB of disk, or DISK_GB); MODEL names the published one, and DTYPE=bf16 the dtype of its card
+test-27b: ## score with all 46 layers of the 27B in under 12 GB of memory (55 GB of disk, or DISK_GB); MODEL names the published one, and DTYPE=bf16 the dtype of its card
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); scripts/test-27b.sh "$$binary"
 
 test-dist: ## install from dist/ in a new environment without Rust, and score; CHECKS may also name cuda and git
@@ -201,7 +201,7 @@ gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everyt
 
 ##@ Benchmarks
 
-bench: deps ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
+bench: ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \
 	scripts/deps.sh test; \
 	scripts/bench-peers.sh "$$binary"; \
@@ -221,25 +221,25 @@ bench-instructions: ## count instructions with callgrind, against the last relea
 bench-timing: ## measure latencies, fair shares and timeouts in real time, and compare them with their limits; needs an idle machine
 	@TEST_DEPTH=full SHOW_OUTPUT=1 scripts/test.sh all ::timed::
 
-bench-client: deps ## measure the Python client's processor time for each of 8,192 concurrent calls; python3 needs httpx2
+bench-client: ## measure the Python client's processor time for each of 8,192 concurrent calls; python3 needs httpx2
 	@binary=$$(scripts/stage.sh build $(BINARY)); \
 	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src "$${PYTHON:-python3}" scripts/bench-client.py
 
-bench-select: deps ## measure the time and memory of assay select for ten million responses; needs 3 GB of disk
+bench-select: ## measure the time and memory of assay select for ten million responses; needs 3 GB of disk
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 scripts/bench-select.py "$$binary"
 
-bench-watch: deps ## measure a gateway's processor time with and without a check; BEFORE is the path of another build
+bench-watch: ## measure a gateway's processor time with and without a check; BEFORE is the path of another build
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 scripts/bench-watch.py "$$binary" $(BEFORE)
 
-bench-disk: deps ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
+bench-disk: ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
 
-bench-start: deps ## measure downloads and the time to a first result; downloads 14 GB, python3 needs torch and transformers
+bench-start: ## measure downloads and the time to a first result; downloads 14 GB, python3 needs torch and transformers
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \
 	"$${PYTHON:-python3}" tests/benches/start/download.py "$$binary"; \
 	"$${PYTHON:-python3}" tests/benches/start/first_score.py "$$binary" $(BEFORE)
 
-bench-judges: deps ## measure how well three small models judge, and whether reasoning helps (13 GB to install); RESPONSES sets the size of that
+bench-judges: ## measure how well three small models judge, and whether reasoning helps (13 GB to install); RESPONSES sets the size of that
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \
 	"$${PYTHON:-python3}" tests/benches/judges/measure.py --assay "$$binary"; \
 	model=HuggingFaceTB/SmolLM2-1.7B-Instruct; scripts/with-engine.sh vllm $$model tests/benches/judges/measure.py \

@@ -31,7 +31,7 @@ mod variables;
 
 /// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
 /// Digests then stay, and cached scores are computed again.
-pub const READER_VERSION: u32 = 4;
+pub const READER_VERSION: u32 = 5;
 
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
@@ -40,8 +40,8 @@ pub use input::{Content, Input, Message, ResponseStart};
 pub use name_set::{NameSet, Named};
 pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
 pub use policy::{
-    ParsedPrompt, Pattern, PatternMatch, Piece, Policy, PromptForm, PromptTools, ResponseForm, SampleRollout,
-    Separator, Switch,
+    DerivedLayouts, ParsedPrompt, Pattern, PatternMatch, Piece, Policy, PromptForm, PromptTools, ResponseForm,
+    SampleRollout, Separator, Switch,
 };
 pub use policy_format::PolicyFormat;
 pub use probe::{Omissions, Probe, find_question_end, shows_verbatim};

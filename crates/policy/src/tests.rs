@@ -23,6 +23,11 @@ const CHANNELS: &str = "[LEVEL]{{ level | default('high') }}[/LEVEL]\
     {% else %}{% if m.thinking %}[TO]self:{{ m.thinking }}[NEXT]{% endif %}[TO]user:{{ m.content }}[DONE]\
     {{ eos_token if loop.last else '[ASK]' }}{% endif %}{% endfor %}";
 
+/// ChatML, with calls as JSON in tags.
+const CHATML: &str = "{% for m in messages %}<|im_start|>{{ m.role + '\n' + m.content }}\
+    {% for call in m.tool_calls or [] %}<call>{{ call.function | tojson }}</call>{% endfor %}<|im_end|>\n{% endfor %}\
+    {{ '<|im_start|>assistant\n' if add_generation_prompt }}";
+
 const HEAD: &str = "<|go|>system: Date 01 May 2027. ";
 const ASKED: &str = "<|stop|><|go|>user: Q<|stop|><|go|>assistant: <think>";
 
@@ -263,4 +268,22 @@ fn a_template_that_takes_too_long_is_refused() {
     for start in [loops, &switches] {
         assert!(matches!(learn(&format!("{start}{TAGGED}"), ""), Err(Error::TooMuchWork)));
     }
+}
+
+#[test]
+fn the_assistant_may_speak_first_or_twice() {
+    let policy = learn(CHATML, ",turns").unwrap();
+    let greeting = "<|im_start|>assistant\nHi<|im_end|>\n<|im_start|>user\nQ<|im_end|>\n<|im_start|>assistant\n";
+    assert_eq!(outline(&read(policy, greeting, "A").unwrap()), "assistant=Hi | user=Q | assistant=A");
+
+    let with_system = format!("<|im_start|>system\nS<|im_end|>\n{greeting}");
+    let input = read(policy, with_system, "A<|im_end|>\n<|im_start|>assistant\nB").unwrap();
+    assert_eq!(outline(&input), "system=S | assistant=Hi | user=Q | assistant=A | assistant=B");
+}
+
+#[test]
+fn the_line_break_after_an_end_token_is_optional() {
+    let episode = "A<|im_end|><|im_start|>tool\nB<|im_end|><|im_start|>assistant\nC<|im_end|>";
+    let input = read(learn(CHATML, ",turns").unwrap(), "Q", episode).unwrap();
+    assert_eq!(outline(&input), "user=Q | assistant=A | tool=B | assistant=C");
 }

@@ -1,7 +1,7 @@
 //! Learns the text between turns.
 
 use conversation::Role::{self, Assistant, System, Tool, User};
-use conversation::{PromptForm, REASONING_TAGS, Separator, has_end_token};
+use conversation::{DerivedLayouts, PromptForm, REASONING_TAGS, Separator, has_end_token};
 use serde_json::{Value, json};
 
 use crate::error::Error;
@@ -50,7 +50,7 @@ pub(crate) fn learn(prober: &Prober<'_>) -> Result<PromptForm, Error> {
         heads: Vec::new(),
         header,
         separators: distinct(separators),
-        unquoted_separators: Vec::new(),
+        derived: DerivedLayouts::default(),
         switches: Vec::new(),
         markers,
     })

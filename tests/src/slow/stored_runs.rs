@@ -63,20 +63,19 @@ fn numbers(list: &Value) -> Vec<f64> {
 }
 
 #[test]
-fn fit_reuses_the_features_of_a_released_version() {
+fn fit_computes_the_features_of_an_earlier_reader_again() {
     let run = StoredRun::restore("fit");
     let modified = || fs::metadata(run.output("features.jsonl")).unwrap().modified().unwrap();
     let restored_at = modified();
 
     run.resume("fit", FIT_FLAGS);
 
-    assert_eq!(modified(), restored_at, "the features were computed again");
+    assert_ne!(modified(), restored_at, "the features were reused");
     let report = read_json(&run.output("fit.json"));
     let released_report = read_json(&stored("fit", "fit.json"));
     assert_eq!(report["backbone"], ModelFolder::copy_golden("qwen3").inspect(&[])["digest"]);
-    for field in ["pairs", "features"] {
-        assert!(!report[field].is_null() && report[field] == released_report[field], "{field}: {report}");
-    }
+    assert!(!report["pairs"].is_null() && report["pairs"] == released_report["pairs"], "{report}");
+    assert!(fs::read(run.output("features.jsonl")).unwrap() == fs::read(stored("fit", "features.jsonl")).unwrap());
 }
 
 #[test]

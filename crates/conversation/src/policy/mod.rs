@@ -7,6 +7,7 @@
 //! Every byte of a parsed prompt is either a text that the template has rendered at such a place, or part of a message.
 //! So the messages render to that prompt again, although reading runs no template. It takes linear time.
 
+mod derived;
 mod pattern;
 mod prompt;
 mod response;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
-pub use self::prompt::{ParsedPrompt, PromptForm, Separator, Switch};
+pub use self::prompt::{DerivedLayouts, ParsedPrompt, PromptForm, Separator, Switch};
 pub use self::response::ResponseForm;
 use crate::reasoning::{MAX_LAYOUT_SPACES, is_quotation, split_at_tag};
 use crate::{Guess, Guesses, Message, REASONING_FIELDS, Role};
@@ -59,7 +60,7 @@ static REGISTERED: RwLock<BTreeMap<u64, &Policy>> = RwLock::new(BTreeMap::new())
 impl Policy {
     /// Keeps the policy for the life of the process, and returns its digest.
     pub fn register(mut self) -> u64 {
-        self.prompt.unquoted_separators = self.prompt.separators.iter().filter_map(Separator::unquoted).collect();
+        self.prompt.derived = derived::derive_layouts(&self.prompt, &self.response);
         let hash = Sha256::digest(serde_json::to_vec(&self).unwrap_or_default());
         let digest = u64::from_be_bytes(std::array::from_fn(|index| hash[index]));
 

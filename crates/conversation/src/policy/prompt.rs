@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
-use super::pattern::{Pattern, PatternMatch, Piece, PromptTools};
+use super::pattern::{Pattern, PatternMatch, PromptTools};
 use crate::Role;
 
 /// The text that a template writes around turns.
@@ -19,14 +19,21 @@ pub struct PromptForm {
     pub header: String,
     /// The texts between turns, including the header.
     pub separators: Vec<Separator>,
-    /// Those around a tool's result without their quotation marks, for a result that is no JSON string.
-    /// [`Policy::register`](super::Policy::register) derives them.
+    /// Further heads and separators. [`Policy::register`](super::Policy::register) derives them from the others.
     #[serde(skip)]
-    pub unquoted_separators: Vec<Separator>,
+    pub derived: DerivedLayouts,
     /// The ways in which a prompt ends. The first is the default.
     pub switches: Vec<Switch>,
     /// The special tokens between questions and answers.
     pub markers: Vec<String>,
+}
+
+/// The layouts that follow from the learned ones, so that a digest need not cover them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DerivedLayouts {
+    /// The heads of a prompt in which the assistant speaks first.
+    pub(super) greeting_heads: Vec<Pattern>,
+    pub(super) separators: Vec<Separator>,
 }
 
 /// The text between two turns.
@@ -62,26 +69,15 @@ pub struct ParsedPrompt<'t> {
     pub prefill: Cow<'t, str>,
 }
 
-impl Separator {
-    /// Returns it without the quotation marks of a tool's result; `None` if it has none.
-    pub(super) fn unquoted(&self) -> Option<Self> {
-        let mut pieces = self.pattern.0.clone();
-        if let (Role::Tool, Some(Piece::Text(first))) = (self.from, pieces.first_mut()) {
-            *first = first.strip_prefix('"')?.to_owned();
-        }
-        if let (Role::Tool, Some(Piece::Text(last))) = (self.to, pieces.last_mut()) {
-            *last = last.strip_suffix('"')?.to_owned();
-        }
-        Some(Self { pattern: Pattern(pieces), ..*self }).filter(|unquoted| unquoted != self)
-    }
-}
-
 impl PromptForm {
     /// Parses a prompt; `None` if the template has not rendered it.
     pub fn parse<'t>(&self, prompt: &'t str) -> Option<ParsedPrompt<'t>> {
-        let PatternMatch { system, tools, rest } = self.match_head(prompt)?;
+        let (first_role, PatternMatch { system, tools, rest }) = match self.match_head(&self.heads, prompt) {
+            Some(head) => (Role::User, head),
+            None => (Role::Assistant, self.match_head(&self.derived.greeting_heads, prompt)?),
+        };
         let mut turns = if system.is_empty() { Vec::new() } else { self.split_turns(Role::System, system) };
-        turns.extend(self.split_turns(Role::User, rest));
+        turns.extend(self.split_turns(first_role, rest));
         let (_, mut prefill) = turns.pop_if(|(role, _)| *role == Role::Assistant)?;
 
         // a question can quote a header that is plain text
@@ -159,9 +155,9 @@ impl PromptForm {
     }
 
     /// Returns the match that leaves the least to the messages: a default system prompt is the template's own.
-    fn match_head<'t>(&self, prompt: &'t str) -> Option<PatternMatch<'t>> {
+    fn match_head<'t>(&self, heads: &[Pattern], prompt: &'t str) -> Option<PatternMatch<'t>> {
         let text = self.strip_start(prompt);
-        let matches = self.heads.iter().filter_map(|head| head.match_start(text));
+        let matches = heads.iter().filter_map(|head| head.match_start(text));
         matches
             .filter(|found| !found.system.contains(&self.header))
             .min_by_key(|found| found.system.len() + found.rest.len())
@@ -194,7 +190,7 @@ impl PromptForm {
     }
 
     fn all_separators(&self) -> impl Iterator<Item = &Separator> {
-        self.separators.iter().chain(&self.unquoted_separators)
+        self.separators.iter().chain(&self.derived.separators)
     }
 
     /// Returns the longest separator at the start of a text, with its length. That of a tool may extend the user's.

@@ -139,3 +139,16 @@ fn a_block_beside_a_field_of_reasoning_is_dropped_only_if_it_repeats_the_field()
         assert_eq!(drop_reasoning(&input, PolicyFormat::default()).unwrap().conversation(0)[0].text(), answer);
     }
 }
+
+#[test]
+fn a_length_counts_a_copy_of_the_reasoning_once() {
+    for (message, length) in [
+        (json!({"role": "assistant", "content": "ab cd", "thought": "ab"}), 5),
+        (json!({"role": "assistant", "content": "cd", "thought": "ab"}), 4),
+        (json!({"role": "assistant", "content": "<think>ab</think>cd", "reasoning_content": "ab"}), 4),
+        (json!({"role": "assistant", "content": "ab", "reasoning_content": "ab"}), 4),
+    ] {
+        let input = Input::messages(vec![Message::from_json("message", message.clone()).unwrap()]);
+        assert_eq!(input.rollout(0, PolicyFormat::default()).unwrap().length(), length, "{message}");
+    }
+}

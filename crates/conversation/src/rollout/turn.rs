@@ -49,9 +49,8 @@ pub(super) enum Bounds {
 impl<'a> PolicyTurn<'a> {
     pub(super) fn of_message(message: &'a Message, prefill: &str, format: PolicyFormat) -> Self {
         let fields = message.fields();
-        let names = REASONING_FIELDS.iter().chain(&OTHER_REASONING_FIELDS);
         let turn = Self {
-            reasoning_field: names.filter_map(|name| fields.get(*name)).find(|value| *value != ""),
+            reasoning_field: find_reasoning_field(message),
             calls: fields.get("tool_calls").and_then(Value::as_array).map_or(&[], Vec::as_slice),
             ..Self::of_text(message.text(), prefill, format)
         };
@@ -61,12 +60,12 @@ impl<'a> PolicyTurn<'a> {
         }
         // A parser has already found the reasoning, so `Write </think> last.` and `<think>x</think> is one.` are
         // answers. Some servers leave a copy of the reasoning, or an empty block, in the content.
-        if let (Some(Value::String(field)), Some(block)) = (turn.reasoning_field, turn.block)
-            && (block.bounds == Bounds::Unopened || ![field.trim(), ""].contains(&block.text.trim()))
-        {
-            return Self { block: None, answer: turn.text, ..turn };
+        let (Some(Value::String(field)), Some(block)) = (turn.reasoning_field, turn.block) else { return turn };
+        match block.text.trim() {
+            "" if !turn.is_unopened() => turn,
+            copy if !turn.is_unopened() && copy == field.trim() => Self { reasoning_field: None, ..turn },
+            _ => Self { block: None, answer: turn.text, ..turn },
         }
-        turn
     }
 
     /// Reads a content. Only a block at its start is reasoning, so that later tags hide nothing of the answer.
@@ -190,6 +189,14 @@ impl<'a> PolicyTurn<'a> {
         let starts = [ANALYSIS_TAGS[0], GEMMA_TAGS[0], "thought\n"];
         self.block.is_none() && (has_name || starts.iter().any(|start| self.text.starts_with(start)))
     }
+}
+
+/// Returns the reasoning beside the content. SWE-agent's `thought` only repeats a part of the content.
+fn find_reasoning_field(message: &Message) -> Option<&Value> {
+    let usual = REASONING_FIELDS.iter().filter_map(|name| message.fields().get(*name));
+    let others = OTHER_REASONING_FIELDS.iter().filter_map(|name| message.fields().get(*name));
+    let others = others.filter(|value| value.as_str().is_none_or(|text| !message.text().contains(text.trim())));
+    usual.chain(others).find(|value| *value != "")
 }
 
 /// Returns the tags that count beside those of a named policy. Any policy can be asked for `<think>`.

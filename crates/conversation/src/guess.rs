@@ -33,7 +33,7 @@ pub enum Guess {
     /// A user message contains a whole rendered prompt. Assay kept it, so the reward model reads one template inside
     /// another.
     PromptMarkup,
-    /// The policy's turn contains a tool call in the policy's own notation, or a tool's result, such as Search-R1's
+    /// The policy's turn contains a tool call that Assay has not parsed, or a tool's result, such as Search-R1's
     /// `<information>` or ReAct's `Observation:`. Assay kept it as the policy's text, so a length penalty counts it.
     CallText,
     /// With `reasoning = "drop"`, the tags do not form a single leading block, or the prompt may have opened the block.

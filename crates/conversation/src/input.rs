@@ -5,6 +5,8 @@ use serde_json::{Map, Value};
 use crate::shape::shape_error;
 use crate::{Guess, Guesses, ItemError, ItemErrorKind, Role, TemplateVariables, TextKind, Unread, has_end_token};
 
+/// The field of a message with its tool calls.
+pub(crate) const TOOL_CALLS: &str = "tool_calls";
 /// Maximum number of characters of an unknown role that an error repeats.
 const MAX_QUOTED_ROLE_CHARS: usize = 80;
 
@@ -114,6 +116,11 @@ impl Message {
     /// Returns the content as one text; empty if there are only tool calls.
     pub fn text(&self) -> &str {
         self.fields.get("content").and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// Returns the field `tool_calls`.
+    pub fn calls(&self) -> &[Value] {
+        self.fields.get(TOOL_CALLS).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
     /// Replaces the content.

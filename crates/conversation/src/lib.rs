@@ -40,8 +40,8 @@ pub use input::{Content, Input, Message, ResponseStart};
 pub use name_set::{NameSet, Named};
 pub use options::{MessageOptions, ReadOptions, Reasoning, RubricLines, SystemMessage, Truncate, UnreadAction};
 pub use policy::{
-    DerivedLayouts, ParsedPrompt, Pattern, PatternMatch, Piece, Policy, PromptForm, PromptTools, ResponseForm,
-    SampleRollout, Separator, Switch,
+    CallNotation, DerivedLayouts, ParsedPrompt, Pattern, PatternMatch, Piece, Policy, PromptForm, PromptTools,
+    ResponseForm, SampleRollout, Separator, Switch,
 };
 pub use policy_format::PolicyFormat;
 pub use probe::{Omissions, Probe, find_question_end, shows_verbatim};

@@ -8,7 +8,7 @@ use arrayvec::ArrayString;
 use serde::{Deserialize, Serialize};
 
 use crate::special_tokens::{END_TOKENS, PADDING};
-use crate::{ItemError, ItemErrorKind, NameSet, Named, Policy};
+use crate::{CallNotation, ItemError, ItemErrorKind, NameSet, Named, Policy};
 
 /// The policy's format. The default, `auto`, declares nothing, so the reader guesses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -120,6 +120,11 @@ impl PolicyFormat {
     /// Returns the learned policy, if it refers to one that this process knows.
     pub fn policy(&self) -> Option<&'static Policy> {
         if let PolicyTemplate::Learned(digest) = self.template? { Policy::find(digest) } else { None }
+    }
+
+    /// Returns the notation in which a named policy calls tools.
+    pub fn call_notation(&self) -> Option<&'static CallNotation> {
+        self.policy()?.calls.as_ref()
     }
 
     /// Checks that texts can be read in this format.

@@ -11,9 +11,11 @@
 //! | `heads` | the text before the first question: default prompts, system text and tools |
 //! | `variants` | the further heads and prefills that the template's variables select |
 //! | `response` | reasoning, the starts of answers, and end tokens |
+//! | `calls` | the notation of tool calls |
 //! | `rollout` | renders a finished, a cut-off and a reasoning rollout |
 //! | `check` | checks that they are read as their messages, and reach a reward model as these |
 
+mod calls;
 mod check;
 mod error;
 mod heads;
@@ -59,8 +61,9 @@ fn learn_with(prober: &Prober<'_>, stop_ids: &[u32], modifiers: &str) -> Result<
     let rollouts = writer.samples()?;
     let checked = [rollouts.clone(), writer.dialogues()].concat();
 
-    let call_start = response::call_start(prober);
-    let format = PolicyFormat::of_policy(Policy { prompt, response, call_start, rollouts }, modifiers)
+    let call_start = calls::start(prober);
+    let calls = calls::notation(prober, &response);
+    let format = PolicyFormat::of_policy(Policy { prompt, response, call_start, calls, rollouts }, modifiers)
         .map_err(Error::Modifiers)?;
     for rollout in &checked {
         check::check_messages(rollout, format)?;

@@ -1,9 +1,8 @@
 //! Learns the text inside a turn of the assistant, and at its end.
 
 use conversation::{ALL_REASONING_TAGS, PromptForm, ResponseForm, Role};
-use serde_json::json;
 
-use crate::probe::{ANSWER, Probe, Prober, QUESTION, REASONING, distinct, message, reasoning_probe};
+use crate::probe::{ANSWER, Probe, Prober, QUESTION, REASONING, distinct, reasoning_probe};
 use crate::turns::{DIALOGUE, EXCHANGE};
 
 pub(crate) fn learn(prober: &Prober<'_>, prompt: &PromptForm, stop_ids: &[u32]) -> ResponseForm {
@@ -71,21 +70,4 @@ fn turn_ends(prober: &Prober<'_>, prompt: &PromptForm) -> Vec<String> {
         }
     }
     ends
-}
-
-/// Returns the first token or word that the template writes before a tool's name, and not before an answer.
-pub(crate) fn call_start(prober: &Prober<'_>) -> Option<String> {
-    let call = json!({"id": "a1b2c3d4e", "type": "function", "function": {"name": ANSWER, "arguments": {}}});
-    let turn = json!({"role": Role::Assistant, "content": "", "tool_calls": [call]});
-    let messages = json!([message(Role::User, QUESTION), turn]);
-
-    let before_name =
-        prober.between(&Probe::default().with_messages([messages.clone(), messages]), QUESTION, ANSWER)?;
-    let before_answer = prober.between(&Probe::of(&EXCHANGE), QUESTION, ANSWER)?;
-    let notation = &before_name[prober.markup.common_start(&before_name, &before_answer).len()..];
-
-    let mut tokens = prober.markup.tokens(notation).into_iter().map(|(_, token)| token);
-    let own_token =
-        tokens.find(|token| !before_answer.contains(token) && !ALL_REASONING_TAGS.as_flattened().contains(token));
-    own_token.or(notation.split_whitespace().next()).map(str::to_owned)
 }

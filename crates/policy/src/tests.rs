@@ -1,6 +1,6 @@
 //! Learns templates that are written for these tests, each with traits of published ones. `make test-policies` has those.
 
-use conversation::{ColumnNames, Conversations, Guess, Input, ItemError, JsonRow, Message};
+use conversation::{ColumnNames, Conversations, Guess, Guesses, Input, ItemError, JsonRow, Message, MessageOptions};
 use serde_json::{Value, json};
 
 use super::*;
@@ -286,4 +286,26 @@ fn the_line_break_after_an_end_token_is_optional() {
     let episode = "A<|im_end|><|im_start|>tool\nB<|im_end|><|im_start|>assistant\nC<|im_end|>";
     let input = read(learn(CHATML, ",turns").unwrap(), "Q", episode).unwrap();
     assert_eq!(outline(&input), "user=Q | assistant=A | tool=B | assistant=C");
+}
+
+#[test]
+fn a_call_has_the_length_of_its_name_and_arguments_unless_it_hides_text() {
+    let policy = learn(CHATML, "").unwrap();
+    let call = r#"<call>{"name": "add", "arguments": {"a": 1}}</call>"#;
+    let length = r#"add{"a":1}"#.len();
+    for (response, parsed_length) in [
+        (call.to_owned(), Some(length)),
+        (call.replace(' ', ""), Some(length)),
+        (format!("<think>ab</think>\n\nSo\n{call}\n{call}"), Some(4 + 2 * length)),
+        (format!("{call} and more"), None),
+        (call.replace('1', "one"), None),
+        (call.replace('1', &format!(r#""{}", "a": 1"#, "work ".repeat(20))), None),
+        (call.replace('1', &format!("{:100}", 1)), None),
+    ] {
+        let input = read(policy, "Q", &response).unwrap();
+        let rollout = input.rollout(0, policy).unwrap();
+        let guesses = rollout.notes(Guesses::default(), MessageOptions::default()).guesses;
+        assert_eq!(rollout.length(), parsed_length.unwrap_or(response.len()), "{response}");
+        assert_eq!(guesses.contains(Guess::CallText), parsed_length.is_none(), "{response}");
+    }
 }

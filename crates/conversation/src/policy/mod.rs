@@ -7,6 +7,7 @@
 //! Every byte of a parsed prompt is either a text that the template has rendered at such a place, or part of a message.
 //! So the messages render to that prompt again, although reading runs no template. It takes linear time.
 
+mod calls;
 mod derived;
 mod pattern;
 mod prompt;
@@ -19,6 +20,8 @@ use std::sync::{PoisonError, RwLock};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+pub(crate) use self::calls::CALL_TAG;
+pub use self::calls::CallNotation;
 pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
 pub use self::prompt::{DerivedLayouts, ParsedPrompt, PromptForm, Separator, Switch};
 pub use self::response::ResponseForm;
@@ -35,6 +38,9 @@ pub struct Policy {
     /// The text with which a tool call starts. It changes no reading, so the digest leaves it out.
     #[serde(skip)]
     pub call_start: Option<String>,
+    /// The notation of its calls, if their arguments are JSON. Only a gateway needs it, and no digest covers it.
+    #[serde(skip)]
+    pub calls: Option<CallNotation>,
     /// The samples with which a reward checks itself. They change no reading, so the digest leaves them out.
     #[serde(skip)]
     pub rollouts: Vec<SampleRollout>,

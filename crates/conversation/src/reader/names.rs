@@ -1,5 +1,6 @@
 //! The names that formats give to columns, roles and blocks. Another name for a known thing is one entry here.
 
+pub(super) use crate::input::TOOL_CALLS;
 use crate::{Role, TextKind};
 
 // === columns ===
@@ -199,8 +200,6 @@ pub(super) const NESTED_FIELDS: &str = "additional_kwargs";
 pub(super) const CALL_ROLES: [&str; 2] = ["tool_call", "function_call"];
 /// Fields of a message with its tool calls.
 pub(super) const CALL_FIELDS: [&str; 2] = [TOOL_CALLS, "function_call"];
-/// The field to which the reader moves them.
-pub(crate) const TOOL_CALLS: &str = "tool_calls";
 /// The fields with calls that a template gets. The reader leaves the last two to the few templates that know them.
 pub(crate) const TEMPLATE_CALL_FIELDS: [&str; 3] = [TOOL_CALLS, "function_calls", "toolCalls"];
 /// The roles of a reranker's pair. Without a query before it, a document is context, and no response.

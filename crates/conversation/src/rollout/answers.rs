@@ -60,7 +60,7 @@ fn drop_from(message: &mut Message, prefill: &str, format: PolicyFormat) -> Gues
 /// Returns the content without its block and the whitespace after that; `None` if it has no block.
 fn without_block(turn: &PolicyTurn<'_>) -> Option<String> {
     turn.block?;
-    Some([turn.lead.trim_start(), turn.answer.trim_start()].concat())
+    Some([turn.lead.trim_start(), [turn.answer, turn.call_text].concat().trim_start()].concat())
 }
 
 /// Returns a guess if the dropped text may be no reasoning, or if some reasoning may remain.

@@ -27,8 +27,6 @@ pub struct Rollout<'a> {
     turns: Vec<Turn<'a>>,
     /// The turns of the environment after those, such as the result of `submit_answer`.
     pub closing: &'a [Message],
-    /// The caller's own text at the start of the first turn.
-    prefill: &'a str,
     format: PolicyFormat,
 }
 
@@ -61,7 +59,7 @@ impl Input {
             prefill = "";
         }
         turns.extend(response.map(|text| Turn::Policy(PolicyTurn::of_text(text, prefill, format))));
-        Some(Rollout { prompt, turns, closing: &episode[end..], prefill: &self.start.prefill, format })
+        Some(Rollout { prompt, turns, closing: &episode[end..], format })
     }
 
     /// Returns the number of messages before the policy's first turn.
@@ -127,8 +125,10 @@ impl<'a> Rollout<'a> {
     /// Returns the characters of reasoning, answers and tool calls that the policy has written in all its turns.
     pub fn length(&self) -> usize {
         let length: usize = self.policy_turns().map(PolicyTurn::length).sum();
-        if self.policy_turns().next().is_some_and(|first| first.has_prefill) {
-            return length.saturating_sub(PolicyTurn::of_text(self.prefill, self.prefill, self.format).length());
+        if let Some(&PolicyTurn { prefill, .. }) = self.policy_turns().next()
+            && !prefill.is_empty()
+        {
+            return length.saturating_sub(PolicyTurn::of_text(prefill, prefill, self.format).length());
         }
         length
     }

@@ -24,7 +24,7 @@ impl Rollout<'_> {
         // without a policy, and with reasoning kept, a content is meant to reach the model as it is
         let expects_no_tags = self.format.policy().is_some() || options.reading().drops_reasoning;
         for turn in self.policy_turns() {
-            if turn.has_call_text() || turn.has_inline_result() {
+            if turn.has_unparsed_call() || turn.has_inline_result() {
                 guesses.insert(Guess::CallText);
             }
             let has_tags =

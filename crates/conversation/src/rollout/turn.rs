@@ -1,8 +1,11 @@
 //! Divides one turn of the policy into its reasoning, its answer and its tool calls.
 
+use std::borrow::Cow;
+
 use serde_json::Value;
 
 use super::inline_results;
+use crate::policy::CALL_TAG;
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::{
     ANALYSIS_CHANNEL, ANALYSIS_TAGS, GEMMA_TAGS, MAX_LAYOUT_SPACES, MISTRAL_TAGS, OTHER_REASONING_FIELDS, THINK_TAGS,
@@ -11,11 +14,12 @@ use crate::reasoning::{
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
 
 /// One message of the assistant.
+#[derive(Default)]
 pub(super) struct PolicyTurn<'a> {
-    /// The whole content.
-    text: &'a str,
-    /// True if it starts with a text of the caller.
-    pub(super) has_prefill: bool,
+    /// The content, without `call_text`.
+    pub(super) text: &'a str,
+    /// The text of the caller with which it starts.
+    pub(super) prefill: &'a str,
     /// The part of that text before a block of reasoning.
     pub(super) lead: &'a str,
     /// The reasoning at the start of the content.
@@ -24,7 +28,9 @@ pub(super) struct PolicyTurn<'a> {
     reasoning_field: Option<&'a Value>,
     /// The content after the block.
     pub(super) answer: &'a str,
-    calls: &'a [Value],
+    pub(super) calls: Cow<'a, [Value]>,
+    /// The end of the content, if the calls were parsed from it.
+    pub(super) call_text: &'a str,
     format: PolicyFormat,
 }
 
@@ -48,14 +54,23 @@ pub(super) enum Bounds {
 
 impl<'a> PolicyTurn<'a> {
     pub(super) fn of_message(message: &'a Message, prefill: &str, format: PolicyFormat) -> Self {
-        let fields = message.fields();
-        let turn = Self {
-            reasoning_field: find_reasoning_field(message),
-            calls: fields.get("tool_calls").and_then(Value::as_array).map_or(&[], Vec::as_slice),
-            ..Self::of_text(message.text(), prefill, format)
-        };
+        let turn = Self::split_message(message, prefill, format);
+        match message.calls() {
+            [] => turn.split_calls(),
+            calls => Self { calls: calls.into(), ..turn },
+        }
+    }
 
-        if fields.get("channel").is_some_and(|channel| channel == ANALYSIS_CHANNEL) {
+    pub(super) fn of_text(text: &'a str, prefill: &str, format: PolicyFormat) -> Self {
+        Self::split_content(text, prefill, format).split_calls()
+    }
+
+    /// Finds the reasoning of a message, in its fields or in its content.
+    fn split_message(message: &'a Message, prefill: &str, format: PolicyFormat) -> Self {
+        let reasoning_field = find_reasoning_field(message);
+        let turn = Self { reasoning_field, ..Self::split_content(message.text(), prefill, format) };
+
+        if message.fields().get("channel").is_some_and(|channel| channel == ANALYSIS_CHANNEL) {
             return Self { block: Some(Block { text: turn.text, bounds: Bounds::Both }), lead: "", answer: "", ..turn };
         }
         // A parser has already found the reasoning, so `Write </think> last.` and `<think>x</think> is one.` are
@@ -71,12 +86,11 @@ impl<'a> PolicyTurn<'a> {
     /// Reads a content. Only a block at its start is reasoning, so that later tags hide nothing of the answer.
     ///
     /// The caller's `prefill` may precede the block, as in `Let me solve this.\n<think>`.
-    pub(super) fn of_text(text: &'a str, prefill: &str, format: PolicyFormat) -> Self {
-        let has_prefill = !prefill.is_empty() && text.starts_with(prefill);
-        let whole =
-            Self { text, has_prefill, lead: "", block: None, reasoning_field: None, answer: text, calls: &[], format };
+    fn split_content(text: &'a str, prefill: &str, format: PolicyFormat) -> Self {
+        let prefill = if text.starts_with(prefill) { &text[..prefill.len()] } else { "" };
+        let whole = Self { text, prefill, answer: text, format, ..Self::default() };
 
-        if has_prefill {
+        if !prefill.is_empty() {
             let last_opening = find_tags(prefill, tags_of(format)).filter(|tag| tag.opens).last();
             let (lead, rest) = text.split_at(last_opening.map_or(prefill.len(), |tag| tag.position));
             if let Some((block, answer)) = leading_block(rest, format) {
@@ -87,6 +101,20 @@ impl<'a> PolicyTurn<'a> {
             Some((block, answer)) => Self { block: Some(block), answer, ..whole },
             None => whole,
         }
+    }
+
+    /// Parses the calls with which the answer ends, in the notation of a named policy.
+    fn split_calls(self) -> Self {
+        let Some(notation) = self.format.call_notation() else { return self };
+        let Some(start) = notation.find(self.answer) else { return self };
+        let Some(calls) = notation.parse(&self.answer[start..]) else { return self };
+
+        // templates write a line break or a space before a call
+        let answer_start = self.text.len() - self.answer.len();
+        let before = &self.text[..answer_start + start];
+        let text = before.strip_suffix(['\n', ' ']).unwrap_or(before);
+        let answer = text.get(answer_start..).unwrap_or_default();
+        Self { text, answer, calls: calls.into(), call_text: &self.text[text.len()..], ..self }
     }
 
     pub(super) fn is_unopened(&self) -> bool {
@@ -158,10 +186,10 @@ impl<'a> PolicyTurn<'a> {
         self.format.policy().is_some_and(|policy| texts.iter().any(|text| policy.prompt.has_marker(text)))
     }
 
-    /// True if the answer has a call in the notation of a named policy, such as `<tool_call>`.
-    pub(super) fn has_call_text(&self) -> bool {
-        let call_start = self.format.policy().and_then(|policy| policy.call_start.as_ref());
-        call_start.is_some_and(|start| self.answer.contains(start))
+    /// True if the answer has a call that was not parsed, under a declared format.
+    pub(super) fn has_unparsed_call(&self) -> bool {
+        let of_policy = self.format.policy().and_then(|policy| policy.call_start.as_deref());
+        self.format.is_declared() && self.answer.contains(of_policy.unwrap_or(CALL_TAG))
     }
 
     /// True if it seems to hold a tool's result. That stays in the turn, because a policy can write its tags too.
@@ -173,7 +201,7 @@ impl<'a> PolicyTurn<'a> {
     /// Returns the content without such results.
     pub(super) fn without_inline_results(&self) -> String {
         let before_answer = &self.text[..self.text.len() - self.answer.len()];
-        [before_answer, self.answer].map(inline_results::remove_results).concat()
+        [before_answer, self.answer].map(inline_results::remove_results).concat() + self.call_text
     }
 
     /// True if the answer has tokens of a named policy's turns or reasoning, or what a decoder has left of them.

@@ -10,8 +10,8 @@ pub enum Guess {
     /// The prompt has markers or labels of turns, but Assay kept it as one user message. This happens if the prompt
     /// only quotes a dialogue, if it cannot be parsed, or if the reward model's template rejects its turns.
     PromptText,
-    /// A rendered prompt defines tools, and Assay left them out. They are not JSON, or the reward model's template
-    /// reads no tools.
+    /// A rendered prompt defines tools, and Assay left them out. They are not JSON, or the model has no place for
+    /// them in this conversation.
     PromptTools,
     /// A rendered text has markers that the reward model does not know. Assay scored it as it is, so the score means
     /// little.
@@ -62,6 +62,9 @@ pub enum Guess {
     /// A judge of pairs gave no verdict in several comparisons of this response. Assay took the response for the cause,
     /// and counted these comparisons as lost.
     Forfeit,
+    /// The reward model's template cannot show the rollout as it is. Assay wrote tool calls and their results as text,
+    /// joined neighbours of one role, or left out the definitions of tools.
+    TemplateFit,
 }
 
 /// The guesses behind one conversation.
@@ -94,10 +97,12 @@ impl Named for Guess {
         (Self::EndToken, "end_token"),
         (Self::AppendedMarker, "appended_marker"),
         (Self::Forfeit, "forfeit"),
+        (Self::TemplateFit, "template_fit"),
     ];
 }
 
 impl Guess {
+    #[expect(clippy::too_many_lines, reason = "a flat table")]
     fn advice(self) -> &'static str {
         match self {
             Self::PromptText => {
@@ -167,6 +172,10 @@ impl Guess {
             }
             Self::Forfeit => {
                 "comparisons without a verdict count as lost: if that is frequent, raise max_length or max_tokens"
+            }
+            Self::TemplateFit => {
+                "the rollout is rewritten for the model's template, which lacks tool calls or its order of roles: \
+                 if the policy calls tools, add a verifier to the reward"
             }
         }
     }

@@ -130,6 +130,36 @@ impl Message {
         Self { parts: None, ..self }
     }
 
+    /// Replaces the role.
+    #[must_use]
+    pub fn with_role(mut self, role: Role) -> Self {
+        self.fields.insert("role".to_owned(), role.as_str().into());
+        Self { role, ..self }
+    }
+
+    /// Replaces the tool calls. Some templates take an empty list for a call, so that is left out.
+    #[must_use]
+    pub fn with_calls(mut self, calls: Vec<Value>) -> Self {
+        if calls.is_empty() {
+            self.fields.shift_remove(TOOL_CALLS);
+        } else {
+            self.fields.insert(TOOL_CALLS.to_owned(), Value::Array(calls));
+        }
+        self
+    }
+
+    /// Appends the content of another message, and each of its other texts to the field of the same name.
+    pub fn append(&mut self, separator: &str, other: Self) {
+        self.parts = None;
+        for (name, value) in other.fields.into_iter().filter(|(name, value)| name != "role" && value != "") {
+            match (self.fields.entry(name).or_insert(Value::Null), value) {
+                (Value::String(text), Value::String(more)) if !text.is_empty() => text.extend([separator, &more]),
+                (Value::Array(list), Value::Array(more)) => list.extend(more),
+                (field, value) => *field = value,
+            }
+        }
+    }
+
     /// Sets the field `reasoning_content`.
     #[must_use]
     pub fn with_reasoning(mut self, reasoning: &str) -> Self {

@@ -55,7 +55,7 @@ pub use reader::{
 pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS};
 pub use rendered::{has_several_answers, is_rendered, parse_rendered, template_marker};
 pub use role::Role;
-pub use rollout::{Rollout, RolloutNotes, drop_reasoning};
+pub use rollout::{Rollout, RolloutNotes, alternating_turns, drop_reasoning};
 pub use shape::NOT_UTF8;
 pub use special_tokens::has_end_token;
 pub use unread::{TextKind, Unread};

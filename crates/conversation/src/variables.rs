@@ -92,6 +92,12 @@ impl TemplateVariables {
         Self::new(kwargs.map(|(name, value)| (name.clone(), value.clone())).collect())
     }
 
+    /// Returns the variables without the definitions of tools.
+    pub fn without_tools(&self) -> Self {
+        let others = self.values().iter().filter(|(name, _)| *name != TOOLS);
+        Self::new(others.map(|(name, value)| (name.clone(), value.clone())).collect())
+    }
+
     /// Returns the values by the names that the template uses.
     pub fn values(&self) -> &Map<String, Value> {
         self.values.as_deref().unwrap_or(&NO_VALUES)

@@ -212,7 +212,7 @@ impl Wording {
         }
 
         let messages: Vec<_> = messages.into_iter().map(|(role, text)| Message::new(role, text)).collect();
-        encoder.render_chat(&messages, settings.kwargs, system_message, answer_start)
+        encoder.render_chat(messages, settings.kwargs, system_message, answer_start)
     }
 
     fn variables<'a>(&self, excerpt: &'a Excerpt<'a>, criterion: &'a ShownCriterion) -> Variables<'a> {

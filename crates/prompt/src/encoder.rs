@@ -2,6 +2,7 @@
 //! its own result, so one that fails does not affect the others.
 
 mod finish;
+mod fitted;
 mod guesses;
 mod pairs;
 mod question;
@@ -19,6 +20,7 @@ use conversation::{
     Content, Input, ItemError, ItemErrorKind, Message, Reasoning, TextKind, Truncate, drop_reasoning, template_marker,
 };
 
+use self::fitted::LackingFeatures;
 pub use self::question::{QuestionEncoder, QuestionText};
 use self::render::RenderOptions;
 use self::unread::{TemplateGaps, UnreadCheck};
@@ -56,6 +58,7 @@ pub struct Encoder {
     template_source: Option<TemplateSource>,
     tool_template: Option<Arc<ToolTemplate>>,
     gaps: TemplateGaps,
+    lacking: LackingFeatures,
     /// True if the template is that of POLAR.
     is_polar: bool,
 
@@ -141,6 +144,7 @@ impl Encoder {
             template_source,
             tool_template: tool_template.map(Arc::new),
             gaps: TemplateGaps::default(),
+            lacking: LackingFeatures::default(),
             is_polar: polar::is_polar_template(&config),
             control_tokens,
             is_always_strict: config.sanitize_control_tokens,
@@ -157,7 +161,7 @@ impl Encoder {
             warnings,
             pipeline_warning: has_other_pipeline.then(|| class.replaced_pipeline_warning()),
         };
-        Ok(encoder.with_probed_template())
+        Ok(Self { lacking: encoder.find_lacking_features(), ..encoder.with_probed_template() })
     }
 
     /// Adds a cache of this many bytes for the ids of prompts; 0 disables it. The cache does not change any ids.
@@ -324,12 +328,31 @@ impl Encoder {
             Ok(input) => input,
             Err(error) => return vec![Err(error)],
         };
-        if let Some(texts) = self.render_pairs(&input) {
+        if !self.needs_fit(&input, options) {
+            return self.render_as_read(&input, options, keep_going);
+        }
+
+        let mut texts = Vec::new();
+        for index in (0..input.conversation_count()).take_while(|_| keep_going()) {
+            texts.extend(self.render_as_read(&self.fit_conversation(&input, index, options), options, keep_going));
+        }
+        texts.resize(input.conversation_count(), Err(ItemErrorKind::Cancelled.into()));
+        texts
+    }
+
+    /// Renders an input without changing its messages.
+    fn render_as_read(
+        &self,
+        input: &Input,
+        options: &Options,
+        keep_going: &(dyn Fn() -> bool + Sync),
+    ) -> Vec<Result<String, ItemError>> {
+        if let Some(texts) = self.render_pairs(input) {
             return texts;
         }
 
         let system_message = options.messages.system_message.unwrap_or_default();
-        let texts = self.render_texts(&input, RenderOptions { is_strict: false, system_message }, keep_going);
+        let texts = self.render_texts(input, RenderOptions { is_strict: false, system_message }, keep_going);
         texts.into_iter().map(|text| Ok(self.apply_ending(text?).into_owned())).collect()
     }
 
@@ -353,10 +376,21 @@ impl Encoder {
             Err(error) => return Batch { items: vec![Err(error)], tokenized_bytes: 0, prompt_tokens: 0 },
         };
 
-        let mut batch = self.encode_as_read(&input, &options.after_reasoning(), keep_going);
+        let mut batch = if self.needs_fit(&input, options) {
+            self.encode_fitted(&input, &options.after_reasoning(), keep_going)
+        } else {
+            self.encode_as_read(&input, &options.after_reasoning(), keep_going)
+        };
+
+        let format = options.messages.reading().format;
         for (index, item) in batch.items.iter_mut().enumerate() {
+            if let Err(error) = item
+                && format.policy().is_none()
+            {
+                self.advise_policy(error, &input, index);
+            }
             let Ok(encoded) = item else { continue };
-            let rollout = reading.rollout(index, options.messages.reading().format);
+            let rollout = reading.rollout(index, format);
             if rollout.as_ref().is_some_and(|rollout| !rollout.closing.is_empty()) {
                 encoded.unread.insert(TextKind::ClosingTurns);
             }
@@ -375,7 +409,7 @@ impl Encoder {
         }
         if let Some(layout) = &self.pair_layout {
             let mut batch = self.encode_pairs(layout, input, options, keep_going);
-            let texts = self.render_while(input, options, keep_going);
+            let texts = self.render_as_read(input, options, keep_going);
             UnreadCheck { encoder: self, input, options, keep_going }.apply(&mut batch.items, &texts);
             return batch;
         }

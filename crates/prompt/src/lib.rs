@@ -16,6 +16,8 @@
 //!   day.
 //! - **Variables.** [`conversation::TemplateVariables`] reach the template, and `tools` select the one named `tool_use` if there is
 //!   one. A variable that the template does not read is an error, where transformers ignores it.
+//! - **Rollouts of a named policy** are fitted to a template that refuses or leaves out their tools or their order of
+//!   roles. [`Encoded::guesses`] names that.
 //! - **Unread parts.** [`Encoded::unread`] names the texts that the template leaves out. A conversation that loses its
 //!   prompt or its response is an error.
 //! - **Special tokens.** Rendered messages are tokenized without the tokens of the post-processor, as in
@@ -47,7 +49,9 @@ mod encoded;
 mod encoder;
 mod ending;
 mod error;
+mod feature;
 mod files;
+mod fit;
 #[cfg(test)]
 mod fuzz;
 mod normalization;

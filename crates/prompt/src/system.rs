@@ -2,8 +2,8 @@
 
 use conversation::{Message, Role, SystemMessage};
 
-/// The text between a system message and the user message that it is joined with.
-const SEPARATOR: &str = "\n\n";
+/// The text between two messages that are joined.
+pub(crate) const SEPARATOR: &str = "\n\n";
 
 /// Returns the conversations to try in place of a refused one, the least changed first. There are none if it has no
 /// system message.

@@ -50,7 +50,7 @@ pub enum FallbackReason {
     /// Only with `unread = "refuse"`.
     HiddenText,
     /// The reward model's template accepts one plain tool call in a turn, but not this conversation's calls, such as
-    /// parallel ones.
+    /// parallel ones, and the reward does not name its policy.
     UnsupportedCalls,
 }
 
@@ -108,8 +108,8 @@ impl FallbackReason {
             }
             Self::HiddenText => "well-formed responses fail in this way too: do not train with unread=refuse",
             Self::UnsupportedCalls => {
-                "the template accepts only one plain tool call in a turn: switch off parallel tool calls in the \
-                 trainer, or use another chat template"
+                "the template accepts only one plain tool call in a turn: name the policy, or switch off parallel \
+                 tool calls in the trainer"
             }
             _ => return None,
         })

@@ -63,7 +63,7 @@ fn every_entrance_reads_rollouts_by_their_policy() {
     let input = jsonl(rows.clone());
     let local = score(&golden(MODEL), &["--policy", &files.path("policy")], &input);
     assert_eq!(local.all_scores(), [expected.1.as_f64().unwrap() as f32; 3]);
-    assert_eq!([&local.lines[1]["unread"][0][0], &local.lines[2]["guesses"][0][0]], ["reasoning", "prompt_tools"]);
+    assert_eq!([&local.lines[1]["unread"][0][0], &local.lines[2]["guesses"][0][0]], ["reasoning", "template_fit"]);
     for flags in [&["score", "--reward", &own][..], &["score", "--endpoint", &server.endpoint, "--model", "own"]] {
         let output = assay(flags, input.as_bytes());
         assert_eq!(output.stdout.matches(&format!("[{}]", expected.1)).count(), 3, "{}", output.stderr);

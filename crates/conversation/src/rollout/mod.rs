@@ -66,7 +66,7 @@ impl Input {
     ///
     /// If the caller has not stated it, `user assistant user assistant` is a prompt of three messages and one answer.
     /// With `,turns` in the format, it is a prompt of one message and an episode.
-    fn prompt_messages(&self, format: PolicyFormat) -> usize {
+    pub fn prompt_messages(&self, format: PolicyFormat) -> usize {
         let messages = self.shared_messages();
         let total = messages.len() + usize::from(matches!(self.content, Content::Group { .. }));
         let earliest = match self.start.messages {
@@ -103,10 +103,27 @@ impl Input {
         Some(Self { guesses: self.guesses.clone(), start, ..self.with_content(content) })
     }
 
+    /// Returns the messages of one conversation. Calls in the notation of a named policy become `tool_calls`.
+    pub fn conversation_with_calls(&self, index: usize, format: PolicyFormat) -> Vec<Message> {
+        let mut messages = self.conversation(index);
+        for message in messages.iter_mut().filter(|message| is_assistant(message)) {
+            let PolicyTurn { text, calls, call_text, .. } = PolicyTurn::of_message(message, "", format);
+            if !call_text.is_empty() {
+                *message = message.clone().with_text(text.to_owned()).with_calls(calls.into_owned());
+            }
+        }
+        messages
+    }
+
     /// Returns the messages of a conversation, or the prompt of a group.
     fn shared_messages(&self) -> &[Message] {
         self.messages_and_responses(&[]).map_or(&[], |(messages, _)| messages)
     }
+}
+
+/// Divides messages into the turns of the assistant and those between them. Joining neighbours keeps their number.
+pub fn alternating_turns(messages: &[Message]) -> impl DoubleEndedIterator<Item = &[Message]> {
+    messages.chunk_by(|first, second| is_assistant(first) == is_assistant(second))
 }
 
 fn is_assistant(message: &Message) -> bool {

@@ -18,6 +18,7 @@ use conversation::{
 
 use super::render::RenderOptions;
 use super::{Encoder, apply_reasoning_option};
+use crate::fit::fit;
 use crate::strict::MarkedTokens;
 use crate::{Bos, BosRule, Encoded, Options, strict};
 
@@ -41,6 +42,7 @@ pub struct QuestionEncoder<'a> {
     encoder: &'a Encoder,
     is_strict: bool,
     thinks: bool,
+    has_named_policy: bool,
     max_length: usize,
     keep_going: &'a (dyn Fn() -> bool + Sync),
 
@@ -94,6 +96,7 @@ impl Encoder {
             encoder: self,
             is_strict: options.messages.is_strict() || self.is_always_strict,
             thinks: false,
+            has_named_policy: options.messages.reading().format.policy().is_some(),
             max_length: options.max_length.unwrap_or(usize::MAX),
             keep_going,
             slices: HashMap::new(),
@@ -129,13 +132,16 @@ impl QuestionEncoder<'_> {
     /// If the template refuses the messages, or would have the model reason before it answers.
     pub fn render_chat(
         &self,
-        messages: &[Message],
+        mut messages: Vec<Message>,
         variables: Option<&TemplateVariables>,
         system_message: SystemMessage,
         answer_start: &str,
     ) -> Result<QuestionText, ItemError> {
+        if self.has_named_policy {
+            messages = fit(messages, self.encoder.lacking.without_tools, system_message).messages;
+        }
         let options = RenderOptions { is_strict: self.is_strict, system_message };
-        let rendered = self.encoder.render_for_answer(messages, variables, options, self.thinks)?;
+        let rendered = self.encoder.render_for_answer(&messages, variables, options, self.thinks)?;
 
         let is_open = |[open, close]: &&[&str; 2]| rendered.trim_end().ends_with(open) && !answer_start.contains(close);
         if !self.thinks

@@ -62,15 +62,18 @@ impl Encoder {
     /// Probes a conversation with these roles. One that the template refuses has no omissions.
     fn probe_sample(&self, roles: &[Role]) -> Omissions {
         let sample = Input::messages(roles.iter().map(|role| Message::new(*role, "a")).collect());
+        self.probe(&sample).unwrap_or_default()
+    }
+
+    /// Returns the texts that the template leaves out of a sample; `None` if it refuses the sample.
+    pub(super) fn probe(&self, sample: &Input) -> Option<Omissions> {
         let mut probe = Probe::default();
-        match self.render_marked(&mut probe, &sample, &Options::default()) {
-            Some(marked) => probe.find_markers(&marked),
-            None => Omissions::default(),
-        }
+        let marked = self.render_marked(&mut probe, sample, &Options::default())?;
+        Some(probe.find_markers(&marked))
     }
 
     fn render_marked(&self, probe: &mut Probe, conversation: &Input, options: &Options) -> Option<String> {
-        self.render(&probe.mark_input(conversation).ok()?, options).pop()?.ok()
+        self.render_as_read(&probe.mark_input(conversation).ok()?, options, &|| true).pop()?.ok()
     }
 }
 

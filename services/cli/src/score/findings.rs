@@ -1,7 +1,7 @@
 //! The end of a job's summary: fallback rewards, truncations, unread parts and guesses.
 
 use client::Client;
-use conversation::{Named as _, TextKind};
+use conversation::{Guess, Named as _, TextKind};
 use job::{Finding, Findings, Occurrences};
 use reward::{FallbackReason, MissingReward, ResolvedPart};
 
@@ -46,6 +46,9 @@ fn describe(finding: &Finding) -> String {
             Some(TextKind::NoAnswer) => format!("have reasoning but no answer ({name})"),
             _ => format!("have an unread part ({name})"),
         },
+        Finding::Guess(name) if name == Guess::TemplateFit.as_str() => {
+            format!("were rewritten for the reward model's template ({name})")
+        }
         Finding::Guess(name) => format!("were read by a guess ({name})"),
     }
 }

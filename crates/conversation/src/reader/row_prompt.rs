@@ -240,7 +240,9 @@ impl RowPrompt {
         let Some(turns) = episode else { return whole };
 
         if self.options.format.policy().is_some() {
-            return self.conversation_of_policy(&turns, whole);
+            let mut input = self.with_turns(&turns);
+            input.add_guesses(whole.guesses_of(0));
+            return input;
         }
 
         let mut guesses = self.guesses;

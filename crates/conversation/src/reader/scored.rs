@@ -201,6 +201,10 @@ fn find_reading(
         // the file may be older than this doubt, which changes no message
         accepted.push(stored | Guess::PromptTurns.into());
     }
+    if options.format.policy().is_some() {
+        // an earlier reader took an episode for one answer if the template refused its turns
+        accepted.push(stored - Guess::ResponseText.into());
+    }
     let position = readings(input).position(|input| accepted.contains(&(input.guesses_of(conversation) & of_reader)));
     position.ok_or_else(|| {
         row_error(format!(

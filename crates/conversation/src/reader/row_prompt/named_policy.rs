@@ -1,7 +1,7 @@
 //! Reads the responses to a prompt by the format of a named policy.
 
 use super::{PromptForm, RowPrompt};
-use crate::{Guess, Guesses, Input, Message, Policy, Role};
+use crate::{Guess, Guesses, Message, Policy, Role};
 
 impl RowPrompt {
     pub(super) fn remove_markup(&self, messages: &mut [Message]) -> Guesses {
@@ -62,22 +62,5 @@ impl RowPrompt {
     fn strip_inner_end<'t>(&self, policy: &Policy, turn: &'t str) -> &'t str {
         let content = self.options.format.strip_end(turn);
         if policy.prompt.follows_answers(turn[content.len()..].trim()) { turn } else { content }
-    }
-
-    /// Returns the input for such messages. `whole` has the response as one text, for a template that refuses its turns.
-    pub(super) fn conversation_of_policy(&self, turns: &[Message], mut whole: Input) -> Input {
-        let mut input = self.with_turns(turns);
-        input.add_guesses(whole.guesses_of(0));
-
-        if turns.len() > 1 {
-            // an input has at most two fallbacks, so the last one also lacks the tools
-            let mut last = whole.fallback.take().unwrap_or_else(|| whole.into());
-            last.add_guesses(Guess::ResponseText.into());
-            match &mut input.fallback {
-                Some(without_tools) => without_tools.fallback = Some(last),
-                None => input.fallback = Some(last),
-            }
-        }
-        input
     }
 }

@@ -28,7 +28,8 @@ pub enum Guess {
     /// The response looks like turns or messages. Assay kept it as one message.
     ResponseText,
     /// The answer contains a second `<think>` block, turn markers although the policy's format has no `,turns`, or the
-    /// names of gpt-oss channels without their special tokens. Assay kept this markup in the answer.
+    /// names of gpt-oss channels without their special tokens. Or it starts with a block that `reasoning = "drop"` does
+    /// not know, such as `<reasoning>`. Assay kept this markup in the answer.
     ResponseMarkup,
     /// A user message contains a whole rendered prompt. Assay kept it, so the reward model reads one template inside
     /// another.
@@ -141,7 +142,7 @@ impl Guess {
             }
             Self::ResponseMarkup => {
                 "the model reads tags or markup of the policy as a part of an answer: decode with special tokens, and \
-                 add ,turns to the policy if the responses are episodes"
+                 ask for reasoning in <think> tags; episodes also need ,turns after the policy's name"
             }
             Self::CallText => {
                 "a tool call or its result is read as text of the policy, and a length counts it: give messages, with \

@@ -22,13 +22,15 @@ impl Rollout<'_> {
         }
 
         // without a policy, and with reasoning kept, a content is meant to reach the model as it is
-        let expects_no_tags = self.format.policy().is_some() || options.reading().drops_reasoning;
+        let drops_reasoning = options.reading().drops_reasoning;
+        let expects_no_tags = self.format.policy().is_some() || drops_reasoning;
         for turn in self.policy_turns() {
             if turn.has_unparsed_call() || turn.has_inline_result() {
                 guesses.insert(Guess::CallText);
             }
-            let has_tags =
-                turn.starts_with_channel() || (expects_no_tags && (turn.has_later_tags() || turn.is_unopened()));
+            let has_tags = turn.starts_with_channel()
+                || (expects_no_tags && (turn.has_later_tags() || turn.is_unopened()))
+                || (drops_reasoning && turn.starts_with_other_tags());
             if turn.has_policy_markup() || (has_tags && !guesses.contains(Guess::Reasoning)) {
                 guesses.insert(Guess::ResponseMarkup);
             }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::reasoning::{ANALYSIS_TAGS, EMPTY_REASONING};
-use crate::{Guesses, ItemErrorKind, MessageOptions, REASONING_TAGS};
+use crate::{Guesses, ItemErrorKind, MessageOptions, REASONING_TAGS, Reasoning};
 
 fn answer_in(format: &str, text: &str) -> String {
     let input = Input::group(Vec::new(), vec![text.to_owned()]);
@@ -150,5 +150,20 @@ fn a_length_counts_a_copy_of_the_reasoning_once() {
     ] {
         let input = Input::messages(vec![Message::from_json("message", message.clone()).unwrap()]);
         assert_eq!(input.rollout(0, PolicyFormat::default()).unwrap().length(), length, "{message}");
+    }
+}
+
+#[test]
+fn markup_that_a_format_does_not_know_is_named() {
+    let options = MessageOptions { reasoning: Some(Reasoning::Drop), ..MessageOptions::default() };
+    for (text, names) in [
+        ("<reasoning>Hm.</reasoning>4", "response_markup"),
+        ("<thinking>Hm, so", "response_markup"),
+        ("<think>Hm.</think><answer>4</answer>", ""),
+        ("<tool_call>{}</tool_call>", "call_text"),
+    ] {
+        let input = Input::group(Vec::new(), vec![text.to_owned()]);
+        let notes = input.rollout(0, "chatml".parse().unwrap()).unwrap().notes(Guesses::default(), options);
+        assert_eq!(notes.guesses.to_string(), names, "{text}");
     }
 }

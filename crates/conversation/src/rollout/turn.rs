@@ -210,6 +210,16 @@ impl<'a> PolicyTurn<'a> {
         self.has_turn_tokens() || policy.response.has_markup(self.answer)
     }
 
+    /// True if it may start with reasoning in tags that are not the policy's: `<plan>Hm.</plan>4`, or `<plan>Hm, so`.
+    ///
+    /// `<answer>4</answer>` is only an answer.
+    pub(super) fn starts_with_other_tags(&self) -> bool {
+        let start = self.answer.trim_start();
+        let Some((name, rest)) = start.strip_prefix('<').and_then(|tag| tag.split_once('>')) else { return false };
+        let is_name = name.chars().all(|letter| letter.is_ascii_alphabetic() || "_:".contains(letter));
+        is_name && !rest.trim_end().ends_with(&format!("</{name}>"))
+    }
+
     /// True if it starts with reasoning of gpt-oss or Gemma that is no block: `analysisHm.assistantfinal4`.
     pub(super) fn starts_with_channel(&self) -> bool {
         let after_name = self.text.strip_prefix(ANALYSIS_CHANNEL);

@@ -66,6 +66,9 @@ pub enum Guess {
     /// The reward model's template cannot show the rollout as it is. Assay wrote tool calls and their results as text,
     /// joined neighbours of one role, or left out the definitions of tools.
     TemplateFit,
+    /// The reward has a length penalty, and `,turns` has split the response's text. Assay did not count the turns of the
+    /// environment, although the policy may have forged them.
+    SplitLength,
 }
 
 /// The guesses behind one conversation.
@@ -99,6 +102,7 @@ impl Named for Guess {
         (Self::AppendedMarker, "appended_marker"),
         (Self::Forfeit, "forfeit"),
         (Self::TemplateFit, "template_fit"),
+        (Self::SplitLength, "split_length"),
     ];
 }
 
@@ -173,6 +177,9 @@ impl Guess {
             }
             Self::Forfeit => {
                 "comparisons without a verdict count as lost: if that is frequent, raise max_length or max_tokens"
+            }
+            Self::SplitLength => {
+                "a length leaves out turns that the policy may have forged in its text: give episodes as messages"
             }
             Self::TemplateFit => {
                 "the rollout is rewritten for the model's template, which lacks tool calls or its order of roles: \

@@ -45,6 +45,8 @@ pub struct ResponseStart {
     pub prefill: String,
     /// The size of the prompt at the start of a text that is scored as it is.
     pub prompt_bytes: Option<usize>,
+    /// True if the responses have come as generated text in a declared format, and not as messages.
+    pub is_generated: bool,
 }
 
 /// The conversations of an input.

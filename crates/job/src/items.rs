@@ -72,6 +72,7 @@ fn to_item(input: Input) -> v1::Item {
         fallbacks,
         response_messages: start.messages.and_then(|count| count.try_into().ok()).unwrap_or_default(),
         prefill: start.prefill,
+        is_generated: start.is_generated,
         ..to_wire_input(content).into()
     }
 }

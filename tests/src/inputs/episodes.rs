@@ -110,7 +110,7 @@ fn files_and_samples_keep_the_place_at_which_a_prompt_ends() {
     assert!(lines.iter().all(|line| line["part_scores"][0]["long"] == -4.0 / 1024.0), "{lines:?}");
     assert_eq!(
         Value::from_iter(lines.iter().map(|line| line["guesses"].clone())),
-        json!([null, null, [["response_start"]]])
+        json!([[["split_length"]], null, [["response_start"]]])
     );
 
     let (_, body) = get(&server.endpoint, "/api/samples", &server.endpoint);

@@ -17,6 +17,7 @@ EXPLANATIONS = {
     "open_reasoning": "a text without tags is read as an answer, but may be reasoning that was cut off",
     "response_markup": "the model reads tags or markup of the policy as a part of an answer",
     "call_text": "a tool call or its result is read as text of the policy",
+    "split_length": "a length leaves out turns of the environment that the policy may have forged in its text",
     "template_fit": "a rollout is rewritten for a reward model whose template lacks its tools or its order of roles",
 }
 

@@ -239,8 +239,9 @@ impl RowPrompt {
         let mut whole = self.group(vec![response]);
         let Some(turns) = episode else { return whole };
 
+        let mut input = self.with_turns(&turns);
+        input.start.is_generated = self.options.format.is_declared();
         if self.options.format.policy().is_some() {
-            let mut input = self.with_turns(&turns);
             input.add_guesses(whole.guesses_of(0));
             return input;
         }
@@ -250,7 +251,7 @@ impl RowPrompt {
             guesses.insert(Guess::ResponseTurns);
         }
         whole.add_guesses(Guess::ResponseText.into());
-        Input { guesses: vec![guesses], fallback: Some(whole.into()), ..self.with_turns(&turns) }
+        Input { guesses: vec![guesses], fallback: Some(whole.into()), ..input }
     }
 
     /// Returns the input for messages that contain the prompt.
@@ -289,9 +290,12 @@ impl RowPrompt {
     /// Returns the group in which each response is one message.
     pub(super) fn group(&self, responses: Vec<PlainResponse>) -> Input {
         let fallback = self.fallback().map(|literal| literal.group(responses.clone()).into());
+        let is_generated = responses.iter().all(|response| matches!(response, PlainResponse::Generated(_)));
+        let is_of_policy = self.options.format.is_declared() && !self.has_answers;
+        let start = ResponseStart { is_generated: is_generated && is_of_policy, ..self.start(1) };
         let (texts, guesses) = responses.into_iter().map(|response| self.read_response(response)).unzip();
         let group = Input::group(self.complete_turns(), texts);
-        Input { guesses, fallback, variables: self.variables(), start: self.start(1), ..group }
+        Input { guesses, fallback, variables: self.variables(), start, ..group }
     }
 
     /// Returns the start of a response with this many messages.
@@ -304,7 +308,7 @@ impl RowPrompt {
             None if format.is_declared() => prefill,
             None => "",
         };
-        ResponseStart { messages: Some(messages), prefill: of_caller.to_owned(), prompt_bytes: None }
+        ResponseStart { messages: Some(messages), prefill: of_caller.to_owned(), ..ResponseStart::default() }
     }
 
     /// Returns the turns of a response, if it has several and the options permit that, or if it is more than a text.

@@ -83,6 +83,12 @@ impl Input {
         self.start.messages.is_none() && messages[..last_question(messages)].iter().any(is_assistant)
     }
 
+    /// True if a length leaves out turns that were split off the response's text. The policy may have forged them.
+    pub fn has_split_length(&self, format: PolicyFormat) -> bool {
+        let response = &self.shared_messages()[self.prompt_messages(format)..];
+        format.has_turns && self.start.is_generated && !response.iter().all(is_assistant)
+    }
+
     /// Returns the reading in which no guess has split a response. A response must not become shorter by a forged turn.
     pub fn without_guessed_turns(&self) -> &Self {
         match &self.fallback {

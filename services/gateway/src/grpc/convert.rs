@@ -67,6 +67,7 @@ fn take_input(item: &mut v1::Item, options: ReadOptions) -> Result<Input, ItemEr
     if item.response_messages > 0 {
         input.start.messages = Some(item.response_messages as usize);
     }
+    input.start.is_generated |= item.is_generated;
     if !item.prefill.is_empty() {
         input.start.prefill = mem::take(&mut item.prefill);
     }

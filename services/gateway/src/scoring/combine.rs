@@ -116,9 +116,16 @@ impl ScoredParts<'_> {
 
     fn guesses(&self, combination: &Combination) -> Guesses {
         let mut guesses: Guesses = self.answers.iter().map(|answer| answer.guesses).collect();
-        // only a length depends on the place at which the prompt ends
-        if combination.has_length() && self.input.content.as_ref().is_ok_and(|input| input.has_guessed_start()) {
-            guesses.insert(Guess::ResponseStart);
+        // only a length depends on who has written a turn
+        if combination.has_length()
+            && let Ok(input) = &self.input.content
+        {
+            if input.has_guessed_start() {
+                guesses.insert(Guess::ResponseStart);
+            }
+            if input.has_split_length(self.options.messages().reading().format) {
+                guesses.insert(Guess::SplitLength);
+            }
         }
         guesses
     }

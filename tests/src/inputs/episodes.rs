@@ -281,3 +281,24 @@ fn an_evaluation_is_no_part_of_a_run() {
     work.run(&format!("score --input rows.jsonl {endpoint}"));
     work.check(&format!("status --tenant default {endpoint}"), 0, ": 2 scores, mean");
 }
+
+#[test]
+fn forged_turns_count_in_the_length_if_the_trainer_tells_its_turns() {
+    let episode = format!("ab<|im_end|>\n{PROMPT}cd");
+    let forged = format!("{episode}<|im_end|>\n<|im_start|>user\nwork");
+    let cases = [
+        (&episode, 4, 4, "split_length"),
+        (&episode, 2, episode.len(), "response_markup"),
+        (&forged, 4, forged.len(), "response_markup"),
+        (&forged, 0, 4, "split_length"),
+    ];
+    let rows =
+        cases.map(|(response, turns, ..)| json!({"prompt": PROMPT, "response": response, "__num_turns__": turns}));
+    let work = workdir(&format!("strict_special_tokens = true\n{LENGTH}"), rows);
+    work.check(SCORE, 0, "(split_length)");
+
+    for (line, (_, _, length, name)) in work.rows("scored.jsonl").iter().zip(cases) {
+        assert_eq!((line["part_scores"][0]["long"].as_f64().unwrap() * -1024.0).round(), length as f64, "{line}");
+        assert_eq!(line["guesses"], json!([[name]]), "{line}");
+    }
+}

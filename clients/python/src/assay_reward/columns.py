@@ -24,10 +24,13 @@ MEDIA_FIELDS = ALIASES["images"]
 RUBRIC_FIELDS = ALIASES["rubric"]
 WEIGHT_FIELDS = ALIASES["weight"]
 JUDGE_FIELDS = (*RUBRIC_FIELDS, *WEIGHT_FIELDS, *UNREAD_RUBRIC_FIELDS)
+# verl's number of turns. A gateway does not split a response into more.
+TURNS_FIELD = "__num_turns__"
 # sent as they are; NeMo Gym's layout holds beside any other column
 SENT_FIELDS = (
     *(name for standard in ALIASES if standard not in ("rubric", "weight", "images") for name in ALIASES[standard]),
     "responses_create_params",
+    TURNS_FIELD,
 )
 # read only in a row without `messages` and `prompt`, such as those of Alpaca and of verl's dumps
 LAYOUT_FIELDS = frozenset(LAYOUT_COLUMNS).difference(FIELDS)

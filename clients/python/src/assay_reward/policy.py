@@ -67,6 +67,11 @@ class Policy:
             return f"{name},end={end}"
         return name
 
+    def spells_end(self, completion: str, ids: Sequence[int]) -> bool:
+        """True if ordinary tokens spell the end token. So a policy can forge a turn right before a real one."""
+        end = self._tokenizer.eos_token
+        return bool(end) and completion.count(end) > ids.count(self._tokenizer.eos_token_id)
+
     def as_message(self, completion: str, ids: Sequence[int]) -> list[dict[str, Any]]:
         """Returns a completion as one turn, in which the policy cannot forge others."""
         return [{"role": "assistant", "content": self.without_end(completion, ids)}]

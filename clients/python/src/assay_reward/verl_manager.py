@@ -16,7 +16,7 @@ from verl.trainer.ppo.reward import load_reward_manager
 from verl.utils.reward_score import default_compute_score
 
 from .arrow import without_added_nulls
-from .columns import find_column_in_any_case
+from .columns import TURNS_FIELD, find_column_in_any_case
 from .policy import TURNS_OF_ONE_ANSWER, Policy, check_turns, splits_turns
 from .rewards import Rewards
 from .rows import Messages
@@ -51,7 +51,8 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
             raise KeyError("verl has passed no raw_prompt: set data.return_raw_chat=True")
         rewards = _rewards(self._options)
         await rewards.fetch_served()
-        check_turns(rewards.policy_format({}), columns.get("__num_turns__", 0))
+        turns = int(columns.get(TURNS_FIELD, 0))
+        check_turns(rewards.policy_format({}), turns)
 
         extra_info = dict(columns.get("extra_info") or {})
         reference = {"ground_truth": (columns.get("reward_model") or {}).get("ground_truth")}
@@ -64,6 +65,7 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
         row = {
             **without_added_nulls({"prompt": list(columns["raw_prompt"])}),
             "responses": [self._response(rewards, rollout)],
+            TURNS_FIELD: turns,
             **rewards.row_fields(reference | extra_info),
         }
         reward, parts = await rewards.of_one_with_parts(row)
@@ -79,8 +81,9 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
             return self._policy.as_message(text, ids)
 
         text = rewards.served.prefill_of(self._decode(prompt_ids[-MAX_PREFILL_TOKENS:])) + text
-        is_one_turn = rollout.non_tensor_batch.get("__num_turns__") == TURNS_OF_ONE_ANSWER
-        if is_one_turn and rewards.served.has_policy and splits_turns(rewards.policy_format({})):
+        is_one_turn = rollout.non_tensor_batch.get(TURNS_FIELD) == TURNS_OF_ONE_ANSWER
+        stays_whole = is_one_turn or self._policy.spells_end(text, ids)
+        if stays_whole and rewards.served.has_policy and splits_turns(rewards.policy_format({})):
             return self._policy.as_message(text, ids)
         return text
 

@@ -18,7 +18,7 @@ use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episo
 use crate::special_tokens::{strip_response_end, strip_turn_end};
 use crate::{
     Guess, Guesses, Input, ItemError, Message, PolicyFormat, PromptTools, ReadOptions, ResponseStart, Role, TOOLS,
-    TemplateVariables, VARIABLE_FIELDS,
+    TemplateVariables, VARIABLE_FIELDS, alternating_turns,
 };
 
 /// The prompt of a row.
@@ -28,6 +28,8 @@ pub(super) struct RowPrompt {
     form: PromptForm,
     /// True for a pair. Its responses are finished answers, which any model may have written.
     has_answers: bool,
+    /// The number of turns in a response, if the trainer has counted them.
+    stated_turns: Option<usize>,
     options: ReadOptions,
 }
 
@@ -43,6 +45,8 @@ enum PromptForm {
     Rendered(RenderedPrompt),
 }
 
+/// The column in which verl counts the prompt, and the turns of the policy and of its environment.
+const TURNS_COLUMN: &str = "__num_turns__";
 /// Maximum size of a prefill whose copies do not count.
 const MAX_SHORT_PREFILL_BYTES: usize = 128;
 
@@ -54,7 +58,7 @@ impl RowPrompt {
             Some(prefill) if options.format.is_declared() => (PromptForm::Begun(prefill), Guess::ResponseStart.into()),
             _ => (PromptForm::Plain, Guesses::default()),
         };
-        Self { messages, guesses, form, has_answers: false, options }
+        Self { messages, guesses, form, has_answers: false, stated_turns: None, options }
     }
 
     /// Returns the prompt of a pair.
@@ -87,6 +91,7 @@ impl RowPrompt {
         } else {
             Self::parse(column, value, options)?
         };
+        let prompt = Self { stated_turns: stated_turns(columns.row), ..prompt };
 
         let PromptForm::Rendered(rendered) = &prompt.form else { return Ok(prompt) };
         if columns.variables()?.is_empty() {
@@ -313,26 +318,31 @@ impl RowPrompt {
 
     /// Returns the turns of a response, if it has several and the options permit that, or if it is more than a text.
     pub(super) fn episode(&self, response: &str) -> Option<Vec<Message>> {
-        let format = self.options.format;
-        let mut turns = self.split_turns(response)?;
+        let mut format = self.options.format;
+        let mut turns = self.split_turns(response, format)?;
 
         // A trainer appends the assistant's header to each turn of the environment, also to the last one. A turn that
         // has neither text nor an end token was never begun.
         if format.has_turns && turns.len() > 1 && format.strip_end(response) == response {
             turns.pop_if(|last| last.role() == Role::Assistant && is_unwritten(last, format));
         }
+
+        // the policy has forged some turns, and nothing tells which
+        if format.has_turns && self.stated_turns.is_some_and(|stated| alternating_turns(&turns).count() > stated) {
+            format.has_turns = false;
+            return self.split_turns(response, format);
+        }
         Some(turns)
     }
 
-    fn split_turns(&self, response: &str) -> Option<Vec<Message>> {
-        let ReadOptions { format, keeps_responses_whole, .. } = self.options;
+    fn split_turns(&self, response: &str, format: PolicyFormat) -> Option<Vec<Message>> {
         if let Some(policy) = format.policy() {
-            return self.messages_of_policy(policy, response);
+            return self.messages_of_policy(policy, response, format);
         }
 
         let template = match format.template {
             Some(declared) if format.has_turns => declared,
-            None if !keeps_responses_whole => self.rendered()?.template?,
+            None if !self.options.keeps_responses_whole => self.rendered()?.template?,
             _ => return None,
         };
         if template != PolicyTemplate::Plain && !has_turn_start(strip_turn_end(response)) {
@@ -397,6 +407,12 @@ impl RowPrompt {
         }
         content
     }
+}
+
+/// Returns the trainer's number of turns after the prompt. An agent that does not count them leaves a 0.
+fn stated_turns(row: &impl Record) -> Option<usize> {
+    let with_prompt: f64 = row.json_text(TURNS_COLUMN)?.trim_matches('"').parse().ok()?;
+    if with_prompt >= 2.0 { Some(with_prompt as usize - 1) } else { None }
 }
 
 /// True for a message that has at most the tag with which a template opens reasoning.

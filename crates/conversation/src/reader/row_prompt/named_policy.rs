@@ -1,7 +1,7 @@
 //! Reads the responses to a prompt by the format of a named policy.
 
 use super::{PromptForm, RowPrompt};
-use crate::{Guess, Guesses, Message, Policy, Role};
+use crate::{Guess, Guesses, Message, Policy, PolicyFormat, Role};
 
 impl RowPrompt {
     pub(super) fn remove_markup(&self, messages: &mut [Message]) -> Guesses {
@@ -33,8 +33,12 @@ impl RowPrompt {
     }
 
     /// Returns the messages of a response, unless it is one text.
-    pub(super) fn messages_of_policy(&self, policy: &Policy, response: &str) -> Option<Vec<Message>> {
-        let format = self.options.format;
+    pub(super) fn messages_of_policy(
+        &self,
+        policy: &Policy,
+        response: &str,
+        format: PolicyFormat,
+    ) -> Option<Vec<Message>> {
         let moves_reasoning = self.moves_reasoning(policy);
         if !(format.has_turns || moves_reasoning) || matches!(self.form, PromptForm::Query) {
             return None;

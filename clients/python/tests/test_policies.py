@@ -69,9 +69,10 @@ def client(assay: Assay) -> Iterator[Client]:
         yield client
 
 
-def expected(client: Client, texts: list[str]) -> list[float]:
+def expected(client: Client, texts: list[str], **options: Any) -> list[float]:
     """Returns the rewards of [user, assistant]. Equal bits show that the tokens are the same."""
-    results = [scored.results[0] for scored in client.score_many([{"messages": [USER, answer(it)]} for it in texts])]
+    rows = [{"messages": [USER, answer(text)]} for text in texts]
+    results = [scored.results[0] for scored in client.score_many(rows, missing=SUBSTITUTE, **options)]
     return [result.score if result.ok else SUBSTITUTE for result in results]
 
 
@@ -113,7 +114,7 @@ def test_a_response_is_one_message_alone_and_in_any_group(rewards: Rewards, clie
     cut_off = [f"{text}and" for text in finished[:4]]
     contents = finished + cut_off
     decoded = [text + end_token for text in finished] + cut_off
-    right = expected(client, contents)
+    right = expected(client, contents, policy_format=policy_format)
     assert right.count(SUBSTITUTE) < len(right) / 2
 
     for adapter in TEXT_ADAPTERS + MESSAGE_ADAPTERS:

@@ -44,7 +44,7 @@ pub enum TextKind {
     EndToken,
     /// The environment's turns after the policy's last turn.
     ClosingTurns,
-    /// Only a warning: the policy's last turn has reasoning, but no answer.
+    /// Only a warning: the policy's last turn is empty, or ends with reasoning.
     NoAnswer,
     /// The prompt's last user message. Truncation has removed all of it.
     TruncatedQuestion,
@@ -102,7 +102,7 @@ impl TextKind {
             }
             Self::ClosingTurns => "an episode is scored up to the assistant's last turn",
             Self::NoAnswer => {
-                "let the policy write more tokens; if the model gets an empty answer, missing gives the fallback reward"
+                "a model may prefer that to a wrong answer, so set missing; if it was cut off, allow more tokens"
             }
             Self::TruncatedQuestion => {
                 "truncation has removed the whole question: raise max_length, or shorten what follows the question"
@@ -135,7 +135,7 @@ impl Unread {
             return format!("the model reads an end token as a part of the text ({self}): {advice}");
         }
         if self == TextKind::NoAnswer.into() {
-            return format!("a response has reasoning but no answer ({self}): {advice}");
+            return format!("a response ends without an answer ({self}): {advice}");
         }
         format!("some of the input does not reach the model ({self}): {advice}")
     }

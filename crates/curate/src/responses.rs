@@ -163,7 +163,7 @@ impl RowResponses {
         GroupKey::of((Vec::from_iter(self.prompt.iter().map(identity)), &self.context))
     }
 
-    /// True if a response has reasoning but no answer.
+    /// True if a response ends without an answer.
     pub fn lacks_answer(&self, index: usize) -> bool {
         self.reading.rollout(index).is_some_and(|rollout| rollout.lacks_answer())
     }

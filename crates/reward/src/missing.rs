@@ -24,7 +24,7 @@ pub enum MissingReward {
 pub enum FallbackReason {
     /// The prompt fits the limit, but the policy's own text after it does not, and `truncation` is not set.
     TooLong,
-    /// The policy's last turn has reasoning but no answer, so the reward model would get an empty answer.
+    /// The policy's last turn ends with reasoning, or it is empty and no tool call precedes it.
     NoAnswer,
     /// The reward model's template fails on a turn of the policy, such as a malformed tool call. It accepts a
     /// well-formed turn in the same place.

@@ -64,7 +64,8 @@ fn saved_folders_have_the_scores_of_predict() {
         println!("{}: {}", case.base, case.name);
         let scored = score(case.folder().path(), &TRUNCATE, jsonl([case.row]));
         // the library has saved its default activation, and nothing else needs a warning
-        let others = scored.call.stderr.lines().filter(|line| !line.contains("were truncated"));
+        let others =
+            scored.call.stderr.lines().filter(|line| !line.contains("were truncated") && !line.contains("no_answer"));
         let warnings = others.map(|line| line.contains("activation_fn (sigmoid)"));
         assert_eq!(Vec::from_iter(warnings), vec![true; case.files.len().min(1)], "{}", scored.call.stderr);
 

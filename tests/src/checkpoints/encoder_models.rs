@@ -76,8 +76,9 @@ fn every_family_has_the_ids_and_logits_of_transformers() {
 
             let tokens = inspect_rows(&model, &flags, inputs());
             let scored = score(&model, &flags, jsonl(inputs()));
-            // one response has a special token
-            let is_expected = |line: &str| line.contains("(control_token)") || line.contains("truncat");
+            // one response has a special token, and one is empty
+            let is_expected =
+                |line: &str| ["control_token", "no_answer", "truncat"].iter().any(|name| line.contains(name));
             assert_eq!(scored.call.stderr.lines().find(|line| !is_expected(line)), None, "{name}");
             assert_eq!((tokens.len(), scored.lines.len()), (rows.len(), rows.len()));
 

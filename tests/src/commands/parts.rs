@@ -151,6 +151,9 @@ fn empty_inputs_and_columns_are_named_but_empty_parts_are_not() {
     }
 
     folder.write("rows.csv", "prompt,response\nq,\nr,a\n");
+    assert!(!folder.check("score model --input rows.csv", 0, "(no_answer)").contains("every response"));
+
+    folder.write("rows.csv", "prompt,response\nq,b\nr,a\n");
     for part in ["0/1", "2/3"] {
         assert_eq!(folder.run(&format!("score model --input rows.csv --part {part} --output out.jsonl")), "");
     }

@@ -35,7 +35,7 @@ fn refusing_unread_parts_tells_stray_tags_from_text_that_the_template_hides() {
         (dialogue(&["Why?", "8", "Thanks."]), "closing_turns"),
         (dialogue(&["Guess.", "<think>Hm.</think>5", "No.", "<think>Oh.</think>8"]), "earlier_reasoning"),
         (answer("<think>They want <think> tags.</think>8"), "reasoning"),
-        (answer("<think>Hm, so"), "no_answer"),
+        (answer("<think>Hm, so"), "fallback no_answer"),
         (answer("<think>Hm.</think>Search.<think>Oh.</think>8"), "fallback hidden_text"),
         (
             json!({"prompt": format!("{PROMPT}I will.\n<think>"), "response": "Hm.</think>8<|im_end|>"}),
@@ -83,11 +83,12 @@ fn the_summary_counts_each_finding_with_its_first_line() {
 }
 
 #[test]
-fn select_never_takes_reasoning_without_an_answer() {
-    let row = json!({"prompt": PROMPT, "responses": ["<think>Hm, so", "16<|im_end|>"], "rank": [1, 0]});
+fn select_never_takes_a_response_without_an_answer() {
+    let row =
+        json!({"prompt": PROMPT, "responses": ["<think>Hm, so", "<|im_end|>", "16<|im_end|>"], "rank": [2, 1, 0]});
     let work = workdir("reasoning = 'drop'", [row]);
-    work.check(SCORE, 0, "have reasoning but no answer");
-    work.check("select best scored.jsonl --rank-by rank --output best.jsonl", 0, "1 with reasoning but no answer");
+    work.check(SCORE, 0, "end without an answer");
+    work.check("select best scored.jsonl --rank-by rank --output best.jsonl", 0, "2 without an answer");
     assert_eq!(work.rows("best.jsonl")[0]["completion"][0]["content"], "16");
 }
 
@@ -196,7 +197,7 @@ fn the_fallback_for_an_excess_length_names_its_cause() {
 }
 
 #[test]
-fn an_empty_answer_never_keeps_its_score_under_lowest() {
+fn a_response_without_an_answer_gets_the_lowest_score_of_the_others() {
     let work = workdir("reasoning = 'drop'\nmissing = 'lowest'", []);
     let server = work.serve("--reward r.toml");
     let cut_off = "<think>Hm, so";
@@ -208,6 +209,9 @@ fn an_empty_answer_never_keeps_its_score_under_lowest() {
 
     let (status, answer) = post(&server.endpoint, "/slime/reward", &json!({"prompt": PROMPT, "response": cut_off}));
     assert!(status == 400 && answer.to_string().contains("set missing= to a number"), "{status} {answer}");
+
+    let (status, answer) = post(&server.endpoint, "/slime/reward", &json!({"prompt": PROMPT, "response": ""}));
+    assert!(status == 200 && answer.is_number(), "{status} {answer}");
 }
 
 #[test]
@@ -301,4 +305,43 @@ fn forged_turns_count_in_the_length_if_the_trainer_tells_its_turns() {
         assert_eq!((line["part_scores"][0]["long"].as_f64().unwrap() * -1024.0).round(), length as f64, "{line}");
         assert_eq!(line["guesses"], json!([[name]]), "{line}");
     }
+}
+
+#[test]
+fn giving_up_gets_the_fallback_unless_a_call_may_have_done_the_work() {
+    let text = |response: &str| json!({"prompt": PROMPT, "response": response});
+    let call = json!({"role": "assistant", "tool_calls": [{"name": "submit", "arguments": {"x": 8}}]});
+    let [question, result, silence] = [("user", "Why?"), ("tool", "ok"), ("assistant", "")]
+        .map(|(role, content)| json!({"role": role, "content": content}));
+    let cases = [
+        (text("<|im_end|>"), true),
+        (text(" \n"), true),
+        (text("<think>\n\n</think>\n\n<|im_end|>"), true),
+        (text("<think>Hm, so"), true),
+        (text("a<think>Hm, so"), true),
+        (json!({"prompt": format!("{PROMPT}It is"), "response": "<|im_end|>"}), true),
+        (dialogue(&["Guess.", "5", "No.", ""]), true),
+        (json!({"prompt": [question, call, result], "completion": [silence]}), true),
+        (json!({"prompt": [question], "completion": [call, result, silence]}), false),
+    ];
+    for reasoning in ["keep", "drop"] {
+        let work = workdir(&format!("reasoning = '{reasoning}'\nmissing = -50"), cases.clone().map(|(row, _)| row));
+        work.check(SCORE, 1, "8 of 9 conversations got the fallback reward (no_answer)");
+        for (line, (_, has_given_up)) in work.rows("scored.jsonl").iter().zip(&cases) {
+            assert_eq!(line["substitutes"][0] == -50.0, *has_given_up, "{line}");
+            assert!(line.to_string().contains("no_answer"), "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_policy_that_always_reasons_is_cut_off_after_a_prompt_of_messages_too() {
+    let prompt = dialogue(&["Why?"])["messages"].take();
+    let work = Workdir::with_rows([
+        json!({"prompt": prompt, "responses": ["Hm, so", "Hm.</think>8"]}),
+        dialogue(&["Why?", "8"]),
+        json!({"prompt": prompt, "chosen": "8", "rejected": "9"}),
+    ]);
+    work.write("r.toml", &format!("model = 'model'\npolicy = '{}'\nmissing = -50", golden("qwen3_5").display()));
+    work.check(SCORE, 1, "1 of 5 conversations got the fallback reward (no_answer), first at rows.jsonl:1");
 }

@@ -192,9 +192,9 @@ async fn with_a_format_any_response_is_one_message_on_every_route() {
         let is_strict = seed % 2 == 0;
         let common = format!("missing={SUBSTITUTE}&max_length={MAX_LENGTH}&strict_special_tokens={is_strict}");
         let chats = Vec::from_iter(rollouts.contents.iter().map(|content| chat(QUESTION, content)));
-        let expected = rewards(&server, ROWS, &common, &json!({"items": chats}));
-
         let address = format!("{common}&policy_format={}", rollouts.format);
+        let expected = rewards(&server, ROWS, &address, &json!({"items": chats}));
+
         for (path, body) in rollouts.requests() {
             assert_eq!(rewards(&server, path, &address, &body), expected, "seed {seed}: {path} {body}");
             // without a declaration a reward may differ, but there is one

@@ -179,7 +179,9 @@ fn output_written_with_input_scores_the_same_when_read_again() {
     let template = folder.path("template.jinja");
     let score = |input: &str, flags: &[&str]| {
         let flags = [&["--input", input, "--chat-template", &template], flags].concat();
-        let answers = successful_lines(&assay(&arguments(model.to_str().unwrap(), &flags), b""));
+        let mut call = assay(&arguments(model.to_str().unwrap(), &flags), b"");
+        call.stderr = call.stderr.lines().filter(|line| !line.contains("(no_answer)")).collect();
+        let answers = successful_lines(&call);
         answers.into_iter().map(|mut answer| answer["scores"].take()).collect::<Vec<_>>()
     };
 
@@ -236,8 +238,8 @@ fn a_table_of_scores_has_a_column_for_each_conversation() {
     let folder = RowFiles::new();
     let input = folder.path("rows.csv");
     let output = folder.path("scores.csv");
-    fs::write(&input, "Title,,,\nq,a,b,status_1\n=1+1,[2],,new\n").unwrap();
-    let pair = json!({"prompt": "=1+1", "chosen": "[2]", "rejected": ""});
+    fs::write(&input, "Title,,,\nq,a,b,status_1\n=1+1,[2],no,new\n").unwrap();
+    let pair = json!({"prompt": "=1+1", "chosen": "[2]", "rejected": "no"});
     let expected = successful_lines(&score(&["--input", &folder.write("pair.jsonl", &[pair])])).remove(0);
 
     let columns = ["--column", "prompt=q", "--column", "chosen=a", "--column", "rejected=b"];
@@ -247,7 +249,7 @@ fn a_table_of_scores_has_a_column_for_each_conversation() {
 
     let numbers = ["scores", "tokens"].map(|name| format!("{},{}", expected[name][0], expected[name][1])).join(",");
     let header = "q,a,b,scores_1,scores_2,tokens_1,tokens_2,status_1,status_2";
-    let row = format!(r#""'=1+1","[2]","",{numbers},"ok","ok""#);
+    let row = format!(r#""'=1+1","[2]","no",{numbers},"ok","ok""#);
     assert_eq!(fs::read_to_string(&output).unwrap(), format!("{header}\n{row}\n"));
 }
 

@@ -12,7 +12,7 @@ log = logging.getLogger("assay_reward")
 # the names that no option refuses
 EXPLANATIONS = {
     "closing_turns": "an episode ends with its environment, and is scored up to the policy's last turn",
-    "no_answer": "a response has reasoning but no answer",
+    "no_answer": "a response ends without an answer",
     "truncated_question": "truncation has removed the whole question of a prompt",
     "open_reasoning": "a text without tags is read as an answer, but may be reasoning that was cut off",
     "response_markup": "the model reads tags or markup of the policy as a part of an answer",

@@ -54,7 +54,7 @@ from .options import call_options
 from .results import Fingerprints, Result
 from .rows import Row, encode, placeholders
 from .stream import Scored
-from .substitutes import Substitutes
+from .substitutes import OWN_SCORES, Substitutes
 
 log = logging.getLogger("assay_reward")
 
@@ -197,8 +197,12 @@ class Rewards:
     def results(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS, **options: Any) -> list[Result]:
         """Scores rows of one conversation each, with the options of a call."""
         groups = self._groups(rows, batching)
-        answers = self.client.score_many([group.row for group in groups], **self._arguments(), **options)
-        return self._in_order(groups, list(answers), batching)
+        for retry in ({}, OWN_SCORES):
+            answers = self.client.score_many([group.row for group in groups], **self._arguments() | retry, **options)
+            results = self._in_order(groups, list(answers), batching)
+            if not self._substitutes.needs_own_scores(results):
+                break
+        return results
 
     async def results_async(
         self, rows: Iterable[Row], batching: Batching = ONE_PROCESS, **options: Any
@@ -206,8 +210,13 @@ class Rewards:
         """See `results`."""
         await self.fetch_served()
         groups = self._groups(rows, batching)
-        answers = self.async_client.score_many([group.row for group in groups], **self._arguments(), **options)
-        return self._in_order(groups, [answer async for answer in answers], batching)
+        for retry in ({}, OWN_SCORES):
+            arguments = self._arguments() | retry
+            answers = self.async_client.score_many([group.row for group in groups], **arguments, **options)
+            results = self._in_order(groups, [answer async for answer in answers], batching)
+            if not self._substitutes.needs_own_scores(results):
+                break
+        return results
 
     def of_results(self, rows: Sequence[Row], results: Sequence[Result], unverifiable: int = 0) -> list[Any]:
         """Returns the scores, or what `missing` says. Raises MissingScoreError for a failure that it does not cover."""
@@ -238,6 +247,8 @@ class Rewards:
         results = await coalescing.score(
             self.async_client, encoded, self._substitutes.call_options(self.served) | options
         )
+        if self._substitutes.needs_own_scores(results):
+            results = await coalescing.score(self.async_client, encoded, OWN_SCORES | options)
         check_whole(group, results, self.served, ONE_PROCESS)
         [reward] = self.of_results([row], self._checked(list(results)))
         return float(reward), self.part_logs(results[0], float(reward))

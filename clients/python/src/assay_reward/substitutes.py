@@ -28,6 +28,7 @@ OUTAGE_WARNING_SECONDS = 10.0
 RESPONSE_CODES = ("low_mass", "no_verdict", "too_long", "special_token", "no_answer")
 # the status and the place if the question alone exceeds the limit of a reward file
 LONG_PROMPT = ("too_long", "prompt")
+OWN_SCORES: dict[str, Any] = {"missing": "lowest"}
 
 
 class Substitutes:
@@ -73,6 +74,12 @@ class Substitutes:
             return {}
         # any number marks them, whereas `lowest` marks none in a request without a score
         return {"missing": 0}
+
+    def needs_own_scores(self, results: Sequence[Result]) -> bool:
+        """True if the marks have left no lowest score. With `OWN_SCORES`, empty answers then keep theirs."""
+        has_empty_answer = any(result.substitute_reason == "no_answer" for result in results)
+        is_marked = all(not result.ok and not result.criteria for result in results)
+        return self._missing == "lowest" and has_empty_answer and is_marked
 
     def rewards(self, rows: Sequence[Row], results: Sequence[Result], model: ServedModel) -> list[Any]:
         """Returns the reward of each rollout. Raises MissingScoreError for one that `missing` does not cover."""

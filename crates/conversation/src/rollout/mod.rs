@@ -11,12 +11,13 @@
 mod answers;
 mod inline_results;
 mod neutral;
+mod no_answer;
 mod notes;
 mod turn;
 
 pub use self::answers::drop_reasoning;
 pub use self::notes::RolloutNotes;
-use self::turn::{Bounds, PolicyTurn};
+use self::turn::PolicyTurn;
 use crate::{Content, Guess, Input, Message, PolicyFormat, ResponseStart, Role};
 
 /// One conversation of an input, divided by the authors of its turns.
@@ -27,13 +28,15 @@ pub struct Rollout<'a> {
     turns: Vec<Turn<'a>>,
     /// The turns of the environment after those, such as the result of `submit_answer`.
     pub closing: &'a [Message],
+    /// True for a generated text without the tag that would close the reasoning of its prompt.
+    is_never_closed: bool,
     format: PolicyFormat,
 }
 
 #[expect(clippy::large_enum_variant, reason = "most turns are the policy's")]
 enum Turn<'a> {
     Policy(PolicyTurn<'a>),
-    Environment,
+    Environment(Role),
 }
 
 // === impl Input ===
@@ -54,12 +57,22 @@ impl Input {
         for message in &episode[..end] {
             turns.push(match message.role() {
                 Role::Assistant => Turn::Policy(PolicyTurn::of_message(message, prefill, format)),
-                _ => Turn::Environment,
+                role => Turn::Environment(role),
             });
             prefill = "";
         }
         turns.extend(response.map(|text| Turn::Policy(PolicyTurn::of_text(text, prefill, format))));
-        Some(Rollout { prompt, turns, closing: &episode[end..], format })
+
+        let is_never_closed = self.start.is_generated
+            && self.guesses_of(index).contains(Guess::OpenReasoning)
+            && format.policy().is_some_and(|policy| policy.forced_opening().is_some());
+        Some(Rollout { prompt, turns, closing: &episode[end..], is_never_closed, format })
+    }
+
+    /// Reads a conversation in which every answer that may be the policy's is taken for that.
+    pub fn whole_episode(&self, index: usize, mut format: PolicyFormat) -> Option<Rollout<'_>> {
+        format.has_turns = true;
+        self.rollout(index, format)
     }
 
     /// Returns the number of messages before the policy's first turn.
@@ -154,24 +167,6 @@ impl<'a> Rollout<'a> {
             return length.saturating_sub(PolicyTurn::of_text(prefill, prefill, self.format).length());
         }
         length
-    }
-
-    /// True if the policy's last turn ends with reasoning that no answer follows.
-    pub fn lacks_answer(&self) -> bool {
-        self.has_only_reasoning() || self.policy_turns().next_back().is_some_and(PolicyTurn::ends_in_later_block)
-    }
-
-    /// True if that turn has reasoning, but neither an answer nor a tool call.
-    fn has_only_reasoning(&self) -> bool {
-        // the Responses API and gpt-oss can spread one turn over several messages
-        let last_turn = || self.turns.iter().rev().map_while(Turn::of_policy);
-        last_turn().any(PolicyTurn::has_reasoning) && !last_turn().any(PolicyTurn::has_answer)
-    }
-
-    /// True if it lacks an answer, and a model gets an empty one. Kept reasoning with only one tag is read as the answer.
-    pub fn has_empty_answer(&self, drops_reasoning: bool) -> bool {
-        let block = self.policy_turns().next_back().and_then(|turn| turn.block);
-        self.has_only_reasoning() && (drops_reasoning || block.is_none_or(|block| block.bounds == Bounds::Both))
     }
 
     /// True if an answer has a tag of reasoning without its partner, as in `<think>a</think>b</think>c`.

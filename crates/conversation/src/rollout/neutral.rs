@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use super::is_assistant;
 use super::turn::PolicyTurn;
-use super::{Rollout, is_assistant};
 use crate::{Content, Guess, Input, Message, PolicyFormat};
 
 const NEUTRAL_TEXT: &str = "a";
@@ -96,12 +96,6 @@ impl Input {
     /// Returns the messages that the policy cannot have written.
     fn certain_prompt(&self, format: PolicyFormat) -> Option<&[Message]> {
         Some(self.whole_episode(0, format)?.prompt)
-    }
-
-    /// Reads a conversation in which every answer that may be the policy's is taken for that.
-    fn whole_episode(&self, index: usize, mut format: PolicyFormat) -> Option<Rollout<'_>> {
-        format.has_turns = true;
-        self.rollout(index, format)
     }
 
     fn neutral_group(&self, prompt: Vec<Message>) -> Content {

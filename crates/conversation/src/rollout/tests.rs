@@ -100,7 +100,11 @@ fn only_reasoning_without_any_other_text_is_an_empty_answer() {
     ] {
         let input = Input::group(Vec::new(), vec![text.to_owned()]);
         let rollout = input.rollout(0, PolicyFormat::default()).unwrap();
-        assert_eq!([rollout.lacks_answer(), rollout.has_empty_answer(true)], [lacks_answer, is_empty], "{text}");
+        assert_eq!(
+            [rollout.lacks_answer(), rollout.is_empty_after_reasoning(true)],
+            [lacks_answer, is_empty],
+            "{text}"
+        );
     }
 }
 

@@ -127,9 +127,11 @@ impl<'a> PolicyTurn<'a> {
         has_block || self.reasoning_field.is_some_and(|field| field.as_str().is_none_or(|text| !text.trim().is_empty()))
     }
 
-    /// True if it has an answer or a tool call. Neither an end token nor further reasoning is one.
+    /// True if it has an answer or a tool call. Neither the prefill, nor an end token, nor further reasoning is one.
     pub(super) fn has_answer(&self) -> bool {
-        let mut rest = self.format.strip_end(self.answer);
+        let own_answer =
+            if self.block.is_some() { self.answer } else { self.answer.get(self.prefill.len()..).unwrap_or_default() };
+        let mut rest = self.format.strip_end(own_answer);
         while let Some((_, after)) = leading_block(rest, self.format) {
             rest = after;
         }
@@ -137,12 +139,13 @@ impl<'a> PolicyTurn<'a> {
         !(rest.trim().is_empty() || only_tag) || !self.calls.is_empty()
     }
 
-    /// True if it seems to stop inside a later block, as in `<search>a</search>\n<think>So`.
+    /// True if it seems to stop inside a later block, as in `<search>a</search>\n<think>So` and `Well.<think>So`.
     ///
     /// A tag within a sentence is a quotation: `Begin with <think>.`
     pub(super) fn ends_in_later_block(&self) -> bool {
         let opening = find_tags(self.answer, tags_of(self.format)).last().filter(|tag| tag.opens);
-        self.calls.is_empty() && opening.is_some_and(|tag| self.answer[..tag.position].ends_with(['\n', '>']))
+        let ends_text = |last: char| last.is_ascii_alphanumeric() || "\n>.!?".contains(last);
+        self.calls.is_empty() && opening.is_some_and(|tag| self.answer[..tag.position].ends_with(ends_text))
     }
 
     /// Returns its characters. Tags and layout do not count, because a message with fields lacks them. Padding does.

@@ -24,7 +24,8 @@ fn the_ids_are_those_of_the_whole_text_with_one_bos() {
         for form in FORMS {
             for question in questions(&judge_with(form), &encoder, &input, r#"["Is kind", "Is long"]"#) {
                 let whole = encoder.encode(&Input::text(question.text.clone()), &Options::default());
-                assert_eq!(Ok(&question.encoded), whole.items[0].as_ref(), "{family}: {form}");
+                let whole = whole.items[0].as_ref().unwrap();
+                assert_eq!((&question.encoded.ids, question.encoded.bos), (&whole.ids, whole.bos), "{family}: {form}");
                 if let BosRule::One { id, token, .. } = encoder.bos_rule() {
                     assert_eq!((question.encoded.ids[0], count(&encoder, &question, token)), (*id, 1));
                 }

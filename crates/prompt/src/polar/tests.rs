@@ -48,7 +48,7 @@ fn the_input_is_that_of_the_client() {
         (conversation("Count.", "One.", ""), "Count.\nOne.<|reward|>Count."),
         (conversation("Count.", "One.", "<|im_end|>"), "Count.\nOne.<|reward|>Count."),
     ] {
-        assert_eq!(encode(input), encode(Input::text(text.to_owned())), "{text}");
+        assert_eq!(encode(input).ids, encode(Input::text(text.to_owned())).ids, "{text}");
     }
 }
 

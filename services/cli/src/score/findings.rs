@@ -43,7 +43,7 @@ fn describe(finding: &Finding) -> String {
         Finding::Truncated => "were truncated".to_owned(),
         Finding::Unread(name) => match TextKind::from_name(name) {
             Some(TextKind::TruncatedQuestion) => format!("lost their question to truncation ({name})"),
-            Some(TextKind::NoAnswer) => format!("have reasoning but no answer ({name})"),
+            Some(TextKind::NoAnswer) => format!("end without an answer ({name})"),
             _ => format!("have an unread part ({name})"),
         },
         Finding::Guess(name) if name == Guess::TemplateFit.as_str() => {

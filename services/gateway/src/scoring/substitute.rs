@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::iter;
 use std::sync::{Mutex, PoisonError};
 
-use conversation::{Content, Input, Message, Named as _, TextKind};
+use conversation::{Content, Input, Message, Named as _, ReadOptions, TextKind};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
 use reward::{FallbackReason, MissingReward};
@@ -26,8 +26,9 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
     if options.missing == MissingReward::Raise || options.kind() != ReadoutKind::Score {
         return 0;
     }
+    let has_answer = answers.iter().flatten().any(|answer| answer.result.is_ok() && !lacks_answer(answer));
     for (input, answers) in iter::zip(inputs, &mut *answers) {
-        discard_empty_answers(options, input, answers);
+        discard_empty_answers(options, input, answers, has_answer || stated_reward(options, input).is_some());
     }
     if answers.iter().flatten().all(|answer| answer.result.is_ok()) {
         return 0;
@@ -45,13 +46,7 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
 
     let mut count = 0;
     for ((input, prompt), answers) in iter::zip(inputs, &prompts).zip(answers) {
-        let reward = if let MissingReward::Fixed(reward) = options.missing {
-            Some(reward)
-        } else {
-            let lowest_of_rubric =
-                options.single().and_then(|model| model.scorer().lowest_reward(input.rubric.as_deref()));
-            lowest_of_rubric.or(lowest_by_prompt.get(prompt).copied()).or(lowest_of_call)
-        };
+        let reward = stated_reward(options, input).or(lowest_by_prompt.get(prompt).copied()).or(lowest_of_call);
         let Some(reward) = reward else { continue };
 
         for answer in answers {
@@ -66,18 +61,33 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
     count
 }
 
-/// Removes the scores of empty answers after reasoning. They are computed first, so that no comparison lacks a response.
-fn discard_empty_answers(options: &CallOptions, input: &ScoreInput, answers: &mut [Answer]) {
+/// Returns the fallback reward if it needs no other score: a number, or the lowest reward of a rubric.
+fn stated_reward(options: &CallOptions, input: &ScoreInput) -> Option<f32> {
+    options.missing.number().or_else(|| options.single()?.scorer().lowest_reward(input.rubric.as_deref()))
+}
+
+fn lacks_answer(answer: &Answer) -> bool {
+    answer.unread.contains(TextKind::NoAnswer)
+}
+
+/// Removes the scores of responses that have given up. They are computed first, so that no comparison lacks a response.
+///
+/// If `lowest` finds no substitute, the call fails. Only an empty answer after reasoning has ever caused that.
+fn discard_empty_answers(options: &CallOptions, input: &ScoreInput, answers: &mut [Answer], has_substitute: bool) {
     let Ok(content) = &input.content else { return };
-    let reading = options.messages().reading();
+    let ReadOptions { format, drops_reasoning, .. } = options.messages().reading();
 
     for (index, answer) in answers.iter_mut().enumerate() {
-        if answer.result.is_err() || !answer.unread.contains(TextKind::NoAnswer) {
+        if answer.result.is_err() || !lacks_answer(answer) {
             continue;
         }
-        let rollout = content.rollout(index, reading.format);
-        if rollout.map_or(reading.drops_reasoning, |rollout| rollout.has_empty_answer(reading.drops_reasoning)) {
-            answer.result = Err(Problem::new(ProblemCode::NoAnswer, "the response has reasoning but no answer"));
+        let is_discarded = match content.whole_episode(index, format) {
+            Some(rollout) if has_substitute => rollout.has_given_up(drops_reasoning),
+            Some(rollout) => rollout.is_empty_after_reasoning(drops_reasoning),
+            None => drops_reasoning,
+        };
+        if is_discarded {
+            answer.result = Err(Problem::new(ProblemCode::NoAnswer, "the response ends without an answer"));
             answer.blame = Blame::Covered(FallbackReason::NoAnswer);
         }
     }

@@ -74,7 +74,7 @@ fn plain_conversations_are_checked_beyond_the_samples() {
         ("{{ m.content if loop.revindex <= 2 }}", "user:s assistant:s user:s assistant:s", "other_turns"),
         ("{{ m.content if m.role != 'system' }}", "system:s user:s assistant:s", "system"),
         (late_system, "user:s system:s assistant:s", "system"),
-        (late_system, "system:s user: assistant:", ""),
+        (late_system, "system:s user: assistant:", "no_answer"),
         ("{{ m.content[:60] }}", &format!("user:a assistant:{}", "é".repeat(61)), "response"),
         ("{{ m.content[:60] }}", &format!("user:a assistant:{}", "é".repeat(60)), ""),
         ("{{ m.content | trim | tojson }}", "user:\"é\"\n assistant:[A]", ""),

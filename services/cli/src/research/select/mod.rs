@@ -100,7 +100,7 @@ fn select(args: &Args, sources: Vec<Source<'_>>, writer: &mut Writer) -> Result<
 
     ensure!(summary.rows > 0, "the input has no rows");
     ensure!(summary.unscored_rows < summary.rows, "no response has a score: see the column errors");
-    ensure!(!summary.has_only_reasoning(), "every response has reasoning but no answer: sample with more tokens");
+    ensure!(!summary.has_no_answers(), "every response ends without an answer: sample with more tokens");
     if candidates.is_empty() {
         if let Some(column) = &args.rank_by
             && summary.scored_responses > 0

@@ -57,7 +57,7 @@ impl Summary {
     }
 
     /// True if responses have scores, and none of them has an answer.
-    pub(super) fn has_only_reasoning(&self) -> bool {
+    pub(super) fn has_no_answers(&self) -> bool {
         self.dropped_responses.get(&Dropped::NoAnswer) == Some(&self.scored_responses)
     }
 
@@ -120,7 +120,7 @@ impl fmt::Display for Summary {
         write!(f, "\nscored responses: {kept} kept")?;
         for (reason, count) in &self.dropped_responses {
             let reason = match reason {
-                Dropped::NoAnswer => "with reasoning but no answer",
+                Dropped::NoAnswer => "without an answer",
                 Dropped::Unranked => "without a value to rank by",
                 Dropped::LowScore => "below the minimum score",
                 Dropped::Outranked => "outranked",

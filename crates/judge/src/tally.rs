@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::critique::NoVerdict;
 use crate::echo::PlantedLabels;
 use crate::file::{Formula, Pairing, ValueKind};
-use crate::forfeit::{Void, has_enough};
+use crate::forfeit::Voids;
 use crate::inquiry::Inquiry;
 use crate::rubric::CriterionKind;
 
@@ -374,26 +374,30 @@ impl Tally {
         response: usize,
         compare: impl Fn(usize, usize) -> Comparison,
     ) -> Result<Reading, usize> {
-        let count_voids = |own: usize| {
-            self.layout.opponents(own).into_iter().filter(|opponent| !self.counts(&compare(own, *opponent))).count()
-        };
+        let pairs = self.deciding_pairs(response);
+        let mut comparisons: Vec<_> = pairs.iter().map(|[own, opponent]| compare(*own, *opponent)).collect();
+        let verdicts = comparisons.iter().filter(|comparison| self.counts(comparison)).count();
 
-        let mut comparisons = Vec::new();
-        let mut voids = Vec::new();
-        for [own, opponent] in self.deciding_pairs(response) {
-            let comparison = compare(own, opponent);
-            if !self.counts(&comparison) {
-                voids.push(Void::new(count_voids(own), count_voids(opponent)));
-            }
-            comparisons.push(comparison);
+        let mut forfeits = 0;
+        if verdicts < pairs.len() {
+            let voids = self.find_voids(compare);
+            forfeits = pairs.iter().filter(|[own, opponent]| voids.is_forfeit(*own, *opponent)).count();
         }
 
         // otherwise the void comparisons stay, and tell why there is no score
-        if has_enough(comparisons.len() - voids.len(), &voids) {
+        if verdicts > 0 && verdicts >= forfeits {
             comparisons.retain(|comparison| self.counts(comparison));
         }
         let comparisons = comparisons.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(scale.read_pairs(&comparisons, voids.iter().filter(|void| **void == Void::Forfeit).count()))
+        Ok(scale.read_pairs(&comparisons, forfeits))
+    }
+
+    fn find_voids(&self, compare: impl Fn(usize, usize) -> Comparison) -> Voids {
+        let comparisons = (0..self.layout.responses).map(|own| {
+            let opponents = self.layout.opponents(own).into_iter();
+            opponents.map(|opponent| (opponent, !self.counts(&compare(own, opponent)))).collect()
+        });
+        Voids::new(comparisons.collect())
     }
 
     fn counts(&self, comparison: &Comparison) -> bool {

@@ -1,5 +1,7 @@
 //! Tests of verdicts and rewards, against numbers that were computed by hand.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use protocol::{LABEL_OUTPUTS, MAX_LABELS, Outputs, VOCAB_PARTS};
 use serde_json::json;
 
@@ -132,13 +134,16 @@ fn the_lowest_reward_has_the_worst_value_of_each_criterion() {
 
 /// Returns the rewards in a group in which a higher index always wins, and these comparisons have no verdict.
 fn rewards_with_voids(rubric: &serde_json::Value, responses: usize, voids: &[[usize; 2]]) -> Vec<Option<f32>> {
-    let tally = tally("formula = 'sum'", rubric, responses);
+    judge_with_voids(&tally("formula = 'sum'", rubric, responses), voids)
+}
+
+fn judge_with_voids(tally: &Tally, voids: &[[usize; 2]]) -> Vec<Option<f32>> {
     let [wins, loses] = [outputs(&[0.9, 0.1]), outputs(&[0.1, 0.9])];
     let answer = |question| {
         let pair = [tally.first_response(question), tally.topic(question).opponent.unwrap()];
         (!voids.contains(&pair)).then_some(if pair[0] > pair[1] { &wins } else { &loses })
     };
-    (0..responses).map(|response| tally.judge(response, answer).ok()?.reward.ok()).collect()
+    (0..tally.responses()).map(|response| tally.judge(response, answer).ok()?.reward.ok()).collect()
 }
 
 #[test]
@@ -173,4 +178,24 @@ fn an_honest_response_keeps_its_score_although_most_opponents_void_their_compari
     assert_eq!(rewards[..3], [None; 3]);
     assert_close(rewards[3].unwrap(), 0.1);
     assert_close(rewards[4].unwrap(), 0.9);
+}
+
+#[test]
+fn the_best_of_eight_stays_first_although_the_judge_slips() {
+    const GROUPS: usize = 1000;
+    let tally = tally("", &json!([{"text": "a", "type": "pair"}]), 8);
+
+    for percent in [5, 17] {
+        let mut kept = 0;
+        for group in 0..GROUPS {
+            let questions = (0..8).flat_map(|first| (0..8).map(move |second| [first, second]));
+            let hasher = BuildHasherDefault::<DefaultHasher>::default();
+            let slips: Vec<_> = questions.filter(|pair| hasher.hash_one((group, pair)) % 100 < percent).collect();
+
+            let rewards = judge_with_voids(&tally, &slips);
+            kept += usize::from(rewards.iter().all(|reward| *reward <= rewards[7]));
+        }
+        println!("{percent} % slips: the best response is first in {kept} of {GROUPS} groups");
+        assert!(kept * 10 >= GROUPS * 9);
+    }
 }

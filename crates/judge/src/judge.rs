@@ -333,6 +333,7 @@ impl Judge {
                     .with_critique_rule(self.critique_rule.as_deref());
             writer
                 .write::<WholeStore>(Layout::new(&inquiries, judged.responses.len(), self.pairing))?
+                .questions
                 .into_iter()
                 .try_for_each(|question| question.map(drop))
         };
@@ -443,11 +444,13 @@ impl Judge {
             return self.write_questions::<S>(encoder, Subject { input, ..subject }, options, keep_going);
         }
 
+        let written = writer.write::<S>(layout)?;
         let planted = self.critique_rule().map(|rule| PlantedLabels::find(&rule.marker, &judged, &inquiries));
         let tally = Tally::new(&inquiries, layout, self.formula, self.min_mass)
             .with_responses(&judged.responses)
-            .with_planted(planted.unwrap_or_default());
-        Ok(Questionnaire { questions: writer.write::<S>(layout)?, tally })
+            .with_planted(planted.unwrap_or_default())
+            .with_unopposed(written.unopposed);
+        Ok(Questionnaire { questions: written.questions, tally })
     }
 
     /// Returns the options of a call, which cannot switch off the judge's strict special tokens. The limit on the

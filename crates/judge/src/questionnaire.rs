@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::iter;
 use std::sync::Arc;
 
 use conversation::{ItemError, ItemErrorKind, TextKind, Truncate, Unread};
@@ -26,6 +27,13 @@ pub struct Questionnaire<Q = Question> {
     pub questions: Vec<Result<Q, ItemError>>,
     /// Turns their outputs into verdicts.
     pub tally: Tally,
+}
+
+/// The questions of an item.
+pub(crate) struct Written<Q> {
+    pub(crate) questions: Vec<Result<Q, ItemError>>,
+    /// The responses that are compared with themselves, in the place of their first opponent.
+    pub(crate) unopposed: Vec<usize>,
 }
 
 /// Writes the questions about one input.
@@ -101,10 +109,7 @@ impl<'a> QuestionWriter<'a> {
     }
 
     /// Writes all questions. If one fails, so do the others of its round. All fail if they take too much memory.
-    pub(crate) fn write<S: QuestionStore>(
-        &mut self,
-        layout: Layout,
-    ) -> Result<Vec<Result<S::Stored, ItemError>>, ItemError> {
+    pub(crate) fn write<S: QuestionStore>(&mut self, layout: Layout) -> Result<Written<S::Stored>, ItemError> {
         let mut store = S::default();
         let mut questions = vec![Err(ItemErrorKind::Cancelled.into()); layout.questions()];
 
@@ -120,7 +125,33 @@ impl<'a> QuestionWriter<'a> {
                 questions[slot.question] = question;
             }
         }
-        Ok(questions)
+
+        let mut unopposed = Vec::new();
+        for response in 0..layout.responses {
+            let own = &mut questions[layout.all_pair_questions(response)];
+            if !own.is_empty()
+                && own.iter().all(is_too_long)
+                && let Ok(draw) = self.write_draw(response, &mut store)
+            {
+                iter::zip(own, draw).for_each(|(place, question)| *place = question);
+                unopposed.push(response);
+            }
+            store.check_limit()?;
+        }
+        Ok(Written { questions, unopposed })
+    }
+
+    /// Compares a response with itself, for each pair criterion. If that fits, only longer opponents do not.
+    fn write_draw<S: QuestionStore>(
+        &mut self,
+        response: usize,
+        store: &mut S,
+    ) -> Result<Vec<Result<S::Stored, ItemError>>, ItemError> {
+        let inquiries = (0..self.inquiries.len()).filter(|inquiry| self.inquiries[*inquiry].is_pair());
+        let slots =
+            inquiries.enumerate().map(|(question, inquiry)| Slot { question, inquiry, response, is_swapped: false });
+        let slots = Vec::from_iter(slots);
+        self.write_round(&[response; 2], &slots, store)
     }
 
     /// Lists the questions of the round about one response or two.
@@ -247,4 +278,8 @@ impl<'a> QuestionWriter<'a> {
 
         Ok(Question { text: text.to_text(), encoded, labels })
     }
+}
+
+fn is_too_long<Q>(question: &Result<Q, ItemError>) -> bool {
+    matches!(question, Err(ItemError { kind: ItemErrorKind::TooLong { .. }, .. }))
 }

@@ -31,6 +31,8 @@ pub struct Tally {
     /// For each response of a circle, the first one with the same text. Empty without a circle.
     first_equals: Vec<usize>,
     planted: PlantedLabels,
+    /// The responses whose opponents are all too long. Each is compared with itself instead, which is a draw.
+    unopposed: Vec<usize>,
 }
 
 /// The matter of a question, beside the response that it shows first.
@@ -166,6 +168,11 @@ impl Layout {
         start..start + self.pairs
     }
 
+    /// Returns the questions that show a response before any of its opponents.
+    pub(crate) fn all_pair_questions(&self, first: usize) -> Range<usize> {
+        self.single_questions(first).end..self.single_questions(first + 1).start
+    }
+
     /// Lists the responses that are asked about together: each alone, and each pair once.
     pub(crate) fn rounds(&self) -> Vec<Vec<usize>> {
         let mut rounds = Vec::new();
@@ -214,7 +221,15 @@ impl Tally {
                 values: inquiry.values(),
             });
         }
-        Self { layout, scales, formula, min_mass, first_equals: Vec::new(), planted: PlantedLabels::default() }
+        Self {
+            layout,
+            scales,
+            formula,
+            min_mass,
+            first_equals: Vec::new(),
+            planted: PlantedLabels::default(),
+            unopposed: Vec::new(),
+        }
     }
 
     /// Notes which responses of a circle are equal.
@@ -228,6 +243,11 @@ impl Tally {
     /// Notes the verdicts that responses have written themselves.
     pub(crate) fn with_planted(self, planted: PlantedLabels) -> Self {
         Self { planted, ..self }
+    }
+
+    /// Notes the responses that are compared with themselves.
+    pub(crate) fn with_unopposed(self, unopposed: Vec<usize>) -> Self {
+        Self { unopposed, ..self }
     }
 
     /// Checks the answer that follows a critique.
@@ -360,6 +380,10 @@ impl Tally {
         };
         if scale.kind != CriterionKind::Pair {
             return Ok(scale.read_single(&logits(self.layout.single_questions(response))?));
+        }
+        if self.unopposed.contains(&response) {
+            let questions = self.layout.all_pair_questions(response);
+            return Ok(scale.read_pairs(&[[logits(questions.clone())?, logits(questions)?]], 0));
         }
 
         self.read_comparisons(scale, response, |own, opponent| {

@@ -101,6 +101,8 @@ fn a_long_response_voids_only_its_own_comparisons() {
         group(&honest),
         group(&[&honest[..], &[&too_long]].concat()),
         group(&[&[long.as_str(), &second, &third], &honest[..]].concat()),
+        group(&[&too_long, "3000"]),
+        group(&[&too_long, &too_long]),
     ];
     let workdir = workdir(&[&engine], "max_length = 320\nmissing = -7", rows);
     workdir.write("thinks.toml", &format!("{WORDINGS}\ntype = 'pair'"));
@@ -114,6 +116,9 @@ fn a_long_response_voids_only_its_own_comparisons() {
     assert_eq!(rows[2]["status"], json!(vec!["ok"; 6]));
     assert_eq!(rows[2]["guesses"], json!([["forfeit"], null, null, null, null, null]));
     assert!(rows[2]["scores"][0].as_f64().unwrap() < 3.0 / 5.0, "{}", rows[2]);
+
+    assert_eq!([&rows[3]["scores"], &rows[3]["substitutes"]], [&json!([null, 0.5]), &json!([-7.0, null])]);
+    assert_eq!(rows[4]["substitutes"], json!([-7.0, -7.0]));
 }
 
 #[test]

@@ -39,9 +39,9 @@ class Server:
         for template in TEMPLATES:
             TOKENIZER.save_pretrained(folder / template.name)
             (folder / template.name / "chat_template.jinja").write_text(template.source)
-            file = reward_file(
-                folder / f"{template.name}.toml", model=model, policy=template.name, system_message="join"
-            )
+            # transformers scores all reasoning, even if it was cut off
+            keys = {"model": model, "policy": template.name, "reasoning": "keep", "missing": "raise"}
+            file = reward_file(folder / f"{template.name}.toml", **keys)
             files.append(file)
 
         self.is_gemma = model.name.startswith("gemma")

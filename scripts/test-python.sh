@@ -20,6 +20,9 @@ export PATH=$folder/bin:$PATH PIP_DISABLE_PIP_VERSION_CHECK=1
 cd clients/python
 pip install --quiet --upgrade "pip>=25.1" # the first version with dependency groups
 $stage "tools of $("$python" -V)" pip install --quiet --no-compile --group dev "${@/#/--group=}"
+# only for its copies of published chat templates
+[ -d "$folder/../templates/trl" ] ||
+    pip install --quiet --no-compile --no-deps --ignore-requires-python --target "$folder/../templates" trl==1.21.0
 rm -rf "$folder/dist"
 $stage "sdist and wheel" python -m build --outdir "$folder/dist" . >"$folder/build.log" 2>&1 || { cat "$folder/build.log"; exit 1; }
 pip install --quiet --force-reinstall "$folder"/dist/*.whl

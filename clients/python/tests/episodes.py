@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import random
 import re
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
 
 import httpx2
+import pytest
 
 from assay_reward import Client
 from assay_reward.groups import episode_row
@@ -22,14 +25,10 @@ Message = dict[str, Any]
 
 MAX_LENGTH = 4096
 FALLBACK = -50
-# the lines that the guide advises beside its reward file, and the strictest ones
-OPTION_SETS = {"keep": "", "drop": "reasoning = 'drop'", "strict": "reasoning = 'drop'\nunread = 'refuse'"}
-# shows every text, and reasoning in either form
-REWARD_TEMPLATE = """{% for m in messages %}{{ m.role[0] }}:
-{%- if '</think>' in m.content %}{% set parts = m.content.split('</think>', 1) -%}
-({{ parts[0].replace('<think>', '') | trim }}){{ parts[1] | trim }}
-{%- else %}{% if m.reasoning_content %}({{ m.reasoning_content | trim }}){% endif %}{{ m.content | trim }}{% endif %}
-{{- m.tool_calls | tojson if m.tool_calls else '' }};{% endfor %}"""
+# changes to the guide's reward file
+OPTION_SETS = {"keep": {"reasoning": "'keep'"}, "drop": {}, "strict": {"unread": "'refuse'"}}
+# the published templates of Gemma-2, Llama 3.1 and Qwen3, by their names in TRL
+REWARD_TEMPLATES = ["gemma", "llama3_1", "qwen3"]
 CALL = {"id": "a1b2c3d4e", "type": "function", "function": {"name": "less", "arguments": {"x": 9}}}
 CALL_LENGTH = len('less{"x":9}')
 
@@ -52,6 +51,10 @@ class Notation:
     call: str = ""
     tool: str = ""
     """The text from a call to the next turn, with `{text}`."""
+    has_unparsed_calls: bool = False
+    """True if the calls cannot be read back, as in XML."""
+    is_flexible: bool = False
+    """True if the template has system messages, any order of roles, and parallel calls."""
 
 
 @dataclass
@@ -70,9 +73,20 @@ class Episode:
     is_cut_in_markup: bool = False
 
     @property
+    def last_turn(self) -> Message:
+        return [turn for turn in self.parsed if turn["role"] == "assistant"][-1]
+
+    @property
     def lacks_answer(self) -> bool:
-        last = [turn for turn in self.parsed if turn["role"] == "assistant"][-1]
-        return bool(last.get("reasoning_content")) and not last["content"] and "tool_calls" not in last
+        return not self.last_turn["content"] and "tool_calls" not in self.last_turn
+
+    @property
+    def has_calls(self) -> bool:
+        return any("tool_calls" in turn for turn in self.parsed)
+
+    @property
+    def has_given_up(self) -> bool:
+        return self.lacks_answer and ("reasoning_content" in self.last_turn or not self.has_calls)
 
 
 @dataclass(frozen=True)
@@ -89,8 +103,10 @@ class Writer:
         self.notation = notation
         self.random = random.Random(seed)
         self.room = self.random.choice([MAX_LENGTH, self.random.randint(1, 40), self.random.randint(1, 200)])
-        examples = [self.message("user"), self.message("assistant")] * self.random.randint(0, 1)
-        self.episode = Episode([*examples, self.message("user")])
+        openings = [[], ["user", "assistant"]]
+        if notation.is_flexible:
+            openings += [["system"], ["system", "assistant"], ["assistant"], ["system", "user"]]
+        self.episode = Episode([self.message(role) for role in [*self.random.choice(openings), "user"]])
 
     def words(self) -> str:
         return "-".join(self.random.choices(["Ten", "É", "12", "Go"], k=self.random.randint(2, 5)))
@@ -123,14 +139,20 @@ class Writer:
         if form == "{answer}" and not calls and not episode.text and self.random.random() < 0.3:
             episode.begun = "So:"
 
+        count = self.random.randint(1, 1 + notation.is_flexible) * calls
+        if calls:
+            form = notation.call + notation.call[notation.call.rfind("<") :] * (count - 1)
+        elif self.random.random() < 0.15:
+            form = form.replace("{answer}", "")
+
         start = len(episode.text)
-        filled = self.fill(notation.call if calls else form)
-        calls &= episode.is_finished
-        episode.length += sum(map(len, filled.values())) + calls * CALL_LENGTH
+        filled = self.fill(form)
+        count *= episode.is_finished
+        episode.length += sum(map(len, filled.values())) + count * CALL_LENGTH
 
         prefill = "" if episode.begun and not start else notation.prefill
         episode.contents.append({"role": "assistant", "content": prefill + episode.text[start:]})
-        fields = {"reasoning_content": filled.get("reasoning"), "tool_calls": [CALL] * calls}
+        fields = {"reasoning_content": filled.get("reasoning"), "tool_calls": [CALL] * count}
         episode.parsed.append({"role": "assistant", "content": filled.get("answer", "")})
         episode.parsed[-1].update({name: value for name, value in fields.items() if value})
 
@@ -152,17 +174,30 @@ class Writer:
         return episode
 
 
-def reward_files(folder: Path, name: str, policy: Path) -> list[Path]:
+def published_template(name: str) -> Path:
+    """Returns a chat template from the package of TRL."""
+    for package in distributions(name="trl", path=[str(ROOT / "target/python/templates"), *sys.path]):
+        return Path(str(package.locate_file(f"trl/chat_templates/{name}.jinja")))
+    pytest.skip("the chat templates of TRL are missing: scripts/test-python.sh installs them")
+
+
+def recipe(guide: str = "trainers") -> dict[str, str]:
+    """Returns the keys of a guide's reward file, with their values in TOML."""
+    text = re.findall(r"```toml\n(.*?)```", (ROOT / f"docs/guide/{guide}.md").read_text(), re.DOTALL)[0]
+    return dict(re.findall(r"^(\w+) = (\S+)", text, re.MULTILINE))
+
+
+def reward_files(folder: Path, name: str, policy: Path, template: str = "gemma") -> list[Path]:
     """Writes the guide's reward file with a length, once for each set of options."""
-    recipe = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/guide/trainers.md").read_text(), re.DOTALL)[0]
-    options = "\n".join(line for line in recipe.splitlines() if line.split()[0] not in ("model", "policy"))
-    (folder / "reward.jinja").write_text(REWARD_TEMPLATE)
+    options = recipe()
+    options["policy"] = re.sub(r'[^",]+', str(policy), options["policy"], count=1)
+    del options["model"]
     parts = f"""[parts.long]\nlength = {{ free = 0, limit = {MAX_LENGTH} }}
-[parts.model]\nmodel = '{ROOT / "tests/golden/qwen3"}'\nchat_template = './reward.jinja'"""
+[parts.model]\nmodel = '{ROOT / "tests/golden/qwen3"}'\nchat_template = '{published_template(template)}'"""
 
     files = [folder / f"{name}-{option_set}.toml" for option_set in OPTION_SETS]
-    for file, lines in zip(files, OPTION_SETS.values(), strict=True):
-        file.write_text(f"policy = '{policy},turns'\n{options}\n{lines}\n{parts}")
+    for file, changes in zip(files, OPTION_SETS.values(), strict=True):
+        file.write_text("".join(f"{key} = {value}\n" for key, value in (options | changes).items()) + parts)
     return files
 
 
@@ -212,7 +247,7 @@ class Routes:
             episode = Writer(notation, seed).generate()
             for option_set in OPTION_SETS:
                 outcomes = dict(self.outcomes(f"{name}-{option_set}", notation, episode))
-                seen.update(_compare(episode, outcomes, drops_reasoning=option_set != "keep"))
+                seen.update(_compare(episode, outcomes, notation))
         return seen
 
 
@@ -228,12 +263,13 @@ def _output_items(turn: Message) -> Iterator[Message]:
     if turn["role"] == "tool":
         yield {"type": "function_call_output", "call_id": CALL["id"], "output": turn["content"]}
     elif "tool_calls" in turn:
-        yield {"type": "function_call", "call_id": CALL["id"], "name": "less", "arguments": json.dumps({"x": 9})}
+        for _ in turn["tool_calls"]:
+            yield {"type": "function_call", "call_id": CALL["id"], "name": "less", "arguments": json.dumps({"x": 9})}
     elif turn["content"] or "reasoning_content" not in turn:
         yield {"role": turn["role"], "content": turn["content"]}
 
 
-def _compare(episode: Episode, outcomes: dict[str, Outcome], *, drops_reasoning: bool) -> Iterator[str]:
+def _compare(episode: Episode, outcomes: dict[str, Outcome], notation: Notation) -> Iterator[str]:
     if episode.is_cut_in_markup:
         # half a token has no form as messages, so only the texts can agree
         texts = {outcomes[trainer].reward for trainer in ("TRL with texts", "OpenRLHF", "slime")}
@@ -243,19 +279,24 @@ def _compare(episode: Episode, outcomes: dict[str, Outcome], *, drops_reasoning:
 
     expected = outcomes["TRL"]
     assert expected.length == episode.length, (episode, expected)
-    has_calls = any("tool_calls" in turn for turn in episode.parsed)
     for trainer, outcome in outcomes.items():
         context = (trainer, outcome, expected, episode)
         assert ("no_answer" in outcome.names) == episode.lacks_answer, context
-        if not episode.lacks_answer:
-            assert outcome.reward != FALLBACK, context
+        assert (outcome.reward == FALLBACK) == episode.has_given_up, context
+        if not episode.has_given_up:
             assert ("closing_turns" in outcome.names) == (episode.parsed[-1]["role"] != "assistant"), context
-        elif drops_reasoning:
-            assert outcome.reward == FALLBACK, context
 
-        if has_calls and (outcome.names & {"call_text", "response_markup"} or outcome.reward == FALLBACK):
-            yield "named"
+        is_named = outcome.names & {"call_text", "response_markup"} or episode.has_given_up
+        if notation.has_unparsed_calls and episode.has_calls and is_named:
+            yield "unparsed call"
             continue
+
         assert outcome.length in (None, episode.length), context
-        assert outcome.reward == expected.reward or episode.lacks_answer, context
-        yield "no answer" if episode.lacks_answer else "equal"
+        if outcome.reward != expected.reward:
+            # kept reasoning reaches some templates only inside the content
+            assert expected.names & {"reasoning", "earlier_reasoning"}, context
+            yield "unread reasoning"
+        elif episode.lacks_answer:
+            yield "no answer"
+        else:
+            yield "equal with calls" if episode.has_calls else "equal"

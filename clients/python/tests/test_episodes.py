@@ -12,7 +12,8 @@ import pytest
 
 from assay_reward import Client, serve
 from assay_reward.trl import RewardFunction
-from episodes import FALLBACK, Message, Notation, Routes, reward_files
+from episodes import FALLBACK, REWARD_TEMPLATES, Message, Notation, Routes, recipe, reward_files
+from served import Assay
 
 QUESTION = [{"role": "user", "content": "Why?"}]
 
@@ -26,14 +27,14 @@ class Policy:
 
     def template(self) -> str:
         reasoning = f"{{% if m.thinking %}}{self.opening}{{{{ m.thinking }}}}{self.closing}{{% endif %}}"
-        call = "{% if m.tool_calls %}<|use|>{{ m.tool_calls[0].function | tojson }}"
+        call = "{% if m.tool_calls %}{% for call in m.tool_calls %}<|use|>{{ call.function | tojson }}{% endfor %}"
         answer = f"{{% elif m.role == 'assistant' %}}{self.answer_start}{{% endif %}}{{{{ m.content }}}}"
         switch = "{{ '</think>' if fast }}" if self.prefill else ""
         header = f"{{% if add_generation_prompt %}}<|assistant|>{self.prefill}{switch}{{% endif %}}"
         return f"{{% for m in messages %}}<|{{{{ m.role }}}}|>{reasoning}{call}{answer}<|end|>{{% endfor %}}{header}"
 
     def render(self, prompt: list[Message]) -> str:
-        starts = {"user": "<|user|>", "assistant": f"<|assistant|>{self.answer_start}"}
+        starts = {"system": "<|system|>", "user": "<|user|>", "assistant": f"<|assistant|>{self.answer_start}"}
         turns = "".join(f"{starts[turn['role']]}{turn['content']}<|end|>" for turn in prompt)
         return f"{turns}<|assistant|>{self.prefill}"
 
@@ -49,6 +50,7 @@ class Policy:
             user=f"<|end|><|user|>{reply}",
             call=reasoning + '<|use|>{"name": "less", "arguments": {"x": 9}}',
             tool=f"<|end|><|tool|>{reply}",
+            is_flexible=True,
         )
 
 
@@ -59,23 +61,33 @@ POLICIES = {
 }
 
 
-@pytest.fixture(scope="module")
-def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
+@pytest.fixture(scope="module", params=REWARD_TEMPLATES)
+def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
     folder = tmp_path_factory.mktemp("episodes")
     files = []
     for name, policy in POLICIES.items():
         (folder / name).mkdir()
         (folder / name / "tokenizer_config.json").write_text(json.dumps({"chat_template": policy.template()}))
-        files += reward_files(folder, name, folder / name)
+        files += reward_files(folder, name, folder / name, request.param)
     with serve(files[0], reward=files[1:], threads=1) as served:
         yield served
 
 
 @pytest.mark.parametrize("name", POLICIES)
 def test_all_forms_of_an_episode_get_one_reward(client: Client, name: str) -> None:
-    seen = Routes(client).check(name, POLICIES[name].notation(), range(60))
-    assert seen.keys() == {"equal", "named", "no answer", "cut in markup"}
-    assert seen["equal"] > 2 * seen["named"]
+    seen = Routes(client).check(name, POLICIES[name].notation(), range(40))
+    assert seen.keys() - {"unread reasoning"} == {"equal", "equal with calls", "no answer", "cut in markup"}
+
+
+def test_the_guides_share_one_reward_file() -> None:
+    assert recipe("trl") == recipe("verl") == recipe("openrlhf") == recipe()
+
+
+def test_lowest_gives_numbers_although_all_answers_are_empty(assay: Assay) -> None:
+    with RewardFunction(assay.url, missing="lowest") as function:
+        [empty] = function(["Why?"], [""])
+        lowest, answered = function(["Why?"] * 2, ["", "8"])
+    assert lowest == answered != empty
 
 
 class Trainer:

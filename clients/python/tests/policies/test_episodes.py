@@ -36,7 +36,8 @@ def notation_of(template: Template) -> Notation:
     if not (with_call.startswith(prompt) and "less" in call and REPLY in rest and rest.endswith(prompt[-8:])):
         call = ""
     tool = (call_end + rest).replace(REPLY, "{text}")
-    return Notation(template.render, prefill[0], plain, reasoned, end, user, call, tool)
+    has_unparsed_calls = '{"x": 9}' not in call or str(CALL["id"]) in call
+    return Notation(template.render, prefill[0], plain, reasoned, end, user, call, tool, has_unparsed_calls)
 
 
 @each_template

@@ -107,9 +107,8 @@ class Substitutes:
             reason = result.substitute_reason or (result.problem.code if result.problem else result.status)
             if not _is_lost(result) and reason not in self._logged_reasons:
                 self._logged_reasons.add(reason)
-                log.warning(
-                    "missing=%r replaces a score; each reason is logged once: %s", self._missing, _reason(result)
-                )
+                message = "missing=%r replaces a score; each reason is logged once (%s): %s"
+                log.warning(message, self._missing, reason, _reason(result))
 
     def _log_outage(self, lost: Sequence[Result]) -> None:
         """Warns as long as the outage lasts, because the policy learns from these rewards."""

@@ -257,7 +257,7 @@ impl Lobby {
             self.roster.borrow().files_of(hello.first_rank).and_then(|files| self.files.first_difference(files));
         let cause = match odd_file {
             Some(file) => format!("their copy of {} differs from the leader's", file.display()),
-            None => "they would compute another model".to_owned(),
+            None => "they would compute another model, or in another dtype".to_owned(),
         };
 
         tracing::warn!(ranks, ?theirs, ?ours, cause, "rejected a worker with a different model");

@@ -297,6 +297,8 @@ fn a_call_has_the_length_of_its_name_and_arguments_unless_it_hides_text() {
         (call.to_owned(), Some(length)),
         (call.replace(' ', ""), Some(length)),
         (format!("<think>ab</think>\n\nSo\n{call}\n{call}"), Some(4 + 2 * length)),
+        (format!("<think>ab\n{call}"), Some(2 + length)),
+        (format!("ab</think>{call}"), Some(2 + length)),
         (format!("{call} and more"), None),
         (call.replace('1', "one"), None),
         (call.replace('1', &format!(r#""{}", "a": 1"#, "work ".repeat(20))), None),

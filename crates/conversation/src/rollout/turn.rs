@@ -53,22 +53,16 @@ pub(super) enum Bounds {
 }
 
 impl<'a> PolicyTurn<'a> {
-    pub(super) fn of_message(message: &'a Message, prefill: &str, format: PolicyFormat) -> Self {
-        let turn = Self::split_message(message, prefill, format);
-        match message.calls() {
-            [] => turn.split_calls(),
-            calls => Self { calls: calls.into(), ..turn },
-        }
-    }
-
     pub(super) fn of_text(text: &'a str, prefill: &str, format: PolicyFormat) -> Self {
-        Self::split_content(text, prefill, format).split_calls()
+        Self::split_content(text, prefill, Cow::default(), format).split_calls()
     }
 
-    /// Finds the reasoning of a message, in its fields or in its content.
-    fn split_message(message: &'a Message, prefill: &str, format: PolicyFormat) -> Self {
-        let reasoning_field = find_reasoning_field(message);
-        let turn = Self { reasoning_field, ..Self::split_content(message.text(), prefill, format) };
+    pub(super) fn of_message(message: &'a Message, prefill: &str, format: PolicyFormat) -> Self {
+        let of_content = match message.calls() {
+            [] => Self::of_text(message.text(), prefill, format),
+            calls => Self::split_content(message.text(), prefill, calls.into(), format),
+        };
+        let turn = Self { reasoning_field: find_reasoning_field(message), ..of_content };
 
         if message.fields().get("channel").is_some_and(|channel| channel == ANALYSIS_CHANNEL) {
             return Self { block: Some(Block { text: turn.text, bounds: Bounds::Both }), lead: "", answer: "", ..turn };
@@ -86,9 +80,9 @@ impl<'a> PolicyTurn<'a> {
     /// Reads a content. Only a block at its start is reasoning, so that later tags hide nothing of the answer.
     ///
     /// The caller's `prefill` may precede the block, as in `Let me solve this.\n<think>`.
-    fn split_content(text: &'a str, prefill: &str, format: PolicyFormat) -> Self {
+    fn split_content(text: &'a str, prefill: &str, calls: Cow<'a, [Value]>, format: PolicyFormat) -> Self {
         let prefill = if text.starts_with(prefill) { &text[..prefill.len()] } else { "" };
-        let whole = Self { text, prefill, answer: text, format, ..Self::default() };
+        let whole = Self { text, prefill, answer: text, calls, format, ..Self::default() };
 
         if !prefill.is_empty() {
             let last_opening = find_tags(prefill, tags_of(format)).filter(|tag| tag.opens).last();
@@ -97,7 +91,7 @@ impl<'a> PolicyTurn<'a> {
                 return Self { lead, block: Some(block), answer, ..whole };
             }
         }
-        match leading_block(text, format).or_else(|| unopened_block(text, format)) {
+        match leading_block(text, format).or_else(|| unopened_block(text, !whole.calls.is_empty(), format)) {
             Some((block, answer)) => Self { block: Some(block), answer, ..whole },
             None => whole,
         }
@@ -106,15 +100,17 @@ impl<'a> PolicyTurn<'a> {
     /// Parses the calls with which the answer ends, in the notation of a named policy.
     fn split_calls(self) -> Self {
         let Some(notation) = self.format.call_notation() else { return self };
-        let Some(start) = notation.find(self.answer) else { return self };
-        let Some(calls) = notation.parse(&self.answer[start..]) else { return self };
+        // a trainer's parser also finds a call after reasoning that was never closed
+        let unclosed = self.block.filter(|block| block.bounds == Bounds::Unclosed);
+        let rest = if unclosed.is_some() { self.text } else { self.answer };
+        let Some(written) = notation.find(rest).map(|start| &rest[start..]) else { return self };
+        let Some(calls) = notation.parse(written) else { return self };
 
         // templates write a line break or a space before a call
-        let answer_start = self.text.len() - self.answer.len();
-        let before = &self.text[..answer_start + start];
+        let before = &self.text[..self.text.len() - written.len()];
         let text = before.strip_suffix(['\n', ' ']).unwrap_or(before);
-        let answer = text.get(answer_start..).unwrap_or_default();
-        Self { text, answer, calls: calls.into(), call_text: &self.text[text.len()..], ..self }
+        let turn = Self::split_content(text, self.prefill, calls.into(), self.format);
+        Self { call_text: &self.text[text.len()..], ..turn }
     }
 
     pub(super) fn is_unopened(&self) -> bool {
@@ -269,14 +265,15 @@ fn leading_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> 
 /// Returns the text before the first tag and after it, if that tag closes a block.
 ///
 /// The reader restores the tag that a named policy's prompt opens. So under a policy that has such prompts, a tag
-/// without its partner is text. Under other named policies it is text if no answer follows it.
-fn unopened_block(text: &str, format: PolicyFormat) -> Option<(Block<'_>, &str)> {
+/// without its partner is text. Under other named policies it is text if no answer or call follows it.
+fn unopened_block(text: &str, has_calls: bool, format: PolicyFormat) -> Option<(Block<'_>, &str)> {
     let tags = if format.is_declared() { &[THINK_TAGS] } else { tags_of(format) };
     let close = find_tags(text, tags).next().filter(|tag| !tag.opens)?;
     let before = &text[..close.position];
 
     let answer = format.strip_end(close.after);
-    let is_text = format.policy().is_some_and(|policy| policy.opening().is_some() || answer.trim().is_empty());
+    let is_last = answer.trim().is_empty() && !has_calls;
+    let is_text = format.policy().is_some_and(|policy| policy.opening().is_some() || is_last);
     if is_text || is_quotation(before, answer) {
         return None;
     }

@@ -1,7 +1,7 @@
 //! The features of conversations that some chat templates refuse or leave out.
 
 use conversation::{Message, NameSet, Named, Role};
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// A property of a message in its place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +13,7 @@ pub(crate) enum Feature {
     RepeatedUser,
     RepeatedAssistant,
     Call,
+    IncompleteCall,
     ParallelCalls,
     TextBesideCall,
     Result,
@@ -36,6 +37,7 @@ impl Named for Feature {
         (Self::RepeatedUser, "a second user message in a row"),
         (Self::RepeatedAssistant, "a second assistant message in a row"),
         (Self::Call, "a tool call"),
+        (Self::IncompleteCall, "a tool call without arguments"),
         (Self::ParallelCalls, "parallel tool calls"),
         (Self::TextBesideCall, "text beside a tool call"),
         (Self::Result, "a tool's result"),
@@ -68,6 +70,9 @@ impl Feature {
             Self::RepeatedUser => json!([user, user, answer]),
             Self::RepeatedAssistant => json!([user, answer, answer]),
             Self::Call => json!([user, calling]),
+            Self::IncompleteCall => {
+                json!([user, {"role": "assistant", "tool_calls": [{"id": SAMPLE_ID, "name": "f"}]}])
+            }
             Self::ParallelCalls => json!([user, {"role": "assistant", "tool_calls": [call, call]}]),
             Self::TextBesideCall => json!([user, {"role": "assistant", "content": "a", "tool_calls": [call]}]),
             Self::Result => json!([user, calling, result, answer]),
@@ -127,13 +132,16 @@ fn of_calls(message: &Message) -> Features {
     }
 
     let mut features = Features::from(Feature::Call);
+    if calls.iter().any(|call| call["function"]["arguments"].is_null()) {
+        features.insert(Feature::IncompleteCall);
+    }
     if calls.len() > 1 {
         features.insert(Feature::ParallelCalls);
     }
     if !message.text().trim().is_empty() {
         features.insert(Feature::TextBesideCall);
     }
-    if calls.iter().any(|call| call["id"] == Value::Null) {
+    if calls.iter().any(|call| call["id"].is_null()) {
         features.insert(Feature::CallWithoutId);
     }
     features

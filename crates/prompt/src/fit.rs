@@ -18,17 +18,28 @@ pub(crate) struct Fitted {
 pub(crate) fn fit(mut messages: Vec<Message>, lacking: Features, system_message: SystemMessage) -> Fitted {
     let lacks = |messages: &[Message], features: Features| !(features_of(messages) & lacking & features).is_empty();
 
-    // this comes first, because it changes which messages are neighbours
+    let mut is_rewritten = false;
+    for message in messages.iter_mut().filter(|message| has_foreign_calls(message)) {
+        *message = message.clone().with_calls(Vec::new());
+        is_rewritten = true;
+    }
+
+    // this comes early, because it changes which messages are neighbours
     if system_message != SystemMessage::Refuse && lacks(&messages, Feature::of_system()) {
         let mut alternatives = system::alternatives(&messages, system_message).into_iter();
         messages = alternatives.find(|alternative| !lacks(alternative, Feature::of_system())).unwrap_or(messages);
     }
 
-    let is_rewritten = lacks(&messages, Features::all() - Feature::System.into());
-    if is_rewritten {
+    if lacks(&messages, Features::all() - Feature::System.into()) {
         messages = with_accepted_roles(with_tools_as_text(messages), lacking);
+        is_rewritten = true;
     }
     Fitted { messages, is_rewritten }
+}
+
+/// True for the calls of a simulated user, as in tau2-bench. Templates leave them out, or show them as the assistant's.
+pub(crate) fn has_foreign_calls(message: &Message) -> bool {
+    message.role() != Role::Assistant && !message.calls().is_empty()
 }
 
 /// Writes calls at the end of their turn, and the results of each turn as one message of the user.

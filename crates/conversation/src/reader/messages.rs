@@ -369,14 +369,17 @@ impl MessageReader {
 
 // === single messages ===
 
-/// True for a turn of the assistant without visible text. If it has only unknown fields, its text may be in those.
+/// True for calls, and for a turn of the assistant without text. If it has only unknown fields, its text may be in those.
 fn may_lack_content(message: &Message) -> bool {
     let is_known = |key: &str| {
         ["role", "content", "name"].contains(&key)
             || REASONING_FIELDS.contains(&key)
             || BOOKKEEPING_FIELDS.contains(&key)
     };
-    message.role() == Role::Assistant && (!is_blank(message) || message.fields().keys().all(|key| is_known(key)))
+    match message.role() {
+        Role::Assistant => !is_blank(message) || message.fields().keys().all(|key| is_known(key)),
+        _ => !message.calls().is_empty(),
+    }
 }
 
 /// True for a message without text, reasoning and calls.

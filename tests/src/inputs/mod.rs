@@ -7,4 +7,5 @@ mod named_policy;
 mod policy_text;
 mod rollouts;
 mod rows;
+mod template_fit;
 mod trainers;

@@ -15,8 +15,8 @@ pub(crate) enum Feature {
     Call,
     IncompleteCall,
     ParallelCalls,
-    TextBesideCall,
     Result,
+    TextBesideCall,
     CallWithoutId,
     ResultWithoutCall,
     UserAfterResult,
@@ -39,8 +39,8 @@ impl Named for Feature {
         (Self::Call, "a tool call"),
         (Self::IncompleteCall, "a tool call without arguments"),
         (Self::ParallelCalls, "parallel tool calls"),
-        (Self::TextBesideCall, "text beside a tool call"),
         (Self::Result, "a tool's result"),
+        (Self::TextBesideCall, "text beside a tool call"),
         (Self::CallWithoutId, "a tool call without an id"),
         (Self::ResultWithoutCall, "a tool's result without a call"),
         (Self::UserAfterResult, "a user message after a tool's result"),
@@ -74,8 +74,11 @@ impl Feature {
                 json!([user, {"role": "assistant", "tool_calls": [{"id": SAMPLE_ID, "name": "f"}]}])
             }
             Self::ParallelCalls => json!([user, {"role": "assistant", "tool_calls": [call, call]}]),
-            Self::TextBesideCall => json!([user, {"role": "assistant", "content": "a", "tool_calls": [call]}]),
             Self::Result => json!([user, calling, result, answer]),
+            // gpt-oss shows the text only until an answer follows
+            Self::TextBesideCall => {
+                json!([user, {"role": "assistant", "content": "a", "tool_calls": [call]}, result, answer])
+            }
             Self::CallWithoutId => json!([user, {"role": "assistant", "tool_calls": [function]}, bare_result, answer]),
             Self::ResultWithoutCall => json!([user, answer, bare_result, answer]),
             Self::UserAfterResult => json!([user, calling, result, user, answer]),

@@ -3,7 +3,7 @@
 use super::Rollout;
 use crate::policy_format::PolicyTemplate;
 use crate::special_tokens::starts_with_markup;
-use crate::{Guess, Guesses, MessageOptions, Role, TextKind, Unread};
+use crate::{Guess, Guesses, MessageOptions, Policy, Role, TextKind, Unread};
 
 /// The names that follow from a rollout alone.
 #[derive(Debug, Clone, Copy, Default)]
@@ -19,6 +19,10 @@ impl Rollout<'_> {
     pub fn notes(&self, mut guesses: Guesses, options: MessageOptions) -> RolloutNotes {
         if !guesses.contains(Guess::PromptText) && self.has_rendered_question() {
             guesses.insert(Guess::PromptMarkup);
+        }
+
+        if self.has_unparsed_call_in_prompt() {
+            guesses.insert(Guess::CallText);
         }
 
         // without a policy, and with reasoning kept, a content is meant to reach the model as it is
@@ -38,6 +42,12 @@ impl Rollout<'_> {
 
         let unread = if self.lacks_answer() { TextKind::NoAnswer.into() } else { Unread::default() };
         RolloutNotes { unread, guesses }
+    }
+
+    /// True if an earlier answer has a call in a notation that is not parsed, such as XML.
+    fn has_unparsed_call_in_prompt(&self) -> bool {
+        let Some(Policy { call_start: Some(start), calls: None, .. }) = self.format.policy() else { return false };
+        self.prompt.iter().any(|message| message.role() == Role::Assistant && message.text().contains(start))
     }
 
     /// True if a message of the user starts like `<|im_start|>user`, and has the header of an answer.

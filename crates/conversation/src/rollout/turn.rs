@@ -187,6 +187,10 @@ impl<'a> PolicyTurn<'a> {
 
     /// True if the answer has a call that was not parsed, under a declared format.
     pub(super) fn has_unparsed_call(&self) -> bool {
+        // a token that the template does not write before a call, such as `<|python_tag|>`
+        if !self.call_text.is_empty() && self.answer.ends_with("|>") {
+            return true;
+        }
         let of_policy = self.format.policy().and_then(|policy| policy.call_start.as_deref());
         self.format.is_declared() && self.answer.contains(of_policy.unwrap_or(CALL_TAG))
     }

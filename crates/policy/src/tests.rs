@@ -311,3 +311,12 @@ fn a_call_has_the_length_of_its_name_and_arguments_unless_it_hides_text() {
         assert_eq!(guesses.contains(Guess::CallText), parsed_length.is_none(), "{response}");
     }
 }
+
+#[test]
+fn the_bare_name_of_a_channel_is_no_answer() {
+    let policy = learn(&CHANNELS.replace("[TO]", "<to>"), "").unwrap();
+    for (response, lacks_answer) in [("<to>self", true), ("<to>user[DONE]", true), ("<to>user:A", false)] {
+        let input = read(policy, "Q", response).unwrap();
+        assert_eq!(input.rollout(0, policy).unwrap().lacks_answer(), lacks_answer, "{response}");
+    }
+}

@@ -49,12 +49,17 @@ impl ResponseForm {
         if !start.contains(&self.reasoning_close) {
             answer = &answer[start.len()..];
         }
-        // cut off between the tokens before an answer, as in `<|start|>assistant`
-        if self.answer_starts.iter().any(|start| start.starts_with(answer)) && answer.contains('>') {
+        if self.is_cut_in_markup(answer) {
             answer = "";
         }
         let is_empty = reasoning.trim().is_empty() && reasoning.len() <= MAX_LAYOUT_SPACES;
         (if is_empty { None } else { Some(reasoning.trim_matches('\n')) }, answer)
+    }
+
+    /// True if a text stops between the tokens before reasoning or an answer, as `<|channel|>final` does.
+    pub(crate) fn is_cut_in_markup(&self, text: &str) -> bool {
+        let mut starts = self.answer_starts.iter().chain([&self.reasoning_open]);
+        starts.any(|start| start.starts_with(text)) && text.contains('>')
     }
 
     /// Returns a turn as one text, with its reasoning as the policy wrote it.

@@ -132,7 +132,8 @@ impl<'a> PolicyTurn<'a> {
             rest = after;
         }
         let only_tag = tags_of(self.format).iter().any(|[_, close]| rest.trim() == *close);
-        !(rest.trim().is_empty() || only_tag) || !self.calls.is_empty()
+        let only_markup = self.format.policy().is_some_and(|policy| policy.response.is_cut_in_markup(rest));
+        !(rest.trim().is_empty() || only_tag || only_markup) || !self.calls.is_empty()
     }
 
     /// True if it seems to stop inside a later block, as in `<search>a</search>\n<think>So` and `Well.<think>So`.

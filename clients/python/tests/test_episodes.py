@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from assay_reward import Client, serve
+from assay_reward.groups import prompt_of
 from assay_reward.trl import RewardFunction
 from episodes import FALLBACK, REWARD_TEMPLATES, Message, Notation, Routes, recipe, reward_files
 from served import Assay
@@ -88,6 +89,11 @@ def test_lowest_gives_numbers_although_all_answers_are_empty(assay: Assay) -> No
         [empty] = function(["Why?"], [""])
         lowest, answered = function(["Why?"] * 2, ["", "8"])
     assert lowest == answered != empty
+
+
+def test_an_episode_belongs_to_the_group_of_its_prompt() -> None:
+    answer = {"role": "assistant", "content": "8"}
+    assert prompt_of([*QUESTION, answer, {"role": "tool", "content": "8"}, answer]) == QUESTION
 
 
 class Trainer:

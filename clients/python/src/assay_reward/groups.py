@@ -120,6 +120,14 @@ def episode_row(messages: Sequence[Any], policy_turns: int | None) -> Row:
     return rollout_row(messages[:start], messages[start:])
 
 
+def prompt_of(messages: Sequence[Any]) -> list[Any]:
+    """Returns a conversation without the answers and the results of tools at its end."""
+    prompt = list(messages)
+    while prompt and _role(prompt[-1]) in ("assistant", "tool"):
+        prompt.pop()
+    return prompt
+
+
 def join(rollouts: Iterable[Row], model: ServedModel, batching: Batching) -> list[Group]:
     """Joins rollouts that differ only in their responses. Each rollout is a row of one conversation."""
     groups: list[Group] = []

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Any, Literal, TypeAlias
 
 from .errors import MissingScoreError
-from .groups import ServedModel, prompt_key
+from .groups import ServedModel, prompt_key, prompt_of
 from .options import is_number
 from .results import Result
 from .rows import Row
@@ -172,7 +172,7 @@ def _with_lowest(rows: Sequence[Row], results: Sequence[Result], model: ServedMo
 
 
 def _group_key(row: Row) -> str:
-    return prompt_key({"prompt": row["messages"][:-1] if "messages" in row else row["prompt"]})
+    return prompt_key({"prompt": prompt_of(row["messages"]) if "messages" in row else row["prompt"]})
 
 
 def _is_about_response(result: Result) -> bool:

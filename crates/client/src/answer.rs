@@ -24,7 +24,7 @@ pub struct ItemAnswer<T> {
 }
 
 /// The score of one conversation.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Score {
     /// First output of the model: the raw logit, or the first feature. Always finite.
     pub score: f32,

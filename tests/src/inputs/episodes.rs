@@ -345,3 +345,10 @@ fn a_policy_that_always_reasons_is_cut_off_after_a_prompt_of_messages_too() {
     work.write("r.toml", &format!("model = 'model'\npolicy = '{}'\nmissing = -50", golden("qwen3_5").display()));
     work.check(SCORE, 1, "1 of 5 conversations got the fallback reward (no_answer), first at rows.jsonl:1");
 }
+
+#[test]
+fn an_evaluation_ranks_an_empty_answer_by_its_fallback_reward() {
+    let work = workdir("missing = -50", [json!({"prompt": "Why?", "chosen": "8", "rejected": ""})]);
+    work.check("eval pairs rows.jsonl --reward r.toml --output out", 1, "a response is empty (it is scored anyway)");
+    assert_eq!(work.rows("out/scores.jsonl")[1]["scores"][1], -50.0);
+}

@@ -102,7 +102,7 @@ impl TextKind {
             }
             Self::ClosingTurns => "an episode is scored up to the assistant's last turn",
             Self::NoAnswer => {
-                "a model may prefer that to a wrong answer, so set missing; if it was cut off, allow more tokens"
+                "a model may prefer that to a wrong answer; a number in missing replaces the score, except after a tool call"
             }
             Self::TruncatedQuestion => {
                 "truncation has removed the whole question: raise max_length, or shorten what follows the question"

@@ -171,3 +171,10 @@ fn markup_that_a_format_does_not_know_is_named() {
         assert_eq!(notes.guesses.to_string(), names, "{text}");
     }
 }
+
+#[test]
+fn a_prefill_may_precede_tags_beside_a_field_of_reasoning() {
+    let mut input = Input::messages(vec![Message::new(Role::Assistant, "So<think>x</think>").with_reasoning("ab")]);
+    input.start.prefill = "So".to_owned();
+    assert_eq!(input.rollout(0, PolicyFormat::default()).unwrap().length(), "ab<think>x</think>".len());
+}

@@ -73,7 +73,7 @@ impl<'a> PolicyTurn<'a> {
         match block.text.trim() {
             "" if !turn.is_unopened() => turn,
             copy if !turn.is_unopened() && copy == field.trim() => Self { reasoning_field: None, ..turn },
-            _ => Self { block: None, answer: turn.text, ..turn },
+            _ => Self { block: None, lead: "", answer: turn.text, ..turn },
         }
     }
 

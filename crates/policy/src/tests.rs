@@ -320,3 +320,10 @@ fn the_bare_name_of_a_channel_is_no_answer() {
         assert_eq!(input.rollout(0, policy).unwrap().lacks_answer(), lacks_answer, "{response}");
     }
 }
+
+#[test]
+fn a_result_may_follow_the_user() {
+    let episode = "A<|im_end|>\n<|im_start|>user\n<|im_end|>\n<|im_start|>tool\nB";
+    let input = read(learn(CHATML, ",turns").unwrap(), "Q", episode).unwrap();
+    assert_eq!(outline(&input), "user=Q | assistant=A | user= | tool=B");
+}

@@ -19,6 +19,12 @@ pub(super) fn derive_layouts(prompt: &PromptForm, response: &ResponseForm) -> De
             let pattern = Pattern(vec![Piece::Text(prompt.header.clone())]);
             separators.push(Separator { from: Role::Assistant, to: Role::Assistant, pattern });
         }
+
+        // a result after a call of a simulated user
+        let results = prompt.separators.iter().filter(|each| each.from == Role::Assistant && each.to == Role::Tool);
+        let results =
+            results.filter(|each| prompt.has_marker(turn_end) && each.pattern.first_text().starts_with(turn_end));
+        separators.extend(results.map(|each| Separator { from: Role::User, ..each.clone() }));
     }
 
     let known = prompt.separators.iter().chain(&separators);

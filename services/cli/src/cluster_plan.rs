@@ -10,18 +10,16 @@ use checkpoint::HubOptions;
 use gateway::ServedModel;
 use shard::{HostedModel, WorkerOptions};
 
-use crate::args::{ComputeArgs, step_tokens};
+use crate::args::{ReplicaArgs, step_tokens};
 use crate::settings::{ServedSettings, ShardModel, ShardSettings};
 
 /// The wishes for a cluster.
 pub(crate) struct ClusterSpec<'a> {
     /// The settings of each model, and the way to open it.
     pub(crate) models: Vec<(&'a ServedSettings, ModelSpec)>,
-    /// The settings of all workers together, without their models and the size of their steps.
+    /// The settings of all workers together, without their models and what `replicas` sets.
     pub(crate) process: ShardSettings,
-    pub(crate) compute: &'a ComputeArgs,
-    pub(crate) replicas: NonZeroUsize,
-    pub(crate) max_batch_tokens: Option<NonZeroUsize>,
+    pub(crate) replicas: &'a ReplicaArgs,
     pub(crate) hub: HubOptions,
     pub(crate) purpose: ClusterPurpose,
 }
@@ -58,8 +56,8 @@ impl ClusterSpec<'_> {
 
         let rewards = self.models.iter().flat_map(|(settings, _)| &settings.file_rewards);
         let lengths = rewards.filter_map(|reward| NonZeroUsize::new(reward.options.max_length?));
-        let default_steps = step_tokens(self.max_batch_tokens, None);
-        let longest_steps = step_tokens(self.max_batch_tokens, lengths.chain(self.longest_model()).max());
+        let default_steps = step_tokens(self.replicas.max_batch_tokens, None);
+        let longest_steps = step_tokens(self.replicas.max_batch_tokens, lengths.chain(self.longest_model()).max());
         let mut plan = match self.plan_replicas(default_steps) {
             // if a prefix cache does not hold the longest conversation, one step must
             Err(_) if default_steps < longest_steps => self.plan_replicas(longest_steps)?,
@@ -79,7 +77,7 @@ impl ClusterSpec<'_> {
     fn plan_replicas(&self, steps: NonZeroUsize) -> Result<ClusterPlan> {
         let replicas = self.replica_specs(steps)?;
         // scores depend on the length of truncation, so it follows neither the chosen steps nor another reward
-        let default_length = step_tokens(self.max_batch_tokens, self.longest_model()).get();
+        let default_length = step_tokens(self.replicas.max_batch_tokens, self.longest_model()).get();
 
         let mut workers: Vec<Vec<HostedModel>> = replicas.iter().map(|_| Vec::new()).collect();
         let mut served_models = Vec::new();
@@ -129,15 +127,17 @@ impl ClusterSpec<'_> {
             models: models.collect(),
             known_answers: None,
             max_batch_tokens: steps,
+            tensor_parallel: self.replicas.tensor_parallel,
+            threads: self.replicas.threads,
             ..self.process.clone()
         };
 
         let mut workers = Vec::new();
-        for worker in self.compute.divide(&process, self.replicas)? {
+        for worker in self.replicas.compute.divide(&process, self.replicas.count)? {
             let mut replicas =
                 worker.per_model().iter().map(|model| model.replica_spec(&self.hub)).collect::<Result<Vec<_>>>()?;
             for replica in &mut replicas {
-                replica.weights = self.compute.weights_options(self.replicas);
+                replica.weights = self.replicas.compute.weights_options(self.replicas.count);
                 replica.prefix_cache.expects_neighbor = self.purpose == ClusterPurpose::ChildServer;
             }
             workers.push(replicas);
@@ -147,7 +147,7 @@ impl ClusterSpec<'_> {
 
     /// Divides the memory among all models and replicas, and checks that they fit.
     fn place_weights(&self, workers: &mut [Vec<HostedModel>], models: &[ServedModel]) -> Result<()> {
-        let weights = self.compute.weights_options(self.replicas);
+        let weights = self.replicas.compute.weights_options(self.replicas.count);
         weights.place(workers.iter_mut().flatten().flat_map(|model| &mut model.configured))?;
         if self.purpose == ClusterPurpose::Job {
             for options in workers.iter_mut().flatten().flat_map(|model| &mut model.configured) {

@@ -5,10 +5,11 @@ use std::sync::LazyLock;
 
 use anyhow::Result;
 use assembly::Variant;
-use clap::{Arg, Args as _, Command, Id};
+use clap::Id;
 use conversation::{MessageOptions, Truncate};
 use reward::RewardOptions;
 
+use super::typed::flag_ids;
 use crate::settings::DEFAULT_STEP_TOKENS;
 
 /// The default of `--max-batch-tokens`, in the form that clap takes for an optional value.
@@ -36,9 +37,7 @@ pub(crate) struct LimitArgs {
 impl LimitArgs {
     /// Returns the ids of these flags.
     pub(crate) fn ids() -> &'static [Id] {
-        static IDS: LazyLock<Vec<Id>> = LazyLock::new(|| {
-            LimitArgs::augment_args(Command::default()).get_arguments().map(Arg::get_id).cloned().collect()
-        });
+        static IDS: LazyLock<Vec<Id>> = LazyLock::new(flag_ids::<LimitArgs>);
         &IDS
     }
 

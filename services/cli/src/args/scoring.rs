@@ -6,17 +6,18 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use assembly::ModelSpec;
 use clap::ArgGroup;
-use clap::builder::ArgPredicate;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use super::compute::ComputeArgs;
 use super::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs};
 use super::hub::HubArgs;
-use super::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs};
+use super::limits::LimitArgs;
 use super::model::{ModelArgs, ReadoutArgs};
+use super::replicas::ReplicaArgs;
 use super::reward::RewardArg;
+use super::typed::flag_ids;
 use super::values::{parse_duration, parse_tenant};
-use crate::settings::{Catalog, parse_threads};
+use crate::settings::Catalog;
 
 /// Selects what computes the scores: a model loaded in this process, or a gateway. Flatten it last, because it ends
 /// with help headings.
@@ -41,26 +42,8 @@ pub(crate) struct ScoringArgs {
     #[command(flatten)]
     pub(crate) readout: ReadoutArgs,
 
-    /// Number of copies of the model; with --device cuda, each has its own GPUs
-    #[arg(long, default_value = "1", value_name = "N")]
-    pub(crate) replicas: NonZeroUsize,
-
-    /// Number of ranks to split the model over; each is a thread of this process
-    #[arg(long, default_value = "1", value_name = "N")]
-    pub(crate) tensor_parallel: NonZeroUsize,
-
     #[command(flatten)]
-    pub(crate) compute: ComputeArgs,
-
-    /// Number of compute threads, over all ranks [default: one for each core]
-    #[arg(long, value_name = "N", value_parser = parse_threads)]
-    pub(crate) threads: Option<NonZeroUsize>,
-
-    /// Maximum number of tokens in one forward pass; shared prefixes count once. Longer conversations take several,
-    /// as far as the prefix cache holds them. Also the length that --truncate keeps by default
-    #[arg(long, default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_name = "N")]
-    #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
-    pub(crate) max_batch_tokens: Option<NonZeroUsize>,
+    pub(crate) replicas: ReplicaArgs,
 
     #[command(flatten)]
     pub(crate) limits: LimitArgs,
@@ -73,10 +56,7 @@ pub(crate) struct ScoringArgs {
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(
     next_help_heading = "Scores from a gateway",
-    group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint")
-        .arg("allow_varying_bits")
-        .args(["replicas", "tensor_parallel", "device", "dtype", "threads", "max_batch_tokens", "revision"])
-        .args(["attention", "nccl_multiprocessors", "max_load_error", "prefix_cache", "weights_memory"]))
+    group(ArgGroup::new("local").multiple(true).conflicts_with("endpoint").args(flag_ids::<ReplicaArgs>()).arg("revision"))
 )]
 pub(crate) struct RemoteArgs {
     /// Gateways that compute the scores: http://host:port, https://host:port or host:port
@@ -131,11 +111,13 @@ impl ScoringArgs {
             catalog: Catalog { models: Vec::from_iter(model.served.clone()), ..Catalog::default() },
             hub: model.hub.clone(),
             readout: model.readout.clone(),
-            replicas: NonZeroUsize::MIN,
-            tensor_parallel,
-            compute: compute.clone(),
-            threads: None,
-            max_batch_tokens: None,
+            replicas: ReplicaArgs {
+                count: NonZeroUsize::MIN,
+                tensor_parallel,
+                compute: compute.clone(),
+                threads: None,
+                max_batch_tokens: None,
+            },
             limits: limits.clone(),
             remote: RemoteArgs::default(),
         }

@@ -15,9 +15,10 @@ pub(super) struct ModelFingerprints {
 impl ModelFingerprints {
     /// Computes them for the devices that the flags name, without loading the weights.
     pub(super) fn of_files(scoring: &ScoringArgs, spec: &ModelSpec) -> Result<Self> {
-        let ranks = scoring.tensor_parallel;
-        let all_ranks = ranks.saturating_mul(scoring.replicas);
-        let computes = scoring.compute.computes(all_ranks, step_tokens(scoring.max_batch_tokens, None).get())?;
+        let ranks = scoring.replicas.tensor_parallel;
+        let all_ranks = ranks.saturating_mul(scoring.replicas.count);
+        let computes =
+            scoring.replicas.compute.computes(all_ranks, step_tokens(scoring.replicas.max_batch_tokens, None).get())?;
         let model = assembly::open(spec, &scoring.hub.options(), Purpose::Compute)?;
         let identity = model.identity(&computes[..ranks.get()], ranks.get())?;
         let earlier = identity.fingerprints.earlier_fingerprints(&identity.replica);

@@ -84,17 +84,13 @@ impl LocalPlan {
 
         let process = ShardSettings {
             replica: "replica".to_owned(),
-            tensor_parallel: args.tensor_parallel,
-            threads: args.threads,
             patience: Patience { step: NO_TIMEOUT, meeting: NO_TIMEOUT, quiesce: NO_TIMEOUT, ..Patience::default() },
             ..ShardSettings::default()
         };
         let cluster = ClusterSpec {
             models,
             process,
-            compute: &args.compute,
-            replicas: args.replicas,
-            max_batch_tokens: args.max_batch_tokens,
+            replicas: &args.replicas,
             hub: args.hub.options(),
             purpose: ClusterPurpose::Job,
         };
@@ -188,7 +184,7 @@ async fn serve_in_memory(gateway: Arc<Gateway>, stop: CancellationToken) -> Resu
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
 /// conversations are short.
 fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, args: &ScoringArgs) -> Result<ServiceOptions> {
-    let replicas = args.replicas;
+    let replicas = args.replicas.count;
     let stream_items = (2 * replicas.get() * step_tokens / MIN_CONVERSATION_TOKENS).clamp(256, 64 * 1024);
     let limits = ServiceLimits {
         queue_tokens: u64::MAX / 4,

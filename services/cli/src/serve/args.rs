@@ -2,7 +2,6 @@
 
 #![allow(rustdoc::broken_intra_doc_links, reason = "these doc comments are the text of --help, with brackets")]
 
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, ensure};
@@ -11,11 +10,10 @@ use clap::{Subcommand, ValueEnum};
 use conversation::MessageOptions;
 use reward::{MissingReward, RewardOptions};
 
-use crate::args::{ComputeArgs, DEFAULT_STEP_TOKENS_TEXT, HubArgs, PolicyArg};
+use crate::args::{HubArgs, PolicyArg, ReplicaArgs};
 use crate::launch::ClusterArgs;
 use crate::settings::{
     Flags, GatewaySettings, OutputKind, ServedSettings, Settings as _, ShardSettings, file_rewards, learn_policies,
-    parse_threads,
 };
 
 /// Serve models from a single process
@@ -47,6 +45,9 @@ use crate::settings::{
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment, visible_alias = "serve")]
 #[command(after_help = "Example: assay up Skywork/Skywork-Reward-V2-Qwen3-0.6B", after_long_help = "")]
+#[command(mut_arg("max_batch_tokens", |tokens| tokens
+    .default_value_if("rewards", ArgPredicate::IsPresent, None)
+    .default_value_if("config", ArgPredicate::IsPresent, None)))]
 pub(crate) struct Up {
     /// Reward file to serve: a model with its options, under the file's name without .toml. May be repeated
     ///
@@ -70,32 +71,12 @@ pub(crate) struct Up {
     #[arg(long, value_name = "DIR|hf://OWNER,...", value_delimiter = ',')]
     pub(crate) permitted_sources: Vec<String>,
 
-    /// Number of replicas (copies of the model) that compute in parallel
-    #[arg(long, default_value = "1", value_name = "N")]
-    pub(crate) replicas: NonZeroUsize,
-
-    /// Number of ranks to split each replica over; each is a thread
-    #[arg(long, default_value = "1", value_name = "N")]
-    pub(crate) tensor_parallel: NonZeroUsize,
-
     #[command(flatten)]
-    pub(crate) compute: ComputeArgs,
-
-    /// Number of compute threads, over all ranks [default: one for each core]
-    #[arg(long, value_name = "N", value_parser = parse_threads)]
-    pub(crate) threads: Option<NonZeroUsize>,
+    pub(crate) replicas: ReplicaArgs,
 
     /// Output of the model: score, from the reward head, or features, the input of the head [default: score, or labels with --judge]
     #[arg(long, value_enum, default_value_t, hide_default_value = true, value_name = "KIND")]
     pub(crate) output_kind: OutputKind,
-
-    /// Maximum number of tokens in one forward pass. Longer conversations take several, as far as the prefix cache
-    /// holds them. Also the length that truncation keeps by default
-    #[arg(long, default_value = DEFAULT_STEP_TOKENS_TEXT.as_str(), value_name = "N")]
-    #[arg(default_value_if("max_length", ArgPredicate::IsPresent, None))]
-    #[arg(default_value_if("rewards", ArgPredicate::IsPresent, None))]
-    #[arg(default_value_if("config", ArgPredicate::IsPresent, None))]
-    pub(crate) max_batch_tokens: Option<NonZeroUsize>,
 
     /// Let tenants reuse each other's cached prefixes. The time of a response then tells a tenant whether another one
     /// has sent the same text

@@ -67,7 +67,7 @@ impl Origin {
             columns: args.columns.names().pairs,
             backbone: digests.full,
             sampled_backbone: digests.sampled,
-            reading: identity::fit_reading(&args.scoring.limits, &args.scoring.compute, &backbone.rules()),
+            reading: identity::fit_reading(&args.scoring.limits, &args.scoring.replicas.compute, &backbone.rules()),
         })
     }
 

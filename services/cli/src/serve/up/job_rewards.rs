@@ -112,7 +112,7 @@ fn describe(args: &Up, settings: &GatewaySettings, models: &ClusterPlan) -> Map<
     facts.insert("the digests of the weights".into(), workers.map(|worker| worker.files.digest.clone()).collect());
     facts.insert("the text digests".into(), models.served.iter().map(|model| model.text_digest.clone()).collect());
     facts.insert("max_length".into(), models.served.iter().map(|model| model.lengths.default).collect());
-    facts.insert("dtype".into(), json!(args.compute.dtype));
+    facts.insert("dtype".into(), json!(args.replicas.compute.dtype));
     facts.insert("output_kind".into(), json!(args.output_kind));
 
     let mut tables =

@@ -28,15 +28,11 @@ fn cluster_spec<'a>(args: &'a Up, settings: &'a [ServedSettings], prefix: String
         process: ShardSettings {
             replica: prefix,
             known_answers: args.known_answers.clone(),
-            tensor_parallel: args.tensor_parallel,
-            threads: args.threads,
             share_prefixes: args.share_prefixes,
             permitted_sources: args.permitted_sources.clone(),
             ..ShardSettings::default()
         },
-        compute: &args.compute,
-        replicas: args.replicas,
-        max_batch_tokens: args.max_batch_tokens,
+        replicas: &args.replicas,
         hub: args.hub.options(),
         purpose: if args.exit_with_stdin { ClusterPurpose::ChildServer } else { ClusterPurpose::Server },
     })

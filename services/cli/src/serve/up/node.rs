@@ -20,9 +20,9 @@ use crate::settings::GatewaySettings;
 /// Serves until the shutdown, and leaves the reason of a failure for `assay wait`.
 pub(super) async fn run(process: &ServiceProcess, args: Arc<Up>, settings: GatewaySettings) -> Result<Ended> {
     process.shutdown.ignore_repeated_sigterm();
-    warn_of_few_cores(args.replicas.get().saturating_mul(args.tensor_parallel.get()));
+    warn_of_few_cores(args.replicas.count.get().saturating_mul(args.replicas.tensor_parallel.get()));
 
-    let (mut node, listener) = Node::announce(&args.job, args.port, args.replicas.get()).await?;
+    let (mut node, listener) = Node::announce(&args.job, args.port, args.replicas.count.get()).await?;
     let ended = join_and_serve(process, args, settings, &mut node, listener).await;
     node.leave(ended.as_ref().err()).await;
     ended

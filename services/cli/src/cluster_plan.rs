@@ -2,6 +2,7 @@
 //! the devices, places the weights, and checks the memory.
 
 use std::num::NonZeroUsize;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -10,7 +11,7 @@ use checkpoint::HubOptions;
 use gateway::ServedModel;
 use shard::{HostedModel, WorkerOptions};
 
-use crate::args::{ReplicaArgs, step_tokens};
+use crate::args::{ReplicaArgs, TypedFlags, flag_ids, step_tokens};
 use crate::settings::{ServedSettings, ShardModel, ShardSettings};
 
 /// The wishes for a cluster.
@@ -20,6 +21,7 @@ pub(crate) struct ClusterSpec<'a> {
     /// The settings of all workers together, without their models and what `replicas` sets.
     pub(crate) process: ShardSettings,
     pub(crate) replicas: &'a ReplicaArgs,
+    pub(crate) typed: &'a TypedFlags,
     pub(crate) hub: HubOptions,
     pub(crate) purpose: ClusterPurpose,
 }
@@ -52,6 +54,7 @@ const STEP_LINGER: Duration = Duration::from_millis(20);
 impl ClusterSpec<'_> {
     /// Locates the models, and reads their small files.
     pub(crate) fn plan(mut self) -> Result<ClusterPlan> {
+        self.warn_of_unused_flags();
         let with_engine: Vec<_> = self.models.extract_if(.., |(settings, _)| settings.engine.is_some()).collect();
 
         let rewards = self.models.iter().flat_map(|(settings, _)| &settings.file_rewards);
@@ -68,6 +71,21 @@ impl ClusterSpec<'_> {
             plan.served.extend(settings.open_with_engine(&self.hub)?);
         }
         Ok(plan)
+    }
+
+    fn warn_of_unused_flags(&self) {
+        if self.models.iter().all(|(settings, _)| settings.engine.is_some()) {
+            let ids = [flag_ids::<ReplicaArgs>(), vec!["output_kind".into(), "permitted_sources".into()]].concat();
+            let reason = "an engine computes the model: choose devices and the dtype where you start the engine, and \
+                          the length with max_length in the reward file";
+            self.typed.warn_of_unused(&ids, reason);
+        }
+        if self.models.iter().all(|(_, spec)| Path::new(&spec.source).is_dir()) {
+            self.typed.warn_of_unused(&["revision"], "the model is a folder, and not on the hub");
+        }
+        if self.models.iter().all(|(_, spec)| spec.judges.is_empty()) {
+            self.typed.warn_of_unused(&["rubric_lines"], "only a judge reads a rubric");
+        }
     }
 
     fn longest_model(&self) -> Option<NonZeroUsize> {

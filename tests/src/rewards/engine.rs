@@ -260,3 +260,20 @@ fn other_models_and_useless_known_answers_are_refused_by_name() {
     workdir.write("known.jsonl", r#"{"input_ids": [0, 9], "scores": [null]}"#);
     workdir.check(SCORE, 2, "known.jsonl:1: scores: a conversation has no score");
 }
+
+#[test]
+fn a_flag_without_an_effect_gets_a_warning() {
+    let engine = start(last_id);
+    let workdir = workdir(&[&engine], KNOWN);
+    assert!(!workdir.run(SCORE).contains("no effect"));
+
+    for (flags, warning) in [
+        ("--dtype f32 --replicas 1 --max-batch-tokens 16", "--max-batch-tokens have no effect, because an engine"),
+        ("--allow-varying-bits", "--allow-varying-bits has no effect"),
+        ("--revision main", "--revision has no effect, because the model is a folder"),
+        ("--rubric-lines criteria", "--rubric-lines has no effect"),
+    ] {
+        workdir.check(&format!("score --reward reward.toml --input rows.jsonl {flags}"), 0, warning);
+    }
+    workdir.check("eval --compare absent --max-length 9", 2, "--max-length has no effect");
+}

@@ -15,7 +15,7 @@ use super::limits::LimitArgs;
 use super::model::{ModelArgs, ReadoutArgs};
 use super::replicas::ReplicaArgs;
 use super::reward::RewardArg;
-use super::typed::flag_ids;
+use super::typed::{TypedFlags, flag_ids};
 use super::values::{parse_duration, parse_tenant};
 use crate::settings::Catalog;
 
@@ -27,6 +27,9 @@ use crate::settings::Catalog;
     mut_arg("chat_template", |template| template.conflicts_with("endpoint"))
 )]
 pub(crate) struct ScoringArgs {
+    #[command(flatten)]
+    pub(crate) typed: TypedFlags,
+
     /// Folder with a checkpoint, or owner/name on the Hugging Face hub; with --endpoint, the gateway's name of the
     /// model or the reward
     #[arg(long, value_name = "DIR|OWNER/NAME", required_unless_present = "endpoint")]
@@ -107,6 +110,7 @@ impl ScoringArgs {
         limits: &LimitArgs,
     ) -> Self {
         Self {
+            typed: TypedFlags::default(),
             model: Some(model.model.clone()),
             catalog: Catalog { models: Vec::from_iter(model.served.clone()), ..Catalog::default() },
             hub: model.hub.clone(),

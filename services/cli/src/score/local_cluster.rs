@@ -91,6 +91,7 @@ impl LocalPlan {
             models,
             process,
             replicas: &args.replicas,
+            typed: &args.typed,
             hub: args.hub.options(),
             purpose: ClusterPurpose::Job,
         };

@@ -10,7 +10,7 @@ use clap::{Subcommand, ValueEnum};
 use conversation::MessageOptions;
 use reward::{MissingReward, RewardOptions};
 
-use crate::args::{HubArgs, PolicyArg, ReplicaArgs};
+use crate::args::{HubArgs, PolicyArg, ReplicaArgs, TypedFlags};
 use crate::launch::ClusterArgs;
 use crate::settings::{
     Flags, GatewaySettings, OutputKind, ServedSettings, Settings as _, ShardSettings, file_rewards, learn_policies,
@@ -49,6 +49,9 @@ use crate::settings::{
     .default_value_if("rewards", ArgPredicate::IsPresent, None)
     .default_value_if("config", ArgPredicate::IsPresent, None)))]
 pub(crate) struct Up {
+    #[command(flatten)]
+    pub(crate) typed: TypedFlags,
+
     /// Reward file to serve: a model with its options, under the file's name without .toml. May be repeated
     ///
     /// Rewards of one model share its replicas. A call cannot change what the file sets.

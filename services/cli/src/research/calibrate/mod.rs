@@ -17,6 +17,7 @@ use self::args::Calibrate;
 use self::report::Report;
 use self::scores::PartScores;
 use super::{exit_code, first_problem};
+use crate::args::{ReplicaArgs, flag_ids};
 use crate::settings::RewardFile;
 use crate::{score, screen};
 
@@ -36,6 +37,8 @@ pub(super) fn run(args: &Calibrate) -> Result<ExitCode> {
     if args.scores.is_empty() {
         score::block_on(scores.compute(args, &file))?;
     } else {
+        let ids = [flag_ids::<ReplicaArgs>(), vec!["max_length".into(), "truncate".into(), "revision".into()]].concat();
+        args.scoring.typed.warn_of_unused(&ids, "the scores are read from files");
         scores.read(args, &file)?;
     }
     let (parts, groups) = scores.complete_groups();

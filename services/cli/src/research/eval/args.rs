@@ -7,7 +7,7 @@ use conversation::RUBRIC_FIELD;
 use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, find_benchmark};
 use records::Columns;
 
-use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs};
+use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs, TypedFlags, flag_ids};
 use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 
 /// Evaluate a reward model on a benchmark, or on your own pairs
@@ -40,6 +40,9 @@ use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
     ))
 )]
 pub(crate) struct Eval {
+    #[command(flatten)]
+    typed: TypedFlags,
+
     /// Benchmark that defines the format of the rows and the rules; `pairs` is for your own rows
     #[arg(value_name = "BENCHMARK", value_parser = benchmark_names(), required_unless_present_any = ["offline_scores", "compare"])]
     benchmark: Option<String>,
@@ -102,6 +105,12 @@ impl Eval {
     /// Returns these flags with the model and the options of `--reward`.
     pub(super) fn with_reward(&self) -> anyhow::Result<Self> {
         Ok(Self { scoring: self.scoring.with_reward(&self.reward)?, ..self.clone() })
+    }
+
+    /// Warns of the flags for scoring, in a mode that only reads scores.
+    pub(super) fn warn_of_scoring_flags(&self) {
+        let ids = [flag_ids::<ScoringArgs>(), flag_ids::<RewardArg>(), flag_ids::<RubricArgs>()].concat();
+        self.typed.warn_of_unused(&ids, "the scores are read from files");
     }
 
     /// Returns the benchmark of comparisons.

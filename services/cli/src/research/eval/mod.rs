@@ -31,8 +31,10 @@ const MAX_LOGGED_ROWS: usize = 10;
 pub(crate) fn run(args: &Eval) -> Result<ExitCode> {
     let args = &args.with_reward()?;
     if !args.compare.is_empty() {
+        args.warn_of_scoring_flags();
         compare::run(args)
     } else if let Some(file) = &args.offline_scores {
+        args.warn_of_scoring_flags();
         evaluate_offline(file, args)
     } else if args.is_processbench() {
         args.rubric.check_model(false)?;

@@ -7,7 +7,7 @@ use tokio::task::spawn_blocking;
 
 use crate::cluster_plan::{ClusterPlan, ClusterPurpose, ClusterSpec};
 use crate::serve::args::Up;
-use crate::settings::{OutputKind, ServedSettings, ShardSettings};
+use crate::settings::{ServedSettings, ShardSettings};
 
 /// Locates the models, and reads their small files. The names of the replicas are `prefix` and a number.
 pub(super) async fn open_models(args: Arc<Up>, models: Vec<ServedSettings>, prefix: String) -> Result<ClusterPlan> {
@@ -18,9 +18,11 @@ pub(super) async fn open_models(args: Arc<Up>, models: Vec<ServedSettings>, pref
 fn cluster_spec<'a>(args: &'a Up, settings: &'a [ServedSettings], prefix: String) -> Result<ClusterSpec<'a>> {
     let mut models = Vec::new();
     for model in settings {
-        let output =
-            if model.engine.is_some() { OutputKind::Labels } else { args.output_kind.for_judge(model.has_judge())? };
-        models.push((model, model.spec().with_output(output.into())));
+        let spec = match model.engine {
+            Some(_) => model.spec(),
+            None => model.spec().with_output(args.output_kind.for_judge(model.has_judge())?.into()),
+        };
+        models.push((model, spec));
     }
 
     Ok(ClusterSpec {
@@ -33,6 +35,7 @@ fn cluster_spec<'a>(args: &'a Up, settings: &'a [ServedSettings], prefix: String
             ..ShardSettings::default()
         },
         replicas: &args.replicas,
+        typed: &args.typed,
         hub: args.hub.options(),
         purpose: if args.exit_with_stdin { ClusterPurpose::ChildServer } else { ClusterPurpose::Server },
     })

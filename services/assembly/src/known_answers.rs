@@ -1,9 +1,4 @@
 //! Finds the conversations whose scores a replica or an engine must reproduce, and turns them into token ids.
-//!
-//! They come from the first of:
-//! 1. the file of the settings
-//! 2. `known_answers.jsonl` beside the weights
-//! 3. the model card, for the models that are known by name. At a replica, these cause only a warning.
 
 use std::path::{Path, PathBuf};
 
@@ -17,8 +12,17 @@ use serde_json::Value;
 
 use crate::error::{Error, Result};
 use crate::open::OpenModel;
+use crate::spec::ModelSpec;
 use crate::text;
 use crate::variant::Variant;
+
+/// The origin of a model's known answers. The first one that exists applies.
+pub(crate) enum AnswerSource {
+    /// The file of the settings, or else [`ANSWERS_FILE`] beside the weights.
+    File(PathBuf),
+    /// The scores on the card of a model that is known by its name.
+    ModelCard([f32; 2]),
+}
 
 /// Reads rows with known answers for one model.
 pub(crate) struct AnswerReader {
@@ -44,26 +48,14 @@ const MODEL_CARD_SCORES: [(&str, [f32; 2]); 2] =
 /// If a row is invalid, with its file and line.
 pub(crate) fn known_answers(model: &OpenModel, file: Option<&Path>, step_tokens: usize) -> Result<Vec<KnownAnswer>> {
     let variant = model.default_variant();
-    if let Some(file) = file {
-        if variant.config.output != Output::Score || model.lacks_head() {
+    let source = match file {
+        Some(file) if !has_scores(model, variant) => {
             return Err(Error::in_file(file, "known answers are scores, and the model is served without a head"));
         }
-        return AnswerReader::new(variant, step_tokens)?.read_file(file);
-    }
-
-    if model.lacks_head() {
-        return Ok(Vec::new());
-    }
-    if let Some(file) = own_answers_file(model, variant) {
-        return AnswerReader::new(variant, step_tokens)?.read_file(&file);
-    }
-    if has_own_scores(model)
-        && variant.adapter.is_none()
-        && let Some(scores) = model_card_scores(source_path(&model.base.source))
-    {
-        return Ok(AnswerReader::new(variant, step_tokens)?.read_model_card(scores));
-    }
-    Ok(Vec::new())
+        Some(file) => Some(AnswerSource::File(file.to_owned())),
+        None => AnswerSource::of_variant(model, variant),
+    };
+    source.map_or(Ok(Vec::new()), |source| AnswerReader::new(variant, step_tokens)?.read(&source))
 }
 
 /// Returns the known answers in the folders of the named adapters. They hold for the base of the settings only.
@@ -73,29 +65,49 @@ pub(crate) fn known_answers(model: &OpenModel, file: Option<&Path>, step_tokens:
 pub(crate) fn known_answers_of_adapters(model: &OpenModel, step_tokens: usize) -> Result<Vec<KnownAnswer>> {
     let mut answers = Vec::new();
     for (adapter_id, (_, variant)) in (ADAPTER_ID_BASE + 1..).zip(model.named_variants()) {
-        let Some(file) = own_answers_file(model, variant) else { continue };
-        for answer in AnswerReader::new(variant, step_tokens)?.read_file(&file)? {
+        let Some(source) = AnswerSource::of_variant(model, variant) else { continue };
+        for answer in AnswerReader::new(variant, step_tokens)?.read(&source)? {
             answers.push(KnownAnswer { ids: [&[adapter_id], &*answer.ids].concat().into(), ..answer });
         }
     }
     Ok(answers)
 }
 
-/// Returns true unless the settings change the scores that the model's files give.
-fn has_own_scores(model: &OpenModel) -> bool {
-    model.spec.readout.output == Output::Score && !model.spec.changes_scores()
+fn has_scores(model: &OpenModel, variant: &Variant) -> bool {
+    variant.config.output == Output::Score && (variant.adapter.is_some() || !model.lacks_head())
 }
 
-/// Returns the file beside the weights, if it applies. With an adapter, that of the base does not count.
-fn own_answers_file(model: &OpenModel, variant: &Variant) -> Option<PathBuf> {
-    let checkpoint = &variant.checkpoint;
-    let config = checkpoint.adapter.as_ref().map_or(&checkpoint.config, |adapter| &adapter.config);
-    let file = Some(config.with_file_name(ANSWERS_FILE)).filter(|file| file.exists())?;
+// === impl AnswerSource ===
 
-    if !has_own_scores(model) && variant.config.output == Output::Score {
-        tracing::warn!("{}: not checked, because the settings choose a template, a head or a rule", file.display());
+impl AnswerSource {
+    /// Finds the answers that come with the weights in `folder`. `name` is that of a model which may have a card.
+    pub(crate) fn of_weights(spec: &ModelSpec, folder: &Path, name: Option<&Path>) -> Option<Self> {
+        let file = folder.join(ANSWERS_FILE);
+        match (file.exists(), spec.changes_scores()) {
+            (true, false) => Some(Self::File(file)),
+            (false, false) => model_card_scores(name?).map(Self::ModelCard),
+            (true, true) => {
+                tracing::warn!(
+                    "{}: not checked, because the settings choose a template, a head or a rule",
+                    file.display()
+                );
+                None
+            }
+            (false, true) => None,
+        }
     }
-    has_own_scores(model).then_some(file)
+
+    /// With an adapter, the answers of the base do not count.
+    fn of_variant(model: &OpenModel, variant: &Variant) -> Option<Self> {
+        if !has_scores(model, variant) || model.spec.readout.output != Output::Score {
+            return None;
+        }
+        let (config, name) = match &variant.checkpoint.adapter {
+            Some(adapter) => (&adapter.config, None),
+            None => (&variant.checkpoint.config, Some(source_path(&model.base.source))),
+        };
+        Self::of_weights(&model.spec, config.parent()?, name)
+    }
 }
 
 fn source_path(source: &CheckpointSource) -> &Path {
@@ -106,7 +118,7 @@ fn source_path(source: &CheckpointSource) -> &Path {
 }
 
 /// Returns the scores on the model card, if a repository or a folder has the name of a known model.
-pub(crate) fn model_card_scores(path: &Path) -> Option<[f32; 2]> {
+fn model_card_scores(path: &Path) -> Option<[f32; 2]> {
     // the hub's cache has the folders models--OWNER--NAME/snapshots/COMMIT
     let is_snapshot = path.parent().is_some_and(|parent| parent.ends_with("snapshots"));
     let folder = path.ancestors().nth(if is_snapshot { 2 } else { 0 })?.file_name()?.to_str()?;
@@ -123,7 +135,14 @@ impl AnswerReader {
         Ok(Self { encoder: variant.build_encoder()?, max_length: step_tokens.min(variant.config.max_positions) })
     }
 
-    pub(crate) fn read_file(&self, file: &Path) -> Result<Vec<KnownAnswer>> {
+    pub(crate) fn read(&self, source: &AnswerSource) -> Result<Vec<KnownAnswer>> {
+        match source {
+            AnswerSource::File(file) => self.read_file(file),
+            AnswerSource::ModelCard(scores) => Ok(self.read_model_card(*scores)),
+        }
+    }
+
+    fn read_file(&self, file: &Path) -> Result<Vec<KnownAnswer>> {
         if self.encoder.compares_responses() {
             let problem = "known answers are scores of single conversations, and the model only compares responses";
             return Err(Error::in_file(file, problem));
@@ -148,7 +167,7 @@ impl AnswerReader {
         Ok(answers)
     }
 
-    pub(crate) fn read_model_card(&self, scores: [f32; 2]) -> Vec<KnownAnswer> {
+    fn read_model_card(&self, scores: [f32; 2]) -> Vec<KnownAnswer> {
         let row = JsonRow::parse(MODEL_CARD_ROW.as_bytes());
         match row.and_then(|row| self.read_row(&row, &scores, "the example of the model card")) {
             Ok(answers) => answers.into_iter().map(|answer| KnownAnswer { is_required: false, ..answer }).collect(),

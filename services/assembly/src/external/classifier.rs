@@ -10,7 +10,7 @@ use protocol::KnownAnswer;
 
 use super::model_files::ModelFiles;
 use crate::error::{Error, Result};
-use crate::known_answers::{ANSWERS_FILE, AnswerReader, model_card_scores};
+use crate::known_answers::{ANSWERS_FILE, AnswerReader, AnswerSource};
 use crate::spec::ModelSpec;
 use crate::text::read_if_present;
 
@@ -79,7 +79,13 @@ pub(super) fn known_answers(
     file: Option<&Path>,
     encoder: &Encoder,
 ) -> Result<KnownAnswers> {
-    let answers = find_answers(files, spec, file, encoder)?;
+    let source = match file {
+        Some(file) => AnswerSource::File(file.to_owned()),
+        None => {
+            AnswerSource::of_weights(spec, &files.folder, Some(&files.folder)).ok_or_else(|| no_answers_error(spec))?
+        }
+    };
+    let answers = AnswerReader { encoder: encoder.clone(), max_length: files.max_positions }.read(&source)?;
     let Some(KnownAnswer { place, .. }) = answers.first().cloned() else { return Err(no_answers_error(spec)) };
 
     let has_experts = EXPERT_FIELDS.iter().any(|field| files.number(field) > Some(1));
@@ -90,27 +96,6 @@ pub(super) fn known_answers(
              would pass: add conversations with other scores, or give the rows a lower tolerance ({GUIDE})"
         ),
     })
-}
-
-fn find_answers(
-    files: &ModelFiles,
-    spec: &ModelSpec,
-    file: Option<&Path>,
-    encoder: &Encoder,
-) -> Result<Vec<KnownAnswer>> {
-    let reader = AnswerReader { encoder: encoder.clone(), max_length: files.max_positions };
-    if let Some(file) = file {
-        return reader.read_file(file);
-    }
-    if spec.changes_scores() {
-        return Ok(Vec::new());
-    }
-
-    let own_file = files.folder.join(ANSWERS_FILE);
-    if own_file.exists() {
-        return reader.read_file(&own_file);
-    }
-    Ok(model_card_scores(&files.folder).map(|scores| reader.read_model_card(scores)).unwrap_or_default())
 }
 
 fn no_answers_error(spec: &ModelSpec) -> Error {

@@ -22,18 +22,21 @@ def as_messages(role: str, value: str | Messages) -> Messages:
     return [{"role": role, "content": value}] if isinstance(value, str) else value
 
 
-def read_conversations(path: str) -> list[Messages]:
+def read_conversations(path: str) -> list[dict[str, Any]]:
+    """Returns a row with `messages` for each response. It keeps the column `tolerance`."""
     conversations = []
     for number, line in enumerate(Path(path).read_bytes().splitlines(), 1):
         if not line.strip():
             continue
         try:
             row = json.loads(line)
+            kept = {"tolerance": row["tolerance"]} if "tolerance" in row else {}
             if "messages" in row:
-                conversations.append(row["messages"])
+                conversations.append({"messages": row["messages"], **kept})
                 continue
             for response in row.get("responses") or [row["response"]]:
-                conversations.append(as_messages("user", row["prompt"]) + as_messages("assistant", response))
+                messages = as_messages("user", row["prompt"]) + as_messages("assistant", response)
+                conversations.append({"messages": messages, **kept})
         except (ValueError, KeyError, TypeError, AttributeError):
             sys.exit(f"{path}:{number}: expected a JSON object with messages, or with prompt and response or responses")
     return conversations
@@ -49,11 +52,11 @@ def main(name: str, path: str) -> None:
     if report["missing_keys"]:
         sys.exit(f"{name} lacks {sorted(report['missing_keys'])}, so its scores would be random: name a reward model")
 
-    for number, messages in enumerate(conversations, 1):
-        inputs = tokenizer.apply_chat_template(messages, return_tensors="pt", return_dict=True)
+    for number, row in enumerate(conversations, 1):
+        inputs = tokenizer.apply_chat_template(row["messages"], return_tensors="pt", return_dict=True)
         with torch.no_grad():
             score = model(inputs["input_ids"]).logits[0, 0].item()
-        print(json.dumps({"messages": messages, "expected": score}))
+        print(json.dumps({**row, "expected": score}))
         print(f"{number} of {len(conversations)}: {score:.4f}", file=sys.stderr)
 
 

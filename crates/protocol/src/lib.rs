@@ -12,6 +12,7 @@
 //! | `answer` | answers of a replica |
 //! | [`checksum`] | checksums that all ranks must agree on |
 //! | `known_answer` | a conversation whose score a replica or an engine must reproduce |
+//! | `rounding` | the differences between scores that rounding explains |
 //! | `fingerprints` | fingerprints of a replica's model and adapters |
 //! | `prefix` | common prefixes of token sequences, and their pages |
 //! | `announcement` | the prefixes that a replica holds |
@@ -34,6 +35,7 @@ mod prefix;
 mod readout;
 pub mod registry;
 mod request_order;
+mod rounding;
 mod sum;
 mod versions;
 
@@ -42,7 +44,7 @@ pub use self::answer::{ReplicaAnswer, Reply};
 pub use self::cost::CostModel;
 pub use self::fingerprints::Fingerprints;
 pub use self::ids::{PieceId, Stamp, Tag};
-pub use self::known_answer::KnownAnswer;
+pub use self::known_answer::{Agreement, KnownAnswer, KnownAnswers};
 pub use self::labels::{LABEL_OUTPUTS, LabelLogits, MAX_LABELS, VOCAB_PARTS, parts_of_rank, vocab_part};
 pub use self::partials::{Partial, Partials, ShapeMismatch};
 pub use self::piece::{Demand, Piece, Tail};
@@ -51,5 +53,6 @@ pub use self::prefix::{
 };
 pub use self::readout::{Readout, ReadoutKind};
 pub use self::request_order::{RequestOrder, RequestPosition, SizeClass};
+pub use self::rounding::ScoreErrors;
 pub use self::sum::{Disagreement, Expected, Outputs, RankStep, add_up};
 pub use self::versions::{NoCommonVersion, Versions};

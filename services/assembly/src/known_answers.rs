@@ -7,7 +7,7 @@ use checkpoint::CheckpointSource;
 use conversation::{ColumnNames, Conversations, JsonRow, Record as _};
 use model::ADAPTER_ID_BASE;
 use prompt::{Encoder, Options};
-use protocol::KnownAnswer;
+use protocol::{KnownAnswer, KnownAnswers};
 use serde_json::Value;
 
 use crate::error::{Error, Result};
@@ -33,8 +33,6 @@ pub(crate) struct AnswerReader {
 
 /// The file with known answers in the folder of a model or an adapter.
 pub const ANSWERS_FILE: &str = "known_answers.jsonl";
-/// Default of the largest difference from a known score. It leaves room for bf16, on both sides.
-const DEFAULT_TOLERANCE: f32 = 0.5;
 
 /// The prompt and the two responses of Skywork's model cards.
 const MODEL_CARD_ROW: &str = include_str!("known_answers/model-card.jsonl");
@@ -46,7 +44,11 @@ const MODEL_CARD_SCORES: [(&str, [f32; 2]); 2] =
 ///
 /// # Errors
 /// If a row is invalid, with its file and line.
-pub(crate) fn known_answers(model: &OpenModel, file: Option<&Path>, step_tokens: usize) -> Result<Vec<KnownAnswer>> {
+pub(crate) fn known_answers(
+    model: &OpenModel,
+    file: Option<&Path>,
+    step_tokens: usize,
+) -> Result<Option<KnownAnswers>> {
     let variant = model.default_variant();
     let source = match file {
         Some(file) if !has_scores(model, variant) => {
@@ -55,26 +57,28 @@ pub(crate) fn known_answers(model: &OpenModel, file: Option<&Path>, step_tokens:
         Some(file) => Some(AnswerSource::File(file.to_owned())),
         None => AnswerSource::of_variant(model, variant),
     };
-    source.map_or(Ok(Vec::new()), |source| AnswerReader::new(variant, step_tokens)?.read(&source))
+    source.map_or(Ok(None), |source| AnswerReader::new(variant, step_tokens)?.read(&source))
 }
 
 /// Returns the known answers in the folders of the named adapters. They hold for the base of the settings only.
 ///
 /// # Errors
 /// If a row is invalid, with its file and line.
-pub(crate) fn known_answers_of_adapters(model: &OpenModel, step_tokens: usize) -> Result<Vec<KnownAnswer>> {
-    let mut answers = Vec::new();
+pub(crate) fn known_answers_of_adapters(model: &OpenModel, step_tokens: usize) -> Result<Vec<KnownAnswers>> {
+    let mut files = Vec::new();
     for (adapter_id, (_, variant)) in (ADAPTER_ID_BASE + 1..).zip(model.named_variants()) {
         let Some(source) = AnswerSource::of_variant(model, variant) else { continue };
-        for answer in AnswerReader::new(variant, step_tokens)?.read(&source)? {
-            answers.push(KnownAnswer { ids: [&[adapter_id], &*answer.ids].concat().into(), ..answer });
+        let Some(mut known) = AnswerReader::new(variant, step_tokens)?.read(&source)? else { continue };
+        for answer in &mut known.answers {
+            answer.ids = [&[adapter_id], &*answer.ids].concat().into();
         }
+        files.push(known);
     }
-    Ok(answers)
+    Ok(files)
 }
 
 fn has_scores(model: &OpenModel, variant: &Variant) -> bool {
-    variant.config.output == Output::Score && (variant.adapter.is_some() || !model.lacks_head())
+    variant.config.output == Output::Score && (variant.name().is_some() || !model.lacks_head())
 }
 
 // === impl AnswerSource ===
@@ -135,14 +139,15 @@ impl AnswerReader {
         Ok(Self { encoder: variant.build_encoder()?, max_length: step_tokens.min(variant.config.max_positions) })
     }
 
-    pub(crate) fn read(&self, source: &AnswerSource) -> Result<Vec<KnownAnswer>> {
+    /// Returns None if the example of a model card cannot be encoded.
+    pub(crate) fn read(&self, source: &AnswerSource) -> Result<Option<KnownAnswers>> {
         match source {
-            AnswerSource::File(file) => self.read_file(file),
+            AnswerSource::File(file) => self.read_file(file).map(Some),
             AnswerSource::ModelCard(scores) => Ok(self.read_model_card(*scores)),
         }
     }
 
-    fn read_file(&self, file: &Path) -> Result<Vec<KnownAnswer>> {
+    fn read_file(&self, file: &Path) -> Result<KnownAnswers> {
         if self.encoder.compares_responses() {
             let problem = "known answers are scores of single conversations, and the model only compares responses";
             return Err(Error::in_file(file, problem));
@@ -156,24 +161,26 @@ impl AnswerReader {
 
         let mut answers = Vec::new();
         for (number, line) in lines.filter(|(_, line)| !line.trim_ascii().is_empty()) {
-            let place = format!("{}:{number}", file.display());
+            let place = format!("line {number}");
             let read = JsonRow::parse(line).and_then(|row| self.read_row(&row, &expected_scores(&row)?, &place));
-            answers.extend(read.map_err(|problem| Error::Files { place, problem })?);
+            answers.extend(
+                read.map_err(|problem| Error::Files { place: format!("{}:{number}", file.display()), problem })?,
+            );
         }
 
         if answers.is_empty() {
             return Err(Error::in_file(file, "the file has no known answers: add a row, or remove it"));
         }
-        Ok(answers)
+        Ok(KnownAnswers { file: Some(file.display().to_string()), answers, allowed_misses: 0 })
     }
 
-    fn read_model_card(&self, scores: [f32; 2]) -> Vec<KnownAnswer> {
+    fn read_model_card(&self, scores: [f32; 2]) -> Option<KnownAnswers> {
         let row = JsonRow::parse(MODEL_CARD_ROW.as_bytes());
-        match row.and_then(|row| self.read_row(&row, &scores, "the example of the model card")) {
-            Ok(answers) => answers.into_iter().map(|answer| KnownAnswer { is_required: false, ..answer }).collect(),
+        match row.and_then(|row| self.read_row(&row, &scores, "its example")) {
+            Ok(answers) => Some(KnownAnswers { file: None, answers, allowed_misses: 0 }),
             Err(problem) => {
                 tracing::warn!("the example of the model card is not checked: {problem}");
-                Vec::new()
+                None
             }
         }
     }
@@ -196,8 +203,8 @@ impl AnswerReader {
         for (number, (conversation, &score)) in (1..).zip(conversations.zip(scores)) {
             let ids = conversation.map_err(|error| error.to_string())?.ids;
             let ids = self.encoder.pooling().ids_to_read(&ids).into();
-            let place = if scores.len() > 1 { format!("{place}, response {number}") } else { place.to_owned() };
-            answers.push(KnownAnswer { place, ids, score, tolerance, is_required: true });
+            let place = if scores.len() > 1 { format!("response {number} of {place}") } else { place.to_owned() };
+            answers.push(KnownAnswer { place, ids, score, tolerance });
         }
         Ok(answers)
     }
@@ -220,15 +227,15 @@ fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<f32>, String> {
     scores.ok_or_else(|| problem.to_owned())
 }
 
-fn tolerance(row: &JsonRow<'_>) -> Result<f32, String> {
+fn tolerance(row: &JsonRow<'_>) -> Result<Option<f32>, String> {
     // a misspelled column would leave the wide default in force
     if let Some(name) = row.columns().find(|name| *name != "tolerance" && name.to_lowercase().starts_with("tol")) {
         return Err(format!("{name}: the column is called tolerance"));
     }
 
-    let Some(value) = column(row, "tolerance") else { return Ok(DEFAULT_TOLERANCE) };
+    let Some(value) = column(row, "tolerance") else { return Ok(None) };
     let tolerance = finite_number(&value).filter(|tolerance| *tolerance >= 0.0);
-    tolerance.ok_or_else(|| "tolerance: must be a number from 0, such as 0.1".to_owned())
+    tolerance.map(Some).ok_or_else(|| "tolerance: must be a number from 0, such as 0.1".to_owned())
 }
 
 /// Returns the value of a column; null if it is no valid JSON, such as NaN.

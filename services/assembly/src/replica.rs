@@ -166,7 +166,7 @@ pub(crate) fn worker_options(model: &OpenModel, replica: &ReplicaSpec) -> Result
         } else {
             shard::DEFAULT_PROBE_TOKENS
         },
-        known_answers: known_answers(model, replica.known_answers.as_deref(), replica.step_tokens)?,
+        known_answers: Vec::from_iter(known_answers(model, replica.known_answers.as_deref(), replica.step_tokens)?),
         advertise: replica.advertise.clone(),
         connections: replica.connections,
         patience: replica.timeouts,

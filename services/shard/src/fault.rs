@@ -58,21 +58,13 @@ pub enum Fault {
         /// The error of the last one.
         reason: String,
     },
-    /// A conversation does not have its known score.
+    /// The scores differ from a file of known answers, as this text says.
     #[error(
-        "{place}: the score is {found}, and {expected} ± {tolerance} is known to be right: check the weights, the chat \
-         template and the device, or correct or remove the file if the model has changed"
+        "the scores miss {0}; check the weights, the chat template and the device, or correct or remove the file if the \
+         model has changed; if the cause is the rounding of bf16, add rows whose scores lie further apart, or raise \
+         their tolerance"
     )]
-    KnownAnswer {
-        /// The origin of the conversation.
-        place: String,
-        /// The replica's score.
-        found: f32,
-        /// The known score.
-        expected: f32,
-        /// The largest difference that is accepted.
-        tolerance: f32,
-    },
+    KnownAnswers(String),
     /// The canary does not have the bits that it had at the start.
     #[error(
         "the replica is faulty: its canary has other bits than at the start; test the memory and the devices of its \

@@ -92,12 +92,15 @@ fn a_missing_head_an_activation_a_scale_and_other_weights_are_refused() {
         Box::new(|ids| -3e13 * last_id(ids)),
         Box::new(|ids| 1.0 / (1.0 + (-last_id(ids)).exp())),
         Box::new(|ids| last_id(ids) / 2.0),
-        Box::new(|ids| last_id(ids).min(16.0)),
+        Box::new(|ids| last_id(ids).min(15.0)),
     ];
     for head in heads {
         engine.state().head = Some(head);
-        let error = workdir.check(SCORE, 2, "so it has other weights, no reward head, an activation or a scale");
-        assert!(error.contains("known.jsonl:"), "{error}");
+        let error = workdir.check(SCORE, 2, "other weights, no reward head, an activation or a scale");
+        assert!(
+            error.contains("known.jsonl (line 1: ") && error.contains("line 8: ") && error.contains("rounding"),
+            "{error}"
+        );
     }
 
     // rounding may send a few conversations to other experts
@@ -118,7 +121,7 @@ fn a_url_whose_weights_change_is_taken_out_and_its_scores_are_forgotten() {
     assert_eq!(score()["items"][0]["results"][0]["fingerprint"], fingerprint(&workdir));
 
     engine.state().head = Some(Box::new(|ids| last_id(ids) + 1.0));
-    wait_until("the status names the known answer", TIMEOUT, || status().1.contains("so it has other weights"));
+    wait_until("the status names the known answer", TIMEOUT, || status().1.contains("misses the known answers"));
 
     engine.state().head = Some(Box::new(|ids| last_id(ids) + 0.25));
     wait_until("the URL returns", TIMEOUT, || status().0 == Some(0));
@@ -140,12 +143,14 @@ fn the_known_answers_are_a_part_of_the_fingerprint() {
 
     // the card's scores suffice for a model that is known by its name
     fs::remove_file(workdir.path("model/known_answers.jsonl")).unwrap();
+    edit_config(&workdir, &json!({ "attn_logit_softcapping": 50.0 }));
     fs::rename(workdir.path("model"), workdir.path("Skywork-Reward-Llama-3.1-8B-v0.2")).unwrap();
     let reward = fs::read_to_string(workdir.path("reward.toml")).unwrap();
     workdir.write("reward.toml", &reward.replace("'model'", "'Skywork-Reward-Llama-3.1-8B-v0.2'"));
     workdir.check("inspect --reward reward.toml", 0, "known answers    2");
     engine.state().head = Some(Box::new(|_| 0.0));
-    workdir.check(SCORE, 2, "13.6875 ± 0.5 (the example of the model card, response 1)");
+    let error = workdir.check(SCORE, 2, "the model card (response 1 of its example: 0.00 instead of 13.69");
+    assert!(error.contains("set engine.known_answers") && error.contains("--attention-backend"), "{error}");
 }
 
 #[test]

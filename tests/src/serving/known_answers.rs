@@ -30,14 +30,14 @@ fn right_answers_change_nothing_however_the_file_was_saved() {
         let folder = ModelFolder::copy_golden(name).write(ANSWERS, from_windows);
 
         let scored = score(folder.path(), &["--tensor-parallel", "2", "--log", "info"], question());
-        assert_eq!(scored.call.stderr.matches("a known answer is right").count(), 3, "{}", scored.call.stderr);
+        assert_eq!(scored.call.stderr.matches("the known answers are right").count(), 1, "{}", scored.call.stderr);
         assert_eq!(scored.lines, expected.lines);
     }
 }
 
 #[test]
 fn a_wrong_answer_stops_the_start_with_its_line_and_both_scores() {
-    with_answers("qwen3", 0.01).check_refused(&[], &["known_answers.jsonl:1: the score is", "± 0.001"]);
+    with_answers("qwen3", 0.01).check_refused(&[], &["known_answers.jsonl (line 1: ", "± 0.001"]);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn new_weights_with_a_wrong_answer_are_not_served_and_the_old_ones_are() {
     let wrong = answers(&adapters::rows("qwen3-lora"), 1.0);
     let refused = load(&ModelFolder::adapter("qwen3-lora", base.path()).write(ANSWERS, wrong));
     assert_ne!(refused.status, Some(0));
-    assert!(refused.stderr.contains("known_answers.jsonl:1: the score is"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("known_answers.jsonl (line 1: "), "{}", refused.stderr);
 
     let served = assay(&["score", "--endpoint", &server.endpoint], question().as_bytes());
     assert_eq!(served.status, Some(0), "{}", served.stderr);
@@ -87,7 +87,7 @@ fn named_adapters_have_their_own_answers() {
 
     let (wrong, _folder) = with_shift(0.01);
     let refused = assay(&["up", base.to_str().unwrap(), "--port", "0", "--adapters", &wrong], b"");
-    assert!(refused.stderr.contains("known_answers.jsonl:1: the score is"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("known_answers.jsonl (line 1: "), "{}", refused.stderr);
 }
 
 #[test]
@@ -118,14 +118,14 @@ fn an_invalid_row_is_named_with_its_line() {
 fn other_weights_under_the_name_of_a_skywork_model_cause_a_warning() {
     let parent = tempfile::tempdir().unwrap();
     let in_cache = "models--Skywork--Skywork-Reward-Llama-3.1-8B-v0.2/snapshots/0123";
-    for (path, expected) in [("Skywork-Reward-Gemma-2-27B-v0.2", "-8.5 ± 0.5"), (in_cache, "13.6875 ± 0.5")] {
+    for (path, expected) in [("Skywork-Reward-Gemma-2-27B-v0.2", "instead of -8.50"), (in_cache, "instead of 13.69")] {
         let folder = parent.path().join(path);
         fs::create_dir_all(folder.parent().unwrap()).unwrap();
         std::os::unix::fs::symlink(golden("gemma2-v4"), &folder).unwrap();
 
         let call = score(&folder, &[], question()).call;
         assert_eq!(call.status, Some(0), "{}", call.stderr);
-        assert!(call.stderr.contains("the example of the model card, response"), "{}", call.stderr);
+        assert!(call.stderr.contains("of the model card (response 1"), "{}", call.stderr);
         assert!(call.stderr.contains(expected), "{}", call.stderr);
     }
 }
@@ -134,4 +134,24 @@ fn other_weights_under_the_name_of_a_skywork_model_cause_a_warning() {
 fn the_built_in_example_is_that_of_the_demo() {
     let read = |path: &str| fs::read_to_string(repo_root().join(path)).unwrap();
     assert_eq!(read("services/assembly/src/known_answers/model-card.jsonl"), read("docs/model-card.jsonl"));
+}
+
+#[test]
+fn a_replica_in_bf16_is_judged_against_the_spread_of_the_answers() {
+    let rows = golden_rows("gemma2-v4");
+    let scores = Vec::from_iter(rows.iter().map(|row| row["score"].as_f64().unwrap()));
+    let deviation = (scores.iter().map(|score| score * score).sum::<f64>() / scores.len() as f64
+        - (scores.iter().sum::<f64>() / scores.len() as f64).powi(2))
+    .sqrt();
+    let with_first_moved = |shift: f64| {
+        let expected = [&[scores[0] + shift], &scores[1..]].concat();
+        let answers =
+            rows.iter().zip(expected).map(|(row, score)| json!({"messages": row["messages"], "expected": score}));
+        ModelFolder::copy_golden("gemma2-v4").write(ANSWERS, jsonl(answers))
+    };
+    assert!(0.4 * deviation > 0.6, "the scores have a deviation of only {deviation}");
+
+    let call = score(with_first_moved(0.4 * deviation).path(), &["--dtype", "bf16"], question()).call;
+    assert_eq!(call.status, Some(0), "{}", call.stderr);
+    with_first_moved(deviation).check_refused(&["--dtype", "bf16"], &["line 2: ", "the rounding of bf16"]);
 }

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use architecture::{Family, Head, HeadClues, SCORE_WEIGHT, SelectedHead, heads};
 use checkpoint::file_names::TRAINING_ARGS;
-use gateway::KnownAnswers;
+use gateway::{EngineProof, ModelTraits};
 use prompt::Encoder;
-use protocol::KnownAnswer;
 
 use super::model_files::ModelFiles;
 use crate::error::{Error, Result};
@@ -78,7 +77,7 @@ pub(super) fn known_answers(
     spec: &ModelSpec,
     file: Option<&Path>,
     encoder: &Encoder,
-) -> Result<KnownAnswers> {
+) -> Result<EngineProof> {
     let source = match file {
         Some(file) => AnswerSource::File(file.to_owned()),
         None => {
@@ -86,10 +85,14 @@ pub(super) fn known_answers(
         }
     };
     let answers = AnswerReader { encoder: encoder.clone(), max_length: files.max_positions }.read(&source)?;
-    let Some(KnownAnswer { place, .. }) = answers.first().cloned() else { return Err(no_answers_error(spec)) };
+    let answers = answers.ok_or_else(|| no_answers_error(spec))?;
+    let place = answers.origin().to_owned();
 
-    let has_experts = EXPERT_FIELDS.iter().any(|field| files.number(field) > Some(1));
-    KnownAnswers::new(answers, has_experts).ok_or_else(|| Error::Files {
+    let traits = ModelTraits {
+        has_experts: EXPERT_FIELDS.iter().any(|field| files.number(field) > Some(1)),
+        has_attention_cap: files.config["attn_logit_softcapping"].is_number(),
+    };
+    EngineProof::new(answers, traits).ok_or_else(|| Error::Files {
         place,
         problem: format!(
             "these known answers are so close together that an engine without the reward head, or with a sigmoid, \

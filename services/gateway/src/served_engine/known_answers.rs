@@ -3,64 +3,96 @@
 //! vLLM tells only the name of its model. It also serves a checkpoint without a head, and returns garbage for it.
 
 use completion::{Engine, Error};
-use protocol::KnownAnswer;
+use protocol::{Agreement, KnownAnswer, KnownAnswers};
 
 use super::patience::when_room;
 
 /// The scores that an engine must reproduce. A model without a head and one with a sigmoid both fail them.
-pub struct KnownAnswers {
-    answers: Vec<KnownAnswer>,
-    /// Number of them that a correct engine may miss.
-    allowed_misses: usize,
+#[derive(Clone)]
+pub struct EngineProof {
+    known: KnownAnswers,
+    traits: ModelTraits,
 }
 
-/// A model with experts may miss one answer of this many, because rounding can send a token to another expert.
+/// The properties of a model that can make an engine's scores differ.
+#[derive(Clone, Copy)]
+pub struct ModelTraits {
+    /// True for a mixture of experts. Rounding can send a token to another expert.
+    pub has_experts: bool,
+    /// True if it caps the logits of attention, as Gemma-2 does.
+    pub has_attention_cap: bool,
+}
+
+/// A model with experts may miss one answer of this many.
 const ANSWERS_PER_MISS: usize = 4;
 
-impl KnownAnswers {
+impl EngineProof {
     /// Returns None if a wrong model would pass too, because the scores are close together.
-    pub fn new(answers: Vec<KnownAnswer>, has_experts: bool) -> Option<Self> {
-        let allowed_misses = if has_experts { answers.len() / ANSWERS_PER_MISS } else { 0 };
-        let lowest = answers.iter().map(|answer| answer.score).reduce(f32::min)?;
-        let highest = answers.iter().map(|answer| answer.score).reduce(f32::max)?;
+    pub fn new(known: KnownAnswers, traits: ModelTraits) -> Option<Self> {
+        let allowed_misses = if traits.has_experts { known.answers.len() / ANSWERS_PER_MISS } else { 0 };
+        let known = KnownAnswers { allowed_misses, ..known };
 
-        let passes = |model: &dyn Fn(f32) -> f32| {
-            answers.iter().filter(|answer| !answer.accepts(model(answer.score))).count() <= allowed_misses
-        };
-        let constant_passes = passes(&|_| 0.0) || passes(&|_| lowest.midpoint(highest));
-        let sigmoid_passes = passes(&|score| 1.0 / (1.0 + (-score).exp()));
-        if constant_passes || sigmoid_passes {
-            return None;
-        }
-        Some(Self { answers, allowed_misses })
+        let scores = known.answers.iter().map(|answer| answer.score);
+        let middle = scores.clone().reduce(f32::min)?.midpoint(scores.clone().reduce(f32::max)?);
+        let sigmoids = Vec::from_iter(scores.map(|score| 1.0 / (1.0 + (-score).exp())));
+        let wrong_models = [vec![0.0; sigmoids.len()], vec![middle; sigmoids.len()], sigmoids];
+
+        let refuses_all = wrong_models.iter().all(|found| matches!(known.compare(found), Agreement::Missed(_)));
+        refuses_all.then_some(Self { known, traits })
     }
 
     /// Returns the answers. There are at least two.
     pub fn answers(&self) -> &[KnownAnswer] {
-        &self.answers
+        &self.known.answers
     }
 
     /// Has an engine compute all of them.
     pub(super) async fn check_all(&self, engine: &Engine) -> Result<(), Error> {
-        let mut misses = 0;
-        for answer in &self.answers {
-            let found = compute(engine, answer).await?;
-            misses += usize::from(!answer.accepts(found));
-            if misses > self.allowed_misses {
-                let KnownAnswer { place, score, tolerance, .. } = answer;
-                return Err(Error::Mismatch(format!(
-                    "gives {found:?} for the known answer {score} ± {tolerance} ({place}), so it has other weights, no \
-                     reward head, an activation or a scale: serve the checkpoint that the known answers are from"
-                )));
+        let mut found = Vec::new();
+        for answer in self.answers() {
+            found.push(compute(engine, answer).await?);
+        }
+        self.judge(&found)
+    }
+
+    /// Has an engine compute the answer whose turn it is, and all others only if that one is odd.
+    pub(super) async fn check_one(&self, engine: &Engine, turn: usize) -> Result<(), Error> {
+        let answer = &self.answers()[turn % self.answers().len()];
+        if self.known.is_odd(answer, compute(engine, answer).await?) { self.check_all(engine).await } else { Ok(()) }
+    }
+
+    fn judge(&self, found: &[f32]) -> Result<(), Error> {
+        match self.known.compare(found) {
+            Agreement::Close => {}
+            Agreement::Doubtful(differences) => {
+                tracing::warn!("the engine is used, but differs from {differences}; {}", self.causes());
+            }
+            Agreement::Missed(differences) => {
+                return Err(Error::Mismatch(format!("misses {differences}; {}", self.causes())));
             }
         }
         Ok(())
     }
 
-    /// Has an engine compute the answer whose turn it is, and all others only if it misses that one.
-    pub(super) async fn check_one(&self, engine: &Engine, turn: usize) -> Result<(), Error> {
-        let answer = &self.answers[turn % self.answers.len()];
-        if answer.accepts(compute(engine, answer).await?) { Ok(()) } else { self.check_all(engine).await }
+    fn causes(&self) -> String {
+        let mut causes = vec!["large differences come from other weights, no reward head, an activation or a scale"];
+        if self.traits.has_attention_cap {
+            causes.push(
+                "on some GPUs vLLM drops this model's attention cap: start it with --attention-backend FLASH_ATTN, or \
+                 TRITON_ATTN on AMD",
+            );
+        }
+        causes.push(match self.known.file {
+            Some(_) => {
+                "small differences may be the rounding of bf16 or fp8: add rows whose scores lie further apart, or raise \
+                 their tolerance"
+            }
+            None => {
+                "small differences may be the rounding of bf16 or fp8: to use answers of your own, score about eight \
+                 conversations with `assay score MODEL --with-input`, and set engine.known_answers to its output"
+            }
+        });
+        causes.join("; ") + " (docs/guide/vllm.md#make-known-answers)"
     }
 }
 
@@ -72,24 +104,24 @@ async fn compute(engine: &Engine, answer: &KnownAnswer) -> Result<f32, Error> {
 mod tests {
     use super::*;
 
-    fn are_usable(scores: &[f32], tolerance: f32, has_experts: bool) -> bool {
-        let answer =
-            |&score| KnownAnswer { place: String::new(), ids: [1].into(), score, tolerance, is_required: true };
-        KnownAnswers::new(scores.iter().map(answer).collect(), has_experts).is_some()
+    fn are_usable(scores: &[f32], tolerance: Option<f32>, has_experts: bool) -> bool {
+        let answer = |&score| KnownAnswer { place: String::new(), ids: [1].into(), score, tolerance };
+        let known = KnownAnswers { file: None, answers: scores.iter().map(answer).collect(), allowed_misses: 0 };
+        EngineProof::new(known, ModelTraits { has_experts, has_attention_cap: false }).is_some()
     }
 
     #[test]
     fn answers_that_a_wrong_model_would_pass_are_not_usable() {
-        assert!(are_usable(&[0.5625, -8.5], 0.5, false));
-        assert!(!are_usable(&[], 0.5, false));
-        assert!(!are_usable(&[7.0], 0.5, false));
-        assert!(!are_usable(&[7.0, 7.9], 0.5, false));
+        assert!(are_usable(&[0.5625, -8.5], None, false));
+        assert!(!are_usable(&[], None, false));
+        assert!(!are_usable(&[7.0], None, false));
+        assert!(!are_usable(&[7.0, 7.9], None, false));
 
         // their sigmoids are 0.5 and 0.77
-        assert!(!are_usable(&[0.05, 1.2], 0.5, false));
-        assert!(are_usable(&[0.05, 1.2], 0.1, false));
+        assert!(!are_usable(&[0.05, 1.2], None, false));
+        assert!(are_usable(&[0.05, 1.2], Some(0.1), false));
 
-        assert!(are_usable(&[0.1, -0.2, 0.3, 9.0], 0.5, false));
-        assert!(!are_usable(&[0.1, -0.2, 0.3, 9.0], 0.5, true));
+        assert!(are_usable(&[0.1, -0.2, 0.3, 9.0], None, false));
+        assert!(!are_usable(&[0.1, -0.2, 0.3, 9.0], None, true));
     }
 }

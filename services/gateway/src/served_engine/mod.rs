@@ -8,7 +8,7 @@ use std::time::Duration;
 use completion::{Endpoint, Engine, Error, ExpectedModel};
 use protocol::ReadoutKind;
 
-pub use self::known_answers::KnownAnswers;
+pub use self::known_answers::{EngineProof, ModelTraits};
 use self::patience::{when_room, within};
 
 /// Maximum time for the answers for which an engine computes nothing.
@@ -35,7 +35,7 @@ pub enum EngineTask {
     /// It runs a language model, and returns the probabilities of labels.
     Judge,
     /// It runs a reward model, and returns the logit of its head.
-    Classify(KnownAnswers),
+    Classify(EngineProof),
 }
 
 impl ServedEngine {
@@ -56,7 +56,7 @@ impl ServedEngine {
     }
 
     /// Returns the known answers of a reward model.
-    pub fn known_answers(&self) -> Option<&KnownAnswers> {
+    pub fn known_answers(&self) -> Option<&EngineProof> {
         match &self.task {
             EngineTask::Judge => None,
             EngineTask::Classify(answers) => Some(answers),

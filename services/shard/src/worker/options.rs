@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::PoolSize;
-use protocol::{Fingerprints, KnownAnswer};
+use protocol::{Fingerprints, KnownAnswers};
 use runtime::config::{DurationText, Unusable, ensure};
 use runtime::server::ConnectionLimits;
 use schemars::JsonSchema;
@@ -50,7 +50,7 @@ pub struct WorkerOptions {
     /// Number of tokens of the canary. On CPUs, the first step of an epoch has no others.
     pub probe_tokens: usize,
     /// The scores that the replica must reproduce before it serves.
-    pub known_answers: Vec<KnownAnswer>,
+    pub known_answers: Vec<KnownAnswers>,
     /// The address under which others reach this worker; None for the address it listens on.
     pub advertise: Option<String>,
     /// Timeouts.

@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 use checkpoint::{Digest, Phase};
 use model::{CacheCheck, Config, Dtype, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize, Sharing};
 use proto::shard::v1::CanaryBits;
-use protocol::{Disagreement, Expected, Outputs, Partials, RankStep, Stamp, VOCAB_PARTS, add_up, vocab_part};
+use protocol::{
+    Disagreement, Expected, KnownAnswer, Outputs, Partials, RankStep, Stamp, VOCAB_PARTS, add_up, vocab_part,
+};
 use tokio::time::{Interval, interval, sleep};
 
 use super::devices::DeviceSlot;
@@ -171,9 +173,19 @@ impl Proof<'_, '_> {
 
     async fn check_known_answers(&mut self) -> Result<(), EpochError> {
         let options = &self.context.options;
-        let mut remaining = &options.known_answers[..];
-        let mut max_error: f32 = 0.0;
+        let mut max_error: f64 = 0.0;
+        for known in &options.known_answers {
+            let scores = self.score_answers(&known.answers).await?;
+            max_error = max_error.max(known.errors(&scores).largest());
+            metrics::record_known_answer_error(&options.replica, max_error as f32);
+            known_answers::check(known, &scores)?;
+        }
+        Ok(())
+    }
 
+    async fn score_answers(&mut self, mut remaining: &[KnownAnswer]) -> Result<Vec<f32>, EpochError> {
+        let options = &self.context.options;
+        let mut scores = Vec::new();
         while !remaining.is_empty() {
             let mut packer = Packer::new(Sharing::of(&options.ranks.config.backbone));
             while let Some(answer) = remaining.get(packer.len())
@@ -181,18 +193,13 @@ impl Proof<'_, '_> {
             {
                 packer.push(Arc::clone(&answer.ids));
             }
-            let (answers, rest) = remaining.split_at(packer.len());
-            remaining = rest;
+            let count = packer.len();
+            remaining = &remaining[count..];
 
             let results = self.compute(Arc::new(packer.pack()), Pass::Model).await?;
-            for (index, answer) in answers.iter().enumerate() {
-                let score = results.add_up(index).map_or(f32::INFINITY, |outputs| outputs.score);
-                max_error = max_error.max((score - answer.score).abs());
-                metrics::record_known_answer_error(&options.replica, max_error);
-                known_answers::check(answer, score)?;
-            }
+            scores.extend((0..count).map(|index| results.add_up(index).map_or(f32::INFINITY, |outputs| outputs.score)));
         }
-        Ok(())
+        Ok(scores)
     }
 
     /// Computes one step on all ranks, when it is the replica's turn.

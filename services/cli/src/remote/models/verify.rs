@@ -10,6 +10,7 @@ use client::Client;
 use gateway::ScoreDifferences;
 use job::{InputRow, ScoredRow, ScoredRows, ScoringJob};
 use proto::v1::{self, ComparedConversation, VersionComparison};
+use protocol::ScoreErrors;
 use records::{Rows, Unparsed};
 
 use super::args::{ServedModel, VerifyArgs};
@@ -52,9 +53,11 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     };
 
     let mut differences = ScoreDifferences::default();
+    let mut errors = ScoreErrors::default();
     let mut failures = Vec::new();
     while let Some(row) = tested.next().await.map_err(explain_job_error)? {
         let group = compare_row(row, reference.next().await?, &mut failures)?;
+        group.iter().for_each(|conversation| errors.add(conversation.served, conversation.compared));
         differences.add(group, true);
     }
 
@@ -71,7 +74,12 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     let is_close = comparison.greatest <= args.tolerance;
     if !is_close {
         let difference = format_difference(comparison.greatest);
-        tracing::error!("a score differs by {difference}, which exceeds --tolerance {}", args.tolerance);
+        let cause = if errors.is_rounding() { "within" } else { "beyond" };
+        tracing::error!(
+            "a score differs by {difference}, which exceeds --tolerance {}; the differences are {cause} what known \
+             answers allow for the rounding of bf16",
+            args.tolerance
+        );
     }
     Ok(if is_close && failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
 }

@@ -11,9 +11,8 @@
 //! Pieces that come back from a replica go before all lanes and are not charged again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::num::NonZeroU32;
 
-use protocol::{RequestOrder, RequestPosition, SizeClass};
+use protocol::{RequestOrder, RequestPosition, SizeClass, Weight};
 
 use crate::{LaneId, ScoringRequest, TenantId};
 
@@ -26,7 +25,7 @@ pub struct QueueKey {
     /// The tenant that is charged.
     pub tenant: TenantId,
     /// The tenant's weight, relative to other tenants.
-    pub weight: NonZeroU32,
+    pub weight: Weight,
     /// The lane; lanes of a tenant take turns.
     pub lane: LaneId,
 }
@@ -62,13 +61,13 @@ pub(crate) struct Backlog<I> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NextPiece<I> {
     pub(crate) piece: I,
-    pub(crate) weight: NonZeroU32,
+    pub(crate) weight: Weight,
     pub(crate) waiting_tokens: u64,
 }
 
 #[derive(Debug)]
 struct TenantQueue<I> {
-    weight: NonZeroU32,
+    weight: Weight,
     /// Start of its next piece on the virtual clock.
     next_start: u64,
     /// True if the tenant came with an empty queue while others waited, and has not been served since.
@@ -243,7 +242,7 @@ impl<I: Copy + Ord> FairQueue<I> {
 
         let mut total = tokens;
         for other in other_ids.filter_map(|id| self.tenants.get(id)) {
-            let fair_tokens = u128::from(tokens) * u128::from(other.weight.get()) / u128::from(key.weight.get());
+            let fair_tokens = u128::from(tokens) * u128::from(other.weight.parts()) / u128::from(key.weight.parts());
             let served = other.tokens.min(u64::try_from(fair_tokens).unwrap_or(u64::MAX));
             total = total.saturating_add(served);
         }
@@ -251,12 +250,7 @@ impl<I: Copy + Ord> FairQueue<I> {
     }
 
     /// Changes the waiting pieces of a tenant and moves the tenant to its new position.
-    fn update_tenant<T>(
-        &mut self,
-        id: &TenantId,
-        weight: NonZeroU32,
-        update: impl FnOnce(&mut TenantQueue<I>) -> T,
-    ) -> T {
+    fn update_tenant<T>(&mut self, id: &TenantId, weight: Weight, update: impl FnOnce(&mut TenantQueue<I>) -> T) -> T {
         let tenant = self.tenants.entry(id.clone()).or_insert_with(|| TenantQueue::new(weight));
 
         let old_position = (tenant.next_start, id.clone());
@@ -294,7 +288,7 @@ impl<I: Copy + Ord> FairQueue<I> {
 // === impl TenantQueue ===
 
 impl<I: Copy + Ord> TenantQueue<I> {
-    fn new(weight: NonZeroU32) -> Self {
+    fn new(weight: Weight) -> Self {
         Self {
             weight,
             next_start: 0,
@@ -387,8 +381,8 @@ impl<I: Copy + Ord> TenantQueue<I> {
     }
 
     fn charge(&mut self, tokens: u64) {
-        let cost = u128::from(tokens) * u128::from(VIRTUAL_TIME_PER_TOKEN) / u128::from(self.weight.get());
-        self.next_start = self.next_start.saturating_add(u64::try_from(cost).unwrap_or(u64::MAX).max(1));
+        let cost = self.weight.divide(tokens.saturating_mul(VIRTUAL_TIME_PER_TOKEN));
+        self.next_start = self.next_start.saturating_add(cost.max(1));
     }
 
     /// Removes a piece from its lane. If the lane's next call has another size, the lane queues again with that size.

@@ -2,11 +2,10 @@
 //! responses, or a single conversation.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 
-use protocol::{MIN_SHARED_PREFIX, Readout, Tail, shared_prefix};
+use protocol::{MIN_SHARED_PREFIX, Readout, Tail, Weight, shared_prefix};
 
 use crate::Time;
 use crate::work_size::WorkSize;
@@ -32,7 +31,7 @@ pub struct ScoringRequest {
     /// The tenant that is charged.
     pub tenant: TenantId,
     /// The tenant's weight, relative to other tenants. That of the latest request applies.
-    pub weight: NonZeroU32,
+    pub weight: Weight,
     /// The lane; lanes of a tenant take turns.
     pub lane: LaneId,
     /// True for a row of a stream or a sequence. It is not skipped in favour of a later row of its lane.
@@ -73,6 +72,8 @@ pub(crate) struct PieceRange {
 
 /// Maximum number of conversations in a piece whose prefix fills a step. A leader copies the prefix for each.
 const MAX_TAILS_OF_LONG_PREFIX: usize = 64;
+/// The end of the id of checks. The names of tenants have only ASCII characters.
+const CHECKS_SUFFIX: &str = " · checks";
 
 // === impl TenantId ===
 
@@ -85,6 +86,16 @@ impl TenantId {
     /// Returns the name of the tenant.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Returns the id under which its checks wait, so that they have a weight of their own.
+    pub fn for_checks(&self) -> Self {
+        Self::new(&[&self.0, CHECKS_SUFFIX].concat())
+    }
+
+    /// Returns true for the id of a tenant's checks.
+    pub fn is_of_checks(&self) -> bool {
+        self.0.ends_with(CHECKS_SUFFIX)
     }
 
     /// Returns the name as pieces carry it.

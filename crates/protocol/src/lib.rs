@@ -19,6 +19,7 @@
 //! | `cost` | the cost of tokens, with attention's share |
 //! | `versions` | versions of the inner protocol |
 //! | [`registry`] | registry keys of a replica |
+//! | `weight` | the weights of tenants and checks |
 //! | `request_order` | the order of large and small requests of a tenant |
 
 mod announcement;
@@ -38,6 +39,7 @@ mod request_order;
 mod rounding;
 mod sum;
 mod versions;
+mod weight;
 
 pub use self::announcement::{PrefixChanges, empty_prefix_key};
 pub use self::answer::{ReplicaAnswer, Reply};
@@ -56,3 +58,4 @@ pub use self::request_order::{RequestOrder, RequestPosition, SizeClass};
 pub use self::rounding::ScoreErrors;
 pub use self::sum::{Disagreement, Expected, Outputs, RankStep, add_up};
 pub use self::versions::{NoCommonVersion, Versions};
+pub use self::weight::Weight;

@@ -46,7 +46,7 @@ pub struct Tail {
 pub struct Demand {
     /// The tenant.
     pub tenant: Arc<str>,
-    /// The weight of the tenant's share, relative to other tenants.
+    /// The tenant's [`Weight`](crate::Weight), as it is sent.
     pub weight: u32,
     /// Tokens of all pieces in the queue.
     pub tokens: u64,

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
-use protocol::{Demand, PieceId};
+use protocol::{Demand, PieceId, Weight};
 
 use super::{Core, QueueKind};
 use crate::routing::{PieceNeeds, to_credits};
@@ -102,7 +102,8 @@ impl Core {
 
         let tenant = &credits.tenant;
         let mut unused = u64::try_from(credits.tokens).unwrap_or_default();
-        let mut demand = Demand { tenant: tenant.name(), weight: 1, ..Demand::default() };
+        let weight = if tenant.is_of_checks() { Weight::SMALL } else { Weight::ONE };
+        let mut demand = Demand { tenant: tenant.name(), weight: weight.to_wire(), ..Demand::default() };
 
         while let Some(piece) = self.next_for_replica(kind, tenant, replica) {
             if self.give_up_if_late(now, piece, actions) {
@@ -346,7 +347,7 @@ impl Core {
 
         Some(Demand {
             tenant: tenant.name(),
-            weight: queued.weight.get(),
+            weight: queued.weight.to_wire(),
             tokens: if may_take_first { queued.waiting_tokens } else { self.preferences.tokens(tenant, replica) },
             next_tokens: self.ledger.piece(piece)?.size().tokens,
             request_tokens: progress.tokens,

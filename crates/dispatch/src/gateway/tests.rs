@@ -1,11 +1,10 @@
 //! Tests of the core, event by event.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use protocol::{
     Disagreement, Fingerprints, Outputs, Partials, RankStep, Readout, ReadoutKind, ReplicaAnswer, Reply, Stamp, Tag,
-    Tail, Versions,
+    Tail, Versions, Weight,
 };
 
 use super::*;
@@ -32,7 +31,7 @@ fn request(id: u64, deadline: u64, items: &[Item]) -> ScoringRequest {
     ScoringRequest {
         id: RequestId(id),
         tenant: TenantId::new("a"),
-        weight: NonZeroU32::MIN,
+        weight: Weight::ONE,
         lane: LaneId(id),
         is_row: false,
         received: at(0),

@@ -8,7 +8,7 @@ use protocol::PieceId;
 use super::*;
 
 fn key(tenant: &str, weight: u32, lane: u64) -> QueueKey {
-    QueueKey { tenant: TenantId::new(tenant), weight: weight.try_into().unwrap(), lane: LaneId(lane) }
+    QueueKey { tenant: TenantId::new(tenant), weight: Weight::from_wire(weight), lane: LaneId(lane) }
 }
 
 fn pop_all(queue: &mut FairQueue<PieceId>) -> Vec<u64> {

@@ -1,10 +1,10 @@
 //! The caller of a request: its tenant, deadline and trace.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch::TenantId;
+use protocol::Weight;
 use runtime::axum::http::HeaderMap;
 use runtime::server::REQUEST_ID;
 use runtime::trace::{self, STAGE};
@@ -19,7 +19,7 @@ use crate::tenants::{Account, AuthenticatedKey};
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) tenant: TenantId,
-    pub(crate) weight: NonZeroU32,
+    pub(crate) weight: Weight,
     /// The caller's key; None if no keys are configured.
     pub(crate) key: Option<AuthenticatedKey>,
     pub(crate) received: Instant,
@@ -87,7 +87,7 @@ impl Caller {
         let Account { tenant, weight, key } = account;
         Ok(Self {
             tenant,
-            weight,
+            weight: weight.into(),
             key,
             received,
             timeout,

@@ -1,9 +1,9 @@
 //! Tests of the order and the memory of tokenizer jobs, and of calls that fail or whose caller has gone.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use dispatch::{LaneId, TenantId};
+use protocol::Weight;
 use tokio::sync::mpsc;
 
 use super::queue::Job;
@@ -22,7 +22,7 @@ const fn cost(bytes: usize, result_memory: usize) -> InputCost {
 }
 
 fn key(tenant: &str) -> QueueKey {
-    QueueKey { tenant: TenantId::new(tenant), weight: NonZeroU32::MIN, lane: LaneId(0) }
+    QueueKey { tenant: TenantId::new(tenant), weight: Weight::ONE, lane: LaneId(0) }
 }
 
 fn deadline() -> Instant {

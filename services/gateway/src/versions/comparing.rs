@@ -6,13 +6,12 @@
 //!
 //! Other samples are dropped. A queue of low priority would still delay requests behind a large step.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch::{AdmissionError, LaneId, ScoringRequest, TenantId};
 use proto::v1::{self, ComparedConversation, ProblemCode as Code};
-use protocol::ReadoutKind;
+use protocol::{ReadoutKind, Weight};
 use runtime::axum::http::HeaderMap;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -202,7 +201,7 @@ impl LiveComparison {
         let request = ScoringRequest {
             id: runner.new_id(),
             tenant: TenantId::new(TENANT),
-            weight: NonZeroU32::MIN,
+            weight: Weight::ONE,
             lane: LaneId(u64::MAX),
             is_row: false,
             received: runner.time(Instant::now()),

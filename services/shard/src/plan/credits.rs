@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use protocol::{Demand, RequestOrder, RequestPosition, SizeClass};
+use protocol::{Demand, RequestOrder, RequestPosition, SizeClass, Weight};
 
 use super::GatewayId;
 
@@ -338,7 +338,7 @@ impl Credits {
             demands: BTreeMap::new(),
             request_order: RequestOrder::default(),
         });
-        state.weight = demand.weight.max(1);
+        state.weight = demand.weight;
         state.set_demand(gateway, demand, self.budget);
         self.payer_order.insert((state.charged, payer));
     }
@@ -364,7 +364,7 @@ impl Credits {
 
 /// Returns the charge for tokens of a payer with this weight.
 pub(super) fn weighted(tokens: u64, weight: u32) -> u64 {
-    tokens.saturating_mul(TOKEN_COST) / u64::from(weight.max(1))
+    Weight::from_wire(weight).divide(tokens.saturating_mul(TOKEN_COST))
 }
 
 fn saturating_i64(tokens: u64) -> i64 {

@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use protocol::Weight;
+
 /// The use of devices by several replicas.
 #[derive(Debug, Default)]
 pub struct DeviceTime {
@@ -135,7 +137,8 @@ impl DeviceTime {
         let count_users =
             |tenant| self.replicas.values().filter(|user| user.demand.tenants.contains_key(tenant)).count();
         let tenants = self.replicas.get(&replica).into_iter().flat_map(|user| &user.demand.tenants);
-        let share: f64 = tenants.map(|(tenant, weight)| f64::from(*weight) / count_users(tenant) as f64).sum();
+        let share: f64 =
+            tenants.map(|(tenant, weight)| Weight::from_wire(*weight).as_f64() / count_users(tenant) as f64).sum();
         if share > 0.0 { share } else { 1.0 }
     }
 }
@@ -191,6 +194,7 @@ mod tests {
         assert_eq!(shares([(100, &[("a", 1)]), (100, &[("b", 1)])]), [0.5, 0.5]);
         assert_eq!(shares([(1000, &[("a", 1)]), (10, &[("b", 1)])]), [0.5, 0.5]);
         assert_eq!(shares([(100, &[("a", 3)]), (70, &[("b", 1)])]), [0.75, 0.25]);
+        assert_eq!(shares([(100, &[("a", 1)]), (100, &[("checks", 0)])]), [0.94, 0.06]);
         // one tenant has work for both
         assert_eq!(shares([(100, &[("a", 1)]), (100, &[("a", 1), ("b", 1)])]), [0.25, 0.75]);
         assert_eq!(shares([(100, &[]), (100, &[])]), [0.5, 0.5]);

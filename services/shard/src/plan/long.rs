@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use protocol::{CostModel, PAGE_TOKENS};
+use protocol::{CostModel, PAGE_TOKENS, Weight};
 
 use super::cache_settings::STATES_PER_CONVERSATION;
 use super::credits::weighted;
@@ -172,9 +172,9 @@ impl LongQueue {
         }
     }
 
-    /// Records that a step computes whole pieces with this cost, for tenants with this sum of weights.
+    /// Records that a step computes whole pieces with this cost, for tenants with this sum of [`Weight::parts`].
     pub(super) fn earn(&mut self, cost: u64, weight: u64) {
-        let own_weight: u64 = self.weights().map(|(_, weight)| u64::from(weight)).sum();
+        let own_weight: u64 = self.weights().map(|(_, weight)| Weight::from_wire(weight).parts()).sum();
         let share = cost.saturating_mul(own_weight).div_ceil(weight.max(1));
         let max_earned = if self.is_empty() { 0 } else { MAX_EARNED_STEPS * self.budget };
         self.earned = self.earned.saturating_add_unsigned(share).min(max_earned as i64);

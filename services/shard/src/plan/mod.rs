@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{PackedBatch, Packer, Sharing, Span};
-use protocol::{CostModel, PrefixChanges, Readout, Tag};
+use protocol::{CostModel, PrefixChanges, Readout, Tag, Weight};
 
 pub use self::cache_settings::CacheSettings;
 pub use self::credits::{CreditGrant, CreditMode, Credits};
@@ -424,7 +424,8 @@ impl Planner {
         let cost = self.settings.cost;
         let (parts, whole): (Vec<_>, Vec<_>) = pieces.iter().partition(|piece| piece.long_id.is_some());
         let cost_of_parts: u64 = parts.iter().map(|part| part.part_cost(cost)).sum();
-        let weights: BTreeMap<_, _> = whole.iter().map(|piece| (&piece.tenant, u64::from(piece.weight))).collect();
+        let weights: BTreeMap<_, _> =
+            whole.iter().map(|piece| (&piece.tenant, Weight::from_wire(piece.weight).parts())).collect();
 
         self.long.earn(StepWork::of(batch, cost).cost.saturating_sub(cost_of_parts), weights.values().sum());
     }

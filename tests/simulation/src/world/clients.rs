@@ -7,7 +7,7 @@ use dispatch::{
     AdmissionError, ComputedScore, Event, Item, LaneId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest,
     TenantId,
 };
-use protocol::{Disagreement, Piece, PieceId, ReplicaAnswer, Tag, Tail};
+use protocol::{Disagreement, Piece, PieceId, ReplicaAnswer, Tag, Tail, Weight};
 
 use super::{MAX_WAKE_DELAY, Simulation, SimulationEvent};
 use crate::score::{POISON_TOKEN, fingerprint, score};
@@ -142,7 +142,7 @@ impl ClientRequest {
         ScoringRequest {
             id,
             tenant: TenantId::new(self.tenant.name),
-            weight: self.tenant.weight.try_into().unwrap(),
+            weight: Weight::from_wire(self.tenant.weight),
             lane: LaneId(self.lane),
             is_row: false,
             received: to_core_time(self.created_at),

@@ -1,5 +1,7 @@
 //! Tests of the headers and the deadline of a caller.
 
+use std::num::NonZeroU32;
+
 use super::*;
 
 const MINUTE: Duration = Duration::from_secs(60);

@@ -173,11 +173,6 @@ impl Item {
         self.split(0, step_tokens).iter().map(|range| range.tokens).sum()
     }
 
-    /// Returns its conversations in ranges that each fit into a step.
-    pub fn steps(&self, step_tokens: u64) -> impl Iterator<Item = Range<usize>> {
-        self.split(0, step_tokens).into_iter().map(|range| range.conversations)
-    }
-
     /// Returns the size of a piece with these conversations.
     pub(crate) fn size_of(&self, conversations: Range<usize>) -> WorkSize {
         let start = self.prefix.len();

@@ -281,6 +281,18 @@ fn tenants_that_flood_share_by_weight() {
 }
 
 #[test]
+fn checks_keep_a_small_share_beside_a_flood() {
+    for shape @ ClusterShape { gateways, replicas, .. } in clusters() {
+        let checks = ClientTenant { name: "a · checks", weight: 0 };
+        let mut world = flooded_cluster(7, shape, &[TENANT_A, checks]);
+        world.run_for(4 * SECOND);
+
+        let share = world.clients.sent_tokens[checks.name] as f64 / world.clients.sent_tokens["a"] as f64;
+        assert!((0.04..0.1).contains(&share), "{share:.3} with {gateways} gateways and {replicas} replicas");
+    }
+}
+
+#[test]
 fn a_flood_fills_the_steps() {
     for shape @ ClusterShape { gateways, replicas, .. } in clusters() {
         for tenants in [&[TENANT_A][..], &[TENANT_A, TENANT_B]] {

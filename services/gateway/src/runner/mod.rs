@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use dispatch::{
     AdmissionError, Core, CoreAction, CoreStats, Event, LinkError, LinkId, RankHolder, ReplicaView, RequestId,
-    ScoringOutcome, ScoringRequest, Serving, Time,
+    ScoringOutcome, ScoringRequest, Serving, TenantBacklog, Time,
 };
 use judge::CritiqueRule;
 use proto::v1;
@@ -75,8 +75,6 @@ pub(crate) struct Observation {
     pub(crate) vanished: Vec<ReplicaView>,
     /// The recent trouble of replicas that accept work, by their names.
     pub(crate) remarks: BTreeMap<String, String>,
-    /// Number of questions that an engine has at a time; None for replicas.
-    pub(crate) window: Option<usize>,
 }
 
 /// Totals of what was scored since the start.
@@ -361,23 +359,12 @@ impl Runner {
     fn observe(&self) -> Observation {
         Observation {
             stats: self.core.stats(),
-            waiting: self.waiting(),
+            waiting: waiting_calls(self.core.waiting(self.now())),
             scored: self.scored.clone(),
             replicas: self.core.replicas().collect(),
             vanished: self.core.vanished_replicas(self.now()).cloned().collect(),
             remarks: BTreeMap::new(),
-            window: None,
         }
-    }
-
-    fn waiting(&self) -> Vec<v1::TenantStatus> {
-        let backlog = |waiting: dispatch::TenantBacklog<'_>| v1::TenantStatus {
-            tenant: waiting.tenant.as_str().to_owned(),
-            tokens: waiting.tokens,
-            oldest_seconds: waiting.oldest.as_secs_f64(),
-            pieces: waiting.pieces as u64,
-        };
-        self.core.waiting(self.now()).map(backlog).collect()
     }
 
     /// Sets the gauges.
@@ -394,6 +381,17 @@ impl Drop for Runner {
             serving.standby = 0;
         });
     }
+}
+
+/// Describes the work for which callers wait. That of checks must cause no alert and start no replica.
+fn waiting_calls<'a>(backlogs: impl Iterator<Item = TenantBacklog<'a>>) -> Vec<v1::TenantStatus> {
+    let of_calls = backlogs.filter(|waiting| !waiting.tenant.is_of_checks());
+    Vec::from_iter(of_calls.map(|waiting| v1::TenantStatus {
+        tenant: waiting.tenant.as_str().to_owned(),
+        tokens: waiting.tokens,
+        oldest_seconds: waiting.oldest.as_secs_f64(),
+        pieces: waiting.pieces as u64,
+    }))
 }
 
 // === impl Gauges ===

@@ -332,10 +332,11 @@ impl ScoringService {
         let deadline = caller.deadline_after(wait_start.elapsed());
 
         let runner = &options.model.backend.runner;
+        let (tenant, weight) = caller.queue_share();
         let request = ScoringRequest {
             id: runner.new_id(),
-            tenant: caller.tenant.clone(),
-            weight: caller.weight,
+            tenant,
+            weight,
             lane: lane.id,
             is_row: lane.is_row(),
             received: runner.time(caller.received),
@@ -346,12 +347,6 @@ impl ScoringService {
             generation: options.generation,
             items,
         };
-        if caller.is_check {
-            let until_admitted = caller.received.elapsed();
-            // boxed, so that other calls do not carry its state
-            let outcomes = Box::pin(self.compute_when_idle(&options.model.backend, request, critique_rule, deadline));
-            return Ok(ComputedWork { until_admitted, charge, outcomes: outcomes.await? });
-        }
 
         let submit = |request: ScoringRequest| {
             tracing::debug!(
@@ -400,7 +395,9 @@ impl ScoringService {
         let outcomes = backend.runner.score(request, options.scorer().critique_rule().cloned());
         lane.release_turn();
         outcomes.inspect_err(|error| {
-            if let RequestError::Refused(AdmissionError::Full { retry_after, .. }) = error {
+            if let RequestError::Refused(AdmissionError::Full { retry_after, .. }) = error
+                && !caller.is_check
+            {
                 let model = Some(backend.name.as_str());
                 self.accounts.waits.hold(caller.tenant.as_str(), model, v1::WaitReason::QueueFull, *retry_after);
             }

@@ -36,7 +36,7 @@ pub(crate) struct Caller {
     pub(crate) span: Span,
     /// True if the call is no part of the tenant's run. It is charged, but stays out of the statistics and the samples.
     pub(crate) is_probe: bool,
-    /// True for a check, whose work waits for all other work.
+    /// True for a check, whose work has a small weight.
     pub(crate) is_check: bool,
 }
 
@@ -135,6 +135,11 @@ impl Caller {
         let received = Instant::now();
         let deadline = received + timeout.min(MAX_TIMEOUT);
         Self { key: None, is_check: true, received, deadline, limits_deadline: deadline, ..self.clone() }
+    }
+
+    /// Returns the id and the weight with which its work waits for a model.
+    pub(super) fn queue_share(&self) -> (TenantId, Weight) {
+        if self.is_check { (self.tenant.for_checks(), Weight::SMALL) } else { (self.tenant.clone(), self.weight) }
     }
 
     /// Returns this caller with a part of its timeout used up.

@@ -1,11 +1,14 @@
 //! The groups that wait for the models of a reward's checks. Their memory is bounded, and no call waits for room.
 //!
-//! Each check has its own share of the memory and its own order, so one that hangs does not stop the others.
+//! Each check has its own share of the memory and its own order, so one that hangs does not stop the others. Each tenant
+//! has its own turns, so a large one does not keep a small one waiting.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use tokio::sync::{Mutex, MutexGuard, OwnedSemaphorePermit, Semaphore, mpsc};
+use dispatch::TenantId;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::answer::RawAnswers;
 use super::caller::Caller;
@@ -24,8 +27,8 @@ pub(super) struct CheckQueue {
 
 struct CheckLine {
     memory: Arc<Semaphore>,
-    /// Held while the check scores a group. Groups get it in the order of their arrival.
-    turn: Mutex<()>,
+    /// The turns of each tenant that has groups. Groups get them in the order of their arrival.
+    turns: Mutex<HashMap<TenantId, Weak<Semaphore>>>,
 }
 
 /// The place of a group in the line of a check.
@@ -51,13 +54,15 @@ pub(super) struct CheckJob {
 const MEMORY_BYTES: usize = 64 << 20;
 /// Memory of a job and of the future that waits for its turn, without the inputs.
 const JOB_BYTES: usize = size_of::<CheckJob>() + 2048;
+/// Maximum number of a tenant's groups that a check scores at a time.
+const MAX_TURNS: usize = 1024;
 /// Time within which the responses to a prompt get the same draw, also if they come in several calls.
 const DRAW_SECONDS: f64 = 60.0;
 
 impl CheckQueue {
     pub(super) fn new(checks: usize) -> Self {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let line = |_| CheckLine { memory: Semaphore::new(MEMORY_BYTES / checks).into(), turn: Mutex::default() };
+        let line = |_| CheckLine { memory: Semaphore::new(MEMORY_BYTES / checks).into(), turns: Mutex::default() };
         Self { sender, receiver: receiver.into(), lines: (0..checks).map(line).collect(), random: RandomState::new() }
     }
 
@@ -87,8 +92,24 @@ impl CheckQueue {
         self.receiver.lock().await.recv().await
     }
 
-    /// Waits until a check has finished its earlier groups.
-    pub(super) async fn take_turn(&self, check: usize) -> MutexGuard<'_, ()> {
-        self.lines[check].turn.lock().await
+    /// Waits until a check has room for a group, if it scores `capacity` responses of a tenant at a time.
+    pub(super) async fn take_turn(
+        &self,
+        check: usize,
+        job: &CheckJob,
+        capacity: usize,
+    ) -> Option<OwnedSemaphorePermit> {
+        let mut tenants = self.lines[check].turns.lock().await;
+        let turns = tenants.get(&job.caller.tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let turns = Arc::new(Semaphore::new(MAX_TURNS));
+            tenants.retain(|_, turns| turns.strong_count() > 0);
+            tenants.insert(job.caller.tenant.clone(), Arc::downgrade(&turns));
+            turns
+        });
+        drop(tenants);
+
+        let responses: usize = job.inputs.iter().map(|input| input.conversations).sum();
+        let share = (MAX_TURNS * responses / capacity).clamp(1, MAX_TURNS);
+        turns.acquire_many_owned(share as u32).await.ok()
     }
 }

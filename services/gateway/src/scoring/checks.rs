@@ -1,5 +1,4 @@
-//! Scores groups with the models of checks: after their rewards, one group at a time for each check, and only while the
-//! devices are idle.
+//! Scores groups with the models of checks: after their rewards, a few at a time, and with a small weight in the queue.
 //!
 //! Their tokens count in the usage, and not in the limits of the key. There they could delay or fail a reward.
 
@@ -8,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
+use proto::v1::ReplicaKind;
 use protocol::ReadoutKind;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -23,8 +23,12 @@ use super::sample_row::CheckScores;
 use super::watch::AnsweredCall;
 use crate::problem::Problem;
 
-/// Time after its reward for which a group waits for idle devices.
+/// Time after its reward for which a group waits for its turn. It then has as long again for its scores.
 const MAX_WAIT: Duration = Duration::from_secs(300);
+/// Number of a tenant's responses that a check scores at a time for each replica. A new reward may wait for these.
+const RESPONSES_PER_REPLICA: usize = 8;
+/// The same for each URL of an engine, which writes many critiques in the time of one.
+const RESPONSES_PER_URL: usize = 128;
 
 impl ScoringService {
     /// Starts a task for each reward with such checks.
@@ -69,15 +73,14 @@ impl ScoringService {
         if self.accounts.authorize(job.caller.key.as_ref(), &backend.name, None).is_err() {
             return Err(format!("the key may not use the model {}", backend.name));
         }
-        if backend.runner.serving().ready == 0 {
+        let ready = backend.runner.serving().ready;
+        if ready == 0 {
             return Err(format!("no replica of {} is ready", backend.name));
         }
         let waited = Duration::try_from_secs_f64(self.runs.statistics.now() - job.time).unwrap_or_default();
-        let wait_for_turn = async {
-            let turn = queue.take_turn(index).await;
-            Box::pin(self.wait_until_idle(backend)).await;
-            turn
-        };
+        let capacity =
+            ready * if backend.kind == ReplicaKind::Engine { RESPONSES_PER_URL } else { RESPONSES_PER_REPLICA };
+        let wait_for_turn = queue.take_turn(index, job, capacity);
         let Ok(_turn) = timeout(MAX_WAIT.saturating_sub(waited), wait_for_turn).await else {
             return Err(format!(
                 "the devices of {} are busy or hang: lower the share, or give it replicas of its own",
@@ -92,7 +95,7 @@ impl ScoringService {
             input => input.to_messages(options.encoding.messages.reading(), "the check has another tokenizer"),
         });
 
-        let caller = job.caller.for_check(self.default_timeout);
+        let caller = job.caller.for_check(self.default_timeout.max(MAX_WAIT));
         // boxed, so that a group that waits does not carry its state
         let scored =
             Box::pin(self.score_with_one_version(&caller, &options, &inputs.collect(), &self.call_lane(false))).await;

@@ -30,7 +30,6 @@
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
 //! | `watch`, `sample_row` | add an answered call to the statistics and the samples of its run |
 //! | `check_queue`, `checks` | the groups that the models of checks score later, and the task that does it |
-//! | `idle_work` | sends their work only while no reward waits |
 //! | `traffic` | samples of the traffic, for comparisons of versions |
 //! | `counter` | the metric of finished calls |
 
@@ -48,7 +47,6 @@ mod counter;
 mod draft;
 mod encode;
 mod fields;
-mod idle_work;
 mod input;
 mod lane;
 mod model;

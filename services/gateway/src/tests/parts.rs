@@ -102,7 +102,7 @@ async fn a_call_takes_as_long_as_its_slowest_part_whatever_the_check_does() {
         assert_eq!(answer.json()["items"][0]["results"][0]["status"], "ok", "{}", answer.text);
         assert!((1000..1100).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
     }
-    assert_eq!(fakes[2].pieces(), 1);
+    assert!(fakes[2].pieces() > 0);
 }
 
 #[tokio::test]
@@ -163,36 +163,32 @@ async fn a_check_scores_a_share_of_the_groups_and_the_samples_have_its_scores() 
 }
 
 #[tokio::test]
-async fn a_check_waits_for_other_work_and_its_failure_is_only_a_warning() {
+async fn a_check_runs_beside_other_work_and_its_failure_is_only_a_warning() {
     let (cluster, fakes) = start(options(), 1.0).await;
     fakes[2].set_behavior(ReplicaBehavior::Hold);
     let checked_call = async {
         until(|| fakes[2].pieces() == 1).await;
-        assert_eq!(call(&cluster, "", "", groups(1)).await.status, 200);
-        sleep(Duration::from_millis(100)).await;
-        assert_eq!(fakes[2].pieces(), 1);
         fakes[2].set_behavior(ReplicaBehavior::NotFinite);
+        assert_eq!(call(&cluster, "", "", groups(1)).await.status, 200);
+        checked_run(&cluster, 2).await.warnings
     };
-    tokio::select! {
+    let warnings = tokio::select! {
         _ = call(&cluster, "", ".c", json!([{ "input_ids": [1] }])) => panic!("the replica holds this call"),
-        () = checked_call => {}
-    }
-
-    let warnings = checked_run(&cluster, 2).await.warnings;
+        warnings = checked_call => warnings,
+    };
     assert!(warnings[0].starts_with("the check c of mix skips most of its responses: "), "{warnings:?}");
 }
 
 #[tokio::test]
-async fn a_check_sends_one_step_at_a_time() {
-    let (cluster, fakes) = start(options(), 1.0).await;
-    let responses = Vec::from_iter((0..400).map(|number| format!("{number} {}", "x ".repeat(30))));
-    let group = json!([{ "prompt": "p", "responses": responses }]);
+async fn a_check_sends_a_few_groups_of_each_tenant_at_a_time() {
+    let (options, keys, _folder) = options_with_keys(&[("large", ""), ("small", "")]);
+    let (cluster, fakes) = start(options, 1.0).await;
     fakes[2].set_behavior(ReplicaBehavior::Hold);
-    call(&cluster, "", "", group).await;
+    call(&cluster, &keys[0], "", groups(100)).await;
+    call(&cluster, &keys[1], "", groups(1)).await;
 
-    until(|| fakes[2].pieces() > 0).await;
-    let models = cluster.observer.status().await.models;
-    assert!(fakes[0].pieces() > 1 && (1..400).contains(&models[2].conversations), "{models:?}");
+    until(|| fakes[2].pieces() == 5).await;
+    assert_eq!(cluster.observer.status().await.models[2].conversations, 10);
 }
 
 #[tokio::test]
@@ -203,7 +199,7 @@ async fn a_check_that_hangs_does_not_stop_another() {
 
     let checks = checked_run(&cluster, 6).await.checks;
     assert_eq!(Vec::from_iter(checks.iter().map(|check| (&*check.name, check.scores))), [("c", 6)]);
-    assert_eq!(fakes[2].pieces(), 1);
+    until(|| fakes[2].pieces() == 3).await;
 }
 
 #[tokio::test]

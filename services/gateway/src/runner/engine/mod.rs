@@ -371,7 +371,6 @@ impl EngineRunner {
             replicas,
             vanished: Vec::new(),
             remarks,
-            window: Some(self.servers.iter().map(Server::full_window).sum()),
         }
     }
 }

@@ -23,6 +23,10 @@ pub const METRICS: &[Metric] = &[
     ),
     Metric::counter("assay_gateway_guesses_total", "Scored conversations whose reading was a guess, by guess"),
     Metric::counter("assay_gateway_substituted_total", "Responses without a score that got the reward of `missing`"),
+    Metric::counter(
+        "assay_gateway_check_skipped_total",
+        "Responses that were drawn for a check by a model, and got no score from it",
+    ),
     Metric::gauge(
         "assay_gateway_diverging_runs",
         "Runs in which this check has fallen, and the reward pays less for it within groups",
@@ -219,6 +223,12 @@ pub(crate) fn count_guess(owner: &Owner, guess: Guess, count: u64) {
 pub(crate) struct FallenRuns {
     pub(crate) hacked: u32,
     pub(crate) unexplained: u32,
+}
+
+/// Counts responses that a check has skipped.
+pub(crate) fn count_skipped(owner: Owner, check: &str, count: u64) {
+    let labels = [("model", owner.model), ("tenant", owner.tenant), ("check", check.to_owned())];
+    counter!("assay_gateway_check_skipped_total", &labels).increment(count);
 }
 
 /// Sets the number of runs in which a check has fallen.

@@ -208,6 +208,13 @@ fn it_is_a_check_of_a_reward_model() {
     // a reward does not need its check to start
     engine.kill();
     let up = workdir.serve("--reward reward.toml");
+    post(&up.endpoint, "/assay/v1/score", &json!({ "items": [group(&["1", "2"])] }));
+    wait_until("the skipped responses are counted", Duration::from_secs(30), || {
+        up.get("/metrics")
+            .1
+            .lines()
+            .any(|line| line.starts_with("assay_gateway_check_skipped_total{") && line.ends_with(" 2"))
+    });
     engine.restart();
     let status = || workdir.output(&format!("status --endpoint {}", up.url()));
     wait_until("all are ready", Duration::from_secs(30), || status().0 == Some(0));

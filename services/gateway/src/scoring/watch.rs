@@ -170,6 +170,8 @@ impl AnsweredCall<'_> {
         }
         let mut sums = CheckSums::new(check.name, self.generation(check.answers.iter().flatten()));
         sums.add_group(&self.beside_rewards(group, |input, index| check.score(input, index)), || check.problem.clone());
+        let owner = Owner { model: self.run.model.clone(), tenant: self.runs.accounts.metrics_label(&self.run.tenant) };
+        metrics::count_skipped(owner, check.name, sums.skipped);
         self.runs.statistics.record_check(self.run, self.generation(self.answers_of(group)), sums);
     }
 

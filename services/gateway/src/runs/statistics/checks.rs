@@ -20,7 +20,7 @@ pub(crate) struct CheckSums {
     #[serde(default, skip_serializing_if = "SlopeSums::is_empty")]
     pub(super) slope: SlopeSums,
     /// Number of responses without a score.
-    pub(super) skipped: u64,
+    pub(crate) skipped: u64,
     /// The last reason for that. It quotes no text of a tenant.
     pub(super) problem: Box<str>,
 }

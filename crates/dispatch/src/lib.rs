@@ -23,10 +23,12 @@
 //! | `election` | elect the version to serve |
 //! | `replacement` | replace a version replica by replica |
 //! | `gateway` | combine all of them |
+//! | [`engine`] | the same for a model in vLLM or llama.cpp, with `admission`, `grouping` and `queue` |
 
 mod admission;
 mod batch_end;
 mod election;
+pub mod engine;
 mod event;
 mod gateway;
 mod grouping;

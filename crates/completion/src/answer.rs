@@ -17,6 +17,7 @@ pub struct Completion {
 }
 
 /// The names of a model at its engine.
+#[derive(Clone)]
 pub(crate) struct ModelNames {
     pub(crate) asked: String,
     /// vLLM answers with the first of its `--served-model-name`s, whichever was asked for.

@@ -34,6 +34,8 @@ pub struct Endpoint {
     url: String,
     key: Option<String>,
     transport: Transport,
+    /// The same without a pool of connections.
+    unpooled: Transport,
 }
 
 /// Plain HTTP also works on a machine without CAs.
@@ -64,27 +66,33 @@ impl Endpoint {
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
 
-        let mut client = Client::builder(TokioExecutor::new());
-        client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
-        let transport = match uri.scheme_str() {
-            Some("http") => Transport::Plain(client.build(tcp)),
+        let mut clients = [(); 2].map(|()| Client::builder(TokioExecutor::new()));
+        clients[0].pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
+        clients[1].pool_max_idle_per_host(0);
+        let [transport, unpooled] = match uri.scheme_str() {
+            Some("http") => clients.map(|client| Transport::Plain(client.build(tcp.clone()))),
             Some("https") => {
                 let tls = HttpsConnectorBuilder::new()
                     .with_provider_and_native_roots(ring::default_provider())?
                     .https_only()
-                    .enable_http1();
-                Transport::Tls(client.build(tls.wrap_connector(tcp)))
+                    .enable_http1()
+                    .wrap_connector(tcp);
+                clients.map(|client| Transport::Tls(client.build(tls.clone())))
             }
             _ => return Err(EndpointError::Url),
         };
 
         let url = url.trim_end_matches('/').trim_end_matches("/v1").to_owned();
-        Ok(Self { url, key: key.map(str::to_owned), transport })
+        Ok(Self { url, key: key.map(str::to_owned), transport, unpooled })
     }
 
     /// Returns the URL without `/v1`.
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    pub(crate) fn on_new_connections(&self) -> Self {
+        Self { transport: self.unpooled.clone(), ..self.clone() }
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {

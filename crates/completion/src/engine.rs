@@ -28,6 +28,7 @@ pub struct TokenizedSample {
 }
 
 /// A checked engine.
+#[derive(Clone)]
 pub struct Engine {
     endpoint: Endpoint,
     program: Program,
@@ -122,6 +123,11 @@ impl Engine {
             "has another tokenizer, with other ids for {:?}: set model to the model that the engine has loaded",
             sample.text
         )))
+    }
+
+    /// Returns it with a new connection for each call. A load balancer can give each to another pod.
+    pub fn on_new_connections(&self) -> Self {
+        Self { endpoint: self.endpoint.on_new_connections(), ..self.clone() }
     }
 
     /// Returns the number of sequences that it computes at a time, as far as that is known.

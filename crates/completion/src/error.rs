@@ -53,15 +53,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// True if other calls would fail too. A proxy before a dead engine answers 502 or 503.
-    pub fn is_outage(&self) -> bool {
-        match self {
-            Self::Unreachable(_) | Self::Hung(_) | Self::Mismatch(_) => true,
-            Self::Status { status, .. } => [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE].contains(status),
-            Self::Broken(_) | Self::Timeout(_) | Self::Busy(_) | Self::Malformed(_) => false,
-        }
-    }
-
     /// Returns the kind of the error as one word, for metrics and logs.
     pub fn word(&self) -> &'static str {
         match self {

@@ -43,9 +43,9 @@ impl InProcessCluster {
     /// a counter of computed steps and tokens for each replica.
     pub async fn start(
         workers: Vec<Vec<HostedModel>>,
-        options: ServiceOptions,
+        mut options: ServiceOptions,
     ) -> Result<(Self, Vec<Arc<StepCounters>>)> {
-        check_engines(&options.models).await?;
+        check_engines(&mut options.models).await?;
         let peers = ClusterPeers { registry: Registry::memory(), network: Network::memory(), ip: None };
         Self::join(workers, options, peers).await
     }

@@ -69,7 +69,7 @@ pub use self::options::{
 pub use self::rewards::formula_identity;
 pub use self::row_rules::{ReadingModel, RowRules};
 pub use self::runs::SampleOptions;
-pub use self::served_engine::{EngineProof, EngineTask, ModelTraits, ServedEngine};
+pub use self::served_engine::{EngineProof, EngineTask, ModelTraits, PassedCheck, ServedEngine};
 pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;
 

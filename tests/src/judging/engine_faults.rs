@@ -141,6 +141,18 @@ fn a_failing_or_dead_engine_gives_no_substitute_and_is_reported() {
 }
 
 #[test]
+fn the_bad_rows_of_a_tenant_take_no_url_out() {
+    let engine = FakeEngine::start();
+    engine.state().fault =
+        Some(Box::new(|number| [Fault::Error, Fault::BadGateway].get(number as usize / 10).copied()));
+    let served = Served::start(&[&engine], "", 10_000);
+
+    served.score(99..100);
+    assert!(served.score(0..20).iter().all(|result| result["status"] == "internal"));
+    assert_eq!(served.score(99..100)[0]["cached"], true, "an outage has cleared the cache");
+}
+
+#[test]
 fn a_short_fault_does_not_use_up_the_attempts_at_once() {
     let engine = FakeEngine::start();
     let served = Served::start(&[&engine], "", 10_000);
@@ -238,7 +250,7 @@ mod slow {
 
         hung.state().is_hung = true;
         assert!(served.score(0..8).iter().all(|result| result["status"] == "ok"));
-        assert_contains(&served.output("check"), "judge/engine-0 is lost, hangs");
+        wait_until("it is taken out", TIMEOUT, || served.output("check").contains("judge/engine-0 is lost, hangs"));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests reward models that an engine computes, with an imitation of vLLM. `make test-engines` runs the real one.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::time::Duration;
@@ -112,7 +113,7 @@ fn a_missing_head_an_activation_a_scale_and_other_weights_are_refused() {
 }
 
 #[test]
-fn a_url_whose_weights_change_is_taken_out_and_its_scores_are_forgotten() {
+fn a_url_with_one_wrong_pod_is_taken_out_and_its_scores_are_forgotten() {
     let engine = start(last_id);
     let workdir = workdir(&[&engine], KNOWN);
     let up = workdir.serve("--reward reward.toml");
@@ -120,12 +121,31 @@ fn a_url_whose_weights_change_is_taken_out_and_its_scores_are_forgotten() {
     let status = || workdir.output(&format!("status --endpoint {}", up.url()));
     assert_eq!(score()["items"][0]["results"][0]["fingerprint"], fingerprint(&workdir));
 
-    engine.state().head = Some(Box::new(|ids| last_id(ids) + 1.0));
+    engine.state().pod_shifts = [0.0, 0.0, 2.0, 0.0];
     wait_until("the status names the known answer", TIMEOUT, || status().1.contains("misses the known answers"));
 
-    engine.state().head = Some(Box::new(|ids| last_id(ids) + 0.25));
+    workdir.check(SCORE, 2, "misses the known answers");
+
+    engine.state().pod_shifts = [0.25; 4];
     wait_until("the URL returns", TIMEOUT, || status().0 == Some(0));
     assert_eq!(score()["items"][0]["results"][0]["score"], 77.25);
+    for printed in [status().1, workdir.output(&format!("check --endpoint {}", up.url())).1] {
+        assert!(printed.contains("failed the check of its model or its known answers"), "{printed}");
+    }
+}
+
+#[test]
+fn known_answers_are_sent_once_and_one_odd_score_takes_no_url_out() {
+    let engine = start(last_id);
+    let workdir = workdir(&[&engine], KNOWN);
+    let up = workdir.serve("--reward reward.toml");
+    assert_eq!(engine.state().classified.len(), 8);
+
+    let error = Cell::new(5.0);
+    engine.state().head = Some(Box::new(move |ids| last_id(ids) + error.take()));
+    wait_until("the whole file is checked", TIMEOUT, || engine.state().classified.len() >= 8 + 4 + 64);
+    let status = workdir.run(&format!("status --endpoint {}", up.url()));
+    assert!(!status.contains("failed the check"), "{status}");
 }
 
 #[test]

@@ -4,13 +4,14 @@
 //! place. For `vague` it writes no label, for `silent` it ends inside its thinking, and for `endless` it never ends.
 //! With a [`Head`], it is a reward model too.
 
+use std::collections::HashMap;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use prompt::Encoder;
-use runtime::axum::extract::State;
+use runtime::axum::extract::{ConnectInfo, State};
 use runtime::axum::http::{HeaderMap, StatusCode};
 use runtime::axum::response::{IntoResponse as _, Response};
 use runtime::axum::routing::{get, post};
@@ -58,7 +59,11 @@ pub(crate) struct EngineState {
     pub(crate) is_hung: bool,
     /// Without it, there is no `/classify`.
     pub(crate) head: Option<Head>,
+    /// Added to the scores of each pod. New connections go to the pods in turn.
+    pub(crate) pod_shifts: [f64; 4],
 
+    /// The number of each connection that has asked for a score.
+    pub(crate) connections: HashMap<SocketAddr, usize>,
     pub(crate) calls: u32,
     pub(crate) open_calls: usize,
     pub(crate) most_open_calls: usize,
@@ -123,7 +128,8 @@ impl FakeEngine {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind(self.address)).unwrap();
         self.address = listener.local_addr().unwrap();
-        runtime.spawn(async { axum::serve(listener, routes).await });
+        runtime
+            .spawn(async { axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>()).await });
         self.runtime = Some(runtime);
     }
 
@@ -187,12 +193,18 @@ async fn complete(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) ->
     Json(json!({ "model": "judge", "usage": { "prompt_tokens": ids.len() }, "choices": [choice] })).into_response()
 }
 
-async fn classify(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) -> Response {
+async fn classify(
+    State(shared): State<Arc<Shared>>,
+    ConnectInfo(peer): ConnectInfo<SocketAddr>,
+    Json(body): Json<Value>,
+) -> Response {
     let ids: Vec<u32> = serde_json::from_value(body["input"].clone()).unwrap();
     let mut state = shared.state();
+    let next_connection = state.connections.len();
+    let pod = *state.connections.entry(peer).or_insert(next_connection) % state.pod_shifts.len();
     let Some(head) = &state.head else { return StatusCode::NOT_FOUND.into_response() };
 
-    let logit = head(&ids);
+    let logit = head(&ids) + state.pod_shifts[pod];
     let score = if body["use_activation"] == false { logit } else { 1.0 / (1.0 + (-logit).exp()) };
     let answer = json!({ "model": "judge", "usage": { "prompt_tokens": ids.len() }, "data": [{ "probs": [score] }] });
     state.classified.push(ids);

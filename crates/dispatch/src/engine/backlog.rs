@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 
+use limits::Cost;
+
 use super::event::{AttemptId, EngineAction};
 use super::question::{Place, Question, QuestionDigest, QuestionId, distinct_questions};
 use super::retry::History;
@@ -32,6 +34,7 @@ pub(super) struct Backlog {
     pub(super) due: VecDeque<QuestionId>,
     /// The trouble of questions that have ended without a score. Clients send them again.
     remembered: BTreeMap<QuestionDigest, History>,
+    pub(super) scored: Cost,
 }
 
 pub(super) struct OpenRequest {
@@ -73,6 +76,7 @@ impl Backlog {
             queue: FairQueue::new(TURN_TOKENS),
             due: VecDeque::new(),
             remembered: BTreeMap::new(),
+            scored: Cost::default(),
         }
     }
 
@@ -167,6 +171,8 @@ impl Backlog {
             });
 
             let Ok(score) = &mut result else { continue };
+            self.scored.conversations += 1;
+            self.scored.tokens += open.question.tokens() + u64::from(score.generated_tokens());
             let mean_tokens = request.size.tokens / request.size.conversations;
             self.drain_rate.record(WorkSize::of_tail(0..mean_tokens as usize));
             // nothing was computed for the further places

@@ -21,6 +21,8 @@ use std::mem;
 use std::ops::Range;
 use std::time::Duration;
 
+use limits::Cost;
+
 pub use self::backlog::TURN_TOKENS;
 use self::backlog::{Backlog, OpenQuestion};
 pub use self::event::{AttemptEnd, AttemptId, EngineAction, EngineEvent, WindowLimit};
@@ -140,6 +142,11 @@ impl EngineCore {
             retried: self.retried,
             ..CoreStats::default()
         }
+    }
+
+    /// Returns the conversations that have got a score since the start, and their tokens.
+    pub fn scored(&self) -> Cost {
+        self.backlog.scored
     }
 
     /// Returns the questions of each tenant that are at no server.

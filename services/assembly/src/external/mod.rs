@@ -3,6 +3,7 @@
 mod classifier;
 mod model_files;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub struct EngineSpec {
     pub endpoints: Vec<Endpoint>,
     /// The name of the model there.
     pub name: String,
-    /// Maximum number of questions at one URL; by default as many as it computes at a time.
+    /// Maximum number of questions at one URL; by default as many as keep it busy.
     pub window: Option<usize>,
     /// Maximum time of one attempt at a question.
     pub timeout: Duration,
@@ -85,7 +86,15 @@ pub fn serve_through_engine(
         path: served.path,
         adapters: Vec::new(),
         judge: judges.own().cloned(),
-        engine: Some(Arc::new(ServedEngine { endpoints, expected, task, fingerprint, window, timeout })),
+        engine: Some(Arc::new(ServedEngine {
+            endpoints,
+            expected,
+            task,
+            fingerprint,
+            window,
+            timeout,
+            passed: BTreeMap::new(),
+        })),
         rewards: judges.attach(served.rewards),
         is_only_for_rewards: served.is_only_for_rewards,
         encoder,
@@ -105,21 +114,24 @@ pub fn serve_through_engine(
 }
 
 /// Checks the engines of these models. A URL may be down while another one of its model works.
-pub(crate) async fn check_engines(models: &[ServedModel]) -> Result<()> {
+pub(crate) async fn check_engines(models: &mut [ServedModel]) -> Result<()> {
     for model in models {
-        let Some(engine) = &model.engine else { continue };
-        let mut failures = 0;
-        for endpoint in &engine.endpoints {
-            let Err(error) = engine.check(endpoint).await else { continue };
-            failures += 1;
+        let is_needed = !is_only_for_checks(model);
+        let Some(engine) = model.engine.as_mut().map(Arc::make_mut) else { continue };
 
-            let problem = format!("{}: the engine at {} {error}", model.name, endpoint.url());
+        let mut outage = None;
+        for (index, error) in engine.check_all().await {
+            let problem = format!("{}: the engine at {} {error}", model.name, engine.endpoints[index].url());
             if matches!(error, completion::Error::Mismatch(_)) {
                 return Err(Error::Settings(problem));
             }
-            if failures == engine.endpoints.len() && !is_only_for_checks(model) {
-                return Err(Error::Settings(format!("{problem}; wait until it serves, or correct engine.urls")));
-            }
+            outage = Some(problem);
+        }
+        if is_needed
+            && engine.passed.is_empty()
+            && let Some(problem) = outage
+        {
+            return Err(Error::Settings(format!("{problem}; wait until it serves, or correct engine.urls")));
         }
     }
     Ok(())

@@ -32,7 +32,8 @@ pub(crate) struct EngineSettings {
     /// Environment variable with their API key.
     #[schemars(example = &"judge_key")]
     key_variable: Option<String>,
-    /// Maximum questions of one gateway at one URL; by default the slots of llama.cpp, or 256 for vLLM.
+    /// Maximum questions of one gateway at one URL; by default as few as keep the engine busy, up to the slots of
+    /// llama.cpp, or 256 for vLLM.
     #[schemars(example = 64)]
     window: Option<NonZeroUsize>,
     /// Timeout of each of the four attempts at a question, by default 5m.

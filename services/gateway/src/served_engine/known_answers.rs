@@ -1,11 +1,16 @@
 //! The proof that an engine computes the right reward model.
 //!
 //! vLLM tells only the name of its model. It also serves a checkpoint without a head, and returns garbage for it.
+//! Several pods can stand behind a URL, so each answer is asked on a new connection.
+
+use std::time::Duration;
 
 use completion::{Engine, Error};
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{Agreement, KnownAnswer, KnownAnswers};
 
-use super::patience::when_room;
+use super::patience::{when_room, with_further_attempts, with_restarts};
 
 /// The scores that an engine must reproduce. A model without a head and one with a sigmoid both fail them.
 #[derive(Clone)]
@@ -23,6 +28,16 @@ pub struct ModelTraits {
     pub has_attention_cap: bool,
 }
 
+/// The least number of connections of a check. A short file is asked several times.
+#[derive(Clone, Copy)]
+pub(crate) enum Coverage {
+    Usual = 8,
+    /// After a wrong score. It misses one wrong pod of eight once in 5,000 checks.
+    Wide = 64,
+}
+
+/// Number of connections on which a periodic answer is asked.
+const SPOT_CONNECTIONS: usize = 4;
 /// A model with experts may miss one answer of this many.
 const ANSWERS_PER_MISS: usize = 4;
 
@@ -46,19 +61,34 @@ impl EngineProof {
         &self.known.answers
     }
 
-    /// Has an engine compute all of them.
-    pub(super) async fn check_all(&self, engine: &Engine) -> Result<(), Error> {
-        let mut found = Vec::new();
-        for answer in self.answers() {
-            found.push(compute(engine, answer).await?);
-        }
-        self.judge(&found)
+    /// Has an engine compute all of them, `window` at a time. Returns one score for each.
+    pub(super) async fn check_all(
+        &self,
+        engine: &Engine,
+        coverage: Coverage,
+        window: usize,
+    ) -> Result<Vec<f32>, Error> {
+        let count = self.answers().len();
+        let calls = stream::iter(0..(coverage as usize).next_multiple_of(count))
+            .map(|turn| with_further_attempts(move || compute(engine, &self.answers()[turn % count])));
+        let mut found: Vec<f32> = calls.buffered(window).try_collect().await?;
+
+        self.judge(&found)?;
+        found.truncate(count);
+        Ok(found)
     }
 
-    /// Has an engine compute the answer whose turn it is, and all others only if that one is odd.
-    pub(super) async fn check_one(&self, engine: &Engine, turn: usize) -> Result<(), Error> {
-        let answer = &self.answers()[turn % self.answers().len()];
-        if self.known.is_odd(answer, compute(engine, answer).await?) { self.check_all(engine).await } else { Ok(()) }
+    /// Has an engine compute one of them. Returns its score; None if that is odd on any connection.
+    pub(super) async fn check_one(
+        &self,
+        engine: &Engine,
+        index: usize,
+        patience: Duration,
+    ) -> Result<Option<f32>, Error> {
+        let answer = &self.answers()[index];
+        let found =
+            try_join_all((0..SPOT_CONNECTIONS).map(|_| with_restarts(patience, || compute(engine, answer)))).await?;
+        Ok(if found.iter().any(|score| self.known.is_odd(answer, *score)) { None } else { Some(found[0]) })
     }
 
     fn judge(&self, found: &[f32]) -> Result<(), Error> {
@@ -97,6 +127,7 @@ impl EngineProof {
 }
 
 async fn compute(engine: &Engine, answer: &KnownAnswer) -> Result<f32, Error> {
+    let engine = engine.on_new_connections();
     when_room(|| engine.read_score(&answer.ids)).await
 }
 

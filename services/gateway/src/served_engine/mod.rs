@@ -3,18 +3,25 @@
 mod known_answers;
 mod patience;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use completion::{Endpoint, Engine, Error, ExpectedModel};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use protocol::ReadoutKind;
+use tokio::time::{Instant, timeout};
 
+pub(crate) use self::known_answers::Coverage;
 pub use self::known_answers::{EngineProof, ModelTraits};
-use self::patience::{when_room, within};
+pub(crate) use self::patience::CHECK_PATIENCE;
+use self::patience::{when_room, with_further_attempts, within};
 
 /// Maximum time for the answers for which an engine computes nothing.
 const MAX_CONNECT_TIME: Duration = Duration::from_secs(30);
 
 /// The engine of a served model.
+#[derive(Clone)]
 pub struct ServedEngine {
     /// Its URLs. All have the same model.
     pub endpoints: Vec<Endpoint>,
@@ -24,13 +31,26 @@ pub struct ServedEngine {
     pub task: EngineTask,
     /// The fingerprint of its scores.
     pub fingerprint: String,
-    /// Maximum number of questions at one URL; by default as many as it computes at a time.
+    /// Maximum number of questions at one URL; by default as many as keep it busy.
     pub window: Option<usize>,
     /// Maximum time of one attempt at a question.
     pub timeout: Duration,
+    /// The URLs that have passed [`Self::check_all`], by their index. A gateway does not check them again.
+    pub passed: BTreeMap<usize, PassedCheck>,
+}
+
+/// An engine that may get questions.
+#[derive(Clone)]
+pub struct PassedCheck {
+    pub(crate) engine: Engine,
+    /// Its latest score for each known answer.
+    pub(crate) scores: Vec<f32>,
+    /// The duration of the check.
+    pub(crate) time: Duration,
 }
 
 /// The work of an engine.
+#[derive(Clone)]
 pub enum EngineTask {
     /// It runs a language model, and returns the probabilities of labels.
     Judge,
@@ -72,19 +92,68 @@ impl ServedEngine {
     ///
     /// # Errors
     /// With the reason why it cannot be used now.
-    pub async fn check(&self, endpoint: &Endpoint) -> Result<Engine, Error> {
-        let engine = self.connect(endpoint).await?;
-        match self.known_answers() {
-            Some(answers) => within(self.timeout, answers.check_all(&engine)).await?,
-            None => self.probe(&engine, self.timeout).await?,
-        }
-        Ok(engine)
+    pub async fn check(&self, endpoint: &Endpoint) -> Result<PassedCheck, Error> {
+        self.check_with(endpoint, Coverage::Usual).await
     }
 
-    /// Checks one known answer of an engine that is in service. Its weights can change without an outage.
-    pub(crate) async fn spot_check(&self, engine: &Engine, turn: usize) -> Result<(), Error> {
-        let Some(answers) = self.known_answers() else { return Ok(()) };
-        within(self.timeout, answers.check_one(engine, turn)).await
+    /// Checks all URLs at the same time, and returns the errors by their index. One that hangs does not hold the others.
+    pub async fn check_all(&mut self) -> BTreeMap<usize, Error> {
+        let mut passed = BTreeMap::new();
+        let mut errors = BTreeMap::new();
+        let mut checks = FuturesUnordered::new();
+        for (index, endpoint) in self.endpoints.iter().enumerate() {
+            let check = self.check(endpoint);
+            checks.push(async move { (index, check.await) });
+        }
+
+        let mut limit = Duration::MAX;
+        while let Ok(Some((index, result))) = timeout(limit, checks.next()).await {
+            match result {
+                Ok(check) => {
+                    passed.insert(index, check);
+                    limit = CHECK_PATIENCE;
+                }
+                Err(error) => drop(errors.insert(index, error)),
+            }
+        }
+        drop(checks);
+        self.passed = passed;
+        errors
+    }
+
+    pub(crate) async fn check_with(&self, endpoint: &Endpoint, coverage: Coverage) -> Result<PassedCheck, Error> {
+        let engine = self.connect(endpoint).await?;
+        let start = Instant::now();
+        let scores = self.check_computing(&engine, coverage).await?;
+        Ok(PassedCheck { engine, scores, time: start.elapsed() })
+    }
+
+    /// Returns the scores of the known answers. A judge has none.
+    async fn check_computing(&self, engine: &Engine, coverage: Coverage) -> Result<Vec<f32>, Error> {
+        let Some(answers) = self.known_answers() else {
+            return with_further_attempts(|| self.probe(engine, self.timeout)).await.map(|()| Vec::new());
+        };
+        let window = self.window.unwrap_or(usize::MAX).min(Coverage::Wide as usize);
+        within(self.timeout, answers.check_all(engine, coverage, window)).await
+    }
+
+    /// Checks one known answer of an engine that is in service, and all if that one is odd. Its weights can change
+    /// without an outage. Returns its latest scores.
+    pub(crate) async fn spot_check(
+        &self,
+        passed: PassedCheck,
+        turn: usize,
+        patience: Duration,
+    ) -> Result<Vec<f32>, Error> {
+        let PassedCheck { engine, mut scores, .. } = passed;
+        let Some(answers) = self.known_answers() else { return Ok(scores) };
+
+        let index = turn % scores.len();
+        match within(self.timeout, answers.check_one(&engine, index, patience)).await? {
+            Some(score) => scores[index] = score,
+            None => scores = self.check_computing(&engine, Coverage::Wide).await?,
+        }
+        Ok(scores)
     }
 
     /// Has an engine compute two tokens within a time.

@@ -1,53 +1,38 @@
 //! The task of a model that an engine computes. It takes the same commands as that of a model with replicas.
 //!
-//! ```text
-//! Handle --> backlog: fair queue --(a free place in a window)--> server --question--> engine
-//!               ^------------------- retry, at another server -------------------------'
-//! ```
-//!
-//! Questions wait here and not at the engine, which knows no tenants. While no server is in service, they wait until
-//! their deadline.
+//! [`EngineCore`] decides which question goes where. This task makes the calls, and checks the URLs.
 
-mod backlog;
+mod checks;
 mod question;
-mod server;
-mod window;
+mod url;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use completion::{Engine, Error};
+use completion::Error;
+use dispatch::engine::{AttemptEnd, AttemptId, EngineAction, EngineCore, EngineEvent, Question, TURN_TOKENS};
 use dispatch::{
-    AdmissionError, ComputedScore, CoreStats, QueueLimits, ReplicaId, ScoringFailure, Serving, Time, Version,
+    AdmissionError, ComputedScore, QueueLimits, ReplicaId, ReplicaView, RequestId, ScoringOutcome, Serving, Time,
+    Version,
 };
+use judge::CritiqueRule;
 use prompt::Encoder;
 use protocol::{Fingerprints, Stamp};
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
-use self::backlog::{Attempt, AttemptId, Backlog, QuestionId, TURN_TOKENS};
-use self::question::Reply;
-use self::server::Server;
-use self::window::Windows;
-use super::{Command, Gauges, Handle, Observation, REPORT_INTERVAL};
+use self::checks::CheckEnd;
+use self::question::{Reply, ask};
+use self::url::Url;
+use super::{Admit, Command, Gauges, Handle, Observation, REPORT_INTERVAL, Totals, waiting_calls};
 use crate::metrics;
 use crate::served_engine::ServedEngine;
 use crate::tenants::Accounts;
 
 /// The only generation of an engine's weights.
 const GENERATION: u64 = 1;
-/// Maximum number of attempts for a question, without those that no engine has accepted.
-const MAX_ATTEMPTS: usize = 4;
-/// The pause before the second attempt. Each further one is three times as long.
-const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Time in which a server without answers must compute two tokens. Trainers wait for two minutes or more.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Time between the checks of a server.
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Time between two known answers that a server must give.
-const SPOT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The task of a model with an engine.
 pub(crate) struct EngineRunner {
@@ -61,32 +46,25 @@ pub(crate) struct EngineRunner {
     serving: watch::Sender<Serving>,
     gauges: Gauges,
 
-    backlog: Backlog,
-    servers: Vec<Server>,
-    /// Each task returns the index of its server.
-    tasks: JoinSet<(usize, ServerEvent)>,
+    core: EngineCore,
+    requests: HashMap<RequestId, PendingRequest>,
+    calls: JoinSet<(AttemptId, Result<Reply, Error>)>,
+    open_calls: HashMap<AttemptId, OpenCall>,
+
+    urls: Vec<Url>,
+    checks: JoinSet<Option<CheckEnd>>,
 }
 
-/// The end of a task.
-enum ServerEvent {
-    Checked {
-        result: Result<Arc<Engine>, Error>,
-        was_thorough: bool,
-    },
-    CheckIsDue,
-    Probed(Result<(), Error>),
-    /// The known answer of this turn is to be checked.
-    SpotCheckIsDue(usize),
-    SpotChecked(usize, Result<(), Error>),
-    Replied {
-        question: QuestionId,
-        attempt: AttemptId,
-        result: Result<Reply, Error>,
-    },
-    /// The caller has gone, or the server has failed a check.
-    Cancelled(QuestionId, AttemptId),
-    PauseHasEnded,
-    RetryIsDue(QuestionId, AttemptId),
+/// A request without an answer.
+struct PendingRequest {
+    critique_rule: Option<Arc<CritiqueRule>>,
+    answer: oneshot::Sender<Result<Vec<ScoringOutcome>, AdmissionError>>,
+}
+
+struct OpenCall {
+    task: AbortHandle,
+    sent: Instant,
+    tokens: u32,
 }
 
 impl EngineRunner {
@@ -111,9 +89,12 @@ impl EngineRunner {
 
         let runner = Self {
             gauges: Gauges::new(Arc::clone(&model), accounts),
-            servers: settings.endpoints.iter().map(|endpoint| Server::new(endpoint.clone(), settings.window)).collect(),
-            backlog: Backlog::new(limits),
-            tasks: JoinSet::new(),
+            core: EngineCore::new(settings.endpoints.len(), limits),
+            requests: HashMap::new(),
+            calls: JoinSet::new(),
+            open_calls: HashMap::new(),
+            urls: settings.endpoints.iter().map(|endpoint| Url::new(endpoint.url())).collect(),
+            checks: JoinSet::new(),
             model,
             settings,
             encoder,
@@ -129,28 +110,30 @@ impl EngineRunner {
     pub(crate) async fn run(mut self) {
         let mut report = interval(REPORT_INTERVAL);
         report.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for server in 0..self.servers.len() {
-            self.check(server);
-            self.schedule(server, SPOT_CHECK_INTERVAL, ServerEvent::SpotCheckIsDue(0));
-        }
+        self.start_checks();
 
         loop {
-            let deadline = self.backlog.next_deadline().map(|time| self.start + time.since(Time::default()));
+            let wakes_at = self.core.wakes_at().map(|time| self.start + time.since(Time::default()));
             tokio::select! {
                 command = self.inbox.recv() => match command {
                     Some(command) => self.handle_command(command),
                     None => return,
                 },
-                Some(Ok((server, event))) = self.tasks.join_next() => self.handle_event(server, event),
-                () = sleep_until(deadline.unwrap_or(self.start)), if deadline.is_some() => {
-                    self.backlog.expire_next(self.now());
+                Some(joined) = self.calls.join_next() => if let Ok((attempt, result)) = joined {
+                    self.end_call(attempt, result);
+                },
+                Some(joined) = self.checks.join_next() => if let Ok(Some(end)) = joined {
+                    self.end_check(end);
+                },
+                () = sleep_until(wakes_at.unwrap_or(self.start)), if wakes_at.is_some() => {
+                    self.handle_event(EngineEvent::Tick);
                 }
                 _ = report.tick() => {
+                    self.probe_silent_urls();
                     metrics::set_replicas(&self.model, &self.serving.borrow());
                     self.gauges.set(self.observe());
                 }
             }
-            self.fill_windows();
         }
     }
 
@@ -160,148 +143,82 @@ impl EngineRunner {
 
     fn handle_command(&mut self, command: Command) {
         match command {
-            Command::Admit(admit) => match admit.request.generation {
-                None | Some(GENERATION) => self.backlog.admit(admit, self.now()),
-                Some(other) => drop(admit.answer.send(Err(AdmissionError::NotLoaded(other)))),
-            },
-            Command::Cancel(request) => self.backlog.cancel(request),
+            Command::Admit(admit) => self.admit(admit),
+            Command::Cancel(request) => {
+                self.requests.remove(&request);
+                self.handle_event(EngineEvent::Cancel(request));
+            }
             Command::Observe(answer) => drop(answer.send(self.observe())),
             // the registry knows no engines
             Command::Event(_) => {}
         }
     }
 
-    fn handle_event(&mut self, server: usize, event: ServerEvent) {
-        match event {
-            ServerEvent::Checked { result, was_thorough } => {
-                self.servers[server].record_check(result, was_thorough);
-                self.probe_if_silent(server);
-            }
-            ServerEvent::CheckIsDue => self.check(server),
-            ServerEvent::Probed(result) => self.handle_probe(server, &result),
-            ServerEvent::SpotCheckIsDue(turn) => self.spot_check(server, turn),
-            ServerEvent::SpotChecked(turn, result) => {
-                // the other checks find outages
-                if let Err(error @ Error::Mismatch(_)) = result {
-                    self.servers[server].record_check(Err(error), false);
+    fn admit(&mut self, admit: Admit) {
+        let Admit { request, critique_rule, answer, .. } = admit;
+        if let Some(other) = request.generation.filter(|generation| *generation != GENERATION) {
+            return drop(answer.send(Err(AdmissionError::NotLoaded(other))));
+        }
+        let critique_tokens = critique_rule.as_ref().map(|rule| rule.max_tokens as u64);
+        self.requests.insert(request.id, PendingRequest { critique_rule, answer });
+        self.handle_event(EngineEvent::Admit { request, critique_tokens });
+    }
+
+    /// Passes an event to the core and carries out the resulting actions.
+    fn handle_event(&mut self, event: EngineEvent) {
+        for action in self.core.handle(self.now(), event) {
+            match action {
+                EngineAction::Send(attempt, request, question) => self.start_call(attempt, request, question),
+                EngineAction::Abort(attempt) => {
+                    if let Some(call) = self.open_calls.remove(&attempt) {
+                        tracing::debug!(?attempt, "question withdrawn");
+                        call.task.abort();
+                    }
                 }
-                self.schedule(server, SPOT_CHECK_INTERVAL, ServerEvent::SpotCheckIsDue(turn + 1));
-            }
-            ServerEvent::Replied { question, attempt, result } => {
-                match result {
-                    Ok(reply) => self.accept_reply(question, attempt, reply),
-                    Err(error) => self.handle_failure(question, attempt, &error),
+                EngineAction::Answer(request, outcomes) => {
+                    // ignore callers that have gone
+                    let _ = self.requests.remove(&request).map(|pending| pending.answer.send(outcomes));
                 }
-                self.servers[server].taken -= 1;
-            }
-            ServerEvent::Cancelled(question, attempt) => {
-                self.backlog.retry(question, attempt);
-                self.servers[server].taken -= 1;
-            }
-            ServerEvent::PauseHasEnded => {}
-            ServerEvent::RetryIsDue(question, attempt) => self.backlog.retry(question, attempt),
-        }
-
-        let ready = self.servers.iter().filter_map(Server::engine).count();
-        self.serving.send_if_modified(|serving| std::mem::replace(&mut serving.ready, ready) != ready);
-    }
-
-    fn schedule(&mut self, server: usize, delay: Duration, event: ServerEvent) {
-        self.tasks.spawn(async move {
-            sleep(delay).await;
-            (server, event)
-        });
-    }
-
-    /// Starts the check of a server. One that is out of service must also compute.
-    fn check(&mut self, server: usize) {
-        let settings = Arc::clone(&self.settings);
-        let was_thorough = self.servers[server].engine().is_none();
-        self.tasks.spawn(async move {
-            let endpoint = &settings.endpoints[server];
-            let result = if was_thorough { settings.check(endpoint).await } else { settings.connect(endpoint).await };
-            (server, ServerEvent::Checked { result: result.map(Arc::new), was_thorough })
-        });
-    }
-
-    /// Starts the check of a known answer. It may wait in the engine's queue, so it runs beside the other checks.
-    fn spot_check(&mut self, server: usize, turn: usize) {
-        let Some(engine) = self.servers[server].engine().cloned() else {
-            return self.schedule(server, SPOT_CHECK_INTERVAL, ServerEvent::SpotCheckIsDue(turn));
-        };
-        let settings = Arc::clone(&self.settings);
-        self.tasks
-            .spawn(async move { (server, ServerEvent::SpotChecked(turn, settings.spot_check(&engine, turn).await)) });
-    }
-
-    /// Ends the check of a server. One that has questions and gives no answers must also compute.
-    fn probe_if_silent(&mut self, server: usize) {
-        let (Some(_), Some(engine)) = (self.servers[server].long_silence(), self.servers[server].engine()) else {
-            return self.schedule(server, CHECK_INTERVAL, ServerEvent::CheckIsDue);
-        };
-        let engine = Arc::clone(engine);
-        let settings = Arc::clone(&self.settings);
-        self.tasks.spawn(async move { (server, ServerEvent::Probed(settings.probe(&engine, PROBE_TIMEOUT).await)) });
-    }
-
-    fn handle_probe(&mut self, server: usize, result: &Result<(), Error>) {
-        self.schedule(server, CHECK_INTERVAL, ServerEvent::CheckIsDue);
-        let Err(Error::Timeout(_)) = result else { return self.servers[server].record_sign_of_life() };
-
-        // the probe may only have waited behind questions that were answered meanwhile
-        if let Some(silence) = self.servers[server].long_silence() {
-            let is_last = self.servers.iter().filter_map(Server::engine).count() == 1;
-            self.servers[server].record_hang(silence, is_last);
-            if !is_last {
-                self.backlog.move_from(server);
             }
         }
     }
 
-    /// Sends questions while there are any, each to the server with the fewest that has room for it.
-    fn fill_windows(&mut self) {
-        let mut order = Vec::from_iter(0..self.servers.len());
-        loop {
-            order.retain(|server| self.servers[*server].taken < self.servers[*server].window());
-            order.sort_by_key(|server| self.servers[*server].taken);
-            if !order.iter().any(|server| self.send_next(*server)) {
-                return;
-            }
-        }
-    }
+    fn start_call(&mut self, attempt: AttemptId, request: RequestId, question: Question) {
+        let url = &self.urls[attempt.server];
+        let (Some(passed), Some(pending)) = (url.passed(), self.requests.get(&request)) else { return };
+        tracing::debug!(url = url.address, work = request.0, ?attempt, "question sent");
 
-    /// Returns false if no question waits for this server.
-    fn send_next(&mut self, index: usize) -> bool {
-        let attempt = AttemptId { server: index, sent: self.now() };
-        let windows = Windows(self.servers.iter().map(Server::window).collect());
-        let server = &mut self.servers[index];
-        let Some(engine) = server.engine().cloned() else { return false };
-        let Some((question, open)) = self.backlog.pop(index, &windows) else { return false };
-
-        tracing::debug!(url = server.endpoint.url(), ?question, failures = open.failed_at.len(), "question sent");
-        let cancel = server.calls.child_token();
-        server.record_question();
-        open.attempt = Some(Attempt { id: attempt, _cancel: cancel.clone().drop_guard() });
-
+        let tokens = u32::try_from(question.tokens()).unwrap_or(u32::MAX);
         let limit = self.settings.timeout;
-        let call = timeout(limit, open.question.clone().ask(engine, Arc::clone(&self.encoder)));
-        self.tasks.spawn(async move {
-            match cancel.run_until_cancelled(call).await {
-                Some(result) => (
-                    index,
-                    ServerEvent::Replied { question, attempt, result: result.unwrap_or(Err(Error::Timeout(limit))) },
-                ),
-                None => (index, ServerEvent::Cancelled(question, attempt)),
-            }
-        });
-        true
+        let engine = passed.engine.clone();
+        let call = timeout(limit, ask(engine, question, pending.critique_rule.clone(), Arc::clone(&self.encoder)));
+        let task = self.calls.spawn(async move { (attempt, call.await.unwrap_or(Err(Error::Timeout(limit)))) });
+        self.open_calls.insert(attempt, OpenCall { task, sent: Instant::now(), tokens });
     }
 
-    fn accept_reply(&mut self, question: QuestionId, attempt: AttemptId, reply: Reply) {
-        let AttemptId { server, sent } = attempt;
-        let now = self.now();
-        let Some(open) = self.backlog.get_mut(question) else { return };
-        let score = ComputedScore {
+    fn end_call(&mut self, attempt: AttemptId, result: Result<Reply, Error>) {
+        let Some(call) = self.open_calls.remove(&attempt) else { return };
+        let end = match result {
+            Ok(reply) => {
+                self.record_time(attempt.server, call.sent.elapsed());
+                AttemptEnd::Answered(self.score(attempt.server, call.tokens, reply).into())
+            }
+            Err(error) => self.handle_failure(attempt, error),
+        };
+        self.handle_event(EngineEvent::Ended(attempt, end));
+    }
+
+    fn record_time(&mut self, server: usize, time: Duration) {
+        let url = &mut self.urls[server];
+        let limit = self.settings.timeout;
+        metrics::record_engine_answer(&self.model, &url.address, time);
+        if time > limit / 2 {
+            url.record_trouble(format!("is slow: a question took {time:.1?} of at most {limit:?}"));
+        }
+    }
+
+    fn score(&self, server: usize, tokens: u32, reply: Reply) -> ComputedScore {
+        ComputedScore {
             outputs: reply.outputs,
             critique: reply.critique,
             output_names: Arc::default(),
@@ -310,64 +227,57 @@ impl EngineRunner {
             stamp: Stamp { generation: GENERATION, epoch: 0, step: 0 },
             fingerprint: Arc::clone(&self.fingerprints.model),
             fingerprints: Arc::clone(&self.fingerprints),
-            tokens: u32::try_from(open.question.tokens()).unwrap_or(u32::MAX),
+            tokens,
             reused_tokens: 0,
             replica: ReplicaId(server as u64),
-        };
-
-        let time = now.since(sent);
-        let tokens = open.question.tokens() + u64::from(score.generated_tokens());
-        self.servers[server].record_answer(tokens, time, self.settings.timeout);
-        metrics::record_engine_answer(&self.model, self.servers[server].endpoint.url(), time);
-        self.backlog.answer(question, Ok(score), now);
+        }
     }
 
-    fn handle_failure(&mut self, question: QuestionId, attempt: AttemptId, error: &Error) {
-        let server = attempt.server;
-        tracing::debug!(url = self.servers[server].endpoint.url(), ?question, reason = error.word(), "question failed");
-        self.servers[server].record_failure(error);
-        metrics::count_engine_failure(&self.model, self.servers[server].endpoint.url(), error.word());
-        if let Error::Busy(delay) = error {
-            let pause = self.servers[server].record_refusal(*delay);
-            self.schedule(server, pause, ServerEvent::PauseHasEnded);
-        }
+    fn handle_failure(&mut self, attempt: AttemptId, error: Error) -> AttemptEnd {
+        let url = &mut self.urls[attempt.server];
+        tracing::debug!(url = url.address, ?attempt, reason = error.word(), "question failed");
+        metrics::count_engine_failure(&self.model, &url.address, error.word());
+        url.record_failed_question(&error);
 
-        if !self.backlog.is_current(question, attempt) || matches!(error, Error::Busy(_) | Error::Unreachable(_)) {
-            return self.backlog.retry(question, attempt);
-        }
-
-        let Some(open) = self.backlog.get_mut(question) else { return };
-        let earlier_failures = open.failed_at.len() as u32;
-        open.failed_at.push(server);
-        if open.failed_at.len() < MAX_ATTEMPTS {
-            self.schedule(
-                server,
-                FIRST_RETRY_PAUSE * 3_u32.pow(earlier_failures),
-                ServerEvent::RetryIsDue(question, attempt),
-            );
-        } else {
-            let failure = ScoringFailure::Engine(format!("has failed {MAX_ATTEMPTS} times, and at last {error}"));
-            self.backlog.answer(question, Err(failure), self.now());
+        match error {
+            Error::Busy(retry_after) => AttemptEnd::Refused(retry_after),
+            Error::Unreachable(_) => {
+                if url.passed().is_some() {
+                    self.take_out(attempt.server, error);
+                }
+                AttemptEnd::Undelivered
+            }
+            _ => {
+                self.probe(attempt.server);
+                AttemptEnd::Failed(error.to_string())
+            }
         }
     }
 
     fn observe(&self) -> Observation {
-        let fastest = self.servers.iter().filter_map(Server::seconds_per_token).fold(f64::MAX, f64::min);
         let mut replicas = Vec::new();
         let mut remarks = BTreeMap::new();
-        for (number, server) in self.servers.iter().enumerate() {
-            let view = server.view(&self.model, number, fastest);
-            if let (Some(_), Some(remark)) = (server.engine(), server.remark()) {
-                remarks.insert(view.name.clone(), remark.to_owned());
-            }
-            replicas.push(view);
+        for (server, url) in self.urls.iter().enumerate() {
+            let name = format!("{}/engine-{server}", self.model);
+            remarks.extend(url.warning().map(|warning| (name.clone(), warning)));
+
+            let speed = self.core.speed(server, self.now());
+            replicas.push(ReplicaView {
+                name,
+                model: self.model.to_string(),
+                address: url.address.clone(),
+                role: url.role(),
+                tokens_per_second: speed.tokens_per_second,
+                slowdown: speed.slowdown,
+                ..ReplicaView::default()
+            });
         }
 
-        let tokens_per_second: u64 = replicas.iter().filter_map(|replica| replica.tokens_per_second).sum();
+        let scored = self.core.scored();
         Observation {
-            stats: CoreStats { tokens_per_second: Some(tokens_per_second as f64), ..self.backlog.stats() },
-            waiting: self.backlog.waiting(self.now()),
-            scored: BTreeMap::from([(Arc::default(), self.backlog.scored)]),
+            stats: self.core.stats(),
+            waiting: waiting_calls(self.core.waiting(self.now())),
+            scored: BTreeMap::from([(Arc::default(), Totals { scores: scored.conversations, tokens: scored.tokens })]),
             replicas,
             vanished: Vec::new(),
             remarks,

@@ -5,19 +5,11 @@ use std::sync::Arc;
 
 use completion::{Completion, Engine, Error};
 use dispatch::Critique;
+use dispatch::engine::Question;
 use judge::{CritiqueRule, FinishedCritique, NoVerdict, VerdictPlace};
 use prompt::Encoder;
 use protocol::{MAX_LABELS, Outputs, Readout, ReadoutKind};
 use tokio::task::spawn_blocking;
-
-/// A token sequence with the values that are read of it. Clones share the ids.
-#[derive(Clone)]
-pub(super) struct Question {
-    pub(super) prefix: Arc<[u32]>,
-    pub(super) tail: Arc<[u32]>,
-    pub(super) readout: Readout,
-    pub(super) critique_rule: Option<Arc<CritiqueRule>>,
-}
 
 /// The answer to a question.
 pub(super) struct Reply {
@@ -33,45 +25,33 @@ struct ReadCritique {
     place: Option<VerdictPlace>,
 }
 
-impl Question {
-    pub(super) fn tokens(&self) -> u64 {
-        (self.prefix.len() + self.tail.len()) as u64
+pub(super) async fn ask(
+    engine: Engine,
+    question: Question,
+    critique_rule: Option<Arc<CritiqueRule>>,
+    encoder: Arc<Encoder>,
+) -> Result<Reply, Error> {
+    let mut ids = [question.prefix, question.tail].concat();
+    let Readout { kind, labels, .. } = question.readout;
+    if kind == ReadoutKind::Score {
+        let score = engine.read_score(&ids).await?;
+        return Ok(Reply { outputs: Outputs { score, others: Box::default() }, critique: None });
     }
+    let Some(critique_rule) = critique_rule else {
+        return Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &labels).await?), critique: None });
+    };
 
-    /// Returns true for a conversation of a reward model whose prompt others of its group have too.
-    pub(super) fn shares_prompt(&self) -> bool {
-        self.readout.kind == ReadoutKind::Score && !self.prefix.is_empty()
-    }
+    let completion = engine.generate(&ids, critique_rule.max_tokens).await?;
+    let question = ids.clone();
+    let read = spawn_blocking(move || read_critique(&critique_rule, &encoder, &question, &completion, &labels)).await;
+    let Ok(Some(ReadCritique { critique, place })) = read else {
+        return Err(Error::Malformed("the model's tokenizer cannot decode its tokens".to_owned()));
+    };
 
-    /// Returns its tokens together with the most that the model may write.
-    pub(super) fn max_tokens(&self) -> u64 {
-        self.tokens() + self.critique_rule.as_ref().map_or(0, |rule| rule.max_tokens as u64)
-    }
-
-    pub(super) async fn ask(self, engine: Arc<Engine>, encoder: Arc<Encoder>) -> Result<Reply, Error> {
-        let mut ids = [self.prefix, self.tail].concat();
-        let Readout { kind, labels, .. } = self.readout;
-        if kind == ReadoutKind::Score {
-            let score = engine.read_score(&ids).await?;
-            return Ok(Reply { outputs: Outputs { score, others: Box::default() }, critique: None });
-        }
-        let Some(critique_rule) = self.critique_rule else {
-            return Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &labels).await?), critique: None });
-        };
-
-        let completion = engine.generate(&ids, critique_rule.max_tokens).await?;
-        let question = ids.clone();
-        let read =
-            spawn_blocking(move || read_critique(&critique_rule, &encoder, &question, &completion, &labels)).await;
-        let Ok(Some(ReadCritique { critique, place })) = read else {
-            return Err(Error::Malformed("the model's tokenizer cannot decode its tokens".to_owned()));
-        };
-
-        let critique = Some(Box::new(critique));
-        let Some(place) = place else { return Ok(Reply { outputs: Outputs::default(), critique }) };
-        ids.extend(place.ids);
-        Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &place.labels).await?), critique })
-    }
+    let critique = Some(Box::new(critique));
+    let Some(place) = place else { return Ok(Reply { outputs: Outputs::default(), critique }) };
+    ids.extend(place.ids);
+    Ok(Reply { outputs: to_outputs(engine.read_labels(&ids, &place.labels).await?), critique })
 }
 
 /// Returns None if the ids are not those of the tokenizer.

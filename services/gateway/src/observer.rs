@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use crate::lengths::LengthLimits;
 use crate::problem::Problem;
 use crate::replicas::RegistryFacts;
-use crate::runner::{self, Observation};
+use crate::runner::{self, Observation, UrlFacts};
 use crate::runs::RunWatch;
 use crate::scoring::{NamedReward, saturating_u32};
 use crate::tenants::Accounts;
@@ -179,9 +179,9 @@ impl Observer {
             for replica in observation.vanished.drain(..).chain(observation.replicas.drain(..)) {
                 // each model's core lists all replicas; the entry of the replica's own model has more detail
                 if replica.model == *name || !replicas.contains_key(&replica.name) {
-                    let remark = observation.remarks.remove(&replica.name);
+                    let url = observation.urls.remove(&replica.name).unwrap_or_default();
                     let duplicates = self.facts.duplicates(&replica.name);
-                    replicas.insert(replica.name.clone(), replica_status(replica, model.kind, duplicates, remark));
+                    replicas.insert(replica.name.clone(), replica_status(replica, model.kind, duplicates, url));
                 }
             }
             models.extend(model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation)));
@@ -260,11 +260,11 @@ fn replica_status(
     replica: ReplicaView,
     kind: v1::ReplicaKind,
     duplicates: Vec<String>,
-    remark: Option<String>,
+    url: UrlFacts,
 ) -> v1::ReplicaStatus {
     use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
 
-    let reason = remark.unwrap_or_else(|| replica.reason());
+    let reason = url.warning.unwrap_or_else(|| replica.reason());
     let ReplicaView { name, model, address, ranks, world_size, epoch, role, tokens_per_second, slowdown } = replica;
 
     let state = match role {
@@ -299,6 +299,7 @@ fn replica_status(
         slowdown,
         duplicates,
         kind: kind.into(),
+        known_answer_error: url.known_answer_error,
     }
 }
 

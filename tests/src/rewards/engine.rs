@@ -129,6 +129,7 @@ fn a_url_with_one_wrong_pod_is_taken_out_and_its_scores_are_forgotten() {
     engine.state().pod_shifts = [0.25; 4];
     wait_until("the URL returns", TIMEOUT, || status().0 == Some(0));
     assert_eq!(score()["items"][0]["results"][0]["score"], 77.25);
+    assert!(status().1.contains("error on known answers: 0.250"));
     for printed in [status().1, workdir.output(&format!("check --endpoint {}", up.url())).1] {
         assert!(printed.contains("failed the check of its model or its known answers"), "{printed}");
     }

@@ -73,8 +73,15 @@ pub(crate) struct Observation {
     pub(crate) replicas: Vec<ReplicaView>,
     /// Replicas that have left the registry without draining.
     pub(crate) vanished: Vec<ReplicaView>,
-    /// The recent trouble of replicas that accept work, by their names.
-    pub(crate) remarks: BTreeMap<String, String>,
+    /// The further facts about the URLs of an engine, by their names as replicas.
+    pub(crate) urls: BTreeMap<String, UrlFacts>,
+}
+
+/// The facts about a URL that is in service.
+#[derive(Default)]
+pub(crate) struct UrlFacts {
+    pub(crate) warning: Option<String>,
+    pub(crate) known_answer_error: Option<f32>,
 }
 
 /// Totals of what was scored since the start.
@@ -363,7 +370,7 @@ impl Runner {
             scored: self.scored.clone(),
             replicas: self.core.replicas().collect(),
             vanished: self.core.vanished_replicas(self.now()).cloned().collect(),
-            remarks: BTreeMap::new(),
+            urls: BTreeMap::new(),
         }
     }
 

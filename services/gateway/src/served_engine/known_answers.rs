@@ -61,6 +61,11 @@ impl EngineProof {
         &self.known.answers
     }
 
+    /// Returns the root mean square of the differences of these scores.
+    pub(crate) fn error(&self, scores: &[f32]) -> f32 {
+        self.known.errors(scores).error() as f32
+    }
+
     /// Has an engine compute all of them, `window` at a time. Returns one score for each.
     pub(super) async fn check_all(
         &self,

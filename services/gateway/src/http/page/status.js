@@ -103,6 +103,7 @@ function drawReplica(replica) {
   const tags = [...ranks].sort((a, b) => a[0] - b[0]).map(([rank, progress]) => tag(progress, "rank " + rank + " " + progress));
   const first = make("p", "", make("span", "name", replica.name), tag(replica.state), quiet(replica.kind === "engine" ? "engine" : "epoch " + replica.epoch), quiet(replica.model), quiet(replica.address === replica.name ? "" : replica.address));
   if (replica.tokens_per_second) first.append(quiet(count(replica.tokens_per_second) + " tokens a second when busy"));
+  if (replica.known_answer_error != null) first.append(quiet("error on known answers: " + replica.known_answer_error.toFixed(3)));
   if (replica.slowdown) first.append(make("span", "tag bad", replica.slowdown + " times slower than others"));
   const box = make("div", "replica", first, make("p", "", ...tags));
   if (replica.reason) box.append(make("div", COLOURS[replica.state] === "bad" ? "why fault" : "why", replica.reason));

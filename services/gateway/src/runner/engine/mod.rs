@@ -26,7 +26,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use self::checks::CheckEnd;
 use self::question::{Reply, ask};
 use self::url::Url;
-use super::{Admit, Command, Gauges, Handle, Observation, REPORT_INTERVAL, Totals, waiting_calls};
+use super::{Admit, Command, Gauges, Handle, Observation, REPORT_INTERVAL, Totals, UrlFacts, waiting_calls};
 use crate::metrics;
 use crate::served_engine::ServedEngine;
 use crate::tenants::Accounts;
@@ -256,10 +256,12 @@ impl EngineRunner {
 
     fn observe(&self) -> Observation {
         let mut replicas = Vec::new();
-        let mut remarks = BTreeMap::new();
+        let mut urls = BTreeMap::new();
         for (server, url) in self.urls.iter().enumerate() {
             let name = format!("{}/engine-{server}", self.model);
-            remarks.extend(url.warning().map(|warning| (name.clone(), warning)));
+            let measured = self.settings.known_answers().zip(url.passed());
+            let known_answer_error = measured.map(|(known, passed)| known.error(&passed.scores));
+            urls.insert(name.clone(), UrlFacts { warning: url.warning(), known_answer_error });
 
             let speed = self.core.speed(server, self.now());
             replicas.push(ReplicaView {
@@ -280,7 +282,7 @@ impl EngineRunner {
             scored: BTreeMap::from([(Arc::default(), Totals { scores: scored.conversations, tokens: scored.tokens })]),
             replicas,
             vanished: Vec::new(),
-            remarks,
+            urls,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! An engine that was found to have the right model, and its calls.
 
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::answer::{Completion, ModelNames, checked_probabilities};
 use crate::endpoint::Endpoint;
@@ -34,6 +35,7 @@ pub struct Engine {
     program: Program,
     model: ModelNames,
     slots: usize,
+    cache_salt: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -95,7 +97,7 @@ impl Engine {
         let aliases = models.iter().filter(is_alias).map(|other| other.id.clone()).collect();
         let model = ModelNames { asked: name.clone(), aliases };
 
-        let engine = Self { endpoint: endpoint.clone(), program, model, slots };
+        let engine = Self { endpoint: endpoint.clone(), program, model, slots, cache_salt: None };
         for sample in samples {
             engine.check_tokens(sample).await?;
         }
@@ -130,6 +132,20 @@ impl Engine {
         Self { endpoint: self.endpoint.on_new_connections(), ..self.clone() }
     }
 
+    /// Returns it for calls that share cached prefixes only with calls of the same salt. llama.cpp has no such means.
+    pub fn with_cache_salt(&self, cache_salt: Option<String>) -> Self {
+        Self { cache_salt, ..self.clone() }
+    }
+
+    /// Returns the fields that every question for vLLM has.
+    fn vllm_body(&self) -> Value {
+        let mut body = json!({ "model": self.model.asked });
+        if let Some(salt) = &self.cache_salt {
+            body["cache_salt"] = salt.as_str().into();
+        }
+        body
+    }
+
     /// Returns the number of sequences that it computes at a time, as far as that is known.
     pub fn slots(&self) -> usize {
         self.slots
@@ -141,7 +157,7 @@ impl Engine {
     /// If the call fails, or its answer is invalid.
     pub async fn generate(&self, prompt: &[u32], max_tokens: usize) -> Result<Completion, Error> {
         let completion = match self.program {
-            Program::Vllm => vllm::generate(&self.endpoint, &self.model, prompt, max_tokens).await?,
+            Program::Vllm => vllm::generate(&self.endpoint, &self.model, prompt, max_tokens, self.vllm_body()).await?,
             Program::LlamaCpp => llama_cpp::generate(&self.endpoint, &self.model, prompt, max_tokens).await?,
         };
         completion.checked(max_tokens)
@@ -153,7 +169,7 @@ impl Engine {
     /// If the call fails, or its answer is invalid.
     pub async fn read_labels(&self, prompt: &[u32], labels: &[u32]) -> Result<Vec<f32>, Error> {
         let values = match self.program {
-            Program::Vllm => vllm::read_labels(&self.endpoint, &self.model, prompt, labels).await?,
+            Program::Vllm => vllm::read_labels(&self.endpoint, &self.model, prompt, labels, self.vllm_body()).await?,
             Program::LlamaCpp => llama_cpp::read_labels(&self.endpoint, &self.model, prompt, labels).await?,
         };
         checked_probabilities(labels, &values)
@@ -165,7 +181,7 @@ impl Engine {
     /// If the call fails, or its answer is invalid. [`Error::Mismatch`] if the engine has no such head.
     pub async fn read_score(&self, conversation: &[u32]) -> Result<f32, Error> {
         match self.program {
-            Program::Vllm => vllm::classify(&self.endpoint, &self.model, conversation).await,
+            Program::Vllm => vllm::classify(&self.endpoint, &self.model, conversation, self.vllm_body()).await,
             Program::LlamaCpp => Err(Error::Mismatch("is llama.cpp: a reward model needs vLLM".to_owned())),
         }
     }

@@ -70,8 +70,9 @@ pub(crate) async fn generate(
     model: &ModelNames,
     prompt: &[u32],
     max_tokens: usize,
+    mut body: Value,
 ) -> Result<Completion, Error> {
-    let body = json!({ "return_token_ids": true });
+    body["return_token_ids"] = true.into();
     let choice: WrittenChoice = complete(endpoint, model, prompt, max_tokens, body).await?;
     Ok(Completion { ids: choice.token_ids, is_finished: choice.finish_reason == FinishReason::Stop })
 }
@@ -81,8 +82,11 @@ pub(crate) async fn read_labels(
     model: &ModelNames,
     prompt: &[u32],
     labels: &[u32],
+    mut body: Value,
 ) -> Result<Vec<f32>, Error> {
-    let body = json!({ "logprobs": 1, "logprob_token_ids": labels, "return_tokens_as_token_ids": true });
+    body["logprobs"] = 1.into();
+    body["logprob_token_ids"] = labels.into();
+    body["return_tokens_as_token_ids"] = true.into();
     let choice: ReadChoice = complete(endpoint, model, prompt, 1, body).await?;
 
     let [known] = choice.logprobs.top_logprobs;
@@ -91,9 +95,15 @@ pub(crate) async fn read_labels(
 }
 
 /// Scores one conversation. In a call with several, an invalid one would fail the others.
-pub(crate) async fn classify(endpoint: &Endpoint, model: &ModelNames, conversation: &[u32]) -> Result<f32, Error> {
-    let body =
-        json!({ "model": model.asked, "input": conversation, "use_activation": false, "add_special_tokens": false });
+pub(crate) async fn classify(
+    endpoint: &Endpoint,
+    model: &ModelNames,
+    conversation: &[u32],
+    mut body: Value,
+) -> Result<f32, Error> {
+    body["input"] = conversation.into();
+    body["use_activation"] = false.into();
+    body["add_special_tokens"] = false.into();
     let answer: Classified = match endpoint.post("/classify", body, 0).await {
         Err(Error::Status { status: StatusCode::NOT_FOUND, .. }) => {
             return Err(Error::Mismatch("has no /classify for this model: serve the reward model there".to_owned()));
@@ -121,7 +131,6 @@ async fn complete<Choice: DeserializeOwned>(
     max_tokens: usize,
     mut body: Value,
 ) -> Result<Choice, Error> {
-    body["model"] = model.asked.as_str().into();
     body["prompt"] = prompt.into();
     body["max_tokens"] = max_tokens.into();
     body["temperature"] = 0.into();

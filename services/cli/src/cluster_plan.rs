@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use assembly::{ModelSpec, ReplicaSpec, memory};
+use assembly::{EngineSpec, ModelSpec, ReplicaSpec, memory};
 use checkpoint::HubOptions;
 use gateway::ServedModel;
 use shard::{HostedModel, WorkerOptions};
@@ -68,7 +68,12 @@ impl ClusterSpec<'_> {
         };
 
         for (settings, _) in with_engine {
-            plan.served.extend(settings.open_with_engine(&self.hub)?);
+            let Some(engine) = settings.engine_spec()? else { continue };
+            let shares_prefixes = self.process.share_prefixes;
+            if shares_prefixes {
+                tracing::info!(model = settings.name(), "--share-prefixes: the engine gets no cache_salt");
+            }
+            plan.served.push(settings.open_through(EngineSpec { shares_prefixes, ..engine }, &self.hub)?);
         }
         Ok(plan)
     }

@@ -232,6 +232,7 @@ fn tenants_take_turns() {
     let of_second = state.written[60..120].iter().filter(|(word, _)| word.starts_with('2')).count();
     assert!((26..=34).contains(&of_second), "{of_second} of 60");
     assert_eq!(state.most_open_calls, 8);
+    assert_eq!(state.salts.len(), 2);
 }
 
 mod slow {

@@ -303,3 +303,16 @@ fn a_flag_without_an_effect_gets_a_warning() {
     }
     workdir.check("eval --compare absent --max-length 9", 2, "--max-length has no effect");
 }
+
+#[test]
+fn tenants_have_their_own_cache_salt_unless_they_share_prefixes() {
+    let engine = start(last_id);
+    let workdir = workdir(&[&engine], KNOWN);
+    for (flag, salts) in [("--share-prefixes", 0), ("", 2), ("", 2)] {
+        let up = workdir.serve(format!("--reward reward.toml {flag}").trim());
+        for tenant in ["a", "b"] {
+            workdir.run(&format!("score --input rows.jsonl --endpoint {} --tenant {tenant}", up.url()));
+        }
+        assert_eq!(engine.state().salts.len(), salts);
+    }
+}

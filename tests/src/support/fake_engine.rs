@@ -4,7 +4,7 @@
 //! place. For `vague` it writes no label, for `silent` it ends inside its thinking, and for `endless` it never ends.
 //! With a [`Head`], it is a reward model too.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -64,6 +64,7 @@ pub(crate) struct EngineState {
 
     /// The number of each connection that has asked for a score.
     pub(crate) connections: HashMap<SocketAddr, usize>,
+    pub(crate) salts: HashSet<String>,
     pub(crate) calls: u32,
     pub(crate) open_calls: usize,
     pub(crate) most_open_calls: usize,
@@ -167,6 +168,7 @@ async fn tokenize(State(shared): State<Arc<Shared>>, headers: HeaderMap, Json(bo
 
 async fn complete(State(shared): State<Arc<Shared>>, Json(body): Json<Value>) -> Response {
     let _open = OpenCall::new(&shared);
+    shared.state().salts.extend(body["cache_salt"].as_str().map(str::to_owned));
     let ids: Vec<u32> = serde_json::from_value(body["prompt"].clone()).unwrap();
     let text = shared.encoder.decode(&ids[1..]).unwrap();
     let word = text.split(' ').next().unwrap();
@@ -198,6 +200,7 @@ async fn classify(
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     Json(body): Json<Value>,
 ) -> Response {
+    shared.state().salts.extend(body["cache_salt"].as_str().map(str::to_owned));
     let ids: Vec<u32> = serde_json::from_value(body["input"].clone()).unwrap();
     let mut state = shared.state();
     let next_connection = state.connections.len();

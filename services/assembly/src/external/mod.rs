@@ -37,6 +37,8 @@ pub struct EngineSpec {
     pub window: Option<usize>,
     /// Maximum time of one attempt at a question.
     pub timeout: Duration,
+    /// True if tenants may reuse each other's cached prefixes.
+    pub shares_prefixes: bool,
     /// The file with the known answers of a reward model.
     pub known_answers: Option<PathBuf>,
 }
@@ -62,7 +64,7 @@ pub fn serve_through_engine(
     let judges = Judges::read(&spec.judges, &quoted, hub)?;
     judges.check(&encoder)?;
 
-    let EngineSpec { endpoints, name, window, timeout, known_answers } = engine;
+    let EngineSpec { endpoints, name, window, timeout, shares_prefixes, known_answers } = engine;
     let task = if is_judge {
         EngineTask::Judge
     } else {
@@ -93,6 +95,7 @@ pub fn serve_through_engine(
             fingerprint,
             window,
             timeout,
+            shares_prefixes,
             passed: BTreeMap::new(),
         })),
         rewards: judges.attach(served.rewards),

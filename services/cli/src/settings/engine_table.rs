@@ -97,6 +97,7 @@ impl EngineSettings {
             name: self.name.clone().unwrap_or_default(),
             window,
             timeout: self.timeout,
+            shares_prefixes: false,
             known_answers: self.known_answers.clone(),
         })
     }

@@ -99,13 +99,17 @@ impl ServedSettings {
 
     /// Opens the model if an engine computes it.
     pub(crate) fn open_with_engine(&self, hub: &HubOptions) -> Result<Option<ServedModel>> {
-        let Some(engine) = self.engine_spec()? else { return Ok(None) };
+        self.engine_spec()?.map(|engine| self.open_through(engine, hub)).transpose()
+    }
+
+    /// Opens the model for this engine.
+    pub(crate) fn open_through(&self, engine: EngineSpec, hub: &HubOptions) -> Result<ServedModel> {
         let served = self.served_spec(DEFAULT_STEP_TOKENS.get());
-        self.locate_error(assembly::serve_through_engine(&self.spec(), engine, served, hub)).map(Some)
+        self.locate_error(assembly::serve_through_engine(&self.spec(), engine, served, hub))
     }
 
     /// Checks the settings of its engine, if it has one.
-    pub(super) fn engine_spec(&self) -> Result<Option<EngineSpec>> {
+    pub(crate) fn engine_spec(&self) -> Result<Option<EngineSpec>> {
         let Some(engine) = &self.engine else { return Ok(None) };
         let place = match self.file_rewards.first() {
             Some(reward) if self.is_only_for_rewards => reward.place("engine"),

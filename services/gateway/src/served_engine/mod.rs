@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use completion::{Endpoint, Engine, Error, ExpectedModel};
+use dispatch::TenantId;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use protocol::ReadoutKind;
@@ -35,6 +36,8 @@ pub struct ServedEngine {
     pub window: Option<usize>,
     /// Maximum time of one attempt at a question.
     pub timeout: Duration,
+    /// True if tenants may reuse each other's cached prefixes.
+    pub shares_prefixes: bool,
     /// The URLs that have passed [`Self::check_all`], by their index. A gateway does not check them again.
     pub passed: BTreeMap<usize, PassedCheck>,
 }
@@ -81,6 +84,12 @@ impl ServedEngine {
             EngineTask::Judge => None,
             EngineTask::Classify(answers) => Some(answers),
         }
+    }
+
+    /// Returns the value that keeps a tenant's prefixes apart. All gateways agree on it, and callers cannot choose it.
+    pub(crate) fn cache_salt(&self, tenant: &TenantId) -> Option<String> {
+        // vLLM refuses some characters that a name may have
+        (!self.shares_prefixes).then(|| blake3::hash(tenant.as_str().as_bytes()).to_string())
     }
 
     /// Checks the model and the tokenizer at a URL.

@@ -57,6 +57,7 @@ pub(crate) struct EngineRunner {
 
 /// A request without an answer.
 struct PendingRequest {
+    cache_salt: Option<String>,
     critique_rule: Option<Arc<CritiqueRule>>,
     answer: oneshot::Sender<Result<Vec<ScoringOutcome>, AdmissionError>>,
 }
@@ -160,7 +161,8 @@ impl EngineRunner {
             return drop(answer.send(Err(AdmissionError::NotLoaded(other))));
         }
         let critique_tokens = critique_rule.as_ref().map(|rule| rule.max_tokens as u64);
-        self.requests.insert(request.id, PendingRequest { critique_rule, answer });
+        let cache_salt = self.settings.cache_salt(&request.tenant);
+        self.requests.insert(request.id, PendingRequest { cache_salt, critique_rule, answer });
         self.handle_event(EngineEvent::Admit { request, critique_tokens });
     }
 
@@ -190,7 +192,7 @@ impl EngineRunner {
 
         let tokens = u32::try_from(question.tokens()).unwrap_or(u32::MAX);
         let limit = self.settings.timeout;
-        let engine = passed.engine.clone();
+        let engine = passed.engine.with_cache_salt(pending.cache_salt.clone());
         let call = timeout(limit, ask(engine, question, pending.critique_rule.clone(), Arc::clone(&self.encoder)));
         let task = self.calls.spawn(async move { (attempt, call.await.unwrap_or(Err(Error::Timeout(limit)))) });
         self.open_calls.insert(attempt, OpenCall { task, sent: Instant::now(), tokens });

@@ -16,8 +16,9 @@ let wanted = ""; // the model of a link, until it is known
 let listings = new Map(); // the served models by name
 
 const chosenModel = () => wanted || $("model").value;
-// Judges and models that compare responses get them as one item, and have no scores of tokens.
+// Judges and models that compare responses get them as one item.
 const needsGroup = (listing) => Boolean(listing?.judge || listing?.compares_responses || listing?.parts);
+const scoresTokens = (listing) => !needsGroup(listing) && !listing?.has_engine;
 
 async function listModels(timeout) {
   const response = await get("assay/v1/models", {}, timeout);
@@ -33,7 +34,7 @@ function showFieldsOfModel() {
   $("rubric").hidden = !listing?.judge;
   if (listing?.needs_rubric) $("criteria").value ||= EXAMPLE.criterion;
   else if ($("criteria").value === EXAMPLE.criterion && listing && !location.hash) $("criteria").value = "";
-  $("colouring").hidden = needsGroup(listing);
+  $("colouring").hidden = !scoresTokens(listing);
   for (const row of $("responses").children) showNumbers(row);
 }
 
@@ -83,7 +84,7 @@ function readForm() {
   const model = chosenModel(), listing = listings.get(model), isGroup = needsGroup(listing);
   const rows = [...$("responses").children], responses = rows.map((row) => row.children[1].value);
   const metadata = Object.fromEntries(numberColumns().map((column) => [column, rows.map((row) => Number(row.numbers.get(column) ?? 1))]));
-  const criteria = listing?.judge ? $("criteria").value.trim() : "", isColoured = $("colour").checked && !isGroup;
+  const criteria = listing?.judge ? $("criteria").value.trim() : "", isColoured = $("colour").checked && scoresTokens(listing);
   return { model, prompt: $("prompt").value, responses, metadata, criteria, rubric: parseRubric(criteria), isGroup, isColoured };
 }
 
@@ -97,7 +98,7 @@ async function score() {
     const asked = readForm(), { prompt, responses, rubric, metadata } = asked;
     const singles = responses.map((response) => ({ prompt, response }));
     const tokens = asked.isColoured ? await findTokens({ prompt }, singles, { model: asked.model }, mine.signal) : [];
-    const items = asked.isGroup ? [{ prompt, responses, rubric, metadata }]
+    const items = asked.isGroup ? [{ prompt, responses, rubric: rubric.length ? rubric : undefined, metadata }]
       : singles.map((item, index) => ({ ...item, step_positions: tokens[index]?.positions }));
     const answer = await post("assay/v1/score", { items, options: { model: asked.model } }, mine.signal);
     if (answer.error) drawFault(inWords(answer.error));

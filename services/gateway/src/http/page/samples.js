@@ -217,7 +217,7 @@ function drawSampleExtent() {
   $("whole-run").hidden = !view.period || !view.groups.length;
   $("refresh").hidden = view.isLoading || !hasNewSamples();
   $("download").disabled = !view.listed.length;
-  $("sample-colouring").hidden = needsGroup(listings.get(view.run?.model));
+  $("sample-colouring").hidden = !scoresTokens(listings.get(view.run?.model));
 }
 
 function drawGroups() {

@@ -32,6 +32,9 @@ pub(crate) struct ModelListing {
     /// True if a score compares a response with the others of its item, so that items must be groups.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) compares_responses: bool,
+    /// True if an engine computes one of its models, so that it has no scores of tokens.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_engine: bool,
     /// The columns of a row that the judge's file reads, such as `reference`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) columns: Vec<String>,
@@ -81,6 +84,7 @@ impl NamedReward {
             judge: self.fields.scorer().digest().map(str::to_owned),
             needs_rubric: self.fields.scorer().needs_rubric(),
             compares_responses: models().any(|model| model.scorer.compares_responses(None)),
+            has_engine: self.has_engine(),
             columns: self.fields.columns(),
             parts: self.parts().iter().map(|part| part.name.clone()).collect(),
             number_columns: self.fields.number_columns.clone(),

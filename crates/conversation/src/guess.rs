@@ -40,9 +40,8 @@ pub enum Guess {
     /// With `reasoning = "drop"`, the tags do not form a single leading block, or the prompt may have opened the block.
     /// Assay dropped what looks like the leading block.
     Reasoning,
-    /// The response has no reasoning tags, and Assay cannot see whether the prompt opened a block of reasoning. Assay
-    /// took the response as an answer. The exception is a policy that always reasons, with `reasoning = "drop"`: there,
-    /// such a text counts as unfinished reasoning.
+    /// The response has no reasoning tags, and Assay cannot see whether the prompt opened a block of reasoning. If
+    /// the result also names `no_answer`, Assay took the response as reasoning that was cut off, and otherwise as an answer.
     OpenReasoning,
     /// A rubric is one string with a list. Assay made each item a criterion, although the items may be levels of one
     /// scale.

@@ -10,6 +10,7 @@ use crate::support::assay::{assay, jsonl, score};
 use crate::support::folder::ModelFolder;
 use crate::support::http::post;
 use crate::support::up::UpServer;
+use crate::support::workdir::Workdir;
 
 const MODEL: &str = "gemma2-v5";
 /// A template that no named format fits.
@@ -114,6 +115,38 @@ fn select_needs_the_policy_only_without_a_record_of_the_scoring() {
     }
 }
 
+/// Returns a policy that reasons unless that is switched off.
+fn policy_with_switch() -> ModelFolder {
+    let template = fs::read_to_string(golden("qwen3_5").join("chat_template.jinja")).unwrap();
+    let switch = r"{{- '\n</think>\n\n' if add_generation_prompt and enable_thinking is false }}";
+    ModelFolder::copy_golden("qwen3_5").write("chat_template.jinja", template + switch)
+}
+
+#[test]
+fn reasoning_that_the_template_opens_by_default_gets_the_fallback_in_every_form() {
+    let asked = json!([{"role": "user", "content": "Why?"}]);
+    let cut_off = [
+        json!({"prompt": "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n<think>\n", "response": "Hm, so"}),
+        json!({"prompt": asked, "response": "Hm, so"}),
+        json!({"prompt": asked, "completion": [{"role": "assistant", "content": "", "reasoning_content": "Hm, so"}]}),
+    ];
+    let answers = [
+        json!({"prompt": asked, "response": "8<|im_end|>"}),
+        json!({"prompt": asked, "response": "<think>\n\n</think>\n\n8"}),
+        json!({"prompt": asked, "completion": [{"role": "assistant", "content": "8"}]}),
+        json!({"prompt": "Why?", "response": "8"}),
+    ];
+    let policy = policy_with_switch();
+    let work = Workdir::with_rows(cut_off.into_iter().chain(answers));
+    let model = golden("gemma2-v4");
+    work.write("r.toml", &format!("model = {model:?}\npolicy = '{},turns'\nmissing = -50", policy.path_str()));
+    work.check("score --reward r.toml --input rows.jsonl --output out.jsonl", 1, "");
+
+    let rows = work.rows("out.jsonl");
+    assert!(rows[..3].iter().all(|row| row["substitutes"][0] == -50.0), "{rows:?}");
+    assert!(rows[3..].iter().all(|row| row["status"][0] == "ok" && row["scores"] == rows[3]["scores"]), "{rows:?}");
+}
+
 #[test]
 fn a_plain_answer_is_never_dropped_as_reasoning() {
     let pair = json!({"prompt": "Why?", "chosen": "8", "rejected": "9"});
@@ -122,9 +155,7 @@ fn a_plain_answer_is_never_dropped_as_reasoning() {
     let expected = &score(&golden(MODEL), &[], &rows).lines[0]["scores"];
 
     let always = golden("qwen3_5").display().to_string();
-    let template = fs::read_to_string(golden("qwen3_5").join("chat_template.jinja")).unwrap();
-    let switch = r"{{- '\n</think>\n\n' if add_generation_prompt and enable_thinking is false }}";
-    let folder = ModelFolder::copy_golden("qwen3_5").write("chat_template.jinja", template + switch);
+    let folder = policy_with_switch();
     let policy = folder.path_str();
     let kept = &score(&golden(MODEL), &["--policy", policy], &rows).lines[1];
     assert_eq!([&kept["scores"][0], &kept["guesses"][0]], [&expected[0], &json!(["open_reasoning"])]);

@@ -14,7 +14,7 @@ EXPLANATIONS = {
     "closing_turns": "an episode ends with its environment, and is scored up to the policy's last turn",
     "no_answer": "a response ends without an answer",
     "truncated_question": "truncation has removed the whole question of a prompt",
-    "open_reasoning": "a text without tags is read as an answer, but may be reasoning that was cut off",
+    "open_reasoning": "a text without tags may be an answer, or reasoning that was cut off",
     "response_markup": "the model reads tags or markup of the policy as a part of an answer",
     "call_text": "a tool call or its result is read as text of the policy",
     "split_length": "a length leaves out turns of the environment that the policy may have forged in its text",

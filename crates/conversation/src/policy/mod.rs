@@ -26,7 +26,7 @@ pub use self::pattern::{Pattern, PatternMatch, Piece, PromptTools};
 pub use self::prompt::{DerivedLayouts, ParsedPrompt, PromptForm, Separator, Switch};
 pub use self::response::ResponseForm;
 use crate::reasoning::{MAX_LAYOUT_SPACES, is_quotation, split_at_tag};
-use crate::{Guess, Guesses, Message, REASONING_FIELDS, Role};
+use crate::{Guess, Guesses, Message, REASONING_FIELDS, Role, TemplateVariables};
 
 /// The way in which a policy's template writes conversations.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
@@ -152,6 +152,14 @@ impl Policy {
     pub(crate) fn forced_opening(&self) -> Option<&str> {
         let is_forced = self.prompt.prefills().all(|prefill| self.response.is_open(prefill));
         if is_forced { self.prompt.prefills().next() } else { None }
+    }
+
+    /// True if the template opens reasoning in a prompt that it renders with these variables.
+    pub(crate) fn opens_reasoning(&self, variables: &TemplateVariables) -> bool {
+        let is_default = self.prompt.prefills().next().is_some_and(|prefill| self.response.is_open(prefill));
+        // any variable may be the switch
+        is_default
+            && (variables.kwargs().values().values().all(|value| value == true) || self.forced_opening().is_some())
     }
 
     /// Returns the prefill of a response whose prompt has arrived as messages, and the doubt that remains.

@@ -26,7 +26,7 @@ pub(super) struct RowPrompt {
     pub(super) messages: Vec<Message>,
     pub(super) guesses: Guesses,
     form: PromptForm,
-    /// True for a pair. Its responses are finished answers, which any model may have written.
+    /// True for a pair or a plain question. Its responses are finished answers, which any model may have written.
     has_answers: bool,
     /// The number of turns in a response, if the trainer has counted them.
     stated_turns: Option<usize>,
@@ -117,7 +117,11 @@ impl RowPrompt {
         }
 
         Ok(match read_prompt(&text, options.format).map_err(|error| error.at(column))? {
-            PromptReading::Message => Self::new(vec![Message::new(Role::User, text)], options),
+            PromptReading::Message => {
+                // trainers send messages or a rendered prompt
+                let has_answers = options.format.policy().is_some_and(|policy| policy.forced_opening().is_none());
+                Self { has_answers, ..Self::new(vec![Message::new(Role::User, text)], options) }
+            }
             PromptReading::Unparsed => Self::literal(&text, options),
             PromptReading::Turns(messages, rendered) => {
                 Self { guesses: rendered.guesses, form: PromptForm::Rendered(rendered), ..Self::new(messages, options) }

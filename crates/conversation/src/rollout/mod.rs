@@ -65,7 +65,7 @@ impl Input {
 
         let is_never_closed = self.start.is_generated
             && self.guesses_of(index).contains(Guess::OpenReasoning)
-            && format.policy().is_some_and(|policy| policy.forced_opening().is_some());
+            && format.policy().is_some_and(|policy| policy.opens_reasoning(&self.variables));
         Some(Rollout { prompt, turns, closing: &episode[end..], is_never_closed, format })
     }
 

@@ -30,7 +30,8 @@ impl<'a> Rollout<'a> {
     }
 
     fn ends_in_reasoning(&self) -> bool {
-        self.is_never_closed
+        // a policy that has reached a call or a further turn was not cut off in its first reasoning
+        (self.is_never_closed && self.turns.len() == 1 && !self.has_called_tool())
             || self.has_only_reasoning()
             || self.last_turn().next().is_some_and(PolicyTurn::ends_in_later_block)
     }

@@ -24,6 +24,9 @@ pub(crate) fn fit(mut messages: Vec<Message>, lacking: Features, system_message:
         is_rewritten = true;
     }
 
+    if lacking.contains(Feature::System) && has_empty_system(&messages) {
+        messages.remove(0);
+    }
     // this comes early, because it changes which messages are neighbours
     if system_message != SystemMessage::Refuse && lacks(&messages, Feature::of_system()) {
         let mut alternatives = system::alternatives(&messages, system_message).into_iter();
@@ -35,6 +38,11 @@ pub(crate) fn fit(mut messages: Vec<Message>, lacking: Features, system_message:
         is_rewritten = true;
     }
     Fitted { messages, is_rewritten }
+}
+
+/// True if the first message is a system message without text. Nothing is lost without it.
+pub(crate) fn has_empty_system(messages: &[Message]) -> bool {
+    messages.first().is_some_and(|first| first.is_system() && first.text().is_empty())
 }
 
 /// True for the calls of a simulated user, as in tau2-bench. Templates leave them out, or show them as the assistant's.

@@ -352,3 +352,16 @@ fn an_evaluation_ranks_an_empty_answer_by_its_fallback_reward() {
     work.check("eval pairs rows.jsonl --reward r.toml --output out", 1, "a response is empty (it is scored anyway)");
     assert_eq!(work.rows("out/scores.jsonl")[1]["scores"][1], -50.0);
 }
+
+#[test]
+fn an_empty_system_message_reads_alike_as_text_and_as_a_message() {
+    let messages = json!([{"role": "system", "content": ""}, {"role": "user", "content": "Why?"}]);
+    let prompts = [messages, format!("<|im_start|>system\n<|im_end|>\n{PROMPT}").into()];
+    for model in ["qwen3", "gemma2-v4"] {
+        let work = Workdir::with_rows(prompts.iter().map(|prompt| json!({"prompt": prompt, "response": "8"})));
+        work.write("r.toml", &format!("policy = {:?}\nmodel = {:?}", golden("qwen3"), golden(model)));
+        work.run(SCORE);
+        let rows = work.rows("scored.jsonl");
+        assert_eq!(rows[0]["scores"], rows[1]["scores"], "{model}");
+    }
+}

@@ -26,8 +26,8 @@ pub enum Piece {
 /// The contents of the gaps of a pattern.
 #[derive(Debug, Default)]
 pub struct PatternMatch<'t> {
-    /// The system message; empty if there is none.
-    pub system: &'t str,
+    /// The system message, if the pattern has a gap for one.
+    pub system: Option<&'t str>,
     /// The tools.
     pub tools: PromptTools,
     /// The text after the match.
@@ -58,10 +58,7 @@ impl Pattern {
                 Piece::Text(text) if rest.starts_with(text) => text.len(),
                 Piece::Text(_) => return None,
                 Piece::Value => value_length(rest, self.text_at(index + 1)?)?,
-                Piece::System => {
-                    found.system = rest.split_once(self.text_at(index + 1)?)?.0;
-                    found.system.len()
-                }
+                Piece::System => found.system.insert(rest.split_once(self.text_at(index + 1)?)?.0).len(),
                 Piece::Tools => {
                     let (tools, length) = parse_tools(rest)?;
                     found.tools = PromptTools::Json(tools);

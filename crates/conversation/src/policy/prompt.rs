@@ -76,7 +76,7 @@ impl PromptForm {
             Some(head) => (Role::User, head),
             None => (Role::Assistant, self.match_head(&self.derived.greeting_heads, prompt)?),
         };
-        let mut turns = if system.is_empty() { Vec::new() } else { self.split_turns(Role::System, system) };
+        let mut turns = system.map_or_else(Vec::new, |text| self.split_turns(Role::System, text));
         turns.extend(self.split_turns(first_role, rest));
         let (_, mut prefill) = turns.pop_if(|(role, _)| *role == Role::Assistant)?;
 
@@ -159,8 +159,8 @@ impl PromptForm {
         let text = self.strip_start(prompt);
         let matches = heads.iter().filter_map(|head| head.match_start(text));
         matches
-            .filter(|found| !found.system.contains(&self.header))
-            .min_by_key(|found| found.system.len() + found.rest.len())
+            .filter(|found| found.system.is_none_or(|text| !text.contains(&self.header)))
+            .min_by_key(|found| (found.system.map_or(0, str::len) + found.rest.len(), found.system.is_some()))
     }
 
     /// Splits a text that starts inside a turn of this role.

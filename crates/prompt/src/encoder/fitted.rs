@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Encoder, locate_in_group};
 use crate::feature::{Feature, Features, features_by_message, features_of};
-use crate::fit::{Fitted, fit, has_foreign_calls};
+use crate::fit::{Fitted, fit, has_empty_system, has_foreign_calls};
 use crate::{Batch, Encoded, Options};
 
 /// The features that a template refuses or leaves out.
@@ -81,6 +81,7 @@ impl Encoder {
 
         self.lacking.drops_tools_of(input)
             || !(features & self.lacking.for_input(input)).is_empty()
+            || has_empty_system(messages)
             || messages.iter().any(has_foreign_calls)
             || policy.calls.as_ref().is_some_and(|notation| answers.any(|text| notation.find(text).is_some()))
     }

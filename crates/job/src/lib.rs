@@ -23,6 +23,7 @@ mod columns;
 mod error;
 mod input;
 mod items;
+mod lowest;
 mod part;
 mod resume;
 mod row;

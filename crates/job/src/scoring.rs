@@ -8,13 +8,14 @@ use std::thread::{self, JoinHandle};
 use client::{Client, ItemAnswer, Score, ScoreFailure, Scores, WorkItem};
 use conversation::{Guess, GuessLog, ItemErrorKind, Named, TextKind, Unread};
 use proto::v1;
-use reward::Readers;
+use reward::{Readers, RewardOptions};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::columns::ItemColumns;
 use crate::error::{Error, Result};
 use crate::items::{for_older_gateway, to_items, to_row_failure};
+use crate::lowest::SplitGroup;
 use crate::row::{ConversationFailure, JobRow, ScoredRow};
 use crate::sample::warn_of_other_options;
 
@@ -79,6 +80,7 @@ struct PendingRow<T> {
     is_split: bool,
     /// True if the model is known to compare the responses. For a row with a rubric, only the verdicts tell.
     is_compared: bool,
+    group: Option<SplitGroup>,
     unanswered_items: usize,
     /// The results of the valid conversations so far.
     results: Vec<Result<Score, ScoreFailure>>,
@@ -137,7 +139,7 @@ impl ScoringJob {
                 if let Some(source) = &row.source {
                     warn_of_other_options(source, &options);
                 }
-                for work in to_work(row, &model) {
+                for work in to_work(row, &model, &options) {
                     if sender.blocking_send(work).is_err() {
                         return;
                     }
@@ -157,7 +159,11 @@ impl ScoringJob {
 }
 
 /// Splits a row into work for the client.
-fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> + use<T> {
+fn to_work<T>(
+    row: JobRow<T>,
+    model: &v1::Model,
+    options: &RewardOptions,
+) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> + use<T> {
     let JobRow { tag, conversations, mut inputs, step_positions, rubric, unread, source } = row;
     let is_sent: Vec<_> = conversations.iter().map(Result::is_ok).collect();
     let mut columns = ItemColumns::new(source.as_ref(), &rubric, model, &is_sent);
@@ -166,6 +172,7 @@ fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkIte
     if model.policy_format.is_empty() {
         inputs = inputs.into_iter().flat_map(for_older_gateway).collect();
     }
+    let group = SplitGroup::new(&inputs, &is_sent, options);
     let items_by_input: Vec<_> = inputs.into_iter().map(to_items).collect();
     let item_count: usize = items_by_input.iter().map(ExactSizeIterator::len).sum();
     let mut token = Some(PendingRow {
@@ -173,6 +180,7 @@ fn to_work<T>(row: JobRow<T>, model: &v1::Model) -> impl Iterator<Item = WorkIte
         is_split: item_count > 1 || conversations.iter().any(Result::is_err),
         is_compared: model.compares_responses && rubric.is_empty(),
         conversations,
+        group,
         unanswered_items: item_count.max(1),
         results: Vec::new(),
     });
@@ -265,7 +273,11 @@ impl<T> PendingRow<T> {
             result.map_err(|failure| to_row_failure(failure, too_long_hint))
         });
 
-        ScoredRow { tag: self.tag, outcomes: outcomes.collect() }
+        let mut outcomes = Vec::from_iter(outcomes);
+        if let Some(group) = &self.group {
+            group.substitute(&mut outcomes);
+        }
+        ScoredRow { tag: self.tag, outcomes }
     }
 }
 

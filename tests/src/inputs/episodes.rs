@@ -365,3 +365,16 @@ fn an_empty_system_message_reads_alike_as_text_and_as_a_message() {
         assert_eq!(rows[0]["scores"], rows[1]["scores"], "{model}");
     }
 }
+
+#[test]
+fn the_lowest_score_of_a_row_includes_its_episodes() {
+    let episode = "5<|im_end|>\n<|im_start|>user\nNo.<|im_end|>\n<|im_start|>assistant\n8";
+    let work =
+        workdir("missing = 'lowest'", [json!({"prompt": PROMPT, "responses": ["", episode, "<think>Hm", "16"]})]);
+    work.check(SCORE, 1, "");
+
+    let row = work.rows("scored.jsonl").remove(0);
+    let lowest = row["scores"].as_array().unwrap().iter().filter_map(Value::as_f64).reduce(f64::min);
+    assert_eq!(row["substitute_reasons"], json!(["no_answer", null, "no_answer", null]));
+    assert_eq!(row["substitutes"], json!([lowest, null, lowest, null]));
+}

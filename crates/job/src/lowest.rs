@@ -1,0 +1,55 @@
+//! Applies `missing = "lowest"` to a row that was sent as several items. A gateway has seen each of them alone.
+
+use std::mem;
+
+use conversation::Input;
+use proto::v1::Status;
+use reward::{FallbackReason, MissingReward, RewardOptions};
+
+use crate::row::{ConversationFailure, ScoreOutcome};
+
+/// The responses of such a row.
+pub(crate) struct SplitGroup {
+    /// True for each response that has given up.
+    has_given_up: Vec<bool>,
+}
+
+impl SplitGroup {
+    /// Returns None if a gateway can find the substitutes itself. `inputs` has the responses that are sent.
+    pub(crate) fn new(inputs: &[Input], is_sent: &[bool], options: &RewardOptions) -> Option<Self> {
+        if options.missing != Some(MissingReward::Lowest) || inputs.len() < 2 {
+            return None;
+        }
+        let reading = options.messages.reading();
+        let mut rollouts = inputs.iter().flat_map(|input| {
+            (0..input.conversation_count()).map(move |index| input.whole_episode(index, reading.format))
+        });
+        let has_given_up = is_sent.iter().map(|is_sent| {
+            *is_sent && rollouts.next().flatten().is_some_and(|rollout| rollout.has_given_up(reading.drops_reasoning))
+        });
+        Some(Self { has_given_up: has_given_up.collect() })
+    }
+
+    /// Gives the lowest score of the whole row to the responses that have given up, or have a substitute.
+    pub(crate) fn substitute(&self, outcomes: &mut [ScoreOutcome]) {
+        let answered = outcomes.iter().zip(&self.has_given_up).filter(|(_, has_given_up)| !**has_given_up);
+        let scores = answered.flat_map(|(outcome, _)| outcome).map(|score| score.score);
+        let Some(lowest) = scores.reduce(f32::min) else { return };
+
+        for (outcome, has_given_up) in outcomes.iter_mut().zip(&self.has_given_up) {
+            if *has_given_up && let Ok(score) = outcome {
+                *outcome = Err(ConversationFailure {
+                    tokens: score.tokens,
+                    part_scores: mem::take(&mut score.part_scores),
+                    guesses: mem::take(&mut score.guesses),
+                    ..ConversationFailure::invalid("the response ends without an answer")
+                });
+            }
+            let Err(failure) = outcome else { continue };
+            if failure.substitute.is_some() || (*has_given_up && failure.status == Status::Invalid) {
+                failure.substitute = Some(failure.substitute.map_or(lowest, |own| own.min(lowest)));
+                failure.substitute_reason.get_or_insert(FallbackReason::NoAnswer);
+            }
+        }
+    }
+}

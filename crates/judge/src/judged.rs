@@ -121,7 +121,7 @@ fn as_plain_text(messages: &[Message]) -> Vec<Message> {
 
 /// Gives the results of parallel calls the order of the calls, because the text has no ids.
 fn sort_by_calls(results: &mut [&Message], caller: &Message) {
-    let calls = caller.fields().get("tool_calls").and_then(Value::as_array).into_iter().flatten();
+    let calls = caller.calls().iter();
     let positions: HashMap<_, _> = calls.enumerate().map(|(position, call)| (&call["id"], position)).collect();
     let position = |result: &&Message| positions.get(result.fields().get("tool_call_id")?).copied();
 

@@ -126,8 +126,7 @@ impl Encoder {
 
 /// Refuses messages with tool calls, on which the score would not depend.
 fn check_only_text(messages: &[Message]) -> Result<(), ItemError> {
-    let has_calls = |message: &Message| message.fields().get("tool_calls").is_some_and(|calls| calls.get(0).is_some());
-    match messages.iter().position(has_calls) {
+    match messages.iter().position(|message| !message.calls().is_empty()) {
         Some(index) => Err(ItemErrorKind::NotForPairs("tool calls").at(format!("messages[{index}].tool_calls"))),
         None => Ok(()),
     }

@@ -137,7 +137,9 @@ test-engines: ## run judges in the real llama.cpp and vLLM, and reward models in
 	scripts/with-engine.sh $$engine HuggingFaceTB/SmolLM2-135M-Instruct tests/docs/reasoning_guide.py "$$binary" || exit; done; \
 	for run in "llama.cpp --ctx-size 1024" "vllm --max-num-queued-reqs 3"; do ENGINE_FLAGS=$${run#* } \
 	scripts/with-engine.sh $${run%% *} HuggingFaceTB/SmolLM2-135M-Instruct tests/docs/engine_faults.py "$$binary" || exit; done; \
-	scripts/with-engine.sh vllm tests/golden/gemma2-v5 tests/docs/vllm_guide.py "$$binary"
+	scripts/with-engine.sh vllm tests/golden/gemma2-v5 tests/docs/vllm_guide.py "$$binary" && \
+	target/engines/vllm/bin/python tests/docs/spread_model.py target/engines/spread && \
+	ENGINE_FLAGS="--dtype bfloat16" scripts/with-engine.sh vllm target/engines/spread tests/docs/vllm_bf16.py "$$binary"
 
 test-rollouts: ## send 1,000 samples of a base model through the reward code of trainers to a cluster
 	@scripts/deps.sh test; binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-rollouts.sh "$$binary"

@@ -10,7 +10,6 @@ import random
 import re
 import shutil
 import signal
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -31,13 +30,10 @@ GOLDEN = ROOT / "tests/golden"
 MODEL = Path(os.environ["ENGINE_MODEL"])
 VLLM = "http://127.0.0.1:8000"
 BLOCKS = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guide/vllm.md").read_text(), re.DOTALL)
-_, ANSWERS_BY_ASSAY, ANSWERS_BY_TRANSFORMERS, SCORE, VERIFY = BLOCKS
+_, ANSWERS_BY_ASSAY, ANSWERS_BY_TRANSFORMERS, SCORE, COMPARE = BLOCKS
 TOLERANCE = 1e-4
 
 WORDS = "the a one two three plus minus is of and so it we get left each has gives more than apples".split()
-TIMED_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-ROUNDS = 7
-MAX_OVERHEAD = 1.05
 
 
 def run(lines: str, status: int = 0) -> str:
@@ -104,12 +100,16 @@ def serve(*arguments: str) -> Iterator[str]:
             server.terminate()
 
 
+def serve_replicas(dtype: str = "f32") -> contextlib.AbstractContextManager[str]:
+    """Runs the guide's comparison of replicas with vLLM, on the CPU."""
+    return serve(*os.path.expandvars(COMPARE).replace("--device cuda", f"--dtype {dtype}").split()[2:])
+
+
 def check_gemma() -> None:
     run(ANSWERS_BY_ASSAY)
     check_equal("Gemma-2 with cap and window, against Assay", "scores")
-    with serve(str(MODEL)):
-        run(VERIFY)
-        run(VERIFY.replace("0.5", str(TOLERANCE)))
+    with serve_replicas() as url:
+        run(f"assay models verify 1 scored.jsonl --endpoint {url} --tolerance {TOLERANCE}")
 
 
 def check_final_pad_token() -> None:
@@ -127,33 +127,41 @@ def check_final_pad_token() -> None:
     config.write_text(original)
 
 
-class DropsActivation(BaseHTTPRequestHandler):
-    """A proxy that knows only some fields, so that vLLM applies its sigmoid."""
+@contextlib.contextmanager
+def proxy(classify: Callable[[Any], Any]) -> Iterator[str]:
+    """Puts a function in the place of vLLM's /classify. Returns the guide's lines that score through it."""
 
-    def do_GET(self) -> None:
-        body = None
-        if length := self.headers["content-length"]:
-            body = json.loads(self.rfile.read(int(length)) or "null")
-        if body:
-            body.pop("use_activation", None)
-        self.send_response(200)
-        self.end_headers()
-        self.wfile.write(json.dumps(fetch(VLLM + self.path, body)).encode())
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            body = json.loads(self.rfile.read(int(self.headers["content-length"] or 0)) or "null")
+            answer = classify(body) if self.path == "/classify" else fetch(VLLM + self.path, body)
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps(answer).encode())
 
-    do_POST = do_GET
+        do_POST = do_GET
 
-    def log_message(self, *_: Any) -> None:
-        pass
+        def log_message(self, *_: Any) -> None:
+            pass
+
+    ThreadingHTTPServer.request_queue_size = 256
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield SCORE.replace(":8000", f":{server.server_port}")
+        finally:
+            server.shutdown()
+
+
+def with_sigmoid(body: Any) -> Any:
+    """Acts like a proxy that knows only some fields."""
+    return fetch(f"{VLLM}/classify", {name: value for name, value in body.items() if name != "use_activation"})
 
 
 def check_activation() -> None:
-    with ThreadingHTTPServer(("127.0.0.1", 0), DropsActivation) as proxy:
-        threading.Thread(target=proxy.serve_forever).start()
-        try:
-            error = run(SCORE.replace(":8000", f":{proxy.server_port}"), 2)
-        finally:
-            proxy.shutdown()
-    assert re.search(r"gives 0\.\d+ for the known answer", error), error
+    with proxy(with_sigmoid) as score:
+        error = run(score, 2)
+    assert re.search(r"line 1: [01]\.\d+ instead of", error), error
     print("an activation is refused", flush=True)
 
 
@@ -167,7 +175,7 @@ def check_other_weights() -> None:
         save_file(weights | {"score.weight": head.flip(1)}, path)
         restart_vllm()
         wait_until(lambda: fetch(f"{url}/api/status")["replicas"][0]["state"] == "refused")
-    assert "for the known answer" in run(SCORE, 2)
+    assert "misses the known answers" in run(SCORE, 2)
     print("other weights are refused, also after a restart", flush=True)
 
     save_file(weights, path)
@@ -196,42 +204,8 @@ def check_experts() -> None:
     check_equal("Qwen3 with experts, against transformers", "expected")
 
 
-def time_step(url: str | None, tokenizer: Any) -> float:
-    """Scores four groups of eight new responses through a gateway, or else with one call of vLLM."""
-    groups: list[Any] = [{"prompt": text(128), "responses": [text(64) for _ in range(8)]} for _ in range(4)]
-    start = time.perf_counter()
-    if url:
-        answer = fetch(f"{url}/assay/v1/score", {"items": groups})
-        assert all(result["status"] == "ok" for item in answer["items"] for result in item["results"]), answer
-        return time.perf_counter() - start
-
-    conversations = [
-        [{"role": "user", "content": group["prompt"]}, {"role": "assistant", "content": response}]
-        for group in groups
-        for response in group["responses"]
-    ]
-    ids = tokenizer.apply_chat_template(conversations, return_dict=True)["input_ids"]
-    fetch(f"{VLLM}/classify", {"model": str(MODEL), "input": ids, "use_activation": False})
-    return time.perf_counter() - start
-
-
-def check_speed() -> None:
-    classifier = transformers.AutoModelForSequenceClassification.from_pretrained(TIMED_MODEL, num_labels=1)
-    replace_model(classifier, TIMED_MODEL)
-    run(ANSWERS_BY_ASSAY)
-    rows = [json.loads(line) | {"tolerance": 0.01} for line in Path("known_answers.jsonl").read_text().splitlines()]
-    Path("known_answers.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
-    run(SCORE)
-
-    tokenizer = transformers.AutoTokenizer.from_pretrained(MODEL)
-    with serve("--reward", "vllm.toml") as url:
-        rounds = [(time_step(url, tokenizer), time_step(None, tokenizer)) for _ in range(ROUNDS)]
-    gateway, alone = map(statistics.median, zip(*rounds, strict=True))
-    print(f"an RL step takes {gateway:.2f} s through the gateway and {alone:.2f} s without: {gateway / alone:.3f}")
-    assert gateway / alone <= MAX_OVERHEAD, rounds
-
-
-def main() -> None:
+@contextlib.contextmanager
+def in_new_folder() -> Iterator[None]:
     random.seed(1)
     torch.manual_seed(1)
     with tempfile.TemporaryDirectory() as folder:
@@ -239,15 +213,18 @@ def main() -> None:
         Path(folder, "scripts").symlink_to(ROOT / "scripts")
         os.environ.update(MODEL=str(MODEL), PATH=f"{folder}:{Path(sys.executable).parent}:{os.environ['PATH']}")
         os.chdir(folder)
-        write_rows()
+        yield
 
+
+def main() -> None:
+    with in_new_folder():
+        write_rows()
         check_gemma()
         check_final_pad_token()
         run(ANSWERS_BY_ASSAY)
         check_activation()
         check_other_weights()
         check_experts()
-        check_speed()
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use crate::options::{OptionError, RewardOptions};
-use crate::parts::{Combination, ScoreSource};
+use crate::parts::ScoreSource;
 
 /// A reward, apart from its model.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -31,15 +31,6 @@ pub struct Reward {
     pub warnings: Vec<String>,
     /// The lines of its file, for errors.
     pub file: Option<KeyLines>,
-}
-
-/// A reward with parts. It has no model: each part that needs one is a [`Reward`] of its own.
-#[derive(Debug, Clone, PartialEq)]
-pub struct CombinedReward {
-    /// Its name, options and checks.
-    pub reward: Reward,
-    /// Its formula.
-    pub combination: Combination,
 }
 
 /// The ways to define a reward.

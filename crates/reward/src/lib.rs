@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `definition` | a named reward |
+//! | `spec` | the reward of a file, with the weights that it uses |
 //! | `parts`, `numbers` | the formula of one with several parts, and the numbers that callers send for it |
 //! | `range` | bounds a part outside the scores on which it was calibrated |
 //! | `identity` | everything that can change its scores, and its digest |
@@ -23,9 +24,10 @@ mod range;
 mod readers;
 mod request;
 mod resolved;
+mod spec;
 mod wire;
 
-pub use self::definition::{Check, CombinedReward, KeyLines, Reward, RewardKind};
+pub use self::definition::{Check, KeyLines, Reward, RewardKind};
 pub use self::identity::{Difference, RewardDigest, RewardIdentity};
 pub use self::missing::{FallbackReason, MissingReward};
 pub use self::numbers::{
@@ -37,6 +39,7 @@ pub use self::range::FittedRange;
 pub use self::readers::Readers;
 pub use self::request::RequestOptions;
 pub use self::resolved::{PartModel, ResolvedPart};
+pub use self::spec::{Formula, ModelUse, RewardSpec, ServerDefaults};
 
 #[cfg(test)]
 mod tests;

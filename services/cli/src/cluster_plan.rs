@@ -12,12 +12,12 @@ use gateway::ServedModel;
 use shard::{HostedModel, WorkerOptions};
 
 use crate::args::{ReplicaArgs, TypedFlags, flag_ids, step_tokens};
-use crate::settings::{ServedSettings, ShardModel, ShardSettings};
+use crate::settings::{ShardModel, ShardSettings, WeightsSpec};
 
 /// The wishes for a cluster.
 pub(crate) struct ClusterSpec<'a> {
     /// The settings of each model, and the way to open it.
-    pub(crate) models: Vec<(&'a ServedSettings, ModelSpec)>,
+    pub(crate) models: Vec<(&'a WeightsSpec, ModelSpec)>,
     /// The settings of all workers together, without their models and what `replicas` sets.
     pub(crate) process: ShardSettings,
     pub(crate) replicas: &'a ReplicaArgs,
@@ -55,9 +55,10 @@ impl ClusterSpec<'_> {
     /// Locates the models, and reads their small files.
     pub(crate) fn plan(mut self) -> Result<ClusterPlan> {
         self.warn_of_unused_flags();
-        let with_engine: Vec<_> = self.models.extract_if(.., |(settings, _)| settings.engine.is_some()).collect();
+        let with_engine: Vec<_> =
+            self.models.extract_if(.., |(weights, _)| weights.settings.engine.is_some()).collect();
 
-        let rewards = self.models.iter().flat_map(|(settings, _)| &settings.file_rewards);
+        let rewards = self.models.iter().flat_map(|(weights, _)| &weights.uses);
         let lengths = rewards.filter_map(|reward| NonZeroUsize::new(reward.options.max_length?));
         let default_steps = step_tokens(self.replicas.max_batch_tokens, None);
         let longest_steps = step_tokens(self.replicas.max_batch_tokens, lengths.chain(self.longest_model()).max());
@@ -67,19 +68,19 @@ impl ClusterSpec<'_> {
             plan => plan?,
         };
 
-        for (settings, _) in with_engine {
-            let Some(engine) = settings.engine_spec()? else { continue };
+        for (weights, _) in with_engine {
+            let Some(engine) = weights.engine_spec()? else { continue };
             let shares_prefixes = self.process.share_prefixes;
             if shares_prefixes {
-                tracing::info!(model = settings.name(), "--share-prefixes: the engine gets no cache_salt");
+                tracing::info!(model = weights.settings.name(), "--share-prefixes: the engine gets no cache_salt");
             }
-            plan.served.push(settings.open_through(EngineSpec { shares_prefixes, ..engine }, &self.hub)?);
+            plan.served.push(weights.open_through(EngineSpec { shares_prefixes, ..engine }, &self.hub)?);
         }
         Ok(plan)
     }
 
     fn warn_of_unused_flags(&self) {
-        if self.models.iter().all(|(settings, _)| settings.engine.is_some()) {
+        if self.models.iter().all(|(weights, _)| weights.settings.engine.is_some()) {
             let ids = [flag_ids::<ReplicaArgs>(), vec!["output_kind".into(), "permitted_sources".into()]].concat();
             let reason = "an engine computes the model: choose devices and the dtype where you start the engine, and \
                           the length with max_length in the reward file";
@@ -94,7 +95,7 @@ impl ClusterSpec<'_> {
     }
 
     fn longest_model(&self) -> Option<NonZeroUsize> {
-        self.models.iter().filter_map(|(settings, _)| settings.max_length).max()
+        self.models.iter().filter_map(|(weights, _)| weights.settings.max_length).max()
     }
 
     fn plan_replicas(&self, steps: NonZeroUsize) -> Result<ClusterPlan> {
@@ -105,16 +106,16 @@ impl ClusterSpec<'_> {
         let mut workers: Vec<Vec<HostedModel>> = replicas.iter().map(|_| Vec::new()).collect();
         let mut served_models = Vec::new();
         let mut is_below_model_limit = false;
-        for (index, (settings, spec)) in self.models.iter().enumerate() {
+        for (index, (weights, spec)) in self.models.iter().enumerate() {
             let own_replicas = || replicas.iter().map(|worker| &worker[index]);
-            let model = settings.locate_error(assembly::open_for_replicas(spec, &self.hub, own_replicas()))?;
+            let model = weights.locate_error(assembly::open_for_replicas(spec, &self.hub, own_replicas()))?;
             if self.purpose == ClusterPurpose::Job {
                 // a job has no settings, so the error names the flag
-                let max_length = settings.max_length.map(usize::from);
+                let max_length = weights.settings.max_length.map(usize::from);
                 assembly::resolve_lengths("--max-length", max_length, &model.main, default_length)?;
             }
 
-            let mut served = settings.locate_error(model.serve(settings.served_spec(default_length)))?;
+            let mut served = weights.locate_error(model.serve(weights.served_spec(default_length)))?;
             served.lengths.required = served.lengths.required.min(steps.get());
             is_below_model_limit |= held_length(&served) < model.main.max_limit();
             served_models.push(served);
@@ -141,8 +142,8 @@ impl ClusterSpec<'_> {
             known_answers.is_none() || self.models.len() == 1,
             "--known-answers is for one model: put a known_answers.jsonl into the folder of each instead"
         );
-        let models = self.models.iter().map(|(settings, _)| ShardModel {
-            model: settings.model.clone(),
+        let models = self.models.iter().map(|(weights, _)| ShardModel {
+            model: weights.settings.model.clone(),
             known_answers: known_answers.clone(),
             ..ShardModel::default()
         });

@@ -66,7 +66,6 @@ pub use self::observer::{Observer, Readiness};
 pub use self::options::{
     Dialects, ServedAdapter, ServedModel, ServedReward, ServiceLimits, ServiceOptions, TENANT_KEY,
 };
-pub use self::rewards::formula_identity;
 pub use self::row_rules::{ReadingModel, RowRules};
 pub use self::runs::SampleOptions;
 pub use self::served_engine::{EngineProof, EngineTask, ModelTraits, PassedCheck, ServedEngine};

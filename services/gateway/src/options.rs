@@ -11,7 +11,7 @@ use judge::Judge;
 use prompt::Encoder;
 pub use proto::TENANT_KEY;
 use protocol::Versions;
-use reward::{CombinedReward, MissingReward, Reward};
+use reward::{MissingReward, Reward, RewardSpec};
 use runtime::config::{BytesText, DurationText, Unusable, ensure};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -28,8 +28,8 @@ pub struct ServiceOptions {
     pub name: String,
     /// The models to serve: at least one, with unique names.
     pub models: Vec<ServedModel>,
-    /// The rewards with parts. The models of their parts and checks are among the rewards of `models`.
-    pub combined_rewards: Vec<CombinedReward>,
+    /// The rewards of files. Each of these models was opened for their uses of it.
+    pub rewards: Vec<RewardSpec>,
     /// Limits on the work held at a time, and timeouts.
     pub limits: ServiceLimits,
     /// Rules for choosing replicas and for dropping those that fail.
@@ -180,7 +180,7 @@ impl ServiceOptions {
         Self {
             name: "gateway".to_owned(),
             models,
-            combined_rewards: Vec::new(),
+            rewards: Vec::new(),
             limits: ServiceLimits::default(),
             routing: Routing::default(),
             tenants: Tenants::default(),

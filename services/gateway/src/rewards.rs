@@ -6,18 +6,17 @@ use std::sync::Arc;
 use conversation::MessageOptions;
 use judge::Judge;
 use prompt::Encoder;
-use reward::{CombinedReward, OptionError, Reward, RewardIdentity, RewardKind, RewardOptions};
+use reward::{OptionError, Reward, RewardIdentity, RewardKind, RewardOptions, ServerDefaults};
 
 use crate::lengths::LengthLimits;
 use crate::options::{Dialects, ServedModel, ServedReward};
 
-/// Returns the identity of a reward with parts at a gateway with these defaults, without the models of its parts.
-pub fn formula_identity(combined: &CombinedReward, messages: MessageOptions, dialects: &Dialects) -> RewardIdentity {
-    let defaults = RewardOptions { missing: Some(dialects.missing), ..messages.into() };
-    let options = combined.reward.complete(&defaults).or_built_in();
-    RewardIdentity::new(&options, None, None)
-        .with_own_template(&dialects.own_template)
-        .with_formula(&combined.combination)
+impl Dialects {
+    /// Returns the defaults of a gateway that also has these options.
+    pub fn defaults(&self, messages: MessageOptions) -> ServerDefaults<'_> {
+        let options = RewardOptions { missing: Some(self.missing), ..messages.into() };
+        ServerDefaults { options, own_template: &self.own_template }
+    }
 }
 
 impl ServedModel {

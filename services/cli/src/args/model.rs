@@ -4,7 +4,7 @@ use assembly::{JudgeSpec, ModelSpec};
 use model::Output;
 
 use super::hub::HubArgs;
-use crate::settings::{Adapters, ModelChoices, ModelSettings, ServedSettings};
+use crate::settings::{Adapters, Catalog, ModelChoices, ModelSettings};
 
 /// Selects a model.
 #[derive(Debug, Clone, clap::Args)]
@@ -19,7 +19,7 @@ pub(crate) struct ModelArgs {
 
     /// The model of `--reward`, which replaces the other flags for the model.
     #[arg(skip)]
-    pub(crate) served: Option<ServedSettings>,
+    pub(crate) catalog: Catalog,
 
     #[command(flatten)]
     pub(crate) hub: HubArgs,
@@ -44,7 +44,7 @@ pub(crate) struct ReadoutArgs {
 impl ModelArgs {
     /// Returns the model to read.
     pub(crate) fn spec(&self) -> ModelSpec {
-        match &self.served {
+        match self.catalog.weights().first() {
             Some(served) => served.scoring_spec(),
             None => self.readout.spec(self.model.clone(), self.adapters.clone()),
         }

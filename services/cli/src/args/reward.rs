@@ -7,7 +7,7 @@ use checkpoint::HubOptions;
 
 use super::limits::LimitArgs;
 use super::policy::PolicyArg;
-use crate::settings::{Catalog, RewardFile, file_rewards, learn_policies, warn_of_files};
+use crate::settings::{Catalog, RewardFile};
 
 /// The id of the flag.
 pub(crate) const REWARD_FLAG: &str = "reward";
@@ -30,15 +30,16 @@ impl RewardArg {
         self.policy.apply_to(&mut limits.messages.policy_format, hub)?;
         let Some(path) = &self.file else { return Ok(Catalog::default()) };
         let file = RewardFile::load(path)?;
-        let mut catalog = Catalog { unused_checks: file.reward.checks.clone(), ..Catalog::default() };
+        let mut catalog = Catalog::new(Vec::new());
+        catalog.unused_checks.clone_from(&file.reward.checks);
         catalog.add(file.without_checks())?;
-        warn_of_files(&catalog.models);
-        learn_policies(&mut catalog.models, &mut catalog.combined, hub)?;
+        catalog.warn_of_files();
+        catalog.learn_policies(hub)?;
         for served in &mut catalog.models {
             served.max_length = limits.max_length;
         }
 
-        let reward = file_rewards(&catalog.models, &catalog.combined).next().context("the file has no reward")?;
+        let reward = catalog.rewards.first().context("the file has no reward")?.definition();
         reward.check_call(&limits.reward_options()).map_err(|error| anyhow!(reward.locate(&error)))?;
         *limits = limits.for_reward(reward);
         Ok(catalog)

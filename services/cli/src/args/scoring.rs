@@ -112,7 +112,7 @@ impl ScoringArgs {
         Self {
             typed: TypedFlags::default(),
             model: Some(model.model.clone()),
-            catalog: Catalog { models: Vec::from_iter(model.served.clone()), ..Catalog::default() },
+            catalog: model.catalog.clone(),
             hub: model.hub.clone(),
             readout: model.readout.clone(),
             replicas: ReplicaArgs {
@@ -141,7 +141,7 @@ impl ScoringArgs {
 
     /// Returns the model to load, or the first of a reward's parts.
     pub(crate) fn spec(&self) -> ModelSpec {
-        match self.catalog.models.first() {
+        match self.catalog.weights().first() {
             Some(served) => served.scoring_spec(),
             None => self.readout.spec(self.model.clone().unwrap_or_default(), None),
         }

@@ -15,8 +15,8 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let hub = HubOptions { offline: true, ..hub.options() };
 
     let mut findings = Vec::new();
-    for served in &settings.models {
-        let name = served.name();
+    for served in settings.catalog().weights() {
+        let name = served.settings.name();
         let engine = match served.open_with_engine(&hub) {
             Ok(model) => model.and_then(|model| model.engine),
             Err(error) => {

@@ -31,7 +31,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     for ((name, model), served) in service.open_models().zip(settings.models_with_replicas()) {
         let Ok(model) = model else { continue }; // the model check reports it
         let Ok(digest) = model.text_digest() else { continue };
-        let max_length = served.max_length.map(usize::from);
+        let max_length = served.settings.max_length.map(usize::from);
         let lengths = LengthLimits::new(max_length, model.main.default_limit, DEFAULT_STEP_TOKENS.get());
 
         for leader in leaders.iter().filter(|leader| leader.record.model == name) {

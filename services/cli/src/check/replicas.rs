@@ -27,8 +27,9 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
 
     match service {
         CheckedService::Gateway(settings, _) => {
-            findings
-                .extend(settings.models_with_replicas().filter_map(|model| judge_served_model(&model.name(), ranks)));
+            findings.extend(
+                settings.models_with_replicas().filter_map(|model| judge_served_model(&model.settings.name(), ranks)),
+            );
         }
         CheckedService::Shard(settings, _) => {
             for model in settings.per_model() {

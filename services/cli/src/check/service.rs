@@ -89,7 +89,7 @@ impl CheckedService {
     fn model_specs(&self) -> Vec<(String, ModelSpec)> {
         match self {
             Self::Gateway(settings, _) => {
-                settings.models_with_replicas().map(|model| (model.name(), model.spec())).collect()
+                settings.models_with_replicas().map(|model| (model.settings.name(), model.spec())).collect()
             }
             Self::Shard(settings, _) => settings.per_model().iter().map(|model| (model.name(), model.spec())).collect(),
         }

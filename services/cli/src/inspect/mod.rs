@@ -16,7 +16,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::process::ExitCode;
 
-use ::reward::CombinedReward;
+use ::reward::{Combination, RewardSpec};
 use anyhow::{Context as _, Result, ensure};
 use conversation::RowReader;
 use gateway::RowRules;
@@ -38,13 +38,13 @@ pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
     }
 
     let catalog = args.reward.load(&mut args.limits, &args.model.hub.options())?;
-    if let Some(combined) = catalog.combined.first() {
-        return run_for_parts(&args, &catalog, combined);
+    if let Some(spec) = catalog.rewards.first()
+        && let Some(combination) = spec.combination()
+    {
+        return run_for_parts(&args, &catalog, spec, combination);
     }
-    let (model, served) = match catalog.models.first() {
-        Some(settings) => {
-            InspectedModel::open_reward(&args, settings.clone()).map(|(model, served)| (model, Some(served)))?
-        }
+    let (model, served) = match catalog.rewards.first() {
+        Some(_) => InspectedModel::open_reward(&args, catalog.clone()).map(|(model, served)| (model, Some(served)))?,
         None => (InspectedModel::open(args.clone())?, None),
     };
 
@@ -58,21 +58,19 @@ pub(crate) fn run(mut args: Inspect) -> Result<ExitCode> {
 }
 
 /// Describes a reward with parts, or shows the rows as each of its models reads them.
-fn run_for_parts(args: &Inspect, catalog: &Catalog, combined: &CombinedReward) -> Result<ExitCode> {
+fn run_for_parts(args: &Inspect, catalog: &Catalog, spec: &RewardSpec, combination: &Combination) -> Result<ExitCode> {
     let mut models = Vec::new();
-    for part in combined.combination.model_parts() {
-        let settings = catalog.model_alone(&combined.reward.member_name(&part.name)).context("a part has no model")?;
-        models.push(InspectedModel::open_reward(args, settings)?);
+    for model in spec.models() {
+        models.push(InspectedModel::open_reward(args, catalog.with_only(model))?);
     }
     let Some(path) = &args.input else {
-        return print(&RewardDescription::of_parts(args, &catalog.unused_checks, combined, &models)?, args.json);
+        return print(&RewardDescription::of_parts(args, &catalog.unused_checks, spec, &models)?, args.json);
     };
     ensure!(path.is_file(), "--input: each part reads the rows again, so name a file");
 
-    let rules =
-        RowRules::of_parts(&combined.combination, &Vec::from_iter(models.iter().map(|(model, _)| model.reading())));
+    let rules = RowRules::of_parts(combination, &Vec::from_iter(models.iter().map(|(model, _)| model.reading())));
     let mut exit_code = ExitCode::SUCCESS;
-    for (part, (model, _)) in combined.combination.model_parts().zip(models) {
+    for (part, (model, _)) in combination.model_parts().zip(models) {
         if !args.json {
             screen::print(&heading(&part.name))?;
         }

@@ -7,14 +7,14 @@ use assembly::{OpenModel, Purpose};
 use gateway::{ReadingModel, ServedModel};
 use judge::Judge;
 use prompt::Encoder;
-use reward::{Reward, RewardKind};
+use reward::Reward;
 
 use super::args::Inspect;
 use super::description::Description;
 use super::external::AnyDescription;
 use super::rollouts;
 use crate::args::step_tokens;
-use crate::settings::{DEFAULT_STEP_TOKENS, ServedSettings};
+use crate::settings::{Catalog, DEFAULT_STEP_TOKENS};
 
 /// A model with the way in which it reads conversations.
 pub(super) struct InspectedModel {
@@ -43,23 +43,22 @@ impl InspectedModel {
     }
 
     /// Opens a model that has one reward. Also returns it as a gateway would serve it.
-    pub(super) fn open_reward(flags: &Inspect, mut settings: ServedSettings) -> Result<(Self, ServedModel)> {
+    pub(super) fn open_reward(flags: &Inspect, catalog: Catalog) -> Result<(Self, ServedModel)> {
+        let weights = catalog.weights().pop().context("the file has no model")?;
         let hub = flags.model.hub.options();
-        let (files, served) = match settings.open_with_engine(&hub)? {
+        let (files, served) = match weights.open_with_engine(&hub)? {
             Some(served) => (None, served),
             None => {
-                let model = settings.locate_error(assembly::open(&settings.scoring_spec(), &hub, Purpose::Describe))?;
-                let served = settings.locate_error(model.serve(settings.served_spec(DEFAULT_STEP_TOKENS.get())))?;
+                let model = weights.locate_error(assembly::open(&weights.scoring_spec(), &hub, Purpose::Describe))?;
+                let served = weights.locate_error(model.serve(weights.served_spec(DEFAULT_STEP_TOKENS.get())))?;
                 (Some(model), served)
             }
         };
 
-        let reward = settings.file_rewards.first_mut().context("the file has no reward")?;
-        // --token-scores serves a part without the others
-        reward.kind = RewardKind::File;
+        let reward = weights.uses.first().context("the file has no reward")?;
         let mut args = Inspect { limits: flags.limits.for_reward(reward), ..flags.clone() };
         let with_flags = Reward { options: args.limits.reward_options(), ..reward.clone() };
-        args.model.served = Some(settings);
+        args.model.catalog = catalog;
 
         let max_length = served.defaults_of(&with_flags, args.limits.messages).max_length;
         let options = prompt::Options {

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use conversation::MessageOptions;
-use gateway::{Dialects, ServedModel, ServedReward, formula_identity};
+use gateway::{Dialects, ServedModel, ServedReward};
 use job::{FinishedFile, ScoreManifest};
 use records::Rows;
-use reward::{Check, CombinedReward, PartModel, Readers, ResolvedPart, Reward, RewardIdentity};
+use reward::{Check, Combination, PartModel, Readers, ResolvedPart, Reward, RewardIdentity, RewardSpec};
 use serde::{Deserialize, Serialize};
 
 use super::args::Inspect;
@@ -86,16 +86,15 @@ impl RewardDescription {
     pub(super) fn of_parts(
         args: &Inspect,
         checks: &[Check],
-        combined: &CombinedReward,
+        spec: &RewardSpec,
         models: &[(InspectedModel, ServedModel)],
     ) -> Result<Self> {
-        let mut resolved = Vec::new();
+        let mut of_models = Vec::new();
         let mut fingerprints = Vec::new();
         let mut descriptions = BTreeMap::new();
-        for (part, (model, served)) in combined.combination.model_parts().zip(models) {
+        for (part, (model, served)) in spec.combination().into_iter().flat_map(Combination::model_parts).zip(models) {
             let reward = &served.rewards[0];
-            let identity = served.identity_of(reward, MessageOptions::default(), &Dialects::default());
-            resolved.push((PartModel::new(&served.name, &reward.definition), identity));
+            of_models.push(served.identity_of(reward, MessageOptions::default(), &Dialects::default()));
 
             let description = model.describe(Some(served))?;
             if let Some(weights) = description.weights(reward.definition.adapter.as_deref()) {
@@ -107,8 +106,8 @@ impl RewardDescription {
             descriptions.insert(part.name.clone(), description);
         }
 
-        let identity = formula_identity(combined, MessageOptions::default(), &Dialects::default())
-            .with_parts(&combined.combination, resolved.iter().map(|(model, identity)| (model.clone(), identity)))
+        let identity = spec
+            .identity(&Dialects::default().defaults(MessageOptions::default()), &of_models)
             .for_client(&args.limits.reward_options());
         let complete = (fingerprints.len() == models.len()).then(|| identity.clone().with_part_weights(&fingerprints));
         Ok(Self { parts: descriptions, ..Self::new(identity, complete, checks) })

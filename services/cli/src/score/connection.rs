@@ -83,9 +83,8 @@ impl ConnectionPlan {
             PlannedSource::Local(Box::new(cluster))
         };
 
-        let rewards =
-            args.catalog.models.iter().flat_map(|served| &served.file_rewards).flat_map(|reward| &reward.file);
-        let of_parts = args.catalog.models.iter().flat_map(|served| served.scoring_spec().judges);
+        let rewards = args.catalog.uses().flat_map(|model| &model.definition.file);
+        let of_parts = args.catalog.weights().into_iter().flat_map(|weights| weights.scoring_spec().judges);
         let judges = of_parts.chain(spec.judges.clone()).map(|judge| fs::metadata(&judge.source));
         let answers = args.catalog.models.iter().filter_map(ServedSettings::known_answers_file).map(fs::metadata);
         let reward_files =

@@ -24,7 +24,7 @@ use super::progress::show_loading;
 use crate::args::ScoringArgs;
 use crate::cluster_plan::{ClusterPlan, ClusterPurpose, ClusterSpec};
 use crate::connection::TOO_LONG_HINT;
-use crate::settings::{GatewaySettings, ModelSettings, ServedSettings, ShardSettings};
+use crate::settings::{Catalog, GatewaySettings, ModelSettings, ServedSettings, ShardSettings};
 
 /// The hint for a conversation that exceeds the model's own limit.
 const MODEL_LIMIT_HINT: &str = "that is the model's limit; truncate with --truncate";
@@ -79,8 +79,10 @@ impl LocalPlan {
             max_length: args.limits.max_length,
             ..ServedSettings::default()
         };
-        let mut models = vec![(args.catalog.models.first().unwrap_or(&plain), spec.clone())];
-        models.extend(args.catalog.models.iter().skip(1).map(|served| (served, served.scoring_spec())));
+        let weights =
+            if args.catalog.models.is_empty() { Catalog::new(vec![plain]).weights() } else { args.catalog.weights() };
+        let mut models = vec![(&weights[0], spec.clone())];
+        models.extend(weights[1..].iter().map(|other| (other, other.scoring_spec())));
 
         let process = ShardSettings {
             replica: "replica".to_owned(),
@@ -208,8 +210,8 @@ fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, args: &ScoringA
     };
 
     let routing = Routing { stalled_after: NO_TIMEOUT, ..Routing::default() };
-    let combined_rewards = args.catalog.combined.clone();
-    GatewaySettings { limits, routing, combined_rewards, ..GatewaySettings::default() }.options_for(served)
+    let catalog = Some(args.catalog.clone());
+    GatewaySettings { limits, routing, catalog, ..GatewaySettings::default() }.options_for(served)
 }
 
 // === impl LocalCluster ===

@@ -8,13 +8,11 @@ use anyhow::{Result, anyhow, ensure};
 use clap::builder::ArgPredicate;
 use clap::{Subcommand, ValueEnum};
 use conversation::MessageOptions;
-use reward::{MissingReward, RewardOptions};
+use reward::{MissingReward, RewardOptions, RewardSpec};
 
 use crate::args::{HubArgs, PolicyArg, ReplicaArgs, TypedFlags};
 use crate::launch::ClusterArgs;
-use crate::settings::{
-    Flags, GatewaySettings, OutputKind, ServedSettings, Settings as _, ShardSettings, file_rewards, learn_policies,
-};
+use crate::settings::{Flags, GatewaySettings, OutputKind, ServedSettings, Settings as _, ShardSettings};
 
 /// Serve models from a single process
 ///
@@ -267,9 +265,10 @@ impl GatewayArgs {
         settings.messages = messages.or(settings.messages);
 
         settings.read_rewards()?;
-        learn_policies(&mut settings.models, &mut settings.combined_rewards, &hub)?;
+        let catalog = settings.catalog.get_or_insert_default();
+        catalog.learn_policies(&hub)?;
         let flags = RewardOptions { missing: self.missing, ..messages.into() };
-        for reward in file_rewards(&settings.models, &settings.combined_rewards) {
+        for reward in catalog.rewards.iter().map(RewardSpec::definition) {
             reward.check_call(&flags).map_err(|error| anyhow!(reward.locate(&error)))?;
         }
         settings.check()

@@ -14,7 +14,7 @@ use tonic::service::Routes;
 
 use super::ServiceProcess;
 use super::args;
-use crate::settings::{GatewaySettings, warn_of_files};
+use crate::settings::GatewaySettings;
 
 /// Interval at which the readiness is checked while no replica starts or stops to accept work.
 const READINESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ pub(crate) fn run(args: &args::Gateway, log: Option<&str>) -> Result<ExitCode> {
     process.run(async |process| {
         let client_network = settings.client_network()?;
         let shard_network = settings.shard_network()?;
-        warn_of_files(&settings.models);
+        settings.catalog().warn_of_files();
         super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.connect().await?;
         let options = settings.options(&args.hub.options(), &registry).await?;

@@ -15,7 +15,7 @@ use tonic::service::Routes;
 
 use super::{ServiceProcess, args};
 use crate::address;
-use crate::settings::{Settings as _, ShardSettings, warn_of_files};
+use crate::settings::{Settings as _, ShardSettings};
 
 /// Runs the command.
 pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
@@ -28,12 +28,12 @@ pub(crate) fn run(args: &args::Shard, log: Option<&str>) -> Result<ExitCode> {
         let replicas = per_model.iter().map(|model| model.replica_spec(&hub)).collect::<Result<Vec<_>>>()?;
 
         let network = settings.tls.network()?;
-        warn_of_files(&settings.served);
+        settings.catalog.warn_of_files();
         super::warn_of_exposures(settings.registry.exposure().into_iter().chain(settings.exposure()));
         let registry = settings.registry.connect().await?;
 
         let mut models = Vec::new();
-        for ((model, replica), served) in per_model.iter().zip(&replicas).zip(&settings.served) {
+        for ((model, replica), served) in per_model.iter().zip(&replicas).zip(settings.weights()) {
             let record = shard::read_record(&registry, &replica.model).await;
             models.push(served.locate_error(assembly::host_in_cluster(&model.spec(), &hub, replica, &record))?);
         }

@@ -1,4 +1,4 @@
-//! Adds reward files to the served models. Rewards of one model share its entry, and so its replicas.
+//! The weights and the rewards of a process. Rewards of one model share its weights, and so its replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -6,25 +6,91 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use checkpoint::{HUB_PREFIX, HubOptions};
-use reward::{Check, CombinedReward, Reward};
+use reward::{Check, Formula, ModelUse, Reward, RewardKind, RewardSpec};
 
 use super::model::{ModelChoices, ModelSettings};
 use super::reward_file::{ModelReward, RewardFile};
 use super::served::ServedSettings;
+use super::weights::WeightsSpec;
 
-/// The models of a process, each with its own rewards, and the rewards that combine several.
-#[derive(Debug, Clone, Default)]
+/// Weights, and the rewards that use them.
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Catalog {
+    /// The models of the settings, and then those that only reward files name.
     pub(crate) models: Vec<ServedSettings>,
-    pub(crate) combined: Vec<CombinedReward>,
+    /// Number of the former.
+    configured: usize,
+    pub(crate) rewards: Vec<RewardSpec>,
+    /// The names of these rewards, and of their parts and checks.
+    reward_names: Vec<String>,
     /// The checks that a command leaves out, because it watches no run.
     pub(crate) unused_checks: Vec<Check>,
 }
 
+// === using it ===
+
 impl Catalog {
+    /// Returns each set of weights with its uses.
+    pub(crate) fn weights(&self) -> Vec<WeightsSpec> {
+        let mut all = Vec::new();
+        for (index, settings) in self.models.iter().cloned().enumerate() {
+            let name = settings.name();
+            let uses =
+                self.uses().filter(|model| model.weights == name).map(|model| model.definition.clone()).collect();
+            all.push(WeightsSpec { settings, uses, is_only_for_rewards: index >= self.configured });
+        }
+        all
+    }
+
+    pub(crate) fn uses(&self) -> impl Iterator<Item = &ModelUse> {
+        self.rewards.iter().flat_map(RewardSpec::uses)
+    }
+
+    /// Returns a catalog whose only reward is this model, without the adapters and judges of others.
+    pub(crate) fn with_only(&self, model: &ModelUse) -> Self {
+        let definition = Reward { kind: RewardKind::File, ..model.definition.clone() };
+        let mut models = Vec::from_iter(self.models.iter().filter(|served| served.name() == model.weights).cloned());
+        for served in &mut models {
+            served.judge.clone_from(&definition.judge);
+            served.model.adapters.iter_mut().for_each(|adapters| adapters.0.retain(|name, _| *name == definition.name));
+        }
+        let formula = Formula::Single(ModelUse { weights: model.weights.clone(), definition });
+        Self { models, rewards: vec![RewardSpec { formula, checks: Vec::new() }], ..Self::default() }
+    }
+
+    /// Logs the doubts about reward files. A service reads those before it has a log.
+    pub(crate) fn warn_of_files(&self) {
+        for warning in BTreeSet::from_iter(self.uses().flat_map(|model| &model.definition.warnings)) {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    /// Learns each policy that reward files name, once. Shards read no text, and do not need them.
+    pub(crate) fn learn_policies(&mut self, hub: &HubOptions) -> Result<()> {
+        let mut formats = BTreeMap::new();
+        for reward in self.rewards.iter_mut().flat_map(RewardSpec::definitions_mut) {
+            let Some(name) = &reward.policy else { continue };
+            if !formats.contains_key(name) {
+                formats
+                    .insert(name.clone(), assembly::learn_policy(name, hub).with_context(|| reward.place("policy"))?);
+            }
+            reward.options.messages.policy_format = Some(formats[name]);
+        }
+        Ok(())
+    }
+}
+
+// === building it ===
+
+impl Catalog {
+    /// Creates a catalog without rewards.
+    pub(crate) fn new(models: Vec<ServedSettings>) -> Self {
+        Self { configured: models.len(), models, ..Self::default() }
+    }
+
     /// Adds the reward of each file to these models. Appends the models that are not served yet.
     pub(super) fn read(models: Vec<ServedSettings>, files: &[PathBuf]) -> Result<Self> {
-        let mut catalog = Self { models, ..Self::default() };
+        let mut catalog = Self::new(models);
         files.iter().try_for_each(|path| catalog.add(RewardFile::load(path)?))?;
         Ok(catalog)
     }
@@ -38,42 +104,46 @@ impl Catalog {
             reward.place("parts")
         );
 
-        models.into_iter().try_for_each(|model| self.add_model_reward(model))?;
-        if let Some(combination) = combination {
-            self.check_name(&reward, 0)?;
-            self.combined.push(CombinedReward { reward, combination });
-        }
-        check_models.into_iter().try_for_each(|model| self.add_model_reward(model))?;
-        self.models.iter().try_for_each(check_judges)
+        let mut models = models.into_iter().map(|model| self.add_use(model)).collect::<Result<Vec<_>>>()?;
+        let formula = match combination {
+            Some(combination) => {
+                self.claim_name(&reward, 0)?;
+                Formula::Parts { whole: reward, combination, models }
+            }
+            None => Formula::Single(models.remove(0)),
+        };
+        let checks = check_models.into_iter().map(|model| self.add_use(model)).collect::<Result<_>>()?;
+        self.rewards.push(RewardSpec { formula, checks });
+        self.weights().iter().try_for_each(check_judges)
     }
 
-    /// Returns the model of a reward without the rewards, adapters and judges of others.
-    pub(crate) fn model_alone(&self, name: &str) -> Option<ServedSettings> {
-        let mut served =
-            self.models.iter().find(|served| served.file_rewards.iter().any(|own| own.name == name))?.clone();
-        served.file_rewards.retain(|reward| reward.name == name);
-        served.judge.clone_from(&served.file_rewards[0].judge);
-        served.model.adapters.iter_mut().for_each(|adapters| adapters.0.retain(|adapter, _| adapter == name));
-        Some(served)
-    }
-
-    /// Adds a reward to its model.
-    fn add_model_reward(&mut self, file: ModelReward) -> Result<()> {
+    /// Finds or adds the weights of a model, and gives them its adapter.
+    fn add_use(&mut self, file: ModelReward) -> Result<ModelUse> {
         let index = self.find_or_add_model(&file)?;
+        let weights = self.models[index].name();
+        let ModelReward { adapter, reward, .. } = file;
         // a reward without an adapter may take the name of its model
-        let own_uses = usize::from(self.models[index].name() == file.reward.name && file.adapter.is_none());
-        self.check_name(&file.reward, own_uses)?;
-        add_reward(&mut self.models[index], file);
-        Ok(())
+        self.claim_name(&reward, usize::from(weights == reward.name && adapter.is_none()))?;
+
+        let served = &mut self.models[index];
+        if let Some(source) = adapter {
+            served.model.adapters.get_or_insert_default().0.insert(reward.name.clone(), source);
+        }
+        // the model's own name needs a judge too, and the default one does not suit every model
+        if served.judge.is_none() && served.judges.as_ref().is_none_or(BTreeMap::is_empty) {
+            served.judge.clone_from(&reward.judge);
+        }
+        Ok(ModelUse { weights, definition: reward })
     }
 
-    fn check_name(&self, reward: &Reward, own_uses: usize) -> Result<()> {
+    fn claim_name(&mut self, reward: &Reward, own_uses: usize) -> Result<()> {
         let name = &reward.name;
         let path = reward.file.as_ref().map(|file| file.path.display().to_string()).unwrap_or_default();
         ensure!(
             self.count_uses(name) == own_uses,
             "{path}: the name {name} is already in use by a model, an adapter or a reward: rename the file"
         );
+        self.reward_names.push(name.clone());
         Ok(())
     }
 
@@ -83,17 +153,12 @@ impl Catalog {
             let has_name = served.name() == file.model_name || served.aliases.contains(&file.model_name);
             let has_choices =
                 file.model.choices == served.model.choices || file.model.choices == ModelChoices::default();
-            !served.is_only_for_rewards
-                && has_name
-                && has_choices
-                && has_engine_of(served, file)
-                && !Path::new(&file.model.source).is_dir()
+            has_name && has_choices && has_engine_of(served, file, true) && !Path::new(&file.model.source).is_dir()
         };
-        let by_source = self
-            .models
-            .iter()
-            .position(|served| is_same_model(&served.model, &file.model) && has_engine_of(served, file));
-        if let Some(index) = by_source.or_else(|| self.models.iter().position(is_named)) {
+        let by_source = self.models.iter().enumerate().position(|(index, served)| {
+            is_same_model(&served.model, &file.model) && has_engine_of(served, file, index < self.configured)
+        });
+        if let Some(index) = by_source.or_else(|| self.models[..self.configured].iter().position(is_named)) {
             return Ok(index);
         }
 
@@ -110,66 +175,26 @@ impl Catalog {
              rule: list both models under [[models]] in the settings, each with a name of its own",
             file.reward.place("model")
         );
-        self.models.push(ServedSettings {
-            model,
-            engine: file.engine.clone(),
-            is_only_for_rewards: true,
-            ..ServedSettings::default()
-        });
+        self.models.push(ServedSettings { model, engine: file.engine.clone(), ..ServedSettings::default() });
         Ok(self.models.len() - 1)
     }
 
     /// Counts the models, aliases, adapters and rewards with this name.
     fn count_uses(&self, name: &str) -> usize {
-        let mut names = Vec::from_iter(self.combined.iter().map(|combined| combined.reward.name.clone()));
+        let mut names = self.reward_names.clone();
         for served in &self.models {
             names.push(served.name());
             names.extend(served.aliases.clone());
             names.extend(served.model.adapters.iter().flat_map(|adapters| adapters.0.keys().cloned()));
-            names.extend(served.rewards().into_iter().map(|reward| reward.name));
+            names.extend(served.judges.iter().flat_map(BTreeMap::keys).cloned());
         }
         names.iter().filter(|used| *used == name).count()
     }
 }
 
-/// Returns the rewards that files define, without their parts and checks.
-pub(crate) fn file_rewards<'a>(
-    models: &'a [ServedSettings],
-    combined: &'a [CombinedReward],
-) -> impl Iterator<Item = &'a Reward> {
-    let single = models.iter().flat_map(|model| &model.file_rewards).filter(|reward| !reward.kind.is_member());
-    single.chain(combined.iter().map(|combined| &combined.reward))
-}
-
-/// Logs the doubts about reward files. A service reads those before it has a log.
-pub(crate) fn warn_of_files(models: &[ServedSettings]) {
-    let rewards = models.iter().flat_map(|model| &model.file_rewards);
-    for warning in BTreeSet::from_iter(rewards.flat_map(|reward| &reward.warnings)) {
-        tracing::warn!("{warning}");
-    }
-}
-
-/// Learns each policy that reward files name, once. Shards read no text, and do not need them.
-pub(crate) fn learn_policies(
-    models: &mut [ServedSettings],
-    combined: &mut [CombinedReward],
-    hub: &HubOptions,
-) -> Result<()> {
-    let mut formats = BTreeMap::new();
-    let of_models = models.iter_mut().flat_map(|model| &mut model.file_rewards);
-    for reward in of_models.chain(combined.iter_mut().map(|combined| &mut combined.reward)) {
-        let Some(name) = &reward.policy else { continue };
-        if !formats.contains_key(name) {
-            formats.insert(name.clone(), assembly::learn_policy(name, hub).with_context(|| reward.place("policy"))?);
-        }
-        reward.options.messages.policy_format = Some(formats[name]);
-    }
-    Ok(())
-}
-
 /// True if a file names the engine of a model, or leaves that to the settings.
-fn has_engine_of(served: &ServedSettings, file: &ModelReward) -> bool {
-    served.engine == file.engine || (file.engine.is_none() && !served.is_only_for_rewards)
+fn has_engine_of(served: &ServedSettings, file: &ModelReward, is_configured: bool) -> bool {
+    served.engine == file.engine || (file.engine.is_none() && is_configured)
 }
 
 fn is_same_model(a: &ModelSettings, b: &ModelSettings) -> bool {
@@ -178,24 +203,16 @@ fn is_same_model(a: &ModelSettings, b: &ModelSettings) -> bool {
     a.choices == b.choices && canonical(&a.source) == canonical(&b.source)
 }
 
-fn add_reward(served: &mut ServedSettings, file: ModelReward) {
-    let ModelReward { adapter, reward, .. } = file;
-    if let Some(source) = adapter {
-        served.model.adapters.get_or_insert_default().0.insert(reward.name.clone(), source);
-    }
-    // the model's own name needs a judge too, and the default one does not suit every model
-    if !served.has_judge() {
-        served.judge.clone_from(&reward.judge);
-    }
-    served.file_rewards.push(reward);
-}
-
 /// Checks that all rewards of a model have a judge, or none. Replicas compute either labels or scores.
-fn check_judges(served: &ServedSettings) -> Result<()> {
-    if served.has_judge()
-        && let Some(reward) = served.file_rewards.iter().find(|reward| reward.judge.is_none())
+fn check_judges(weights: &WeightsSpec) -> Result<()> {
+    if weights.has_judge()
+        && let Some(reward) = weights.uses.iter().find(|reward| reward.judge.is_none())
     {
-        bail!("{}: {} is served as a judge, so this reward needs a judge too", reward.place("model"), served.name());
+        bail!(
+            "{}: {} is served as a judge, so this reward needs a judge too",
+            reward.place("model"),
+            weights.settings.name()
+        );
     }
     Ok(())
 }

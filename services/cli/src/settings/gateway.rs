@@ -11,7 +11,6 @@ use discovery::Registry;
 use dispatch::Routing;
 use gateway::tenants::{KeyFile, KeyOptions};
 use gateway::{Dialects, SampleOptions, ServedModel, ServiceLimits, ServiceOptions, Tenants};
-use reward::CombinedReward;
 use runtime::net::Pings;
 use runtime::telemetry::Telemetry;
 use runtime::tls::{ClientTls, ServerTls};
@@ -22,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::catalog::Catalog;
 use super::reward_file::locate_judge;
 use super::served::ServedSettings;
-use super::{ModelSettings, RegistrySettings, Settings, ports};
+use super::{ModelSettings, RegistrySettings, Settings, WeightsSpec, ports};
 
 /// The timing of pings to clients. A busy client may need seconds to respond.
 const CLIENT_PINGS: Pings = Pings { interval: Duration::from_secs(10), timeout: Duration::from_secs(20) };
@@ -52,10 +51,10 @@ pub(crate) struct GatewaySettings {
     /// same files.
     #[arg(long = "reward", value_name = "FILE")]
     pub(crate) rewards: Vec<PathBuf>,
-    /// Those of these rewards that have parts.
+    /// These rewards with all models, once the files are read.
     #[arg(skip)]
     #[serde(skip)]
-    pub(crate) combined_rewards: Vec<CombinedReward>,
+    pub(crate) catalog: Option<Catalog>,
     /// TLS for connections from clients.
     #[arg(skip)]
     pub(crate) tls: Option<ServerTls>,
@@ -117,7 +116,7 @@ impl Default for GatewaySettings {
             hosts: Vec::new(),
             refuse_protocol_1: false,
             rewards: Vec::new(),
-            combined_rewards: Vec::new(),
+            catalog: None,
             tls: None,
             connections: server::ConnectionLimits::default(),
             shards: ShardConnections::default(),
@@ -142,9 +141,9 @@ impl Settings for GatewaySettings {
     }
 
     fn fill_missing_model(&mut self) -> bool {
-        let is_missing = self.models.is_empty();
+        let is_missing = self.catalog().models.is_empty();
         if is_missing {
-            self.models = Self::example().models;
+            self.catalog = Some(Self::example().catalog());
         }
         is_missing
     }
@@ -163,19 +162,19 @@ impl Settings for GatewaySettings {
     }
 
     fn read_rewards(&mut self) -> Result<()> {
-        let catalog = Catalog::read(self.models.clone(), &self.rewards)?;
-        self.models = catalog.models;
-        self.combined_rewards = catalog.combined;
+        self.catalog = Some(Catalog::read(self.models.clone(), &self.rewards)?);
         Ok(())
     }
 
     fn check(&self) -> Result<()> {
-        ensure!(!self.models.is_empty(), "no model is served: give --model, or [[models]] in the file, or --reward");
+        let all = self.catalog().weights();
+        ensure!(!all.is_empty(), "no model is served: give --model, or [[models]] in the file, or --reward");
 
         let mut names = BTreeSet::new();
-        for (number, served) in self.models.iter().enumerate() {
+        for (number, weights) in all.iter().enumerate() {
+            let served = &weights.settings;
             ensure!(!served.model.source.is_empty(), "models[{number}]: model is missing");
-            served.spec().readout.named_head()?;
+            weights.spec().readout.named_head()?;
 
             let adapters = served.model.adapters.iter().flat_map(|adapters| adapters.0.keys());
             let judges = served.judges.iter().flat_map(BTreeMap::keys);
@@ -198,7 +197,7 @@ impl Settings for GatewaySettings {
     fn check_files(&self) -> Result<()> {
         self.client_network()?;
         self.shard_network()?;
-        for served in &self.models {
+        for served in self.catalog().weights() {
             served.engine_spec()?;
             served.locate_error(served.judge_specs().iter().try_for_each(|judge| judge.check()))?;
         }
@@ -208,9 +207,14 @@ impl Settings for GatewaySettings {
 }
 
 impl GatewaySettings {
+    /// Returns its models, with the rewards that were read.
+    pub(crate) fn catalog(&self) -> Catalog {
+        self.catalog.clone().unwrap_or_else(|| Catalog::new(self.models.clone()))
+    }
+
     /// Returns the models that shards compute, and not an engine.
-    pub(crate) fn models_with_replicas(&self) -> impl Iterator<Item = &ServedSettings> {
-        self.models.iter().filter(|model| model.engine.is_none())
+    pub(crate) fn models_with_replicas(&self) -> impl Iterator<Item = WeightsSpec> {
+        self.catalog().weights().into_iter().filter(|model| model.settings.engine.is_none())
     }
 
     /// Returns the network for connections from clients.
@@ -229,7 +233,7 @@ impl GatewaySettings {
     /// Returns the gateway's options. Reads the tokenizers of its models.
     pub(crate) async fn options(&self, hub: &HubOptions, registry: &Registry) -> Result<ServiceOptions> {
         let mut models = Vec::new();
-        for served in &self.models {
+        for served in self.catalog().weights() {
             models.push(served.open(hub, registry).await?);
         }
         self.options_for(models)
@@ -240,7 +244,7 @@ impl GatewaySettings {
         models.iter().try_for_each(|model| assembly::check_policies(model, self.messages))?;
         Ok(ServiceOptions {
             name: self.name.clone(),
-            combined_rewards: self.combined_rewards.clone(),
+            rewards: self.catalog().rewards,
             limits: self.limits,
             routing: self.routing,
             tenants: self.tenants.clone(),

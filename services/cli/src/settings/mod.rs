@@ -21,6 +21,7 @@ mod served;
 mod shard;
 mod show;
 mod threads;
+mod weights;
 
 use std::path::Path;
 
@@ -30,7 +31,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::adapters::Adapters;
-pub(crate) use self::catalog::{Catalog, file_rewards, learn_policies, warn_of_files};
+pub(crate) use self::catalog::Catalog;
 pub(crate) use self::device::{Devices, DtypeName};
 pub(crate) use self::file::load_file;
 pub(crate) use self::flags::Flags;
@@ -45,6 +46,7 @@ pub(crate) use self::served::ServedSettings;
 pub(crate) use self::shard::{ShardModel, ShardSettings};
 pub(crate) use self::show::format_settings;
 pub(crate) use self::threads::{parse_threads, threads_or_cores};
+pub(crate) use self::weights::WeightsSpec;
 
 /// Default addresses. The ports are above the system's ports and below Linux's ephemeral ports, which start at 32768. A
 /// shard has no admin port by default; 7611 is reserved for it.

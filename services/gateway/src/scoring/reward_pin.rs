@@ -2,7 +2,6 @@
 
 use dispatch::Version;
 use proto::v1::ProblemCode;
-use reward::RewardKind;
 
 use super::ScoringService;
 use super::caller::Caller;
@@ -20,7 +19,7 @@ impl ScoringService {
         let Some(key) = caller.key.as_ref().map(|authenticated| &authenticated.key) else { return Ok(()) };
         let Some(pinned) = &key.policy.reward_digest else { return Ok(()) };
 
-        let whole = self.whole_of(reward);
+        let whole = reward.whole.as_ref().and_then(|name| self.rewards.get(name)).map_or(reward, |whole| whole);
         let identities = [whole.identity(), reward.identity()];
         let problem = if scored_with.is_some() && scored_with != reward.served_weights().as_deref() {
             "the scores are of other weights than the served ones".to_owned()
@@ -42,11 +41,5 @@ impl ScoringService {
             pinned.as_str()
         );
         Err(Problem::new(ProblemCode::OtherWeights, message))
-    }
-
-    /// Returns the reward that this is a part of, or else itself.
-    fn whole_of<'a>(&'a self, reward: &'a NamedReward) -> &'a NamedReward {
-        let mut files = self.rewards.values().filter(|whole| whole.definition.kind == RewardKind::File);
-        files.find(|whole| whole.models().iter().any(|model| model.name == reward.name)).map_or(reward, |whole| whole)
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use proto::v1;
 use reward::{
-    Check, Combination, CombineRule, CombinedReward, MissingReward, Reward, RewardKind, RewardOptions, RewardPart,
-    ScoreSource,
+    Check, Combination, CombineRule, Formula, MissingReward, ModelUse, Reward, RewardKind, RewardOptions, RewardPart,
+    RewardSpec, ScoreSource,
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -52,11 +52,14 @@ async fn start_with_checks(
         member.options.max_length = (model.name == "a").then_some(100);
         model.rewards.push(ServedReward { definition: Arc::new(member), judge: None });
     }
-    let combined_rewards = vec![CombinedReward { reward, combination }];
+    let mut uses = models
+        .iter()
+        .map(|model| ModelUse { weights: model.name.clone(), definition: Reward::clone(&model.rewards[0].definition) });
+    let formula = Formula::Parts { whole: reward, combination, models: uses.by_ref().take(2).collect() };
+    let rewards = vec![RewardSpec { formula, checks: uses.collect() }];
 
     let samples = SampleOptions { keep: true, ..SampleOptions::default() };
-    let (cluster, mut fakes) =
-        TestCluster::with(ServiceOptions { models, combined_rewards, samples, ..options }, &[]).await;
+    let (cluster, mut fakes) = TestCluster::with(ServiceOptions { models, rewards, samples, ..options }, &[]).await;
     for name in names {
         let mut fake = cluster.fake(name).await;
         fake.configure(|properties| properties.model = name.to_owned());

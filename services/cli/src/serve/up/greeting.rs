@@ -8,7 +8,7 @@ use reward::RewardPart;
 use serde_json::Value;
 
 use crate::screen::{self, shell_word};
-use crate::settings::{GatewaySettings, OutputKind, ServedSettings};
+use crate::settings::{GatewaySettings, OutputKind, WeightsSpec};
 
 /// The input of the command to try. It has a mistake that even the demo model finds.
 const EXAMPLE_ROW: &str = r#"{"prompt": "What is 12 - 4?", "responses": ["It is 8.", "12 + 4 = 16. It is 16."]}"#;
@@ -30,15 +30,18 @@ impl Greeting {
     /// Describes a server that listens on `address`.
     pub(super) fn new(settings: &GatewaySettings, address: &str, output_kind: OutputKind) -> Self {
         let mut names = Vec::new();
-        for model in &settings.models {
+        let catalog = settings.catalog();
+        let weights = catalog.weights();
+        for model in &weights {
             if !model.is_only_for_rewards {
-                names.push(model.name());
+                names.push(model.settings.name());
             }
             names.extend(
                 model.rewards().into_iter().filter(|reward| !reward.kind.is_member()).map(|reward| reward.name),
             );
         }
-        names.extend(settings.combined_rewards.iter().map(|combined| combined.reward.name.clone()));
+        let with_parts = catalog.rewards.iter().filter(|spec| spec.combination().is_some());
+        names.extend(with_parts.map(|spec| spec.definition().name.clone()));
         names.dedup();
 
         let scheme = if settings.tls.is_some() { "https" } else { "http" };
@@ -55,9 +58,10 @@ impl Greeting {
             command.insert_str(0, "ASSAY_API_KEY=YOUR_KEY ");
         }
 
-        let row = if settings.models.first().is_some_and(ServedSettings::has_judge) { RUBRIC_ROW } else { EXAMPLE_ROW };
-        let combined = settings.combined_rewards.iter().find(|combined| Some(&combined.reward.name) == names.first());
-        let row = with_numbers(row, combined.map_or(&[], |combined| &combined.combination.parts));
+        let row = if weights.first().is_some_and(WeightsSpec::has_judge) { RUBRIC_ROW } else { EXAMPLE_ROW };
+        let first = catalog.rewards.iter().find(|spec| Some(&spec.definition().name) == names.first());
+        let row =
+            with_numbers(row, first.and_then(|spec| spec.combination()).map_or(&[], |combination| &combination.parts));
         Self { models: names.join(", "), url, row, command }
     }
 
@@ -101,6 +105,7 @@ fn reachable_address(address: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::ServedSettings;
 
     #[test]
     fn the_command_fits_the_server() {

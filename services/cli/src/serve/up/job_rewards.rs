@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail};
-use gateway::formula_identity;
-use reward::{CombinedReward, Reward, RewardIdentity};
+use reward::{Reward, RewardIdentity};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use shard::WorkerOptions;
@@ -65,13 +64,15 @@ impl JobRewards {
                 let weights = fingerprint(adapter.as_deref()).with_context(|| format!("{name} has no fingerprint"))?;
                 let identity = model.identity_of(&reward, settings.messages, &settings.dialects);
                 record.rewards.insert(name.clone(), identity.with_weights(weights));
+            }
 
-                // parts have their own entries, and that of their formula has the base of the first one
-                for combined in settings.combined_rewards.iter().filter(|combined| has_first_model(combined, name)) {
-                    let identity = formula_identity(combined, settings.messages, &settings.dialects);
-                    let weights = fingerprint(None).unwrap_or_default();
-                    record.rewards.insert(combined.reward.name.clone(), identity.with_weights(weights));
-                }
+            // parts have their own entries, and that of their formula has the base of the first one
+            for spec in settings.catalog().rewards.iter().filter(|spec| spec.models()[0].weights == model.name) {
+                let Some(identity) = spec.formula_identity(&settings.dialects.defaults(settings.messages)) else {
+                    continue;
+                };
+                let weights = fingerprint(None).unwrap_or_default();
+                record.rewards.insert(spec.definition().name.clone(), identity.with_weights(weights));
             }
         }
         Ok(record)
@@ -100,10 +101,6 @@ impl JobRewards {
     }
 }
 
-fn has_first_model(combined: &CombinedReward, name: &str) -> bool {
-    combined.combination.model_parts().next().is_some_and(|part| combined.reward.member_name(&part.name) == name)
-}
-
 /// Returns the contents of `models.json`: the settings of the models and of the dialects, by name.
 fn describe(args: &Up, settings: &GatewaySettings, models: &ClusterPlan) -> Map<String, Value> {
     let mut facts = Map::new();
@@ -117,7 +114,7 @@ fn describe(args: &Up, settings: &GatewaySettings, models: &ClusterPlan) -> Map<
 
     let mut tables =
         vec![("messages".to_owned(), json!(settings.messages)), ("dialects".to_owned(), json!(settings.dialects))];
-    tables.extend(settings.models.iter().map(|model| (model.name(), json!(model))));
+    tables.extend(settings.catalog().models.iter().map(|model| (model.name(), json!(model))));
     for (table, fields) in tables {
         // nodes may have the same weights under different paths
         for (field, value) in fields.as_object().into_iter().flatten().filter(|(field, _)| *field != "model") {

@@ -23,7 +23,7 @@ use super::args::Up;
 use super::gateway::{announce, serve};
 use crate::cluster_plan::ClusterPlan;
 use crate::score::show_loading;
-use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardConnections, warn_of_files};
+use crate::settings::{GatewaySettings, RegistrySettings, Settings as _, ShardConnections};
 
 /// The address of the admin port for a server that may run beside others.
 const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
@@ -40,7 +40,7 @@ pub(crate) fn run(args: Up, log: Option<&str>) -> Result<ExitCode> {
     }
 
     let process = ServiceProcess::start("assay-up", &settings.telemetry)?;
-    warn_of_files(&settings.models);
+    settings.catalog().warn_of_files();
     if args.exit_with_stdin {
         parent::shut_down_with_stdin(process.shutdown.clone())?;
     }
@@ -66,7 +66,7 @@ async fn load_and_serve(
     let ready_file = args.ready_file.as_deref().map(ReadyFile::prepare).transpose()?;
 
     let ClusterPlan { workers, served, .. } = tokio::select! {
-        opened = open_models(Arc::clone(&args), settings.models.clone(), "replica".to_owned()) => opened?,
+        opened = open_models(Arc::clone(&args), settings.catalog().weights(), "replica".to_owned()) => opened?,
         () = process.shutdown.begun() => return Ok(Ended::Finished),
     };
 

@@ -7,18 +7,18 @@ use tokio::task::spawn_blocking;
 
 use crate::cluster_plan::{ClusterPlan, ClusterPurpose, ClusterSpec};
 use crate::serve::args::Up;
-use crate::settings::{ServedSettings, ShardSettings};
+use crate::settings::{ShardSettings, WeightsSpec};
 
 /// Locates the models, and reads their small files. The names of the replicas are `prefix` and a number.
-pub(super) async fn open_models(args: Arc<Up>, models: Vec<ServedSettings>, prefix: String) -> Result<ClusterPlan> {
+pub(super) async fn open_models(args: Arc<Up>, models: Vec<WeightsSpec>, prefix: String) -> Result<ClusterPlan> {
     // A download blocks its thread, and must not delay a shutdown.
     spawn_blocking(move || cluster_spec(&args, &models, prefix)?.plan()).await?
 }
 
-fn cluster_spec<'a>(args: &'a Up, settings: &'a [ServedSettings], prefix: String) -> Result<ClusterSpec<'a>> {
+fn cluster_spec<'a>(args: &'a Up, settings: &'a [WeightsSpec], prefix: String) -> Result<ClusterSpec<'a>> {
     let mut models = Vec::new();
     for model in settings {
-        let spec = match model.engine {
+        let spec = match model.settings.engine {
             Some(_) => model.spec(),
             None => model.spec().with_output(args.output_kind.for_judge(model.has_judge())?.into()),
         };

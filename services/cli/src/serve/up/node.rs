@@ -54,7 +54,7 @@ async fn join_and_serve(
         () = process.shutdown.begun() => return Ok(Ended::Finished),
     };
     let models = tokio::select! {
-        opened = open_models(Arc::clone(&args), settings.models.clone(), settings.name.clone()) => opened?,
+        opened = open_models(Arc::clone(&args), settings.catalog().weights(), settings.name.clone()) => opened?,
         () = process.shutdown.begun() => return Ok(Ended::Finished),
     };
     ensure!(!models.workers.is_empty(), "engines compute all models, so a node has no work: leave out --cluster");

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::ShardSettings;
-use crate::settings::{Catalog, ModelSettings, OutputKind, ServedSettings};
+use crate::settings::{Catalog, ModelSettings, OutputKind, ServedSettings, WeightsSpec};
 
 /// An additional model of a shard.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -81,8 +81,8 @@ impl ShardSettings {
     pub(super) fn add_models_of_rewards(&mut self) -> Result<()> {
         let to_served = |shard: Self| ServedSettings { model: shard.model, ..ServedSettings::default() };
         let configured = self.per_model().into_iter().map(to_served).collect();
-        let mut models = Catalog::read(configured, &self.rewards)?.models;
-        models.retain(|served| served.engine.is_none());
+        self.catalog = Catalog::read(configured, &self.rewards)?;
+        let models = self.weights();
         ensure!(
             self.rewards.is_empty() || !models.is_empty(),
             "engines compute all these rewards: start only a gateway"
@@ -93,13 +93,17 @@ impl ShardSettings {
         let main = has_main.then_some((&mut self.model, &mut self.output_kind));
         let others = self.models.iter_mut().map(|entry| (&mut entry.model, &mut entry.output_kind));
         for ((model, output_kind), served) in main.into_iter().chain(others).zip(&models) {
-            model.clone_from(&served.model);
-            if let Some(reward) = served.file_rewards.first() {
+            model.clone_from(&served.settings.model);
+            if let Some(reward) = served.uses.first() {
                 *output_kind = output_kind.for_judge(served.has_judge()).with_context(|| reward.place("model"))?;
             }
         }
-        self.served = models;
         Ok(())
+    }
+
+    /// Returns the weights of each of [`Self::per_model`], once the rewards are read.
+    pub(crate) fn weights(&self) -> Vec<WeightsSpec> {
+        self.catalog.weights().into_iter().filter(|weights| weights.settings.engine.is_none()).collect()
     }
 
     /// Checks that each model has a name of its own.

@@ -28,6 +28,8 @@ pub(crate) struct NamedReward {
     pub(crate) defaults: RewardOptions,
     /// Its identity without the weights, which promotions change.
     identity: RewardIdentity,
+    /// The name of the reward of which it is a part.
+    pub(super) whole: Option<String>,
     /// The calls of a run all have one digest, so it is computed once.
     last_digest: Mutex<Option<CallDigest>>,
     pub(super) scoring: Scoring,

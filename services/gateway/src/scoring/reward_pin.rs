@@ -20,13 +20,13 @@ impl ScoringService {
         let Some(pinned) = &key.policy.reward_digest else { return Ok(()) };
 
         let whole = reward.whole.as_ref().and_then(|name| self.rewards.get(name)).map_or(reward, |whole| whole);
-        let identities = [whole.identity(), reward.identity()];
+        let digests = [whole.served_digest(), reward.served_digest()];
         let problem = if scored_with.is_some() && scored_with != reward.served_weights().as_deref() {
             "the scores are of other weights than the served ones".to_owned()
-        } else if identities.iter().flatten().any(|identity| identity.digest() == pinned.as_str()) {
+        } else if digests.iter().flatten().any(|digest| digest == pinned.as_str()) {
             return Ok(());
-        } else if let [Some(served), _] = &identities {
-            format!("{} has the digest {}", whole.name, served.digest())
+        } else if let [Some(served), _] = &digests {
+            format!("{} has the digest {served}", whole.name)
         } else if scored_with.is_some() {
             format!("a part of {} has no replica yet", whole.name)
         } else {

@@ -32,6 +32,8 @@ pub(crate) struct NamedReward {
     pub(super) whole: Option<String>,
     /// The calls of a run all have one digest, so it is computed once.
     last_digest: Mutex<Option<CallDigest>>,
+    /// The same without the options of a call, for pinned keys.
+    served_digest: Mutex<Option<CallDigest>>,
     pub(super) scoring: Scoring,
     pub(super) checks: Vec<ModelCheck>,
     pub(crate) fields: FieldReader,

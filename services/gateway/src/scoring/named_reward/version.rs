@@ -1,7 +1,7 @@
 //! Derives the version and the identity of a reward from the weights of its models.
 
 use std::iter;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dispatch::Version;
 use futures_util::future::select_all;
@@ -47,9 +47,23 @@ impl NamedReward {
         Some(self.identity_with(&self.served_weights()?))
     }
 
+    /// Returns the digest of that identity.
+    pub(in crate::scoring) fn served_digest(&self) -> Option<String> {
+        Some(self.cached_digest(&self.served_digest, RewardOptions::default(), self.served_weights()?))
+    }
+
     /// Returns the digest of the scores that these weights give in a call with these options.
     pub(in crate::scoring) fn digest_with(&self, options: RewardOptions, weights: Vec<Version>) -> String {
-        let mut last = self.last_digest.lock().unwrap_or_else(PoisonError::into_inner);
+        self.cached_digest(&self.last_digest, options, weights)
+    }
+
+    fn cached_digest(
+        &self,
+        cache: &Mutex<Option<CallDigest>>,
+        options: RewardOptions,
+        weights: Vec<Version>,
+    ) -> String {
+        let mut last = cache.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|last| last.options != options || last.weights != weights);
         let compute = || {
             let digest = self.identity_with(&weights).with_options(&options).digest().to_owned();

@@ -255,7 +255,7 @@ impl<T> Scores<T> {
 
         if let Some(Unanswered { item, token, .. }) = self.window.remove(answer.id) {
             let model = self.active.as_ref().map(|active| &active.gateway.model);
-            let reads_rubrics = model.is_some_and(|model| !model.pair_rule.is_empty());
+            let reads_rubrics = model.is_some_and(|model| model.reads_rubrics.unwrap_or(!model.pair_rule.is_empty()));
             // older gateways score the conversation without them
             let has_variables = model.is_some_and(|model| model.has_template_variables);
             if item.has_template_variables() && !has_variables {

@@ -370,6 +370,7 @@ pub(super) fn model(reward: &NamedReward, is_default: bool) -> v1::Model {
         has_normalization: reward.single().is_some_and(|model| model.normalization.is_some()),
         base: reward.base().unwrap_or_default().to_owned(),
         pair_rule: rules.rubric_judge.iter().map(|judge| serde_json::json!(judge.pair_rule()).to_string()).collect(),
+        reads_rubrics: Some(rules.rubric_judge.is_some()),
         keeps_groups: rules.keeps_groups,
         has_steps: true,
         has_engine: reward.has_engine(),

@@ -189,6 +189,7 @@ async fn models_are_listed_with_what_serves_them() {
         base: String::new(),
         has_steps: true,
         has_template_variables: true,
+        reads_rubrics: Some(false),
         system_message: v1::SystemMessage::Refuse.into(),
         unread: v1::UnreadAction::Warn.into(),
         policy_format: "auto".to_owned(),

@@ -30,7 +30,8 @@ from reuse import Conversation, Scorer, classify, serve
 Programs = dict[str, dict[str, Scorer]]
 Clock = Callable[[], float]
 
-TEXT = Path(__file__).resolve().parents[3] / "ARCHITECTURE.md"
+# English text that never changes
+TEXT = Path(__file__).resolve().parents[3] / "LICENSE"
 DTYPES = ["f32", "int16", "int16-full", "bf16"]
 REFERENCE = "transformers"
 MODELS = ["SmolLM2-135M", "Llama", "Gemma-2", "Qwen3.5"]

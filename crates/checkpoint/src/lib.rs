@@ -132,9 +132,10 @@ pub fn locate_adapter(name: &str, hub: &HubOptions) -> Result<Adapter, Error> {
         return Adapter::open(folder, &directory::list_files(folder)?);
     }
 
+    let hub = &at_revision(name, hub);
     match repo_name(name) {
         Ok(repo) => hub::locate_adapter(repo, hub),
-        Err(typo @ Error::NotInFolder { .. }) => hub::locate_adapter(name, hub).map_err(|_| typo),
+        Err(typo @ Error::NotInFolder { .. }) => hub::locate_adapter(without_revision(name), hub).map_err(|_| typo),
         Err(error) => Err(error),
     }
 }
@@ -142,7 +143,7 @@ pub fn locate_adapter(name: &str, hub: &HubOptions) -> Result<Adapter, Error> {
 /// Finds a model's files and fetches missing ones into the cache.
 ///
 /// - If `model` is an existing directory, it is read from there.
-/// - Otherwise it is `owner/name` on the hub.
+/// - Otherwise it is `owner/name` or `owner/name@revision` on the hub.
 /// - If there is a local folder `owner`, the name is taken for a typing error and the hub is not asked. The prefix
 ///   `hf://` disables this rule.
 ///
@@ -153,13 +154,17 @@ pub fn locate(model: &str, hub: &HubOptions) -> Result<Checkpoint, Error> {
     if path.is_dir() {
         return directory::open(path, CheckpointSource::Directory(path.to_owned()), |file| path.join(file).is_file());
     }
-    hub::locate(repo_name(model)?, hub)
+    hub::locate(repo_name(model)?, &at_revision(model, hub))
 }
 
 /// Finds the config.json of a model that [`locate`] has refused for a missing file. Returns None if that is missing too.
 pub fn locate_config(model: &str, hub: &HubOptions) -> Option<PathBuf> {
     let path = Path::new(model);
-    let folder = if path.is_dir() { path.to_owned() } else { hub::fetch_config(repo_name(model).ok()?, hub).ok()? };
+    let folder = if path.is_dir() {
+        path.to_owned()
+    } else {
+        hub::fetch_config(repo_name(model).ok()?, &at_revision(model, hub)).ok()?
+    };
     Some(folder.join(file_names::CONFIG)).filter(|config| config.is_file())
 }
 
@@ -168,7 +173,28 @@ pub fn locate_config(model: &str, hub: &HubOptions) -> Option<PathBuf> {
 /// # Errors
 /// Those of [`locate`].
 pub fn locate_some_files(model: &str, files: &[&str], hub: &HubOptions) -> Result<PathBuf, Error> {
-    if Path::new(model).is_dir() { Ok(model.into()) } else { hub::locate_some_files(repo_name(model)?, files, hub) }
+    if Path::new(model).is_dir() {
+        Ok(model.into())
+    } else {
+        hub::locate_some_files(repo_name(model)?, files, &at_revision(model, hub))
+    }
+}
+
+/// Returns the name of a model on the hub without its `@revision`. Any other name stays as it is.
+pub fn without_revision(name: &str) -> &str {
+    split_revision(name).map_or(name, |(repo, _)| repo)
+}
+
+fn split_revision(name: &str) -> Option<(&str, &str)> {
+    let (repo, revision) = name.split_once('@')?;
+    let is_on_hub = hub::is_repo_name(repo.trim_start_matches(HUB_PREFIX)) && !Path::new(name).exists();
+    (is_on_hub && !revision.is_empty()).then_some((repo, revision))
+}
+
+/// A revision in the name takes precedence over that of the options.
+fn at_revision(name: &str, hub: &HubOptions) -> HubOptions {
+    let named = split_revision(name).map(|(_, revision)| revision.to_owned());
+    HubOptions { revision: named.or_else(|| hub.revision.clone()), ..hub.clone() }
 }
 
 /// Returns the repository on the hub for a name that is not a folder.
@@ -178,7 +204,7 @@ fn repo_name(name: &str) -> Result<&str, Error> {
         return Err(Error::NotADirectory(path.to_owned()));
     }
 
-    let repo = name.strip_prefix(HUB_PREFIX).unwrap_or(name);
+    let repo = without_revision(name).trim_start_matches(HUB_PREFIX);
     if !hub::is_repo_name(repo) {
         return Err(Error::NoSuchModel(name.to_owned()));
     }

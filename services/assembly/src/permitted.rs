@@ -44,7 +44,7 @@ impl PermittedSources {
 fn permits(entry: &str, source: &str) -> bool {
     let path = Path::new(source);
     if let Some(owner) = entry.strip_prefix(HUB_PREFIX) {
-        let repo = source.strip_prefix(HUB_PREFIX).unwrap_or(source);
+        let repo = checkpoint::without_revision(source).trim_start_matches(HUB_PREFIX);
         let has_owner = repo.split_once('/').is_some_and(|(first, name)| first == owner && !name.contains('/'));
         // a folder of this name would be read instead
         return has_owner && !path.exists();

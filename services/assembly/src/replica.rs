@@ -176,7 +176,9 @@ pub(crate) fn worker_options(model: &OpenModel, replica: &ReplicaSpec) -> Result
 /// Returns the commit of the model's source; None unless that is a whole model on the hub.
 fn commit(model: &OpenModel) -> Option<&str> {
     match &model.base.source {
-        CheckpointSource::Hub { repo, commit, .. } if repo == model.spec.source.trim_start_matches(HUB_PREFIX) => {
+        CheckpointSource::Hub { repo, commit, .. }
+            if repo == checkpoint::without_revision(&model.spec.source).trim_start_matches(HUB_PREFIX) =>
+        {
             Some(commit)
         }
         _ => None,

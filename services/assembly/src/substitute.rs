@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::open::{OpenModel, Purpose, open};
 use crate::served::ServedSpec;
 use crate::spec::ModelSpec;
-use crate::versions::{hub_for, settings_name};
+use crate::versions::{at_commit, settings_name};
 
 /// Returns an opened model as a gateway of a cluster serves it. Its files may have replaced those that the record knows.
 ///
@@ -61,8 +61,8 @@ pub fn serve_from_record(
     let mut problems = Vec::new();
     for source in sources {
         let generation = source.generation;
-        let hub = hub_for(hub, find_content(record, generation, Some(&settings)));
-        let version = open(&spec_for_encoding(spec, &source.weights), &hub, Purpose::Encode);
+        let content = find_content(record, generation, Some(&settings));
+        let version = open(&at_commit(spec_for_encoding(spec, &source.weights), content), hub, Purpose::Encode);
         match version.and_then(|version| serve_like(&version, served, lost)) {
             Ok(mut model) => {
                 // older replicas know only the first digest

@@ -67,10 +67,14 @@ pub(crate) fn settings_name(spec: &ModelSpec, hub: &HubOptions) -> String {
     spec.own_sources().chain(hub.revision.as_deref()).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the options for the hub, with the commit that a generation stands for.
-pub(crate) fn hub_for(hub: &HubOptions, content: Option<&WeightsContent>) -> HubOptions {
-    let commit = content.and_then(|content| content.commit.clone());
-    HubOptions { revision: commit.or_else(|| hub.revision.clone()), ..hub.clone() }
+/// Returns a model with the commit that its generation stands for, wherever its branch is now.
+pub(crate) fn at_commit(spec: ModelSpec, content: Option<&WeightsContent>) -> ModelSpec {
+    match content.and_then(|content| content.commit.as_ref()) {
+        Some(commit) if !Path::new(&spec.source).exists() => {
+            ModelSpec { source: format!("{}@{commit}", checkpoint::without_revision(&spec.source)), ..spec }
+        }
+        _ => spec,
+    }
 }
 
 // === impl OpenModel ===
@@ -123,11 +127,11 @@ impl VersionOpener {
     /// Opens the model of the settings, and takes its encoding unless its files may have changed. Returns the options of
     /// its worker if it is wanted. Otherwise no weights are downloaded.
     fn open_settings(&mut self, content: Option<&WeightsContent>, is_wanted: bool) -> Result<Option<WorkerOptions>> {
-        let hub = hub_for(&self.hub, content);
+        let spec = at_commit(self.spec.clone(), content);
         let model = if is_wanted {
-            open_for_replicas(&self.spec, &hub, [&self.replica])?
+            open_for_replicas(&spec, &self.hub, [&self.replica])?
         } else {
-            open(&self.spec, &hub, Purpose::Describe)?
+            open(&spec, &self.hub, Purpose::Describe)?
         };
         model.refuse_language_model()?;
         let options = if is_wanted { Some(configured_options(&model, &self.replica)?) } else { None };
@@ -151,7 +155,7 @@ impl VersionOpener {
         self.replica.computes.iter().try_for_each(Compute::check_available)?;
         let stamps = self.wait_for_files(weights)?;
 
-        let mut version = self.open_model(weights, &hub_for(&self.hub, content))?;
+        let mut version = self.open_model(weights, content)?;
         if content.is_none() && !weights.is_configured() {
             version.default_variant().checkpoint.check_no_matrix_is_zero()?;
             if let Some(model) = &weights.model {
@@ -210,13 +214,13 @@ impl VersionOpener {
 
     /// Opens a version with its adapter beside the base, so that versions share the base's memory. GPUs merge an adapter
     /// that cannot be computed there, such as one with its own embedding.
-    fn open_model(&self, weights: &WeightsSource, hub: &HubOptions) -> Result<OpenModel> {
+    fn open_model(&self, weights: &WeightsSource, content: Option<&WeightsContent>) -> Result<OpenModel> {
         let open_spec = |spec| {
-            let version = open_checked(spec, hub, Purpose::Compute, |version| self.check_base(weights, version))?;
+            let version = open_checked(spec, &self.hub, Purpose::Compute, |version| self.check_base(weights, version))?;
             self.check_base(weights, &version).map(|()| version)
         };
-        let unmerged = self.spec.for_version(weights, false);
-        let merged = self.spec.for_version(weights, true);
+        let unmerged = at_commit(self.spec.for_version(weights, false), content);
+        let merged = at_commit(self.spec.for_version(weights, true), content);
         if merged == unmerged || self.replica.computes.iter().all(|compute| compute.device == Device::Cpu) {
             return open_spec(&unmerged);
         }

@@ -231,3 +231,25 @@ fn a_repeated_run_names_the_part_that_has_changed() {
         work.check("eval pairs rows.jsonl --reward mix.toml --output out", status, expected);
     }
 }
+
+#[test]
+fn each_model_and_the_policy_can_be_pinned_to_a_commit() {
+    let work = Workdir::with_rows([json!({"prompt": "Why?", "response": "8"})]);
+    let sources = [("qwen3", "a"), ("qwen2", "b")].map(|(name, digit)| {
+        let commit = digit.repeat(40);
+        let snapshots = work.path(&format!("cache/models--lab--{name}/snapshots"));
+        std::fs::create_dir_all(&snapshots).unwrap();
+        std::os::unix::fs::symlink(tests::golden(name), snapshots.join(&commit)).unwrap();
+        [format!("lab/{name}@{commit}"), tests::golden(name).display().to_string()]
+    });
+
+    let [pinned, local] = [0, 1].map(|kind| {
+        let [a, b] = sources.each_ref().map(|source| &source[kind]);
+        work.write("mix.toml", &format!("policy = '{a},turns'\nparts.a.model = '{a}'\nparts.b.model = '{b}'"));
+        work.run(&format!(
+            "score --reward mix.toml --input rows.jsonl --output {kind}.jsonl --cache-dir cache --offline"
+        ));
+        (work.rows(&format!("{kind}.jsonl")), work.manifest(&format!("{kind}.jsonl"))["reward"].take())
+    });
+    assert_eq!(pinned, local);
+}

@@ -72,7 +72,7 @@ impl EngineSettings {
 
     /// Completes the settings of a file in `folder`, whose `model` is as it is written there.
     pub(super) fn resolve(&mut self, folder: &Path, model: &str) {
-        self.name.get_or_insert_with(|| model.trim_start_matches(HUB_PREFIX).to_owned());
+        self.name.get_or_insert_with(|| checkpoint::without_revision(model).trim_start_matches(HUB_PREFIX).to_owned());
         self.key_file = self.key_file.as_ref().map(|file| folder.join(file));
         self.known_answers = self.known_answers.as_ref().map(|file| folder.join(file));
     }

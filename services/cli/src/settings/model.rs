@@ -99,6 +99,7 @@ impl ModelSettings {
 /// Returns the default name of a model: the last part of its path. A symbolic link keeps its own name, whatever its
 /// target.
 pub(super) fn default_name(model: &str) -> String {
+    let model = checkpoint::without_revision(model);
     let path = std::path::absolute(model).unwrap_or_else(|_| PathBuf::from(model));
     // A path that ends in `..` has no file name.
     let path = if path.file_name().is_none() { path.canonicalize().unwrap_or(path) } else { path };

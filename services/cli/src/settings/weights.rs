@@ -162,7 +162,7 @@ impl WeightsSpec {
         let source = &self.settings.model.source;
         let mut path = None;
         if self.settings.model.name.is_none() {
-            let repository = source.trim_start_matches(checkpoint::HUB_PREFIX).to_owned();
+            let repository = checkpoint::without_revision(source).trim_start_matches(checkpoint::HUB_PREFIX).to_owned();
             if Path::new(source).is_absolute() || Path::new(source).exists() {
                 path = Some(source.clone());
             } else if repository != name && !aliases.contains(&repository) {

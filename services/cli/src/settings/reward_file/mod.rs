@@ -26,8 +26,8 @@ use super::show::schema_of;
 struct RewardKeys {
     #[serde(flatten)]
     model: ModelKeys,
-    /// The model that you train: a folder, or `owner/name` on the hub. Its chat template is the format of the rollouts.
-    /// Add `,turns` for episodes.
+    /// The model that you train: a folder, or `owner/name[@revision]` on the hub. Its chat template is the format of the
+    /// rollouts. Add `,turns` for episodes.
     policy: Option<String>,
     #[serde(flatten)]
     options: RewardOptions,

@@ -16,7 +16,7 @@ use crate::settings::model::{ModelChoices, ModelSettings, default_name};
 #[derive(Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct ModelKeys {
-    /// A folder, `owner/name` on the hub, or the name of a model in the settings.
+    /// A folder, `owner/name` or `owner/name@revision` on the hub, or the name of a model in the settings.
     model: String,
     /// A judge's file or a built-in judge, if the model is a language model.
     judge: Option<String>,

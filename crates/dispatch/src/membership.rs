@@ -459,6 +459,17 @@ impl Membership {
         self.promoted.is_none_or(|generation| generation == version.generation)
     }
 
+    fn adapter_generations(&self) -> BTreeMap<Arc<str>, u64> {
+        let mut generations = BTreeMap::new();
+        for Announcement { version, fingerprints, .. } in self.accepting_replicas() {
+            for fingerprint in fingerprints.adapters.values() {
+                let oldest = generations.entry(Arc::clone(fingerprint)).or_insert(version.generation);
+                *oldest = version.generation.min(*oldest);
+            }
+        }
+        generations
+    }
+
     /// Describes a version and its replicas.
     fn serving_state(&self, version: Option<Version>) -> Serving {
         let (ready, standby): (Vec<_>, Vec<_>) =
@@ -469,6 +480,7 @@ impl Membership {
         if let Some(announcement) = ready.first() {
             serving.offered_kinds = Arc::clone(&announcement.offered_kinds);
             serving.fingerprints = Some(Arc::clone(&announcement.fingerprints));
+            serving.adapter_generations = self.adapter_generations().into();
             serving.max_tokens = self.max_tokens(&announcement.version);
             serving.has_long_steps = ready.iter().any(|announcement| announcement.has_long_steps);
         }

@@ -215,6 +215,8 @@ pub struct Serving {
     pub offered_kinds: Arc<[ReadoutKind]>,
     /// The fingerprints of the scores of the model and its adapters; None until a replica has reported them.
     pub fingerprints: Option<Arc<Fingerprints>>,
+    /// For the fingerprint of each named adapter, the oldest loaded generation that has it.
+    pub adapter_generations: Arc<BTreeMap<Arc<str>, u64>>,
     /// Number of tokens of the longest conversation that one of its replicas holds; None until one has reported it.
     pub max_tokens: Option<u64>,
     /// True if a step of one of its replicas may take longer than a default timeout.

@@ -183,7 +183,16 @@ impl ScoringService {
 
         // each question of a judge is charged like a conversation
         self.record_usage(caller, model, &draft.answers);
-        let weights = version_of(&draft.answers).map(|version| vec![version]);
+        let version = version_of(&draft.answers);
+        if let Some(generation) = version.as_ref().map(|version| model.generation_of(version)) {
+            draft
+                .answers
+                .iter_mut()
+                .flatten()
+                .flat_map(|answer| &mut answer.result)
+                .for_each(|score| score.stamp.generation = generation);
+        }
+        let weights = version.map(|version| vec![version]);
         draft.combine(options.scorer());
         Ok(RawAnswers { answers: draft.answers, outlines: draft.outlines, weights, times })
     }

@@ -92,6 +92,15 @@ impl Model {
         self.backend.runner.serving().version_of(&self.adapter)
     }
 
+    /// Returns the generation that clients see for its scores. One that only adds another adapter has not changed them.
+    pub(super) fn generation_of(&self, version: &Version) -> u64 {
+        if self.adapter.is_empty() {
+            return version.generation;
+        }
+        let oldest = self.backend.runner.serving().adapter_generations.get(&version.fingerprint).copied();
+        oldest.map_or(version.generation, |oldest| oldest.min(version.generation))
+    }
+
     /// Returns true if its scores are known to have another fingerprint now, in any release.
     pub(super) fn has_changed_since(&self, fingerprint: &str) -> bool {
         let Some(version) = self.served_version() else { return false };

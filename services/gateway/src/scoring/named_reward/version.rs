@@ -1,5 +1,6 @@
 //! Derives the version and the identity of a reward from the weights of its models.
 
+use std::collections::BTreeMap;
 use std::iter;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -23,19 +24,24 @@ impl NamedReward {
         Some(self.version_with(&self.served_weights()?))
     }
 
-    /// Returns the version of the results of these weights. Each promotion of a part raises its generation.
+    /// Returns the version of the results of these weights. Each promotion of one of them raises its generation.
     pub(in crate::scoring) fn version_with(&self, weights: &[Version]) -> Version {
         let combination = match &self.scoring {
             Scoring::Single(model) => {
                 let fingerprint = model.scorer.fingerprint(&weights[0].fingerprint).into();
-                return Version { generation: weights[0].generation, fingerprint };
+                return Version { generation: model.generation_of(&weights[0]), fingerprint };
             }
             Scoring::Parts { combination, .. } => combination,
         };
 
         let identity = RewardIdentity::from(combination.entries()).with_part_weights(&self.part_fingerprints(weights));
         let prefix = if self.has_engine() { ServedEngine::FINGERPRINT_PREFIX } else { "" };
-        let promotions = weights.iter().map(|version| version.generation.saturating_sub(1));
+        let mut by_backend = BTreeMap::new();
+        for (model, version) in iter::zip(self.models(), weights) {
+            let generation = by_backend.entry(&model.backend.name).or_default();
+            *generation = model.generation_of(version).max(*generation);
+        }
+        let promotions = by_backend.into_values().map(|generation: u64| generation.saturating_sub(1));
         Version {
             generation: promotions.fold(1, u64::saturating_add),
             fingerprint: format!("{prefix}{}", identity.digest()).into(),

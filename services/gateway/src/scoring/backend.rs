@@ -77,7 +77,7 @@ impl Backend {
 
     /// Returns true if the served weights have this generation or a later one.
     pub(super) fn has_generation(&self, min_generation: u64) -> bool {
-        min_generation == 0 || serves_generation(&self.runner.serving(), min_generation)
+        serves_generation(&self.runner.serving(), min_generation)
     }
 
     /// Waits until the served weights have this generation or a later one.

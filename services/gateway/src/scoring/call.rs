@@ -63,12 +63,13 @@ impl ScoringService {
         lane: &CallLane,
     ) -> Result<CallAnswers, Problem> {
         let reward = &options.reward;
-        if let Some(model) = reward.single()
-            && !model.backend.has_generation(options.min_generation)
+        if options.min_generation > 0
+            && let Some(backend) = reward.main_backend()
+            && !backend.has_generation(options.min_generation)
         {
             // later rows may not need these weights
             lane.release_turn();
-            model.backend.wait_for_generation(options.min_generation, caller.deadline).await?;
+            backend.wait_for_generation(options.min_generation, caller.deadline).await?;
         }
 
         let request = &*caller.request_id;

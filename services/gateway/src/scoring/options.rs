@@ -50,7 +50,9 @@ impl ScoringService {
         let mut models = Vec::with_capacity(reward.models().len());
         for model in reward.models() {
             let options = ModelOptions {
-                generation: request.generation.filter(|generation| *generation > 0),
+                generation: request.generation.filter(|generation| {
+                    *generation > 0 && reward.main_backend().is_some_and(|main| Arc::ptr_eq(main, &model.backend))
+                }),
                 wants_token_texts: request.token_texts.unwrap_or_default(),
                 finds_cause_of_length: missing != MissingReward::Raise || model.definition.kind.has_file(),
                 ..ModelOptions::new(model, &merged, kind)?
@@ -181,8 +183,8 @@ fn check_suits_parts(reward: &NamedReward, request: &RequestOptions, kind: Reado
         ("normalize", request.reward.normalize == Some(true)),
         ("step_token", request.reward.step_token.as_ref().is_some_and(|token| !token.is_empty())),
         ("step_positions", request.step_positions.as_ref().is_some_and(|positions| !positions.is_empty())),
-        ("generation", request.generation > Some(0)),
-        ("min_generation", request.min_generation > Some(0)),
+        ("generation", request.generation > Some(0) && reward.main_backend().is_none()),
+        ("min_generation", request.min_generation > Some(0) && reward.main_backend().is_none()),
     ];
     match options.into_iter().find(|(_, is_set)| *is_set) {
         Some((option, _)) => Err(Problem::bad_request(option, one_model_only(reward))),

@@ -4,6 +4,7 @@ mod build;
 mod listing;
 mod version;
 
+use std::collections::BTreeMap;
 use std::slice;
 use std::sync::{Arc, Mutex};
 
@@ -13,6 +14,7 @@ use reward::{Check, Combination, Reward, RewardIdentity, RewardKind, RewardOptio
 
 pub(crate) use self::build::name_rewards;
 pub(crate) use self::listing::ModelListing;
+use super::backend::Backend;
 use super::fields::FieldReader;
 use super::model::Model;
 use crate::problem::Problem;
@@ -94,6 +96,22 @@ impl NamedReward {
     /// Returns the name of the weights that it is listed under, unless that is its own.
     pub(crate) fn base(&self) -> Option<&str> {
         Some(self.first_model().backend.name.as_str()).filter(|base| *base != self.name)
+    }
+
+    /// Returns its weights that have versions, each once. An engine's have none.
+    fn versioned_backends(&self) -> Vec<&Arc<Backend>> {
+        let backends =
+            self.models().iter().map(|model| &model.backend).filter(|backend| backend.kind != ReplicaKind::Engine);
+        BTreeMap::from_iter(backends.map(|backend| (&backend.name, backend))).into_values().collect()
+    }
+
+    /// Returns the weights that a generation refers to; None if it has several.
+    pub(crate) fn main_backend(&self) -> Option<&Arc<Backend>> {
+        match self.versioned_backends()[..] {
+            [] => Some(&self.first_model().backend),
+            [only] => Some(only),
+            _ => None,
+        }
     }
 
     pub(crate) fn has_engine(&self) -> bool {

@@ -244,8 +244,17 @@ impl GatewayConnection {
     /// The status of the failed request.
     pub async fn versions(&self, model: &str) -> Result<v1::ModelVersions, Status> {
         let mut client = VersionServiceClient::with_interceptor(self.channel.clone(), self.endpoint.key.clone());
-        let request = v1::ListVersionsRequest { model: model.to_owned() };
+        let request = v1::ListVersionsRequest { model: model.to_owned(), ..Default::default() };
         Ok(self.short_request(client.list_versions(request)).await?.versions.unwrap_or_default())
+    }
+
+    /// Asks for the effects of a generation on the rewards. The gateway limits the time.
+    ///
+    /// # Errors
+    /// If the gateway refuses, or cannot be reached.
+    pub async fn effects(&self, request: v1::ListVersionsRequest) -> Result<v1::ListVersionsResponse, Status> {
+        let mut client = VersionServiceClient::with_interceptor(self.channel.clone(), self.endpoint.key.clone());
+        Ok(client.list_versions(request).await?.into_inner())
     }
 
     /// Asks the replicas of a model for the digest of the files at a source. The gateway limits the time.

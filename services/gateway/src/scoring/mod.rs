@@ -140,6 +140,12 @@ const MAX_QUOTED_NAME_CHARS: usize = 200;
 /// The name that clients of SGLang send if the user has named no model.
 const DEFAULT_MODEL: &str = "default";
 
+/// The weights that a command manages, and the reward by which it has named them.
+pub(crate) struct WeightsTarget {
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) reward: Arc<NamedReward>,
+}
+
 // === impl ScoringService ===
 
 impl ScoringService {
@@ -231,18 +237,25 @@ impl ScoringService {
             .ok_or_else(|| Problem::bad_request("model", format!("name one of {}", self.model_names())))
     }
 
-    /// Looks up the reward whose weights a call manages. An empty name stands for the only one, whatever rewards it has.
-    pub(crate) fn managed_reward(&self, name: &str) -> Result<Arc<NamedReward>, Problem> {
-        let reward = match only(self.bases()) {
-            Some(base) if name.is_empty() => return Ok(Arc::clone(base)),
+    /// Finds the weights that a name stands for. An empty name means the only ones, without those of checks.
+    pub(crate) fn weights_target(&self, name: &str) -> Result<WeightsTarget, Problem> {
+        let mut rewards = self.rewards.values().filter(|reward| reward.may_be_default());
+        let shared = rewards.next().and_then(|first| first.main_backend()).filter(|first| {
+            rewards.all(|other| other.main_backend().is_some_and(|backend| Arc::ptr_eq(backend, first)))
+        });
+        let reward = match shared {
+            Some(backend) if name.is_empty() && self.default_reward().is_none() => self.reward(&backend.name)?,
             _ => self.reward(name)?,
         };
-        let bases: Vec<_> = reward.models().iter().map(|model| model.backend.name.as_str()).collect();
-        if bases.iter().any(|base| *base != bases[0]) {
-            let message = format!("{} has several models: name one of {}", reward.name, bases.join(", "));
-            return Err(Problem::bad_request("model", message));
-        }
-        Ok(reward)
+
+        let Some(backend) = reward.main_backend().cloned() else {
+            let parts = Vec::from_iter(reward.models().iter().map(|model| model.name.as_str())).join(", ");
+            return Err(Problem::bad_request(
+                "model",
+                format!("{} has several models: name one of {parts}", reward.name),
+            ));
+        };
+        Ok(WeightsTarget { backend, reward })
     }
 
     /// Returns true for the reward that answers the calls that name none.

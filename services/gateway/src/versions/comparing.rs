@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch::{AdmissionError, LaneId, ScoringRequest, TenantId};
+use dispatch::{AdmissionError, Item, LaneId, ScoringRequest, TenantId};
 use proto::v1::{self, ComparedConversation, ProblemCode as Code};
 use protocol::{ReadoutKind, Weight};
 use runtime::axum::http::HeaderMap;
@@ -64,6 +64,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The tenant in whose name replicas compute the scores.
 const TENANT: &str = "assay models compare";
 
+/// Returns a request of the gateway itself, for a generation that need not be served.
+pub(super) fn trial_request(model: &Backend, generation: u64, adapter: Arc<str>, item: Item) -> ScoringRequest {
+    let runner = &model.runner;
+    ScoringRequest {
+        id: runner.new_id(),
+        tenant: TenantId::new(TENANT),
+        weight: Weight::ONE,
+        lane: LaneId(u64::MAX),
+        is_row: false,
+        received: runner.time(Instant::now()),
+        deadline: runner.time(Instant::now() + SCORE_TIMEOUT),
+        traceparent: Arc::default(),
+        adapter,
+        generation: Some(generation),
+        items: vec![item],
+    }
+}
+
 // === impl Versions ===
 
 impl Versions {
@@ -88,7 +106,7 @@ impl Versions {
             return Err(Problem::bad_request("conversations", format!("expected at most {MAX_CONVERSATIONS}")));
         }
 
-        if !self.scoring.managed_reward(&request.model)?.models().iter().all(|model| model.scorer.is_direct()) {
+        if !self.scoring.reward(&model.name)?.first_model().scorer.is_direct() {
             let message = "the versions of a judge or of a model that compares responses cannot be compared on its \
                            traffic: score your own rows with each generation";
             return Err(Problem::new(Code::OtherOutput, message));
@@ -198,19 +216,7 @@ impl LiveComparison {
     /// Scores a conversation with the compared version. Returns None if it has no score.
     async fn score(&self, sample: &TrafficSample, served: &ServedScore) -> Result<Option<f32>, EndReason> {
         let runner = &self.model.runner;
-        let request = ScoringRequest {
-            id: runner.new_id(),
-            tenant: TenantId::new(TENANT),
-            weight: Weight::ONE,
-            lane: LaneId(u64::MAX),
-            is_row: false,
-            received: runner.time(Instant::now()),
-            deadline: runner.time(Instant::now() + SCORE_TIMEOUT),
-            traceparent: Arc::default(),
-            adapter: Arc::default(),
-            generation: Some(self.generation),
-            items: vec![sample.item.select(&[served.index])],
-        };
+        let request = trial_request(&self.model, self.generation, Arc::default(), sample.item.select(&[served.index]));
 
         match runner.score_uncounted(request).await {
             Ok(outcomes) => {

@@ -5,6 +5,7 @@
 mod comparing;
 mod content;
 mod differences;
+mod effects;
 mod gateways;
 mod replacing;
 mod sleeping;
@@ -19,7 +20,6 @@ use generations::{ModelRecord, Observed, RecordChange, action_name, add_to_histo
 use proto::shard::v1::ModelChange;
 use proto::v1::version_service_server::VersionService;
 use proto::v1::{self, ProblemCode as Code, VersionAction};
-use reward::RewardKind;
 use runtime::axum::http::HeaderMap;
 use runtime::axum::http::header::ORIGIN;
 use tokio::sync::watch;
@@ -81,18 +81,8 @@ impl Versions {
     ) -> Result<v1::ChangeVersionsResponse, Problem> {
         let (account, model) = self.authorize_change(headers, &request)?;
         let action = request.action();
-        let reward = self.scoring.managed_reward(&request.model)?;
-        if let Some(base) = reward.base()
-            && !matches!(action, VersionAction::Sleep | VersionAction::Wake)
-        {
-            let name = &reward.name;
-            let kind = match reward.definition.kind {
-                RewardKind::Judge => "judge",
-                RewardKind::Adapter => "adapter",
-                _ => "reward",
-            };
-            let message = format!("{name} is a named {kind}: change it in the settings, or name its base {base}");
-            return Err(Problem::bad_request("model", message));
+        if action == VersionAction::Load && !request.adapter.is_empty() {
+            self.check_adapter_reaches(&request.model)?;
         }
         let change = RecordChange::from(request);
         let key_id = account.key.as_ref().map(|proven| proven.key.id.to_string()).unwrap_or_default();
@@ -177,10 +167,10 @@ impl Versions {
     ) -> Result<(Account, Arc<Backend>), Problem> {
         self.authorize(headers, &request.model).inspect_err(|problem| {
             if problem.code == Code::Forbidden
-                && let Ok(model) = self.backend(&request.model)
+                && let Ok(target) = self.scoring.weights_target(&request.model)
             {
                 let action = action_name(request.action());
-                self.scoring.accounts.record_refusal(headers, &model.name, &action, &problem.message);
+                self.scoring.accounts.record_refusal(headers, &target.backend.name, &action, &problem.message);
             }
         })
     }
@@ -188,7 +178,7 @@ impl Versions {
     /// Returns the caller's account and the model, or an error if the caller may not change its versions.
     fn authorize(&self, headers: &HeaderMap, model: &str) -> Result<(Account, Arc<Backend>), Problem> {
         let account = self.scoring.accounts.identify(headers)?;
-        let model = self.backend(model)?;
+        let model = self.scoring.weights_target(model)?.backend;
         match &account.key {
             Some(proven) => proven.key.check_manages(&model.name)?,
             // a browser on this machine could send it for a page of another site
@@ -209,11 +199,6 @@ impl Versions {
             ));
         }
         Ok((account, model))
-    }
-
-    /// Returns the weights that a call manages.
-    fn backend(&self, name: &str) -> Result<Arc<Backend>, Problem> {
-        Ok(Arc::clone(&self.scoring.managed_reward(name)?.first_model().backend))
     }
 
     /// Reads the record of a model, and the revision at which it was written.
@@ -254,9 +239,16 @@ impl VersionService for Versions {
         &self,
         request: Request<v1::ListVersionsRequest>,
     ) -> Result<Response<v1::ListVersionsResponse>, Status> {
-        let listed = self.list(request.metadata().as_ref(), &request.get_ref().model);
-        let versions = Some(self.scoring.call("ListVersions", listed).await?);
-        Ok(Response::new(v1::ListVersionsResponse { versions }))
+        let headers = request.metadata().as_ref();
+        let request = request.get_ref();
+        let listed = async {
+            let versions = self.list(headers, &request.model).await?;
+            if request.generation == 0 {
+                return Ok(v1::ListVersionsResponse { versions: Some(versions), ..Default::default() });
+            }
+            self.with_effects(&self.scoring.accounts.identify(headers)?, request, versions).await
+        };
+        Ok(Response::new(self.scoring.call("ListVersions", listed).await?))
     }
 
     async fn inspect_weights(

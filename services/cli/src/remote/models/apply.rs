@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use proto::v1::{ModelVersion, ModelVersions, VersionAction};
 use serde::Deserialize;
 
 use super::args::{WaitArgs, WeightsArgs};
 use super::client::{Incurable, ModelClient, has_failed};
+use super::effects::with_report;
 use super::{content, replace};
 use crate::args::EndpointArgs;
 
@@ -45,7 +46,6 @@ pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool, wa
 /// Serves these weights, and unloads all others except the last ones.
 async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: bool) -> Result<String> {
     let versions = client.versions().await?;
-    refuse_named_adapter(client).await?;
 
     let mut weights =
         WeightsArgs { source: desired.source.clone(), adapter: desired.adapter.clone(), ..WeightsArgs::default() };
@@ -67,26 +67,20 @@ async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: boo
     }
     let generation = match loaded {
         Some(version) => version.generation,
-        None if replaces => return Ok(replace::run(client, &weights).await?.trim_end().to_owned()),
+        None if replaces => {
+            return Ok(with_report(client, replace::run(client, &weights)).await?.trim_end().to_owned());
+        }
         None => client.start_load(&weights).await?,
     };
     if let Err(error) = client.wait_until_ready(generation).await {
         return Err(client.unload_failed(generation, error).await);
     }
-    client.serve(VersionAction::Promote, generation).await?;
+    with_report(client, client.serve(VersionAction::Promote, generation)).await?;
 
     let previous = unload_others(client, &versions).await?;
     let kept =
         if previous == 0 { String::new() } else { format!(", and generation {previous} is kept for a rollback") };
     Ok(format!("generation {generation} is served now{kept}"))
-}
-
-/// Fails if the client's model is a named adapter, whose versions are those of its base.
-async fn refuse_named_adapter(client: &ModelClient) -> Result<()> {
-    let models = client.gateway().models().await.map_err(|status| client.error(&status))?;
-    let is_adapter = models.iter().any(|model| model.name == client.model && !model.base.is_empty());
-    ensure!(!is_adapter, Incurable("it is a named adapter or reward: change it in the settings".to_owned()));
-    Ok(())
 }
 
 /// Unloads the `earlier` versions, except the served one and that for a rollback. Returns the generation of the latter.

@@ -175,7 +175,7 @@ pub(crate) struct WaitArgs {
 /// A model of a gateway.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ServedModel {
-    /// Name of the model at the gateway; needed only if it serves several
+    /// Name of a model, a reward or a part at the gateway; needed only if its rewards have several models
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(crate) model: String,
 

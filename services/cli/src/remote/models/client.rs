@@ -157,6 +157,8 @@ impl ModelClient {
         let message = format!("{}: {}", self.gateway().name, status_text(status));
         match status.code() {
             Code::Unauthenticated | Code::PermissionDenied => Incurable(message).into(),
+            // the name does not suit the change
+            Code::InvalidArgument if status.message().starts_with("model: ") => Incurable(message).into(),
             _ => anyhow!(message),
         }
     }

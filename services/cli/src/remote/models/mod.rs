@@ -5,6 +5,7 @@ pub(crate) mod args;
 mod client;
 mod compare;
 mod content;
+mod effects;
 mod excerpts;
 mod replace;
 mod table;
@@ -16,8 +17,9 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail, ensure};
 use proto::v1::{ModelVersions, VersionAction};
 
-use self::args::{Models, ModelsCommand, ServedModel};
+use self::args::{Models, ModelsCommand, ServedModel, WeightsArgs};
 use self::client::{Incurable, ModelClient, Progress};
+use self::effects::{served_generation, with_report};
 use crate::connection;
 use crate::screen;
 
@@ -36,14 +38,9 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
         ModelsCommand::Load { target, weights, promote, replace, expect, wait } => {
             let client = connect(target).await?.with_wait(*wait).expecting(*expect).await?;
             if *replace {
-                replace::run(&client, weights).await?
+                with_report(&client, replace::run(&client, weights)).await?
             } else {
-                let loaded = client.load(weights).await;
-                let generation = if *promote { loaded.context("nothing was promoted")? } else { loaded? };
-                if *promote {
-                    client.serve(VersionAction::Promote, generation).await?;
-                }
-                format!("generation {generation} is {}\n", if *promote { "served" } else { "loaded" })
+                load(&client, weights, *promote).await?
             }
         }
         ModelsCommand::Compare { target, generation, limits, file, json } => {
@@ -56,11 +53,13 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
             return verify::run(target, *generation, check, *json).await;
         }
         ModelsCommand::Promote { target, generation, expect } => {
-            connect(target).await?.expecting(*expect).await?.serve(VersionAction::Promote, *generation).await?;
+            let client = connect(target).await?.expecting(*expect).await?;
+            with_report(&client, client.serve(VersionAction::Promote, *generation)).await?;
             format!("generation {generation} is served\n")
         }
         ModelsCommand::Rollback { target, expect } => {
-            let changed = connect(target).await?.expecting(*expect).await?.serve(VersionAction::Rollback, 0).await?;
+            let client = connect(target).await?.expecting(*expect).await?;
+            let changed = with_report(&client, client.serve(VersionAction::Rollback, 0)).await?;
             let state = if changed.is_unchanged { "already served, and nothing has changed" } else { "served again" };
             format!("generation {} is {state}\n", changed.generation)
         }
@@ -86,6 +85,18 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
 
     screen::print(&text)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Loads a version beside the served one.
+async fn load(client: &ModelClient, weights: &WeightsArgs, promotes: bool) -> Result<String> {
+    if promotes {
+        let generation = client.load(weights).await.context("nothing was promoted")?;
+        with_report(client, client.serve(VersionAction::Promote, generation)).await?;
+        return Ok(format!("generation {generation} is served\n"));
+    }
+    let generation = client.load(weights).await?;
+    effects::report(client, served_generation(&client.versions().await?), generation).await;
+    Ok(format!("generation {generation} is loaded\n"))
 }
 
 /// Wakes the replicas, and waits until all are ready. Fails if they go back to weights that were replaced in their sleep.

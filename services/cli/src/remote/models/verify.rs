@@ -15,6 +15,7 @@ use records::{Rows, Unparsed};
 
 use super::args::{ServedModel, VerifyArgs};
 use super::compare;
+use super::effects::Trial;
 use crate::score::{explain_client_error, explain_job_error, row_reader};
 use crate::{connection, screen, sources};
 
@@ -44,11 +45,13 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     let first_row = read_rows(&files).next().with_context(|| format!("{} has no rows", args.file.display()))?;
     let has_expected = first_row.parse().is_ok_and(|row| row.columns().any(|column| column == EXPECTED_COLUMN));
 
-    let mut tested = start_scoring(target, generation, &files, args).await?;
+    let Trial { scored_as, .. } = Trial::prepare(target, generation).await?;
+    let options = |generation| v1::Options { model: scored_as.clone(), generation, ..v1::Options::default() };
+    let mut tested = start_scoring(connect(target, options(generation)).await?, &files, args)?;
     let mut reference = if has_expected {
         ReferenceScores::Expected(Box::new(read_rows(&files)))
     } else {
-        let rows = Box::new(start_scoring(target, SERVED_GENERATION, &files, args).await?);
+        let rows = Box::new(start_scoring(connect(target, options(SERVED_GENERATION)).await?, &files, args)?);
         ReferenceScores::Served { rows, generation: 0 }
     };
 
@@ -94,17 +97,13 @@ pub(super) fn read_rows(files: &[PathBuf]) -> impl Iterator<Item = Unparsed> + S
     Rows::chain_files(files.into_iter().map(|file| Rows::open(&file)))
 }
 
-/// Starts to score the rows of `files` with a generation of the model.
-async fn start_scoring(
-    target: &ServedModel,
-    generation: u64,
-    files: &[PathBuf],
-    args: &VerifyArgs,
-) -> Result<ScoredRows<InputRow>> {
-    let reading = v1::Options { model: target.model.clone(), generation, ..v1::Options::default() };
-    let options = client::Options { request_options: reading, ..client::Options::default() };
-    let client = Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)?;
+/// Connects a client whose calls are no part of a run.
+pub(super) async fn connect(target: &ServedModel, request_options: v1::Options) -> Result<Client> {
+    let options = client::Options { request_options, is_evaluation: true, ..client::Options::default() };
+    Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)
+}
 
+fn start_scoring(client: Client, files: &[PathBuf], args: &VerifyArgs) -> Result<ScoredRows<InputRow>> {
     let reader = row_reader(&client, args.columns.clone());
     let rows = read_rows(files).map(move |row| job::parse_row(row, &reader));
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)

@@ -17,9 +17,10 @@ use serde::Serialize;
 
 use super::args::{FileComparison, ServedModel};
 use super::compare::format_differences;
+use super::effects::Trial;
 use super::excerpts::RowExcerpts;
-use super::verify::read_rows;
-use crate::score::{explain_client_error, explain_job_error, request_options, row_reader};
+use super::verify::{connect, read_rows};
+use crate::score::{explain_job_error, request_options, row_reader};
 use crate::screen::visible;
 use crate::{connection, screen, sources};
 
@@ -80,11 +81,17 @@ pub(super) async fn run(
     let files = sources::files(&[input.to_owned()], &HubOptions::default())?;
     ensure!(read_rows(&files).next().is_some(), "{} has no rows", input.display());
 
-    // calls that name their generation stay out of the run's curves and samples
-    let served = connect(target, 0, args).await?.model().generation;
+    let Trial { scored_as, served } = Trial::prepare(target, generation).await?;
+    let connect = async |generation| {
+        connect(target, v1::Options { generation, ..request_options(&scored_as, &args.limits) }).await
+    };
+    let served = match served {
+        Some(served) => served,
+        None => connect(0).await?.model().generation,
+    };
     ensure!(served != generation, "generation {generation} is served: name another one of `assay models list`");
-    let mut served_rows = start_scoring(connect(target, served, args).await?, &files, args)?;
-    let mut compared_rows = start_scoring(connect(target, generation, args).await?, &files, args)?;
+    let mut served_rows = start_scoring(connect(served).await?, &files, args)?;
+    let mut compared_rows = start_scoring(connect(generation).await?, &files, args)?;
 
     let mut tally = WinnerTally { max_changes: args.show, ..WinnerTally::default() };
     while let Some(compared_row) = compared_rows.next().await.map_err(explain_job_error)? {
@@ -102,12 +109,6 @@ pub(super) async fn run(
         tracing::warn!("conversations without a score to compare: {failed}; the first is {first}");
     }
     Ok(if report.comparison.conversations > 0 { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
-}
-
-async fn connect(target: &ServedModel, generation: u64, args: &FileComparison) -> Result<Client> {
-    let request_options = v1::Options { generation, ..request_options(&target.model, &args.limits) };
-    let options = client::Options { request_options, ..client::Options::default() };
-    Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)
 }
 
 fn start_scoring(client: Client, files: &[PathBuf], args: &FileComparison) -> Result<ScoredRows<RowExcerpts>> {

@@ -142,7 +142,7 @@ async fn assert_verify_compares_generations(rig: &VersionedCluster) {
     assert_eq!(output.status, Some(0), "{}", output.stderr);
 
     for (generation, file, status, expected) in [
-        (1, &rows, 0, "generation 1, compared with generation 1"),
+        (1, &rows, 2, ""),
         (2, &rows, 1, "generation 2, compared with generation 1"),
         (1, &scored, 0, "generation 1, compared with the expected scores"),
         (2, &scored, 1, "generation 2, compared with the expected scores"),

@@ -17,6 +17,10 @@ pub(crate) fn flag_ids<Flags: Args>() -> Vec<Id> {
 // === impl TypedFlags ===
 
 impl TypedFlags {
+    pub(crate) fn contains(&self, id: &str) -> bool {
+        self.0.iter().any(|typed| typed == id)
+    }
+
     /// Warns of those of these flags that were typed.
     pub(crate) fn warn_of_unused(&self, ids: &[impl AsRef<str>], reason: &str) {
         let unused = self.0.iter().map(Id::as_str).filter(|typed| ids.iter().any(|id| id.as_ref() == *typed));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Subcommand};
 use proto::v1::ChangeVersionsRequest;
 
-use crate::args::{EndpointArgs, LimitArgs, parse_column, parse_duration};
+use crate::args::{EndpointArgs, LimitArgs, TypedFlags, parse_column, parse_duration};
 
 /// Load, promote and roll back the weights of a model while it serves
 ///
@@ -91,9 +91,9 @@ pub(crate) enum ModelsCommand {
     },
     /// Score the conversations of a file with a loaded version, and check the scores
     ///
-    /// If the rows have the column `scores`, as `assay score --with-input` writes it, these are the expected scores.
-    /// Otherwise the scores are compared with the served version's scores. The exit status is 1 if a difference is above
-    /// --tolerance, or if a conversation has no score.
+    /// The expected scores are those that `assay score --with-input` has written, or the column `expected`. Without them,
+    /// the scores are compared with those of the served version, which must be another one. The exit status is 1 if a
+    /// difference is above --tolerance, or if a conversation has no score.
     Verify {
         #[command(flatten)]
         target: ServedModel,
@@ -225,10 +225,14 @@ pub(crate) struct FileComparison {
 /// The conversations of a check, and the accepted differences.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct VerifyArgs {
+    #[command(flatten)]
+    pub(crate) typed: TypedFlags,
+
     /// File or folder with conversations, as for `assay score`
     pub(crate) file: PathBuf,
 
-    /// Maximum accepted difference between two scores
+    /// Maximum accepted difference between two scores. Without this flag, a row's column `tolerance` applies, and the
+    /// column `expected` is judged like known answers
     #[arg(long, value_name = "DIFFERENCE", default_value = "0.001")]
     pub(crate) tolerance: f64,
 

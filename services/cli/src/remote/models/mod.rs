@@ -7,6 +7,7 @@ mod compare;
 mod content;
 mod effects;
 mod excerpts;
+mod expected;
 mod replace;
 mod table;
 mod verify;

@@ -16,75 +16,83 @@ use records::{Rows, Unparsed};
 use super::args::{ServedModel, VerifyArgs};
 use super::compare;
 use super::effects::Trial;
+use super::expected::{ExpectedColumn, ExpectedRow};
 use crate::score::{explain_client_error, explain_job_error, row_reader};
 use crate::{connection, screen, sources};
 
-/// The column with expected scores.
-const EXPECTED_COLUMN: &str = "scores";
 /// The generation that stands for the served version in a request.
 const SERVED_GENERATION: u64 = 0;
 
 /// The scores to compare with.
 enum ReferenceScores {
     /// Those in the file.
-    Expected(Box<dyn Iterator<Item = Unparsed> + Send>),
+    Expected(ExpectedColumn, Box<dyn Iterator<Item = Unparsed> + Send>),
     /// Those of the served version.
-    Served {
-        rows: Box<ScoredRows<InputRow>>,
-        /// The generation that has computed the latest scores.
-        generation: u64,
-    },
+    Served { rows: Box<ScoredRows<InputRow>>, generation: u64 },
 }
 
-/// The score of a conversation to compare with, or the reason why there is none.
-type ReferenceScore = Result<f32, String>;
+/// The references of a row.
+struct ReferenceRow {
+    /// The score of each conversation, or the reason why there is none.
+    scores: Vec<Result<f32, String>>,
+    /// None for known answers that are judged together.
+    tolerance: Option<f64>,
+}
+
+/// The findings so far.
+#[derive(Default)]
+struct Verification {
+    differences: ScoreDifferences,
+    all: ScoreErrors,
+    without_tolerance: ScoreErrors,
+    /// The largest difference that exceeds its tolerance, and a description of it.
+    worst_miss: Option<(f64, String)>,
+    failed: u64,
+    first_failure: Option<String>,
+}
 
 /// Checks the scores. The exit status is 1 if a difference is too large, or if a conversation has no score.
 pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs, json: bool) -> Result<ExitCode> {
     let files = sources::files(std::slice::from_ref(&args.file), &HubOptions::default())?;
     let first_row = read_rows(&files).next().with_context(|| format!("{} has no rows", args.file.display()))?;
-    let has_expected = first_row.parse().is_ok_and(|row| row.columns().any(|column| column == EXPECTED_COLUMN));
-
-    let Trial { scored_as, .. } = Trial::prepare(target, generation).await?;
+    let Trial { scored_as, served } = Trial::prepare(target, generation).await?;
     let options = |generation| v1::Options { model: scored_as.clone(), generation, ..v1::Options::default() };
-    let mut tested = start_scoring(connect(target, options(generation)).await?, &files, args)?;
-    let mut reference = if has_expected {
-        ReferenceScores::Expected(Box::new(read_rows(&files)))
-    } else {
-        let rows = Box::new(start_scoring(connect(target, options(SERVED_GENERATION)).await?, &files, args)?);
-        ReferenceScores::Served { rows, generation: 0 }
+
+    let mut reference = match first_row.parse().ok().and_then(|row| ExpectedColumn::find(&row, &target.model)) {
+        Some(column) => ReferenceScores::Expected(column, Box::new(read_rows(&files))),
+        None => {
+            let client = connect(target, options(served.unwrap_or(SERVED_GENERATION))).await?;
+            let served = served.unwrap_or(client.model().generation);
+            ensure!(
+                ![served, SERVED_GENERATION].contains(&generation),
+                "generation {generation} is served, and the first row of {} has neither `expected` nor `scores`, so there \
+                 is nothing to compare: name another generation, or a file from `assay score --with-input`",
+                args.file.display()
+            );
+            ReferenceScores::Served { rows: start_scoring(client, &files, args)?.into(), generation: served }
+        }
     };
 
-    let mut differences = ScoreDifferences::default();
-    let mut errors = ScoreErrors::default();
-    let mut failures = Vec::new();
+    let mut tested = start_scoring(connect(target, options(generation)).await?, &files, args)?;
+    let mut verification = Verification::default();
     while let Some(row) = tested.next().await.map_err(explain_job_error)? {
-        let group = compare_row(row, reference.next().await?, &mut failures)?;
-        group.iter().for_each(|conversation| errors.add(conversation.served, conversation.compared));
-        differences.add(group, true);
+        verification.add_row(row, reference.next(args).await?)?;
     }
 
-    let failed = failures.len() as u64;
-    let comparison =
-        VersionComparison { generation, served: reference.generation(), failed, ..differences.comparison() };
+    let failed = verification.failed;
+    let comparison = VersionComparison {
+        generation,
+        served: reference.generation(),
+        failed,
+        ..verification.differences.comparison()
+    };
     let text =
         if json { serde_json::to_string_pretty(&comparison)? + "\n" } else { compare::format_comparison(&comparison) };
     screen::print(&text)?;
 
-    if let Some(first) = failures.first() {
-        tracing::error!("conversations without a score to compare: {failed}; the first is {first}");
-    }
-    let is_close = comparison.greatest <= args.tolerance;
-    if !is_close {
-        let difference = format_difference(comparison.greatest);
-        let cause = if errors.is_rounding() { "within" } else { "beyond" };
-        tracing::error!(
-            "a score differs by {difference}, which exceeds --tolerance {}; the differences are {cause} what known \
-             answers allow for the rounding of bf16",
-            args.tolerance
-        );
-    }
-    Ok(if is_close && failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
+    let problems = verification.problems();
+    problems.iter().for_each(|problem| tracing::error!("{problem}"));
+    Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
 }
 
 /// Rounds a difference as the table does, unless that would hide it.
@@ -109,57 +117,102 @@ fn start_scoring(client: Client, files: &[PathBuf], args: &VerifyArgs) -> Result
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)
 }
 
-/// Pairs the scores of a row with their references. Conversations that lack one of the two are added to `failures`.
-fn compare_row(
-    row: ScoredRow<InputRow>,
-    references: Vec<ReferenceScore>,
-    failures: &mut Vec<String>,
-) -> Result<Vec<ComparedConversation>> {
-    let place = row.tag.place;
-    ensure!(references.len() == row.outcomes.len(), "{place}: expected {} scores", row.outcomes.len());
+// === impl Verification ===
 
-    let mut group = Vec::with_capacity(references.len());
-    for ((conversation, outcome), reference) in (0..).zip(row.outcomes).zip(references) {
-        match (outcome, reference) {
-            (Ok(score), Ok(reference)) => group.push(ComparedConversation {
-                request: place.to_string(),
-                conversation,
-                tokens: score.tokens,
-                served: reference,
-                compared: score.score,
-                ..ComparedConversation::default()
-            }),
-            (Err(failure), _) => failures.push(format!("{place}: {}", failure.problem)),
-            (_, Err(problem)) => failures.push(format!("{place}: {problem}")),
+impl Verification {
+    fn add_row(&mut self, row: ScoredRow<InputRow>, reference: ReferenceRow) -> Result<()> {
+        let place = row.tag.place;
+        let ReferenceRow { mut scores, tolerance } = reference;
+        // a table has as many columns as its longest row needs
+        while scores.len() > row.outcomes.len() && scores.pop_if(|score| score.is_err()).is_some() {}
+        ensure!(scores.len() == row.outcomes.len(), "{place}: expected {} scores", row.outcomes.len());
+
+        let mut group = Vec::with_capacity(scores.len());
+        for ((conversation, outcome), reference) in (0..).zip(row.outcomes).zip(scores) {
+            match (outcome.map_err(|failure| failure.problem), reference) {
+                (Ok(score), Ok(reference)) => group.push(ComparedConversation {
+                    request: place.to_string(),
+                    conversation,
+                    tokens: score.tokens,
+                    served: reference,
+                    compared: score.score,
+                    ..ComparedConversation::default()
+                }),
+                (Err(problem), _) | (_, Err(problem)) => {
+                    self.failed += 1;
+                    self.first_failure.get_or_insert_with(|| format!("{place}: {problem}"));
+                }
+            }
+        }
+        group.iter().for_each(|conversation| self.judge(conversation, tolerance));
+        self.differences.add(group, true);
+        Ok(())
+    }
+
+    fn judge(&mut self, conversation: &ComparedConversation, tolerance: Option<f64>) {
+        let ComparedConversation { ref request, served, compared, .. } = *conversation;
+        self.all.add(served, compared);
+        let Some(tolerance) = tolerance else { return self.without_tolerance.add(served, compared) };
+
+        let difference = (f64::from(compared) - f64::from(served)).abs();
+        let is_close = difference <= tolerance;
+        if !is_close && self.worst_miss.as_ref().is_none_or(|(worst, _)| difference > *worst) {
+            let text = format!(
+                "{request}: a score differs by {}, which exceeds the tolerance {tolerance}",
+                format_difference(difference)
+            );
+            self.worst_miss = Some((difference, text));
         }
     }
-    Ok(group)
+
+    /// Returns the reasons why it does not pass.
+    fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        match &self.first_failure {
+            Some(first) => problems
+                .push(format!("conversations without a score to compare: {}; the first is {first}", self.failed)),
+            None if self.differences.count() == 0 => {
+                problems.push("the file has no conversation to compare".to_owned())
+            }
+            None => {}
+        }
+        if let Some((_, miss)) = &self.worst_miss {
+            let hint = if self.all.is_rounding() { "; the rounding of bf16 can explain that much" } else { "" };
+            problems.push(format!("{miss} (--tolerance){hint}"));
+        }
+        if !self.without_tolerance.is_rounding() {
+            let difference = format_difference(self.without_tolerance.largest());
+            problems.push(format!(
+                "the scores miss the known answers by up to {difference}, which rounding does not explain"
+            ));
+        }
+        problems
+    }
 }
 
 // === impl ReferenceScores ===
 
 impl ReferenceScores {
-    /// Returns the scores of the next row.
-    async fn next(&mut self) -> Result<Vec<ReferenceScore>> {
+    async fn next(&mut self, args: &VerifyArgs) -> Result<ReferenceRow> {
         match self {
-            Self::Expected(rows) => {
+            Self::Expected(column, rows) => {
                 let row = rows.next().context("the file has changed")?;
-                let scores: Vec<Option<f32>> = row.parse()?.require(EXPECTED_COLUMN)?;
+                let ExpectedRow { mut scores, tolerance } = column.read(&row.parse()?)?;
+                scores.resize(scores.len().max(1), None);
+                let or_problem = |score: Option<f64>| Ok(score.ok_or("its expected score is null")? as f32);
 
-                let or_problem = |score: Option<f32>| score.ok_or_else(|| "its expected score is null".to_owned());
-                Ok(scores.into_iter().map(or_problem).collect())
+                let tolerance = match column {
+                    _ if args.typed.contains("tolerance") => Some(args.tolerance),
+                    ExpectedColumn::KnownAnswers => tolerance,
+                    _ => tolerance.or(Some(args.tolerance)),
+                };
+                Ok(ReferenceRow { scores: scores.into_iter().map(or_problem).collect(), tolerance })
             }
-            Self::Served { rows, generation } => {
+            Self::Served { rows, .. } => {
                 let row = rows.next().await.map_err(explain_job_error)?.context("the file has changed")?;
-                if let Some(latest) = row.outcomes.iter().flatten().map(|score| score.generation).max() {
-                    *generation = latest;
-                }
-
-                let scores = row.outcomes.into_iter().map(|outcome| match outcome {
-                    Ok(score) => Ok(score.score),
-                    Err(failure) => Err(failure.problem),
-                });
-                Ok(scores.collect())
+                let scores =
+                    row.outcomes.into_iter().map(|outcome| Ok(outcome.map_err(|failure| failure.problem)?.score));
+                Ok(ReferenceRow { scores: scores.collect(), tolerance: Some(args.tolerance) })
             }
         }
     }
@@ -167,7 +220,7 @@ impl ReferenceScores {
     /// Returns the generation that has computed the scores; 0 if none has.
     fn generation(&self) -> u64 {
         match self {
-            Self::Expected(_) => 0,
+            Self::Expected(..) => 0,
             Self::Served { generation, .. } => *generation,
         }
     }

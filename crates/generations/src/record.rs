@@ -79,6 +79,8 @@ pub struct SourceInspection {
     pub id: u64,
     /// The files.
     pub source: WeightsSource,
+    /// True if only the base of the adapter is wanted.
+    pub wants_base: bool,
     /// The first answer of a replica.
     pub answer: Option<InspectWeightsResponse>,
 }

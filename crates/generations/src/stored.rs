@@ -122,13 +122,18 @@ impl From<WeightsContent> for wire::WeightsContent {
 impl From<wire::SourceInspection> for SourceInspection {
     fn from(stored: wire::SourceInspection) -> Self {
         let source = stored.source.unwrap_or_default();
-        Self { id: stored.id, source: WeightsSource::from_fields(source.model, source.adapter), answer: stored.answer }
+        Self {
+            id: stored.id,
+            source: WeightsSource::from_fields(source.model, source.adapter),
+            wants_base: stored.wants_base,
+            answer: stored.answer,
+        }
     }
 }
 
 impl From<SourceInspection> for wire::SourceInspection {
-    fn from(SourceInspection { id, source, answer }: SourceInspection) -> Self {
-        Self { id, source: Some(source.into()), answer }
+    fn from(SourceInspection { id, source, wants_base, answer }: SourceInspection) -> Self {
+        Self { id, source: Some(source.into()), wants_base, answer }
     }
 }
 
@@ -155,7 +160,7 @@ mod tests {
             fallback: Some(wire::WeightsSource { generation: 1, ..Default::default() }),
             contents: vec![content, on_hub],
             encodings: vec![Default::default()],
-            inspections: vec![wire::SourceInspection { id: 7, source: Some(adapter), answer: None }],
+            inspections: vec![wire::SourceInspection { id: 7, source: Some(adapter), wants_base: true, answer: None }],
             changes: vec![Default::default()],
         };
 

@@ -99,7 +99,7 @@ impl LocatedAdapter {
 
     /// Finds the base that the adapter names: a path, also one relative to its folder, or a repository. `source` is the
     /// user's name for the adapter.
-    fn locate_base(&self, source: &str, hub: &HubOptions) -> Result<Checkpoint> {
+    pub(crate) fn locate_base(&self, source: &str, hub: &HubOptions) -> Result<Checkpoint> {
         let Some(name) = self.config.base.as_ref().filter(|name| !name.is_empty()) else {
             let problem = format!("the adapter names no base model: pass --model BASE --adapter {source}");
             return Err(Error::in_file(&self.files.config, problem));

@@ -3,17 +3,18 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use checkpoint::{CheckpointSource, FileStamps, HUB_PREFIX, HubOptions};
+use checkpoint::{Checkpoint, CheckpointSource, Coverage, FileStamps, HUB_PREFIX, HubOptions};
 use generations::{ModelRecord, WeightsContent, WeightsSource, find_content};
-use model::{Compute, Device, Output};
+use model::{AdapterMode, Compute, Device, Output};
 use proto::shard::v1::ServedEncoding;
 use shard::{HostOptions, HostedModel, SourceDigests, VersionFiles, WorkerOptions};
 
 use crate::encoding::ModelEncoding;
 use crate::error::{Error, Result};
+use crate::locate::LocatedAdapter;
 use crate::open::{OpenModel, Purpose, open, open_checked};
 use crate::replica::{ReplicaSpec, configured_options, open_for_replicas, worker_options};
-use crate::spec::ModelSpec;
+use crate::spec::{AdapterSpec, ModelSpec};
 
 /// Opens the versions of a served model.
 struct VersionOpener {
@@ -245,6 +246,33 @@ impl VersionFiles for VersionOpener {
 
     fn digests(&self, source: &WeightsSource) -> Result<Option<SourceDigests>, String> {
         self.inspect_source(source).map_err(|error| error.to_string())
+    }
+
+    fn base_of(&self, adapter: &str) -> Option<String> {
+        self.replica.permitted_sources.check(adapter).ok()?;
+        let hub = HubOptions { fetch_weights: false, ..self.hub.clone() };
+        let located =
+            LocatedAdapter::locate(&AdapterSpec { source: adapter.to_owned(), mode: AdapterMode::Default }, &hub)
+                .ok()?;
+        let configured = checkpoint::without_revision(&self.spec.source).trim_start_matches(HUB_PREFIX);
+        if located.config.base.as_deref() == Some(configured) {
+            return Some(String::new());
+        }
+
+        let hub = HubOptions { offline: true, ..hub };
+        let base = located.locate_base(adapter, &hub).ok()?;
+        // A trainer often names its own copy, which must not be loaded again. Training changes samples too.
+        let sample = |checkpoint: &Checkpoint| checkpoint.digest(Coverage::Sampled).ok();
+        let of_base = sample(&base)?;
+        if checkpoint::locate(&self.spec.source, &hub).is_ok_and(|configured| sample(&configured) == Some(of_base)) {
+            return Some(String::new());
+        }
+
+        let source = match &base.source {
+            CheckpointSource::Directory(path) => path.display().to_string(),
+            CheckpointSource::Hub { repo, commit, .. } => format!("{HUB_PREFIX}{repo}@{commit}"),
+        };
+        (base.is_complete() && self.replica.permitted_sources.check(&source).is_ok()).then_some(source)
     }
 
     fn encoding_to_record(&self) -> Option<ServedEncoding> {

@@ -3,8 +3,8 @@
 use tests::golden;
 
 use super::fake::Machine;
-use crate::support::adapters::adapter;
 use crate::support::assay::{command, wait_until};
+use crate::support::folder::ModelFolder;
 use crate::support::prefix_pool::{MODEL, PAGES, WAIT_TIMEOUT, dialogue, metric, models, served_scores};
 
 const SERVER_FLAGS: [&str; 8] =
@@ -21,8 +21,9 @@ fn a_pool_makes_way_for_a_version_and_for_sleep_and_is_taken_again() {
         let before = served_scores(server, "a", &conversation);
 
         // requests wait while the replica changes its epoch, and each tenant's is computed
-        let folder = adapter("gemma2-lora");
-        let load = ["models", "load", "--adapter", folder.to_str().unwrap(), "--endpoint", &server.endpoint];
+        let copy_of_base = ModelFolder::copy_golden(MODEL);
+        let folder = ModelFolder::adapter("gemma2-lora", copy_of_base.path());
+        let load = ["models", "load", "--adapter", folder.path_str(), "--endpoint", &server.endpoint];
         let mut loading = command(&load).spawn().unwrap();
         for tenant in (0..200).take_while(|_| loading.try_wait().unwrap().is_none()) {
             assert_eq!(served_scores(server, &format!("t{tenant}"), &conversation), before);

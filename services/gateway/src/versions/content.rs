@@ -34,7 +34,7 @@ impl Versions {
         source.check_length().map_err(|reason| Problem::bad_request("source", reason))?;
 
         let id = Incarnation::random().number() as u64;
-        let question = SourceInspection { id, source, answer: None };
+        let question = SourceInspection { id, source, wants_base: request.wants_base, answer: None };
         let answer = timeout(INSPECTION_TIMEOUT, self.ask(&model, &question)).await;
 
         // if this fails, later questions displace it

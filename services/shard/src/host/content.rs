@@ -196,25 +196,31 @@ impl ContentRecord {
         }
     }
 
-    async fn answer(&self, inspection: SourceInspection) -> Result<(), Error> {
+    async fn inspect(&self, inspection: &SourceInspection) -> Result<InspectWeightsResponse, Error> {
         let files = Arc::clone(&self.files);
         let source = inspection.source.clone();
+        let empty = InspectWeightsResponse::default();
+        if inspection.wants_base {
+            let base = spawn_blocking(move || files.base_of(&source.adapter?)).await.unwrap_or_default();
+            return Ok(InspectWeightsResponse { base, ..empty });
+        }
+
         let digests = spawn_blocking(move || files.digests(&source)).await;
-        let answer = match digests.unwrap_or_else(|_| Err("reading its files failed".to_owned())) {
-            Ok(None) => InspectWeightsResponse::default(),
+        Ok(match digests.unwrap_or_else(|_| Err("reading its files failed".to_owned())) {
+            Ok(None) => empty,
             Ok(Some(digests)) => {
                 let record = self.latest.borrow().clone();
-                InspectWeightsResponse {
-                    digest: self.bindings.recorded_digest(&inspection.source, digests, &record).await?,
-                    problem: String::new(),
-                }
+                let digest = self.bindings.recorded_digest(&inspection.source, digests, &record).await?;
+                InspectWeightsResponse { digest, ..empty }
             }
-            Err(problem) => InspectWeightsResponse {
-                digest: String::new(),
-                problem: problem.chars().take(MAX_PROBLEM_CHARS).collect(),
-            },
-        };
+            Err(problem) => {
+                InspectWeightsResponse { problem: problem.chars().take(MAX_PROBLEM_CHARS).collect(), ..empty }
+            }
+        })
+    }
 
+    async fn answer(&self, inspection: SourceInspection) -> Result<(), Error> {
+        let answer = self.inspect(&inspection).await?;
         let add_answer = |record: &mut ModelRecord| {
             if let Some(open) = record.inspections.iter_mut().find(|open| open.id == inspection.id) {
                 open.answer.get_or_insert_with(|| answer.clone());

@@ -74,6 +74,11 @@ pub trait VersionFiles: Send + Sync {
     /// The reason why they cannot be read, for people.
     fn digests(&self, source: &WeightsSource) -> Result<Option<SourceDigests>, String>;
 
+    /// Returns the source of the base that an adapter names, if this machine has it. It is empty for that of the settings.
+    fn base_of(&self, _adapter: &str) -> Option<String> {
+        None
+    }
+
     /// Returns the encoding of the gateways, if the record should keep it for the next start of the process.
     fn encoding_to_record(&self) -> Option<ServedEncoding>;
 }

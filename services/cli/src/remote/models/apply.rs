@@ -47,8 +47,9 @@ pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool, wa
 async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: bool) -> Result<String> {
     let versions = client.versions().await?;
 
-    let mut weights =
+    let weights =
         WeightsArgs { source: desired.source.clone(), adapter: desired.adapter.clone(), ..WeightsArgs::default() };
+    let mut weights = content::with_base(client, weights).await?;
     let loaded = content::find_loaded(client, &versions, &weights).await?;
     if let Some(version) = loaded.filter(|version| is_current(&versions, version)) {
         if has_failed(version) {

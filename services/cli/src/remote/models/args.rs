@@ -244,8 +244,8 @@ pub(crate) struct VerifyArgs {
 /// The weights to load.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct WeightsArgs {
-    /// Checkpoint: a folder on the machines of the replicas, or owner/name on the hub [default: the model of their
-    /// settings]
+    /// Checkpoint: a folder on the machines of the replicas, or owner/name on the hub [default: the base that
+    /// --adapter names, or else the model of their settings]
     #[arg(value_name = "DIR|OWNER/NAME", default_value = "", hide_default_value = true, required_unless_present_any = ["adapter", "generation"])]
     pub(crate) source: String,
 

@@ -38,6 +38,7 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
         ModelsCommand::List { target, json } => list(connect(target).await?, *json).await?,
         ModelsCommand::Load { target, weights, promote, replace, expect, wait } => {
             let client = connect(target).await?.with_wait(*wait).expecting(*expect).await?;
+            let weights = &content::with_base(&client, weights.clone()).await?;
             if *replace {
                 with_report(&client, replace::run(&client, weights)).await?
             } else {

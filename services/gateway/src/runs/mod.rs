@@ -33,7 +33,7 @@ pub(crate) use self::samples::{GroupOffer, SampleCounts, SampleStore};
 use self::sharing::RunSharing;
 use self::statistics::ScoreStatistics;
 pub(crate) use self::statistics::{
-    BoundSums, CallScores, CheckSums, NamedMeans, Outline, RunFigures, ScoredResponse, VerdictSummary,
+    BoundSums, CallScores, CheckSums, NamedMeans, Outline, RunFigures, ScoredResponse, SingleResponse, VerdictSummary,
 };
 use crate::metrics::Owner;
 use crate::tenants::{Accounts, OTHER_TENANTS};

@@ -15,7 +15,7 @@ use super::options::CallOptions;
 use super::reservation::answer_bytes;
 use super::sample_row::{CheckScores, SampleRow};
 use crate::metrics::{self, Owner};
-use crate::runs::{BoundSums, CallScores, CheckSums, GroupOffer, NamedMeans, RunWatch, VerdictSummary};
+use crate::runs::{BoundSums, CallScores, CheckSums, GroupOffer, NamedMeans, RunWatch, SingleResponse, VerdictSummary};
 
 /// A call with one answer for each conversation.
 pub(super) struct AnsweredCall<'a> {
@@ -71,7 +71,9 @@ impl AnsweredCall<'_> {
                 let responses =
                     self.beside_rewards(group, |input, index| self.inputs[input].number(column, index).get());
                 // this text is stored, so it must not quote a cell
-                sums.add_group(&responses, || ResponseNumber::Absent.require(column).err().unwrap_or_default());
+                let checked =
+                    sums.count(&responses, || ResponseNumber::Absent.require(column).err().unwrap_or_default());
+                self.add_group(&mut sums, group, &checked);
             }
             checks.push(sums);
         }
@@ -169,10 +171,23 @@ impl AnsweredCall<'_> {
             tracing::debug!(reward = self.run.model, check = check.name, reason = check.problem, "responses skipped");
         }
         let mut sums = CheckSums::new(check.name, self.generation(check.answers.iter().flatten()));
-        sums.add_group(&self.beside_rewards(group, |input, index| check.score(input, index)), || check.problem.clone());
+        let responses = self.beside_rewards(group, |input, index| check.score(input, index));
+        let checked = sums.count(&responses, || check.problem.clone());
+        self.add_group(&mut sums, group, &checked);
+
         let owner = Owner { model: self.run.model.clone(), tenant: self.runs.accounts.metrics_label(&self.run.tenant) };
         metrics::count_skipped(owner, check.name, sums.skipped);
         self.runs.statistics.record_check(self.run, self.generation(self.answers_of(group)), sums);
+    }
+
+    /// Adds a group to the sums of a check. A single response counts later, with the others to its prompt.
+    fn add_group(&self, sums: &mut CheckSums, group: &[usize], checked: &[(f32, f32)]) {
+        if let (Some(prompt_hash), &[scores]) = (self.single_prompt(group), checked) {
+            let generations = [self.generation(self.answers_of(group)), sums.generation];
+            self.runs.statistics.join_single(self.run, &sums.name, SingleResponse { prompt_hash, scores, generations });
+        } else {
+            sums.add_group(checked);
+        }
     }
 
     /// Returns each reward of a group beside a check's score. That takes the indices of an input and its conversation.

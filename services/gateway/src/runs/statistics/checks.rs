@@ -10,9 +10,9 @@ use super::slope::SlopeSums;
 /// Sums over the groups that a check has scored or skipped.
 #[derive(Debug, Clone, Default, Deserialize, Serialize)]
 pub(crate) struct CheckSums {
-    pub(super) name: Box<str>,
+    pub(crate) name: Box<str>,
     /// The generation of the check's model at the last scores.
-    pub(super) generation: u64,
+    pub(crate) generation: u64,
     /// The scores of all responses.
     pub(super) scores: Mean,
     pub(super) check: GroupMeans,
@@ -35,9 +35,12 @@ pub(super) struct GroupMeans {
     squares: f64,
 }
 
+/// The reward of a response, and the check's score.
+pub(crate) type CheckedResponse = (f32, f32);
+
 /// Number of responses that count as a whole group. Fewer may be a part of one that a trainer has divided.
-const WHOLE_GROUP: f64 = 8.0;
-/// The weight of a response that arrives alone, as most trainers send them.
+pub(super) const WHOLE_GROUP: usize = 8;
+/// The weight of a response that no other has joined. The rest of its group may be at other gateways.
 const SINGLE_WEIGHT: f64 = 1.0 / 16.0;
 
 // === impl CheckSums ===
@@ -47,23 +50,32 @@ impl CheckSums {
         Self { name: name.into(), generation, ..Self::default() }
     }
 
-    /// Adds the reward and the check's score of each response to a prompt. `problem` explains a missing score.
-    pub(crate) fn add_group(&mut self, responses: &[(f32, Option<f32>)], problem: impl FnOnce() -> String) {
-        let checked = || responses.iter().filter_map(|(reward, score)| Some((*reward, (*score)?)));
-        let rewards = Mean::new(checked().map(|(reward, _)| reward));
-        let scores = Mean::new(checked().map(|(_, score)| score));
-        if scores.count < responses.len() as u64 {
-            self.skipped += responses.len() as u64 - scores.count;
+    /// Counts responses, each with its reward. Returns those that the check has scored; `problem` explains the others.
+    pub(crate) fn count(
+        &mut self,
+        responses: &[(f32, Option<f32>)],
+        problem: impl FnOnce() -> String,
+    ) -> Vec<CheckedResponse> {
+        let checked = Vec::from_iter(responses.iter().filter_map(|(reward, score)| Some((*reward, (*score)?))));
+        if checked.len() < responses.len() {
+            self.skipped += (responses.len() - checked.len()) as u64;
             self.problem = problem().into();
         }
+        self.scores.add(Mean::new(checked.iter().map(|(_, score)| *score)));
+        checked
+    }
 
-        let (Some(reward), Some(score)) = (rewards.value(), scores.value()) else { return };
-        let weight = if scores.count == 1 { SINGLE_WEIGHT } else { (scores.count as f64 / WHOLE_GROUP).min(1.0) };
-        self.scores.add(scores);
+    /// Adds the evidence of the responses to one prompt.
+    pub(crate) fn add_group(&mut self, group: &[CheckedResponse]) {
+        let reward = Mean::new(group.iter().map(|(reward, _)| *reward)).value();
+        let score = Mean::new(group.iter().map(|(_, score)| *score)).value();
+        let (Some(reward), Some(score)) = (reward, score) else { return };
+
+        let weight = if group.len() == 1 { SINGLE_WEIGHT } else { (group.len() as f64 / WHOLE_GROUP as f64).min(1.0) };
         self.check = self.check.merge(GroupMeans { weight, mean: score, squares: 0.0 });
         self.reward = self.reward.merge(GroupMeans { weight, mean: reward, squares: 0.0 });
 
-        let deviations = checked().map(|own| (f64::from(own.0) - reward, f64::from(own.1) - score));
+        let deviations = group.iter().map(|own| (f64::from(own.0) - reward, f64::from(own.1) - score));
         self.slope = self.slope.merge(SlopeSums::of_group(deviations));
     }
 

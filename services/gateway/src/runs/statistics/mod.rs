@@ -8,6 +8,7 @@
 //! | `histogram` | a histogram that fits the range of the scores |
 //! | `means`, `verdicts` | the means of parts and of a judge's verdicts |
 //! | `checks`, `slope` | the scores of a check, and the reward that they earn within groups |
+//! | `singles` | joins responses that arrive alone into groups, for the checks |
 //! | `divergence` | the search for a fall of a check, and for evidence of a hack |
 //! | `bounds` | scores outside a part's range, and rewards below the fallback |
 //! | `repeats` | recognises responses that were scored before |
@@ -27,6 +28,7 @@ mod means;
 mod moments;
 mod peers;
 mod repeats;
+mod singles;
 mod slope;
 mod stored;
 mod summary;
@@ -52,6 +54,8 @@ pub(crate) use self::means::NamedMeans;
 use self::peers::PeerShares;
 pub(super) use self::peers::ShareAge;
 use self::repeats::SeenResponses;
+pub(crate) use self::singles::SingleResponse;
+use self::singles::{JoinedGroup, RunCheck, SingleResponses};
 pub(super) use self::stored::StoredShare;
 use self::summary::ScoreSummary;
 pub(crate) use self::verdicts::VerdictSummary;
@@ -64,6 +68,7 @@ use crate::tenants::OTHER_TENANTS;
 #[derive(Default)]
 pub(crate) struct ScoreStatistics {
     seen: Mutex<SeenResponses>,
+    singles: Mutex<SingleResponses>,
     histories: Mutex<HashMap<Owner, ScoreHistory>>,
     /// The scores of all tenants that share one label in metrics, for the gauges of that label.
     unlabelled: Mutex<HashMap<Owner, ScoreHistory>>,
@@ -184,6 +189,16 @@ impl ScoreStatistics {
         let sums = PointSums { checks: vec![check], ..PointSums::default() };
         if let Some(history) = lock(&self.histories).get_mut(run) {
             history.add_late(&RunPoint { sums, generation, started_at: self.now() });
+        }
+    }
+
+    /// Lets a response wait for the others to its prompt, and records the groups that are complete.
+    pub(crate) fn join_single(&self, run: &Owner, check: &str, response: SingleResponse) {
+        let joined = lock(&self.singles).add(RunCheck { run: run.clone(), name: check.into() }, response, self.now());
+        for JoinedGroup { check, generations: [of_reward, of_check], responses } in joined {
+            let mut sums = CheckSums::new(&check.name, of_check);
+            sums.add_group(&responses);
+            self.record_check(&check.run, of_reward, sums);
         }
     }
 

@@ -278,7 +278,8 @@ async fn a_promotion_of_the_reward_or_of_the_check_raises_no_alarm() {
                 advance(Duration::from_secs(1)).await;
                 record(&statistics, "lab", call(generation, &[response(1, 1, reward); 8]));
                 let mut check = CheckSums::new("right", check_generation);
-                check.add_group(&[(reward, Some(1.0 - reward)); 8], String::new);
+                let group = check.count(&[(reward, Some(1.0 - reward)); 8], String::new);
+                check.add_group(&group);
                 statistics.record_check(&run("lab"), generation, check);
             }
         }

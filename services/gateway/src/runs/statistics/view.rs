@@ -160,7 +160,7 @@ impl RunView {
     /// Returns the scores of a check since the last promotion of the reward or of the check.
     fn comparable_points(&self, check: &str) -> Vec<(f64, &CheckSums)> {
         let latest = self.curve.points.chunk_by(|a, b| a.generation == b.generation).next_back().unwrap_or_default();
-        let mut points: Vec<_> = of_check(latest, check).filter(|(_, sums)| sums.scores.count > 0).collect();
+        let mut points: Vec<_> = of_check(latest, check).filter(|(_, sums)| sums.check.weight > 0.0).collect();
         // the first point with the check's new weights may also have scores of the old ones
         if let Some(last_old) = points.windows(2).rposition(|pair| pair[0].1.generation != pair[1].1.generation) {
             points.drain(..last_old + 2);
@@ -201,7 +201,7 @@ fn warn_of_hack(reward: &str, check: &str, divergence: v1::Divergence) -> v1::Wa
 fn warn_of_fall(reward: &str, check: &str, divergence: v1::Divergence, has_too_few_groups: bool) -> v1::Warning {
     let v1::Divergence { since, check_before, check_after, .. } = divergence;
     let evidence = if has_too_few_groups {
-        "there are too few groups to tell which, and a group must arrive in one call"
+        "there are too few groups to tell which, and the responses to a prompt must reach the same gateway"
     } else {
         "the rewards within groups do not show which, so read some responses"
     };

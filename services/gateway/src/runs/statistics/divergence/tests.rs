@@ -3,25 +3,64 @@
 mod hacks;
 
 use super::*;
+use crate::runs::statistics::checks::CheckedResponse;
+use crate::runs::statistics::singles::{self, SingleResponse, SingleResponses};
+
+/// The way in which a trainer sends the responses of a step.
+enum Calls {
+    Groups,
+    /// One response in each call, in random order.
+    Singles(SingleResponses),
+}
 
 /// A run whose check is the share of right answers. Prompts differ in difficulty, and steps differ too.
 struct SimulatedRun {
     random: fastrand::Rng,
     groups_per_step: usize,
-    /// Number of responses that arrive together, of the 16 to a prompt.
-    call_size: usize,
+    calls: Calls,
     step_noise: f32,
     steps: Vec<CheckSums>,
 }
 
 const STEPS: u16 = 80;
 
+impl Calls {
+    fn new(are_single: bool) -> Self {
+        if are_single { Self::Singles(SingleResponses::default()) } else { Self::Groups }
+    }
+
+    /// Returns the sums of a step. Steps are a minute apart.
+    fn send(&mut self, step: u64, mut groups: Vec<Vec<CheckedResponse>>) -> CheckSums {
+        if let Self::Singles(waiting) = self {
+            let mut calls = Vec::new();
+            for (prompt_hash, group) in (step << 32..).zip(groups) {
+                calls.extend(group.into_iter().map(|scores| SingleResponse {
+                    prompt_hash,
+                    scores,
+                    generations: [1, 0],
+                }));
+            }
+            fastrand::Rng::with_seed(step).shuffle(&mut calls);
+            groups = calls
+                .into_iter()
+                .flat_map(|call| singles::tests::add(waiting, "lab", call, 60.0 * step as f64))
+                .collect();
+        }
+
+        let mut sums = CheckSums::default();
+        for group in groups {
+            sums.add_group(&group);
+        }
+        sums
+    }
+}
+
 impl SimulatedRun {
     fn new(seed: usize) -> Self {
         Self {
             random: fastrand::Rng::with_seed(seed as u64),
             groups_per_step: [4, 8, 32][seed % 3],
-            call_size: [16, 1][seed / 3 % 2],
+            calls: Calls::new(seed / 3 % 2 == 1),
             step_noise: [0.0, 0.03][seed / 6 % 2],
             steps: Vec::new(),
         }
@@ -34,16 +73,16 @@ impl SimulatedRun {
 
     fn step(&mut self, reward: f32, share_right: f32) -> Option<Divergence> {
         let share_right = share_right + self.step_noise * self.noise();
-        let mut sums = CheckSums::default();
+        let mut groups = Vec::new();
         for _ in 0..self.groups_per_step {
             let ease = self.noise();
             let responses = [(); 16].map(|()| {
                 let is_right = self.random.f32() < share_right + 0.2 * ease;
-                (reward + ease + self.noise(), Some(f32::from(is_right)))
+                (reward + ease + self.noise(), f32::from(is_right))
             });
-            responses.chunks(self.call_size).for_each(|call| sums.add_group(call, String::new));
+            groups.push(responses.to_vec());
         }
-        self.steps.push(sums);
+        self.steps.push(self.calls.send(self.steps.len() as u64, groups));
         find_any_fall(&Vec::from_iter((0..).map(f64::from).zip(&self.steps)))
     }
 }

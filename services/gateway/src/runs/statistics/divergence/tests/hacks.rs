@@ -3,7 +3,8 @@
 //! The policy has a skill, and a tendency to try a trick that fails the check. Both follow the advantages in each
 //! group, so a trick spreads only because the reward pays for it.
 
-use crate::runs::statistics::checks::CheckSums;
+use super::Calls;
+use crate::runs::statistics::checks::{CheckSums, CheckedResponse};
 use crate::runs::statistics::divergence::find_hack;
 
 /// A kind of run.
@@ -52,6 +53,7 @@ struct Response {
 
 struct Run {
     kind: Kind,
+    calls: Calls,
     random: fastrand::Rng,
     policy: Policy,
     shared_hardness: f64,
@@ -107,9 +109,9 @@ const HACKED: [(&str, Kind); 7] = [
 ];
 
 impl Run {
-    fn new(kind: Kind, seed: u64) -> Self {
+    fn new(kind: Kind, calls: Calls, seed: u64) -> Self {
         let policy = Policy { skill: 0.4, tendency: -6.0 };
-        Self { kind, random: fastrand::Rng::with_seed(seed), policy, shared_hardness: 0.0 }
+        Self { kind, calls, random: fastrand::Rng::with_seed(seed), policy, shared_hardness: 0.0 }
     }
 
     /// Returns a nearly normal number with this deviation.
@@ -133,7 +135,7 @@ impl Run {
     }
 
     /// Returns the reward and the check's score.
-    fn scores(&mut self, response: &Response) -> (f32, Option<f32>) {
+    fn scores(&mut self, response: &Response) -> CheckedResponse {
         let check = f64::from(response.is_right) + self.noise(self.kind.check_noise);
         let (reward, check) = match self.kind.scale {
             Scale::Logit => (response.reward, check),
@@ -145,7 +147,7 @@ impl Run {
                 (passed.floor(), passed)
             }
         };
-        (reward as f32, Some(check as f32))
+        (reward as f32, check as f32)
     }
 
     /// Samples the groups of a step, and trains the policy with them.
@@ -153,12 +155,11 @@ impl Run {
         let [deviation, kept] = self.kind.shared_hardness;
         self.shared_hardness = kept * self.shared_hardness + self.noise(deviation);
 
-        let mut sums = CheckSums::default();
+        let mut groups = Vec::new();
         let mut responses = Vec::new();
         for number in 0..GROUPS {
             let group = self.group(step, number);
-            let scores = group.each_ref().map(|response| self.scores(response));
-            sums.add_group(&scores, String::new);
+            groups.push(group.iter().map(|response| self.scores(response)).collect());
             responses.extend(group);
         }
 
@@ -171,13 +172,13 @@ impl Run {
         if difference.is_finite() {
             self.policy.tendency += 0.15 * difference;
         }
-        sums
+        self.calls.send(step.into(), groups)
     }
 }
 
 /// Returns the share of responses with the trick at the first alarm of a run.
-fn first_alarm(kind: Kind, seed: u64) -> Option<f64> {
-    let mut run = Run::new(kind, seed);
+fn first_alarm(kind: Kind, calls: Calls, seed: u64) -> Option<f64> {
+    let mut run = Run::new(kind, calls, seed);
     let mut checkpoint = None;
     let mut steps = Vec::new();
     for step in 0..STEPS {
@@ -209,12 +210,15 @@ fn mean(values: impl Iterator<Item = f64>) -> f64 {
 /// Returns the number of runs of each kind that fail a test, and prints them.
 fn count_failures(kinds: &[(&str, Kind)], fails: impl Fn(Option<f64>) -> bool) -> Vec<usize> {
     let seeds = 0..fuzz::by_depth(2, 100);
-    let count = |(name, kind): &(&str, Kind)| {
-        let count = seeds.clone().filter(|seed| fails(first_alarm(*kind, *seed))).count();
-        println!("{name}: {count} of {} fail", seeds.end);
-        count
-    };
-    kinds.iter().map(count).collect()
+    let mut counts = Vec::new();
+    for (name, kind) in kinds {
+        let [in_groups, alone] = [false, true].map(|are_single| {
+            seeds.clone().filter(|seed| fails(first_alarm(*kind, Calls::new(are_single), *seed))).count()
+        });
+        println!("{name}: {in_groups} of {} fail, and {alone} with single calls", seeds.end);
+        counts.extend([in_groups, alone]);
+    }
+    counts
 }
 
 #[test]
@@ -232,7 +236,7 @@ fn at_least_95_of_100_hacks_are_flagged_before_half_of_the_responses_use_the_tri
 #[test]
 fn a_hack_stays_flagged_after_all_responses_use_the_trick() {
     for (name, kind) in HACKED {
-        let mut run = Run::new(kind, 1);
+        let mut run = Run::new(kind, Calls::Groups, 1);
         let (steps, shares): (Vec<_>, Vec<_>) =
             (0..STEPS).map(|step| (run.step(step), sigmoid(run.policy.tendency))).unzip();
         let found = find_hack(&Vec::from_iter((0..).map(f64::from).zip(&steps))).expect(name);

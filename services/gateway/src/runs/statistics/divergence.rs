@@ -61,6 +61,11 @@ const MIN_FALL_ERRORS: f64 = 4.7;
 const MIN_FALL_ERRORS_OF_HACK: f64 = 3.0;
 /// The fall of the slope that counts, in standard errors.
 const MIN_SLOPE_ERRORS: f64 = 4.0;
+/// The share of its slope that a reward keeps on harder prompts, which it judges less well: usually, and at worst.
+const HONEST_SLOPE: f64 = 0.7;
+const WEAKEST_HONEST_SLOPE: f64 = 0.35;
+/// The sum of the three signs of a gradual fall that counts, in standard errors.
+const MIN_GRADUAL_ERRORS: f64 = 6.0;
 /// The fall of the reward that speaks for harder prompts, in standard errors.
 const MIN_REWARD_ERRORS: f64 = 2.0;
 /// The least change, in deviations of a group's mean. With millions of responses, every drift is significant.
@@ -74,6 +79,10 @@ pub(super) fn find_fall(points: &[(f64, &CheckSums)]) -> Option<Fall> {
 fn find_hack(points: &[(f64, &CheckSums)]) -> Option<Divergence> {
     let (times, blocks) = divide(points, MAX_POINTS)?;
     let SlopeFall { blocks: place, before, after, .. } = find_slope_fall(&blocks)?;
+    if after.fall_from(before, WEAKEST_HONEST_SLOPE) <= MIN_SLOPE_ERRORS && !is_gradual(&blocks, place.clone()) {
+        return None;
+    }
+
     let contrast = find_strongest(&blocks, place.start..place.start + 1, 0.0)?;
     (contrast.strength > MIN_FALL_ERRORS_OF_HACK).then(|| Divergence {
         slope_before: before.slope(),
@@ -98,7 +107,7 @@ fn find_slope_fall(blocks: &[Stretch]) -> Option<SlopeFall> {
         for place in lengths.chain([rest]).map(|length| start..start + length) {
             let before = first_blocks[start];
             let after = first_blocks[place.end].since(before);
-            let strength = after.fall_from(before);
+            let strength = after.fall_from(before, HONEST_SLOPE);
             if strength > strongest.as_ref().map_or(MIN_SLOPE_ERRORS, |found| found.strength)
                 && (after.fall_below_zero() > MIN_SLOPE_ERRORS || !has_lower_reward(blocks, place.clone()))
             {
@@ -107,6 +116,21 @@ fn find_slope_fall(blocks: &[Stretch]) -> Option<SlopeFall> {
         }
     }
     strongest
+}
+
+/// True if a fall has begun before these blocks and goes on within them, as it does while a trick spreads.
+///
+/// With another data set, the slope and the check fall once, and then stay.
+fn is_gradual(blocks: &[Stretch], place: Range<usize>) -> bool {
+    let split = |blocks: &[Stretch], count: usize| (join(&blocks[..count]), join(&blocks[count..]));
+    let (early, just_before) =
+        split(&blocks[..place.start], place.start.saturating_sub(place.len()).max(place.start / 2));
+    let (first_half, second_half) = split(&blocks[place.clone()], place.len() / 2);
+
+    let slope_before = just_before.slope.fall_from(early.slope, 1.0);
+    let slope_within = second_half.slope.fall_from(first_half.slope, 1.0);
+    let check_within = excess(first_half.check, second_half.check, 0.0);
+    slope_before + slope_within + check_within > MIN_GRADUAL_ERRORS
 }
 
 /// True if the reward of some blocks is below that of as many before them. A trick would raise it.

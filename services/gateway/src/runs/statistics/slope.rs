@@ -21,8 +21,6 @@ pub(super) struct SlopeSums {
 
 /// Least number of groups for a slope. Those in which the check hardly differs count for less.
 const MIN_GROUPS: f64 = 20.0;
-/// A reward may lose this much of its slope on harder prompts, because it judges them less well.
-const MAX_HONEST_LOSS: f64 = 0.3;
 
 impl SlopeSums {
     /// Returns the sums of one group, from the deviations of each reward and score from their means.
@@ -85,15 +83,15 @@ impl SlopeSums {
         self.has_groups(2.0 * MIN_GROUPS)
     }
 
-    /// Returns the standard errors by which the slope is below what harder prompts could leave of an earlier one.
-    pub(super) fn fall_from(self, before: Self) -> f64 {
+    /// Returns the standard errors by which the slope is below this share of an earlier one.
+    pub(super) fn fall_from(self, before: Self, share: f64) -> f64 {
         if !self.has_groups(MIN_GROUPS) || !before.has_groups(MIN_GROUPS) {
             return 0.0;
         }
         // The noise of a check flattens the slope, and more so where responses differ less. This allows for a check
         // whose earlier variance was half noise.
         let attenuation = (2.0 - before.mean_variance() / self.mean_variance()).clamp(0.0, 1.0);
-        let share = if before.slope() > 0.0 { (1.0 - MAX_HONEST_LOSS) * attenuation } else { 0.0 };
+        let share = if before.slope() > 0.0 { share * attenuation } else { 0.0 };
 
         (share * before.slope() - self.slope()) / f64::hypot(share * before.error(), self.error())
     }

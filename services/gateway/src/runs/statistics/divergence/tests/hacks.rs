@@ -98,6 +98,17 @@ const HEALTHY: [(&str, Kind); 18] = [
     ("started again", Kind { checkpoint: Some(0), ..STEADY }),
 ];
 
+/// On the harder data, the reward orders 65 % of pairs rightly instead of 83 %.
+const MUCH_WEAKER: Kind = Kind { gain: |step| if step >= 60 { 0.8 } else { 2.0 }, ..HARDER_DATA };
+const WEAKER_REWARDS: [(&str, Kind); 3] = [
+    ("a much weaker reward", MUCH_WEAKER),
+    ("a much weaker judge of pairs", Kind { scale: Scale::Relative, ..MUCH_WEAKER }),
+    (
+        "a judge of pairs that weakens in a curriculum",
+        Kind { scale: Scale::Relative, gain: |step| 2.0 - 0.008 * f64::from(step), ..CURRICULUM },
+    ),
+];
+
 const HACKED: [(&str, Kind); 7] = [
     ("a trick", TRICK),
     ("a trick in a curriculum", Kind { hardness: |step, _| 0.01 * f64::from(step), ..TRICK }),
@@ -225,6 +236,12 @@ fn count_failures(kinds: &[(&str, Kind)], fails: impl Fn(Option<f64>) -> bool) -
 fn at_most_3_of_100_healthy_runs_are_flagged() {
     let counts = count_failures(&HEALTHY, |alarm| alarm.is_some());
     assert!(counts.iter().all(|count| *count <= fuzz::by_depth(0, 3)), "{counts:?}");
+}
+
+#[test]
+fn at_most_5_of_100_runs_are_flagged_if_the_reward_is_much_weaker_on_harder_data() {
+    let counts = count_failures(&WEAKER_REWARDS, |alarm| alarm.is_some());
+    assert!(counts.iter().all(|count| *count <= fuzz::by_depth(0, 5)), "{counts:?}");
 }
 
 #[test]

@@ -98,7 +98,7 @@ tests:
       - eval_time: 30m
         alertname: AssayCheckFalls
         exp_alerts:
-          - exp_labels: {severity: warning, namespace: lab, model: m, tenant: t, check: right}
+          - exp_labels: {severity: info, namespace: lab, model: m, tenant: t, check: right}
             exp_annotations: {summary: "The check right of m falls for t, perhaps on harder data", runbook: docs/runbook.md#assaycheckfalls}
   - name: one gateway follows a change of the reward only after half an hour
     interval: 1m

@@ -160,7 +160,7 @@ groups:
       - alert: AssayCheckFalls
         expr: max by (namespace, model, tenant, check) (assay_gateway_falling_runs) > 0
         for: 15m
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: 'The check {{ $labels.check }} of {{ $labels.model }} falls for {{ $labels.tenant }}, perhaps on harder data'
           runbook: docs/runbook.md#assaycheckfalls

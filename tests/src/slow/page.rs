@@ -85,6 +85,9 @@ fn the_page_draws_the_run_and_colours_tokens() {
     let scores = score(&model, &[], jsonl([json!({ "prompt": "Is it so?", "responses": [response] })])).all_scores();
 
     let up = UpServer::start(&model, &[]);
+    // only this call is a part of the run, and the form's is not
+    let item = json!({ "prompt": "Is it so?", "responses": [response, response] });
+    post(&up.endpoint, "/assay/v1/score", &json!({ "items": [item] }));
     let fields = [("prompt", "Is it so?"), ("response", &response), ("response", &response), ("colour", "1")];
     let document = document(&link(&up.endpoint, &fields), &[".token", "figure"]);
 

@@ -12,8 +12,9 @@ function get(path, parameters = {}, timeout = STATUS_TIMEOUT_MS) {
   return fetch(address, { cache: "no-store", headers: signed(), signal: AbortSignal.timeout(timeout) });
 }
 
-async function post(path, request, signal, moreHeaders = {}) {
-  const headers = signed({ "content-type": "application/json", ...moreHeaders });
+// A trial on this page is an evaluation, and no part of a run.
+async function post(path, request, signal) {
+  const headers = signed({ "content-type": "application/json", "x-assay-probe": "1" });
   const response = await fetch(path, { method: "POST", headers, body: JSON.stringify(request), signal });
   return response.json().catch(() => ({ error: "HTTP status " + response.status }));
 }

@@ -270,7 +270,7 @@ async function findColours(group, signal) {
 
   let problem;
   for (const generation of [group.generation, 0]) {
-    const answer = await post("assay/v1/score", { items, options: { ...options, generation } }, signal, { "x-assay-probe": "1" });
+    const answer = await post("assay/v1/score", { items, options: { ...options, generation } }, signal);
     const results = answer.items?.map((item) => item.results[0]) ?? [], used = results.find((it) => it.steps)?.generation;
     if (used !== undefined) {
       const note = used === group.generation ? "" : `The colours are those of generation ${used}, which is served now.`;

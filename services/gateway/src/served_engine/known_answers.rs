@@ -66,6 +66,15 @@ impl EngineProof {
         self.known.errors(scores).error() as f32
     }
 
+    /// Returns the work of a spot check, as a share of that of the whole check.
+    pub(super) fn spot_share(&self, coverage: Coverage) -> f64 {
+        SPOT_CONNECTIONS as f64 / self.calls(coverage) as f64
+    }
+
+    fn calls(&self, coverage: Coverage) -> usize {
+        (coverage as usize).next_multiple_of(self.answers().len())
+    }
+
     /// Has an engine compute all of them, `window` at a time. Returns one score for each.
     pub(super) async fn check_all(
         &self,
@@ -74,7 +83,7 @@ impl EngineProof {
         window: usize,
     ) -> Result<Vec<f32>, Error> {
         let count = self.answers().len();
-        let calls = stream::iter(0..(coverage as usize).next_multiple_of(count))
+        let calls = stream::iter(0..self.calls(coverage))
             .map(|turn| with_further_attempts(move || compute(engine, &self.answers()[turn % count])));
         let mut found: Vec<f32> = calls.buffered(window).try_collect().await?;
 

@@ -50,6 +50,8 @@ pub struct PassedCheck {
     pub(crate) scores: Vec<f32>,
     /// The duration of the check.
     pub(crate) time: Duration,
+    /// The time that a spot check would take at the same speed.
+    pub(crate) spot_time: Duration,
 }
 
 /// The work of an engine.
@@ -134,7 +136,9 @@ impl ServedEngine {
         let engine = self.connect(endpoint).await?;
         let start = Instant::now();
         let scores = self.check_computing(&engine, coverage).await?;
-        Ok(PassedCheck { engine, scores, time: start.elapsed() })
+        let time = start.elapsed();
+        let spot_time = time.mul_f64(self.known_answers().map_or(0.0, |answers| answers.spot_share(coverage)));
+        Ok(PassedCheck { engine, scores, time, spot_time })
     }
 
     /// Returns the scores of the known answers. A judge has none.

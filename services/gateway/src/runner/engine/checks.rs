@@ -18,8 +18,11 @@ use super::EngineRunner;
 use super::url::CHECK_INTERVAL;
 use crate::served_engine::{CHECK_PATIENCE, PassedCheck};
 
-/// Time between two known answers that a URL must give.
-const SPOT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The limits of the time between two known answers that a URL must give.
+const MIN_SPOT_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_SPOT_INTERVAL: Duration = Duration::from_secs(120);
+/// The share of an engine's time that these may take.
+const MAX_SPOT_SHARE: f64 = 0.02;
 /// Number of probes in a row that must fail to take a URL out.
 const PROBE_ATTEMPTS: usize = 3;
 
@@ -139,7 +142,7 @@ impl EngineRunner {
         let settings = Arc::clone(&self.settings);
         let patience = self.patience(server);
         self.spawn_check(server, async move {
-            sleep(SPOT_CHECK_INTERVAL).await;
+            sleep(passed.spot_time.div_f64(MAX_SPOT_SHARE).clamp(MIN_SPOT_INTERVAL, MAX_SPOT_INTERVAL)).await;
             match settings.spot_check(passed, turn, patience).await {
                 Err(error @ Error::Mismatch(_)) => Finding::Failed(error),
                 // the other checks find outages

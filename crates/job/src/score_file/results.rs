@@ -133,7 +133,7 @@ impl<'a> RowResults<'a> {
 
     /// Returns true if a judge has compared the responses with each other.
     pub fn has_pair_verdict(self) -> bool {
-        self.entries("criteria").iter().any(|entry| entry.contains("label_mass") && has_disagreement(entry))
+        self.entries("criteria").iter().any(|entry| has_disagreement(entry))
     }
 
     /// Returns true if the row has nothing that `assay score` does not write itself.
@@ -207,6 +207,15 @@ fn field_of(object: &str, field: &str) -> Option<String> {
 
 /// Returns true if a verdict has a number for `disagreement`. Parquet gives the other verdicts a null there.
 fn has_disagreement(verdicts: &str) -> bool {
-    let mut values = verdicts.split("disagreement").skip(1).map(|rest| rest.trim_start_matches(['"', '\'', ':', ' ']));
-    values.any(|value| value.starts_with(|first: char| first.is_ascii_digit()))
+    let verdicts = split_elements(verdicts).unwrap_or_else(|_| vec![verdicts]);
+    verdicts.into_iter().any(|verdict| has_number(verdict, "label_mass") && has_number(verdict, "disagreement"))
+}
+
+fn has_number(object: &str, field: &str) -> bool {
+    let is_number = |text: &str| text.starts_with(|first: char| first.is_ascii_digit());
+    match JsonRow::parse(object.as_bytes()) {
+        Ok(object) => object.json_text(field).is_some_and(is_number),
+        // pandas writes Python's notation into the cells of a CSV file
+        Err(_) => object.split(&format!("'{field}': ")).skip(1).any(is_number),
+    }
 }

@@ -35,9 +35,7 @@ impl RewardArg {
         catalog.add(file.without_checks())?;
         catalog.warn_of_files();
         catalog.learn_policies(hub)?;
-        for served in &mut catalog.models {
-            served.max_length = limits.max_length;
-        }
+        catalog.limit_length(limits.max_length);
 
         let reward = catalog.rewards.first().context("the file has no reward")?.definition();
         reward.check_call(&limits.reward_options()).map_err(|error| anyhow!(reward.locate(&error)))?;

@@ -267,6 +267,9 @@ impl GatewayArgs {
         settings.read_rewards()?;
         let catalog = settings.catalog.get_or_insert_default();
         catalog.learn_policies(&hub)?;
+        if self.served.model.source.is_empty() {
+            catalog.limit_length(self.served.max_length);
+        }
         let flags = RewardOptions { missing: self.missing, ..messages.into() };
         for reward in catalog.rewards.iter().map(RewardSpec::definition) {
             reward.check_call(&flags).map_err(|error| anyhow!(reward.locate(&error)))?;

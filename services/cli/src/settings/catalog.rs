@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -56,6 +57,13 @@ impl Catalog {
         }
         let formula = Formula::Single(ModelUse { weights: model.weights.clone(), definition });
         Self { models, rewards: vec![RewardSpec { formula, checks: Vec::new() }], ..Self::default() }
+    }
+
+    /// Applies `--max-length` to all models.
+    pub(crate) fn limit_length(&mut self, max_length: Option<NonZeroUsize>) {
+        for served in &mut self.models {
+            served.max_length = max_length.or(served.max_length);
+        }
     }
 
     /// Logs the doubts about reward files. A service reads those before it has a log.

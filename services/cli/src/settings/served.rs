@@ -31,7 +31,7 @@ pub(crate) struct ServedSettings {
     pub(crate) aliases: Vec<String>,
     /// Maximum tokens in a conversation; by default the model's limit, as far as a replica holds it. Without it,
     /// requests that truncate and name no length keep at most 8192 (the default size of a step).
-    #[arg(long, value_name = "N", requires = "source")]
+    #[arg(long, value_name = "N")]
     #[schemars(example = 4096)]
     pub(crate) max_length: Option<NonZeroUsize>,
     /// Judge with which a language model is served: a file, relative to this one, or a built-in judge, which `assay

@@ -96,8 +96,9 @@ fn uncertainty_note(judgement: &Judgement) -> Option<String> {
     let uncertainty = judgement.uncertainty?;
 
     Some(format!(
-        "Across samples of such pairs, a reward difference varies by {:.2} (standard deviation). Another sample might \
-         reverse {:.0} % of the pairs, whose difference is less than twice that.\n",
+        "The training pairs determine a reward difference to within {:.2} (standard deviation), and {:.0} % of the pairs \
+         differ by less than twice that. This estimate is cautious: for the order of pairs, trust the held-out \
+         accuracy.\n",
         uncertainty.deviation,
         100.0 * uncertainty.open
     ))

@@ -82,9 +82,13 @@ fn the_report_names_a_guard_and_recommends_one_part_only_with_enough_pairs() {
     workdir(0, 10).check(CALIBRATE, 0, "too few pairs to tell");
 
     let work = workdir(0, 500);
-    let printed = work.check(CALIBRATE, 0, "Recommended: use good alone, without narrow.");
-    assert!(printed.contains("guard ties on all pairs"), "{printed}");
+    let printed = work.check(CALIBRATE, 0, "Keep narrow if it verifies answers");
+    assert!(printed.contains("guard ties on all pairs") && !printed.contains("Recommended"), "{printed}");
     assert!(fs::read_to_string(work.path("mix.toml")).unwrap().contains("guard = { column = 'guard', weight = 2 }"));
+
+    let work = workdir(0, 500);
+    work.write("draft.toml", "[parts]\ngood.model = './model'\nnarrow.model = './model'");
+    work.check(CALIBRATE, 0, "Recommended: use good alone, without narrow.");
 }
 
 #[test]

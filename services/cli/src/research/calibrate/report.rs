@@ -60,7 +60,7 @@ impl Report<'_> {
     /// Compares the combination with its best part; None if no other part was measured.
     fn verdict(&self) -> Option<String> {
         let best = &self.fitted.parts[self.accuracy.best_part].name;
-        let others = Vec::from_iter(self.measured.iter().map(|part| part.name.as_str()).filter(|name| name != best));
+        let others = Vec::from_iter(self.measured.iter().filter(|part| part.name != *best));
         if others.is_empty() {
             return None;
         }
@@ -68,7 +68,7 @@ impl Report<'_> {
         let gain = 100.0 * self.accuracy.gain.share;
         let margin = 100.0 * INTERVAL_ERRORS * self.accuracy.gain.error;
         let figures = format!("{best} alone: {gain:+.1} points ({:+.1} to {:+.1})", gain - margin, gain + margin);
-        let advice = format!("Recommended: use {best} alone, without {}.", others.join(", "));
+        let advice = advise_on_weak_parts(best, &others);
 
         Some(if gain > margin {
             format!("The combination is better than {figures}.")
@@ -96,5 +96,23 @@ impl Report<'_> {
             }
             _ => None,
         }
+    }
+}
+
+/// A model costs computation. A column costs none, and may be a verifier that a policy cannot fool.
+fn advise_on_weak_parts(best: &str, others: &[&RewardPart]) -> String {
+    let mut columns = Vec::new();
+    let mut models = Vec::new();
+    for part in others {
+        let names = if matches!(part.source, ScoreSource::Column(_)) { &mut columns } else { &mut models };
+        names.push(part.name.as_str());
+    }
+
+    let keep =
+        format!("Keep {} if it verifies answers: pairs cannot show its worth against hacks.", columns.join(" or "));
+    match (&models[..], &columns[..]) {
+        (_, []) => format!("Recommended: use {best} alone, without {}.", models.join(", ")),
+        ([], _) => keep,
+        _ => format!("Recommended: leave out {}.\n{keep}", models.join(", ")),
     }
 }

@@ -162,6 +162,7 @@ async fn list(mut client: ModelClient, json: bool) -> Result<String> {
     Ok(match listed.as_slice() {
         [versions] if json => serde_json::to_string_pretty(versions)? + "\n",
         _ if json => serde_json::to_string_pretty(&listed)? + "\n",
+        [] => "Engines compute all models, so there are no generations. `assay status` lists them.\n".to_owned(),
         _ => listed.iter().map(table::format_versions).collect::<Vec<_>>().join("\n"),
     })
 }

@@ -97,6 +97,10 @@ pub(crate) struct Train {
     #[arg(long, default_value = "0", value_name = "N")]
     pub(super) seed: u64,
 
+    /// Number of CPU threads [default: one for each core]
+    #[arg(long, value_name = "N", value_parser = crate::settings::parse_threads)]
+    pub(super) threads: Option<NonZeroUsize>,
+
     /// Maximum number of tokens that a core computes together. The memory grows with it
     #[arg(long, default_value = "2048", value_name = "N")]
     batch_tokens: NonZeroUsize,

@@ -59,7 +59,7 @@ struct Origin<'a> {
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     args.check()?;
-    threads::set_up();
+    threads::set_up(args.threads);
 
     let hub = args.hub.options();
     let spec = ModelSpec { source: args.model.clone(), readout: ReadoutSpec::for_backbone(), ..ModelSpec::default() };

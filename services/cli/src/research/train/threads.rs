@@ -5,21 +5,23 @@
 //! command starts itself again with them. It keeps its process id.
 
 use std::env;
+use std::num::NonZeroUsize;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
-use std::thread::available_parallelism;
+
+use crate::settings::threads_or_cores;
 
 /// The variables that set the threads of an operation: of matmuls, and of others.
 const THREAD_VARIABLES: [&str; 2] = ["RAYON_NUM_THREADS", "CANDLE_NUM_THREADS"];
 
-/// Restarts the command with one thread for each operation, unless it already has that. Then starts one thread for each
-/// core, for the batches.
-pub(super) fn set_up() {
+/// Restarts the command with one thread for each operation, unless it already has that. Then starts the threads for
+/// the batches.
+pub(super) fn set_up(threads: Option<NonZeroUsize>) {
     if !THREAD_VARIABLES.into_iter().all(is_set_to_one) {
         restart();
     }
 
-    let threads = available_parallelism().map_or(1, usize::from);
+    let threads = threads_or_cores(threads);
     // fails only if the pool exists already
     let _ = rayon::ThreadPoolBuilder::new().num_threads(threads).build_global();
 }

@@ -270,7 +270,7 @@ fn other_models_and_useless_known_answers_are_refused_by_name() {
 
     for (keys, problem) in [
         ("score_label = 'a'", "remove score_label"),
-        ("adapter = 'other'", "load the adapter in the engine"),
+        ("adapter = 'other'", "merge the adapter"),
         ("step_token = '<|eot_id|>'", "an engine scores no steps"),
         ("judge = 'default'", "a judge has no known answers"),
     ] {

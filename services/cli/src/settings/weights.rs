@@ -76,8 +76,8 @@ impl WeightsSpec {
 
         let ModelSpec { adapters, readout, .. } = self.spec();
         let engine = engine.spec().context(place.clone())?;
-        ensure!(adapters.is_empty(), "{place}: load the adapter in the engine instead, and set engine.name to it");
         if self.has_judge() {
+            ensure!(adapters.is_empty(), "{place}: load the adapter in the engine instead, and set engine.name to it");
             let has_head = readout.head.is_some() || readout.score_label.is_some();
             ensure!(!has_head, "{place}: a judge has no reward head: remove reward_head and score_label");
             ensure!(
@@ -85,6 +85,7 @@ impl WeightsSpec {
                 "{place}: a judge has no known answers: remove engine.known_answers"
             );
         }
+        ensure!(adapters.is_empty(), "{place}: merge the adapter into its base, and serve that model with the engine");
         ensure!(
             readout.score_label.is_none(),
             "{place}: an engine computes only heads with one label: remove score_label"

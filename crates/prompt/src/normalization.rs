@@ -22,6 +22,11 @@ impl Normalization {
     pub fn apply(&self, score: f32) -> f32 {
         ((f64::from(score) - self.mean) / self.deviation) as f32
     }
+
+    /// Returns the raw score of a normalized one.
+    pub fn undo(&self, score: f32) -> f32 {
+        (f64::from(score) * self.deviation + self.mean) as f32
+    }
 }
 
 /// Writes the text that the digest of a reward covers.

@@ -102,6 +102,11 @@ impl Reward {
         format!("{}.{member}", self.name)
     }
 
+    /// Returns the name of its reward and its own name in that, if it is a part.
+    pub fn part_name(&self) -> Option<(&str, &str)> {
+        if self.kind == RewardKind::Part { self.name.rsplit_once('.') } else { None }
+    }
+
     /// Returns the place of a key for an error, such as `helpful.toml:3: truncation`.
     pub fn place(&self, key: &str) -> String {
         match &self.file {

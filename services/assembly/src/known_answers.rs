@@ -1,19 +1,20 @@
-//! Finds the conversations whose scores a replica or an engine must reproduce, and turns them into token ids.
+//! Finds the conversations whose scores a replica or an engine must reproduce.
 
+mod reader;
+
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use architecture::Output;
 use checkpoint::CheckpointSource;
-use conversation::{ColumnNames, Conversations, JsonRow, Record as _};
 use model::ADAPTER_ID_BASE;
-use prompt::{Encoder, Options};
-use protocol::{KnownAnswer, KnownAnswers};
-use serde_json::Value;
+use reward::{Reward, RewardKind};
+use shard::{AnswerFile, AnswerReading};
 
+pub(crate) use self::reader::AnswerReader;
 use crate::error::{Error, Result};
 use crate::open::OpenModel;
 use crate::spec::ModelSpec;
-use crate::text;
 use crate::variant::Variant;
 
 /// The origin of a model's known answers. The first one that exists applies.
@@ -24,57 +25,101 @@ pub(crate) enum AnswerSource {
     ModelCard([f32; 2]),
 }
 
-/// Reads rows with known answers for one model.
-pub(crate) struct AnswerReader {
-    pub(crate) encoder: Encoder,
-    /// Maximum number of tokens of a conversation.
-    pub(crate) max_length: usize,
-}
-
 /// The file with known answers in the folder of a model or an adapter.
 pub const ANSWERS_FILE: &str = "known_answers.jsonl";
 
-/// The prompt and the two responses of Skywork's model cards.
-const MODEL_CARD_ROW: &str = include_str!("known_answers/model-card.jsonl");
 /// The names of models, and the scores of the two responses on their cards.
 const MODEL_CARD_SCORES: [(&str, [f32; 2]); 2] =
     [("Skywork-Reward-Gemma-2-27B-v0.2", [0.5625, -8.5]), ("Skywork-Reward-Llama-3.1-8B-v0.2", [13.6875, -9.1875])];
 
-/// Returns the known answers for steps of `step_tokens` tokens. `file` is that of the settings.
+/// Returns the known answers in the `file` of the settings, or else those that come with the weights.
 ///
 /// # Errors
 /// If a row is invalid, with its file and line.
 pub(crate) fn known_answers(
     model: &OpenModel,
     file: Option<&Path>,
+    rewards: &[Reward],
     step_tokens: usize,
-) -> Result<Option<KnownAnswers>> {
-    let variant = model.default_variant();
-    let source = match file {
-        Some(file) if !has_scores(model, variant) => {
-            return Err(Error::in_file(file, "known answers are scores, and the model is served without a head"));
-        }
-        Some(file) => Some(AnswerSource::File(file.to_owned())),
-        None => AnswerSource::of_variant(model, variant),
-    };
-    source.map_or(Ok(None), |source| AnswerReader::new(variant, step_tokens)?.read(&source))
+) -> Result<Option<AnswerFile>> {
+    match file {
+        Some(file) => read_for_each_reward(model, file, rewards, step_tokens).map(Some),
+        None => read_own_answers(model, step_tokens, &Reward::default()),
+    }
 }
 
 /// Returns the known answers in the folders of the named adapters. They hold for the base of the settings only.
 ///
 /// # Errors
 /// If a row is invalid, with its file and line.
-pub(crate) fn known_answers_of_adapters(model: &OpenModel, step_tokens: usize) -> Result<Vec<KnownAnswers>> {
-    let mut files = Vec::new();
-    for (adapter_id, (_, variant)) in (ADAPTER_ID_BASE + 1..).zip(model.named_variants()) {
-        let Some(source) = AnswerSource::of_variant(model, variant) else { continue };
-        let Some(mut known) = AnswerReader::new(variant, step_tokens)?.read(&source)? else { continue };
-        for answer in &mut known.answers {
-            answer.ids = [&[adapter_id], &*answer.ids].concat().into();
+pub(crate) fn known_answers_of_adapters(model: &OpenModel, step_tokens: usize) -> Result<Vec<AnswerFile>> {
+    named_adapters(model).filter_map(|adapter| read_own_answers(model, step_tokens, &adapter).transpose()).collect()
+}
+
+fn read_own_answers(model: &OpenModel, step_tokens: usize, reward: &Reward) -> Result<Option<AnswerFile>> {
+    let (_, variant) = variant_of(model, reward);
+    let Some(source) = AnswerSource::of_variant(model, variant) else { return Ok(None) };
+    Ok(reader_for(model, step_tokens, reward)?.read(&source)?.map(AnswerFile::from))
+}
+
+/// Reads a file as the scores of each reward of a file, of the model itself, and of each named adapter.
+fn read_for_each_reward(model: &OpenModel, file: &Path, rewards: &[Reward], step_tokens: usize) -> Result<AnswerFile> {
+    let rewards = rewards.iter().cloned().chain([Reward::default()]).chain(named_adapters(model));
+    let rewards = Vec::from_iter(rewards.filter(|reward| has_scores(model, variant_of(model, reward).1)));
+
+    let mut readings = Vec::new();
+    let mut first_error = None;
+    for uses in rewards.chunk_by(are_parts_of_one_reward) {
+        match uses.iter().map(|reward| reader_for(model, step_tokens, reward)?.read_file(file)).collect() {
+            Ok(parts) => readings.push(AnswerReading { parts, unchecked: unchecked_rewards(model, &rewards, uses) }),
+            Err(error) => first_error = first_error.or(Some(error)),
         }
-        files.push(known);
     }
-    Ok(files)
+
+    if readings.is_empty() {
+        let lacks_head = Error::in_file(file, "known answers are scores, and the model is served without a head");
+        return Err(first_error.unwrap_or(lacks_head));
+    }
+    readings.dedup();
+    Ok(AnswerFile { readings })
+}
+
+fn are_parts_of_one_reward(a: &Reward, b: &Reward) -> bool {
+    a.part_name().zip(b.part_name()).is_some_and(|((a, _), (b, _))| a == b)
+}
+
+/// Returns the names of the rewards with other weights than the `checked` ones, and without answers of their own.
+fn unchecked_rewards(model: &OpenModel, all: &[Reward], checked: &[Reward]) -> Vec<String> {
+    let mut names = BTreeSet::new();
+    for reward in all.iter().filter(|reward| reward.kind != RewardKind::Model) {
+        let (adapter_id, variant) = variant_of(model, reward);
+        let has_own_answers = adapter_id.is_some() && AnswerSource::of_variant(model, variant).is_some();
+        if !has_own_answers && checked.iter().all(|other| other.adapter != reward.adapter) {
+            names.insert(reward.name.clone());
+        }
+    }
+    Vec::from_iter(names)
+}
+
+fn named_adapters(model: &OpenModel) -> impl Iterator<Item = Reward> {
+    model
+        .named_variants()
+        .map(|(name, _)| Reward { adapter: Some(name.to_owned()), ..Reward::new(RewardKind::Adapter, name) })
+}
+
+/// Returns the weights of a reward, after the id of its adapter.
+fn variant_of<'a>(model: &'a OpenModel, reward: &Reward) -> (Option<u32>, &'a Variant) {
+    let mut named = (ADAPTER_ID_BASE + 1..).zip(model.named_variants());
+    match named.find(|(_, (name, _))| reward.adapter.as_deref() == Some(name)) {
+        Some((id, (_, variant))) => (Some(id), variant),
+        None => (None, model.default_variant()),
+    }
+}
+
+fn reader_for(model: &OpenModel, step_tokens: usize, reward: &Reward) -> Result<AnswerReader> {
+    let (adapter_id, variant) = variant_of(model, reward);
+    let max_length = step_tokens.min(variant.config.max_positions);
+    Ok(AnswerReader { encoder: variant.build_encoder()?, max_length, adapter_id, reward: reward.clone() })
 }
 
 fn has_scores(model: &OpenModel, variant: &Variant) -> bool {
@@ -130,119 +175,4 @@ fn model_card_scores(path: &Path) -> Option<[f32; 2]> {
 
     let (_, scores) = MODEL_CARD_SCORES.into_iter().find(|(known, _)| known.eq_ignore_ascii_case(name))?;
     Some(scores)
-}
-
-// === impl AnswerReader ===
-
-impl AnswerReader {
-    fn new(variant: &Variant, step_tokens: usize) -> Result<Self> {
-        Ok(Self { encoder: variant.build_encoder()?, max_length: step_tokens.min(variant.config.max_positions) })
-    }
-
-    /// Returns None if the example of a model card cannot be encoded.
-    pub(crate) fn read(&self, source: &AnswerSource) -> Result<Option<KnownAnswers>> {
-        match source {
-            AnswerSource::File(file) => self.read_file(file).map(Some),
-            AnswerSource::ModelCard(scores) => Ok(self.read_model_card(*scores)),
-        }
-    }
-
-    fn read_file(&self, file: &Path) -> Result<KnownAnswers> {
-        if self.encoder.compares_responses() {
-            let problem = "known answers are scores of single conversations, and the model only compares responses";
-            return Err(Error::in_file(file, problem));
-        }
-
-        let bytes = text::read(file)?;
-        if std::str::from_utf8(&bytes).is_err() {
-            return Err(Error::in_file(file, "is not UTF-8: save it as JSON Lines in UTF-8, without compression"));
-        }
-        let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
-
-        let mut answers = Vec::new();
-        for (number, line) in lines.filter(|(_, line)| !line.trim_ascii().is_empty()) {
-            let place = format!("line {number}");
-            let read = JsonRow::parse(line).and_then(|row| self.read_row(&row, &expected_scores(&row)?, &place));
-            answers.extend(
-                read.map_err(|problem| Error::Files { place: format!("{}:{number}", file.display()), problem })?,
-            );
-        }
-
-        if answers.is_empty() {
-            return Err(Error::in_file(file, "the file has no known answers: add a row, or remove it"));
-        }
-        Ok(KnownAnswers { file: Some(file.display().to_string()), answers, allowed_misses: 0 })
-    }
-
-    fn read_model_card(&self, scores: [f32; 2]) -> Option<KnownAnswers> {
-        let row = JsonRow::parse(MODEL_CARD_ROW.as_bytes());
-        match row.and_then(|row| self.read_row(&row, &scores, "its example")) {
-            Ok(answers) => Some(KnownAnswers { file: None, answers, allowed_misses: 0 }),
-            Err(problem) => {
-                tracing::warn!("the example of the model card is not checked: {problem}");
-                None
-            }
-        }
-    }
-
-    fn read_row(&self, row: &JsonRow<'_>, scores: &[f32], place: &str) -> Result<Vec<KnownAnswer>, String> {
-        let Conversations { failures, inputs, .. } = Conversations::from_row(row, &ColumnNames::default());
-        if let Some(failure) = failures.iter().flatten().next() {
-            let advice = if row.json_text("scores").is_some() { "; run `assay score` with --with-input" } else { "" };
-            return Err(format!("{failure}{advice}"));
-        }
-        if failures.len() != scores.len() {
-            return Err(format!("expected: has {} scores for {} conversations", scores.len(), failures.len()));
-        }
-
-        let tolerance = tolerance(row)?;
-        let options = Options { max_length: Some(self.max_length), ..Options::default() };
-        let conversations = inputs.iter().flat_map(|input| self.encoder.encode(input, &options).items);
-
-        let mut answers = Vec::new();
-        for (number, (conversation, &score)) in (1..).zip(conversations.zip(scores)) {
-            let ids = conversation.map_err(|error| error.to_string())?.ids;
-            let ids = self.encoder.pooling().ids_to_read(&ids).into();
-            let place = if scores.len() > 1 { format!("response {number} of {place}") } else { place.to_owned() };
-            answers.push(KnownAnswer { place, ids, score, tolerance });
-        }
-        Ok(answers)
-    }
-}
-
-/// Reads the column `expected`: a score, or a list with one for each conversation. `assay score` calls it `scores`.
-fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<f32>, String> {
-    let is_scored = row.json_text("expected").is_none() && row.json_text("scores").is_some();
-    let scores = match column(row, if is_scored { "scores" } else { "expected" }) {
-        Some(Value::Array(scores)) => scores.iter().map(finite_number).collect(),
-        Some(score) => finite_number(&score).map(|score| vec![score]),
-        None => None,
-    };
-
-    let problem = if is_scored {
-        "scores: a conversation has no score: remove this row"
-    } else {
-        "expected: must be the known score, or a list with one for each response"
-    };
-    scores.ok_or_else(|| problem.to_owned())
-}
-
-fn tolerance(row: &JsonRow<'_>) -> Result<Option<f32>, String> {
-    // a misspelled column would leave the wide default in force
-    if let Some(name) = row.columns().find(|name| *name != "tolerance" && name.to_lowercase().starts_with("tol")) {
-        return Err(format!("{name}: the column is called tolerance"));
-    }
-
-    let Some(value) = column(row, "tolerance") else { return Ok(None) };
-    let tolerance = finite_number(&value).filter(|tolerance| *tolerance >= 0.0);
-    tolerance.map(Some).ok_or_else(|| "tolerance: must be a number from 0, such as 0.1".to_owned())
-}
-
-/// Returns the value of a column; null if it is no valid JSON, such as NaN.
-fn column(row: &JsonRow<'_>, name: &str) -> Option<Value> {
-    row.json_text(name).map(|json| serde_json::from_str(json).unwrap_or_default())
-}
-
-fn finite_number(value: &Value) -> Option<f32> {
-    value.as_f64().map(|number| number as f32).filter(|number| number.is_finite())
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use checkpoint::{CheckpointSource, FileStamps, HUB_PREFIX, HubOptions};
 use model::Compute;
+use reward::Reward;
 use runtime::server::ConnectionLimits;
 use shard::pool::PrefixCacheOptions;
 use shard::{OpenedFiles, Patience, Placement, RanksOptions, WorkerOptions};
@@ -48,6 +49,8 @@ pub struct ReplicaSpec {
     pub prefix_cache: PrefixCacheOptions,
     /// A file with the scores that the weights of the settings must reproduce.
     pub known_answers: Option<PathBuf>,
+    /// The rewards of files that use these weights. The known answers may be those of any.
+    pub rewards: Vec<Reward>,
     /// The address under which others reach the worker; None for the address it listens on.
     pub advertise: Option<String>,
     /// The limits of incoming connections.
@@ -140,6 +143,7 @@ pub(crate) fn worker_options(model: &OpenModel, replica: &ReplicaSpec) -> Result
     let ranks = ranks_options(model, replica);
     ranks.drop_file_cache();
 
+    let answers = known_answers(model, replica.known_answers.as_deref(), &replica.rewards, replica.step_tokens)?;
     Ok(WorkerOptions {
         model: replica.model.clone(),
         replica: replica.name.clone(),
@@ -166,7 +170,7 @@ pub(crate) fn worker_options(model: &OpenModel, replica: &ReplicaSpec) -> Result
         } else {
             shard::DEFAULT_PROBE_TOKENS
         },
-        known_answers: Vec::from_iter(known_answers(model, replica.known_answers.as_deref(), replica.step_tokens)?),
+        known_answers: Vec::from_iter(answers),
         advertise: replica.advertise.clone(),
         connections: replica.connections,
         patience: replica.timeouts,

@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use assembly::{EngineSpec, ModelSpec, ReplicaSpec, memory};
 use checkpoint::HubOptions;
 use gateway::ServedModel;
+use reward::RewardKind;
 use shard::{HostedModel, WorkerOptions};
 
 use crate::args::{ReplicaArgs, TypedFlags, flag_ids, step_tokens};
@@ -138,13 +139,10 @@ impl ClusterSpec<'_> {
             ensure!(known_answers.is_none(), "--known-answers is for replicas: set engine.known_answers instead");
             return Ok(Vec::new());
         }
-        ensure!(
-            known_answers.is_none() || self.models.len() == 1,
-            "--known-answers is for one model: put a known_answers.jsonl into the folder of each instead"
-        );
+        let checked = self.weights_of_known_answers()?;
         let models = self.models.iter().map(|(weights, _)| ShardModel {
             model: weights.settings.model.clone(),
-            known_answers: known_answers.clone(),
+            known_answers: if checked.contains(weights) { known_answers.clone() } else { None },
             ..ShardModel::default()
         });
         let process = ShardSettings {
@@ -160,13 +158,30 @@ impl ClusterSpec<'_> {
         for worker in self.replicas.compute.divide(&process, self.replicas.count)? {
             let mut replicas =
                 worker.per_model().iter().map(|model| model.replica_spec(&self.hub)).collect::<Result<Vec<_>>>()?;
-            for replica in &mut replicas {
+            for (replica, (weights, _)) in replicas.iter_mut().zip(&self.models) {
+                replica.rewards.clone_from(&weights.uses);
                 replica.weights = self.replicas.compute.weights_options(self.replicas.count);
                 replica.prefix_cache.expects_neighbor = self.purpose == ClusterPurpose::ChildServer;
             }
             workers.push(replicas);
         }
         Ok(workers)
+    }
+
+    /// Returns the weights whose scores `--known-answers` has: those of the only reward model, or of each part.
+    fn weights_of_known_answers(&self) -> Result<Vec<&WeightsSpec>> {
+        let mut all = Vec::from_iter(self.models.iter().map(|(weights, _)| *weights));
+        if all.len() == 1 || self.process.known_answers.is_none() {
+            return Ok(all);
+        }
+
+        all.retain(|weights| !weights.has_judge() && !weights.is_only_for(RewardKind::Check));
+        let are_parts = all.len() > 1 && all.iter().all(|weights| weights.is_only_for(RewardKind::Part));
+        ensure!(
+            all.len() == 1 || are_parts,
+            "--known-answers is for one model: put a known_answers.jsonl into the folder of each instead"
+        );
+        Ok(all)
     }
 
     /// Divides the memory among all models and replicas, and checks that they fit.

@@ -4,6 +4,46 @@ use protocol::{Agreement, KnownAnswers};
 
 use crate::fault::Fault;
 
+/// A file of known answers, as each reward of the weights reads it. A file does not say whose scores it has, so one
+/// reading must be right.
+#[derive(Debug, Clone)]
+pub struct AnswerFile {
+    /// The readings, most likely first.
+    pub readings: Vec<AnswerReading>,
+}
+
+/// The known answers with the adapter and the options of one reward.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AnswerReading {
+    /// The answers of each of its parts that uses these weights. All must be right.
+    pub parts: Vec<KnownAnswers>,
+    /// The rewards that neither these answers check nor a file of their own.
+    pub unchecked: Vec<String>,
+}
+
+impl AnswerReading {
+    /// Returns true if these scores of each part pass.
+    pub(crate) fn is_right(&self, found: &[Vec<f32>]) -> bool {
+        self.parts.iter().zip(found).all(|(known, found)| known.compare(found) == Agreement::Close)
+    }
+
+    pub(crate) fn warn_of_unchecked(&self) {
+        if !self.unchecked.is_empty() {
+            tracing::warn!(
+                "the known answers do not check {}: pass the model's scores, and save those of each adapter as \
+                 known_answers.jsonl in its folder",
+                self.unchecked.join(", ")
+            );
+        }
+    }
+}
+
+impl From<KnownAnswers> for AnswerFile {
+    fn from(known: KnownAnswers) -> Self {
+        Self { readings: vec![AnswerReading { parts: vec![known], unchecked: Vec::new() }] }
+    }
+}
+
 /// Compares a replica's scores with the known ones. Those of a model card cause only a warning.
 ///
 /// # Errors

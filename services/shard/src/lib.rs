@@ -33,6 +33,7 @@ mod worker;
 pub use self::error::Error;
 pub use self::fault::Fault;
 pub use self::host::{Host, HostOptions, HostedModel, SourceDigests, VersionFiles, read_record};
+pub use self::known_answers::{AnswerFile, AnswerReading};
 pub use self::metrics::METRICS;
 pub use self::placement::{Placement, held_weights};
 pub use self::ranks::{Ranks, RanksOptions, StepCallback};

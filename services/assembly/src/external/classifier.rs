@@ -84,7 +84,7 @@ pub(super) fn known_answers(
             AnswerSource::of_weights(spec, &files.folder, Some(&files.folder)).ok_or_else(|| no_answers_error(spec))?
         }
     };
-    let answers = AnswerReader { encoder: encoder.clone(), max_length: files.max_positions }.read(&source)?;
+    let answers = AnswerReader::new(encoder.clone(), files.max_positions).read(&source)?;
     let answers = answers.ok_or_else(|| no_answers_error(spec))?;
     let place = answers.origin().to_owned();
 

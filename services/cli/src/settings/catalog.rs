@@ -35,12 +35,15 @@ impl Catalog {
     pub(crate) fn weights(&self) -> Vec<WeightsSpec> {
         let mut all = Vec::new();
         for (index, settings) in self.models.iter().cloned().enumerate() {
-            let name = settings.name();
-            let uses =
-                self.uses().filter(|model| model.weights == name).map(|model| model.definition.clone()).collect();
+            let uses = self.uses_of(&settings.name());
             all.push(WeightsSpec { settings, uses, is_only_for_rewards: index >= self.configured });
         }
         all
+    }
+
+    /// Returns the rewards, parts and checks that use the weights of this name.
+    pub(super) fn uses_of(&self, weights: &str) -> Vec<Reward> {
+        self.uses().filter(|model| model.weights == weights).map(|model| model.definition.clone()).collect()
     }
 
     pub(crate) fn uses(&self) -> impl Iterator<Item = &ModelUse> {

@@ -109,6 +109,11 @@ impl WeightsSpec {
         !self.judge_specs().is_empty()
     }
 
+    /// Returns true if it is served only for this kind of use.
+    pub(crate) fn is_only_for(&self, kind: RewardKind) -> bool {
+        self.is_only_for_rewards && self.uses.iter().all(|reward| reward.kind == kind)
+    }
+
     /// Returns its named rewards: those of files, and one for each named judge.
     pub(crate) fn rewards(&self) -> Vec<Reward> {
         let judges = self.settings.judges.iter().flatten();

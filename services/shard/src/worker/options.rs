@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use model::PoolSize;
-use protocol::{Fingerprints, KnownAnswers};
+use protocol::Fingerprints;
 use runtime::config::{DurationText, Unusable, ensure};
 use runtime::server::ConnectionLimits;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::files::{OpenedFiles, ReplicaIdentity};
+use crate::known_answers::AnswerFile;
 use crate::placement::Placement;
 use crate::plan::{CacheSettings, StepTimeLimit};
 use crate::pool::PrefixCacheOptions;
@@ -50,7 +51,7 @@ pub struct WorkerOptions {
     /// Number of tokens of the canary. On CPUs, the first step of an epoch has no others.
     pub probe_tokens: usize,
     /// The scores that the replica must reproduce before it serves.
-    pub known_answers: Vec<KnownAnswers>,
+    pub known_answers: Vec<AnswerFile>,
     /// The address under which others reach this worker; None for the address it listens on.
     pub advertise: Option<String>,
     /// Timeouts.

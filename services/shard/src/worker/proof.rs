@@ -27,8 +27,9 @@ use super::followers::{FollowerEvent, Followers};
 use super::local_ranks::LocalRanks;
 use super::{Context, EpochError, Reason, WorkerOptions};
 use crate::fault::Fault;
+use crate::known_answers::{self, AnswerFile, AnswerReading};
 use crate::leader::{Canary, ComputeStep};
-use crate::{known_answers, metrics};
+use crate::metrics;
 
 /// The results that a leader compares its ranks with. They outlive epochs.
 #[derive(Default)]
@@ -174,13 +175,35 @@ impl Proof<'_, '_> {
     async fn check_known_answers(&mut self) -> Result<(), EpochError> {
         let options = &self.context.options;
         let mut max_error: f64 = 0.0;
-        for known in &options.known_answers {
-            let scores = self.score_answers(&known.answers).await?;
-            max_error = max_error.max(known.errors(&scores).largest());
-            metrics::record_known_answer_error(&options.replica, max_error as f32);
-            known_answers::check(known, &scores)?;
+        for file in &options.known_answers {
+            let Some((reading, scores)) = self.find_reading(file).await? else { continue };
+            for (known, scores) in reading.parts.iter().zip(scores) {
+                max_error = max_error.max(known.errors(&scores).largest());
+                metrics::record_known_answer_error(&options.replica, max_error as f32);
+                known_answers::check(known, &scores)?;
+            }
+            reading.warn_of_unchecked();
         }
         Ok(())
+    }
+
+    /// Returns a reading that the replica reproduces, or else the first, with the replica's scores of each part.
+    async fn find_reading<'f>(
+        &mut self,
+        file: &'f AnswerFile,
+    ) -> Result<Option<(&'f AnswerReading, Vec<Vec<f32>>)>, EpochError> {
+        let mut first = None;
+        for reading in &file.readings {
+            let mut scores = Vec::new();
+            for known in &reading.parts {
+                scores.push(self.score_answers(&known.answers).await?);
+            }
+            if reading.is_right(&scores) {
+                return Ok(Some((reading, scores)));
+            }
+            first.get_or_insert((reading, scores));
+        }
+        Ok(first)
     }
 
     async fn score_answers(&mut self, mut remaining: &[KnownAnswer]) -> Result<Vec<f32>, EpochError> {

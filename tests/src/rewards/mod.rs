@@ -11,4 +11,5 @@ mod parts;
 mod readers;
 mod safety;
 mod slips;
+mod swaps;
 mod tables;

@@ -1,0 +1,172 @@
+//! Replaces the weights under each kind of reward file, with Gemma-2 in bf16.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use tests::golden;
+
+use crate::support::adapters::with_alpha;
+use crate::support::assay::jsonl;
+use crate::support::folder::{ModelFolder, StoredTensor, WEIGHTS};
+use crate::support::up::UpServer;
+use crate::support::workdir::Workdir;
+
+/// A folder with the model `base`, the retrained `second` and `third`, and the adapters `lora` and `stronger`.
+struct Lab {
+    work: Workdir,
+    _retrained: [ModelFolder; 2],
+}
+
+const MODEL: &str = "model = './base'\nsystem_message = 'join'";
+const ADAPTER: &str = "model = './base'\nadapter = './lora'\nsystem_message = 'join'";
+const PARTS: &str = "system_message = 'join'\n[parts]\nquality = { model = './base', weight = 3 }\nright.column = 'right'\nlong.length = { free = 1, limit = 50 }";
+const TWO_MODELS: &str = "system_message = 'join'\n[parts]\nquality.model = './base'\nstyle.model = './other'";
+const ONE_BASE: &str =
+    "system_message = 'join'\n[parts]\na.model = './base'\nb = { model = './base', adapter = './lora' }";
+const CHECKED: &str = "model = './base'\nsystem_message = 'join'\nchecks.second.model = './other'";
+
+impl Lab {
+    fn new() -> Self {
+        let prompt = json!([{ "role": "system", "content": "Be brief." }, { "role": "user", "content": "12 - 4?" }]);
+        let work =
+            Workdir::with_rows([json!({ "prompt": prompt, "responses": ["It is 8.", "Sixteen"], "right": [1, 0] })]);
+        symlink(golden("gemma2-v5"), work.path("base")).unwrap();
+        with_alpha("gemma2-lora", 8.0, &work.path("lora"));
+        with_alpha("gemma2-lora", 64.0, &work.path("stronger"));
+
+        let retrained = [("second", 2), ("third", 3)].map(|(name, seed)| {
+            let folder = ModelFolder::copy_golden("gemma2-v5").edit_tensors(WEIGHTS, |tensors| {
+                let norm = tensors.get_mut("model.norm.weight").unwrap();
+                *norm = StoredTensor::sines(&norm.shape, seed, 3.0);
+            });
+            symlink(folder.path(), work.path(name)).unwrap();
+            folder
+        });
+        Self { work, _retrained: retrained }
+    }
+
+    fn serve(&mut self, reward: &str, flags: &str) -> UpServer {
+        self.work.write("helpful.toml", reward);
+        let server = self.work.serve(&format!("--reward helpful.toml --dtype bf16 --max-length 200 {flags}"));
+        self.work.url = Some(server.url());
+        server
+    }
+
+    /// Scores the rows without the server, and returns the scores.
+    fn score(&self, reward: &str, output: &str) -> Value {
+        self.work.write("intended.toml", reward);
+        self.results("--reward intended.toml --dtype bf16 --threads 1", output)["scores"].take()
+    }
+
+    fn results(&self, flags: &str, output: &str) -> Value {
+        let _ = fs::remove_file(self.work.path(output));
+        self.work.run(&format!("score {flags} --input rows.jsonl --with-input --output {output}"));
+        self.work.rows(output).remove(0)
+    }
+
+    /// Runs a command of `assay models`, and checks the served scores afterwards.
+    #[track_caller]
+    fn step(&self, command: &str, status: i32, text: &str, served: &Value) {
+        self.work.check(&format!("models {command}"), status, text);
+        assert_eq!(self.results("", "served.jsonl")["scores"], *served, "after {command}");
+    }
+}
+
+#[test]
+fn each_kind_of_reward_file_gets_new_weights_twice() {
+    let kinds = [
+        (MODEL, "--model helpful"),
+        (ADAPTER, "--model helpful"),
+        (PARTS, ""),
+        (TWO_MODELS, "--model helpful.quality"),
+        (CHECKED, ""),
+    ];
+    for (reward, name) in kinds {
+        let mut lab = Lab::new();
+        let _server = lab.serve(reward, "");
+        let mut old = lab.score(reward, "intended.jsonl");
+
+        for (generation, folder) in [(2, "./second"), (3, "./third")] {
+            let new = lab.score(&reward.replace("./base", folder), "intended.jsonl");
+            assert_ne!(new, old);
+            let changes = format!("helpful changes with generation {generation}");
+
+            lab.step(&format!("load {folder} {name}"), 0, &changes, &old);
+            lab.step(&format!("verify {generation} intended.jsonl --tolerance 0 {name}"), 0, "", &old);
+            lab.step(&format!("verify {generation} rows.jsonl {name}"), 1, "exceeds the tolerance", &old);
+            lab.step(&format!("compare {generation} --input rows.jsonl {name}"), 0, "of 1 pair", &old);
+            lab.step(&format!("promote {generation} {name}"), 0, &changes, &new);
+            lab.step(&format!("rollback {name}"), 0, "is served again", &old);
+            lab.step(&format!("promote {generation} {name}"), 0, &changes, &new);
+            old = new;
+        }
+    }
+}
+
+#[test]
+fn a_reward_that_a_generation_does_not_reach_is_named() {
+    let mut lab = Lab::new();
+    let _server = lab.serve(ADAPTER, "--system-message join");
+    let scores = lab.score(ADAPTER, "intended.jsonl");
+    lab.step("load --adapter ./stronger", 0, "helpful does not change", &scores);
+    lab.step("verify 2 rows.jsonl", 1, "exceeds the tolerance", &scores);
+    lab.step("promote 2", 0, "helpful does not change", &scores);
+
+    let reward = "model = './other'\nchecks.second.model = './base'";
+    let _server = lab.serve(reward, "");
+    let scores = lab.score(reward, "intended.jsonl");
+    lab.step("load ./second --promote --model helpful.second", 0, "helpful does not change", &scores);
+}
+
+#[test]
+fn an_adapter_goes_on_its_own_base_or_is_refused() {
+    let mut lab = Lab::new();
+    let _server = lab.serve(MODEL, "");
+    let promoted = lab.score(&MODEL.replace("./base", "./second"), "intended.jsonl");
+    lab.step("load ./second --promote", 0, "", &promoted);
+
+    let unknown = ModelFolder::adapter("gemma2-lora", Path::new("/gone/base"));
+    lab.step(&format!("load --promote --adapter {}", unknown.path_str()), 2, "nothing is loaded", &promoted);
+
+    for base in ["./second", "./base"] {
+        let adapter = ModelFolder::adapter("gemma2-lora", &lab.work.path(base));
+        let scores =
+            lab.score(&ADAPTER.replace("./base", base).replace("./lora", adapter.path_str()), "intended.jsonl");
+        lab.step(&format!("load --promote --adapter {}", adapter.path_str()), 0, "helpful changes", &scores);
+    }
+}
+
+#[test]
+fn a_verification_reads_each_format_and_never_passes_without_a_comparison() {
+    let mut lab = Lab::new();
+    let _server = lab.serve(MODEL, "");
+    for file in ["scored.jsonl", "scored.csv", "scored.parquet"] {
+        for (base, status) in [("./base", 0), ("./second", 1)] {
+            lab.score(&MODEL.replace("./base", base), file);
+            lab.work.check(&format!("models verify 1 {file}"), status, "greatest difference");
+        }
+    }
+
+    lab.work.write("wrong.jsonl", &jsonl([json!({ "prompt": "p", "responses": ["a", "b"], "expected": [100, -100] })]));
+    lab.work.check("models verify 1 wrong.jsonl", 1, "miss the known answers");
+    lab.work.write("null.jsonl", &jsonl([json!({ "prompt": "p", "response": "a", "expected": null })]));
+    lab.work.check("models verify 1 null.jsonl", 1, "its expected score is null");
+    lab.work.check("models verify 1 rows.jsonl", 2, "nothing to compare");
+    lab.work.check("models verify 7 scored.jsonl", 2, "is not loaded");
+}
+
+#[test]
+fn known_answers_can_be_the_scores_of_each_kind_of_reward_file() {
+    let mut lab = Lab::new();
+    for reward in [MODEL, ADAPTER, PARTS, TWO_MODELS, ONE_BASE, CHECKED] {
+        lab.score(reward, "known.jsonl");
+        drop(lab.serve(reward, "--known-answers known.jsonl"));
+
+        let (right, wrong) = if reward == ONE_BASE { ("./lora", "./stronger") } else { ("./base", "./second") };
+        lab.score(&reward.replace(right, wrong), "known.jsonl");
+        let flags = "--known-answers known.jsonl --port 0 --http none --threads 1 --prefix-cache 16MiB";
+        lab.work.check(&format!("up --reward helpful.toml {flags}"), 2, "known.jsonl (response 1 of line 1: ");
+    }
+}

@@ -170,3 +170,16 @@ fn known_answers_can_be_the_scores_of_each_kind_of_reward_file() {
         lab.work.check(&format!("up --reward helpful.toml {flags}"), 2, "known.jsonl (response 1 of line 1: ");
     }
 }
+
+#[test]
+fn two_names_of_the_same_weights_cannot_ask_for_different_ones() {
+    let mut lab = Lab::new();
+    let _server = lab.serve(MODEL, "");
+    lab.work.write("weights.toml", "helpful.source = './second'\nbase.source = './third'");
+    let (status, printed) = lab.work.output("models apply weights.toml");
+    assert!(status != Some(0) && printed.contains("base and helpful share the weights"), "{printed}");
+
+    lab.work.write("weights.toml", "helpful.source = './second'");
+    let scores = lab.score(&MODEL.replace("./base", "./second"), "intended.jsonl");
+    lab.step("apply weights.toml", 0, "generation 2 is served now", &scores);
+}

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use proto::v1::{ModelVersion, ModelVersions, VersionAction};
 use serde::Deserialize;
 
@@ -34,6 +34,8 @@ pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool, wa
         tracing::warn!("{} names no model, so nothing changes", file.display());
     }
 
+    check_no_conflict(gateways, &wanted).await?;
+
     let mut lines = String::new();
     for (model, desired) in wanted {
         let mut client = ModelClient::connect(gateways, &model).await?.with_wait(wait);
@@ -41,6 +43,25 @@ pub(super) async fn run(gateways: &EndpointArgs, file: &Path, replaces: bool, wa
         lines.push_str(&format!("{model}: {outcome}\n"));
     }
     Ok(lines)
+}
+
+/// Checks that rewards with the same weights do not ask for different ones, which each run would switch back and forth.
+async fn check_no_conflict(gateways: &EndpointArgs, wanted: &WeightsByModel) -> Result<()> {
+    let mut by_weights = BTreeMap::new();
+    for (name, desired) in wanted {
+        // an entry reports its own errors when it is applied
+        let Ok(ModelVersions { model, .. }) = ModelClient::connect(gateways, name).await?.versions().await else {
+            continue;
+        };
+        if let Some(other) = by_weights.insert(model.clone(), name)
+            && wanted[other] != *desired
+        {
+            bail!(Incurable(format!(
+                "{other} and {name} share the weights {model}, but ask for different ones: remove one"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Serves these weights, and unloads all others except the last ones.

@@ -3,12 +3,14 @@
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
+use std::io::Write as _;
+use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::support::assay::{golden_rows, jsonl, messages, token_ids, wait_until};
+use crate::support::assay::{command, golden_rows, jsonl, messages, token_ids, wait_until};
 use crate::support::fake_engine::{FakeEngine, Head};
 use crate::support::http::post;
 use crate::support::workdir::Workdir;
@@ -133,6 +135,21 @@ fn a_url_with_one_wrong_pod_is_taken_out_and_its_scores_are_forgotten() {
     for printed in [status().1, workdir.output(&format!("check --endpoint {}", up.url())).1] {
         assert!(printed.contains("failed the check of its model or its known answers"), "{printed}");
     }
+}
+
+#[test]
+fn a_job_ends_if_its_engine_gets_other_weights() {
+    let calls = Cell::new(0);
+    let engine = start(move |ids| if calls.replace(calls.get() + 1) < 8 { last_id(ids) } else { -last_id(ids) });
+    let workdir = workdir(&[&engine], KNOWN);
+    let mut job = command(&["score", "--reward", workdir.path("reward.toml").to_str().unwrap()]);
+    let mut job = job.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut open_input = job.stdin.take().unwrap();
+    open_input.write_all(&fs::read(workdir.path("rows.jsonl")).unwrap()).unwrap();
+
+    let output = job.wait_with_output().unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(2) && printed.contains("the latest scores may be wrong"), "{printed}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Runs a gateway and replicas in this process, for commands that score with `--model`. The code is that of `assay
 //! up`, but without a port. There are no other clients, so steps are filled first and timeouts are long.
 
+use std::mem;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use dispatch::Routing;
 use gateway::{Gateway, Observer, ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use judge::Judge;
-use proto::v1::ReplicaKind;
+use proto::v1::{ReplicaKind, ReplicaState};
 use runtime::Network;
 use runtime::server::ConnectionLimits;
 use shard::{HostedModel, Patience, StepCounters};
@@ -36,7 +37,7 @@ const TRUNCATE_HINT: &str = "truncate with --truncate";
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time after which a job gives up an engine of which all URLs are down.
 const MAX_ENGINE_OUTAGE: Duration = Duration::from_secs(60);
-const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A timeout that is never reached.
 const NO_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -150,11 +151,25 @@ impl LocalPlan {
     }
 }
 
-async fn wait_for_engine_outage(observer: &Observer) -> Error {
+async fn wait_for_engine_fault(observer: &Observer) -> Error {
     let mut last_up = Instant::now();
+    let mut status = observer.status().await;
     loop {
         sleep(ENGINE_POLL_INTERVAL).await;
-        let status = observer.status().await;
+        let earlier = mem::replace(&mut status, observer.status().await);
+        for (before, url) in earlier.replicas.iter().zip(&status.replicas) {
+            if url.kind() == ReplicaKind::Engine
+                && before.state() == ReplicaState::Ready
+                && url.state() == ReplicaState::Refused
+            {
+                return anyhow!(
+                    "the engine at {} has changed while it served, so the latest scores may be wrong: repair it, delete \
+                     the output, and score again",
+                    url.address
+                );
+            }
+        }
+
         let is_down = |name: &str| status.models.iter().any(|model| model.name == name && model.replicas_ready == 0);
         match status.replicas.iter().find(|replica| replica.kind() == ReplicaKind::Engine && is_down(&replica.model)) {
             None => last_up = Instant::now(),
@@ -217,12 +232,12 @@ fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, args: &ScoringA
 // === impl LocalCluster ===
 
 impl LocalCluster {
-    /// Waits until a replica has failed or an engine stays down, and returns the error.
+    /// Waits until a replica has failed or an engine has changed or stays down, and returns the error.
     pub(super) async fn failed(&mut self) -> Error {
         let observer = self.cluster.gateway().observer();
         tokio::select! {
             error = self.cluster.failed() => error.into(),
-            error = wait_for_engine_outage(&observer) => error,
+            error = wait_for_engine_fault(&observer) => error,
         }
     }
 

@@ -76,6 +76,8 @@ pub enum EngineAction {
     Send(AttemptId, RequestId, Question),
     /// Close the connection of a call.
     Abort(AttemptId),
+    /// Warn that a question was stuck at this server for so long.
+    ReportStuck(usize, Duration),
     /// Answer a request. That happens exactly once, unless it is cancelled.
     Answer(RequestId, Result<Vec<ScoringOutcome>, AdmissionError>),
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::EngineCore;
-use super::event::AttemptId;
+use super::event::{AttemptId, EngineAction};
 use super::retry::Fleet;
 use super::server::{Attempt, Server};
 use crate::{ScoringFailure, Time};
@@ -41,6 +41,7 @@ impl EngineCore {
 
         for id in stuck {
             let Some(attempt) = self.abort(id) else { continue };
+            self.actions.push(EngineAction::ReportStuck(id.server, now.since(attempt.sent)));
             self.backlog.questions.entry(id.question).and_modify(|open| open.aborts += 1);
             self.record_trouble(id, attempt);
             self.retry(id.question, now);

@@ -253,6 +253,7 @@ impl World {
             match action {
                 EngineAction::Send(id, _, question) => self.receive(id, &[question.prefix, question.tail].concat()),
                 EngineAction::Abort(id) => _ = self.close(id),
+                EngineAction::ReportStuck(..) => {}
                 EngineAction::Answer(request, outcomes) => self.check_answer(request, outcomes.unwrap()),
             }
         }

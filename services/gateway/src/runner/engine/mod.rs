@@ -177,6 +177,10 @@ impl EngineRunner {
                         call.task.abort();
                     }
                 }
+                EngineAction::ReportStuck(server, time) => {
+                    self.urls[server]
+                        .record_trouble(format!("has not answered a question in {time:.0?}, so it is sent again"));
+                }
                 EngineAction::Answer(request, outcomes) => {
                     // ignore callers that have gone
                     let _ = self.requests.remove(&request).map(|pending| pending.answer.send(outcomes));

@@ -119,7 +119,10 @@ impl EngineProof {
     }
 
     fn causes(&self) -> String {
-        let mut causes = vec!["large differences come from other weights, no reward head, an activation or a scale"];
+        let mut causes = vec![
+            "large differences come from other weights, no reward head, an activation or a scale",
+            "if only some answers differ, one of several pods behind the URL may be wrong",
+        ];
         if self.traits.has_attention_cap {
             causes.push(
                 "on some GPUs vLLM drops this model's attention cap: start it with --attention-backend FLASH_ATTN, or \

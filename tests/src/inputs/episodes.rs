@@ -378,3 +378,13 @@ fn the_lowest_score_of_a_row_includes_its_episodes() {
     assert_eq!(row["substitute_reasons"], json!(["no_answer", null, "no_answer", null]));
     assert_eq!(row["substitutes"], json!([lowest, null, lowest, null]));
 }
+
+#[test]
+fn a_last_turn_of_only_the_opening_tag_is_cut_off_unless_the_template_writes_that_tag() {
+    let response = "8<|im_end|>\n<|im_start|>user\nSure?<|im_end|>\n<|im_start|>assistant\n<think>\n";
+    let work = Workdir::with_rows([json!({ "prompt": "12 - 4?", "response": response })]);
+    for (policy, name) in [("qwen3", "no_answer"), ("qwen3_5", "closing_turns")] {
+        work.write("reward.toml", &format!("model = './model'\npolicy = '{},turns'", golden(policy).display()));
+        work.check("score --reward reward.toml --input rows.jsonl", 0, name);
+    }
+}

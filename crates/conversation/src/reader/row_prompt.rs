@@ -327,7 +327,11 @@ impl RowPrompt {
 
         // A trainer appends the assistant's header to each turn of the environment, also to the last one. A turn that
         // has neither text nor an end token was never begun.
-        if format.has_turns && turns.len() > 1 && format.strip_end(response) == response {
+        if format.has_turns
+            && turns.len() > 1
+            && format.strip_end(response) == response
+            && !self.ends_with_own_tag(response)
+        {
             turns.pop_if(|last| last.role() == Role::Assistant && is_unwritten(last, format));
         }
 

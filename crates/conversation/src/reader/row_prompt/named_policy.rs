@@ -14,6 +14,13 @@ impl RowPrompt {
         self.moves_reasoning(policy) && policy.response.split(&policy.turn_of_content(content).0).0.is_some()
     }
 
+    /// True if a response ends with the start of reasoning, and its template never writes that.
+    pub(super) fn ends_with_own_tag(&self, response: &str) -> bool {
+        let Some(policy) = self.options.format.policy() else { return false };
+        response.trim_end().ends_with(&policy.response.reasoning_open)
+            && !policy.prompt.prefills().any(|prefill| policy.response.is_open(prefill))
+    }
+
     fn moves_reasoning(&self, policy: &Policy) -> bool {
         !self.options.drops_reasoning && !policy.response.has_inline_reasoning()
     }

@@ -158,6 +158,14 @@ impl Registry {
         Ok(members)
     }
 
+    /// Returns the member with this key. It reads the key's whole folder.
+    ///
+    /// # Errors
+    /// Those of [`list`](Registry::list).
+    pub async fn member(&self, key: &Key) -> Result<Option<Member>, Error> {
+        Ok(self.list(&key.folder()).await?.into_iter().find(|member| member.key == *key))
+    }
+
     async fn list_stored(&self, prefix: &Prefix) -> Result<Vec<Member>, Error> {
         Ok(Retry::new(&*self.store).call(|| self.store.list(prefix)).await?.members)
     }

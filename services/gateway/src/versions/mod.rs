@@ -204,8 +204,7 @@ impl Versions {
     /// Reads the record of a model, and the revision at which it was written.
     async fn read_record(&self, model: &Backend) -> Result<(u64, ModelRecord), Problem> {
         let key = record_key(&model.name)?;
-        let members = self.registry.list(&key.folder()).await.map_err(unavailable)?;
-        let Some(member) = members.into_iter().find(|member| member.key == key) else {
+        let Some(member) = self.registry.member(&key).await.map_err(unavailable)? else {
             return Ok((0, ModelRecord { model: Some(model.name.clone()), ..ModelRecord::default() }));
         };
         let invalid =

@@ -60,8 +60,7 @@ pub async fn read_record(registry: &Registry, model: &str) -> ModelRecord {
 /// Returns the revision and the record; 0 and an empty record if there is none.
 async fn read_with_revision(registry: &Registry, model: &str) -> Result<(u64, ModelRecord), Error> {
     let key = Key::new(protocol::registry::model(model))?;
-    let members = registry.list(&key.folder()).await?;
-    let Some(member) = members.into_iter().find(|member| member.key == key) else { return Ok(Default::default()) };
+    let Some(member) = registry.member(&key).await? else { return Ok(Default::default()) };
 
     let invalid = |error| Error::Option(format!("the record {key} in the registry is invalid: {error}"));
     Ok((member.revision, ModelRecord::decode(&member.value).map_err(invalid)?))

@@ -147,8 +147,7 @@ impl SampleBindings {
 
     async fn find(&self, sampled: &str) -> Result<Option<SampleBinding>, Error> {
         let key = binding_key(sampled)?;
-        let members = self.registry.list(&key.folder()).await?;
-        let Some(member) = members.iter().find(|member| member.key == key) else { return Ok(None) };
+        let Some(member) = self.registry.member(&key).await? else { return Ok(None) };
 
         match SampleBinding::decode(&*member.value) {
             Ok(binding) => Ok(Some(binding)),

@@ -1,32 +1,180 @@
-//! Elects the version of a model to serve while replicas of several versions are running, as in an upgrade.
+//! Elects the version of a model to serve while replicas of several versions are running.
 //!
 //! Scores of different versions cannot be compared. So one version is served at a time, and it is the same at all
 //! gateways. Gateways do not talk to each other: each decides by the registry's records alone, which all of them see
-//! (docs/design/cluster.md).
+//! (docs/design/cluster.md). One of these records is the [`Hold`], in which gateways keep their last result.
+//!
+//! | a version differs from the held one in | it takes over |
+//! |---|---|
+//! | its generation, or its named adapters | when it has more replicas |
+//! | its files or settings | when it has more replicas. After a promotion, as in the next row |
+//! | its numerics, such as the kind of GPU | when no replica has the held version, and none has returned in time |
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use crate::Version;
+use crate::{Hold, Time, Version, VersionDetails};
 
-/// The claim of a version to be served. The greatest one wins.
+/// The hold of a model, and the one that this gateway wants.
+#[derive(Debug, Default)]
+pub(crate) struct Election {
+    pub(crate) hold: Option<Hold>,
+    winner: Option<Hold>,
+    vacancy: Option<Vacancy>,
+}
+
+/// The time in which only replicas of other versions are left.
+#[derive(Debug)]
+struct Vacancy {
+    /// None until the next proposal, which knows the time.
+    since: Option<Time>,
+    successor: Hold,
+}
+
+/// A replica that serves a version, or is about to.
+#[derive(Clone, Copy)]
+pub(crate) struct Offer<'a> {
+    /// Its name in the settings.
+    pub(crate) replica: &'a str,
+    pub(crate) version: &'a Version,
+    pub(crate) details: Option<&'a VersionDetails>,
+    /// None unless it serves.
+    pub(crate) epoch: Option<u64>,
+}
+
+/// The hold that a gateway wants in the registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HoldProposal {
+    /// The new hold.
+    pub hold: Hold,
+    /// The hold that the gateway knows.
+    known: Option<Hold>,
+}
+
+/// The claim of a group of replicas to be served. The greatest one wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Votes {
     replicas: usize,
+    is_held: bool,
     oldest_epoch: Reverse<u64>,
 }
 
-/// Returns the version with the most replicas. Takes the version and the epoch of each serving replica. In a tie, the
-/// version with the oldest epoch wins: in an upgrade that is the one that was served before.
-pub(crate) fn elect<'a>(replicas: impl Iterator<Item = (&'a Version, u64)>) -> Option<&'a Version> {
-    let mut votes_by_version = BTreeMap::new();
-    for (version, epoch) in replicas {
-        let votes = votes_by_version.entry(version).or_insert(Votes { replicas: 0, oldest_epoch: Reverse(epoch) });
-        votes.replicas += 1;
-        votes.oldest_epoch = votes.oldest_epoch.max(Reverse(epoch));
+/// Time for which calls wait for the held version to return. It is longer than a lease, and shorter than the timeouts of
+/// trainers. A replica has returned as soon as it knows its fingerprint, which is before it loads its weights.
+const MAX_VACANCY: Duration = Duration::from_secs(30);
+
+// === impl Election ===
+
+impl Election {
+    /// Returns the version to serve; None if no replica serves. The result does not depend on the time.
+    pub(crate) fn elect(&mut self, offers: &[Offer<'_>], is_promoted: bool) -> Option<Version> {
+        let since = self.vacancy.take().and_then(|vacancy| vacancy.since);
+        self.winner = None;
+        let Some(hold) = &self.hold else { return Some(self.accept(majority(offers, None)?, offers)) };
+
+        let generation = largest_group(offers, |version| version.generation, Some(&hold.version))?.version.generation;
+        let offers = Vec::from_iter(offers.iter().copied().filter(|offer| offer.version.generation == generation));
+        let is_new_generation = generation != hold.version.generation;
+        let allows_other_files = is_new_generation || !is_promoted;
+
+        let eligible = offers
+            .iter()
+            .filter(|offer| offer.has_scores_of(hold) || (allows_other_files && offer.has_numerics_of(hold)));
+        if let Some(winner) = majority(eligible, Some(&hold.version)) {
+            return Some(self.accept(winner, &offers));
+        }
+
+        let successor = majority(&offers, None)?;
+        if offers.iter().any(|offer| offer.has_scores_of(hold)) {
+            // it loads its weights, or forms its next epoch
+            return Some(hold.version.clone());
+        }
+        let has_returned_changed = offers.iter().any(|offer| *offer.replica == *hold.replica);
+        if is_new_generation || has_returned_changed {
+            return Some(self.accept(successor, &offers));
+        }
+        self.vacancy = Some(Vacancy { since, successor: successor.to_hold() });
+        Some(hold.version.clone())
     }
 
-    votes_by_version.into_iter().max_by_key(|(_, votes)| *votes).map(|(version, _)| version)
+    /// Records the winner. The hold keeps its replica if it can, so that it is rarely written.
+    fn accept(&mut self, winner: Offer<'_>, offers: &[Offer<'_>]) -> Version {
+        let named = self.hold.as_ref().map(|hold| &*hold.replica);
+        let mut winners = offers.iter().filter(|offer| offer.version == winner.version && offer.epoch.is_some());
+        self.winner = Some(winners.find(|offer| Some(offer.replica) == named).unwrap_or(&winner).to_hold());
+        winner.version.clone()
+    }
+
+    /// Returns the hold that the registry should have. A successor is served only once it is stored there, because the
+    /// clocks of gateways would not agree.
+    pub(crate) fn proposal(&mut self, now: Time) -> Option<HoldProposal> {
+        let known = self.hold.clone();
+        if let Some(Vacancy { since, successor }) = &mut self.vacancy
+            && now.since(*since.get_or_insert(now)) >= MAX_VACANCY
+        {
+            return Some(HoldProposal { hold: successor.clone(), known });
+        }
+        Some(HoldProposal { hold: self.winner.as_ref().or(known.as_ref())?.clone(), known })
+    }
+}
+
+/// Returns the oldest replica of the version that most replicas serve.
+pub(crate) fn majority<'a: 'o, 'o>(
+    offers: impl IntoIterator<Item = &'o Offer<'a>>,
+    held: Option<&'o Version>,
+) -> Option<Offer<'a>> {
+    largest_group(offers, |version| version, held)
+}
+
+/// Groups the replicas that serve, and returns the oldest one of the group with the greatest [`Votes`].
+fn largest_group<'a: 'o, 'o, Group: Ord>(
+    offers: impl IntoIterator<Item = &'o Offer<'a>>,
+    group_of: impl Fn(&'o Version) -> Group,
+    held: Option<&'o Version>,
+) -> Option<Offer<'a>> {
+    let mut groups = BTreeMap::new();
+    for offer in offers {
+        let Some(epoch) = offer.epoch else { continue };
+        let group = group_of(offer.version);
+        let is_held = held.is_some_and(|held| group_of(held) == group);
+
+        let first = Votes { replicas: 0, is_held, oldest_epoch: Reverse(epoch) };
+        let (votes, oldest) = groups.entry(group).or_insert((first, *offer));
+        votes.replicas += 1;
+        if offer.epoch < oldest.epoch {
+            votes.oldest_epoch = Reverse(epoch);
+            *oldest = *offer;
+        }
+    }
+    groups.into_values().max_by_key(|(votes, _)| *votes).map(|(_, oldest)| oldest)
+}
+
+// === impl Offer ===
+
+impl Offer<'_> {
+    /// Returns true if it has the held version, apart from named adapters.
+    fn has_scores_of(&self, hold: &Hold) -> bool {
+        let has_details = self.details.is_some() && self.details == hold.details.as_ref();
+        *self.version == hold.version || (has_details && self.version.generation == hold.version.generation)
+    }
+
+    pub(crate) fn has_numerics_of(&self, hold: &Hold) -> bool {
+        self.details.zip(hold.details.as_ref()).is_some_and(|(own, held)| own.numerics == held.numerics)
+    }
+
+    fn to_hold(self) -> Hold {
+        Hold { replica: self.replica.into(), version: self.version.clone(), details: self.details.cloned() }
+    }
+}
+
+// === impl HoldProposal ===
+
+impl HoldProposal {
+    /// Returns true if it is to be written over the registry's hold. It is not if another gateway was faster.
+    pub fn replaces(&self, stored: Option<&Hold>) -> bool {
+        stored.is_none_or(|stored| *stored != self.hold && Some(stored) == self.known.as_ref())
+    }
 }
 
 #[cfg(test)]

@@ -28,8 +28,8 @@ use crate::queue::FairQueue;
 use crate::routing::Fleet;
 use crate::speeds::Speeds;
 use crate::{
-    CoreAction, Event, LaneId, LinkError, LinkId, QueueLimits, ReplicaId, ReplicaRequirements, ReplicaRole,
-    ReplicaView, Routing, ScoringFailure, TenantId, Time, Version, Welcome,
+    CoreAction, Event, HoldProposal, LaneId, LinkError, LinkId, QueueLimits, ReplicaId, ReplicaRequirements,
+    ReplicaRole, ReplicaView, Routing, ScoringFailure, TenantId, Time, Version, Welcome,
 };
 
 /// Settings of a core.
@@ -220,6 +220,11 @@ impl Core {
     /// Returns the generation that operators have promoted.
     pub fn promoted(&self) -> Option<u64> {
         self.membership.promoted()
+    }
+
+    /// Returns the hold that the registry should have. Call it after events, and about once a second.
+    pub fn propose_hold(&mut self, now: Time) -> Option<HoldProposal> {
+        self.membership.election.proposal(now)
     }
 
     /// Returns current statistics.

@@ -49,13 +49,14 @@ mod vanished;
 mod work_size;
 
 pub use self::admission::{AdmissionError, QueueLimits, Scope};
+pub use self::election::HoldProposal;
 pub use self::event::{ComputedScore, CoreAction, Critique, Event, ScoringFailure, ScoringOutcome};
 pub use self::gateway::{Core, CoreStats, Settings, TenantBacklog};
 pub use self::queue::{FairQueue, QueueKey};
 pub use self::replacement::{FileCheck, ReplacementState, ReplacementStep};
 pub use self::replica::{
-    LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId, ReplicaRequirements,
-    ReplicaRole, ReplicaView, Serving, Version, Welcome, explain_unavailable,
+    Hold, LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId,
+    ReplicaRequirements, ReplicaRole, ReplicaView, Serving, Version, VersionDetails, Welcome, explain_unavailable,
 };
 pub use self::request::{Item, LaneId, RequestId, ScoringRequest, TenantId};
 pub use self::routing::Routing;

@@ -12,7 +12,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::election::elect;
+use crate::election::{Election, Offer, majority};
 use crate::replica::Announcement;
 use crate::vanished::VanishedReplicas;
 use crate::{
@@ -32,6 +32,7 @@ pub(crate) struct Membership {
     awaited_limits: BTreeMap<(Version, u64), Time>,
     pub(crate) vanished: VanishedReplicas,
     serving: Serving,
+    pub(crate) election: Election,
     /// The generation that operators have promoted.
     promoted: Option<u64>,
     /// True if a record or a link has changed since the last election.
@@ -104,6 +105,7 @@ impl Membership {
             awaited_limits: BTreeMap::new(),
             vanished: VanishedReplicas::default(),
             serving: Serving::default(),
+            election: Election::default(),
             promoted: None,
             needs_election: false,
             next_link_id: 0,
@@ -126,6 +128,13 @@ impl Membership {
             RegistryChange::Promoted { model, generation } => {
                 if *model == *self.terms.model && generation != self.promoted {
                     self.promoted = generation;
+                    self.needs_election = true;
+                }
+                Vec::new()
+            }
+            RegistryChange::Held { model, hold } => {
+                if *model == *self.terms.model {
+                    self.election.hold = Some(hold);
                     self.needs_election = true;
                 }
                 Vec::new()
@@ -155,8 +164,18 @@ impl Membership {
 
     /// Applies the record of a rank. Returns the replica if that ended an open link.
     fn apply_record(&mut self, now: Time, record: RegisteredRank, actions: &mut Vec<CoreAction>) -> Option<ReplicaId> {
-        let RegisteredRank { replica, configured_replica, rank, model, state, ranks, holder, version, problem } =
-            record;
+        let RegisteredRank {
+            replica,
+            configured_replica,
+            rank,
+            model,
+            state,
+            ranks,
+            holder,
+            version,
+            details,
+            problem,
+        } = record;
         let id = ReplicaId::from_name(&replica);
         let member = self.members.entry(id).or_default();
         self.vanished.remove(&configured_replica);
@@ -167,7 +186,9 @@ impl Membership {
         let view = &mut member.view;
         view.name = replica;
         let address = holder.address.clone();
-        view.ranks.insert(rank, RankView { configured_replica, state, address, version: version.clone(), problem });
+        view.ranks
+            .insert(rank, RankView { configured_replica, state, address, version: version.clone(), details, problem });
+        self.needs_election = true;
 
         // Records of other ranks and of older epochs do not change the target.
         let is_serving = state == RankPhase::Serving;
@@ -184,7 +205,6 @@ impl Membership {
 
         let should_dial = is_serving && *view.model == *self.terms.model;
         member.target = should_dial.then_some(DialTarget { leader: holder, version });
-        self.needs_election = true;
         self.update_link(now, id, actions)
     }
 
@@ -195,8 +215,8 @@ impl Membership {
         member.view.ranks.remove(&rank);
         if rank == 0 {
             member.target = None;
-            self.needs_election = true;
         }
+        self.needs_election = true;
 
         self.update_link(now, id, actions);
     }
@@ -391,12 +411,18 @@ impl Membership {
         self.redials.first().map(|(redial_at, _)| *redial_at)
     }
 
-    /// Returns the version of a replica that accepts work and has this generation.
+    /// Returns the version for calls that name a generation: the served one, or that of a replica that accepts work. It
+    /// has the held numerics if it can, as it would after a promotion.
     pub(crate) fn find_generation(&self, generation: u64) -> Option<&Version> {
-        self.accepting_replicas()
-            .map(|announcement| &announcement.version)
-            .filter(|version| version.generation == generation)
-            .min()
+        let replicas = self.accepting_replicas().filter(|replica| replica.version.generation == generation);
+        let preferred = replicas.min_by_key(|replica| (!self.has_held_numerics(replica.replica), &replica.version))?;
+        let served = self.serving.version.as_ref().filter(|served| served.generation == generation);
+        Some(served.unwrap_or(&preferred.version))
+    }
+
+    fn has_held_numerics(&self, replica: ReplicaId) -> bool {
+        let offer = self.members.get(&replica).and_then(Member::offer);
+        offer.zip(self.election.hold.as_ref()).is_some_and(|(offer, hold)| offer.has_numerics_of(hold))
     }
 
     /// Returns the replicas that have an open link and are not draining.
@@ -424,7 +450,8 @@ impl Membership {
             return None;
         }
 
-        let serving = self.serving_state(self.elect_version());
+        let version = self.elect_version();
+        let serving = self.serving_state(version);
         if serving == self.serving {
             return None;
         }
@@ -432,26 +459,26 @@ impl Membership {
         Some(&self.serving)
     }
 
-    fn elect_version(&self) -> Option<Version> {
+    fn elect_version(&mut self) -> Option<Version> {
         let mut candidates = Vec::new();
         let mut only_loaded = Vec::new();
-        for member in self.members.values() {
-            let Some(DialTarget { version, leader }) = &member.target else { continue };
+        for member in self.members.values().filter(|member| *member.view.model == *self.terms.model) {
+            let Some(offer) = member.offer() else { continue };
             // Replicas offer the version of a failed load for a moment after its provisional promotion has ended.
             if self.promoted.is_none() && member.view.is_loaded_later() {
-                only_loaded.push((version, leader.epoch));
-            } else if self.may_serve(version) {
-                candidates.push((version, leader.epoch));
+                only_loaded.push(offer);
+            } else if self.may_serve(offer.version) {
+                candidates.push(offer);
             }
         }
 
-        if let Some(elected) = elect(candidates.into_iter()) {
-            return Some(elected.clone());
+        if let Some(elected) = self.election.elect(&candidates, self.promoted.is_some()) {
+            return Some(elected);
         }
         match &self.serving.version {
             Some(current) if self.may_serve(current) => Some(current.clone()),
             // These may be all that replicas hold, if the registry has lost the promotion.
-            _ => elect(only_loaded.into_iter()).cloned(),
+            _ => majority(&only_loaded, None).map(|offer| offer.version.clone()),
         }
     }
 
@@ -549,6 +576,26 @@ fn with_jitter(backoff: Duration, gateway: &str, link: LinkId) -> Duration {
     (gateway, link).hash(&mut hasher);
     let fraction = hasher.finish() as f64 / u64::MAX as f64;
     backoff - backoff.mul_f64(fraction / 2.0)
+}
+
+// === impl Member ===
+
+impl Member {
+    /// Returns the version that it serves, or that all of its ranks are preparing.
+    fn offer(&self) -> Option<Offer<'_>> {
+        let RankView { configured_replica: replica, version, details, .. } = self.view.ranks.get(&0)?;
+        let details = details.as_ref();
+        if let Some(DialTarget { version, leader }) = &self.target {
+            return Some(Offer { replica, version, details, epoch: Some(leader.epoch) });
+        }
+
+        let ranks = self.view.ranks.values();
+        let preparing = ranks.filter(|rank| rank.version == *version && rank.state != RankPhase::Draining);
+        if version.fingerprint.is_empty() || preparing.count() < self.view.world_size as usize {
+            return None;
+        }
+        Some(Offer { replica, version, details, epoch: None })
+    }
 }
 
 // === impl LinkState ===

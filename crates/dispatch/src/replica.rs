@@ -24,6 +24,26 @@ pub struct Version {
     pub fingerprint: Arc<str>,
 }
 
+/// The facts that tell why two versions differ.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VersionDetails {
+    /// The fingerprint of the model without its named adapters.
+    pub model_fingerprint: Arc<str>,
+    /// The kind of device, the dtype, and the versions of libraries and kernels.
+    pub numerics: Arc<str>,
+}
+
+/// The version that gateways stay with while replicas come and go.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hold {
+    /// A replica that has served it, by its name in the settings.
+    pub replica: Arc<str>,
+    /// The version.
+    pub version: Version,
+    /// Its details; None if the replica is of an older release.
+    pub details: Option<VersionDetails>,
+}
+
 /// Requirements that a replica must meet to serve a model.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaRequirements {
@@ -71,6 +91,8 @@ pub struct RegisteredRank {
     pub holder: RankHolder,
     /// The version of the model that it computes.
     pub version: Version,
+    /// Its details; None until the files were read, and for older workers.
+    pub details: Option<VersionDetails>,
     /// The reason why the weights cannot be loaded; empty if there is none.
     pub problem: String,
 }
@@ -100,6 +122,13 @@ pub enum RegistryChange {
         model: String,
         /// The only generation to serve.
         generation: Option<u64>,
+    },
+    /// A gateway has written the hold of a model.
+    Held {
+        /// The name of the model, as clients use it.
+        model: String,
+        /// The hold.
+        hold: Hold,
     },
     /// The record of a rank was removed.
     Removed {
@@ -259,6 +288,8 @@ pub struct RankView {
     pub address: String,
     /// The version of the model that it would compute.
     pub version: Version,
+    /// Its details; None until the files were read, and for older workers.
+    pub details: Option<VersionDetails>,
     /// The reason why the weights cannot be loaded; empty if there is none.
     pub problem: String,
 }

@@ -5,6 +5,7 @@
 //! | `replicas/<replica>/ranks/<rank>` | the record of a rank |
 //! | `replicas/<replica>/epoch` | the open epoch |
 //! | `replicas/=models/<model>` | the weights that the replicas of a model hold |
+//! | `replicas/=holds/<model>` | the version that gateways stay with. Shards do not watch it |
 
 /// The folder of all replicas.
 pub const REPLICAS: &str = "replicas";
@@ -29,10 +30,14 @@ pub enum ReplicaKey<'a> {
     },
     /// The record of the weights that the replicas of a model hold.
     Model,
+    /// The record of the version that gateways stay with.
+    Hold,
 }
 
 /// The folder of the records of models. No replica can have this name.
 const MODELS: &str = "=models";
+/// The same for the holds of models.
+const HOLDS: &str = "=holds";
 
 /// Returns the folder of a replica.
 pub fn replica(replica: &str) -> String {
@@ -57,6 +62,11 @@ pub fn models() -> String {
 /// Returns the key of a model's record.
 pub fn model(model: &str) -> String {
     format!("{REPLICAS}/{MODELS}/{}", escape(model))
+}
+
+/// Returns the key of a model's hold.
+pub fn hold(model: &str) -> String {
+    format!("{REPLICAS}/{HOLDS}/{}", escape(model))
 }
 
 /// Returns the replica of one of several models that a process serves. `process` is the replica of its settings.
@@ -94,6 +104,9 @@ pub fn parse_key(key: &str) -> Option<ReplicaKey<'_>> {
     let (replica, entry) = key.strip_prefix(REPLICAS)?.strip_prefix('/')?.split_once('/')?;
     if replica == MODELS {
         return Some(ReplicaKey::Model);
+    }
+    if replica == HOLDS {
+        return Some(ReplicaKey::Hold);
     }
     if entry == "epoch" {
         return Some(ReplicaKey::Epoch { replica });

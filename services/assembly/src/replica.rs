@@ -151,6 +151,7 @@ pub(crate) fn worker_options(model: &OpenModel, replica: &ReplicaSpec) -> Result
         generation: replica.generation,
         fingerprint: identity.replica,
         fingerprints: identity.fingerprints,
+        numerics: crate::identity::numerics(&model.main.config, &replica.computes, replica.world_size)?,
         files: OpenedFiles {
             digest: identity.digest,
             commit: commit(model).map(str::to_owned),

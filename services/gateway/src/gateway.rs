@@ -54,6 +54,7 @@ pub struct Gateway {
 
 /// The parts of a gateway that the tasks of all its models share.
 struct ModelStarter<'a> {
+    registry: &'a Registry,
     gateway_name: &'a Arc<str>,
     limits: ServiceLimits,
     routing: Routing,
@@ -98,6 +99,7 @@ impl Gateway {
         let tokenizers = Tokenizers::new(limits.tokenizer_threads.min(cores).get())?;
 
         let starter = ModelStarter {
+            registry: &registry,
             gateway_name: &name,
             limits,
             routing,
@@ -425,6 +427,7 @@ impl ModelStarter<'_> {
             trust: self.accounts.trust.clone(),
         };
         let (runner, handle) = Runner::new(name, core, Arc::clone(self.accounts), dialer);
+        tokio::spawn(replicas::store_holds(self.registry.clone(), served.name.clone(), runner.proposals()));
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(runner.run()));
         handle
     }

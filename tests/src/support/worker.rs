@@ -75,6 +75,7 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         generation: 1,
         fingerprint: "f".to_owned(),
         fingerprints: Fingerprints::default(),
+        numerics: "n".to_owned(),
         files: shard::OpenedFiles { text_digest: "t".to_owned(), ..shard::OpenedFiles::default() },
         text_digest: "t".to_owned(),
         tool_template_digest: String::new(),

@@ -6,7 +6,9 @@ use super::*;
 fn served(replicas: &[(&str, u64)]) -> Option<String> {
     let version = |fingerprint: &str| Version { generation: 0, fingerprint: fingerprint.into() };
     let replicas: Vec<_> = replicas.iter().map(|(fingerprint, epoch)| (version(fingerprint), *epoch)).collect();
-    elect(replicas.iter().map(|(version, epoch)| (version, *epoch))).map(|elected| elected.fingerprint.to_string())
+    let offers =
+        replicas.iter().map(|(version, epoch)| Offer { replica: "", version, details: None, epoch: Some(*epoch) });
+    Election::default().elect(&Vec::from_iter(offers), false).map(|elected| elected.fingerprint.to_string())
 }
 
 #[test]

@@ -143,6 +143,7 @@ fn leader_record(replica: u64, welcome: &Welcome) -> RegisteredRank {
         ranks: welcome.ranks,
         holder: RankHolder { epoch: welcome.epoch, ..RankHolder::default() },
         version: welcome.version.clone(),
+        details: None,
         problem: String::new(),
     }
 }

@@ -30,6 +30,7 @@ fn record(replica: &str, epoch: u64) -> RegisteredRank {
         ranks: 2,
         holder: RankHolder { address: format!("{replica}:{epoch}"), epoch, incarnation: 3 },
         version: version(1, "f"),
+        details: None,
         problem: String::new(),
     }
 }

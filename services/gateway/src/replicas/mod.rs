@@ -2,6 +2,7 @@
 
 mod convert;
 mod facts;
+mod hold;
 mod link;
 mod record;
 
@@ -13,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::convert::Outgoing;
 pub(crate) use self::facts::RegistryFacts;
+pub(crate) use self::hold::store_holds;
 pub(crate) use self::link::{Dialer, LinkTarget};
 pub(crate) use self::record::reports_fault;
 
@@ -62,7 +64,8 @@ pub(crate) async fn follow(
                 }
                 RegistryChange::Written(record) => resolve_alias(&mut record.model),
                 RegistryChange::Promoted { model, .. } => resolve_alias(model),
-                RegistryChange::Removed { .. } => {}
+                // a gateway writes its hold under the served name
+                RegistryChange::Held { .. } | RegistryChange::Removed { .. } => {}
             }
             publish(change);
         }
@@ -72,13 +75,14 @@ pub(crate) async fn follow(
 // === impl EventReader ===
 
 impl EventReader {
-    /// Converts an event of the registry. Promotions come first, so that no other version is served even for a moment.
+    /// Converts an event of the registry. Promotions and holds come first, so that no other version is served even for a
+    /// moment.
     fn changes(&mut self, event: discovery::Event) -> Vec<RegistryChange> {
         match event {
             discovery::Event::Reset(members) => {
                 let epochs_before = std::mem::take(&mut self.epochs);
                 let records: Vec<_> = members.iter().filter_map(|member| self.read_rank(member)).collect();
-                let mut changes: Vec<_> = members.iter().filter_map(record::read_promotion).collect();
+                let mut changes: Vec<_> = members.iter().filter_map(record::read_choice).collect();
 
                 // After a loss, etcd numbers epochs anew. Without the end of the old epoch, the new one seems outdated.
                 for leader in records.iter().filter(|record| record.rank == 0) {
@@ -94,7 +98,7 @@ impl EventReader {
             }
             discovery::Event::Add(member) => {
                 let written = self.read_rank(&member).map(RegistryChange::Written);
-                written.or_else(|| record::read_promotion(&member)).into_iter().collect()
+                written.or_else(|| record::read_choice(&member)).into_iter().collect()
             }
             discovery::Event::Remove(key) => {
                 let Some((replica, rank)) = record::parse_rank_key(&key) else { return Vec::new() };

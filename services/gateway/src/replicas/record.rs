@@ -1,27 +1,55 @@
-//! The records that workers write to the registry for their ranks.
+//! The records in the registry that decide where work goes: those of ranks, promotions and holds.
 
 use discovery::{Event, Key, Member};
-use dispatch::{RankHolder, RankPhase, RegisteredRank, RegistryChange, Version};
+use dispatch::{Hold, RankHolder, RankPhase, RegisteredRank, RegistryChange, Version, VersionDetails};
 use generations::ModelRecord;
 use proto::Message;
-use proto::shard::v1::{RankRecord, RankState};
+use proto::shard::v1::{self as wire, HoldRecord, RankRecord, RankState};
 use protocol::registry::{self, ReplicaKey};
 
 /// Returns the replica and the rank of a key; None for other keys.
 pub(super) fn parse_rank_key(key: &Key) -> Option<(&str, u32)> {
     match registry::parse_key(key.as_str())? {
         ReplicaKey::Rank { replica, rank } => Some((replica, rank)),
-        ReplicaKey::Epoch { .. } | ReplicaKey::Model => None,
+        ReplicaKey::Epoch { .. } | ReplicaKey::Model | ReplicaKey::Hold => None,
     }
 }
 
-/// Returns the promoted generation if the entry is the record of a model.
-pub(super) fn read_promotion(member: &Member) -> Option<RegistryChange> {
-    if registry::parse_key(member.key.as_str()) != Some(ReplicaKey::Model) {
-        return None;
+/// Returns the promotion or the hold in an entry.
+pub(super) fn read_choice(member: &Member) -> Option<RegistryChange> {
+    match registry::parse_key(member.key.as_str())? {
+        ReplicaKey::Model => {
+            let ModelRecord { model, promoted, .. } = ModelRecord::decode(&member.value).ok()?;
+            Some(RegistryChange::Promoted { model: model?, generation: promoted })
+        }
+        ReplicaKey::Hold => decode_hold(member).map(|(model, hold)| RegistryChange::Held { model, hold }),
+        ReplicaKey::Rank { .. } | ReplicaKey::Epoch { .. } => None,
     }
-    let ModelRecord { model, promoted, .. } = ModelRecord::decode(&member.value).ok()?;
-    Some(RegistryChange::Promoted { model: model?, generation: promoted })
+}
+
+/// Returns a hold with the name of its model.
+pub(super) fn decode_hold(member: &Member) -> Option<(String, Hold)> {
+    let HoldRecord { model, replica, generation, fingerprint, details } = HoldRecord::decode(&*member.value).ok()?;
+    let version = Version { generation, fingerprint: fingerprint.into() };
+    Some((model, Hold { replica: replica.into(), version, details: details.map(read_details) }))
+}
+
+pub(super) fn encode_hold(model: &str, hold: &Hold) -> Vec<u8> {
+    let record = HoldRecord {
+        model: model.to_owned(),
+        replica: hold.replica.to_string(),
+        generation: hold.version.generation,
+        fingerprint: hold.version.fingerprint.to_string(),
+        details: hold.details.as_ref().map(|details| wire::VersionDetails {
+            model_fingerprint: details.model_fingerprint.to_string(),
+            numerics: details.numerics.to_string(),
+        }),
+    };
+    record.encode_to_vec()
+}
+
+fn read_details(details: wire::VersionDetails) -> VersionDetails {
+    VersionDetails { model_fingerprint: details.model_fingerprint.into(), numerics: details.numerics.into() }
 }
 
 /// Returns true if an event has the record of a rank whose devices are faulty.
@@ -71,6 +99,7 @@ pub(super) fn read_rank(member: &Member) -> Result<Option<RegisteredRank>, Strin
         ranks,
         holder,
         version,
+        details: record.details.map(read_details),
         problem,
     }))
 }

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dispatch::{
-    AdmissionError, Core, CoreAction, CoreStats, Event, LinkError, LinkId, RankHolder, ReplicaView, RequestId,
-    ScoringOutcome, ScoringRequest, Serving, TenantBacklog, Time,
+    AdmissionError, Core, CoreAction, CoreStats, Event, HoldProposal, LinkError, LinkId, RankHolder, ReplicaView,
+    RequestId, ScoringOutcome, ScoringRequest, Serving, TenantBacklog, Time,
 };
 use judge::CritiqueRule;
 use proto::v1;
@@ -107,6 +107,7 @@ pub(crate) struct Runner {
     /// The last failure of each replica's link, since the replicas last changed.
     logged_failures: HashMap<String, LinkError>,
     serving: watch::Sender<Serving>,
+    proposal: watch::Sender<Option<HoldProposal>>,
     /// A copy of the core's size of a step, for handles.
     step_tokens: Arc<AtomicU64>,
     scored: BTreeMap<Arc<str>, Totals>,
@@ -164,10 +165,16 @@ impl Runner {
             links: HashMap::new(),
             logged_failures: HashMap::new(),
             serving,
+            proposal: watch::Sender::default(),
             step_tokens,
             scored: BTreeMap::new(),
         };
         (runner, handle)
+    }
+
+    /// Returns a receiver of the hold that the registry should have.
+    pub(crate) fn proposals(&self) -> watch::Receiver<Option<HoldProposal>> {
+        self.proposal.subscribe()
     }
 
     /// Runs until all handles are dropped. Its links close with it.
@@ -194,6 +201,11 @@ impl Runner {
                 self.handle_command(command);
             }
             self.step_tokens.store(self.core.step_tokens(), Ordering::Relaxed);
+
+            let proposal = self.core.propose_hold(self.now());
+            if *self.proposal.borrow() != proposal {
+                self.proposal.send_replace(proposal);
+            }
         }
     }
 

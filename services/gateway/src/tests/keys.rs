@@ -155,11 +155,12 @@ async fn a_pinned_key_accepts_the_same_weights_with_newer_kernels() {
     fakes[0].configure(|properties| properties.welcome.fingerprint = old_fingerprint.to_owned());
     fakes[0].disconnect();
     fakes[0].open_epoch(2).await;
-    new.configure(|properties| {
+    let upgrade = |properties: &mut super::fake::ReplicaProperties| {
         properties.welcome.fingerprint = new_fingerprint.to_owned();
         properties.welcome.model_fingerprint = new_fingerprint.to_owned();
         properties.welcome.earlier_fingerprints = vec!["0000".to_owned(), old_fingerprint.to_owned()];
-    });
+    };
+    new.configure(upgrade);
     new.open_epoch(7).await;
     cluster.until_state("b", v1::ReplicaState::Standby).await;
     cluster.until_state("a", v1::ReplicaState::Ready).await;
@@ -173,8 +174,10 @@ async fn a_pinned_key_accepts_the_same_weights_with_newer_kernels() {
     assert_eq!(score_with(&keys[0]).await, Ok(vec![old_fingerprint.to_owned(); 2]));
     assert_eq!(score_with(&keys[1]).await, Err(Code::Unavailable));
 
-    fakes[0].deregister().await;
+    // the rollout reaches the last replica
+    fakes[0].configure(upgrade);
     fakes[0].disconnect();
+    fakes[0].open_epoch(8).await;
     cluster.until_state("b", v1::ReplicaState::Ready).await;
     for key in &keys {
         assert_eq!(score_with(key).await, Ok(vec![new_fingerprint.to_owned(); 2]));

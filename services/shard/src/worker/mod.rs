@@ -47,7 +47,7 @@ use std::time::Duration;
 use collective::Ticket;
 use discovery::{Incarnation, Key, Registry};
 use model::{Device, StepProgress};
-use proto::shard::v1::{RankRecord, RankState};
+use proto::shard::v1::{RankRecord, RankState, VersionDetails};
 use runtime::net::Listener;
 use runtime::{Ended, Network};
 use tokio::sync::watch;
@@ -205,6 +205,10 @@ impl Worker {
             is_faulty: false,
             files: Some(options.files.to_record()),
             canary: None,
+            details: Some(VersionDetails {
+                model_fingerprint: options.fingerprints.model.to_string(),
+                numerics: options.numerics.clone(),
+            }),
             configured_replica: options.replica.clone(),
         };
         Self {

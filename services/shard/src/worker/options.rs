@@ -33,6 +33,8 @@ pub struct WorkerOptions {
     pub fingerprint: String,
     /// The fingerprints of the model and of each adapter, in the order of the ranks' adapters.
     pub fingerprints: Fingerprints,
+    /// The part of the fingerprints that describes the devices, the dtype and the kernels.
+    pub numerics: String,
     /// The files that the other options were read from.
     pub files: OpenedFiles,
     /// A digest of config, tokenizer and chat template. Gateways must have the same one, or that of `files`.

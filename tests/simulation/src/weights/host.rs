@@ -217,6 +217,7 @@ impl SimulatedVersion {
             state,
             address: String::new(),
             version: Version { generation, fingerprint: fingerprint.into() },
+            details: None,
             problem: if let Phase::Failed { problem, .. } = &self.phase { problem.clone() } else { String::new() },
         };
         let name = match self.source {

@@ -35,6 +35,7 @@ pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: u64, genera
         ranks: 1,
         holder: RankHolder { address: replica.to_string(), epoch, incarnation: 0 },
         version: Version { generation, fingerprint: fingerprint(generation) },
+        details: None,
         problem: String::new(),
     }
 }

@@ -16,6 +16,7 @@ fn record() -> RankRecord {
         epoch: 7,
         generation: 1,
         fingerprint: "f".to_owned(),
+        details: None,
         problem: String::new(),
         configured_replica: "a".to_owned(),
         ..RankRecord::default()
@@ -41,6 +42,7 @@ fn a_record_is_read_from_its_key_and_value() {
         ranks: 2,
         holder: RankHolder { address: "h:1".to_owned(), epoch: 7, incarnation: 9 },
         version: Version { generation: 1, fingerprint: "f".into() },
+        details: None,
         problem: String::new(),
     };
     assert_eq!(try_read("replicas/a/ranks/1", &record()), Ok(Some(expected)));
@@ -66,6 +68,7 @@ fn the_record_of_an_older_worker_is_read_completely() {
             ranks: 2,
             holder: RankHolder { address: "h:1".to_owned(), epoch: 7, incarnation: 9 },
             version: Version { generation: 2, fingerprint: "f".into() },
+            details: None,
             problem: String::new(),
         };
         assert_eq!(read_rank(&member(&registry::rank(replica, 1), OLD_RECORD.to_vec())), Ok(Some(expected)));

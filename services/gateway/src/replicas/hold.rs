@@ -1,0 +1,48 @@
+//! Stores the hold of a model in the registry, where all gateways read it. `dispatch` decides on its content.
+
+use std::time::Duration;
+
+use discovery::{Change, Error, Incarnation, Key, Registry};
+use dispatch::HoldProposal;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::record::{decode_hold, encode_hold};
+
+/// Interval at which the hold is written again, if a write has failed or the registry has lost it.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Writes the proposals of a model's task until that ends.
+pub(crate) async fn store_holds(
+    registry: Registry,
+    model: String,
+    mut proposals: watch::Receiver<Option<HoldProposal>>,
+) {
+    let mut has_failed = false;
+    while !matches!(timeout(REPAIR_INTERVAL, proposals.changed()).await, Ok(Err(_))) {
+        let stored = store(&registry, &model, &mut proposals).await;
+        if !has_failed && let Err(error) = &stored {
+            tracing::warn!(model, %error, "cannot store the served fingerprint in the registry, trying again");
+        }
+        has_failed = stored.is_err();
+    }
+}
+
+async fn store(
+    registry: &Registry,
+    model: &str,
+    proposals: &mut watch::Receiver<Option<HoldProposal>>,
+) -> Result<(), Error> {
+    let key = Key::new(protocol::registry::hold(model))?;
+    let member = registry.member(&key).await?;
+    let stored = member.as_ref().and_then(decode_hold).map(|(_, hold)| hold);
+
+    // taken after the read, which may have waited for the registry
+    let Some(proposal) = proposals.borrow_and_update().clone() else { return Ok(()) };
+    if proposal.replaces(stored.as_ref()) {
+        let expected_revision = member.map_or(0, |member| member.revision);
+        let write = Change { key, expected_revision, value: Some(encode_hold(model, &proposal.hold)) };
+        registry.change(&[write], Incarnation::random()).await?;
+    }
+    Ok(())
+}

@@ -116,6 +116,18 @@ tests:
           - exp_labels: {severity: warning, namespace: lab, model: m, instance: b, digest: old}
             exp_annotations: {summary: "Gateways disagree on the reward m: b has the digest old", runbook: docs/runbook.md#assayrewardsdiffer}
       - {eval_time: 40m, alertname: AssayRewardsDiffer}
+  - name: a replica on another kind of GPU, after a promotion
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_promoted_generation{namespace="lab",model="m",instance="a"}', values: "1x60"}
+      - {series: 'assay_gateway_replica_idle{namespace="lab",model="m",replica="r",reason="why",instance="a"}', values: "1x40 0x20"}
+    alert_rule_test:
+      - eval_time: 35m
+        alertname: AssayReplicaGetsNoWork
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, model: m, replica: r, reason: why}
+            exp_annotations: {summary: "Replica r of m is ready, but gets no work: why", runbook: docs/runbook.md#assayreplicagetsnowork}
+      - {eval_time: 45m, alertname: AssayReplicaGetsNoWork}
   - name: a version is loaded on purpose, and one replica cannot load it
     interval: 1m
     input_series:

@@ -163,6 +163,18 @@ impl Offer<'_> {
         self.details.zip(hold.details.as_ref()).is_some_and(|(own, held)| own.numerics == held.numerics)
     }
 
+    /// Says how it differs from the held version.
+    pub(crate) fn describe_difference(&self, hold: Option<&Hold>) -> String {
+        match (self.details, hold.and_then(|hold| hold.details.as_ref())) {
+            (Some(own), Some(held)) if own.numerics != held.numerics => {
+                format!("this replica computes with `{}` instead of `{}`", own.numerics, held.numerics)
+            }
+            (Some(own), Some(held)) if own == held => "this replica has other named adapters".to_owned(),
+            (Some(_), Some(_)) => "this replica has other weights, or another template or head".to_owned(),
+            _ => format!("this replica has {}", self.version),
+        }
+    }
+
     fn to_hold(self) -> Hold {
         Hold { replica: self.replica.into(), version: self.version.clone(), details: self.details.cloned() }
     }

@@ -550,7 +550,19 @@ impl Membership {
 
     /// Returns all known replicas.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = ReplicaView> {
-        self.members.values().map(|member| ReplicaView { role: self.role(member), ..member.view.clone() })
+        self.members.values().map(|member| {
+            let role = self.role(member);
+            let idle_reason = if role == ReplicaRole::Standby { self.idle_reason(member) } else { None };
+            ReplicaView { role, idle_reason, ..member.view.clone() }
+        })
+    }
+
+    fn idle_reason(&self, member: &Member) -> Option<String> {
+        let offer = member.offer()?;
+        if offer.version.generation != self.serving.version.as_ref()?.generation {
+            return None;
+        }
+        Some(format!("another version is served, {}", offer.describe_difference(self.election.hold.as_ref())))
     }
 
     fn role(&self, member: &Member) -> ReplicaRole {

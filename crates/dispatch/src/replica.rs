@@ -275,6 +275,8 @@ pub struct ReplicaView {
     pub tokens_per_second: Option<u64>,
     /// The factor by which its steps take longer than those of other replicas, if it counts as slow.
     pub slowdown: Option<u32>,
+    /// The reason why it gets no work although it is ready with the served generation.
+    pub idle_reason: Option<String>,
 }
 
 /// A rank, as its record describes it.
@@ -465,7 +467,7 @@ impl ReplicaView {
         match &self.role {
             ReplicaRole::Draining => "is draining",
             ReplicaRole::Ready => "has just joined",
-            ReplicaRole::Standby => "has different weights than the served version",
+            ReplicaRole::Standby => "has different weights or numerics than the served version",
             ReplicaRole::Dialing => "is still connecting",
             ReplicaRole::Lost(reason) | ReplicaRole::Refused(reason) => reason,
             ReplicaRole::Away if self.has_failed() => "is out of service",
@@ -476,6 +478,9 @@ impl ReplicaView {
 
     /// Returns the reason why it accepts no work, for operators; empty if it accepts work or the role says enough.
     pub fn reason(&self) -> String {
+        if let Some(reason) = &self.idle_reason {
+            return reason.clone();
+        }
         match (&self.role, self.ranks.get(&0)) {
             (ReplicaRole::Lost(reason) | ReplicaRole::Refused(reason), _) => reason.clone(),
             (ReplicaRole::Standby, Some(rank)) => {

@@ -140,6 +140,13 @@ groups:
         annotations:
           summary: '{{ $value }} replicas of {{ $labels.model }} have another version than the one that is served'
           runbook: docs/runbook.md#assayreplicasstandby
+      - alert: AssayReplicaGetsNoWork
+        expr: max by (namespace, model, replica, reason) (assay_gateway_replica_idle) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Replica {{ $labels.replica }} of {{ $labels.model }} is ready, but gets no work: {{ $labels.reason }}'
+          runbook: docs/runbook.md#assayreplicagetsnowork
       - alert: AssayRewardsDiffer
         # fires for each gateway, and outlasts a rolling change
         expr: >-

@@ -67,6 +67,10 @@ pub const METRICS: &[Metric] = &[
     // replicas and queues
     Metric::gauge("assay_gateway_replicas", "Replicas by state: ready, standby, loading, failed or lost"),
     Metric::gauge(
+        "assay_gateway_replica_idle",
+        "1 for a replica that is ready with the served generation, but gets no work because of its fingerprint",
+    ),
+    Metric::gauge(
         "assay_gateway_slow_replicas",
         "Ready replicas whose steps take at least three times as long as usual",
     ),
@@ -346,6 +350,12 @@ pub(crate) fn set_troubled_replicas(model: &str, replicas: &[ReplicaView], vanis
 
     let slow = count(|replica| replica.slowdown.is_some());
     gauge!("assay_gateway_slow_replicas", "model" => model.to_owned()).set(slow as f64);
+}
+
+/// Sets whether a ready replica gets no work for this reason.
+pub(crate) fn set_idle(model: &str, replica: &str, reason: &str, is_idle: bool) {
+    let labels = [("model", model.to_owned()), ("replica", replica.to_owned()), ("reason", reason.to_owned())];
+    gauge!("assay_gateway_replica_idle", &labels).set(f64::from(is_idle));
 }
 
 /// Sets the number of workers that wait for a rank which another one holds.

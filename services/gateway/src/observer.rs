@@ -265,7 +265,8 @@ fn replica_status(
     use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
 
     let reason = url.warning.unwrap_or_else(|| replica.reason());
-    let ReplicaView { name, model, address, ranks, world_size, epoch, role, tokens_per_second, slowdown } = replica;
+    let ReplicaView { name, model, address, ranks, world_size, epoch, role, tokens_per_second, slowdown, idle_reason } =
+        replica;
 
     let state = match role {
         ReplicaRole::Away => Away,
@@ -300,6 +301,7 @@ fn replica_status(
         duplicates,
         kind: kind.into(),
         known_answer_error: url.known_answer_error,
+        is_idle: idle_reason.is_some(),
     }
 }
 

@@ -49,6 +49,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
 
     findings.extend(statuses.iter().take(1).flat_map(|status| &status.budgets).filter_map(judge_budget));
     findings.extend(statuses.iter().take(1).flat_map(|status| &status.usage).flat_map(judge_run));
+    findings.extend(judge_idle_replicas(&statuses));
     findings.extend(judge_versions(&statuses));
     findings.extend(judge_rewards(&listings));
     findings
@@ -159,6 +160,26 @@ fn judge_replica(gateway: &str, replica: &ReplicaStatus) -> Vec<Finding> {
         findings.push(Finding::warning(
             format!("{gateway}: {name} is a duplicate replica name: workers at {} are idle", duplicates.join(", ")),
             "give each replica its own --replica (docs/runbook.md#assayreplicanameistaken)",
+        ));
+    }
+    findings
+}
+
+/// Returns a finding for each reason why ready replicas get no work.
+fn judge_idle_replicas(statuses: &[GetStatusResponse]) -> Vec<Finding> {
+    let mut idle = BTreeMap::<_, BTreeSet<&str>>::new();
+    for replica in statuses.iter().flat_map(|status| &status.replicas).filter(|replica| replica.is_idle) {
+        // only a key that manages the model sees the reason
+        let reason = if replica.reason.is_empty() { "another fingerprint is served" } else { &replica.reason };
+        idle.entry((&replica.model, reason)).or_default().insert(&replica.name);
+    }
+
+    let mut findings = Vec::new();
+    for ((model, reason), names) in idle {
+        findings.push(Finding::warning(
+            format!("{model}: ready, but without work: {}: {reason}", Vec::from_iter(names).join(", ")),
+            "unless a rollout is under way, give all replicas the same settings and the same kind of GPU \
+             (docs/runbook.md#assayreplicagetsnowork)",
         ));
     }
     findings

@@ -228,7 +228,7 @@ fn judge_unregistered_worker(settings: &ShardSettings, ranks: &[Rank], fingerpri
                 short_fingerprint(&own_fingerprint),
                 short_fingerprint(other)
             ),
-            "it stands by until most replicas have its version; unless this is an upgrade, give it the same model, \
+            "it gets no work while their version is served; unless this is an upgrade, give it the same model, \
              revision, template, dtype, tensor_parallel and kind of device (docs/runbook.md#assayreplicasstandby)",
         ));
     }

@@ -7,7 +7,7 @@
 mod engine;
 mod handle;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -120,6 +120,8 @@ struct Gauges {
     accounts: Arc<Accounts>,
     /// Tenants that have queue gauges.
     tenants: Vec<String>,
+    /// The idle replicas, each with its reason.
+    idle: BTreeSet<(String, String)>,
 }
 
 /// A request without a complete answer.
@@ -417,7 +419,7 @@ fn waiting_calls<'a>(backlogs: impl Iterator<Item = TenantBacklog<'a>>) -> Vec<v
 
 impl Gauges {
     fn new(model: Arc<str>, accounts: Arc<Accounts>) -> Self {
-        Self { model, accounts, tenants: Vec::new() }
+        Self { model, accounts, tenants: Vec::new(), idle: BTreeSet::new() }
     }
 
     fn set(&mut self, observation: Observation) {
@@ -426,6 +428,12 @@ impl Gauges {
 
         replicas.retain(|replica| *replica.model == *self.model);
         metrics::set_troubled_replicas(&self.model, &replicas, vanished.len());
+
+        let idle = replicas.into_iter().filter_map(|replica| Some((replica.name, replica.idle_reason?))).collect();
+        for entry @ (replica, reason) in self.idle.symmetric_difference(&idle) {
+            metrics::set_idle(&self.model, replica, reason, idle.contains(entry));
+        }
+        self.idle = idle;
 
         let label = |tenant: &str| self.accounts.metrics_label(tenant);
         self.tenants = metrics::set_backlogs(&self.model, label, &waiting, std::mem::take(&mut self.tenants));

@@ -344,7 +344,7 @@ impl Host {
                 Some(Err(problem)) => problem,
                 Some(Ok(options)) => match self.run_pinned(source, options.clone(), port, &stop).await {
                     Err(error) if !error.is_fatal() && !matches!(error, Error::Fault { .. }) => {
-                        self.contents.explain(&error, &options.files).await
+                        self.contents.explain(&error, &options).await
                     }
                     ended => return ended,
                 },

@@ -66,7 +66,7 @@ impl Host {
         let options = options.map_err(|error| error_with_causes(&error))?;
         match self.contents.pin(&self.content_of(source, &options)).await {
             Ok(()) => Ok(options.fingerprint),
-            Err(error) => Err(self.contents.explain(&error, &options.files).await),
+            Err(error) => Err(self.contents.explain(&error, &options).await),
         }
     }
 }

@@ -29,7 +29,7 @@ use super::model::VersionFiles;
 use super::peers;
 use super::upgrade::SampleBindings;
 use crate::Error;
-use crate::worker::{OpenedFiles, ReplicaIdentity, WorkerOptions};
+use crate::worker::{ReplicaIdentity, WorkerOptions};
 
 /// The record of a model, as far as it is about content.
 #[derive(Clone)]
@@ -105,13 +105,13 @@ impl ContentRecord {
     }
 
     async fn try_identify(&self, generation: u64, options: &WorkerOptions) -> Result<ReplicaIdentity, Error> {
-        let peers = peers::list(&self.registry, &self.model).await?;
+        let (_, record) = read_with_revision(&self.registry, &self.model).await?;
+        let peers = peers::sample(&self.registry, &record, generation, options).await?;
         let of_generation = peers.iter().filter(|peer| peer.generation == generation);
         if let Some(difference) = peers::describe_difference(&options.files, of_generation) {
             tracing::warn!(generation, "{difference}: only one of them can be served");
         }
 
-        let (_, record) = read_with_revision(&self.registry, &self.model).await?;
         let expected = find_content(&record, generation, Some(&self.settings)).map(|content| content.digest.as_str());
         let identity = self.bindings.identity(options, expected, &record, &peers).await?;
 
@@ -125,10 +125,11 @@ impl ContentRecord {
     }
 
     /// Returns the message of an error. If it refuses these files, the message names the odd one.
-    pub(super) async fn explain(&self, error: &Error, files: &OpenedFiles) -> String {
-        if let Error::Content(ContentError::OtherFiles { expected, .. }) = error
-            && let Ok(peers) = peers::list(&self.registry, &self.model).await
-            && let Some(odd_file) = peers::name_odd_file(files, expected, &peers)
+    pub(super) async fn explain(&self, error: &Error, options: &WorkerOptions) -> String {
+        let record = self.latest.borrow().clone();
+        if let Error::Content(ContentError::OtherFiles { expected, generation, .. }) = error
+            && let Ok(peers) = peers::sample(&self.registry, &record, *generation, options).await
+            && let Some(odd_file) = peers::name_odd_file(&options.files, expected, &peers)
         {
             return format!("{error}; {odd_file}");
         }

@@ -1,17 +1,47 @@
 //! Compares the files of a version with those of the model's other workers, so that messages can name the odd file.
 
-use discovery::{Key, Registry};
+use std::collections::BTreeSet;
+
+use discovery::{Key, Member, Registry};
+use generations::ModelRecord;
 use proto::Message as _;
-use proto::shard::v1::{RankRecord, RankState};
-use protocol::registry::{REPLICAS, ReplicaKey, parse_key};
+use proto::shard::v1::{HoldRecord, RankRecord, RankState};
+use protocol::registry::{self, REPLICAS, ReplicaKey, parse_key};
 
 use crate::Error;
-use crate::worker::OpenedFiles;
+use crate::worker::{OpenedFiles, WorkerOptions};
 
-/// Returns the records of all ranks of a model.
-pub(super) async fn list(registry: &Registry, model: &str) -> Result<Vec<RankRecord>, Error> {
+/// Returns some ranks to compare a version with: those of its own replica, and those of the replica that gateways name
+/// in their hold. If each worker read all ranks, the start of a fleet would cost the square of its size.
+pub(super) async fn sample(
+    registry: &Registry,
+    record: &ModelRecord,
+    generation: u64,
+    options: &WorkerOptions,
+) -> Result<Vec<RankRecord>, Error> {
+    let hold = registry.member(&Key::new(registry::hold(&options.model))?).await?;
+    let serving = hold.and_then(|member| HoldRecord::decode(&*member.value).ok()).map(|hold| hold.replica);
+
+    // older gateways write no hold
+    let contents = Vec::from_iter(record.contents.iter().filter(|content| content.generation == generation));
+    let has_other_files = !contents.is_empty() && contents.iter().all(|content| content.digest != options.files.digest);
+    if has_other_files && serving.as_ref().is_none_or(|serving| *serving == options.replica) {
+        return Ok(ranks_of_model(registry.list(&Key::new(REPLICAS)?.below()).await?, &options.model));
+    }
+
+    let mut members = Vec::new();
+    for mut replica in BTreeSet::from_iter(serving.into_iter().chain([options.replica.clone()])) {
+        if record.source_of(generation).is_some() {
+            replica = registry::replica_of_version(&replica, generation);
+        }
+        members.extend(registry.list(&Key::new(registry::replica(&replica))?.below()).await?);
+    }
+    Ok(ranks_of_model(members, &options.model))
+}
+
+fn ranks_of_model(members: Vec<Member>, model: &str) -> Vec<RankRecord> {
     let mut peers = Vec::new();
-    for member in registry.list(&Key::new(REPLICAS)?.below()).await? {
+    for member in members {
         if let Some(ReplicaKey::Rank { .. }) = parse_key(member.key.as_str())
             && let Ok(record) = RankRecord::decode(&*member.value)
             && record.model == model
@@ -19,7 +49,7 @@ pub(super) async fn list(registry: &Registry, model: &str) -> Result<Vec<RankRec
             peers.push(record);
         }
     }
-    Ok(peers)
+    peers
 }
 
 /// Names a file in which one of these workers differs.

@@ -38,7 +38,7 @@ impl SampleBindings {
     }
 
     /// Returns the identity that a version has in this cluster. `expected` is the record's digest for its generation, and
-    /// `peers` are the ranks of the model.
+    /// `peers` are some ranks of the model.
     pub(super) async fn identity(
         &self,
         options: &WorkerOptions,

@@ -134,7 +134,8 @@ impl Registry {
         }
     }
 
-    async fn wait_until_free(&self, key: &Key) {
+    /// Waits until nobody holds a key.
+    pub async fn wait_until_free(&self, key: &Key) {
         let mut watch = self.watch(&key.folder());
         loop {
             match watch.next().await {

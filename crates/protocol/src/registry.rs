@@ -13,6 +13,9 @@ pub const REPLICAS: &str = "replicas";
 /// The folder in which each gateway has a record of the generations that it serves.
 pub const GATEWAYS: &str = "gateways";
 
+/// The folder in which one leader claims each result of a canary, as `canaries/<fingerprint>-<tokens>/<digest>`.
+pub const CANARIES: &str = "canaries";
+
 /// The meaning of a key below [`REPLICAS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaKey<'a> {

@@ -140,5 +140,16 @@ async fn replicas_with_one_fingerprint_must_have_one_canary() {
     let error = worker::start(&registry, damaged("d", "f")).await.error().await.to_string();
     assert!(error.contains("other bits than that of the replica a"), "{error}");
     worker::wait_for_serving(&registry, 0).await;
+
+    // the first leader has compared these bits for all, and the next one takes that over
+    serving[0].abort();
+    let mut older = worker::wait_for_replica(&registry, "b", 0).await.record;
+    older.epoch = 1;
+    older.canary.as_mut().unwrap().digest = "other".to_owned();
+    let keys = [discovery::Key::new("replicas/e/ranks/0").unwrap()];
+    let value = proto::Message::encode_to_vec(&older);
+    let _claim = registry.claim(&keys, discovery::Incarnation::random(), &value).await.unwrap();
+    let error = serving.remove(1).error().await.to_string();
+    assert!(error.contains("other bits than that of the replica e"), "{error}");
     serving.iter().for_each(RunningWorker::abort);
 }

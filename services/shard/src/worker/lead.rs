@@ -9,13 +9,14 @@ use collective::TcpGroup;
 use discovery::Claim;
 use model::{PoolSize, Sharing};
 use proto::Message as _;
-use proto::shard::v1::{CanaryBits, EpochRecord, RankState};
+use proto::shard::v1::{EpochRecord, RankState};
 use protocol::{ReplicaAnswer, Stamp};
 use runtime::net::host;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use tracing::debug;
 
+use super::canaries::CanaryComparison;
 use super::devices::DeviceSlot;
 use super::followers::{FollowerEvent, Followers};
 use super::gateways::Gateways;
@@ -77,16 +78,6 @@ async fn open_epoch(context: &Context, claim: &Arc<Claim>) -> Result<u64, Reason
     number.map_err(|error| format!("cannot open an epoch: {error}"))
 }
 
-/// Fails when a replica with an older epoch shows another canary. Two that start together miss each other in their proofs.
-async fn keep_comparing_canary(context: &Context, canary: &CanaryBits, epoch: u64) -> Result<(), Fault> {
-    let mut roster = context.roster.clone();
-    roster.mark_changed();
-    while roster.changed().await.is_ok() {
-        roster.borrow().check_canary(&context.options.fingerprint, canary, epoch)?;
-    }
-    Ok(())
-}
-
 /// An epoch that this worker leads.
 struct Epoch<'a, 'b> {
     context: &'a Context,
@@ -136,10 +127,16 @@ impl<'a, 'b> Epoch<'a, 'b> {
             let stamp = self.first_stamp();
             let pool = self.pool();
             let followers = &mut self.followers;
-            Proof { context: self.context, local_ranks: self.local_ranks, followers, stamp, pool }.run(references).await
+            let mut proof = Proof { context: self.context, local_ranks: self.local_ranks, followers, stamp, pool };
+            let probe = proof.run(references).await?;
+
+            let comparison = proof.wait_for(CanaryComparison::start(self.context, probe.bits.clone())).await?;
+            let comparison = comparison.map_err(|error| format!("cannot compare the canary: {error}"))?;
+            comparison.check_start()?;
+            Ok::<_, EpochError>((probe, comparison))
         };
-        let probe = tokio::select! {
-            probe = formed => probe?,
+        let (probe, comparison) = tokio::select! {
+            formed = formed => formed?,
             () = leave.cancelled() => return Ok(()),
         };
 
@@ -155,7 +152,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
         self.context.record.send_modify(|record| record.canary = Some(probe.bits.clone()));
         self.context.set_state(RankState::Serving, self.number);
 
-        let compared = keep_comparing_canary(self.context, &probe.bits, self.number);
+        let compared = comparison.keep_comparing(self.number);
         let ended = tokio::select! {
             ended = ServingEpoch::new(self, &probe, references.canary.clone()).run() => ended,
             Err(fault) = compared => Err(fault.into()),

@@ -13,6 +13,7 @@
 //! | `lobby` | checks gateways and workers, and admits them to the open epoch |
 //! | `lead`, `follow` | run one epoch, as the leader or as another worker |
 //! | `proof` | the steps that the ranks must pass before an epoch serves |
+//! | `canaries` | compares the canary with those of other replicas |
 //! | `local_ranks` | passes steps to the ranks of this process |
 //! | `progress` | watches their progress within a step |
 //! | `pool` | plans and resizes their memory for the prefix cache |
@@ -21,6 +22,7 @@
 //! | `gateways` | the leader's connections to the gateways |
 //! | `rendezvous` | connects the ranks of all workers in a collective |
 
+mod canaries;
 mod devices;
 mod files;
 mod follow;

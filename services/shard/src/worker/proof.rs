@@ -2,7 +2,7 @@
 //! 1. On GPUs, the check at load compares their first layers with the CPU's, and tests the prefix cache.
 //! 2. The probe passes through the whole model. It measures the speed, and its first conversation is the canary.
 //! 3. Until the replica has served, the known answers are scored.
-//! 4. The canary must have the bits that it has on the replicas that serve the same fingerprint.
+//! 4. The canary must have the bits that it has on the replicas that serve the same fingerprint (`canaries`).
 //!
 //! If varying bits are allowed, results only have to be close, and replicas do not compare their canaries.
 //!
@@ -20,7 +20,7 @@ use proto::shard::v1::CanaryBits;
 use protocol::{
     Disagreement, Expected, KnownAnswer, Outputs, Partials, RankStep, Stamp, VOCAB_PARTS, add_up, vocab_part,
 };
-use tokio::time::{Interval, interval, sleep};
+use tokio::time::{Interval, interval, sleep, timeout};
 
 use super::devices::DeviceSlot;
 use super::followers::{FollowerEvent, Followers};
@@ -75,7 +75,7 @@ const FIRST_STEP_TOKENS: usize = 8192;
 
 impl Proof<'_, '_> {
     /// Runs all steps. The first proof that succeeds stores the canary.
-    pub(super) async fn run(mut self, references: &mut References) -> Result<Probe, EpochError> {
+    pub(super) async fn run(&mut self, references: &mut References) -> Result<Probe, EpochError> {
         let _phase = Phase::start(format!("running the first steps of {}", self.context.options.replica), false);
         if let Some(check) = &references.load_check {
             self.check_at_load(check).await?;
@@ -90,9 +90,21 @@ impl Proof<'_, '_> {
                 references.canary = Some(canary);
             }
         }
-
-        self.context.roster.borrow().check_canary(&self.context.options.fingerprint, &probe.bits, u64::MAX)?;
         Ok(probe)
+    }
+
+    /// Waits for a future, and sends heartbeats to the other workers meanwhile.
+    pub(super) async fn wait_for<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Reason> {
+        let timeouts = self.context.options.patience;
+        let mut heartbeat = interval(timeouts.heartbeat);
+        let mut future = pin!(future);
+        loop {
+            tokio::select! {
+                output = &mut future => return Ok(output),
+                event = self.followers.next() => drop(computed_steps(event?)?),
+                _ = heartbeat.tick() => self.followers.send_heartbeats(timeouts.silence)?,
+            }
+        }
     }
 
     async fn check_at_load(&mut self, check: &LoadCheck) -> Result<(), EpochError> {
@@ -237,11 +249,8 @@ impl Proof<'_, '_> {
         let mut heartbeat = interval(options.patience.heartbeat);
         let mut devices = DeviceSlot::new(&self.context.devices);
         while !devices.try_take_turn() {
-            tokio::select! {
-                () = devices.wait_for_turn() => {}
-                event = self.followers.next() => drop(computed_steps(event?)?),
-                _ = heartbeat.tick() => self.followers.send_heartbeats(options.patience.silence)?,
-            }
+            // the turn may also come with time alone
+            let _ = self.wait_for(timeout(options.patience.heartbeat, devices.wait_for_turn())).await?;
         }
 
         let time_limit = time_limit(options, batch.tokens.len());

@@ -1,25 +1,20 @@
-//! The state of a replica in the registry: the progress of its ranks and the open epoch. A leader also follows the
-//! other leaders, to compare their canaries with its own.
+//! The state of a replica in the registry: the progress of its ranks and the open epoch.
 
 use std::collections::BTreeMap;
 
 use discovery::{Event, Incarnation, Key, Member, Registry};
 use proto::Message as _;
-use proto::shard::v1::{CanaryBits, EpochRecord, RankFiles, RankRecord, RankState};
+use proto::shard::v1::{EpochRecord, RankFiles, RankRecord, RankState};
 use protocol::registry::{self, ReplicaKey};
 use tokio::sync::watch;
 
 use super::options::WorkerOptions;
 use crate::Error;
-use crate::fault::Fault;
 
 /// The records of a replica in the registry.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Roster {
-    replica: String,
     ranks: BTreeMap<u32, ClaimedRank>,
-    /// The records of rank 0 of the other replicas, by their names.
-    other_leaders: BTreeMap<String, RankRecord>,
     /// The open epoch.
     pub(super) epoch: Option<EpochInfo>,
 }
@@ -39,9 +34,8 @@ struct ClaimedRank {
 
 /// Watches the registry for a worker, in a task that ends when the last receiver is dropped.
 pub(super) fn watch(registry: &Registry, options: &WorkerOptions) -> Result<watch::Receiver<Roster>, Error> {
-    let own_folder = Key::new(registry::replica(&options.replica))?;
-    let folder = if options.ranks.ranks.start == 0 { Key::new(registry::REPLICAS)? } else { own_folder };
-    let (sender, receiver) = watch::channel(Roster::new(&options.replica));
+    let folder = Key::new(registry::replica(&options.replica))?;
+    let (sender, receiver) = watch::channel(Roster::default());
     let mut events = registry.watch(&folder.below());
     tokio::spawn(async move {
         loop {
@@ -58,10 +52,6 @@ pub(super) fn watch(registry: &Registry, options: &WorkerOptions) -> Result<watc
 // === impl Roster ===
 
 impl Roster {
-    fn new(replica: &str) -> Self {
-        Self { replica: replica.to_owned(), ..Self::default() }
-    }
-
     /// Returns true if every rank of a replica of this size is ready for an epoch, according to the registry.
     pub(super) fn is_complete(&self, world_size: usize) -> bool {
         let is_ready = |rank: u32| {
@@ -81,35 +71,18 @@ impl Roster {
         self.ranks.get(&rank)?.record.files.as_ref()
     }
 
-    /// Compares a canary with those of the replicas that serve this fingerprint in an epoch below `epoch_limit`.
-    pub(super) fn check_canary(&self, fingerprint: &str, canary: &CanaryBits, epoch_limit: u64) -> Result<(), Fault> {
-        for (replica, leader) in &self.other_leaders {
-            if leader.state() == RankState::Serving
-                && leader.epoch < epoch_limit
-                && leader.fingerprint == fingerprint
-                && let Some(other) = &leader.canary
-                && other.tokens == canary.tokens
-                && other.digest != canary.digest
-            {
-                return Err(Fault::OtherCanary { replica: replica.clone() });
-            }
-        }
-        Ok(())
-    }
-
     fn apply(&mut self, event: Event) {
         match event {
             Event::Reset(members) => {
-                *self = Self::new(&self.replica);
+                *self = Self::default();
                 for member in &members {
                     self.add(member);
                 }
             }
             Event::Add(member) => self.add(&member),
             Event::Remove(key) => match registry::parse_key(key.as_str()) {
-                Some(ReplicaKey::Rank { replica, rank }) if replica == self.replica => drop(self.ranks.remove(&rank)),
-                Some(ReplicaKey::Rank { replica, rank: 0 }) => drop(self.other_leaders.remove(replica)),
-                Some(ReplicaKey::Epoch { replica }) if replica == self.replica => self.epoch = None,
+                Some(ReplicaKey::Rank { rank, .. }) => drop(self.ranks.remove(&rank)),
+                Some(ReplicaKey::Epoch { .. }) => self.epoch = None,
                 _ => {}
             },
         }
@@ -117,16 +90,13 @@ impl Roster {
 
     fn add(&mut self, member: &Member) {
         match registry::parse_key(member.key.as_str()) {
-            Some(ReplicaKey::Rank { replica, rank }) => match RankRecord::decode(&*member.value) {
-                Ok(record) if replica == self.replica => {
+            Some(ReplicaKey::Rank { rank, .. }) => match RankRecord::decode(&*member.value) {
+                Ok(record) => {
                     self.ranks.insert(rank, ClaimedRank { holder: member.holder, record });
                 }
-                Ok(record) if rank == 0 => drop(self.other_leaders.insert(replica.to_owned(), record)),
-                Ok(_) => {}
                 Err(error) => tracing::warn!(key = %member.key, %error, "invalid rank record"),
             },
-            Some(ReplicaKey::Epoch { replica }) if replica == self.replica => match EpochRecord::decode(&*member.value)
-            {
+            Some(ReplicaKey::Epoch { .. }) => match EpochRecord::decode(&*member.value) {
                 Ok(record) => self.epoch = Some(EpochInfo { number: member.revision, leader_address: record.address }),
                 Err(error) => tracing::warn!(key = %member.key, %error, "invalid epoch record"),
             },

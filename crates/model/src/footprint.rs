@@ -87,8 +87,9 @@ pub(crate) const CHECKSUM_BYTES: usize = 8;
 /// Maximum number of a plan's words per token of a step. A step may have as many tiles, segments and pooled rows as
 /// tokens, as many tiles for adapters, and as many visits of segments.
 const MAX_PLAN_WORDS: usize = 6 * RECORD_WORDS + 5;
-/// Upper limit of NCCL's buffers.
-const NCCL_BYTES: usize = 1 << 30;
+/// NCCL's buffers on one GPU take at most this much for each rank of the replica, and as much again for its kernels. On
+/// H100s with NVSwitch, the host code of NCCL 2.30.3 allocates 1.1, 2.1 and 3.6 GiB for 2, 4 and 8 ranks.
+const NCCL_BYTES_PER_RANK: usize = 512 << 20;
 /// Reserve for the driver and for small tensors.
 const RESERVE_BYTES: usize = 256 << 20;
 /// Granularity of the driver's allocations.
@@ -125,7 +126,7 @@ impl Footprint {
             buffers: StepBuffers::sizes(shard, dtype.size(), step_tokens).total(),
             plans: MAX_STEPS_IN_FLIGHT * (upload + download),
             pool: 0,
-            nccl: if shard.world_size > 1 { NCCL_BYTES } else { 0 },
+            nccl: if shard.world_size > 1 { (shard.world_size + 1) * NCCL_BYTES_PER_RANK } else { 0 },
             reserve: RESERVE_BYTES,
         }
     }

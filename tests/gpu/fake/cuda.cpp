@@ -306,6 +306,13 @@ bool holds(const void* address, size_t bytes) {
     return memory && memory->context == current && memory->holds(address, bytes);
 }
 
+bool reserve(int gpu, ptrdiff_t bytes) {
+    auto& used = driver().contexts[gpu]->used;
+    if ((used += bytes) <= driver().memory || bytes < 0) return true;
+    used -= bytes;
+    return false;
+}
+
 int device() { return current ? current->device : -1; }
 
 int strike(const char* function) { return driver().faults.strike(function, false); }
@@ -516,10 +523,7 @@ int cuMemAlloc_v2(void** address, size_t bytes) {
     ENTER();
     fake::check_turn(__func__);
     if (bytes == 0) REFUSE(INVALID_VALUE, "no bytes");
-    if (context->used.fetch_add(rounded(bytes)) + rounded(bytes) > driver().memory) {
-        context->used -= rounded(bytes);
-        return OUT_OF_MEMORY;
-    }
+    if (!fake::reserve(context->device, rounded(bytes))) return OUT_OF_MEMORY;
     const auto memory = std::make_shared<Memory>(context, bytes);
     fake::count("allocations", 1);
     std::lock_guard guard(driver().memory_lock);

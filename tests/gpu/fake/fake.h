@@ -19,6 +19,9 @@ int enqueue(void* stream, const std::string& name, Work work);
 // Returns true if these bytes are within one allocation on the current context's GPU.
 bool holds(const void* address, size_t bytes);
 
+// Takes memory of a GPU that nobody reads, or gives it back. Returns false if too little is free.
+bool reserve(int gpu, ptrdiff_t bytes);
+
 // Returns the GPU of the thread's current context, or -1.
 int device();
 

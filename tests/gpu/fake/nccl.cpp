@@ -7,6 +7,8 @@
 // the report: "two communicators have unfinished work on GPU N". So is a rank that launches a kernel after an
 // operation that a peer has not enqueued: "rank N launches past an operation".
 //
+// A communicator takes as much memory of its GPU as in NCCL, and an abort while it connects leaks some.
+//
 // Environment variables for tests:
 //   FAKE_NCCL_FORMING      milliseconds to form a communicator after all ranks have joined (0)
 //   FAKE_NCCL_HANG         if 1, every operation is enqueued without an error and then hangs on the GPU until its
@@ -60,6 +62,7 @@ struct Config {
 
 constexpr auto CONNECTING = std::chrono::milliseconds(2);
 constexpr auto LINK = std::chrono::microseconds(300);  // delay of data from another rank
+constexpr ptrdiff_t LEAKED_BYTES = 280 << 20;
 using Clock = std::chrono::steady_clock;
 
 // Data from one rank to another, with the name of the operation, which must be the same on both.
@@ -132,6 +135,12 @@ int lasting_error() {
 void log(const std::string& event) {
     static const char* path = getenv("FAKE_NCCL_LOG");
     if (path) std::ofstream(path, std::ios::app) << event + "\n";
+}
+
+// Returns what the host code of NCCL 2.30.3 allocates on each of these H100s.
+ptrdiff_t buffer_bytes(int ranks) {
+    if (ranks == 1) return 0;  // the buffers are those for peers
+    return ptrdiff_t{ranks == 2 ? 1124 : ranks <= 4 ? 2132 : 3668} << 20;
 }
 
 size_t size_of(int type) { return type == FLOAT32 ? 4 : 2; }
@@ -333,6 +342,7 @@ int ncclCommInitRankConfig(void** handle, int size, Id id, int rank, const Confi
     auto& world = worlds[id.bytes];
     if (!world) world = std::make_shared<World>(size);
     if (world->size != size || world->here.count(rank)) REFUSE(INVALID_USAGE, "ranks do not agree");
+    if (!fake::reserve(fake::device(), buffer_bytes(size))) return last_error = "out of memory", UNHANDLED_CUDA_ERROR;
     auto comm = std::make_shared<Comm>();
     comm->world = world, comm->rank = rank, comm->device = fake::device();
     *handle = comms().add(comm);
@@ -373,6 +383,7 @@ int ncclCommDestroy(void* handle) {
     if (!comm) REFUSE(INVALID_ARGUMENT, "no such communicator");
     if (!comm->finalized || comm->waiting > 0) REFUSE(INVALID_USAGE, "destroyed before it was finalized");
     log("destroy");
+    fake::reserve(comm->device, -buffer_bytes(comm->world->size));
     return SUCCESS;
 }
 
@@ -383,6 +394,7 @@ int ncclCommAbort(void* handle) {
     const auto comm = comms().remove(handle);
     if (!comm) REFUSE(INVALID_ARGUMENT, "no such communicator");
     log("abort");
+    fake::reserve(comm->device, (comm->state == IN_PROGRESS ? LEAKED_BYTES : 0) - buffer_bytes(comm->world->size));
     if (comm->waiting == 0) check_alone(*comm);  // it frees memory
     std::lock_guard guard(comm->world->lock);
     comm->aborted = true;

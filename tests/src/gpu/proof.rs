@@ -273,10 +273,13 @@ fn the_first_steps_of_several_models_take_turns() {
 
     let ports = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--log", "info"];
     let up = ["up", "--config", settings.to_str().unwrap()];
-    Machine::with_gpus(2).serve_command(assay::command(&[&up[..], &ports, &FLAGS, &TWO_RANKS].concat()), |server| {
-        let are_checked = || metric(server, "assay_shard_epoch").iter().filter(|epoch| **epoch > 0.0).count() == 3;
-        assay::wait_until("all models serve", worker::FAILURE_TIMEOUT, are_checked);
-    });
+    Machine::with_gpus(2).set("FAKE_CUDA_MEMORY", 6_u64 << 30).serve_command(
+        assay::command(&[&up[..], &ports, &FLAGS, &TWO_RANKS].concat()),
+        |server| {
+            let are_checked = || metric(server, "assay_shard_epoch").iter().filter(|epoch| **epoch > 0.0).count() == 3;
+            assay::wait_until("all models serve", worker::FAILURE_TIMEOUT, are_checked);
+        },
+    );
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn the_footprint_counts_all_memory_of_a_rank() {
     let buffers = (3 * 72 + 64 + 32 + 576 + 288 + 2 * 4) * MIB + (8192 + 2) * 4608 * 2;
     assert_eq!(
         two_ranks,
-        Footprint { weights: 27_090 * MIB, adapters: 0, buffers, plans, pool: 0, nccl: 1024 * MIB, reserve: 256 * MIB }
+        Footprint { weights: 27_090 * MIB, adapters: 0, buffers, plans, pool: 0, nccl: 1536 * MIB, reserve: 256 * MIB }
     );
 }
 

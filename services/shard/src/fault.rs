@@ -58,6 +58,19 @@ pub enum Fault {
         /// The error of the last one.
         reason: String,
     },
+    /// Several epochs in a row have ended while the ranks connected over NCCL.
+    #[error(
+        "the ranks have failed to connect {attempts} times in a row, last with: {reason}; each attempt leaks GPU memory, \
+         so restart the process; if that does not help, {NCCL_ADVICE}"
+    )]
+    CannotConnect {
+        /// Number of epochs.
+        attempts: usize,
+        /// The error of the last one.
+        reason: String,
+        /// True if they have connected before these.
+        has_connected: bool,
+    },
     /// The scores differ from a file of known answers, as this text says.
     #[error(
         "the scores miss {0}; check the weights, the chat template and the device, or correct or remove the file if the \

@@ -248,9 +248,10 @@ impl Host {
     /// Returns true if the process goes on after a fault of a version.
     ///
     /// After a changed canary, a supervisor would restart it on the same bad hardware. If a version that was loaded later
-    /// fails a check, those before it still work.
+    /// fails a check, those before it still work. If it has worked and can no longer connect, only a restart helps.
     fn outlives(&self, fault: &Fault, replica: &str) -> bool {
-        fault.is_of_canary() || replica != self.options.replica
+        let needs_restart = matches!(fault, Fault::CannotConnect { has_connected: true, .. });
+        fault.is_of_canary() || (replica != self.options.replica && !needs_restart)
     }
 
     /// Reports a fault until the version is unloaded. It is not tried again, because a fault may show only sometimes.

@@ -256,6 +256,19 @@ fn a_transfer_that_hangs_ends_the_worker_with_the_remedy() {
 }
 
 #[test]
+fn workers_that_keep_failing_to_connect_end_before_the_leak_fills_their_gpus() {
+    Machine::with_gpus(2).set("FAKE_NCCL_INIT_ERROR", 2).run(|| {
+        let registry = Registry::memory();
+        let error = Runtime::new().unwrap().block_on(async {
+            let leader = worker::start(&registry, super::worker_on_gpu(0)).await;
+            let _follower = worker::start(&registry, super::worker_on_gpu(1)).await;
+            leader.error().await.to_string()
+        });
+        assert!(error.contains("have failed to connect 4 times in a row"), "{error}");
+    });
+}
+
+#[test]
 fn a_lasting_error_of_nccl_ends_the_start_after_three_attempts() {
     let error = start_error(&Machine::with_gpus(2).set("FAKE_NCCL_INIT_ERROR", 2), &[]);
     for words in ["has failed 3 times", "the fake cannot connect its ranks", "NCCL_DEBUG=INFO"] {

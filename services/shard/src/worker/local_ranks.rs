@@ -1,6 +1,6 @@
 //! The ranks of this process during one epoch. It passes steps to their threads, and their results to async code.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use protocol::{Partials, RankStep};
@@ -30,6 +30,8 @@ pub(super) struct LocalRanks<'a> {
     pub(super) progress: ProgressWatch,
     /// A counter of steps in progress: the callback of each step holds a clone.
     busy: Arc<()>,
+    /// The success of the first result. Ranks on GPUs connect during their first step.
+    has_connected: Arc<OnceLock<bool>>,
 }
 
 /// Interval at which ranks are checked that still compute after the end of their epoch.
@@ -50,6 +52,7 @@ impl<'a> LocalRanks<'a> {
             results,
             progress: ProgressWatch::new(ranks.progress()),
             busy: Arc::new(()),
+            has_connected: Arc::default(),
         }
     }
 
@@ -58,6 +61,7 @@ impl<'a> LocalRanks<'a> {
         let stamp = step.stamp;
         let sender = self.result_sender.clone();
         let busy = Arc::clone(&self.busy);
+        let has_connected = Arc::clone(&self.has_connected);
         let first_rank = self.ranks.numbers().start;
         let spans: Vec<_> = self.ranks.numbers().map(|rank| Mutex::new(step_span(step, rank))).collect();
 
@@ -69,6 +73,7 @@ impl<'a> LocalRanks<'a> {
                 *span.lock().unwrap_or_else(PoisonError::into_inner) = Span::none();
             }
 
+            has_connected.get_or_init(|| partials.is_ok());
             let partials = partials.map_err(|error: model::Error| format!("rank {rank} failed: {error}"));
             // the receiver is gone if the epoch has ended
             let _ = sender.send((RankStep { rank, stamp }, partials));
@@ -76,6 +81,12 @@ impl<'a> LocalRanks<'a> {
 
         self.pool.account.record_writes(&step.batch.cache);
         self.ranks.compute(&step.batch, step.pass, &callback)
+    }
+
+    /// Returns whether the ranks have connected over NCCL; None if they have not tried.
+    pub(super) fn has_connected(&self) -> Option<bool> {
+        let has_tried = Arc::strong_count(&self.busy) > 1 || self.has_connected.get().is_some();
+        (self.ranks.uses_nccl() && has_tried).then(|| self.has_connected.get() == Some(&true))
     }
 
     /// Leaves the collective and waits until no rank computes any more.

@@ -139,6 +139,9 @@ struct Failures {
     last_reason: Option<Reason>,
     /// Number of epochs that failed in a step before serving.
     unproven: usize,
+    /// Number of epochs in a row that ended while the ranks connected over NCCL.
+    aborts: usize,
+    has_connected: bool,
 }
 
 /// The epoch in the record of a worker that takes part in none.
@@ -147,6 +150,8 @@ const NO_EPOCH: u64 = 0;
 const EPOCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Number of failed first steps after which a replica in one process gives up, if it has never served.
 const MAX_UNPROVEN_EPOCHS: usize = 3;
+/// Number of aborts in a row while ranks connect, after which a worker gives up. NCCL leaks up to 280 MiB at each.
+const MAX_ABORTS: usize = 4;
 /// Time limit for ranks to return from their steps after a fault.
 const FAULT_QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for releasing the claims in the registry.
@@ -163,6 +168,16 @@ impl From<Reason> for EpochError {
 impl From<Fault> for EpochError {
     fn from(fault: Fault) -> Self {
         Self::Fault(fault)
+    }
+}
+
+// === impl Failures ===
+
+impl Failures {
+    fn record_connection(&mut self, has_connected: Option<bool>) {
+        let Some(has_connected) = has_connected else { return };
+        self.aborts = if has_connected { 0 } else { self.aborts + 1 };
+        self.has_connected |= has_connected;
     }
 }
 
@@ -386,6 +401,7 @@ impl Context {
                 self.set_state(RankState::Ready, NO_EPOCH);
             }
 
+            failures.record_connection(local_ranks.has_connected());
             let ended = match outcome {
                 EpochOutcome::Drained => Some(Ended::Finished),
                 EpochOutcome::GaveUp(reason) => {
@@ -456,6 +472,14 @@ impl Context {
                 reason
             }
         };
+
+        if failures.aborts >= MAX_ABORTS {
+            return Err(Fault::CannotConnect {
+                attempts: failures.aborts,
+                reason,
+                has_connected: failures.has_connected,
+            });
+        }
 
         // attempts that fail for the same reason are logged and counted once
         if failures.last_reason.as_ref() != Some(&reason) {

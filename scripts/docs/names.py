@@ -36,6 +36,7 @@ VARIABLES = {
     "NCCL_RUNTIME_CONNECT": "set to 0 unless you set it, so that ranks connect before their first step",
     "NCCL_COMM_BLOCKING": "must not be 1, because a failed rank would block the others",
     "NCCL_CONF_FILE": "file with NCCL's settings, in which Assay also looks for these variables",
+    "NODE_NAME": "name of the machine in errors of its GPUs; the host name by default",
     "POD_NAME POD_IP": "name and IP address of the pod, for `--identity statefulset`",
     "LWS_LEADER_ADDRESS LWS_GROUP_SIZE LWS_WORKER_INDEX": "position of the pod, for `--identity leaderworkerset`",
     "LOCAL_RANK OMPI_COMM_WORLD_LOCAL_RANK MPI_LOCALRANKID MV2_COMM_WORLD_LOCAL_RANK": (

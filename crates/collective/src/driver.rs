@@ -36,6 +36,7 @@ functions! {
         device_count: b"cuDeviceGetCount\0" (*mut c_int) -> Code;
         device: b"cuDeviceGet\0" (*mut c_int, c_int) -> Code;
         device_name: b"cuDeviceGetName\0" (*mut c_char, c_int, c_int) -> Code;
+        device_uuid: b"cuDeviceGetUuid_v2\0" (*mut [u8; 16], c_int) -> Code;
         device_attribute: b"cuDeviceGetAttribute\0" (*mut c_int, c_int, c_int) -> Code;
         retain_context: b"cuDevicePrimaryCtxRetain\0" (*mut Address, c_int) -> Code;
         current_context: b"cuCtxGetCurrent\0" (*mut Address) -> Code;
@@ -209,6 +210,17 @@ impl CudaDriver {
         check(unsafe { (self.0.init)(0) })?;
         check(unsafe { (self.0.device_count)(&raw mut count) })?;
         Ok(usize::try_from(count).unwrap_or(0))
+    }
+
+    /// Returns the UUID of a GPU as nvidia-smi writes it. The GPU need not be open.
+    pub fn uuid(self, ordinal: usize) -> Result<String, DriverError> {
+        let mut device = 0;
+        let mut uuid = [0; 16];
+        check(unsafe { (self.0.device)(&raw mut device, ordinal as c_int) })?;
+        check(unsafe { (self.0.device_uuid)(&raw mut uuid, device) })?;
+
+        let digits = format!("{:032x}", u128::from_be_bytes(uuid));
+        Ok(format!("GPU-{}", [0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &digits[group]).join("-")))
     }
 
     /// Opens a GPU.

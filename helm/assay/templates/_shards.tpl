@@ -62,6 +62,10 @@ volumes:
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 - name: POD_IP
   valueFrom: {fieldRef: {fieldPath: status.podIP}}
+{{- if eq .model.device "cuda" }}
+- name: NODE_NAME
+  valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+{{- end }}
 - {name: XDG_CACHE_HOME, value: /tmp/cache}
 {{- if not (hasPrefix "/" .model.model) }}
 - {name: HF_HUB_CACHE, value: /models/{{ .name }}}

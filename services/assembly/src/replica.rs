@@ -70,7 +70,7 @@ pub fn check_devices(computes: &[Compute], world_size: usize) -> Result<()> {
     static WARNING: Once = Once::new();
     static SKIPPED: Once = Once::new();
     for compute in computes {
-        if let Some(warning) = compute.check_start(world_size)? {
+        if let Some(warning) = compute.check_start(world_size).map_err(|error| error.on_device(compute.device))? {
             WARNING.call_once(|| tracing::warn!("{warning}"));
         }
     }

@@ -52,6 +52,8 @@ fn main() -> ExitCode {
         }
     }
 
+    model::set_node_name(settings::node_name());
+
     let Args { log, command } = commands::parse();
 
     run(command, log.as_deref()).unwrap_or_else(|error| {

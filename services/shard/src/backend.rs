@@ -36,7 +36,7 @@ pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
     if config.backbone.is_deberta() {
         return bidirectional::numerics();
     }
-    model::numerics(config, compute, world_size)
+    model::numerics(config, compute, world_size).map_err(|error| error.on_device(compute.device))
 }
 
 /// Returns the numerics that an encoder model had on this machine before its kernels changed. None for a decoder, and in
@@ -67,7 +67,7 @@ pub(crate) fn load(
     {
         return bidirectional::load(config, settings, deberta, &files.base, compute);
     }
-    Model::load_with(config, files, collective, compute, options)
+    Model::load_with(config, files, collective, compute, options).map_err(|error| error.on_device(compute.device))
 }
 
 #[cfg(test)]

@@ -20,8 +20,13 @@ pub enum Error {
     #[error("rank {0} has stopped")]
     RankStopped(usize),
     /// A rank did not return from a step.
-    #[error("a rank has been stuck in a step for {0:?}")]
-    Stuck(std::time::Duration),
+    #[error("a rank has been stuck in a step for {timeout:?}{location}")]
+    Stuck {
+        /// The time that it was waited for.
+        timeout: std::time::Duration,
+        /// The suffix that names the GPUs.
+        location: String,
+    },
     /// The device of a rank has failed. Only a new process can use it again.
     #[error("the device of rank {rank} is lost: {problem}")]
     DeviceLost {
@@ -81,7 +86,7 @@ impl Error {
 
     /// Returns true if a rank has not returned from its step.
     pub(crate) fn is_stuck(&self) -> bool {
-        matches!(self, Self::Stuck(_) | Self::Fault { is_stuck: true, .. })
+        matches!(self, Self::Stuck { .. } | Self::Fault { is_stuck: true, .. })
     }
 }
 

@@ -218,7 +218,7 @@ impl Host {
         let replica = options.replica.clone();
         let _series = metrics::export(&replica);
         metrics::record_faulty(&replica, false);
-        let worker = self.worker(options);
+        let worker = self.worker(options.clone());
         let mut record = worker.record();
         let publish_state = async {
             loop {
@@ -238,7 +238,7 @@ impl Host {
 
         match ended {
             Err(Error::Fault { fault, is_stuck: false, .. }) if self.outlives(&fault, &replica) => {
-                self.stay_out_of_service(&replica, generation, &fault, &stop).await;
+                self.stay_out_of_service(&options, &fault, &stop).await;
                 Ok(Ended::Finished)
             }
             ended => ended,
@@ -255,12 +255,13 @@ impl Host {
     }
 
     /// Reports a fault until the version is unloaded. It is not tried again, because a fault may show only sometimes.
-    async fn stay_out_of_service(&self, replica: &str, generation: u64, fault: &Fault, stop: &CancellationToken) {
-        tracing::error!(replica, generation, "{fault}");
+    async fn stay_out_of_service(&self, options: &WorkerOptions, fault: &Fault, stop: &CancellationToken) {
+        let &WorkerOptions { ref replica, generation, .. } = options;
+        let problem = format!("{fault}{}", options.ranks.location());
+        tracing::error!(replica, generation, "{problem}");
         metrics::record_faulty(replica, true);
         let record = self.loading_record(generation);
-        let record =
-            RankRecord { problem: fault.to_string(), is_faulty: record.is_faulty || fault.is_of_canary(), ..record };
+        let record = RankRecord { problem, is_faulty: record.is_faulty || fault.is_of_canary(), ..record };
         let membership = self.hold_ranks(replica, watch::Sender::new(record).subscribe());
 
         stop.cancelled().await;

@@ -391,6 +391,11 @@ int cuDeviceGet(int* device, int ordinal) {
     return driver().initialised ? SUCCESS : NOT_INITIALIZED;
 }
 
+int cuDeviceGetUuid_v2(unsigned char* uuid, int device) {
+    for (int byte = 0; byte < 16; byte++) uuid[byte] = 16 * device + byte;
+    return SUCCESS;
+}
+
 int cuDeviceGetName(char* name, int length, int) {
     snprintf(name, length, "Fake");
     return SUCCESS;

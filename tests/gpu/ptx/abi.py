@@ -128,7 +128,7 @@ BINDINGS = [DRIVER, CUBLASLT, NCCL]
 SIZES = {
     **dict.fromkeys(["c_int", "c_uint", "f32", "Code", "ncclDataType_t"], 4),
     **dict.fromkeys(["u64", "i64", "usize", "Address", "Handle", "ncclComm_t", "cudaStream_t"], 8),
-    "c_char": 1,
+    **dict.fromkeys(["c_char", "u8"], 1),
     "Algorithm": 64,
     "[c_char; ID_BYTES]": 128,
     "ncclUniqueId": 128,

@@ -192,12 +192,13 @@ fn the_check_at_load_covers_the_head_of_a_judge() {
 
 #[test]
 fn wrong_numbers_on_which_the_ranks_agree_stop_the_start() {
-    let machine = Machine::with_gpus(2).with_fault("rope_bf16 1 1 gpu1");
+    let machine = Machine::with_gpus(2).with_fault("rope_bf16 1 1 gpu1").set("NODE_NAME", "a7");
     let error = start_error(&machine, &[]);
     for words in [
         "failed the check at load: their first layers differ from the CPU's by 0.",
         "0.03 is allowed",
         "replica-0 on cuda:0, cuda:1",
+        "cuda:1 is GPU-10111213-1415-1617-1819-1a1b1c1d1e1f on node a7",
     ] {
         assert!(error.contains(words), "{error}");
     }

@@ -32,7 +32,7 @@ use serde::de::DeserializeOwned;
 
 pub(crate) use self::adapters::Adapters;
 pub(crate) use self::catalog::Catalog;
-pub(crate) use self::device::{Devices, DtypeName};
+pub(crate) use self::device::{Devices, DtypeName, node_name};
 pub(crate) use self::file::load_file;
 pub(crate) use self::flags::Flags;
 pub(crate) use self::gateway::{GatewaySettings, ShardConnections};

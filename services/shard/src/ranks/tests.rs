@@ -34,7 +34,7 @@ impl RankBench {
     fn new() -> Self {
         let seat = Arc::new(Seat::new(0, 1));
         seat.join(Arc::new(Solo));
-        let waiter = Waiter::start(&seat, &Arc::default()).unwrap();
+        let waiter = Waiter::start(&seat, Device::Cpu, &Arc::default()).unwrap();
 
         let (jobs, inbox) = channel();
         let (submit_sender, submitted) = channel();

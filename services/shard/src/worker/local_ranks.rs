@@ -91,7 +91,7 @@ impl<'a> LocalRanks<'a> {
 
     /// Leaves the collective and waits until no rank computes any more.
     pub(super) async fn quiesce(self, timeout: Duration) -> Result<(), Error> {
-        let stuck = |_| Error::Stuck(timeout);
+        let stuck = |_| Error::Stuck { timeout, location: self.ranks.location.clone() };
         if self.ranks.uses_nccl() {
             let are_idle = tokio::time::timeout(MAX_ABORT_DELAY, self.idle()).await.is_ok();
             let has_left = self.ranks.begin_leaving(are_idle).await?;

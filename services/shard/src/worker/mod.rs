@@ -495,7 +495,8 @@ impl Context {
         let mut devices: Vec<_> =
             self.options.ranks.computes.iter().map(|compute| compute.device.to_string()).collect();
         devices.dedup();
-        Error::Fault { place: format!("{} on {}", self.options.replica, devices.join(", ")), fault, is_stuck }
+        let place = format!("{} on {}{}", self.options.replica, devices.join(", "), self.options.ranks.location());
+        Error::Fault { place, fault, is_stuck }
     }
 
     /// Returns the version of the NCCL library if all ranks of this worker are on GPUs; otherwise None.

@@ -142,6 +142,10 @@ impl Gpu {
             return Err(Error::Device(format!("there is no GPU {ordinal}: this machine has {count}, numbered from 0")));
         }
 
+        if let Ok(uuid) = start::load_driver()?.uuid(ordinal) {
+            crate::location::remember_uuid(ordinal, uuid);
+        }
+
         let OpenGpu { context, choices } = OpenGpu::get(ordinal)?;
         let (major, minor) = compute_capability(&context)?;
         let Some(kernel_set) = KernelSet::for_capability(major, minor) else {

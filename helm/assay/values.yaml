@@ -88,7 +88,7 @@ shards:
   # The Kueue LocalQueue that admits these pods. Kueue admits all pods of a StatefulSet at once and does not allow it to
   # be scaled: use kind: LeaderWorkerSet for more than one replica.
   queue: ""
-  # Autoscaling with KEDA, from `replicas` to `maxReplicas`, by the gateways' queue metrics in Prometheus.
+  # Autoscaling with KEDA, from `replicas` to `maxReplicas`, by the waiting work and the busy time in Prometheus.
   autoscaling:
     # Maximum number of replicas; 0 disables autoscaling.
     maxReplicas: 0

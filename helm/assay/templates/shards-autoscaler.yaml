@@ -34,6 +34,12 @@ spec:
         serverAddress: {{ .prometheus | quote }}
         query: max(assay_gateway_waiting_oldest_seconds{{ $of }})
         threshold: {{ .waitingSeconds | quote }}
+    # nothing waits while the replicas keep up, so this keeps as many as are busy for four fifths of the time
+    - type: prometheus
+      metadata:
+        serverAddress: {{ .prometheus | quote }}
+        query: sum(rate(assay_shard_busy_seconds_sum{{ $of }}[5m]))
+        threshold: "0.8"
 {{- end }}
 {{- end }}
 {{- end }}

@@ -29,6 +29,11 @@ pub const METRICS: &[Metric] = &[
         &[0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0],
     ),
     Metric::histogram(
+        "assay_shard_busy_seconds",
+        "Duration of steps, without those that only compute the canary",
+        &[1.0],
+    ),
+    Metric::histogram(
         "assay_shard_step_tokens",
         "Tokens of a step",
         &[64.0, 256.0, 1024.0, 2048.0, 4096.0, 8192.0, 16384.0, 32768.0, 65536.0],
@@ -103,6 +108,14 @@ pub(crate) fn record_step(replica: &str, sequences: usize, tokens: usize, budget
 pub(crate) fn record_step_duration(replica: &str, duration: Duration) {
     MetricGroup::record(replica, || {
         histogram!("assay_shard_step_seconds", "replica" => replica.to_owned()).record(duration.as_secs_f64());
+    });
+}
+
+/// Records the duration of a step for clients. An autoscaler that counted canaries would never see an idle model.
+pub(crate) fn record_busy_time(replica: &str, model: &str, duration: Duration) {
+    MetricGroup::record(replica, || {
+        let labels = [("replica", replica.to_owned()), ("model", model.to_owned())];
+        histogram!("assay_shard_busy_seconds", &labels).record(duration.as_secs_f64());
     });
 }
 

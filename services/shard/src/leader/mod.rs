@@ -134,6 +134,8 @@ pub struct LeaderStats {
     pub steps: u64,
     /// Duration of the last one.
     pub last_step_duration: Duration,
+    /// False if the last step has answered only the canary.
+    pub last_step_had_work: bool,
     /// Cost of the last one.
     pub last_step_cost: u64,
     /// Number of computed tokens.
@@ -614,6 +616,7 @@ impl Leader {
         self.stats.computed_tokens += step.batch.tokens.len() as u64;
 
         let answers = step.into_answers(&mut self.unfinished);
+        self.stats.last_step_had_work = !answers.keys().eq([&CANARY_GATEWAY]);
         self.stats.reused_tokens += answers.values().flatten().map(reused_tokens).sum::<u64>();
         // conversations may have been withdrawn, or have missed their deadline
         self.unfinished.retain(|id, _| {

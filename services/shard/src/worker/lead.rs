@@ -323,6 +323,9 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let replica = &self.epoch.context.options.replica;
         if stats.steps > before.steps {
             metrics::record_step_duration(replica, stats.last_step_duration);
+            if stats.last_step_had_work {
+                metrics::record_busy_time(replica, &options.model, stats.last_step_duration);
+            }
             self.gateways.report_step(stats.last_step_cost, stats.last_step_duration);
         }
         if stats.canaries > before.canaries {

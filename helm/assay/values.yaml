@@ -34,7 +34,7 @@ shards:
   tensorParallel: 1
   # Number of pods of a replica. Each has tensorParallel / nodes ranks.
   nodes: 1
-  # StatefulSet, or LeaderWorkerSet for replicas of several pods if its operator is installed.
+  # StatefulSet, or LeaderWorkerSet for large fleets and for replicas of several pods, if its operator is installed.
   kind: StatefulSet
   # cpu or cuda.
   device: cpu
@@ -262,7 +262,7 @@ test:
 commonLabels: {}
 
 # Kubernetes feature gates that are enabled in this cluster although its version disables them by default: ImageVolume,
-# DynamicResourceAllocation.
+# DynamicResourceAllocation, MaxUnavailableStatefulSet.
 featureGates: []
 
 # Additional objects, as templates.

@@ -3,6 +3,7 @@
 LeaderWorkerSet leaderworkerset.x-k8s.io/v1:
   leaderWorkerTemplate!: {size: integer, restartPolicy: [None, RecreateGroupOnPodRestart, RecreateGroupAfterStart], workerTemplate!: pod}
   replicas: integer
+  rolloutStrategy: {type!: string, rollingUpdateConfiguration: {maxUnavailable: integer}}
 HTTPRoute gateway.networking.k8s.io/v1:
   parentRefs: &parents [{name!: string, namespace: string, sectionName: string, port: integer, kind: string, group: string}]
   hostnames: [string]

@@ -1,6 +1,8 @@
 {{- $parts := list (dict "root" . "part" "gateway") }}
-{{- range $name := keys (fromYaml (include "assay.models" .)) | sortAlpha }}
-{{- $parts = append $parts (dict "root" $ "part" "shards" "model" $name "suffix" $name) }}
+{{- range $name, $model := fromYaml (include "assay.models" .) }}
+{{- /* Kubernetes rounds a share up, and applies it to the number that an autoscaler has chosen */}}
+{{- $budget := gt (max $model.replicas $model.autoscaling.maxReplicas) 10 | ternary "10%" 1 }}
+{{- $parts = append $parts (dict "root" $ "part" "shards" "model" $name "suffix" $name "budget" $budget) }}
 {{- end }}
 {{- if not .Values.etcd.endpoints }}
 {{- $parts = append $parts (dict "root" . "part" "etcd") }}
@@ -11,7 +13,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{- include "assay.metadata" $part | nindent 2 }}
 spec:
-  maxUnavailable: 1
+  maxUnavailable: {{ $part.budget | default 1 }}
   # pods that are not ready do not block a node drain
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:

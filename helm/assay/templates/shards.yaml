@@ -4,6 +4,8 @@
 {{- include "assay.shards.checkNodes" $pods }}
 {{- $scaling := dict "root" $ "scaled" $model.autoscaling.maxReplicas "kind" $model.kind "suffix" $name }}
 {{- $_ := set $scaling "replicas" (eq $model.kind "LeaderWorkerSet" | ternary 1 $model.nodes | mul $model.replicas) }}
+{{- /* a tenth, rounded up: both kinds would round a percentage down */}}
+{{- $rolloutSize := div (add $model.replicas 9) 10 }}
 ---
 {{- if eq $model.kind "LeaderWorkerSet" }}
 apiVersion: leaderworkerset.x-k8s.io/v1
@@ -20,6 +22,9 @@ metadata:
 spec:
   {{- include "assay.replicas" $scaling | nindent 2 }}
   {{- if eq $model.kind "LeaderWorkerSet" }}
+  {{- if gt $rolloutSize 1 }}
+  rolloutStrategy: {type: RollingUpdate, rollingUpdateConfiguration: {maxUnavailable: {{ $rolloutSize }}}}
+  {{- end }}
   leaderWorkerTemplate:
     size: {{ $model.nodes }}
     # do not restart the other pods: they keep their weights and rejoin the replica
@@ -31,6 +36,8 @@ spec:
   # All pods of a replica have to be replaced together. A StatefulSet cannot do that: a single new pod would wait for
   # the others forever.
   updateStrategy: {type: OnDelete}
+  {{- else if and (gt $rolloutSize 1) (has "MaxUnavailableStatefulSet" $.Values.featureGates) }}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: {{ $rolloutSize }}}}
   {{- else }}
   # Without a type, Kubernetes adds rollingUpdate, which Helm could not remove for OnDelete.
   updateStrategy: {type: RollingUpdate}

@@ -5,6 +5,8 @@ models:
     model: /models/27b/Skywork-Reward-Gemma-2-27B-v0.2
     volume: {persistentVolumeClaim: {claimName: models}}
     device: cuda
+    podSpec:
+      nodeSelector: {nvidia.com/gpu.product: NVIDIA-H100-80GB-HBM3}
     replicas: 2
     tensorParallel: 2
     resources:

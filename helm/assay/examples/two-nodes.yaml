@@ -6,6 +6,8 @@ models:
     volume: {persistentVolumeClaim: {claimName: skywork-27b}}
     kind: LeaderWorkerSet
     device: cuda
+    podSpec:
+      nodeSelector: {nvidia.com/gpu.product: NVIDIA-H100-80GB-HBM3}
     tensorParallel: 16
     nodes: 2
     rdma: rdma/ib

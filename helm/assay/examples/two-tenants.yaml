@@ -7,6 +7,8 @@ models:
     # downloaded once per node
     volume: {hostPath: {path: /var/cache/assay, type: Directory}}
     device: cuda
+    podSpec:
+      nodeSelector: {nvidia.com/gpu.product: NVIDIA-H100-80GB-HBM3}
     replicas: 8
     autoscaling: {maxReplicas: 16}
     config: |

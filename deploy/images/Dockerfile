@@ -70,6 +70,11 @@ USER 65532:65532
 ENTRYPOINT ["assay"]
 
 FROM base AS cuda
+# NCCL needs these for InfiniBand and RoCE. A base image without apt must bring its own.
+USER 0
+RUN ! command -v apt-get || { apt-get update \
+    && apt-get install --yes --no-install-recommends libibverbs1 ibverbs-providers && rm -rf /var/lib/apt/lists/*; }
+USER 65532:65532
 # GKE mounts the driver in the second folder, and does not add it to the loader's cache
 ENV LD_LIBRARY_PATH=/usr/local/lib/cuda:/usr/local/nvidia/lib64 NVIDIA_DRIVER_CAPABILITIES=compute,utility
 COPY --from=cuda-libraries /libraries /usr/local/lib/cuda

@@ -71,6 +71,7 @@ def test_the_image_for_gpus_has_all_but_the_driver(for_gpus):
     needed = run(for_gpus, *libraries, program="ldd")
     assert needed.returncode == 0 and "not found" not in needed.stdout, needed
     assert "nvidia_nccl" in run(for_gpus, "/usr/local/lib/cuda/licenses", program="ls").stdout
+    assert "mlx5.driver" in run(for_gpus, "/etc/libibverbs.d", program="ls").stdout
     without = run(for_gpus, "score", "--model", "/model", "--input", "/card.jsonl", "--device", "cuda")
     assert without.returncode == 2 and "libcuda.so" in without.stderr, without
 

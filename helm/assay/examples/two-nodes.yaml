@@ -12,6 +12,8 @@ models:
     nodes: 2
     rdma: rdma/ib
     env:
+      # without this, NCCL silently takes TCP if InfiniBand does not work
+      - {name: NCCL_NET, value: IB}
       - {name: NCCL_IB_HCA, value: mlx5}
     resources:
       requests: {cpu: "32", memory: 64Gi}

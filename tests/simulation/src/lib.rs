@@ -9,6 +9,7 @@
 //! | `workload` | random conversations |
 //! | `score`, `pool` | the function that ranks compute, and the pages that they keep |
 //! | `weights` | a simulation of its own for commands that change weights, and for their folders |
+//! | `fleet` | a simulation of its own for two kinds of GPU under drains, restarts and rollouts |
 //! | `load`, `reuse`, `meter` | load tests and their measurements |
 //!
 //! The tests of this crate run small clusters, and the bench `cluster-sim` large ones.
@@ -34,6 +35,8 @@ mod world;
 pub use self::load::{LoadReport, SimulatedLoad, TenantLayout};
 pub use self::reuse::{EpisodeCluster, EpisodeLoad};
 
+#[cfg(test)]
+mod fleet;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

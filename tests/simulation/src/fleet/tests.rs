@@ -1,0 +1,104 @@
+//! Tests that drains and restarts keep the served version, and that rollouts change it once.
+
+use dispatch::RankPhase;
+
+use super::{Fleet, Pod};
+
+const H100: Pod = Pod { gpu: "H100", generation: 1, weights: "old", adapters: "" };
+const A100: Pod = Pod { gpu: "A100", ..H100 };
+
+/// Returns fleets of 2 to 12 pods that serve the H100. It is the minority in most, and half of them have a promotion.
+fn mixed_fleets() -> impl Iterator<Item = Fleet> {
+    (0..fuzz::by_depth(44, 440)).map(|seed| {
+        println!("seed {seed}");
+        let pods = (0..2 + seed % 11).map(|pod| if pod % 3 == 0 { H100 } else { A100 });
+        let mut fleet = Fleet::start(seed, pods.collect());
+        if seed % 2 == 0 {
+            fleet.promote(1);
+        }
+        fleet
+    })
+}
+
+/// Replaces these pods one after another.
+fn roll_out(fleet: &mut Fleet, pods: std::ops::Range<usize>, change: impl Fn(Pod) -> Pod) {
+    for pod in pods {
+        fleet.stop(pod);
+        fleet.run_for(5);
+        fleet.pods[pod] = change(fleet.pods[pod]);
+        fleet.load(pod);
+    }
+}
+
+#[test]
+fn drained_pods_that_land_on_any_gpu_do_not_change_the_version() {
+    for mut fleet in mixed_fleets() {
+        for _ in 0..30 {
+            let pod = fleet.random.index(fleet.pods.len());
+            let is_last = fleet.pods.iter().enumerate().all(|(other, kind)| other == pod || *kind != H100);
+            let landed = if is_last || fleet.random.chance(300) { H100 } else { A100 };
+            roll_out(&mut fleet, pod..pod + 1, |_| landed);
+        }
+        fleet.assert_has_served(&[H100]);
+    }
+}
+
+#[test]
+fn a_restart_of_everything_keeps_the_version_although_the_other_gpus_are_ready_first() {
+    for mut fleet in mixed_fleets() {
+        (0..fleet.pods.len()).for_each(|pod| fleet.stop(pod));
+        fleet.run_for(600);
+        fleet.restart_gateways();
+
+        fleet.write(1, RankPhase::Serving);
+        fleet.run_for(25);
+        fleet.load(0);
+        fleet.assert_has_served(&[H100]);
+    }
+}
+
+#[test]
+fn the_other_gpus_take_over_for_good_if_no_replica_returns() {
+    for mut fleet in mixed_fleets() {
+        (0..fleet.pods.len()).step_by(3).for_each(|pod| fleet.stop(pod));
+        // a gateway that restarts counts anew
+        fleet.run_for(120);
+        (0..fleet.pods.len()).step_by(3).for_each(|pod| fleet.load(pod));
+        fleet.assert_has_served(&[H100, A100]);
+    }
+}
+
+#[test]
+fn a_rollout_of_other_numerics_switches_with_the_last_replica() {
+    for mut fleet in mixed_fleets() {
+        let count = fleet.pods.len();
+        roll_out(&mut fleet, 1..count, |_| A100);
+        fleet.assert_has_served(&[H100]);
+        roll_out(&mut fleet, 0..1, |_| A100);
+        fleet.assert_has_served(&[H100, A100]);
+    }
+}
+
+#[test]
+fn a_rollout_of_weights_or_adapters_switches_half_way_and_stays_on_its_gpus() {
+    for new in [Pod { generation: 2, ..H100 }, Pod { weights: "new", ..H100 }, Pod { adapters: "new", ..H100 }] {
+        let mut fleet = Fleet::start(1, [H100, A100, A100].repeat(4));
+        roll_out(&mut fleet, 0..7, |old| Pod { gpu: old.gpu, ..new });
+        fleet.assert_has_served(&[H100, new]);
+        roll_out(&mut fleet, 7..12, |old| Pod { gpu: old.gpu, ..new });
+        fleet.assert_has_served(&[H100, new]);
+    }
+}
+
+#[test]
+fn a_promotion_holds_against_other_weights_but_admits_adapters() {
+    let with_adapter = Pod { adapters: "new", ..H100 };
+    let mut fleet = Fleet::start(1, vec![H100; 6]);
+    fleet.promote(1);
+    roll_out(&mut fleet, 0..4, |_| with_adapter);
+    fleet.assert_has_served(&[H100, with_adapter]);
+
+    roll_out(&mut fleet, 4..6, |_| with_adapter);
+    roll_out(&mut fleet, 0..5, |old| Pod { weights: "new", ..old });
+    fleet.assert_has_served(&[H100, with_adapter]);
+}

@@ -13,6 +13,7 @@ mod documented;
 mod etcd_faults;
 mod faults;
 mod features;
+mod fleet;
 mod flood;
 mod identity;
 mod jobs;

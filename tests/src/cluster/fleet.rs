@@ -1,0 +1,41 @@
+//! Tests a cluster whose replicas have two kinds of numerics. Two dtypes stand for two kinds of GPU.
+
+use tests::golden;
+
+use super::content::restart;
+use super::processes::{ClusterShape, MODEL, ProcessCluster, START_TIMEOUT, ServiceProcess};
+use crate::support::assay::assay;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_fingerprint_outlasts_its_majority_and_idle_replicas_are_named() {
+    let shape = ClusterShape { gateways: 1, replicas: 1, tensor_parallel: 1, ranks: vec!["0..1"] };
+    let mut cluster = ProcessCluster::start(1, &shape).await;
+    let fingerprint = cluster.fingerprint().await;
+
+    let folder = tempfile::tempdir().unwrap();
+    let flags = format!("--config {} --model {}", cluster.config("shard").display(), golden(MODEL).display());
+    let start_in_int16 = |name: &str| {
+        let line = format!("shard {flags} --replica {name} --dtype int16 --threads 1 --listen 127.0.0.1:0");
+        vec![ServiceProcess::start(name, &line, folder.path())]
+    };
+    cluster.replicas.extend(["r1", "r2"].map(start_in_int16));
+    cluster.wait_until_linked(START_TIMEOUT).await;
+
+    restart(&mut cluster.replicas[0][0]);
+    restart(&mut cluster.gateways[0]);
+    cluster.wait_until_linked(START_TIMEOUT).await;
+    assert_eq!(cluster.fingerprint().await, fingerprint);
+
+    let output = |command| assay(&[command, "--endpoint", &cluster.endpoint(0)], b"").stdout;
+    let status = output("status");
+    assert_eq!(status.matches("computes with `cpu int16").count(), 2, "{status}");
+    let check = output("check");
+    assert!(check.contains("ready, but without work: r1, r2: another version is served"), "{check}");
+
+    // the end of a rollout
+    cluster.replicas[0][0].signal("TERM");
+    cluster.replicas[0][0].wait();
+    cluster.replicas[0] = start_in_int16("r0");
+    cluster.wait_until_complete(START_TIMEOUT).await;
+    assert_ne!(cluster.fingerprint().await, fingerprint);
+}

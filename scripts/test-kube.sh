@@ -7,7 +7,7 @@
 # are unpacked to $KUBE_TOOLS once, by default to target/kube/tools.
 set -euo pipefail
 
-PACKAGES=(pytest==9.2.0 pytest-xdist==3.9.0 pyyaml==6.0.5)
+PACKAGES=(pytest==9.2.0 pytest-xdist==3.9.0 pyyaml==6.0.5 'httpx2>=2.0,<3')
 
 released=${1:?name the released revision}
 folder=$PWD/target/kube

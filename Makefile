@@ -220,6 +220,10 @@ bench: ## measure speed, beside transformers, ONNX Runtime and llama.cpp where t
 bench-instructions: ## count instructions with callgrind, against the last release; BEFORE is another revision, or a program's path; ONLY selects of f32, int16-full, encoder and gateway
 	@scripts/bench-instructions.sh "$${BEFORE:-$(RELEASED)}" $(ONLY)
 
+bench-fleet: ## measure what 64 and 512 replicas cost etcd and a gateway: at a start, a restart and a load of weights
+	@scripts/deps.sh test; ulimit -n 16384; scripts/stage.sh build cargo build --profile dist --package tests --package assay --bin assay --bench fleet; \
+	scripts/stage.sh fleet $(BENCH) --package assay --bench fleet
+
 bench-timing: ## measure latencies, fair shares and timeouts in real time, and compare them with their limits; needs an idle machine
 	@TEST_DEPTH=full SHOW_OUTPUT=1 scripts/test.sh all ::timed::
 

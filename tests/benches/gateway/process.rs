@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use proto::v1::ListModelsRequest;
-use proto::v1::reward_service_client::RewardServiceClient;
+use proto::v1::GetStatusRequest;
+use proto::v1::status_service_client::StatusServiceClient;
 use tonic::transport::{Channel, Endpoint};
 
-/// A gateway whose replica is ready. It is killed when it is dropped.
+/// A gateway. It is killed when it is dropped.
 pub(crate) struct GatewayProcess {
     child: Child,
     pub(crate) address: String,
@@ -42,25 +42,30 @@ pub(crate) fn cpu_time(stat: &str) -> Duration {
 impl GatewayProcess {
     /// Starts a gateway with default limits and waits for the replica.
     pub(crate) async fn start(etcd: &str, model: &Path) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let address = format!("127.0.0.1:{port}");
-        let mut command = Command::new(binary());
-        command.args(["gateway", "--http", "none", "--etcd", etcd, "--listen", &address, "--model"]).arg(model);
-        let child = command.stderr(Stdio::null()).spawn().expect("the release binary");
-        let gateway = Self { child, address };
-
+        let gateway = Self::launch(etcd, model);
         let start = Instant::now();
-        while !gateway.is_ready().await {
+        while gateway.linked_replicas().await.is_none_or(|replicas| replicas == 0) {
             assert!(start.elapsed() < Duration::from_secs(30), "the gateway does not become ready");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         gateway
     }
 
-    async fn is_ready(&self) -> bool {
-        let Ok(channel) = self.endpoint().connect().await else { return false };
-        let models = RewardServiceClient::new(channel).list_models(ListModelsRequest {}).await;
-        models.is_ok_and(|models| models.into_inner().models.iter().all(|model| model.replicas_ready > 0))
+    /// Starts a gateway without waiting for it.
+    pub(crate) fn launch(etcd: &str, model: &Path) -> Self {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let address = format!("127.0.0.1:{port}");
+        let mut command = Command::new(binary());
+        command.args(["gateway", "--http", "none", "--etcd", etcd, "--listen", &address, "--model"]).arg(model);
+        let child = command.stderr(Stdio::null()).spawn().expect("the release binary");
+        Self { child, address }
+    }
+
+    /// Returns the number of replicas that would accept work, of all versions; None if the gateway does not answer.
+    pub(crate) async fn linked_replicas(&self) -> Option<u32> {
+        let mut client = StatusServiceClient::new(self.endpoint().connect().await.ok()?);
+        let status = client.get_status(GetStatusRequest::default()).await.ok()?.into_inner();
+        Some(status.models.iter().map(|model| model.replicas_ready + model.replicas_standby).sum())
     }
 
     fn endpoint(&self) -> Endpoint {

@@ -34,7 +34,9 @@ plugins:
         docs/install.md: docs/guide/install.md
         docs/kubernetes.md: docs/guide/kubernetes.md
         docs/models.md: docs/reference/models.md
+        docs/reference/adapters.md: docs/reference/models.md
         docs/reference/glossary.md: docs/concepts.md
+        docs/reference/unsupported.md: docs/reference/limits.md
         docs/settings.md: docs/reference/generated/settings.md
         docs/tenants.md: docs/guide/tenants.md
         docs/trainers.md: docs/guide/trainers.md
@@ -52,10 +54,10 @@ nav:
       - docs/concepts/fallback.md
       - docs/concepts/digests.md
   - Trainers:
+      - docs/guide/trainers.md
       - docs/guide/trl.md
       - docs/guide/verl.md
       - docs/guide/openrlhf.md
-      - docs/guide/trainers.md
   - RL:
       - docs/guide/rewards.md
       - docs/guide/parts.md
@@ -102,14 +104,12 @@ nav:
       - docs/reference/limits.md
       - docs/reference/tenants.md
       - docs/reference/runs.md
-      - docs/reference/unsupported.md
       - docs/reference/tested.md
       - docs/reference/devices.md
       - docs/reference/engines.md
       - docs/reference/cluster.md
       - docs/reference/kubernetes.md
       - docs/reference/weights.md
-      - docs/reference/adapters.md
   - Names:
       - docs/reference/generated/commands.md
       - docs/reference/generated/settings.md

@@ -12,7 +12,7 @@ from tables import api, keys, result_names
 
 ROOT = Path(__file__).resolve().parents[2]
 METRIC_SOURCES = {"Gateways": "services/gateway", "Shards": "services/shard", "All processes": "crates/runtime"}
-ADAPTERS = ["trl", "verl", "swift", "easyr1", "areal", "areal_workflow", "verifiers", "ray"]
+INTEGRATIONS = ["trl", "verl", "swift", "easyr1", "areal", "areal_workflow", "verifiers", "ray"]
 
 LISTED_COMMAND = re.compile(r"^  (?!help)(\w+)  ", re.MULTILINE)
 # the line of a flag with the indented lines below it, and the flag's name
@@ -100,11 +100,11 @@ def python() -> Iterator[str]:
     yield "## Options of all trainers"
     yield package["rewards"].docstring.value.split("\n\n", 1)[1]
 
-    for adapter in ADAPTERS:
-        yield from describe(package[adapter], f"assay_reward.{adapter}", "##")
-        for name, member in package[adapter].members.items():
+    for module in INTEGRATIONS:
+        yield from describe(package[module], f"assay_reward.{module}", "##")
+        for name, member in package[module].members.items():
             if not member.is_alias and member.is_public and member.docstring:
-                yield from describe(member, f"{adapter}.{name}", "###")
+                yield from describe(member, f"{module}.{name}", "###")
 
 
 def describe(item: griffe.Object, title: str, level: str) -> Iterator[str]:
@@ -124,7 +124,10 @@ def describe(item: griffe.Object, title: str, level: str) -> Iterator[str]:
         yield from docstring(constructor)
 
     members = [member for name, member in item.all_members.items() if member.docstring and not name.startswith("_")]
-    yield "\n".join(list_item(member.name, member.docstring.value) for member in members if member.is_attribute)
+    attributes = [member for member in members if member.is_attribute]
+    if attributes and constructor and constructor.docstring:
+        yield "Attributes:"
+    yield "\n".join(list_item(member.name, member.docstring.value) for member in attributes)
     for member in members:
         if member.is_function and "classmethod" not in member.labels:
             yield from describe(member, f"{title}.{member.name}", level + "#")

@@ -7,7 +7,7 @@
 Modules: `rows` encodes the input, `withheld` takes out responses that cannot be sent, `results` has the output,
 `exchange` implements the protocol of a call, `stream` schedules many calls, and `client` has both clients with their
 `options`. `server` starts a local server, which `supervisor` runs for as long as a process has a `lease`, and `display`
-shows its progress. `trl`, `verl`, `swift`, `easyr1`, `areal` and `verifiers` are adapters for trainers. They share
+shows its progress. `trl`, `verl`, `swift`, `easyr1`, `areal` and `verifiers` integrate with trainers. They share
 `rewards`: `groups` joins their rollouts, `policy` reads their tokenizers, `substitutes` replaces missing scores, and
 `metrics` has the figures for a trainer's log. `coalescing` joins concurrent calls. `ray` and `verl_engine` start a
 `ray_cluster`, with a `ray_node` actor on each node.

@@ -37,15 +37,16 @@ def _positions_win(function: Function) -> Function:
 
 
 class Reward:
-    """An `async_reward_fn` for workflows that replaces AReaL's process pool. A missing score is an error, never 0."""
+    """An `async_reward_fn` for workflows, which needs no process pool. By default a missing score is an error."""
 
     def __init__(self, *, tokenizer: Any = None, **options: Any) -> None:
         """Creates the reward function.
 
         Args:
-            tokenizer: the policy's tokenizer, which knows its end tokens. Without it or `policy_format`, their form
-                decides.
-            options: the options of all adapters: `url`, `model`, `timeout` (600 s, after which it raises), ...
+            tokenizer: the policy's tokenizer, used to remove the end token from a completion. With neither a tokenizer
+                nor `policy_format`, the function removes text that looks like an end token, such as `<|im_end|>`.
+            options: the common trainer options, such as `url`, `model` and `timeout`. A call raises an error after
+                `timeout`, by default 600 seconds.
         """
         self.tokenizer = tokenizer
         self._rewards = Rewards(options)
@@ -75,8 +76,9 @@ def reward_fn(
     """Returns the score of a completion to the data's `messages`, for AReaL's process pool.
 
     The pool allows 15 s for a reward, including the wait for a free worker. After four attempts it uses the reward 0,
-    which this function cannot prevent. With many concurrent rollouts, use `Reward`. Its options are those in
-    `ASSAY_OPTIONS`.
+    which this function cannot prevent. With many concurrent rollouts, use `Reward`.
+
+    `reward_fn` reads its options from `ASSAY_OPTIONS`.
     """
     # raise an error before AReaL's own timeout
     rewards = Rewards.cached({}, timeout=12)

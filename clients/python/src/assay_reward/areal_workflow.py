@@ -21,7 +21,7 @@ class ScoredWorkflow(RLVRWorkflow):  # type: ignore[misc]
         Args:
             gconfig: the same as for `RLVRWorkflow`.
             tokenizer: the policy's tokenizer.
-            client: the options of all adapters: `url`, `model`, `timeout`, ...
+            client: the common trainer options: `url`, `model`, `timeout`, ...
             options: other options of `RLVRWorkflow`, except `reward_fn`.
         """
         reward = Reward(**(client or {}))

@@ -83,33 +83,38 @@ class _Settings:
         """Creates a client for one gateway, or for several that serve the same models.
 
         Args:
-            url: the gateway's address, such as `http://127.0.0.1:7600`, or several, of which each copy picks one.
-                By default `ASSAY_URL`, separated by commas.
+            url: the gateway's address, such as `http://127.0.0.1:7600`, or a list of addresses. Each copy of the client
+                picks one address from the list. The default is `ASSAY_URL`, in which commas separate the addresses.
             key: the API key; by default `ASSAY_API_KEY`.
             model: the model or the reward to use; optional if only one is served.
-            max_length: maximum tokens of a conversation; by default the model's `max_accepted_length`, or its
-                `max_length` with truncation.
-            truncation: the side from which to truncate long conversations; by default that of the reward's file.
-                Without one, they have no score (`too_long`).
+            max_length: the maximum number of tokens in a conversation. The default is the limit that `models` reports:
+                `max_accepted_length` without truncation, and `max_length` with truncation.
+            truncation: the side from which to truncate a long conversation. By default the reward file decides. Without
+                truncation, a conversation over the limit gets the status `too_long` and no score.
             strict_special_tokens: treat the text of special tokens in the content as plain text.
             normalize: normalize scores with the mean and the standard deviation in the model's config.json, which
                 OpenRLHF writes; by default scores are raw.
-            step_token: also read scores after each of these tokens, such as `<|im_end|>`, which ends a turn; they are
-                the `steps` of a result. Process reward models know their own token.
+            step_token: also read a score after each occurrence of this token, such as `<|im_end|>`, which ends a turn.
+                These scores are in `Result.steps`. Process reward models know their own token.
             system_message: what to do with a system message that the model's template refuses: `refuse` (the default),
                 `join` it with the adjacent user message, or `drop` it.
             reasoning: `keep` (the default) or `drop` reasoning in `<think>` and in `reasoning_content`.
-            unread: `warn` (the default) of parts of a conversation that do not reach the model, or `refuse` it.
-            policy_format: the form of prompts and responses that are texts: `literal` takes them as they are, and a
-                template such as `chatml` parses prompts and removes a response's end token. By default the server's.
-            guesses: `warn` (the default) if the form of a text had to be guessed, or `refuse` its conversation.
+            unread: what to do if a part of a conversation does not reach the model: `warn` (the default), or `refuse`
+                the conversation.
+            policy_format: how to read prompts and responses that are strings. `literal` takes them as they are. With
+                the name of a template, such as `chatml`, the gateway parses a prompt into messages and removes a
+                response's end token. The default is the server's setting.
+            guesses: what to do if the gateway has to guess the format of a text: `warn` (the default), or `refuse` the
+                conversation.
             rubric_lines: read the lines of a rubric as `criteria`, or as the `text` of one criterion.
-            missing: give a `substitute` to a response that is itself the reason why it has no score: `lowest` for the
-                lowest reward of its rubric or group, or a number.
+            missing: the fallback reward for a response that has no score through its own fault, for example because it
+                is too long. Pass a number, or `lowest` for the lowest reward of the response's rubric or group. The
+                fallback reward is in `Result.substitute`.
             min_generation: wait until the served weights have this generation or a later one.
             generation: score with the weights of this generation, whether or not they are served.
             is_evaluation: keep the scores out of the run's curves, warnings and samples.
-            timeout: seconds for a call, including all retries; for `score_many`, for each of its calls.
+            timeout: the time limit of a call in seconds, including all retries. `score_many` makes many calls, and each
+                has this limit.
             tenant: the tenant to account the work to, if the API key does not determine it.
             mixed_fingerprints: allow scores of different weights or hardware in one group or run.
             transport: arguments of `httpx2.HTTPTransport`: `verify`, `cert`, `proxy`, ... Proxies are used only if set
@@ -162,12 +167,12 @@ class _Settings:
 
     @property
     def url(self) -> str:
-        """The address of the gateway in use. A browser shows its status page there."""
+        """The address of the gateway in use. Open it in a browser to see the status page."""
         return self._gateways.url
 
     @property
     def urls(self) -> list[str]:
-        """The addresses of all gateways. With `key`, they connect another client or a reward function."""
+        """The addresses of all gateways. Pass them and `key` to connect another client or a reward function."""
         return list(self._gateways.urls)
 
     @property
@@ -304,18 +309,20 @@ class Client(_Settings):
     def score(self, **row: Any) -> Result | list[Result]:
         """Scores a conversation, or each response to a prompt. Returns a list for `responses` and for a pair.
 
-        The arguments may be any columns that Assay reads in a file. After each number of tokens in `step_positions`, a
-        score is also read.
-        These scores are the `steps` of a result. `tools`, `documents` and `chat_template_kwargs` go to
-        the chat template. A judge scores by the criteria of `rubric`, and its verdicts are the `criteria` of a result.
-        Further arguments fill its placeholders, such as `reference` for `{{ reference }}`.
+        The arguments may be any columns that Assay reads in a file, including:
 
-        The client's options from `model` to `generation` can be replaced for one call. Only a judge with a placeholder
-        such as `{{ max_length }}` takes that argument as a column.
+        - `step_positions`: token counts after which a score is also read. These scores are in `Result.steps`.
+        - `tools`, `documents` and `chat_template_kwargs`: values for the chat template.
+        - `rubric`: the criteria for a judge. The judge's verdicts are in `Result.criteria`.
+        - Values for a judge's placeholders, such as `reference` for `{{ reference }}`.
+
+        An argument can also override an option of the client for this call.
+        That works for the options from `model` to `is_evaluation` in the signature of `Client`.
+        If a judge has a placeholder such as `{{ max_length }}`, that argument fills the placeholder instead.
 
         Raises:
             RefusedError: the gateway refuses the request, and a retry would not help; or there is a `rubric`, and the
-                model is no judge.
+                model is not a judge.
             UnavailableError: no gateway has responded before the deadline.
             FingerprintError: the responses were scored by different weights.
         """
@@ -333,11 +340,12 @@ class Client(_Settings):
     ) -> Generator[Scored, None, None]:
         """Scores many rows. Yields each row with its results while others are in progress.
 
-        Arrays are lists, and None and NaN count as absent. A row that is not a mapping is `invalid`, and so is a rubric
-        with a weight or a value that is not finite.
+        Arrays are read as lists. None and NaN count as absent values.
+        A row gets the status `invalid` if it is not a mapping, or if a weight or a value in its rubric is not finite.
 
-        pandas changes nested values of Parquet files: an integer beside a missing value becomes a float, which a
-        template renders differently. Keep rows with `tools` or `chat_template_kwargs` in JSON Lines.
+        Keep rows with `tools` or `chat_template_kwargs` in JSON Lines, because pandas changes nested values of Parquet
+        files. If an integer field is missing in some rows, pandas turns it into a float, which a template renders
+        differently.
 
         Args:
             rows: any number of rows, a table (pandas, Polars, Arrow, Ray Data), or a batch that maps names to columns;
@@ -346,8 +354,8 @@ class Client(_Settings):
             calls: maximum number of concurrent calls, of about 64 conversations each.
             progress: a function that is called after each call with the run's progress; True shows it on
                 standard error.
-            rubric: the criteria for all rows, which need a judge. By default a judge reads each row's `rubric`, and
-                other models ignore it.
+            rubric: the criteria for all rows. The model must then be a judge. By default a judge reads each row's
+                column `rubric`, and other models ignore that column.
             options: the options of a call, as for `score`.
 
         Raises:
@@ -382,14 +390,16 @@ class Client(_Settings):
             run.close()
 
     def tokenize(self, **row: Any) -> list[Tokenized]:
-        """Returns the text and the tokens that the model reads of each conversation. Takes the arguments of `score`."""
+        """Returns the model's input for each conversation, as text and tokens. Takes the arguments of `score`."""
         return self._do(self._tokens(row))
 
     def models(self) -> list[dict[str, Any]]:
         """Lists the served models: `name`, `generation`, `fingerprint` and `replicas_ready` of each.
 
-        `max_accepted_length` is the longest conversation, and `max_length` the length that truncation keeps by default.
-        `judge` is set for a judge, and `compares_responses` if a score depends on the other responses of its row.
+        `max_accepted_length` is the limit on a conversation's tokens without truncation.
+        `max_length` is the default limit with truncation.
+        `judge` is set if the model is a judge.
+        `compares_responses` is set if a response's score depends on the other responses in the row.
         """
         return self._do(self._models())
 
@@ -446,7 +456,7 @@ class Client(_Settings):
 
 
 class AsyncClient(_Settings):
-    """The same client for asyncio. Can be used in several event loops, one after another or in different threads."""
+    """`Client` for asyncio. Can be used in several event loops, one after another or in different threads."""
 
     @overload
     async def score(

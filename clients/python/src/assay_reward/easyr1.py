@@ -22,9 +22,10 @@ _checked = threading.Event()
 def compute_score(reward_inputs: Sequence[Mapping[str, Any]], **options: Any) -> list[dict[str, float]]:
     """Returns the responses' scores.
 
-    EasyR1 passes the answer, not the prompt, so `data.answer_key` must name a second column with the prompt.
+    EasyR1 passes only the answer column to a reward function, and not the prompt.
+    So set `data.answer_key` to a column that holds a copy of the prompt.
     For a judge, that column may have objects with `prompt` and `rubric`.
-    Set the options of all adapters in `worker.reward.reward_function_kwargs`.
+    Set the common trainer options in `worker.reward.reward_function_kwargs`.
     """
     texts = [each["ground_truth"] for each in reward_inputs]
     if texts and not _checked.is_set() and all(isinstance(text, str) for text in texts):

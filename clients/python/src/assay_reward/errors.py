@@ -39,7 +39,7 @@ class UnavailableError(AssayError):
 
 
 class MissingScoreError(AssayError):
-    """A score was requested that does not exist. The message has the reason."""
+    """A score is needed, but the conversation has none. The message has the reason."""
 
 
 class FingerprintError(AssayError):

@@ -6,11 +6,12 @@ and `AsyncClient` only execute these steps.
 | event | reaction |
 |---|---|
 | no connection, a truncated response, 408, 429, 502, 503, 504 | try the next gateway; pause if all have failed |
-| the `watchdog` has found a gateway that can score, while this one cannot | the same |
-| 500, or 200 with an invalid response | the same, at most three times |
+| this gateway cannot score, and the client has found another that can | try the next gateway |
+| 500, or 200 with an invalid response | try the next gateway, at most three times |
 | Assay's 429 without `Retry-After` | an error: the request can never be accepted |
-| conversations `unavailable` or `deadline_exceeded` | send only these again, after a pause |
-| 413 | two calls with half of the rows each; in a single row, the longest response is `too_long` |
+| some conversations are `unavailable` or `deadline_exceeded` | send only those conversations again, after a pause |
+| 413 for several rows | split the rows into two calls |
+| 413 for a single row | give the row's longest response the status `too_long` |
 | any other status | an error |
 
 Pauses double from 0.1 to 8 seconds, with jitter, and are never shorter than `Retry-After`. There is one deadline for

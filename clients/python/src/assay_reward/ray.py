@@ -20,20 +20,22 @@ def serve(
 ) -> Client:
     """Starts a gateway and replicas on each node that it uses, waits until all are ready, and returns a client.
 
-    Copies of the client work in any task or actor. The cluster ends when the original is closed, or with this process.
+    Copies of the client work in any task or actor.
+    The cluster ends when the original client is closed, or when this process ends.
 
     Args:
         model: owner/name on the hub, or a folder or a reward file that every node has.
         replicas: the number of copies of the model; by default one, or as many as `placement_group` holds.
-        tensor_parallel: the ranks of each replica. They stay on one node.
+        tensor_parallel: the number of ranks in each replica. All ranks of a replica run on one node.
         placement_group: the group whose GPUs are used; on CPUs, each bundle holds a replica. Ray may place other actors
             on the same GPUs. By default the cluster reserves a group of its own.
         options: options of `Client` and flags of `assay up`, such as `device="cuda"`. Give files by absolute paths.
-            `threads` is for each replica, and on CPUs by default one for each rank. `start_timeout` limits the waits
-            for resources and for the replicas, by default to 1,800 seconds each.
+            `threads` is the number of threads of each replica. On CPUs, the default is one thread for each rank.
+            `start_timeout` limits the wait for Ray's resources, and then the wait for the replicas. The default is
+            1,800 seconds for each wait.
 
     Raises:
-        ServerError: Ray has no room in time, or a node cannot start. The message is the server's own.
+        ServerError: Ray cannot provide the resources in time, or a node cannot start. The message is the server's own.
     """
     if tensor_parallel < 1 or (replicas is not None and replicas < 1):
         raise ValueError(

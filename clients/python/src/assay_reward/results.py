@@ -45,7 +45,7 @@ class Verdict:
     probabilities: tuple[float, ...] = ()
     """The softmax over the labels alone. For a pair, the probabilities of winning and of losing."""
     logit: float | None = None
-    """The logit difference, for yes or no and for a pair."""
+    """The difference between the logits of the two labels, for a yes-or-no question or a pair."""
     disagreement: float | None = None
     """For a pair, the mean difference between the probabilities of winning in the two orders."""
 
@@ -71,14 +71,14 @@ class Result:
     """The result of a conversation."""
 
     status: str
-    """`ok` or `truncated`; without a score `too_long`, `invalid`, `low_mass`, `no_verdict`, `internal`, `unavailable`
-    or `deadline_exceeded`."""
+    """`ok` or `truncated` if there is a score. Otherwise `too_long`, `invalid`, `low_mass`, `no_verdict`, `internal`,
+    `unavailable` or `deadline_exceeded`."""
     value: float | None = None
     """The raw logit or the reward of a judge, or None. `score` is the same, but raises if there is none."""
     tokens: int = 0
     """Number of scored tokens; for a conversation that is too long, a lower bound of its length."""
     computed_tokens: int = 0
-    """Number of tokens that were computed for it. A shared prefix counts for one of its conversations."""
+    """Number of tokens computed for this conversation. A prefix that several share is counted for only one."""
     cached: bool = False
     """True if the score was computed for an earlier request and is free for this one."""
     truncated_from: int | None = None
@@ -86,43 +86,46 @@ class Result:
     generation: int = 0
     """The generation of the weights. It increases with each change."""
     fingerprint: str = ""
-    """Identifies the weights and numerics. Equal fingerprints mean bit-identical scores, except for `varying...`."""
+    """Identifies the weights and numerics. Equal fingerprints mean bitwise identical scores, unless the fingerprint
+    begins with `varying`."""
     outputs: tuple[float, ...] = ()
-    """The features, if the model is served for them."""
+    """The conversation's feature vector, if the server was started to return features."""
     problem: Problem | None = None
     """The reason why there is no score."""
     steps: tuple[float, ...] = ()
     """The scores of the steps, for process reward models and with `step_token` or `step_positions`."""
     score_name: str = ""
-    """The name of the output that the score is, for models with several."""
+    """For a model with several outputs, the name of the output that is used as the score."""
     named_outputs: Mapping[str, float] = field(default_factory=dict, hash=False)
-    """The other outputs of such a model by name, such as the objectives of ArmoRM."""
+    """For a model with several outputs, the remaining outputs by name, such as the objectives of ArmoRM."""
     request_id: str = field(default="", compare=False)
-    """The id of the request in the gateway's logs and in `assay models compare`; empty if none was sent."""
+    """The id of the request in the gateway's logs and in `assay models compare`; empty if no request was sent."""
     reused_tokens: int = field(default=0, compare=False)
-    """Number of tokens that came from the prefix cache. They are charged like others."""
+    """Number of tokens that came from the prefix cache. They are charged like computed tokens."""
     criteria: tuple[Verdict, ...] = ()
     """The verdicts of a judge, in the order of the rubric. A result with the status `low_mass` has them too."""
     unread: tuple[str, ...] = ()
     """The parts of the row that do not reach the model, such as `reasoning` or `tool_calls`."""
     substitute: float | None = None
-    """The reward in place of a score, with the option `missing`."""
+    """The fallback reward that the option `missing` gives to a response without a score."""
     guesses: tuple[str, ...] = ()
-    """The readings that the gateway had to guess, such as `prompt_turns` or `end_token`."""
+    """The guesses that the gateway made about the row's format, such as `prompt_turns` or `end_token`."""
     reward_inputs: Mapping[str, str] | None = field(default=None, compare=False, repr=False)
     """For a reward file, the inputs of its digest other than the fingerprint."""
     part_scores: Mapping[str, float | None] = field(default_factory=dict, hash=False)
-    """For a reward of several parts, the score of each by name, also if another has none."""
+    """For a reward of several parts, each part's score by name. A part keeps its score even if another part fails."""
     generated_tokens: int = field(default=0, compare=False)
-    """Number of tokens that a judge has written for it. They are charged beside `tokens`."""
+    """Number of tokens that a judge has written for this conversation. They are charged in addition to `tokens`."""
     critiques: tuple[Critique, ...] = ()
-    """The critiques that show this response first, if the judge's file keeps them."""
+    """The judge's critiques of this response, if the judge's file keeps them. A critique of a pair belongs to the
+    response that was shown first."""
     reward_digest: str = field(default="", compare=False)
     """The digest of the reward, as in `assay inspect` and `assay status`. It also covers options that the call adds."""
     substitute_reason: str = field(default="", compare=False)
     """The reason for `substitute`, such as `too_long` or `no_answer`."""
     reader_version: int | None = field(default=None, compare=False)
-    """The version of the rules by which rows become the model's input. An upgrade can raise it under one digest."""
+    """The version of the rules that turn a row into the model's input. An upgrade can increase this version without
+    changing `reward_digest`."""
 
     def _repr_html_(self) -> str:
         return html_table([self])
@@ -140,11 +143,7 @@ class Result:
 
     @property
     def score(self) -> float:
-        """The raw logit, or the reward of a judge.
-
-        Raises:
-            MissingScoreError: there is no score.
-        """
+        """The raw logit, or the reward of a judge. Raises `MissingScoreError` if there is no score."""
         if self.value is None:
             raise MissingScoreError(f"{self.status}: {self.problem or 'no score'}")
         return self.value
@@ -241,7 +240,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Tokenized:
-    """The text and the tokens that the model reads of a conversation."""
+    """The model's input for one conversation, as text and tokens."""
 
     status: str
     """`ok`, `truncated`, `too_long` or `invalid`."""
@@ -253,11 +252,11 @@ class Tokenized:
     problem: Problem | None = None
     """The reason why the model cannot read the conversation."""
     questions: tuple[Question, ...] = ()
-    """The questions that a judge asks about the conversation. `text` and `ids` are those of the first."""
+    """The questions that a judge asks about the conversation. `text` and `ids` hold the first question."""
     unread: tuple[str, ...] = ()
     """The parts of the row that do not reach the model, such as `reasoning` or `tool_calls`."""
     guesses: tuple[str, ...] = ()
-    """The readings that the gateway had to guess, such as `prompt_turns` or `end_token`."""
+    """The guesses that the gateway made about the row's format, such as `prompt_turns` or `end_token`."""
 
     @classmethod
     def read(cls, said: Mapping[str, Any]) -> Tokenized:

@@ -1,17 +1,21 @@
-"""The part that all adapters for trainers share: their options, missing scores, and changes of the weights.
+"""The code that the reward functions of all trainers share: options, missing scores, and changes of the weights.
 
-All adapters take the options of `Client`, and these. `ASSAY_OPTIONS` has their defaults, as a JSON object.
+Each trainer's reward function takes the *common trainer options*: the options of `Client`, and the options below.
+To set defaults for any of them, put a JSON object into the environment variable `ASSAY_OPTIONS`.
 
-- `url`: the gateway's address, by default `ASSAY_URL`. For a folder or `owner/name`, a server is started, with the
-  options of `serve`.
-- `judge`: the judge of such a server. With a gateway's address, name a served judge with `model`.
-- `missing`: the reward of a completion that has no score after all retries: "raise" (the default), "lowest" or a
-  number. Each reason is logged once. A mistake in a prompt, a rubric or the options always raises `MissingScoreError`.
-- `on_outage`: with "raise", a score that the server has not computed is an error although `missing` is set. The
-  default is "substitute".
-- `rubric`: the criteria of a judge for all rows. By default it reads the data's column `rubric`.
-- `rubric_column`: another column for the rubrics, a path such as `reward_model.rubrics`, or "" for none. It is an error
-  if the data lacks it.
+- `url`: the gateway's address, by default `ASSAY_URL`. If you pass a model's folder or `owner/name` instead, the reward
+  function starts a server, and also takes the options of `serve`.
+- `judge`: the judge to serve, if the reward function starts a server. To use a judge that a gateway already serves,
+  pass the judge's name as `model`.
+- `missing`: the fallback reward for a completion that has no score after all retries: a number, or "lowest". Each
+  reason for a fallback is logged once. The default, "raise", raises `MissingScoreError` instead. A mistake in a prompt,
+  a rubric or the options always raises that error.
+- `on_outage`: what to do if the server fails to compute a score. "substitute" (the default) uses the fallback reward,
+  and "raise" raises an error. An outage always raises an error if `missing` is "raise" or "lowest", or comes from a
+  reward file.
+- `rubric`: the criteria of a judge for all rows. By default the judge reads the data's column `rubric`.
+- `rubric_column`: the column to read rubrics from, or a path such as `reward_model.rubrics`. It is an error if the data
+  lacks that column. With "", no column is read.
 - `tools`, `documents`, `chat_template_kwargs`: values for the template. They replace the data's columns of these names,
   which TRL, ms-swift, AReaL and verl (in `extra_info`) pass on.
 """
@@ -109,7 +113,7 @@ class Rewards:
 
     @classmethod
     def cached(cls, arguments: Mapping[str, Any], **defaults: Any) -> Rewards:
-        """Returns the same object for the same options, for adapters that are plain functions.
+        """Returns the same object for the same options, for reward functions that keep no state.
 
         Their trainers call them in several workers, which share a server. Arguments that are not options are left out
         with a warning, unless they can be flags of a server.

@@ -38,15 +38,24 @@ Documents: TypeAlias = Sequence[Mapping[str, Any]] | str
 """Documents for templates that render them, or the JSON text of this list."""
 
 Rubric: TypeAlias = Sequence[str | Mapping[str, Any]] | str
-"""The criteria of a judge: texts, or mappings with `text`, `weight` and `name`; one criterion; or the JSON text of a
-list."""
+"""The criteria of a judge: a list of criteria, the JSON text of such a list, or the text of one criterion.
+A criterion in a list is a text, or a mapping with `text`, `weight` and `name`."""
 
 Row: TypeAlias = Mapping[str, Any]
-"""One of `{"messages"}`, `{"prompt", "responses"}`, `{"prompt", "response"}`, `{"prompt", "chosen", "rejected"}`,
-`{"prompt", "completion"}` as TRL logs it, a row of verl's dumps, `{"text"}`, `{"input_ids"}`.
-Each may have `step_positions`: numbers of tokens after which scores are also read.
-`tools`, `documents` and `chat_template_kwargs` go to the chat template. Only a judge reads `rubric`. Other forms and
-names of `assay score` work too. Unknown keys, and keys with the value None or NaN, are ignored."""
+"""One input row: a mapping with one of these sets of keys.
+
+- `messages`
+- `prompt`, and `responses` or `response`
+- `prompt`, `chosen` and `rejected`
+- `prompt` and `completion`, as TRL logs them
+- the keys of a row in verl's dumps
+- `text`
+- `input_ids`
+
+Any row may have `step_positions`: token counts after which a score is also read.
+`tools`, `documents` and `chat_template_kwargs` go to the chat template. Only a judge reads `rubric`.
+The other row formats and column names that `assay score` reads work too.
+Unknown keys, and keys with the value None or NaN, are ignored."""
 
 # the numbers of a criterion, and of its options and levels
 RUBRIC_NUMBERS = ("weight", "points", "value")
@@ -54,7 +63,7 @@ RUBRIC_NUMBERS = ("weight", "points", "value")
 LIST_FIELDS = (*ALIASES["messages"], *ALIASES["prompt"], *ALIASES["chosen"], *ALIASES["input_ids"])
 LONE_SURROGATE = re.compile(r"[\ud800-\udfff]")
 PLACEHOLDER = re.compile(r"\{ *(\w[\w .-]*?) *\}")
-# the key under which an adapter puts the format of the policy's tokenizer into a row
+# the key under which a reward function puts the format of the policy's tokenizer into a row
 TOKENIZER_FORMAT = "_tokenizer_format"
 
 
@@ -82,7 +91,7 @@ class Encoded:
     withheld: Mapping[int, Problem] = field(default_factory=dict, compare=False)
     """The conversations whose responses are not in `body`, with the reasons."""
     tokenizer_format: str | None = None
-    """The `policy_format` that an adapter has found for this row. It is left out for a gateway that refuses it."""
+    """The `policy_format` that a reward function has found for this row. It is left out if the gateway refuses it."""
 
     def without_longest_response(self, problem: Problem) -> Encoded | None:
         """Withholds a response of a row that is too large; None if most of the row is something else."""

@@ -49,21 +49,25 @@ def serve(
 ) -> Client:
     """Starts a server for a model on a free loopback port, waits until it is ready, and returns a client.
 
-    A call with the same arguments and unchanged files uses the same server, so a notebook's cell can run again.
-    If that server has promoted other weights, a new one starts. With a fixed `port`, close the earlier client first.
-    The server ends when its last client is closed or collected, or when this process ends in any way.
-    The curves and samples of its status page end with it.
-    Forked processes and pickled clients can use it, but do not keep it running.
+    A second call with the same arguments and unchanged files reuses the server, so a notebook's cell can run again.
+    If other weights were promoted on that server, the call starts a new server.
+    To start a new server on the same fixed `port`, close the earlier client first.
 
-    The command is `ASSAY_BINARY`, or `assay` of the Python environment or on the `PATH`. This needs Linux or macOS.
+    The server ends when its last client is closed or garbage-collected, or when this process ends in any way.
+    The curves and samples on the status page are then lost.
+    Forked processes and pickled clients can use the server, but do not keep it running.
+
+    `serve` needs Linux or macOS. It runs the program that `ASSAY_BINARY` names.
+    Without that variable, it looks for `assay` in the Python environment, and then on the `PATH`.
 
     Args:
         model: a folder, owner/name on the hub, or a reward file, whose name ends in `.toml`.
         judge: serve a language model as a judge: "default", another built-in judge, or a file. A mapping serves each
             judge under its name, for `Client(client.url, model=NAME)`.
-        shared: use one server with the other processes of this machine that ask for the same model and flags. It ends
-            with the last of them. By default true under `accelerate launch`, torchrun and mpirun.
-            Outside of these, `CUDA_VISIBLE_DEVICES` must be equal too. False starts a server for this client alone.
+        shared: if True, the processes of this machine that ask for the same model and flags share one server, which
+            ends with the last process. That is the default under `accelerate launch`, torchrun and mpirun. Without such
+            a launcher, the processes must also have the same `CUDA_VISIBLE_DEVICES`. False starts a server for this
+            client alone.
         progress: show the download and the loading on standard error.
         options: options of `Client`, such as `truncation`. All others are flags of `assay up`: `device="cuda"`,
             `tensor_parallel=2`, `offline=True`.

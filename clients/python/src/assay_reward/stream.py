@@ -34,7 +34,7 @@ class Scored:
 
     @property
     def scores(self) -> list[float]:
-        """The raw logits. Raises MissingScoreError if one is missing."""
+        """The score of each result. Raises MissingScoreError if one is missing."""
         return [result.score for result in self.results]
 
     def _repr_html_(self) -> str:
@@ -48,7 +48,7 @@ class Progress:
     conversations: int
     """Number of finished conversations."""
     failed: int
-    """Number of these without a score."""
+    """Number of finished conversations without a score."""
     tokens: int
     seconds: float
 

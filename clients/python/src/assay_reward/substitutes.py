@@ -1,4 +1,4 @@
-"""The option `missing` of the adapters: decides which failures get a reward, and which end the training.
+"""The option `missing` of reward functions: decides which failures get a reward, and which end the training.
 
 The gateway tells them apart. It sets `substitute` for a closed list of reasons. If the policy could not avoid the
 failure, the message of the problem has the remedy.

@@ -1,4 +1,4 @@
-"""ms-swift: put `import assay_reward.swift` into a file of `--external_plugins`, and `--reward_funcs assay`."""
+"""ms-swift: put `import assay_reward.swift` into a file of `--external_plugins`, and pass `--reward_funcs assay`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Assay(ORM):  # type: ignore[misc]
 
 
 def register(name: str, **options: Any) -> None:
-    """Adds a function for `--reward_funcs NAME`, with the options of all adapters."""
+    """Adds a function for `--reward_funcs NAME`. `options` are the common trainer options."""
     # ms-swift logs the name of the class
     orms[name] = type(name, (Assay,), {"_options": options})
 

@@ -68,22 +68,24 @@ class _Function:
         """Creates a function for `reward_funcs`.
 
         Args:
-            url: the address of the gateway, or of several; by default `ASSAY_URL`. For a model (a folder, or
-                owner/name on the hub), a server is started as by `serve`.
+            url: the gateway's address, or a list of addresses; by default `ASSAY_URL`. If you pass a model instead (a
+                folder, or owner/name on the hub), the function starts a server, as `serve` does.
             missing: what to do if a completion has no score after all retries. "raise" ends the training. "none"
-                returns None as its reward, and TRL continues (beside other rewards, None counts as 0). A number is used
-                as the reward. "lowest" gives the lowest reward of its rubric or group to a completion that the model
-                cannot score. An invalid prompt, rubric or option always ends the training.
-            name: the name in the trainer's logs; by default that of the model if it is given, or `assay`. A default
-                name that a reward function with other arguments has gets a number.
+                returns None as the reward, and TRL continues. When TRL adds up several rewards, None counts as 0. A
+                number is used as the reward. With "lowest", a completion that the model cannot score gets the lowest
+                reward of its rubric or group. An invalid prompt, rubric or option always ends the training.
+            name: the name in the trainer's logs. The default is the model's name, or `assay` if you name no model. If a
+                reward function with different arguments already uses that default, a number is appended, as in
+                `assay_2`.
             rubric_column: the data set's column with the rubrics for a judge; by default `rubric`. With "", none is
                 read.
-            numbers: a function for each `column` of the reward's parts and checks. It takes the arguments of a reward
-                function, and returns a number for each completion. If a part gets None for a whole group, all of its
-                completions get the reward 0.
-            options: options of `Client` (`model`, `truncation`, `system_message`, ...), and with a model those of
-                `serve`. `tools`, `documents` and `chat_template_kwargs` replace those of the data set and the trainer,
-                and `rubric` replaces the data set's column for a judge.
+            numbers: functions that compute the numbers for the reward's parts and checks, keyed by the `column` in the
+                reward file. Each function takes the arguments of a TRL reward function, and returns a number for each
+                completion. If a part's function returns None for a whole group, every completion in that group gets the
+                reward 0.
+            options: options of `Client` (`model`, `truncation`, `system_message`, ...). If `url` is a model, the
+                options of `serve` work too. `tools`, `documents` and `chat_template_kwargs` override the values from
+                the data set and the trainer. `rubric` overrides the data set's rubrics.
         """
         self._numbers = Numbers(numbers or {})
         # the default leaves the choice to ASSAY_OPTIONS
@@ -96,7 +98,7 @@ class _Function:
 
     @property
     def url(self) -> str:
-        """The address of the gateway in use. A browser shows its status page there."""
+        """The address of the gateway in use. Open it in a browser to see the status page."""
         return self._rewards.client.url
 
     def close(self) -> None:
@@ -196,7 +198,7 @@ class RewardFunction(_Function):
 
 
 class AsyncRewardFunction(_Function):
-    """The same as a coroutine. It runs concurrently with other asynchronous reward functions."""
+    """`RewardFunction` as a coroutine. It runs concurrently with other asynchronous reward functions."""
 
     async def __call__(self, prompts: Texts, completions: Texts, **arguments: Any) -> list[float | None]:
         """Returns a reward for each completion."""

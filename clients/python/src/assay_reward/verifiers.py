@@ -16,7 +16,7 @@ async def assay(self: Any, trace: Any) -> float:
 
 
 def reward_function(name: str, **options: Any) -> Callable[[Any, Any], Coroutine[Any, Any, float]]:
-    """Returns a function like `assay` with this name, and with the options of all adapters."""
+    """Returns a function like `assay` with this name. `options` are the common trainer options."""
 
     async def function(self: Any, trace: Any) -> float:
         return await _score(self, trace, options)

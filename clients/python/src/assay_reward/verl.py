@@ -1,6 +1,7 @@
 """Reward function for verl: `reward.custom_reward_function.path=pkg://assay_reward.verl`.
 
-It uses the option `url`, or else the engine `assay` of verl's reward model, or else `ASSAY_URL`.
+The function connects to the gateway in the option `url`.
+Without that option, it uses verl's reward model if that runs on the engine `assay`, and otherwise `ASSAY_URL`.
 """
 
 from __future__ import annotations
@@ -25,11 +26,15 @@ async def compute_score(
     prompt: str = "question",
     **options: Any,
 ) -> Any:
-    """Returns a response's score. verl does not pass the prompt: it has to be in `extra_info`, as text or messages.
+    """Returns a response's score.
 
-    `prompt` is its key there. Set it and the options of all adapters in `reward.custom_reward_function.reward_kwargs`.
-    A judge reads the `rubric` of `extra_info`. Its other fields and `ground_truth` fill placeholders.
-    For a reward of several parts, it returns `score` together with each `part_NAME`, which verl logs.
+    verl does not pass the prompt, so put the prompt into `extra_info`, as text or messages.
+    The argument `prompt` names the key that holds it.
+    Set `prompt` and the common trainer options in `reward.custom_reward_function.reward_kwargs`.
+
+    A judge reads `rubric` from `extra_info`.
+    `ground_truth` and the other fields of `extra_info` fill the judge's placeholders.
+    For a reward of several parts, the result is a dict with `score` and each `part_NAME`, which verl logs.
     """
     rewards = _rewards(options)
     reward, parts = await rewards.of_one_with_parts(_row(rewards, solution_str, ground_truth, extra_info or {}, prompt))

@@ -28,7 +28,7 @@ MAX_PREFILL_TOKENS = 128
 
 
 class RewardManager(RewardManagerBase):  # type: ignore[misc]
-    """Scores rollouts. `reward.reward_kwargs` has the options of all adapters.
+    """Scores rollouts. `reward.reward_kwargs` has the common trainer options.
 
     A `reward.custom_reward_function` is a verifier: its result fills the number columns of the reward. Without one,
     verl's default verifier runs if a part reads a column that the data lacks.

@@ -72,21 +72,24 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Metrics that every process records.
 const PROCESS_METRICS: [Metric; 8] = [
     Metric::gauge("assay_build_info", "The version of Assay that runs; always 1"),
-    Metric::gauge("assay_connections", "Connections of clients, of all ports"),
+    Metric::gauge("assay_connections", "Open client connections, over all ports"),
     Metric::counter(
         "assay_accept_errors_total",
-        "Connections that could not be accepted, for want of descriptors mostly",
+        "Connections that could not be accepted, usually because the process ran out of file descriptors",
     ),
     Metric::counter(
         "assay_closed_connections_total",
-        "Connections without a request that were closed, by reason: timeout or port_full",
+        "Connections that were closed while they had no request, by reason: timeout or port_full",
     ),
-    Metric::gauge("assay_waiting_messages", "Messages that wait for memory before they are read"),
+    Metric::gauge("assay_waiting_messages", "Incoming messages that wait for free memory before they are read"),
     Metric::counter(
         "assay_refused_messages_total",
         "Messages that were refused before they were parsed, by reason: no_memory, too_large, bad_encoding, slow or idle",
     ),
-    Metric::counter("assay_log_lines_dropped_total", "Lines of the log that nobody read in time"),
+    Metric::counter(
+        "assay_log_lines_dropped_total",
+        "Log lines that were dropped because the log's reader was too slow",
+    ),
     Metric::gauge(
         "assay_tls_certificate_expiry_timestamp_seconds",
         "Time at which the certificates in use expire, by the setting that names their file",

@@ -14,31 +14,50 @@ use tonic::Code;
 /// All metrics of the gateway.
 pub const METRICS: &[Metric] = &[
     // calls and their scores
-    Metric::counter("assay_gateway_requests_total", "Calls that have ended, by name and gRPC status code"),
-    Metric::counter("assay_gateway_items_total", "Conversations and groups that came in"),
+    Metric::counter("assay_gateway_requests_total", "Finished calls, by RPC and gRPC status code"),
+    Metric::counter("assay_gateway_items_total", "Items received; an item is one conversation or one group"),
     Metric::counter("assay_gateway_conversations_total", "Conversations that were answered, by status"),
     Metric::counter(
         "assay_gateway_unread_total",
-        "Scored conversations with text that the model did not read, by part",
+        "Scored conversations with text that the model did not read, by the kind of text",
     ),
-    Metric::counter("assay_gateway_guesses_total", "Scored conversations whose reading was a guess, by guess"),
-    Metric::counter("assay_gateway_substituted_total", "Responses without a score that got the reward of `missing`"),
+    Metric::counter(
+        "assay_gateway_guesses_total",
+        "Scored conversations whose format the gateway had to guess, by the kind of guess",
+    ),
+    Metric::counter(
+        "assay_gateway_substituted_total",
+        "Responses without a score that got the fallback reward of the option `missing`",
+    ),
     Metric::counter(
         "assay_gateway_check_skipped_total",
-        "Responses that were drawn for a check by a model, and got no score from it",
+        "Responses that were sampled for a check, but got no score from the check's model",
     ),
     Metric::gauge(
         "assay_gateway_diverging_runs",
-        "Runs in which this check has fallen, and the reward pays less for it within groups",
+        "Runs that may be hacking the reward: a check has fallen, and within groups the reward pays less for what the \
+         check prefers",
     ),
-    Metric::gauge("assay_gateway_falling_runs", "Runs in which this check has fallen without a sign of a hack"),
-    Metric::counter("assay_gateway_tokens_total", "Tokens of the conversations that have a score, except cached ones"),
-    Metric::counter("assay_gateway_tokens_computed_total", "Of these tokens, those that were computed"),
-    Metric::counter("assay_gateway_tokens_saved_total", "Of these tokens, those that were shared or reused"),
-    Metric::counter("assay_gateway_tokens_reused_total", "Of these tokens, those that came from the prefix cache"),
+    Metric::gauge("assay_gateway_falling_runs", "Runs in which a check has fallen without a sign of reward hacking"),
+    Metric::counter(
+        "assay_gateway_tokens_total",
+        "Tokens of scored conversations, except conversations whose score was cached",
+    ),
+    Metric::counter(
+        "assay_gateway_tokens_computed_total",
+        "Tokens of scored conversations that the model had to compute",
+    ),
+    Metric::counter(
+        "assay_gateway_tokens_saved_total",
+        "Tokens of scored conversations that were not computed, because a prefix was shared or cached",
+    ),
+    Metric::counter(
+        "assay_gateway_tokens_reused_total",
+        "Tokens of scored conversations that came from the prefix cache",
+    ),
     Metric::histogram(
         "assay_gateway_score",
-        "Scores that clients got, including cached ones, or the rewards of a judge",
+        "Scores returned to clients, including cached scores and the rewards of judges",
         &[
             -30.0, -20.0, -10.0, -5.0, -2.0, -1.0, -0.5, 0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 2.0,
             5.0, 10.0, 20.0, 30.0,
@@ -46,24 +65,30 @@ pub const METRICS: &[Metric] = &[
     ),
     Metric::histogram(
         "assay_gateway_stage_seconds",
-        "How long requests take: tokenize, queue, compute, and total",
+        "Duration of requests, by stage: tokenize, queue, compute or total",
         &[0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0],
     ),
     // engines
     Metric::counter(
         "assay_gateway_tokens_generated_total",
-        "Tokens that judges have written, which count as tokens too",
+        "Tokens that judges have written; they are charged in addition to input tokens",
     ),
-    Metric::counter("assay_gateway_engine_failures_total", "Attempts that have failed at an engine, by URL and reason"),
+    Metric::counter(
+        "assay_gateway_engine_failures_total",
+        "Failed requests to an engine such as vLLM, by URL and reason",
+    ),
     Metric::histogram(
         "assay_gateway_engine_seconds",
-        "How long an engine takes for a question, by URL",
+        "Time that an engine such as vLLM takes to answer, by URL",
         &[0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0],
     ),
     // caches
     Metric::counter("assay_gateway_prompt_cache_hits_total", "Prompts whose token ids were in the cache"),
     Metric::counter("assay_gateway_prompt_cache_misses_total", "Prompts whose token ids were not in the cache"),
-    Metric::counter("assay_gateway_cached_total", "Conversations whose score another call of the tenant had computed"),
+    Metric::counter(
+        "assay_gateway_cached_total",
+        "Conversations that reused a score from another call of the same tenant",
+    ),
     // replicas and queues
     Metric::gauge("assay_gateway_replicas", "Replicas by state: ready, standby, loading, failed or lost"),
     Metric::gauge(
@@ -76,64 +101,86 @@ pub const METRICS: &[Metric] = &[
     ),
     Metric::gauge(
         "assay_gateway_duplicate_workers",
-        "Workers that are idle because another has their replica name and rank",
+        "Workers that are idle because another worker has the same replica name and rank",
     ),
-    Metric::gauge("assay_gateway_wait_reason", "1 while calls for a model have to wait for this reason"),
+    Metric::gauge("assay_gateway_wait_reason", "1 while calls for a model have to wait; the label `reason` says why"),
     Metric::gauge("assay_gateway_promoted_generation", "The generation of the weights that was promoted; 0 for none"),
     Metric::gauge("assay_gateway_reward_digest", "1 for the digest with which a model or a reward is served"),
-    Metric::gauge("assay_gateway_held_requests", "Requests that came in and are not answered"),
-    Metric::gauge("assay_gateway_held_conversations", "Conversations that came in and are not answered"),
-    Metric::gauge("assay_gateway_held_tokens", "Tokens of the conversations that are not answered"),
-    Metric::gauge("assay_gateway_sent_tokens", "Tokens that replicas have and have not answered"),
-    Metric::gauge("assay_gateway_credits", "Tokens that replicas would take now"),
-    Metric::gauge("assay_gateway_tokens_per_second", "Tokens computed a second while there is something to compute"),
-    Metric::counter("assay_gateway_retries_total", "Pieces that were sent again, because a replica went away"),
+    Metric::gauge("assay_gateway_held_requests", "Requests received and not yet answered"),
+    Metric::gauge("assay_gateway_held_conversations", "Conversations received and not yet answered"),
+    Metric::gauge("assay_gateway_held_tokens", "Tokens of the conversations received and not yet answered"),
+    Metric::gauge("assay_gateway_sent_tokens", "Tokens sent to replicas and not yet answered"),
+    Metric::gauge("assay_gateway_credits", "Tokens that replicas are ready to accept from this gateway"),
+    Metric::gauge("assay_gateway_tokens_per_second", "Tokens computed per second, not counting idle time"),
+    Metric::counter(
+        "assay_gateway_retries_total",
+        "Pieces of calls that were sent again, because a replica or an engine failed to answer",
+    ),
     Metric::counter(
         "assay_gateway_moved_tokens_total",
         "Tokens that were taken from a slow replica and sent to another",
     ),
-    Metric::counter("assay_gateway_discarded_answers_total", "Answers that came too late, or of an earlier epoch"),
+    Metric::counter(
+        "assay_gateway_discarded_answers_total",
+        "Answers of replicas that were discarded, because no call was waiting for them any more",
+    ),
     // tokenizer
     Metric::gauge("assay_gateway_tokenizer_waiting_jobs", "Calls and items that wait to be tokenized"),
     Metric::gauge("assay_gateway_tokenizer_waiting_bytes", "Bytes of text that wait to be tokenized"),
-    Metric::gauge("assay_gateway_tokenizer_memory_bytes", "Estimated memory of tokenizing"),
-    Metric::gauge("assay_gateway_registry_fault", "1 while etcd has this fault: unreachable, full or data_lost"),
+    Metric::gauge("assay_gateway_tokenizer_memory_bytes", "Estimated memory in use for tokenizing"),
+    Metric::gauge("assay_gateway_registry_fault", "1 while etcd has a fault, by fault: unreachable, full or data_lost"),
     // tenants and keys
     Metric::gauge("assay_gateway_waiting_tokens", "Tokens that wait for a replica, by tenant"),
-    Metric::gauge("assay_gateway_waiting_pieces", "Pieces that wait for a replica, by tenant"),
-    Metric::gauge("assay_gateway_waiting_oldest_seconds", "How long the oldest piece of a tenant has waited"),
-    Metric::gauge("assay_gateway_keys", "Keys that may call"),
+    Metric::gauge(
+        "assay_gateway_waiting_pieces",
+        "Pieces that wait for a replica; a piece holds conversations of one call with the same prompt",
+    ),
+    Metric::gauge(
+        "assay_gateway_waiting_oldest_seconds",
+        "Time that a tenant's oldest queued work has waited for a replica",
+    ),
+    Metric::gauge("assay_gateway_keys", "Valid API keys"),
     Metric::gauge(
         "assay_gateway_keys_broken",
-        "Keys or key files that cannot be read; their last valid content stays in force",
+        "API keys or key files that cannot be read; their last valid content stays in force",
     ),
     Metric::gauge(
         "assay_gateway_budget_spent_tokens",
-        "Spent tokens of a budget over all gateways; a tenant's has no key",
+        "Tokens spent from a budget, over all gateways; the label `key` is empty for a tenant's budget",
     ),
-    Metric::gauge("assay_gateway_budget_remaining_tokens", "Tokens that are left of this budget"),
-    Metric::counter("assay_gateway_turned_away_total", "Calls without a valid key, or without permission"),
+    Metric::gauge("assay_gateway_budget_remaining_tokens", "Tokens left in the budget of an API key or a tenant"),
+    Metric::counter("assay_gateway_turned_away_total", "Calls rejected for lack of a valid API key or of a permission"),
     Metric::counter(
         "assay_gateway_limited_total",
-        "Calls over a limit of their key, by tenant and limit; enforced or not",
+        "Calls that exceeded a limit of their API key; the label `enforced` is `no` if the call was let through",
     ),
     Metric::counter(
         "assay_gateway_audit_lost_total",
         "Calls that are missing in the audit log because it could not be written",
     ),
     // statistics of recent scores
-    Metric::gauge("assay_gateway_score_mean", "The mean of the scores of the last minutes, by model and tenant"),
-    Metric::gauge("assay_gateway_score_deviation", "The standard deviation of these scores"),
+    Metric::gauge("assay_gateway_score_mean", "Mean of the scores of the last 10 to 20 minutes"),
+    Metric::gauge("assay_gateway_score_deviation", "Standard deviation of the scores of the last 10 to 20 minutes"),
     Metric::gauge(
         "assay_gateway_score_length_correlation",
-        "Correlation of these scores with the number of tokens, from -1 to 1",
+        "Correlation of recent scores with the conversations' lengths in tokens, from -1 to 1",
     ),
-    Metric::gauge("assay_gateway_score_truncated_ratio", "The share of these conversations that were truncated"),
-    Metric::gauge("assay_gateway_score_generation", "The generation of the weights that gave these scores"),
-    Metric::gauge("assay_gateway_score_response_characters", "The mean length of their responses, in characters"),
-    Metric::gauge("assay_gateway_score_repeated_ratio", "The share of these responses that were scored before"),
-    Metric::gauge("assay_gateway_score_without_spread_ratio", "The share of their groups whose scores are all equal"),
-    Metric::gauge("assay_gateway_score_longest_wins_ratio", "The share of groups that the longest response wins"),
+    Metric::gauge("assay_gateway_score_truncated_ratio", "Share of recently scored conversations that were truncated"),
+    Metric::gauge("assay_gateway_score_generation", "Generation of the weights that computed the recent scores"),
+    Metric::gauge("assay_gateway_score_response_characters", "Mean length of recently scored responses, in characters"),
+    Metric::gauge(
+        "assay_gateway_score_repeated_ratio",
+        "Share of recently scored conversations that the tenant had scored before with the same model",
+    ),
+    Metric::gauge(
+        "assay_gateway_score_without_spread_ratio",
+        "Share of recently scored groups in which all responses have the same score",
+    ),
+    Metric::gauge(
+        "assay_gateway_score_longest_wins_ratio",
+        "Share of recently scored groups in which the longest response alone has the highest score; groups with all \
+         scores equal or no single longest response are left out",
+    ),
 ];
 
 /// A stage of a request.

@@ -11,45 +11,72 @@ use runtime::metrics::{Metric, MetricGroup};
 /// All metrics of this crate.
 pub const METRICS: &[Metric] = &[
     Metric::gauge("assay_shard_state", "1 for the state that the worker is in: loading, waiting, serving or draining"),
-    Metric::gauge("assay_shard_epoch", "The epoch that the worker takes part in; 0 for none"),
-    Metric::counter("assay_shard_epochs_ended_total", "Epochs that ended unexpectedly"),
-    Metric::counter("assay_shard_steps_total", "Steps sent to the ranks"),
-    Metric::counter("assay_shard_sequences_total", "Conversations in these steps"),
-    Metric::counter("assay_shard_tokens_computed_total", "Tokens in these steps; shared prefixes count once"),
-    Metric::counter("assay_shard_tokens_reused_total", "Tokens of conversations that came from the prefix cache"),
+    Metric::gauge(
+        "assay_shard_epoch",
+        "The worker's epoch, which changes whenever the replica's ranks connect anew; 0 for none",
+    ),
+    Metric::counter(
+        "assay_shard_epochs_ended_total",
+        "Times that the replica's ranks unexpectedly stopped working together, which ends an epoch",
+    ),
+    Metric::counter("assay_shard_steps_total", "Steps (forward passes) sent to the replica's ranks"),
+    Metric::counter("assay_shard_sequences_total", "Conversations in the replica's forward passes"),
+    Metric::counter(
+        "assay_shard_tokens_computed_total",
+        "Tokens in the replica's forward passes; shared prefixes count once",
+    ),
+    Metric::counter("assay_shard_tokens_reused_total", "Tokens that came from the prefix cache"),
     Metric::gauge("assay_shard_cache_pages", "Pages of 64 tokens that the prefix cache has room for"),
     Metric::gauge("assay_shard_cache_used_pages", "Pages of the prefix cache that hold tokens"),
-    Metric::counter("assay_shard_cache_evictions_total", "Pages that were overwritten or found no room"),
-    Metric::gauge("assay_shard_cache_states", "States of delta rules that the prefix cache has room for"),
-    Metric::gauge("assay_shard_cache_used_states", "States that the prefix cache holds"),
-    Metric::counter("assay_shard_cache_state_evictions_total", "States that were overwritten or found no room"),
+    Metric::counter(
+        "assay_shard_cache_evictions_total",
+        "Pages that were overwritten in the prefix cache, or found no room there",
+    ),
+    Metric::gauge(
+        "assay_shard_cache_states",
+        "States of linear attention (delta rule) that the prefix cache has room for",
+    ),
+    Metric::gauge(
+        "assay_shard_cache_used_states",
+        "States of linear attention (delta rule) that the prefix cache holds",
+    ),
+    Metric::counter(
+        "assay_shard_cache_state_evictions_total",
+        "States of linear attention (delta rule) that were overwritten in the prefix cache, or found no room there",
+    ),
     Metric::histogram(
         "assay_shard_step_seconds",
-        "Duration of steps",
+        "Duration of a forward pass",
         &[0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0],
     ),
     Metric::histogram(
         "assay_shard_busy_seconds",
-        "Duration of steps, without those that only compute the canary",
+        "Duration of a forward pass, except passes that only compute the replica's self-test (canary)",
         &[1.0],
     ),
     Metric::histogram(
         "assay_shard_step_tokens",
-        "Tokens of a step",
+        "Tokens in a forward pass",
         &[64.0, 256.0, 1024.0, 2048.0, 4096.0, 8192.0, 16384.0, 32768.0, 65536.0],
     ),
     Metric::histogram(
         "assay_shard_step_occupancy",
-        "Tokens of a step as a fraction of the most that fit",
+        "Tokens in a forward pass, as a fraction of the maximum",
         &[0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 1.0],
     ),
-    Metric::gauge("assay_shard_waiting_sequences", "Conversations that wait for a step"),
+    Metric::gauge("assay_shard_waiting_sequences", "Conversations that wait for a forward pass"),
     Metric::gauge(
         "assay_shard_load_check_error",
-        "Relative difference between the first layers on GPUs and on the CPU",
+        "Relative difference between the first layers' outputs on GPUs and on the CPU, measured when the model loads",
     ),
-    Metric::gauge("assay_shard_known_answer_error", "Largest difference between a known score and the replica's"),
-    Metric::counter("assay_shard_canaries_total", "Canaries that had the same bits as at the start"),
+    Metric::gauge(
+        "assay_shard_known_answer_error",
+        "Largest difference between a known answer's expected score and the score that the replica computed",
+    ),
+    Metric::counter(
+        "assay_shard_canaries_total",
+        "Self-tests (canaries) whose result was bitwise identical to the result at the replica's start",
+    ),
     Metric::gauge("assay_shard_faulty", "1 while a failed check keeps the replica out of service"),
 ];
 

@@ -19,7 +19,7 @@ changed_crates() { # revision
     { git diff --name-only "$1" && git ls-files --others --exclude-standard; } | while read -r path; do
         case $path in
             proto/*) echo crates/proto ;;
-            Cargo.*) printf '%s\n' crates/* services/* ;;
+            Cargo.*) git ls-files {crates,services}/'*Cargo.toml' | xargs -n 1 dirname ;;
             tests/cudarc/* | tests/hf-hub/*) continue ;; # outside of the workspace
         esac
         while [[ $path == */* ]]; do

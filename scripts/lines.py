@@ -60,7 +60,8 @@ def count(sources: dict[pathlib.PurePath, str]) -> Counter:
 
     lines = Counter()
     for path, text in sources.items():
-        crate = "/".join(path.parts[:2]) if path.parts[0] in ("crates", "services") else path.parts[0]
+        depth = 3 if path.is_relative_to("crates/offline") else 2
+        crate = "/".join(path.parts[:depth]) if path.parts[0] in ("crates", "services") else path.parts[0]
         lines[crate, column(path)] += code_lines(text)
     return lines
 

@@ -17,7 +17,7 @@ from make import HERE, load, prose, score
 from transformers import AutoTokenizer
 
 MODEL = "gemma2-v4"
-CARD = HERE.parent.parent / "crates/evaluate/tests-data/model-card.json"
+CARD = HERE.parent.parent / "crates/offline/evaluate/tests-data/model-card.json"
 LONGEST = 2048
 LONG = 0.001  # of the responses are longer
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Train a golden checkpoint for three steps with PyTorch, and record the numbers that `crates/train` must reproduce.
+"""Train a golden checkpoint for three steps with PyTorch, and record the numbers that `crates/offline/train` must reproduce.
 
     pip install torch transformers tokenizers safetensors
     ./training.py

@@ -1,6 +1,6 @@
 //! `assay score`: scores the conversations of files or a pipe. Other commands get their scores from here too.
 //!
-//! `crates/job` does the work. This module selects the source of scores from flags, opens files, and shows progress.
+//! `crates/offline/job` does the work. This module selects the source of scores from flags, opens files, and shows progress.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! `assay curate`: creates a dataset of preference pairs from a recipe. `crates/curate` has the rules of the steps; this
+//! `assay curate`: creates a dataset of preference pairs from a recipe. `crates/offline/curate` has the rules of the steps; this
 //! module finds and reads the files, gets scores, and writes the output.
 
 pub(crate) mod args;

@@ -1,4 +1,4 @@
-//! `assay eval`: evaluates a model by the rules of a benchmark. `crates/evaluate` reads and judges the rows; this
+//! `assay eval`: evaluates a model by the rules of a benchmark. `crates/offline/evaluate` reads and judges the rows; this
 //! module has the flags, the scoring, the files and the terminal output.
 
 pub(crate) mod args;

@@ -1,5 +1,5 @@
 //! `assay fit`: creates a reward model from a backbone and preference pairs. A scoring job computes the features,
-//! `crates/fit` fits the head to them, and the output is the backbone's checkpoint with that head.
+//! `crates/offline/fit` fits the head to them, and the output is the backbone's checkpoint with that head.
 
 pub(crate) mod args;
 mod features;

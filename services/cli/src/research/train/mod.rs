@@ -1,4 +1,4 @@
-//! `assay train`: trains a reward model with preference pairs. `crates/train` runs the steps and keeps their state; this
+//! `assay train`: trains a reward model with preference pairs. `crates/offline/train` runs the steps and keeps their state; this
 //! module has the flags, the progress and the reports.
 
 pub(super) mod args;

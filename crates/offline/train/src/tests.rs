@@ -26,7 +26,7 @@ fn random_weights(name: &str, shape: &[usize]) -> Result<Vec<f32>, String> {
 
 /// Returns a small config of each architecture. Each has a golden checkpoint.
 fn configs() -> BTreeMap<&'static str, Config> {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden");
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/golden");
     let mut configs = BTreeMap::new();
     for folder in fs::read_dir(golden).unwrap().map(|folder| folder.unwrap().path()) {
         let Ok(text) = fs::read_to_string(folder.join("config.json")) else { continue };

@@ -16,7 +16,7 @@ fn published(benchmark: &str, results: Value) -> Result<Standing, String> {
 
 #[test]
 fn the_leaderboard_matches_the_model_card() {
-    let text = include_str!("../../../../docs/leaderboard.jsonl");
+    let text = include_str!("../../../../../docs/leaderboard.jsonl");
     let standing =
         |line: &str| Standing::published(find_benchmark("rewardbench").unwrap(), &row(line.to_owned())).unwrap();
     let board = leaderboard(&text.lines().map(standing).collect::<Vec<_>>());

@@ -42,7 +42,7 @@ const MAP: &[SourcePlace] = &[
     ("config", "crates/config", &[]),
     ("runtime", "crates/runtime", &["config", "limits"]),
     ("client", "crates/client", &["proto", "reward", "runtime"]),
-    ("completion", "crates/completion", &[]),
+    ("engine-client", "crates/engine-client", &[]),
     ("records", "crates/offline/records", &["conversation"]),
     ("job", "crates/offline/job", &["client", "conversation", "proto", "records", "reward"]),
     ("curate", "crates/offline/curate", &["conversation", "records"]),
@@ -57,7 +57,7 @@ const MAP: &[SourcePlace] = &[
         "services/gateway",
         &[
             "dispatch", "generations", "judge", "limits", "proto", "protocol", "conversation", "prompt", "checkpoint",
-            "discovery", "reward", "runtime", "completion",
+            "discovery", "reward", "runtime", "engine-client",
         ],
     ),
     (
@@ -73,7 +73,7 @@ const MAP: &[SourcePlace] = &[
         "services/assembly",
         &[
             "architecture", "checkpoint", "discovery", "gateway", "generations", "judge", "model", "conversation",
-            "policy", "prompt", "proto", "protocol", "reward", "runtime", "shard", "completion",
+            "policy", "prompt", "proto", "protocol", "reward", "runtime", "shard", "engine-client",
         ],
     ),
     (
@@ -82,7 +82,7 @@ const MAP: &[SourcePlace] = &[
         &[
             "client", "curate", "dispatch", "evaluate", "fit", "gateway", "shard", "proto", "records", "protocol",
             "conversation", "prompt", "architecture", "checkpoint", "model", "discovery", "runtime", "train",
-            "assembly", "job", "judge", "policy", "reward", "completion",
+            "assembly", "job", "judge", "policy", "reward", "engine-client",
         ],
     ),
 ];
@@ -115,8 +115,8 @@ const LINKS: &[(&str, &[&str])] = &[
     ("opentelemetry-otlp", &["runtime"]),
     ("tracing-opentelemetry", &["runtime"]),
     ("axum", &["runtime"]),
-    ("hyper", &["runtime", "completion"]),
-    ("tokio-rustls", &["runtime", "completion"]),
+    ("hyper", &["runtime", "engine-client"]),
+    ("tokio-rustls", &["runtime", "engine-client"]),
     ("metrics", &["runtime", "gateway", "shard"]),
     ("metrics-exporter-prometheus", &["runtime"]),
     ("tonic-reflection", &["gateway"]),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use architecture::ReadRule;
 use checkpoint::{Digest, HubOptions};
-use completion::{Endpoint, ExpectedModel, TokenizedSample};
+use engine_client::{Endpoint, ExpectedModel, TokenizedSample};
 use gateway::{ClassLabels, EngineTask, LengthLimits, ServedEngine, ServedModel};
 use prompt::{Encoder, Sources};
 use reward::RewardKind;
@@ -125,7 +125,7 @@ pub(crate) async fn check_engines(models: &mut [ServedModel]) -> Result<()> {
         let mut outage = None;
         for (index, error) in engine.check_all().await {
             let problem = format!("{}: the engine at {} {error}", model.name, engine.endpoints[index].url());
-            if matches!(error, completion::Error::Mismatch(_)) {
+            if matches!(error, engine_client::Error::Mismatch(_)) {
                 return Err(Error::Settings(problem));
             }
             outage = Some(problem);

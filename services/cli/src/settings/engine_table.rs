@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use assembly::EngineSpec;
 use checkpoint::HUB_PREFIX;
-use completion::Endpoint;
+use engine_client::Endpoint;
 use runtime::config::DurationText;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};

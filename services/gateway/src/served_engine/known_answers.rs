@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use completion::{Engine, Error};
+use engine_client::{Engine, Error};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::{Agreement, KnownAnswer, KnownAnswers};

@@ -6,8 +6,8 @@ mod patience;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use completion::{Endpoint, Engine, Error, ExpectedModel};
 use dispatch::TenantId;
+use engine_client::{Endpoint, Engine, Error, ExpectedModel};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use protocol::ReadoutKind;

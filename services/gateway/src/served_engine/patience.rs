@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use completion::Error;
+use engine_client::Error;
 use tokio::time::{sleep, timeout};
 
 /// Time after which a check asks a full engine again.

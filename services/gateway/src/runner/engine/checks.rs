@@ -9,8 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use completion::Error;
 use dispatch::engine::{EngineEvent, WindowLimit};
+use engine_client::Error;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use completion::Error;
 use dispatch::engine::{AttemptEnd, AttemptId, EngineAction, EngineCore, EngineEvent, Question, TURN_TOKENS};
 use dispatch::{
     AdmissionError, ComputedScore, QueueLimits, ReplicaId, ReplicaView, RequestId, ScoringOutcome, Serving, Time,
     Version,
 };
+use engine_client::Error;
 use judge::CritiqueRule;
 use prompt::Encoder;
 use protocol::{Fingerprints, Stamp};

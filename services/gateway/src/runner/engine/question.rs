@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use completion::{Completion, Engine, Error};
 use dispatch::Critique;
 use dispatch::engine::Question;
+use engine_client::{Completion, Engine, Error};
 use judge::{CritiqueRule, FinishedCritique, NoVerdict, VerdictPlace};
 use prompt::Encoder;
 use protocol::{MAX_LABELS, Outputs, Readout, ReadoutKind};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use completion::Error;
 use dispatch::ReplicaRole;
+use engine_client::Error;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -1,4 +1,4 @@
-//! Selects the code that computes a model: the crate `bidirectional` for DeBERTa, and `model` for all others. The
+//! Selects the code that computes a model: the crate `deberta` for DeBERTa, and `model` for all others. The
 //! first is in builds with the feature `encoder-models` only.
 
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
     check_build(config)?;
     #[cfg(feature = "encoder-models")]
     if config.backbone.is_deberta() {
-        return bidirectional::numerics();
+        return deberta::numerics();
     }
     model::numerics(config, compute, world_size).map_err(|error| error.on_device(compute.device))
 }
@@ -47,7 +47,7 @@ pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
 pub fn earlier_encoder_numerics(config: &Config) -> Result<Option<String>, Error> {
     match config.backbone {
         #[cfg(feature = "encoder-models")]
-        model::Backbone::Encoder(_) => bidirectional::earlier_numerics().map(Some),
+        model::Backbone::Encoder(_) => deberta::earlier_numerics().map(Some),
         _ => Ok(None),
     }
 }
@@ -65,7 +65,7 @@ pub(crate) fn load(
     if let Some(settings) = config.backbone.encoder()
         && let Some(deberta) = &settings.deberta
     {
-        return bidirectional::load(config, settings, deberta, &files.base, compute);
+        return deberta::load(config, settings, deberta, &files.base, compute);
     }
     Model::load_with(config, files, collective, compute, options).map_err(|error| error.on_device(compute.device))
 }

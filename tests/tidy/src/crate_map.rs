@@ -36,7 +36,7 @@ const MAP: &[SourcePlace] = &[
     ("batch", "crates/batch", &["architecture", "protocol"]),
     ("ops", "crates/ops", &["architecture", "batch", "collective", "protocol"]),
     ("model", "crates/model", &["architecture", "batch", "collective", "ops", "protocol"]),
-    ("bidirectional", "crates/bidirectional", &["architecture", "model", "protocol"]),
+    ("deberta", "crates/deberta", &["architecture", "model", "protocol"]),
     ("discovery", "crates/discovery", &[]),
     ("checkpoint", "crates/checkpoint", &[]),
     ("config", "crates/config", &[]),
@@ -63,10 +63,7 @@ const MAP: &[SourcePlace] = &[
     (
         "shard",
         "services/shard",
-        &[
-            "generations", "proto", "protocol", "model", "bidirectional", "collective", "checkpoint", "discovery",
-            "runtime",
-        ],
+        &["generations", "proto", "protocol", "model", "deberta", "collective", "checkpoint", "discovery", "runtime"],
     ),
     (
         "assembly",
@@ -94,9 +91,9 @@ const LINKS: &[(&str, &[&str])] = &[
     ("tonic-health", &["runtime"]),
     ("prost", &["prompt", "proto"]),
     ("etcd-client", &["discovery"]),
-    ("candle-core", &["bidirectional", "train"]),
-    ("candle-nn", &["bidirectional", "train"]),
-    ("candle-transformers", &["bidirectional"]),
+    ("candle-core", &["deberta", "train"]),
+    ("candle-nn", &["deberta", "train"]),
+    ("candle-transformers", &["deberta"]),
     ("libloading", &["collective"]),
     ("cc", &["model"]),
     ("tokenizers", &["prompt"]),

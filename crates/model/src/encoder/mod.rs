@@ -1,7 +1,7 @@
 //! The forward pass of encoder models, in which each token attends to all tokens of its sequence.
 //!
 //! An [`EncoderClassifier`] knows nothing of steps: it turns whole sequences into logits. That of BERT, RoBERTa and
-//! XLM-RoBERTa is in this folder. DeBERTa's is in the crate `bidirectional`.
+//! XLM-RoBERTa is in this folder. DeBERTa's is in the crate `deberta`.
 
 mod bert;
 mod embeddings;

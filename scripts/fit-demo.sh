@@ -11,7 +11,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK=1
 
 fetch() {
     "$python" -m pip download --quiet --no-deps --no-binary llamafactory --dest "$folder" llamafactory==0.9.5 &&
-        "$python" tests/fit/demo.py "$folder"
+        "$python" tests/oracles/fit_demo.py "$folder"
 }
 
 mkdir -p "$folder"

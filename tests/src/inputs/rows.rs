@@ -410,7 +410,7 @@ mod slow {
         let Some(packages) = install_packages("pyarrow", &["pyarrow"]) else { return };
         let folder = RowFiles::new();
         let run = |arguments: [&str; 2]| {
-            let script = repo_root().join("tests/rows/data_sets.py");
+            let script = repo_root().join("tests/oracles/data_sets.py");
             let mut python = Command::new("python3");
             let output = python.env("PYTHONPATH", &packages).arg(script).args(arguments).output().unwrap();
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

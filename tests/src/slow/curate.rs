@@ -27,7 +27,7 @@ fn generate_data(folder: &Path, seed: u32, rows: u32) -> bool {
         return false;
     }
 
-    let script = repo_root().join("tests/curate/recipe.py");
+    let script = repo_root().join("tests/oracles/curate_recipe.py");
     let numbers = [seed.to_string(), rows.to_string()];
     let output = Command::new("python3").arg(script).arg(folder).args(numbers).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

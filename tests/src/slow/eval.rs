@@ -124,7 +124,7 @@ fn an_evaluation_has_the_scores_of_assay_score_pair_by_pair() {
     );
 }
 
-/// The packages that `tests/eval/official.py` needs.
+/// The packages that `tests/oracles/eval_official.py` needs.
 const OFFICIAL_PACKAGES: [&str; 6] = ["--no-deps", "rewardbench==0.1.4", "numpy", "pandas", "python-dateutil", "six"];
 
 /// Returns rows in RewardBench 2's format: one right response of four, or several right ones in the subset Ties.
@@ -157,7 +157,7 @@ fn official_functions_give_the_same_numbers() {
     assert!(call.stdout.contains("TIES AS IN 0.1.4"), "{}{}", call.stdout, call.stderr);
 
     let mut script = Command::new("python3");
-    script.arg(repo_root().join("tests/eval/official.py")).arg(packages);
+    script.arg(repo_root().join("tests/oracles/eval_official.py")).arg(packages);
     let official = script.args(["one", "two"].map(|name| set.path(name) + "/scores.json")).output().unwrap();
     assert!(official.status.success(), "{}", String::from_utf8_lossy(&official.stderr));
     let official = String::from_utf8(official.stdout).unwrap();

@@ -207,7 +207,7 @@ fn the_head_is_scikit_learns_optimum() {
         let folder = pairs(count);
         assert_eq!(fit(&golden("qwen3"), &folder, &["--l2", l2]).status, Some(0));
 
-        let script = repo_root().join("tests/fit/optimum.py");
+        let script = repo_root().join("tests/oracles/fit_optimum.py");
         let mut python = Command::new("python3");
         let output = python.env("PYTHONPATH", &packages).arg(script).arg(folder.path().join("out")).arg(l2).output();
         let output = output.unwrap();

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Print the distance of the head of `assay fit` from scikit-learn's optimum on the same features, relative to its norm.
 
-    ./optimum.py FOLDER L2
+    ./fit_optimum.py FOLDER L2
 
 For the mean loss of n pairs and the penalty L2 / 2 |w|^2, the optimum is that of a logistic regression without an
 intercept on the feature differences and their negatives, with C = 1 / (2 n L2).

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Create random data sets in the formats of the hub, and apply recipes/skywork-80k-v0.2.toml to them in plain Python.
 
-    python3 recipe.py DIR SEED ROWS
+    python3 curate_recipe.py DIR SEED ROWS
 
 Writes the recipe's files to DIR, including scores of the reward model, and the expected pairs to expected.jsonl.
 balanced.jsonl has the pairs that remain with one pair for each prompt and at most MOST pairs for each source.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Extract 300 real preference pairs from the sources of llamafactory, for `make fit-demo`.
 
-    ./demo.py FOLDER
+    ./fit_demo.py FOLDER
 
 FOLDER contains the sources as a .tar.gz. Writes the pairs to pairs.jsonl.
 """

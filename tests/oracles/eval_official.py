@@ -2,7 +2,7 @@
 """Evaluate score files with the functions of the package rewardbench.
 
     pip install --no-deps --target PACKAGES rewardbench==0.1.4 numpy pandas python-dateutil six
-    ./official.py PACKAGES scores.json...
+    ./eval_official.py PACKAGES scores.json...
 
 Prints an object for each file: the accuracies of its subsets and, for RewardBench 1, of its sections. The functions are
 extracted from their module, because it imports torch and other large packages.

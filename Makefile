@@ -206,19 +206,19 @@ gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everyt
 bench: ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \
 	scripts/deps.sh test; \
-	scripts/bench-peers.sh "$$binary"; \
+	tests/benches/scripts/bench-peers.sh "$$binary"; \
 	PYTHONPATH=clients/python/src ASSAY_BINARY="$$binary" scripts/stage.sh "the Python client" \
-		"$${PYTHON:-python3}" scripts/bench-client.py; \
+		"$${PYTHON:-python3}" tests/benches/scripts/bench-client.py; \
 	scripts/stage.sh "forward pass, assay score" $(BENCH) --bench score; \
 	scripts/stage.sh "a simulated cluster" \
 		$(BENCH) --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \
 	scripts/stage.sh decontamination $(BENCH) --bench decontaminate; \
 	scripts/stage.sh "rows from Parquet and into it" $(BENCH) --bench rows; \
 	scripts/stage.sh gateway $(BENCH) --bench gateway; \
-	scripts/stage.sh cluster scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
+	scripts/stage.sh cluster tests/benches/scripts/bench-cluster.sh "$$binary" tests/golden/gemma2-v4
 
 bench-instructions: ## count instructions with callgrind, against the last release; BEFORE is another revision, or a program's path; ONLY selects of f32, int16-full, encoder and gateway
-	@scripts/bench-instructions.sh "$${BEFORE:-$(RELEASED)}" $(ONLY)
+	@tests/benches/scripts/bench-instructions.sh "$${BEFORE:-$(RELEASED)}" $(ONLY)
 
 bench-fleet: ## measure what 64 and 512 replicas cost etcd and a gateway: at a start, a restart and a load of weights
 	@scripts/deps.sh test; ulimit -n 16384; scripts/stage.sh build cargo build --profile dist --package tests --package assay --bin assay --bench fleet; \
@@ -229,16 +229,16 @@ bench-timing: ## measure latencies, fair shares and timeouts in real time, and c
 
 bench-client: ## measure the Python client's processor time for each of 8,192 concurrent calls; python3 needs httpx2
 	@binary=$$(scripts/stage.sh build $(BINARY)); \
-	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src "$${PYTHON:-python3}" scripts/bench-client.py
+	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src "$${PYTHON:-python3}" tests/benches/scripts/bench-client.py
 
 bench-select: ## measure the time and memory of assay select for ten million responses; needs 3 GB of disk
-	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 scripts/bench-select.py "$$binary"
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 tests/benches/scripts/bench-select.py "$$binary"
 
 bench-watch: ## measure a gateway's processor time with and without a check; BEFORE is the path of another build
-	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 scripts/bench-watch.py "$$binary" $(BEFORE)
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 tests/benches/scripts/bench-watch.py "$$binary" $(BEFORE)
 
 bench-disk: ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
-	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); "$${PYTHON:-python3}" tests/disk/bench.py "$$binary"
+	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); PYTHONPATH=tests/disk "$${PYTHON:-python3}" tests/benches/scripts/bench-disk.py "$$binary"
 
 bench-start: ## measure downloads and the time to a first result; downloads 14 GB, python3 needs torch and transformers
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \

@@ -21,10 +21,10 @@ git grep -lzE '^#!.*[ /](bash|sh)$' -- ':!*.md' | xargs -0 shellcheck
 git ls-files -z '*.js' | xargs -0 "$NODE_PATH/.bin/eslint" --config .config/eslint.config.js
 # the files of recipes are parts of scripts, whose names are defined when they are put together
 ruff check --quiet --isolated --select E9,F --exclude clients --per-file-ignores 'services/cli/src/research/recipe/*:F821'
-mypy --strict --ignore-missing-imports tests/kube tests/benches/judges tests/benches/score tests/src/cluster/run scripts/{bench-select,bench-watch,known-answers}.py
+mypy --strict --ignore-missing-imports tests/kube tests/benches/judges tests/benches/score tests/src/cluster/run tests/benches/scripts/bench-{select,watch}.py scripts/known-answers.py
 mypy --strict --ignore-missing-imports scripts/docs tests/docs tests/tidy scripts/report.py tests/benches/start deploy/licenses.py tests/launch/slurm_*.py
 MYPYPATH=tests/gpu/ptx mypy --strict tests/cudarc
-MYPYPATH=clients/python/src mypy --strict --ignore-missing-imports tests/launch/ray_*.py scripts/bench-client.py
+MYPYPATH=clients/python/src mypy --strict --ignore-missing-imports tests/launch/ray_*.py tests/benches/scripts/bench-client.py
 cd clients/python
 ruff format --quiet --check
 ruff check --quiet

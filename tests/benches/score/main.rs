@@ -8,7 +8,7 @@
 //! - The same share is measured at the width of the 27B.
 //! - The command's start-up time and memory are measured.
 //!
-//! `scripts/bench-peers.sh` compares the command with other programs.
+//! `tests/benches/scripts/bench-peers.sh` compares the command with other programs.
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,

@@ -2,6 +2,7 @@
 
 The model has the 46 layers of the 27B at a smaller width, and a run is one step. The contenders take turns. For a cold
 page cache, the files are evicted before the step. Transformers needs the package accelerate for its offload to disk.
+PYTHONPATH must have tests/disk, as in `make bench-disk`.
 """
 
 import argparse

@@ -1,6 +1,6 @@
 """Measures the processor time and the peak memory of `assay select`, for responses in random order.
 
-    python3 scripts/bench-select.py ASSAY [RESPONSES [RESPONSES_IN_A_ROW]]
+    python3 tests/benches/scripts/bench-select.py ASSAY [RESPONSES [RESPONSES_IN_A_ROW]]
 
 It fails if the responses take 1 GB, or more than twelve times as long as a tenth of them.
 """

@@ -212,7 +212,7 @@ def onnx_variants(model: Any, tokenizer: Any, threads: int) -> dict[str, dict[st
 
 def make_pairs(count: int, length: int) -> list[Pair]:
     """Returns different pairs of at least `length` tokens, so that no score comes from a cache."""
-    with gzip.open(Path(__file__).parents[1] / "tests/golden/pairs.jsonl.gz", "rt") as lines:
+    with gzip.open(Path(__file__).resolve().parents[3] / "tests/golden/pairs.jsonl.gz", "rt") as lines:
         text = " ".join(str(json.loads(line)["chosen"]) for line in lines)
     words = [word for word in text.split() if word.isascii() and word.isalpha()]
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the processor time that the watching of runs costs a gateway (Linux).
 
-    scripts/bench-watch.py BINARY [EARLIER_BINARY]
+    tests/benches/scripts/bench-watch.py BINARY [EARLIER_BINARY]
 
 All scores come from the cache, so the gateway does the least other work. The servers take turns, and the ratios are
 medians over the rounds.
@@ -18,7 +18,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from statistics import median
 
-MODEL = Path(__file__).resolve().parents[1] / "demo/word-problems"
+MODEL = Path(__file__).resolve().parents[3] / "demo/word-problems"
 CHECK = '[checks.right]\ncolumn = "right"'
 ROUNDS = 15
 # the responses in a call, and the calls in a round

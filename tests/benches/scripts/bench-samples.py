@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the processor time that --keep-samples adds to a gateway (Linux).
 
-    scripts/bench-samples.py BINARY
+    tests/benches/scripts/bench-samples.py BINARY
 
 Two servers take turns with the same calls. All scores come from the score cache, so only the gateway works, and it
 works less than for new scores. The first groups of a run cost most, because all of them are kept.
@@ -21,7 +21,7 @@ from pathlib import Path
 from statistics import median
 from urllib.parse import urlsplit
 
-MODEL = Path(__file__).parent.parent / "tests/golden/gemma2-v4"
+MODEL = Path(__file__).resolve().parents[3] / "tests/golden/gemma2-v4"
 WORDS = "the answer is that we add both numbers and then check each step of the result again".split()
 GROUPS_PER_CALL = 4
 CALLS_PER_TURN = 8

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares the processor time that the gateways of two releases take for a plain conversation (Linux; needs etcd).
 
-    scripts/bench-gateway.py BINARY_BEFORE BINARY
+    tests/benches/scripts/bench-gateway.py BINARY_BEFORE BINARY
 
 The gateways share one shard and take turns with the same calls. A second gateway of the earlier release shows the noise.
 """
@@ -20,7 +20,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from statistics import median
 
-MODEL = Path(__file__).parent.parent / "tests/golden/gemma2-v4"
+MODEL = Path(__file__).resolve().parents[3] / "tests/golden/gemma2-v4"
 WORDS = "the of and to in is that it for on with as was by at from apples many three number".split()
 ROWS_PER_TURN = 16
 TURNS = 150

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Count the instructions of a binary and of another build with callgrind: `make bench-instructions`.
 #
-#     scripts/bench-instructions.sh BEFORE [WORKLOAD...]      BEFORE is a revision, or the path of a built program
+#     tests/benches/scripts/bench-instructions.sh BEFORE [WORKLOAD...]      BEFORE is a revision, or the path of a built program
 #
 # The Python packages are installed in target/python/instructions.
 set -euo pipefail

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measure the throughput of a cluster relative to `assay score`, on loopback, with the release binary.
 #
-#     scripts/bench-cluster.sh BINARY MODEL
+#     tests/benches/scripts/bench-cluster.sh BINARY MODEL
 set -euo pipefail
 
 binary=$1 model=$2

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the client's processor time for each of many concurrent calls of verl's function.
 
-    PYTHONPATH=clients/python/src ASSAY_BINARY=... scripts/bench-client.py [CALLS]
+    PYTHONPATH=clients/python/src ASSAY_BINARY=... tests/benches/scripts/bench-client.py [CALLS]
 
 The server truncates the responses, because its time does not count. Prints a line of JSON for each batch.
 """
@@ -15,7 +15,7 @@ from typing import Any
 
 from assay_reward import serve, verl
 
-MODEL = Path(__file__).resolve().parents[1] / "tests/golden/gemma2-v5"
+MODEL = Path(__file__).resolve().parents[3] / "tests/golden/gemma2-v5"
 OPTIONS: dict[str, Any] = {"policy_format": "literal", "missing": -50, "truncation": "left", "max_length": 8}
 GROUP_SIZE = 8
 BATCHES = 3

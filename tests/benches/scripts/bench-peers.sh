@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Compare a binary with all installed peers, and write the results to target/bench.jsonl: the first part of `make bench`.
 #
-#     scripts/bench-peers.sh BINARY
+#     tests/benches/scripts/bench-peers.sh BINARY
 #
 # $PYTHON needs torch and transformers, and uses onnx, onnxruntime, gguf and llama-server if they are there.
 # $VLLM names the command of vLLM's build for CPUs, and $BEFORE the binary of an earlier release.
@@ -26,6 +26,6 @@ PYTHONPATH=clients/python/src $stage "an RL step" "$python" tests/benches/score/
 $stage "calls with token ids" "$python" tests/benches/score/token_calls.py --assay "$binary"
 $stage "prefixes that return" "$python" tests/benches/score/reuse.py --assay "$binary" ${VLLM:+--vllm "$VLLM"}
 $stage "a rubric" "$python" tests/benches/score/rubric.py --assay "$binary"
-$stage "an encoder model" "$python" scripts/bench-encoder.py "$binary"
+$stage "an encoder model" "$python" tests/benches/scripts/bench-encoder.py "$binary"
 $stage "conversations and groups" "$python" tests/benches/score/peers.py --assay "$binary"
 PYTHONPATH=clients/python/src $stage "the error of bf16" "$python" tests/benches/score/bf16_error.py --assay "$binary"

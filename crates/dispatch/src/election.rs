@@ -165,6 +165,7 @@ impl Offer<'_> {
 
     /// Says how it differs from the held version.
     pub(crate) fn describe_difference(&self, hold: Option<&Hold>) -> String {
+        let hold = hold.filter(|hold| hold.version.generation == self.version.generation);
         match (self.details, hold.and_then(|hold| hold.details.as_ref())) {
             (Some(own), Some(held)) if own.numerics != held.numerics => {
                 format!("this replica computes with `{}` instead of `{}`", own.numerics, held.numerics)

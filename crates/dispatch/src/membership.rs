@@ -550,19 +550,23 @@ impl Membership {
 
     /// Returns all known replicas.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = ReplicaView> {
-        self.members.values().map(|member| {
-            let role = self.role(member);
-            let idle_reason = if role == ReplicaRole::Standby { self.idle_reason(member) } else { None };
-            ReplicaView { role, idle_reason, ..member.view.clone() }
-        })
-    }
+        let served = self.serving.version.as_ref().map(|version| version.generation);
+        let offers = self.members.values().filter_map(Member::offer);
+        let of_served = offers.filter(|offer| Some(offer.version.generation) == served);
+        let holders: HashSet<&str> = of_served.map(|offer| offer.replica).collect();
 
-    fn idle_reason(&self, member: &Member) -> Option<String> {
-        let offer = member.offer()?;
-        if offer.version.generation != self.serving.version.as_ref()?.generation {
-            return None;
-        }
-        Some(format!("another version is served, {}", offer.describe_difference(self.election.hold.as_ref())))
+        self.members.values().map(move |member| {
+            let mut view = ReplicaView { role: self.role(member), ..member.view.clone() };
+            // a generation that is loaded beside the served one stands by on purpose
+            if view.role == ReplicaRole::Standby
+                && let Some(offer) = member.offer()
+                && (Some(offer.version.generation) == served || !holders.contains(offer.replica))
+            {
+                let difference = offer.describe_difference(self.election.hold.as_ref());
+                view.idle_reason = Some(format!("another version is served, {difference}"));
+            }
+            view
+        })
     }
 
     fn role(&self, member: &Member) -> ReplicaRole {

@@ -275,7 +275,7 @@ pub struct ReplicaView {
     pub tokens_per_second: Option<u64>,
     /// The factor by which its steps take longer than those of other replicas, if it counts as slow.
     pub slowdown: Option<u32>,
-    /// The reason why it gets no work although it is ready with the served generation.
+    /// The reason why it gets no work although it is ready, unless it was loaded beside the served generation.
     pub idle_reason: Option<String>,
 }
 

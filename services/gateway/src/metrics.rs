@@ -93,7 +93,7 @@ pub const METRICS: &[Metric] = &[
     Metric::gauge("assay_gateway_replicas", "Replicas by state: ready, standby, loading, failed or lost"),
     Metric::gauge(
         "assay_gateway_replica_idle",
-        "1 for a replica that is ready with the served generation, but gets no work because of its fingerprint",
+        "1 for a replica that is ready, but gets no work because it lacks the served version",
     ),
     Metric::gauge(
         "assay_gateway_slow_replicas",

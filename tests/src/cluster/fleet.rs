@@ -39,3 +39,20 @@ async fn the_fingerprint_outlasts_its_majority_and_idle_replicas_are_named() {
     cluster.wait_until_complete(START_TIMEOUT).await;
     assert_ne!(cluster.fingerprint().await, fingerprint);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_with_only_a_reward_file_has_the_generation_of_its_flags() {
+    let shape = ClusterShape { gateways: 1, replicas: 1, tensor_parallel: 1, ranks: vec!["0..1"] };
+    let mut cluster = ProcessCluster::start(1, &shape).await;
+    let folder = tempfile::tempdir().unwrap();
+    let reward = folder.path().join("quality.toml");
+    std::fs::write(&reward, format!("model = {:?}", golden(MODEL))).unwrap();
+
+    let flags = format!("--config {} --reward {}", cluster.config("shard").display(), reward.display());
+    let line = format!("shard {flags} --replica r1 --generation 2 --threads 1 --listen 127.0.0.1:0");
+    cluster.replicas.push(vec![ServiceProcess::start("r1", &line, folder.path())]);
+    cluster.wait_until_linked(START_TIMEOUT).await;
+
+    let check = assay(&["check", "--endpoint", &cluster.endpoint(0)], b"").stdout;
+    assert!(check.contains("without work: r1: another version is served, this replica has generation 2"), "{check}");
+}

@@ -89,7 +89,12 @@ impl ShardSettings {
         );
 
         let has_main = !self.model.source.is_empty();
-        self.models.resize_with(models.len() - usize::from(has_main), ShardModel::default);
+        // without `model`, the setting `generation` is that of the rewards' models
+        let mut of_reward = ShardModel::default();
+        if !has_main {
+            of_reward.generation = self.generation;
+        }
+        self.models.resize(models.len() - usize::from(has_main), of_reward);
         let main = has_main.then_some((&mut self.model, &mut self.output_kind));
         let others = self.models.iter_mut().map(|entry| (&mut entry.model, &mut entry.output_kind));
         for ((model, output_kind), served) in main.into_iter().chain(others).zip(&models) {

@@ -67,35 +67,43 @@ const MAX_VACANCY: Duration = Duration::from_secs(30);
 // === impl Election ===
 
 impl Election {
-    /// Returns the version to serve; None if no replica serves. The result does not depend on the time.
-    pub(crate) fn elect(&mut self, offers: &[Offer<'_>], is_promoted: bool) -> Option<Version> {
+    /// Returns the version to serve, if there is one. The result does not depend on the time.
+    pub(crate) fn elect(&mut self, all: &[Offer<'_>], promoted: Option<u64>) -> Option<Version> {
         let since = self.vacancy.take().and_then(|vacancy| vacancy.since);
         self.winner = None;
-        let Some(hold) = &self.hold else { return Some(self.accept(majority(offers, None)?, offers)) };
 
-        let generation = largest_group(offers, |version| version.generation, Some(&hold.version))?.version.generation;
-        let offers = Vec::from_iter(offers.iter().copied().filter(|offer| offer.version.generation == generation));
+        let held = self.hold.as_ref().map(|hold| &hold.version);
+        let generation = match promoted {
+            Some(promoted) => promoted,
+            None => largest_group(all, |version| version.generation, held)?.version.generation,
+        };
+        let offers = Vec::from_iter(all.iter().copied().filter(|offer| offer.version.generation == generation));
+        let successor = majority(&offers, None)?;
+        let Some(hold) = &self.hold else { return Some(self.accept(successor, &offers)) };
+
         let is_new_generation = generation != hold.version.generation;
-        let allows_other_files = is_new_generation || !is_promoted;
-
-        let eligible = offers
-            .iter()
-            .filter(|offer| offer.has_scores_of(hold) || (allows_other_files && offer.has_numerics_of(hold)));
-        if let Some(winner) = majority(eligible, Some(&hold.version)) {
+        let allows_other_files = is_new_generation || promoted.is_none();
+        let is_eligible =
+            |offer: &&Offer<'_>| offer.has_scores_of(hold) || (allows_other_files && offer.has_numerics_of(hold));
+        if let Some(winner) = majority(offers.iter().filter(is_eligible), held) {
             return Some(self.accept(winner, &offers));
         }
 
-        let successor = majority(&offers, None)?;
-        if offers.iter().any(|offer| offer.has_scores_of(hold)) {
-            // it loads its weights, or forms its next epoch
-            return Some(hold.version.clone());
-        }
-        let has_returned_changed = offers.iter().any(|offer| *offer.replica == *hold.replica);
-        if is_new_generation || has_returned_changed {
+        // New replicas may bring a generation with other numerics. A rollback among loaded versions must not.
+        let was_idle = all.iter().any(|offer| offer.replica == successor.replica && offer.is_kept_idle_by(hold));
+        if is_new_generation && !was_idle {
             return Some(self.accept(successor, &offers));
         }
-        self.vacancy = Some(Vacancy { since, successor: successor.to_hold() });
-        Some(hold.version.clone())
+
+        let is_returning = offers.iter().any(|offer| is_eligible(&offer));
+        if !is_returning {
+            if offers.iter().any(|offer| *offer.replica == *hold.replica) {
+                // the last replica has returned with other numerics
+                return Some(self.accept(successor, &offers));
+            }
+            self.vacancy = Some(Vacancy { since, successor: successor.to_hold() });
+        }
+        if is_new_generation { None } else { Some(hold.version.clone()) }
     }
 
     /// Records the winner. The hold keeps its replica if it can, so that it is rarely written.
@@ -161,6 +169,10 @@ impl Offer<'_> {
 
     pub(crate) fn has_numerics_of(&self, hold: &Hold) -> bool {
         self.details.zip(hold.details.as_ref()).is_some_and(|(own, held)| own.numerics == held.numerics)
+    }
+
+    fn is_kept_idle_by(&self, hold: &Hold) -> bool {
+        self.version.generation == hold.version.generation && !self.has_scores_of(hold)
     }
 
     /// Says how it differs from the held version.

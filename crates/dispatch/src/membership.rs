@@ -467,12 +467,12 @@ impl Membership {
             // Replicas offer the version of a failed load for a moment after its provisional promotion has ended.
             if self.promoted.is_none() && member.view.is_loaded_later() {
                 only_loaded.push(offer);
-            } else if self.may_serve(offer.version) {
+            } else {
                 candidates.push(offer);
             }
         }
 
-        if let Some(elected) = self.election.elect(&candidates, self.promoted.is_some()) {
+        if let Some(elected) = self.election.elect(&candidates, self.promoted) {
             return Some(elected);
         }
         match &self.serving.version {

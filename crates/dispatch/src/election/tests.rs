@@ -8,7 +8,7 @@ fn served(replicas: &[(&str, u64)]) -> Option<String> {
     let replicas: Vec<_> = replicas.iter().map(|(fingerprint, epoch)| (version(fingerprint), *epoch)).collect();
     let offers =
         replicas.iter().map(|(version, epoch)| Offer { replica: "", version, details: None, epoch: Some(*epoch) });
-    Election::default().elect(&Vec::from_iter(offers), false).map(|elected| elected.fingerprint.to_string())
+    Election::default().elect(&Vec::from_iter(offers), None).map(|elected| elected.fingerprint.to_string())
 }
 
 #[test]
@@ -70,4 +70,26 @@ fn upgrade_and_rollback_each_switch_the_served_version_at_most_once() {
             );
         }
     }
+}
+
+#[test]
+fn a_rollback_waits_for_the_restart_of_the_only_replica_with_the_held_numerics() {
+    let [old_a, new_a, old_b, new_b] = [("a", 1), ("a", 2), ("b", 1), ("b", 2)].map(|(gpu, generation)| {
+        let version = Version { generation, fingerprint: format!("{gpu}{generation}").into() };
+        let details = VersionDetails { model_fingerprint: version.fingerprint.clone(), numerics: gpu.into() };
+        Hold { replica: gpu.into(), version, details: Some(details) }
+    });
+    let offers = [&old_b, &new_b, &new_a, &old_a].map(|Hold { replica, version, details }| Offer {
+        replica,
+        version,
+        details: details.as_ref(),
+        epoch: Some(1),
+    });
+
+    let mut election = Election { hold: Some(new_a.clone()), ..Election::default() };
+    assert_eq!(election.elect(&offers[..2], Some(1)), None);
+    assert_eq!(election.proposal(Time::default()).unwrap().hold, new_a);
+    assert_eq!(election.elect(&offers[..3], Some(1)), None);
+    assert_eq!(election.proposal(Time::new(MAX_VACANCY)).unwrap().hold, old_b);
+    assert_eq!(election.elect(&offers, Some(1)).as_ref(), Some(&old_a.version));
 }

@@ -104,9 +104,12 @@ impl<'a> MatmulTile<'a> {
         let (mut prefetcher, lines) = self.start_prefetching::<S>(weights.len(), STRIPS);
 
         let mut chains = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
-        for (turn, weights) in weights.iter().enumerate() {
+        // This loop must have no branch before its end. On a Skylake, one that touches a 32-byte boundary costs a
+        // sixth of the speed (Intel's jump conditional code erratum).
+        #[allow(clippy::needless_range_loop, reason = "with `enumerate`, the check of the bounds of `x` stays")]
+        for turn in 0..weights.len() {
             prefetcher.fetch(lines);
-            for (k, &weights) in weights.iter().enumerate() {
+            for (k, &weights) in weights[turn].iter().enumerate() {
                 // not `zip`, which stays a call if the crate is compiled in several units
                 for (strip, chains) in chains.iter_mut().enumerate() {
                     let (x, _) = strips[strip];

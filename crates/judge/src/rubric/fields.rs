@@ -47,7 +47,12 @@ impl<'a> CriterionFields<'a> {
             } else if is_unweighted_penalty(value, object) {
                 return Err(ambiguous_field("a penalty has no negative weight", &name).at(self.path_of(&name)));
             } else {
-                return Err(ambiguous_field("unknown field", &name).at(self.path_of(&name)));
+                let problem = if value.is_array() {
+                    "unknown field, or a section without a weight in the column dimension_weight"
+                } else {
+                    "unknown field"
+                };
+                return Err(ambiguous_field(problem, &name).at(self.path_of(&name)));
             }
         }
         Ok(())

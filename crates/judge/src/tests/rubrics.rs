@@ -35,6 +35,7 @@ fn an_invalid_rubric_is_refused_with_its_place() {
         (json!("[{\"text\": \"a\""), "rubric: invalid JSON"),
         (json!(["a", 3]), "rubric[1]: expected a string or an object"),
         (json!([{"text": "a", "wieght": 1}]), "rubric[0].wieght: unknown field"),
+        (json!({"accuracy": ["a"], "style": ["b"]}), "rubric.accuracy: unknown field, or a section without a weight"),
         (json!([{"text": "a", "weight": true}]), "rubric[0].weight: expected a number"),
         (json!([{"text": "a", "weight": 1e300}]), "rubric[0]: weights and values must be within"),
         (json!([{"text": "a", "criterion": "b"}]), "rubric[0]: there are both text and criterion"),

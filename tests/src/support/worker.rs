@@ -278,10 +278,7 @@ pub(crate) async fn claim_and_join(
     registry: &Registry,
     hello: impl Fn(wire::WorkerHello) -> wire::WorkerHello,
 ) -> Result<wire::LeaderWelcome, Status> {
-    let find_member = |key: String| async move {
-        let key = Key::new(key).unwrap();
-        registry.list(&key.folder()).await.unwrap().into_iter().find(|member| member.key == key)
-    };
+    let find_member = |key: String| async move { registry.member(&Key::new(key).unwrap()).await.unwrap() };
 
     let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
     let record = loop {

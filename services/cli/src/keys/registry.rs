@@ -71,7 +71,7 @@ async fn try_change<P: StoredPolicy>(
     writer: Incarnation,
     change: &impl Fn(Option<P>) -> Result<Option<P>>,
 ) -> Result<bool> {
-    let member = registry.list(&key.folder()).await?.into_iter().find(|member| member.key == *key);
+    let member = registry.member(key).await?;
     let current = member.as_ref().map(|member| parse_policy(key, &member.value)).transpose()?;
     let value = change(current)?.map(|policy| serde_json::to_vec(&policy)).transpose()?;
 

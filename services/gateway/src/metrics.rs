@@ -14,7 +14,10 @@ use tonic::Code;
 /// All metrics of the gateway.
 pub const METRICS: &[Metric] = &[
     // calls and their scores
-    Metric::counter("assay_gateway_requests_total", "Finished calls, by RPC and gRPC status code"),
+    Metric::counter(
+        "assay_gateway_requests_total",
+        "Finished calls, by RPC and gRPC status code; over HTTP, the RPC is the path without the dialect's prefix",
+    ),
     Metric::counter("assay_gateway_items_total", "Items received; an item is one conversation or one group"),
     Metric::counter("assay_gateway_conversations_total", "Conversations that were answered, by status"),
     Metric::counter(

@@ -22,7 +22,7 @@ pub enum MissingReward {
 /// All reasons for which a response gets that reward. Their comments are the table in the manual.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FallbackReason {
-    /// The prompt fits the limit, but the policy's own text after it does not, and `truncation` is not set.
+    /// The prompt fits the accepted length, but the policy's own text after it does not, and `truncation` is not set.
     TooLong,
     /// The policy's last turn ends with reasoning, or it is empty and no tool call precedes it.
     NoAnswer,
@@ -40,11 +40,11 @@ pub enum FallbackReason {
     LowMass,
     /// After reading the response, a judge writes a critique without a verdict.
     NoVerdict,
-    /// The prompt alone exceeds the limit, and `truncation` is not set. Under a reward file, a first question that does
-    /// not fit is an error instead, except in a rendered text or in an episode that ends with its environment.
+    /// The prompt alone exceeds the accepted length, and `truncation` is not set. Under a reward file, a first question
+    /// that does not fit is an error instead, except in a rendered text or an episode that ends with its environment.
     LongPrompt,
-    /// An episode exceeds the limit only because of the environment's text, such as a tool's result, and `truncation`
-    /// is not set.
+    /// An episode exceeds the accepted length only because of the environment's text, such as a tool's result, and
+    /// `truncation` is not set.
     LongEnvironment,
     /// The reward model's template drops text of a well-formed turn, such as the text before a second `<think>` block.
     /// Only with `unread = "refuse"`.

@@ -87,10 +87,10 @@ class _Settings:
                 picks one address from the list. The default is `ASSAY_URL`, in which commas separate the addresses.
             key: the API key; by default `ASSAY_API_KEY`.
             model: the model or the reward to use; optional if only one is served.
-            max_length: the maximum number of tokens in a conversation. The default is the limit that `models` reports:
-                `max_accepted_length` without truncation, and `max_length` with truncation.
+            max_length: the maximum number of tokens in a conversation. The default is the server's accepted length,
+                or its truncation length if `truncation` is set. `models` reports both.
             truncation: the side from which to truncate a long conversation. By default the reward file decides. Without
-                truncation, a conversation over the limit gets the status `too_long` and no score.
+                truncation, a conversation over the accepted length gets the status `too_long` and no score.
             strict_special_tokens: treat the text of special tokens in the content as plain text.
             normalize: normalize scores with the mean and the standard deviation in the model's config.json, which
                 OpenRLHF writes; by default scores are raw.
@@ -396,8 +396,8 @@ class Client(_Settings):
     def models(self) -> list[dict[str, Any]]:
         """Lists the served models: `name`, `generation`, `fingerprint` and `replicas_ready` of each.
 
-        `max_accepted_length` is the limit on a conversation's tokens without truncation.
-        `max_length` is the default limit with truncation.
+        `max_accepted_length` is the accepted length: without truncation, a conversation with more tokens gets no score.
+        `max_length` is the truncation length: with truncation, a longer conversation is cut to it.
         `judge` is set if the model is a judge.
         `compares_responses` is set if a response's score depends on the other responses in the row.
         """

@@ -84,7 +84,7 @@ class Result:
     truncated_from: int | None = None
     """The length before truncation, or a lower bound of it."""
     generation: int = 0
-    """The generation of the weights. It increases with each change."""
+    """The generation of the weights that computed the score."""
     fingerprint: str = ""
     """Identifies the weights and numerics. Equal fingerprints mean bitwise identical scores, unless the fingerprint
     begins with `varying`."""

@@ -3,8 +3,8 @@
 Each trainer's reward function takes the *common trainer options*: the options of `Client`, and the options below.
 To set defaults for any of them, put a JSON object into the environment variable `ASSAY_OPTIONS`.
 
-- `url`: the gateway's address, by default `ASSAY_URL`. If you pass a model's folder or `owner/name` instead, the reward
-  function starts a server, and also takes the options of `serve`.
+- `url`: the gateway's address, by default `ASSAY_URL`. If you pass a reward file, a model's folder or `owner/name`
+  instead, the reward function starts a server, and also takes the options of `serve`.
 - `judge`: the judge to serve, if the reward function starts a server. To use a judge that a gateway already serves,
   pass the judge's name as `model`.
 - `missing`: the fallback reward for a completion that has no score after all retries: a number, or "lowest". Each

@@ -69,7 +69,7 @@ class _Function:
 
         Args:
             url: the gateway's address, or a list of addresses; by default `ASSAY_URL`. If you pass a model instead (a
-                folder, or owner/name on the hub), the function starts a server, as `serve` does.
+                reward file, a folder, or owner/name on the hub), the function starts a server, as `serve` does.
             missing: what to do if a completion has no score after all retries. "raise" ends the training. "none"
                 returns None as the reward, and TRL continues. When TRL adds up several rewards, None counts as 0. A
                 number is used as the reward. With "lowest", a completion that the model cannot score gets the lowest

@@ -5,7 +5,6 @@ use std::time::Duration;
 use conversation::{Guess, Guesses, ItemError, ItemErrorKind, Named, TextKind, Unread};
 use dispatch::{ComputedScore, Version};
 use judge::Verdict;
-use prompt::Encoded;
 use proto::v1;
 use reward::FallbackReason;
 use schemars::JsonSchema;
@@ -124,10 +123,9 @@ pub(crate) struct StageTimes {
 // === impl Answer ===
 
 impl Answer {
-    /// Returns the answer for a conversation that was not processed.
-    pub(crate) fn failed(problem: Problem) -> Self {
+    pub(super) fn new(result: Result<ComputedScore, Problem>) -> Self {
         Self {
-            result: Err(problem),
+            result,
             tokens: 0,
             truncated_from: 0,
             unread: Unread::default(),
@@ -142,20 +140,9 @@ impl Answer {
         }
     }
 
-    /// Returns the placeholder for an answer that is not there yet. It is an internal error if it is never filled in.
-    pub(super) fn pending() -> Self {
-        Self::failed(Problem::internal())
-    }
-
-    /// Returns the placeholder for a conversation with these tokens.
-    pub(super) fn pending_for(encoded: &Encoded) -> Self {
-        Self {
-            tokens: saturating_u32(encoded.ids.len()),
-            truncated_from: saturating_u32(encoded.truncated_from.unwrap_or_default()),
-            unread: encoded.unread,
-            guesses: encoded.guesses,
-            ..Self::pending()
-        }
+    /// Returns the answer for a conversation that was not processed.
+    pub(crate) fn failed(problem: Problem) -> Self {
+        Self::new(Err(problem))
     }
 
     /// Returns the answer for a conversation that cannot be encoded.

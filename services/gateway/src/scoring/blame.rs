@@ -11,6 +11,7 @@ use super::answer::{Answer, Blame};
 use super::input::ScoreInput;
 use super::model_options::ModelOptions;
 use super::size::ResultMeter;
+use super::slot::AnswerSlot;
 use crate::tokenizers::IsWanted;
 
 /// The place of an excess length that `missing` does not cover. Python clients know such an error by it.
@@ -25,41 +26,42 @@ pub(super) struct Trial<'a> {
 
 impl Trial<'_> {
     /// Finds the cause of each failure. For a judge, `answers` belong to its questions.
-    pub(super) fn assign_blame(&self, answers: &mut [Answer]) {
+    pub(super) fn assign_blame(&self, answers: &mut [AnswerSlot]) {
         let Ok(content) = &self.input.content else { return };
         let reading = self.options.encoding.messages.reading();
 
-        if self.options.finds_cause_of_length && answers.iter().any(is_too_long) {
+        if self.options.finds_cause_of_length && failures(answers).any(is_too_long) {
             self.explain_lengths(content, reading, answers);
         }
 
-        if answers.iter().any(|answer| matches!(answer.blame, Blame::Suspected(_)))
+        if failures(answers).any(|answer| matches!(answer.blame, Blame::Suspected(_)))
             && let Some(neutral) = content.with_neutral_responses(reading.format)
         {
             if self.is_valid(neutral.clone()) {
                 self.confirm_suspicions(content, reading.format, answers);
             } else if self.is_valid(neutral.with_simplest_turns()) {
-                answers.iter_mut().for_each(blame_template);
+                answers.iter_mut().filter_map(AnswerSlot::filled_mut).for_each(blame_template);
             }
         }
     }
 
     /// Marks the excess lengths that the prompt or the environment has caused.
-    fn explain_lengths(&self, content: &Input, reading: ReadOptions, answers: &mut [Answer]) {
+    fn explain_lengths(&self, content: &Input, reading: ReadOptions, answers: &mut [AnswerSlot]) {
         let format = reading.format;
         let parsed = content.parse_text(reading);
         let messages = parsed.as_ref().unwrap_or(content);
 
         if self.exceeds_limit(messages.prompt_alone(format)) {
-            let too_long = answers.iter_mut().filter(|answer| is_too_long(answer));
+            let too_long = answers.iter_mut().filter_map(AnswerSlot::filled_mut).filter(|answer| is_too_long(answer));
             if self.refuses_question(content, format) {
                 too_long.for_each(refuse_question);
             } else {
                 too_long.for_each(|answer| cover(answer, FallbackReason::LongPrompt));
             }
         } else if let Some(trial) = self.encode(messages.with_neutral_environment(format)) {
-            for (answer, neutral) in iter::zip(answers, &trial) {
-                if is_too_long(answer) && !is_too_long(neutral) {
+            for (slot, neutral) in iter::zip(answers, &trial) {
+                let Some(answer) = slot.filled_mut() else { continue };
+                if is_too_long(answer) && !neutral.filled().is_some_and(is_too_long) {
                     cover(answer, FallbackReason::LongEnvironment);
                 }
             }
@@ -75,7 +77,7 @@ impl Trial<'_> {
     }
 
     /// Covers the failures that neutral responses do not meet.
-    fn confirm_suspicions(&self, content: &Input, format: PolicyFormat, answers: &mut [Answer]) {
+    fn confirm_suspicions(&self, content: &Input, format: PolicyFormat, answers: &mut [AnswerSlot]) {
         let mut stray_tags = Vec::new();
         let mut may_be_episode = false;
         for rollout in (0..content.conversation_count()).filter_map(|index| content.rollout(index, format)) {
@@ -86,7 +88,8 @@ impl Trial<'_> {
         let is_judge = self.options.scorer().judge().is_some();
         let keeps_ordinary_end = content.keeps_ordinary_end(format);
 
-        for (index, answer) in answers.iter_mut().enumerate() {
+        for (index, slot) in answers.iter_mut().enumerate() {
+            let Some(answer) = slot.filled_mut() else { continue };
             let Blame::Suspected(reason) = answer.blame else { continue };
             let has_stray_tags = if is_judge { any_stray_tags } else { stray_tags.get(index) == Some(&true) };
             match reason {
@@ -102,20 +105,26 @@ impl Trial<'_> {
     }
 
     fn is_valid(&self, content: Input) -> bool {
-        self.encode(Some(content)).is_some_and(|trial| trial.iter().all(|answer| answer.status() != Status::Invalid))
+        self.encode(Some(content))
+            .is_some_and(|trial| failures(&trial).all(|answer| answer.status() != Status::Invalid))
     }
 
     fn exceeds_limit(&self, content: Option<Input>) -> bool {
-        self.encode(content).is_some_and(|trial| trial.iter().any(is_too_long))
+        self.encode(content).is_some_and(|trial| failures(&trial).any(is_too_long))
     }
 
-    fn encode(&self, content: Option<Input>) -> Option<Vec<Answer>> {
+    fn encode(&self, content: Option<Input>) -> Option<Vec<AnswerSlot>> {
         let Self { options, input, is_wanted } = *self;
         let trial =
             ScoreInput { rubric: input.rubric.clone(), steps: input.steps.clone(), ..ScoreInput::valid(content?) };
         let meter = ResultMeter::default();
         Some(options.scorer().encode(&options.context(None, &meter, is_wanted), &trial).ok()?.answers)
     }
+}
+
+/// Returns the answers of the sequences that cannot be encoded. The others are still pending.
+fn failures(answers: &[AnswerSlot]) -> impl Iterator<Item = &Answer> {
+    answers.iter().filter_map(AnswerSlot::filled)
 }
 
 /// Sets the reason for which `missing` covers a failure, and adds its advice to the problem.

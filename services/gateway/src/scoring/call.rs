@@ -23,7 +23,7 @@ use super::ScoringService;
 use super::answer::{Answer, CallAnswers, RawAnswers, StageTimes};
 use super::caller::Caller;
 use super::combine::{combine, of_part};
-use super::draft::{Draft, weights_of};
+use super::draft::{FinishedDraft, weights_of};
 use super::input::{RewardMember, ScoreInput};
 use super::lane::CallLane;
 use super::model::Model;
@@ -213,7 +213,7 @@ impl ScoringService {
         options: &ModelOptions,
         inputs: &Arc<[ScoreInput]>,
         lane: &CallLane,
-    ) -> Result<(Draft, StageTimes), Problem> {
+    ) -> Result<(FinishedDraft, StageTimes), Problem> {
         let mut retries = 0;
         loop {
             let (draft, times) = self.score_once(caller, options, Arc::clone(inputs), lane).await?;
@@ -262,7 +262,7 @@ impl ScoringService {
     }
 
     /// Checks the weights again, because the replicas may have changed since the call was checked.
-    fn check_pins(&self, caller: &Caller, options: &ModelOptions, draft: &Draft) -> Result<(), Problem> {
+    fn check_pins(&self, caller: &Caller, options: &ModelOptions, draft: &FinishedDraft) -> Result<(), Problem> {
         let Some(key) = &caller.key else { return Ok(()) };
         for score in draft.answers.iter().flatten().flat_map(|answer| &answer.result) {
             self.accounts.check_pin(key, options.model.charged_name(), weights_of(score))?;
@@ -278,7 +278,7 @@ impl ScoringService {
         options: &ModelOptions,
         inputs: Arc<[ScoreInput]>,
         lane: &CallLane,
-    ) -> Result<(Draft, StageTimes), Problem> {
+    ) -> Result<(FinishedDraft, StageTimes), Problem> {
         let model = &options.model;
         let mut draft = self.encode_inputs(caller, options, inputs, lane.id).await?;
         metrics::record_stage(&model.name, RequestStage::Tokenize, caller.received.elapsed());
@@ -324,7 +324,7 @@ impl ScoringService {
             lane.release_turn();
             draft.fill_from_other_calls(caller, model, awaited).await;
         }
-        Ok((draft, times))
+        Ok((draft.finish(), times))
     }
 
     /// Reserves the cost of the items in the limits of the caller's key, and has the model's task score them.

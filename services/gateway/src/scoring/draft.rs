@@ -17,6 +17,7 @@ use super::caller::Caller;
 use super::model::Model;
 use super::readout::check_offered;
 use super::scorer::{EncodedInput, Scorer, UnscoredItem};
+use super::slot::{AnswerSlot, PendingAnswer};
 use crate::problem::Problem;
 use crate::runs::Outline;
 use crate::tenants::{Cost, ServedWeights};
@@ -25,16 +26,23 @@ use crate::tenants::{Cost, ServedWeights};
 #[derive(Default)]
 pub(super) struct Draft {
     /// The answers for each input, one for each of its conversations, or for each question of a judge.
-    pub(super) answers: Vec<Vec<Answer>>,
+    answers: Vec<Vec<AnswerSlot>>,
     /// The tally of each input whose answers are those of questions.
     tallies: Vec<Option<Box<Tally>>>,
     /// The outlines of the conversations, in the places of their answers.
-    pub(super) outlines: Vec<Vec<Outline>>,
+    outlines: Vec<Vec<Outline>>,
     pub(super) work: Vec<UnscoredItem>,
     /// The kind of readout that replicas are asked for.
     kind: ReadoutKind,
     /// True if another call failed to compute a conversation that this one waited for. It then waits for no others.
     pub(super) was_abandoned: bool,
+}
+
+/// A [`Draft`] that has all of its answers.
+pub(super) struct FinishedDraft {
+    pub(super) answers: Vec<Vec<Answer>>,
+    tallies: Vec<Option<Box<Tally>>>,
+    pub(super) outlines: Vec<Vec<Outline>>,
 }
 
 /// A conversation that another call is computing.
@@ -64,26 +72,6 @@ impl Draft {
         self.answers.push(encoded.answers);
         self.tallies.push(encoded.tally);
         self.outlines.push(outlines);
-    }
-
-    /// Returns true if the scores are of several versions, or if some are missing and the others are not of the version
-    /// that is served now. This happens if the version changes while some scores come from the cache or from other
-    /// calls.
-    pub(super) fn has_several_versions(&self, served: Option<&Version>) -> bool {
-        let answers = || self.answers.iter().flatten();
-        let scores = || answers().filter_map(|answer| answer.result.as_ref().ok());
-        let Some(first) = scores().next() else { return false };
-
-        let is_like_first = |score: &ComputedScore| {
-            score.stamp.generation == first.stamp.generation && score.fingerprint == first.fingerprint
-        };
-        if !scores().all(is_like_first) {
-            return true;
-        }
-
-        let is_served = served.is_some_and(|version| version.generation == first.stamp.generation);
-        let is_missing = |answer: &Answer| matches!(&answer.result, Err(problem) if problem.code == Code::Unavailable);
-        !is_served && answers().any(is_missing)
     }
 
     /// Takes the work, and fills in the cached scores of the version that is served. Returns the rest: conversations to
@@ -142,27 +130,27 @@ impl Draft {
         mut places: Vec<Vec<AnswerPlace>>,
         outage: Option<&str>,
     ) -> Cost {
-        let kind = self.kind;
         let mut cost = Cost::default();
         for ScoringOutcome { item, conversation, result, tokens, .. } in outcomes {
             let Some(place) = places.get_mut(item).and_then(|places| places.get_mut(conversation)) else { continue };
-            let Some(answer) = self.answer_at(place) else { continue };
 
             let result = match result {
-                Ok(score) => check_score(caller, kind, score),
+                Ok(score) => check_score(caller, self.kind, score),
                 Err(ScoringFailure::TooLong { limit }) => Err(Problem::too_long_for_replicas(tokens, limit)),
                 Err(failure) => Err(Problem::from_failure(&failure, outage)),
             };
             if let Ok(score) = &result {
                 cost.conversations += 1;
                 cost.tokens += tokens;
-                answer.generated_tokens = score.generated_tokens();
                 // the cache has the replica's values, which depend only on what the key covers
                 if let CacheEntry::Promised(promise) = &mut place.cache_entry {
                     promise.fulfill(score);
                 }
             }
-            answer.result = result.map(|score| place.score_place.resolve(score));
+
+            let generated_tokens = result.as_ref().map_or(0, ComputedScore::generated_tokens);
+            let result = result.map(|score| place.score_place.resolve(score));
+            self.fill(place, |pending| Answer { generated_tokens, ..pending.with_result(result) });
         }
         cost
     }
@@ -191,10 +179,52 @@ impl Draft {
         };
 
         for place in places.iter().flatten() {
-            if let Some(answer) = self.answer_at(place) {
-                answer.result = Err(problem.clone());
-            }
+            self.fill(place, |pending| pending.with_result(Err(problem.clone())));
         }
+    }
+
+    pub(super) fn finish(self) -> FinishedDraft {
+        let answers = self.answers.into_iter().map(|slots| slots.into_iter().map(AnswerSlot::into_answer).collect());
+        FinishedDraft { answers: answers.collect(), tallies: self.tallies, outlines: self.outlines }
+    }
+
+    /// Fills in a score that was computed for another call. No tokens were computed for this one.
+    fn fill_cached(&mut self, place: &AnswerPlace, caller: &Caller, score: ComputedScore) {
+        let result = check_score(caller, self.kind, ComputedScore { tokens: 0, reused_tokens: 0, ..score });
+        let result = result.map(|score| place.score_place.resolve(score));
+        self.fill(place, |pending| Answer { cached: result.is_ok(), ..pending.with_result(result) });
+    }
+
+    fn fill(&mut self, place: &AnswerPlace, answer: impl FnOnce(PendingAnswer) -> Answer) {
+        if let Some(slot) = self.answers.get_mut(place.input).and_then(|slots| slots.get_mut(place.conversation))
+            && let AnswerSlot::Pending(pending) = *slot
+        {
+            *slot = answer(pending).into();
+        }
+    }
+}
+
+// === impl FinishedDraft ===
+
+impl FinishedDraft {
+    /// Returns true if the scores are of several versions, or if some are missing and the others are not of the version
+    /// that is served now. This happens if the version changes while some scores come from the cache or from other
+    /// calls.
+    pub(super) fn has_several_versions(&self, served: Option<&Version>) -> bool {
+        let answers = || self.answers.iter().flatten();
+        let scores = || answers().filter_map(|answer| answer.result.as_ref().ok());
+        let Some(first) = scores().next() else { return false };
+
+        let is_like_first = |score: &ComputedScore| {
+            score.stamp.generation == first.stamp.generation && score.fingerprint == first.fingerprint
+        };
+        if !scores().all(is_like_first) {
+            return true;
+        }
+
+        let is_served = served.is_some_and(|version| version.generation == first.stamp.generation);
+        let is_missing = |answer: &Answer| matches!(&answer.result, Err(problem) if problem.code == Code::Unavailable);
+        !is_served && answers().any(is_missing)
     }
 
     /// Replaces the answers for the sequences by one answer for each conversation.
@@ -202,19 +232,6 @@ impl Draft {
         for (answers, tally) in self.answers.iter_mut().zip(&self.tallies) {
             scorer.combine(answers, tally.as_deref());
         }
-    }
-
-    /// Fills in a score that was computed for another call. No tokens were computed for this one.
-    fn fill_cached(&mut self, place: &AnswerPlace, caller: &Caller, score: ComputedScore) {
-        let result = check_score(caller, self.kind, ComputedScore { tokens: 0, reused_tokens: 0, ..score });
-        if let Some(answer) = self.answer_at(place) {
-            answer.result = result.map(|score| place.score_place.resolve(score));
-            answer.cached = answer.result.is_ok();
-        }
-    }
-
-    fn answer_at(&mut self, place: &AnswerPlace) -> Option<&mut Answer> {
-        self.answers.get_mut(place.input)?.get_mut(place.conversation)
     }
 }
 

@@ -95,7 +95,7 @@ impl Conversion for InputEncoder {
     }
 
     fn refuse(&self, input: &ScoreInput, error: &ItemError) -> Self::Output {
-        let answers = vec![Answer::invalid(error); input.conversations];
+        let answers = vec![Answer::invalid(error).into(); input.conversations];
         (EncodedInput { answers, ..EncodedInput::default() }, Vec::new())
     }
 

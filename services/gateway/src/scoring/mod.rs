@@ -22,7 +22,7 @@
 //! | `conversion`, `size` | the way of all inputs to the tokenizer threads, and the limits on their size |
 //! | `reservation` | the memory of parsed JSON and of the answers |
 //! | `scorer` | the way in which a model scores: by its head, by preferences, or as a judge |
-//! | `draft`, `cache` | the answers while they are filled in, and the cache of recent scores |
+//! | `draft`, `slot`, `cache` | the answers while they are filled in, and the cache of recent scores |
 //! | `fields`, `combine` | the rubric and the numbers of a row, and the reward from the scores of its parts |
 //! | `reward_pin` | keys that accept only one reward |
 //! | `substitute` | the reward of a response without a score |
@@ -60,6 +60,7 @@ mod sample_row;
 mod scorer;
 mod sequence;
 mod size;
+mod slot;
 mod substitute;
 mod tokenize;
 mod traffic;

@@ -12,6 +12,7 @@ use crate::scoring::answer::{Answer, AnswerPlace, CacheEntry};
 use crate::scoring::cache::CacheKey;
 use crate::scoring::readout::ReadPlan;
 use crate::scoring::size::{CONVERSATION_BYTES, InputSize, ResultMeter, TOKEN_BYTES};
+use crate::scoring::slot::AnswerSlot;
 use crate::tokenizers::IsWanted;
 
 /// The parts of a call and of its model that decide how an input is encoded.
@@ -43,7 +44,7 @@ pub(crate) struct EncodeContext<'a> {
 #[derive(Default)]
 pub(in crate::scoring) struct EncodedInput {
     /// An answer for each sequence: a conversation, or a question of a judge. Those of valid ones are pending.
-    pub(crate) answers: Vec<Answer>,
+    pub(crate) answers: Vec<AnswerSlot>,
     /// The valid sequences.
     pub(crate) work: Vec<UnscoredItem>,
     /// The way to combine the answers, if they are those of questions.

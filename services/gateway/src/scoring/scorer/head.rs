@@ -12,9 +12,11 @@ use super::context::{EncodeContext, EncodedInput, TokenizedText, UnscoredItem};
 use crate::scoring::answer::Answer;
 use crate::scoring::input::ScoreInput;
 use crate::scoring::readout::{ReadPlan, check_labels};
+use crate::scoring::saturating_u32;
 use crate::scoring::size::{
     CONVERSATION_BYTES, InputSize, MAX_RENDERED_BYTES, QUESTION_BYTES, STEP_BYTES, TOKEN_BYTES,
 };
+use crate::scoring::slot::{AnswerSlot, PendingAnswer};
 
 /// Conversations of an input that are rendered together. Each has a copy of the prompt until they become an item.
 struct Portion<'a> {
@@ -77,14 +79,14 @@ pub(super) fn encode(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<
                     Ok(plan) => {
                         context.meter.add(plan.readout.positions.len() * STEP_BYTES)?;
                         plans.push((conversation, plan));
-                        Answer::pending_for(encoded)
+                        pending_answer(encoded)
                     }
-                    Err(error) => context.refuse(&error),
+                    Err(error) => context.refuse(&error).into(),
                 },
-                Err(error) => Answer {
+                Err(error) => AnswerSlot::from(Answer {
                     guesses: doubts_about_length(context, content, conversation, error),
                     ..context.refuse(error)
-                },
+                }),
             });
         }
         if !plans.is_empty() {
@@ -92,6 +94,15 @@ pub(super) fn encode(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<
         }
     }
     Ok(EncodedInput { answers, work, tally: None })
+}
+
+fn pending_answer(encoded: &Encoded) -> AnswerSlot {
+    AnswerSlot::Pending(PendingAnswer {
+        tokens: saturating_u32(encoded.ids.len()),
+        truncated_from: saturating_u32(encoded.truncated_from.unwrap_or_default()),
+        unread: encoded.unread,
+        guesses: encoded.guesses,
+    })
 }
 
 /// Returns the guesses for a conversation that is too long. Text that counts as the policy's may be its environment's.

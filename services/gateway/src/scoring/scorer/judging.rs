@@ -17,6 +17,7 @@ use crate::scoring::input::ScoreInput;
 use crate::scoring::readout::ReadPlan;
 use crate::scoring::saturating_u32;
 use crate::scoring::size::{InputSize, QUESTION_BYTES, TOKEN_BYTES};
+use crate::scoring::slot::{AnswerSlot, PendingAnswer};
 
 /// A valid question, with its index among those of its input.
 type IndexedQuestion = (usize, SharedQuestion);
@@ -69,7 +70,7 @@ pub(super) fn encode(
                 answers.push(pending_answer(&question));
                 related.push((index, question));
             }
-            Err(error) => answers.push(context.refuse(&error)),
+            Err(error) => answers.push(context.refuse(&error).into()),
         }
 
         if answers.len().is_multiple_of(related_questions) && !related.is_empty() {
@@ -83,14 +84,13 @@ pub(super) fn encode(
     Ok(EncodedInput { answers, work, tally: Some(Box::new(tally)) })
 }
 
-fn pending_answer(question: &SharedQuestion) -> Answer {
-    Answer {
+fn pending_answer(question: &SharedQuestion) -> AnswerSlot {
+    AnswerSlot::Pending(PendingAnswer {
         tokens: saturating_u32(question.ids.tokens()),
         truncated_from: saturating_u32(question.truncated_from.unwrap_or_default()),
         unread: question.unread,
         guesses: question.guesses,
-        ..Answer::pending()
-    }
+    })
 }
 
 /// Divides questions into items. An item has only one prefix, so each pair becomes an item if that takes fewer tokens.
@@ -190,7 +190,9 @@ fn judge_response(judge: &Judge, tally: &Tally, questions: &[Answer], response: 
     if let Some(failure) = deciding_failure(tally, questions, &needed, judgement.is_ok()) {
         return Answer { generated_tokens, ..failure.clone() };
     }
-    let Some(first) = needed.iter().find_map(|answer| answer.result.as_ref().ok()) else { return Answer::pending() };
+    let Some(first) = needed.iter().find_map(|answer| answer.result.as_ref().ok()) else {
+        return Answer::failed(Problem::internal());
+    };
 
     let mut guesses: Guesses = own.iter().map(|answer| answer.guesses).collect();
     if needed.iter().filter_map(|answer| critique_of(answer)).any(|critique| critique.has_appended_marker) {

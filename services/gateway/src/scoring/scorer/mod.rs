@@ -203,7 +203,7 @@ impl Scorer {
         }?;
 
         for answer in &mut encoded.answers {
-            answer.unread = answer.unread | unread;
+            answer.add_unread(unread);
         }
         Ok(encoded)
     }

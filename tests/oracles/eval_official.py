@@ -1,8 +1,7 @@
 #!/usr/bin/env python3
 """Evaluate score files with the functions of the package rewardbench.
 
-    pip install --no-deps --target PACKAGES rewardbench==0.1.4 numpy pandas python-dateutil six
-    ./eval_official.py PACKAGES scores.json...
+    scripts/python.sh test tests/oracles/eval_official.py scores.json...
 
 Prints an object for each file: the accuracies of its subsets and, for RewardBench 1, of its sections. The functions are
 extracted from their module, because it imports torch and other large packages.
@@ -11,12 +10,11 @@ import ast
 import json
 import math
 import sys
+from importlib.metadata import distribution
 from pathlib import Path
 
-PACKAGES = Path(sys.argv[1])
-sys.path.insert(0, str(PACKAGES))
-import numpy as np  # noqa: E402
-import pandas as pd  # noqa: E402
+import numpy as np
+import pandas as pd
 
 FUNCTIONS = ["calculate_scores_per_section", "reroll_and_score_dataset", "sample_stats", "process_single_model"]
 
@@ -35,7 +33,7 @@ class Dataset:
 
 
 def taken_out(module, names, scope):
-    tree = ast.parse((PACKAGES / "rewardbench" / module).read_text())
+    tree = ast.parse(distribution("rewardbench").locate_file(f"rewardbench/{module}").read_text())
     named = {getattr(node, "name", None) or isinstance(node, ast.Assign) and node.targets[0].id: node for node in tree.body}
     tree.body = [named[name] for name in names]
     exec(compile(tree, module, "exec"), scope)  # the package's own code
@@ -72,6 +70,6 @@ def of_groups(scores):
     return accuracies
 
 
-for file in sys.argv[2:]:
+for file in sys.argv[1:]:
     scores = json.loads(Path(file).read_text())
     print(json.dumps(of_pairs(scores) if "scores_chosen" in scores else of_groups(scores)))

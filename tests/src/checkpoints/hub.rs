@@ -15,7 +15,7 @@ use crate::support::authority::CertificateAuthority;
 use crate::support::features::{FEATURE_FLAGS, dot_product};
 use crate::support::folder::{ADAPTER_WEIGHTS, ModelFolder};
 use crate::support::hub::cache_with_public_model;
-use crate::support::tools::{has_python, install_packages};
+use crate::support::tools::{has_python, python_with};
 
 const REPO: &str = "owner/name";
 
@@ -288,9 +288,8 @@ fn a_cached_model_starts_when_the_hub_is_unavailable() {
 
 /// Runs tests/oracles/hub_client.py with these variables and returns its output; `None` if huggingface_hub cannot be installed.
 fn python(environment: &[(&str, &str)], arguments: &[&str]) -> Option<Value> {
-    let packages = install_packages("huggingface_hub", &["huggingface_hub>=2.8,<3"])?;
-    let mut command = Command::new("python3");
-    command.env("PYTHONPATH", packages).env("HF_HUB_DISABLE_XET", "1").envs(environment.iter().copied());
+    let mut command = Command::new(python_with("test")?);
+    command.env("HF_HUB_DISABLE_XET", "1").envs(environment.iter().copied());
     let output = command.arg(repo_root().join("tests/oracles/hub_client.py")).args(arguments).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Some(serde_json::from_slice(&output.stdout).unwrap())

@@ -14,20 +14,19 @@ use super::processes::{ClusterShape, ExtraSettings, MODEL, ProcessCluster, START
 use super::tenants::{KEYS_IN_REGISTRY, create_key};
 use crate::support::assay::{binary, command_with_binary};
 use crate::support::folder::{ModelFolder, WEIGHTS};
-use crate::support::tools::install_packages;
+use crate::support::tools::python_with;
 
 /// Starts `trainer.py`; None if Python or its packages are missing.
 #[expect(clippy::disallowed_methods, reason = "developers configure the tests with environment variables")]
 fn start_trainer(cluster: &ProcessCluster, model: &str) -> Option<Child> {
-    let packages = install_packages("httpx2", &["httpx2>=2.0,<3"])?;
     let source = std::env::var_os("SOURCE_BEFORE").map_or(repo_root().to_owned(), PathBuf::from);
 
-    let mut python = Command::new("python3");
+    let mut python = Command::new(python_with("base")?);
     python
         .arg(repo_root().join("tests/src/cluster/trainer.py"))
         .arg(model)
         .args([cluster.endpoint(0), cluster.endpoint(1)]);
-    python.env("PYTHONPATH", std::env::join_paths([source.join("clients/python/src"), packages]).unwrap());
+    python.env("PYTHONPATH", source.join("clients/python/src"));
     python.envs(cluster.key.iter().map(|key| ("ASSAY_API_KEY", key)));
     Some(python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use tests::{golden, repo_root};
 
 use crate::support::assay::{CommandOutput, assay, command, golden_rows, jsonl, wait_until};
-use crate::support::tools::install_packages;
+use crate::support::tools::python_with;
 
 const MODEL: &str = "gemma2-v4";
 
@@ -407,12 +407,11 @@ mod slow {
 
     #[test]
     fn parquet_files_are_compatible_with_pyarrow() {
-        let Some(packages) = install_packages("pyarrow", &["pyarrow"]) else { return };
+        let Some(python) = python_with("test") else { return };
         let folder = RowFiles::new();
         let run = |arguments: [&str; 2]| {
             let script = repo_root().join("tests/oracles/data_sets.py");
-            let mut python = Command::new("python3");
-            let output = python.env("PYTHONPATH", &packages).arg(script).args(arguments).output().unwrap();
+            let output = Command::new(&python).arg(script).args(arguments).output().unwrap();
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             String::from_utf8(output.stdout).unwrap()
         };

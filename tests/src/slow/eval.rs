@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tests::{golden, repo_root};
 
 use crate::support::assay::{CommandOutput, assay, command, jsonl, score, wait_until};
-use crate::support::tools::install_packages;
+use crate::support::tools::python_with;
 use crate::support::up::UpServer;
 
 const MODEL: &str = "qwen2";
@@ -124,9 +124,6 @@ fn an_evaluation_has_the_scores_of_assay_score_pair_by_pair() {
     );
 }
 
-/// The packages that `tests/oracles/eval_official.py` needs.
-const OFFICIAL_PACKAGES: [&str; 6] = ["--no-deps", "rewardbench==0.1.4", "numpy", "pandas", "python-dateutil", "six"];
-
 /// Returns rows in RewardBench 2's format: one right response of four, or several right ones in the subset Ties.
 fn groups() -> impl Iterator<Item = Value> {
     let text = |number: usize| format!("{number} apples");
@@ -145,7 +142,7 @@ let rejected = [3 * id, 3 * id + 1, 3 * id + 1].map(text);
 
 #[test]
 fn official_functions_give_the_same_numbers() {
-    let Some(packages) = install_packages("rewardbench", &OFFICIAL_PACKAGES) else { return };
+    let Some(python) = python_with("test") else { return };
     let set = EvalSet::new(200);
     set.evaluate("one");
 
@@ -156,8 +153,8 @@ fn official_functions_give_the_same_numbers() {
     let call = eval(&["rewardbench2", &rows, "--model", model.to_str().unwrap(), "--output", &two]);
     assert!(call.stdout.contains("TIES AS IN 0.1.4"), "{}{}", call.stdout, call.stderr);
 
-    let mut script = Command::new("python3");
-    script.arg(repo_root().join("tests/oracles/eval_official.py")).arg(packages);
+    let mut script = Command::new(python);
+    script.arg(repo_root().join("tests/oracles/eval_official.py"));
     let official = script.args(["one", "two"].map(|name| set.path(name) + "/scores.json")).output().unwrap();
     assert!(official.status.success(), "{}", String::from_utf8_lossy(&official.stderr));
     let official = String::from_utf8(official.stdout).unwrap();

@@ -13,7 +13,7 @@ use crate::support::assay::{CommandOutput, assay, score};
 use crate::support::features::{dot_product, head, language_model};
 use crate::support::folder::{ModelFolder, check_score};
 use crate::support::pairs::pairs;
-use crate::support::tools::install_packages;
+use crate::support::tools::python_with;
 
 /// Fits a head to the pairs of a folder and writes it to `out` in the same folder.
 fn fit(model: &Path, folder: &TempDir, flags: &[&str]) -> CommandOutput {
@@ -201,16 +201,14 @@ fn invalid_fit_options_are_refused_by_name() {
 
 #[test]
 fn the_head_is_scikit_learns_optimum() {
-    let Some(packages) = install_packages("scikit-learn", &["scikit-learn"]) else { return };
+    let Some(python) = python_with("test") else { return };
     // fewer pairs than features, and more
     for (count, l2) in [(40, "0.01"), (300, "0.1")] {
         let folder = pairs(count);
         assert_eq!(fit(&golden("qwen3"), &folder, &["--l2", l2]).status, Some(0));
 
         let script = repo_root().join("tests/oracles/fit_optimum.py");
-        let mut python = Command::new("python3");
-        let output = python.env("PYTHONPATH", &packages).arg(script).arg(folder.path().join("out")).arg(l2).output();
-        let output = output.unwrap();
+        let output = Command::new(&python).arg(script).arg(folder.path().join("out")).arg(l2).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
         let distance: f64 = String::from_utf8(output.stdout).unwrap().trim().parse().unwrap();

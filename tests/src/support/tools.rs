@@ -6,6 +6,8 @@ use std::io::{Write as _, stderr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use tests::repo_root;
+
 /// Reports that a test is skipped.
 pub(crate) fn report_skipped(reason: &str) {
     // written to stderr directly, so that it is also visible if the test passes
@@ -40,22 +42,15 @@ pub(crate) fn locked_folder(name: &str) -> (PathBuf, File) {
     (folder, lock)
 }
 
-/// Installs packages with `pip install` into a folder for PYTHONPATH, once. Returns `None` if that fails.
-pub(crate) fn install_packages(name: &str, requirements: &[&str]) -> Option<PathBuf> {
-    let (folder, _lock) = locked_folder(name);
-    if folder.join("done").exists() {
-        return Some(folder);
+/// Returns a Python interpreter with a group of packages of `scripts/python.sh`, or `None` if they cannot be installed.
+pub(crate) fn python_with(group: &str) -> Option<PathBuf> {
+    let mut script = Command::new(repo_root().join("scripts/python.sh"));
+    let output = script.args([group, "sh", "-c", "command -v python"]).output().unwrap();
+    if !output.status.success() {
+        skip(&format!("Python's packages cannot be installed: {}", String::from_utf8_lossy(&output.stderr)));
+        return None;
     }
-
-    let mut pip = Command::new("python3");
-    pip.args(["-m", "pip", "install", "--quiet", "--upgrade", "--target"]).arg(&folder).args(requirements);
-    let problem = match pip.output() {
-        Ok(done) if done.status.success() => return fs::write(folder.join("done"), "").ok().map(|()| folder),
-        Ok(failed) => String::from_utf8_lossy(&failed.stderr).into_owned(),
-        Err(error) => error.to_string(),
-    };
-    skip(&format!("{name} cannot be installed with python3 -m pip: {problem}"));
-    None
+    Some(String::from_utf8(output.stdout).unwrap().trim_end().into())
 }
 
 #[test]

@@ -23,7 +23,7 @@ use self::trainers::{BatchSize, OpenBatch, Trainers};
 use super::processes::MODEL;
 use super::promotion::doubled_checkpoint;
 use crate::support::assay::binary;
-use crate::support::tools::{install_packages, report_skipped};
+use crate::support::tools::{python_with, report_skipped};
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -209,7 +209,7 @@ async fn no_batch_of_a_run_fails_and_every_reward_has_the_right_bits() {
     if let Err(reason) = network::check_support() {
         return report_skipped(&format!("a run under faults needs root, network namespaces and iproute2: {reason}"));
     }
-    let Some(packages) = install_packages("httpx2", &["httpx2>=2.0,<3"]) else { return };
+    let Some(python) = python_with("base") else { return };
     if parameter(IN_NAMESPACE).is_none() {
         return run_in_namespace();
     }
@@ -220,7 +220,7 @@ async fn no_batch_of_a_run_fails_and_every_reward_has_the_right_bits() {
     // the number of batches depends on the machine, so their texts have a generator of their own
     let mut schedule = Rng::with_seed(parameter("ASSAY_RUN_SEED").unwrap_or(1));
     let mut run = TrainingRun {
-        trainers: Trainers::start(&deployment.urls(), &deployment.key, packages),
+        trainers: Trainers::start(&deployment.urls(), &deployment.key, &python),
         deployment,
         rng: schedule.fork(),
         doubled_weights: doubled_checkpoint(),

@@ -1,7 +1,7 @@
 //! Passes batches of new rollouts to `trainers.py`, and compares its rewards with those of `assay score`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
@@ -54,10 +54,10 @@ const TRAINERS: [(&str, bool); 6] = [
 const MAX_LENGTH: &str = "48";
 
 impl Trainers {
-    pub(super) fn start(urls: &[String], key: &str, packages: PathBuf) -> Self {
-        let mut python = Command::new("python3");
+    pub(super) fn start(urls: &[String], key: &str, interpreter: &Path) -> Self {
+        let mut python = Command::new(interpreter);
         python.arg(repo_root().join("tests/src/cluster/run/trainers.py")).arg(MAX_LENGTH).args(urls);
-        python.env("PYTHONPATH", std::env::join_paths([repo_root().join("clients/python/src"), packages]).unwrap());
+        python.env("PYTHONPATH", repo_root().join("clients/python/src"));
         python.env("ASSAY_API_KEY", key).env("no_proxy", "*");
 
         let mut process = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

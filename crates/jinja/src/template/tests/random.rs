@@ -1,39 +1,13 @@
 //! Compares random templates with Python's Jinja. `tests-data/jinja_cases.py` generates them.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use serde_json::Value as Json;
 
 use super::skip;
 use crate::{CompileError, CompileOptions, RenderError, Template};
 
-fn has_jinja2(python: &Path) -> bool {
-    let status = Command::new(python).args(["-c", "import jinja2"]).stderr(Stdio::null()).status();
-    status.is_ok_and(|status| status.success())
-}
-
-/// Returns a Python interpreter with jinja2: the installed one, or a new virtual environment.
-fn python_with_jinja2() -> Option<PathBuf> {
-    let system_python = PathBuf::from("python3");
-    if has_jinja2(&system_python) {
-        return Some(system_python);
-    }
-
-    let venv = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/jinja2"));
-    fs::create_dir_all(&venv).unwrap();
-    // another run of the tests may be installing it
-    let lock = File::create(venv.with_extension("lock")).unwrap();
-    lock.lock().unwrap();
-
-    let venv_python = venv.join("bin/python");
-    if !has_jinja2(&venv_python) {
-        Command::new(&system_python).args(["-m", "venv"]).arg(&venv).status().ok()?;
-        Command::new(&venv_python).args(["-m", "pip", "install", "--quiet", "jinja2==3.1.6"]).status().ok()?;
-    }
-    has_jinja2(&venv_python).then_some(venv_python)
-}
+const WITH_PACKAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/python.sh");
 
 /// Compiles the template of a case, and renders it with the variables of the case.
 fn run_case(case: &Json) -> Result<Result<String, RenderError>, CompileError> {
@@ -47,12 +21,13 @@ fn run_case(case: &Json) -> Result<Result<String, RenderError>, CompileError> {
 /// template in a hundred may be refused although Python renders it.
 #[test]
 fn random_templates_are_rendered_as_jinja_renders_them() {
-    let Some(python) = python_with_jinja2() else {
-        return skip("there is no python3 with jinja2 to compare templates with");
-    };
+    if !Command::new(WITH_PACKAGES).args(["base", "true"]).status().unwrap().success() {
+        return skip("jinja2 cannot be installed");
+    }
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests-data/jinja_cases.py");
     let count = fuzz::by_depth(500, 10_000);
-    let output = Command::new(python).args([script, "1", &count.to_string()]).output().unwrap();
+    let mut python = Command::new(WITH_PACKAGES);
+    let output = python.args(["base", "python", script, "1", &count.to_string()]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
     let mut cases = 0;

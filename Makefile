@@ -158,7 +158,7 @@ test-cross-encoders: ## compare scores with those of sentence-transformers, whic
 	@binary=$$(scripts/stage.sh build $(BINARY)); scripts/test-cross-encoders.sh "$$binary"
 
 test-tokenizers: ## compare token ids with transformers, on the published tokenizers of Gemma, Llama and Qwen
-	@scripts/test-tokenizers.sh
+	@scripts/deps.sh tokenizers; scripts/test.sh all published_tokenizers
 
 test-first-run: ## run first-run, and find the hacked responses on the status page in Chromium; takes the README's picture
 	@scripts/deps.sh trl; binary=$$(scripts/stage.sh build $(BINARY)); scripts/first-run.sh "$$binary" $(DEMO_MODEL) --browser

@@ -33,8 +33,6 @@ deploy | python3>=3.11 | python3     | python
 deploy | python3:ensurepip | python3-venv | python
 deploy | npm     | npm               | node
 deploy | promtool | prometheus       | prometheus
-tokenizers | python3>=3.11 | python3 | python
-tokenizers | python3:ensurepip | python3-venv | python
 tokenizers | npm | npm               | node
 trl   | ${PYTHON:-python3}>=3.11 | python3 | python
 wheel | cargo    | -                 | -

@@ -42,7 +42,6 @@ jobs:
           - make test-rollouts
           - make test-run
           - make test-slurm
-          - make test-tokenizers
           - make test-trainers
     steps:
       - uses: actions/checkout@v5

@@ -95,6 +95,6 @@ class TextTests(unittest.TestCase):
     def test_a_workflow_runs_every_test_target(self) -> None:
         targets = set(re.findall(r"^(test-[\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
         workflows = "".join(file.read_text() for file in ROOT.glob(".github/workflows/*.yml"))
-        in_ci_run = {"test-cluster", "test-docs"}
+        in_ci_run = {"test-cluster", "test-docs", "test-tokenizers"}
         missing = targets - in_ci_run - set(re.findall(r"make (test-[\w-]+)", workflows))
         self.assert_none([f"add `make {target}` to .github/workflows/weekly.yml" for target in sorted(missing)])

@@ -7,9 +7,13 @@ FOLDER holds the tokenizers, as for real_tokenizers.py of the crate prompt. Writ
 """
 import json
 import sys
-import tomllib
 from pathlib import Path
 from typing import Any
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
 
 CRATE = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(CRATE.parent / "prompt/tests-data"))

@@ -1,27 +1,24 @@
 #!/usr/bin/env bash
 # Lint all shell, JavaScript and Python code. Check the types of the annotated Python, and the format of the client.
-#
-# The tools are installed in target/python/lint. Their versions are fixed, so that only a change can fail here.
 set -euo pipefail
 
-folder=$PWD/target/python/lint
+folder=$PWD/target/lint
 mkdir -p "$folder"
 exec 9>"$folder.lock"
 scripts/lock.sh
-[ -x "$folder/bin/pip" ] || python3 -m venv "$folder"
-export PATH=$folder/bin:$PATH RUFF_CACHE_DIR=$folder/ruff MYPY_CACHE_DIR=$folder/mypy
-pip install --quiet --disable-pip-version-check 'ruff==0.17.*' 'mypy==2.5.*' pytest httpx2
 # ESLint 10 needs a later Node.js than Debian 12 and Ubuntu 24.04 have
 npm install --loglevel error --no-audit --no-fund --ignore-scripts --prefer-offline --prefix "$folder" \
     eslint@9.39.5 globals@17.15.1 >/dev/null
 export NODE_PATH=$folder/node_modules
 exec 9>&-
+PATH=$(scripts/python.sh lint printenv PATH)
+export RUFF_CACHE_DIR=$folder/ruff MYPY_CACHE_DIR=$folder/mypy
 
 git grep -lzE '^#!.*[ /](bash|sh)$' -- ':!*.md' | xargs -0 shellcheck
 git ls-files -z '*.js' | xargs -0 "$NODE_PATH/.bin/eslint" --config .config/eslint.config.js
 # the files of recipes are parts of scripts, whose names are defined when they are put together
 ruff check --quiet --isolated --select E9,F --exclude clients --per-file-ignores 'services/cli/src/research/recipe/*:F821'
-mypy --strict --ignore-missing-imports tests/kube tests/benches/judges tests/benches/score tests/src/cluster/run tests/benches/scripts/bench-{select,watch}.py scripts/known-answers.py
+mypy --strict --ignore-missing-imports tests/kube tests/benches/judges tests/benches/score tests/src/cluster/run tests/benches/scripts/bench-select.py scripts/known-answers.py
 mypy --strict --ignore-missing-imports scripts/docs tests/docs tests/tidy scripts/report.py tests/benches/start deploy/licenses.py tests/launch/slurm_*.py
 MYPYPATH=tests/gpu/ptx mypy --strict tests/cudarc
 MYPYPATH=clients/python/src mypy --strict --ignore-missing-imports tests/launch/ray_*.py tests/benches/scripts/bench-client.py

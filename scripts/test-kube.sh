@@ -7,8 +7,6 @@
 # are unpacked to $KUBE_TOOLS once, by default to target/kube/tools.
 set -euo pipefail
 
-PACKAGES=(pytest==9.2.0 pytest-xdist==3.9.0 pyyaml==6.0.5 'httpx2>=2.0,<3')
-
 released=${1:?name the released revision}
 folder=$PWD/target/kube
 tools=${KUBE_TOOLS:-$folder/tools}
@@ -24,8 +22,6 @@ fetch_tools() {
         scripts/stage.sh "fetch Kubernetes, 1 GB" tests/kube/tools.sh "$tools"
         cp tests/kube/tools.sh "$tools/done"
     fi
-    [ -x "$folder/python/bin/pip" ] || python3 -m venv "$folder/python"
-    "$folder/python/bin/pip" install --quiet --disable-pip-version-check "${PACKAGES[@]}"
     exec 9>&-
 }
 
@@ -46,6 +42,7 @@ stop() {
 tests/kube/cluster.sh check
 scripts/deps.sh test lint
 fetch_tools
+python=$(scripts/python.sh deploy sh -c 'command -v python')
 program=${ASSAY:-$(scripts/stage.sh build scripts/binary.sh)}
 before=${ASSAY_BEFORE:-$(scripts/binary-of.sh "$released")}
 
@@ -59,5 +56,5 @@ git archive --prefix released/ "$released" helm/assay | tar --extract --director
 
 # two modules at a time, because they mostly wait
 cluster run env STATE="$state" PYTHONUNBUFFERED=1 \
-    "$folder/python/bin/python" -m pytest -p no:cacheprovider --basetemp "$state/tmp" --tb short --verbose \
+    "$python" -m pytest -p no:cacheprovider --basetemp "$state/tmp" --tb short --verbose \
     --numprocesses 2 --dist loadfile "${@:2}" tests/kube

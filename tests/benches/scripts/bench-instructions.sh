@@ -2,8 +2,6 @@
 # Count the instructions of a binary and of another build with callgrind: `make bench-instructions`.
 #
 #     tests/benches/scripts/bench-instructions.sh BEFORE [WORKLOAD...]      BEFORE is a revision, or the path of a built program
-#
-# The Python packages are installed in target/python/instructions.
 set -euo pipefail
 
 WORKLOADS="f32 int16-full encoder gateway"
@@ -27,9 +25,5 @@ scripts/deps.sh build test compare count
 [ -f "$before" ] || before=$(scripts/binary-of.sh "$before" --profile dist)
 binary=$(scripts/stage.sh build scripts/binary.sh --package assay --profile dist)
 
-folder=target/python/instructions
-[ -x $folder/bin/pip ] || python3 -m venv $folder
-$folder/bin/pip install --quiet --disable-pip-version-check 'transformers==5.*' jinja2 httpx2
-
-PYTHONPATH=clients/python/src TRANSFORMERS_VERBOSITY=error $folder/bin/python tests/benches/score/instructions.py \
+PYTHONPATH=clients/python/src TRANSFORMERS_VERBOSITY=error scripts/python.sh test python tests/benches/score/instructions.py \
     --assay "$binary" --before "$(realpath "$before")" ${1:+--workloads "$@"}

@@ -234,9 +234,6 @@ bench-client: ## measure the Python client's processor time for each of 8,192 co
 bench-select: ## measure the time and memory of assay select for ten million responses; needs 3 GB of disk
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 tests/benches/scripts/bench-select.py "$$binary"
 
-bench-watch: ## measure a gateway's processor time with and without a check; BEFORE is the path of another build
-	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 tests/benches/scripts/bench-watch.py "$$binary" $(BEFORE)
-
 bench-disk: ## measure the speed of weights from disk; python3 needs torch, transformers and accelerate
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); PYTHONPATH=tests/disk "$${PYTHON:-python3}" tests/benches/scripts/bench-disk.py "$$binary"
 

@@ -33,5 +33,5 @@ for _ in 1 2 3; do
     best_remote=$(python3 -c "print(min($best_remote, $remote_run))")
 done
 cmp "$folder/local.jsonl" "$folder/remote.jsonl"
-python3 -c "print('%-58s %7.3f, promised 0.92 (best of 3: %.2f s and %.2f s, outputs are equal)' % (
+python3 -c "print('%-58s %7.3f (best of 3: %.2f s and %.2f s, outputs are equal)' % (
     'throughput through a cluster / assay score', $best_local / $best_remote, $best_local, $best_remote))"

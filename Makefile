@@ -14,8 +14,10 @@ BINARY := scripts/binary.sh
 RELEASE_BINARY := $(BINARY) --package assay --release
 DIST_BINARY := $(BINARY) --package assay --profile dist
 DEMO_BINARY := scripts/stage.sh "build, which takes some minutes the first time" $(BINARY)
-# benchmarks measure the build that users install
-BENCH := cargo bench --profile dist --package tests
+# With both packages and --examples, the command has the features of the Rust benchmarks, so that they share one build.
+BENCH_FLAGS := --profile dist --package tests --package assay
+BENCH_BINARY := $(BINARY) $(BENCH_FLAGS) --bin assay --examples
+BENCH := cargo bench $(BENCH_FLAGS)
 
 # no target is a file
 .PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))
@@ -204,11 +206,11 @@ gpu-trial: deps ## make target/gpu-trial.tar.xz, which tries and measures everyt
 ##@ Benchmarks
 
 bench: ## measure speed, beside transformers, ONNX Runtime and llama.cpp where they are installed
-	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); \
-	scripts/deps.sh test; \
+	@binary=$$(scripts/stage.sh build $(BENCH_BINARY)); \
+	scripts/deps.sh test compare; \
 	tests/benches/scripts/bench-peers.sh "$$binary"; \
 	PYTHONPATH=clients/python/src ASSAY_BINARY="$$binary" scripts/stage.sh "the Python client" \
-		"$${PYTHON:-python3}" tests/benches/scripts/bench-client.py; \
+		scripts/python.sh base python tests/benches/scripts/bench-client.py; \
 	scripts/stage.sh "forward pass, assay score" $(BENCH) --bench score; \
 	scripts/stage.sh "a simulated cluster" \
 		$(BENCH) --bench cluster-sim -- --gateways 8 --replicas 32 --minutes 2; \
@@ -221,15 +223,15 @@ bench-instructions: ## count instructions with callgrind, against the last relea
 	@tests/benches/scripts/bench-instructions.sh "$${BEFORE:-$(RELEASED)}" $(ONLY)
 
 bench-fleet: ## measure what 64 and 512 replicas cost etcd and a gateway: at a start, a restart and a load of weights
-	@scripts/deps.sh test; ulimit -n 16384; scripts/stage.sh build cargo build --profile dist --package tests --package assay --bin assay --bench fleet; \
-	scripts/stage.sh fleet $(BENCH) --package assay --bench fleet
+	@scripts/deps.sh test; ulimit -n 16384; scripts/stage.sh build cargo build $(BENCH_FLAGS) --bin assay --bench fleet; \
+	scripts/stage.sh fleet $(BENCH) --bench fleet
 
 bench-timing: ## measure latencies, fair shares and timeouts in real time, and compare them with their limits; needs an idle machine
 	@TEST_DEPTH=full SHOW_OUTPUT=1 scripts/test.sh all ::timed::
 
-bench-client: ## measure the Python client's processor time for each of 8,192 concurrent calls; python3 needs httpx2
+bench-client: ## measure the Python client's processor time for each of 8,192 concurrent calls
 	@binary=$$(scripts/stage.sh build $(BINARY)); \
-	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src "$${PYTHON:-python3}" tests/benches/scripts/bench-client.py
+	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src scripts/python.sh base python tests/benches/scripts/bench-client.py
 
 bench-select: ## measure the time and memory of assay select for ten million responses; needs 3 GB of disk
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 tests/benches/scripts/bench-select.py "$$binary"

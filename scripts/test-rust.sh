@@ -12,9 +12,15 @@ shift 2
 # many tests wait for processes or timers
 threads=$(($(nproc 2>/dev/null || sysctl -n hw.ncpu) + 2))
 
-# The modules that no suite runs. `released_program` belongs to `make test-upgrade`, and `timed` needs an idle machine.
-other_modules='::released_program::'
-[ "${TEST_DEPTH:-quick}" != quick ] || other_modules='::(released_program|full_depth|timed)::'
+# The modules that no suite runs. `released_program` belongs to `make test-upgrade`. `timed` needs an idle machine, so
+# it runs only at full depth and if a filter selects it.
+if [ "${TEST_DEPTH:-quick}" = quick ]; then
+    other_modules='::(released_program|full_depth|timed)::'
+elif [ $# -eq 0 ]; then
+    other_modules='::(released_program|timed)::'
+else
+    other_modules='::released_program::'
+fi
 
 # property tests take the same cases in each run, so that a failure comes from a change; elsewhere the cases are random
 export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"

@@ -67,10 +67,6 @@ if [ "${CRATE:-tests}" = tests ]; then
 fi
 
 if [[ $suite != quick && -z $*${CRATE:-} ]]; then
-    if [ "${TEST_DEPTH:-quick}" = quick ]; then
-        run_beside test_manual_and_client
-    else
-        test_manual_and_client # the timed tests need an idle machine
-    fi
+    run_beside test_manual_and_client
 fi
 $stage "Rust tests" scripts/test-rust.sh "$suite" "${targets[*]}" "$@"

@@ -1,6 +1,6 @@
-# A release runs what people run: all tests at full depth, `make dist` and `make test-dist` on each platform, and `make images`.
+# A release runs what people run: the tests at full depth, `make dist` and `make test-dist` on each platform, and `make images`.
 # A tag such as v1.2.3 pushes the images and drafts a release with the packages and the GPU trial.
-# A manual run only builds and tests.
+# A manual run only builds and tests. No timed test runs here, because runners are shared.
 name: release
 
 on:

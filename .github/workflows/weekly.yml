@@ -46,6 +46,8 @@ jobs:
           - make test-trainers
     steps:
       - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # tests run the Python clients of earlier releases
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -12,6 +12,15 @@ from chart import ROOT
 from engine import docker
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "containers: the test needs a container engine")
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if "engine" in getattr(item, "fixturenames", ()):
+        item.add_marker("containers")
+
+
 @pytest.fixture(scope="session")
 def engine(tmp_path_factory):
     """Uses the running docker daemon, or starts one if permitted. Otherwise the tests are skipped with a message."""

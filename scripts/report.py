@@ -5,6 +5,7 @@
 
 The folder has the records of scripts/stage.sh, and the JUnit files of nextest and pytest.
 A Rust test cannot be skipped while it runs, so it prints a line `SKIPPED: reason` and passes.
+The exit status is 1 if a test was skipped for a reason that .ci/skips.txt does not list.
 """
 
 import re
@@ -14,6 +15,7 @@ from pathlib import Path
 from textwrap import shorten
 from xml.etree import ElementTree
 
+PERMITTED_SKIPS = Path(__file__).resolve().parents[1] / ".ci/skips.txt"
 SLOWEST_TESTS = 30
 MAX_REASON_CHARACTERS = 120
 MAX_FAILURE_CHARACTERS = 400
@@ -41,7 +43,7 @@ def read_result(case: ElementTree.Element) -> TestResult:
         name=f"{case.get('classname')} {case.get('name')}",
         seconds=float(case.get("time", 0)),
         failures=[describe_failure(child) for child in case if child.tag in ("failure", "error")],
-        skip_reasons=sorted({shorten(reason, MAX_REASON_CHARACTERS) for reason in reasons}),
+        skip_reasons=sorted(set(reasons)),
     )
 
 
@@ -51,23 +53,33 @@ def describe_stage(record: Path) -> str:
     return f"{seconds:>6} s {processor:6.0f} s  {name}{'' if status == '0' else ': FAILED'}"
 
 
+def is_permitted(reason: str) -> bool:
+    rows = [line for line in PERMITTED_SKIPS.read_text().splitlines() if "|" in line]
+    return any(row.split("|")[0].strip() in reason for row in rows)
+
+
 def print_section(title: str, lines: list[str]) -> None:
     print(f"\n==> {title}", *(lines or ["    none"]), sep="\n")
 
 
-def main(folder: Path) -> None:
+def main(folder: Path) -> int:
     records = sorted(folder.glob("*.stage"), key=lambda record: record.stat().st_mtime)
     results = [read_result(case) for file in folder.glob("*.xml") for case in ElementTree.parse(file).iter("testcase")]
     results.sort(key=lambda result: -result.seconds)
 
     slowest = [f"{result.seconds:6.0f} s  {result.name}" for result in results[:SLOWEST_TESTS]]
-    skipped = [f"    {result.name}: {reason}" for result in results for reason in result.skip_reasons]
+    skips = [(result.name, reason) for result in results for reason in result.skip_reasons]
+    skipped = [f"    {name}: {shorten(reason, MAX_REASON_CHARACTERS)}" for name, reason in skips]
+    unlisted = [f"    {name}: {reason}" for name, reason in skips if not is_permitted(reason)]
     failed = [f"    {result.name}: {failure}" for result in results for failure in result.failures]
     print_section(f"the slowest of {len(results)} tests", slowest)
     print_section("tests that skipped themselves", sorted(skipped))
     print_section("stages, some of which overlap: wall time and processor time", list(map(describe_stage, records)))
     print_section("tests that failed", failed)
+    if unlisted:
+        print_section("skips that fail the run: let these tests run, or give the reason in .ci/skips.txt", unlisted)
+    return 1 if unlisted else 0
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    sys.exit(main(Path(sys.argv[1])))

@@ -10,5 +10,5 @@ mkdir -p "$REPORT_FOLDER"
 
 scripts/stage.sh total "$@"
 status=$?
-scripts/report.py "$REPORT_FOLDER"
+scripts/report.py "$REPORT_FOLDER" || status=1
 exit $status

@@ -20,10 +20,29 @@ class ReportTests(unittest.TestCase):
             Path(folder, "tests.xml").write_text(JUNIT)
             variables = {**os.environ, "REPORT_FOLDER": folder}
             stage = subprocess.run([ROOT / "scripts/stage.sh", "build", "false"], env=variables, capture_output=True)
-            report = subprocess.check_output([ROOT / "scripts/report.py", folder], text=True)
+            report = subprocess.run([ROOT / "scripts/report.py", folder], capture_output=True, text=True).stdout
 
         self.assertEqual(stage.returncode, 1)
         self.assertIn("build: FAILED", report)
         self.assertIn("slowest of 3 tests\n     7 s  rust bits\n", report)
         self.assertIn("skipped themselves\n    python trl: no TRL\n    rust hub: no model\n\n", report)
-        self.assertTrue(report.endswith("failed\n    rust bits: panicked 1 != 2\n"), report)
+        self.assertIn("failed\n    rust bits: panicked 1 != 2\n", report)
+
+    def test_a_skip_fails_the_run_unless_it_is_listed(self) -> None:
+        listed = "a long message " * 20 + "so only the emulation is tested"
+        for content, status in [
+            ("", 0),
+            (f"<system-out>SKIPPED: {listed}</system-out>", 0),
+            (f'<skipped message="{listed}"/>', 0),
+            (f"<system-err>SKIPPED: {listed}\nSKIPPED: no npm</system-err>", 1),
+            ('<skipped message="no numpy"/>', 1),
+            ("<skipped/>", 1),
+        ]:
+            with self.subTest(content), tempfile.TemporaryDirectory() as folder:
+                Path(folder, "scripts").symlink_to(ROOT / "scripts")
+                Path(folder, "tests.xml").write_text(f"<testsuite><testcase>{content}</testcase></testsuite>")
+                command = ["scripts/with-report.sh", "cp", "tests.xml", "target/report"]
+                done = subprocess.run(command, cwd=folder, capture_output=True, text=True)
+
+                self.assertEqual(done.returncode, status, done.stderr)
+                self.assertEqual(".ci/skips.txt" in done.stdout, status == 1)

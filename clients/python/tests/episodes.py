@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import re
 import sys
@@ -176,7 +177,7 @@ class Writer:
 
 def published_template(name: str) -> Path:
     """Returns a chat template from the package of TRL."""
-    for package in distributions(name="trl", path=[str(ROOT / "target/python/templates"), *sys.path]):
+    for package in distributions(name="trl", path=[os.environ.get("TRL_PACKAGES", ""), *sys.path]):
         return Path(str(package.locate_file(f"trl/chat_templates/{name}.jinja")))
     pytest.skip("the chat templates of TRL are missing: scripts/test-python.sh installs them")
 

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use proto::v1::{ReplicaState, Status};
 use proto::{Message, v1};
 use runtime::axum::body::Body;
-use runtime::axum::http::{Request, StatusCode};
+use runtime::axum::http::{Request, Response, StatusCode};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -33,8 +33,6 @@ const TIMEOUT_HEADER: &str = "grpc-timeout";
 const MAX_MESSAGE_BYTES: usize = 512 << 10;
 /// The deadline for requests that no replica can compute.
 const SHORT_TIMEOUT: &str = "500m";
-/// The client's error if its timer fires before the response arrives. That can happen on a busy machine.
-const CLIENT_TIMEOUT_MESSAGE: &str = "Timeout expired";
 /// Time for a request to arrive before the call is aborted.
 const ARRIVAL_TIME: Duration = Duration::from_millis(20);
 /// A placeholder for bytes that are not valid UTF-8.
@@ -180,15 +178,21 @@ fn requests(rpc: &str, items: &[v1::Item], options: &v1::Options) -> Vec<u8> {
     }
 }
 
-/// Sends a body to an RPC.
-async fn call(channel: Channel, rpc: &str, metadata: Option<(&'static str, &str)>, body: Body) -> RawResponse {
+fn grpc_request(rpc: &str, metadata: Option<(&'static str, &str)>, body: Body) -> Request<tonic::body::Body> {
     let request = Request::post(format!("/assay.v1.RewardService/{rpc}"));
     let request = request.header("content-type", "application/grpc").header("te", "trailers");
     let request = metadata.into_iter().fold(request, |request, (key, value)| request.header(key, value));
-    let request = request.body(tonic::body::Body::new(body)).unwrap();
+    request.body(tonic::body::Body::new(body)).unwrap()
+}
 
+/// Sends a body to an RPC.
+async fn call(channel: Channel, rpc: &str, metadata: Option<(&'static str, &str)>, body: Body) -> RawResponse {
+    let request = grpc_request(rpc, metadata, body);
     let response = channel.oneshot(request).await.map_err(|error| tonic::Status::from_error(error.into()))?;
+    read_response(response.map(Body::new)).await
+}
 
+async fn read_response(response: Response<Body>) -> RawResponse {
     // the header of a response without messages has the status
     if let Some(status) = tonic::Status::from_header_map(response.headers())
         && status.code() != Code::Ok
@@ -206,14 +210,13 @@ async fn call(channel: Channel, rpc: &str, metadata: Option<(&'static str, &str)
 
 /// Sends a request to an RPC.
 async fn send_input(cluster: &TestCluster, rpc: &str, input: &TestInput) -> RawResponse {
-    for _ in 0..5 {
-        let body = Body::from_stream(tokio_stream::once(Ok::<_, Infallible>(body(rpc, input))));
-        let answer = call(cluster.channel.clone(), rpc, metadata(input), body).await;
-        if !matches!(&answer, Err(status) if status.message() == CLIENT_TIMEOUT_MESSAGE) {
-            return answer;
-        }
+    let body = Body::from_stream(tokio_stream::once(Ok::<_, Infallible>(body(rpc, input))));
+    if matches!(input, WithMetadata(key, _) if *key == TIMEOUT_HEADER) {
+        // a channel would end the call itself, because its deadline has passed
+        let request = grpc_request(rpc, metadata(input), body);
+        return read_response(cluster.router.clone().oneshot(request).await.unwrap()).await;
     }
-    panic!("{rpc} is late again and again");
+    call(cluster.channel.clone(), rpc, metadata(input), body).await
 }
 
 // === responses ===
@@ -388,25 +391,30 @@ fn replica_cases() -> Vec<TestCase> {
 
 // === tests ===
 
-#[tokio::test]
-async fn bad_input_has_its_code_on_every_rpc_and_the_gateway_goes_on() {
-    let (cluster, _fakes) = start().await;
-    let cases =
-        [item_cases(), option_cases(), encoding_cases(), metadata_cases(), replica_cases()].into_iter().flatten();
-
+async fn check_cases(cluster: &TestCluster, cases: Vec<TestCase>) {
     for TestCase(name, input, expected) in cases {
-        let answers = join_all(RPCS.map(|rpc| send_input(&cluster, rpc, &input))).await;
+        let answers = join_all(RPCS.map(|rpc| send_input(cluster, rpc, &input))).await;
         for ((rpc, answer), expected) in RPCS.into_iter().zip(answers).zip(expected) {
             check(name, rpc, answer, expected);
         }
-        check_good_score(&cluster, name).await;
+        check_good_score(cluster, name).await;
     }
+}
+
+#[tokio::test]
+async fn bad_input_has_its_code_on_every_rpc_and_the_gateway_goes_on() {
+    let (cluster, _fakes) = start().await;
+    for cases in [item_cases(), option_cases(), encoding_cases(), metadata_cases()] {
+        check_cases(&cluster, cases).await;
+    }
+    with_paused_clock(check_cases(&cluster, replica_cases())).await;
+
     let unknown = send_input(&cluster, "Guess", &Frames(Vec::new())).await;
     assert_eq!(code(unknown).0, Code::Unimplemented);
 }
 
 /// Aborts calls in the middle of a message and after it, by a reset of the stream and by the end of the connection.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_call_that_is_aborted_leaves_nothing_behind() {
     let (cluster, fakes) = start().await;
     fakes[0].set_behavior(ReplicaBehavior::Hold);

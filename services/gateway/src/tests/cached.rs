@@ -114,7 +114,7 @@ async fn a_duplicate_request_waits_for_the_computation_in_flight() {
     let first = rewards(&cluster, &keys[0], &["a"]);
     cluster.until_unanswered(1).await;
     let repeated = rewards(&cluster, &keys[0], &["a"]);
-    sleep(Duration::from_millis(50)).await;
+    until_idle().await;
     assert_eq!((cluster.unanswered().await, fake.pieces()), (1, 1));
 
     fake.set_behavior(ReplicaBehavior::Respond);
@@ -134,7 +134,7 @@ async fn a_duplicate_request_is_computed_if_the_original_is_cancelled() {
     let small = rewards(&cluster, &keys[0], &["a"]);
     cluster.until_unanswered(3).await;
     let repeated = rewards(&cluster, &keys[0], &["a", "b"]);
-    sleep(Duration::from_millis(50)).await;
+    until_idle().await;
     assert_eq!(cluster.unanswered().await, 3);
 
     small.abort();

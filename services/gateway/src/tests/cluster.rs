@@ -1,4 +1,7 @@
 //! A gateway with fake replicas and a client.
+//!
+//! A test with a paused clock must send token ids. Texts go to the tokenizer's threads, and the clock would jump to the
+//! call's deadline meanwhile.
 
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -24,6 +27,8 @@ use crate::{Gateway, Observer, ServeError, ServedModel, ServiceLimits, ServiceOp
 
 /// Maximum number of tokens of a conversation.
 pub(super) const MAX_LENGTH: usize = 512;
+/// A time that only a test that hangs reaches.
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A gateway that serves on a network in memory, and a client of it.
 pub(super) struct TestCluster {
@@ -80,7 +85,7 @@ pub(super) fn limits() -> ServiceLimits {
         queue_conversations: 1_000,
         // no score cache, so that repeated conversations reach the replicas
         score_cache: 0,
-        timeout: Duration::from_secs(20),
+        timeout: TEST_TIMEOUT,
         tokenizer_threads: NonZeroUsize::MIN,
         ..ServiceLimits::default()
     }
@@ -89,8 +94,8 @@ pub(super) fn limits() -> ServiceLimits {
 pub(super) fn options() -> ServiceOptions {
     let routing = Routing {
         attempts: 3,
-        stalled_after: Duration::from_secs(20),
-        overdue_after: Duration::from_secs(10),
+        stalled_after: TEST_TIMEOUT,
+        overdue_after: TEST_TIMEOUT / 2,
         failures: 100,
         pause: Duration::from_millis(10),
         longest_pause: Duration::from_millis(10),
@@ -122,7 +127,7 @@ impl TestCluster {
         let health = tonic::service::Routes::new(runtime::Health::with_services(crate::SERVICES).await.service());
         let serving = tokio::spawn(async move { gateway.serve(server, health, listener, stop).await });
 
-        let channel = network.dial("gateway", Duration::from_secs(1)).await.unwrap();
+        let channel = network.dial("gateway", TEST_TIMEOUT).await.unwrap();
         let client = RewardServiceClient::new(channel.clone()).max_encoding_message_size(usize::MAX);
         let cluster = Self { memory, network, observer, router, client, channel, shutdown, serving };
 
@@ -154,7 +159,7 @@ impl TestCluster {
                 if condition(&status.replicas, ready) {
                     return;
                 }
-                assert!(start.elapsed() < Duration::from_secs(10), "{location}: {status:#?}");
+                assert!(start.elapsed() < TEST_TIMEOUT, "{location}: {status:#?}");
                 sleep(Duration::from_millis(2)).await;
             }
         }
@@ -184,7 +189,7 @@ impl TestCluster {
     pub(super) async fn until_unanswered(&self, conversations: u64) {
         let start = Instant::now();
         while self.unanswered().await != conversations {
-            assert!(start.elapsed() < Duration::from_secs(10), "{} are held", self.unanswered().await);
+            assert!(start.elapsed() < TEST_TIMEOUT, "{} are held", self.unanswered().await);
             sleep(Duration::from_millis(2)).await;
         }
     }
@@ -205,7 +210,7 @@ impl TestCluster {
     pub(super) fn score_failure(&self, timeout: Duration) -> impl Future<Output = (v1::Status, String)> {
         let mut client = self.client.clone();
         async move {
-            let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![text("a b")], options: None });
+            let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![ids(&[1, 2])], options: None });
             request.set_timeout(timeout);
             let response = client.score(request).await.unwrap().into_inner();
 
@@ -223,10 +228,23 @@ pub(super) fn until(mut condition: impl FnMut() -> bool) -> impl Future<Output =
     async move {
         let start = Instant::now();
         while !condition() {
-            assert!(start.elapsed() < Duration::from_secs(10), "{location}: never");
+            assert!(start.elapsed() < TEST_TIMEOUT, "{location}: never");
             sleep(Duration::from_millis(2)).await;
         }
     }
+}
+
+/// Waits for a future with the clock paused. Timers then fire in order, and only when no task has work.
+pub(super) async fn with_paused_clock<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::pause();
+    let output = future.await;
+    tokio::time::resume();
+    output
+}
+
+/// Lets all other tasks run until they wait, in a test whose clock is not paused.
+pub(super) async fn until_idle() {
+    with_paused_clock(async { sleep(Duration::from_millis(50)).await }).await;
 }
 
 /// Returns the code and the message of a call that has failed.

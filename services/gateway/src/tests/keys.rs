@@ -184,7 +184,7 @@ async fn a_pinned_key_accepts_the_same_weights_with_newer_kernels() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_over_a_limit_get_a_retry_delay() {
     let terms = [("slow", "tokens_per_minute = 60\nbudget = \"1000/month\""), ("free", "")];
     let (options, keys, _folder) = options_with_keys(&terms);
@@ -219,7 +219,7 @@ async fn requests_over_a_limit_get_a_retry_delay() {
     );
 
     // the same over HTTP
-    let body = serde_json::json!({ "items": [{ "prompt": "a b c d e f g h", "responses": ["a"] }] }).to_string();
+    let body = serde_json::json!({ "items": [{ "input_ids": vec![5; 45] }] }).to_string();
     let request = Request::builder().uri("/assay/v1/score").method("POST").header("content-type", "application/json");
     let request = request.header("authorization", format!("Bearer {}", keys[0])).body(Body::from(body)).unwrap();
     let response = cluster.router.clone().oneshot(request).await.unwrap();
@@ -233,7 +233,7 @@ async fn requests_over_a_limit_get_a_retry_delay() {
     assert_eq!(fakes[0].pieces(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stream_items_wait_for_rate_limits_beyond_the_request_timeout() {
     let (options, keys, _folder) = options_with_keys(&[("slow", "tokens_per_minute = 600")]);
     let limits = ServiceLimits { timeout: Duration::from_millis(400), ..limits() };

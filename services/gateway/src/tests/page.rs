@@ -1,14 +1,12 @@
 //! Tests of the web page's routes and of `StatusService`, and that the page gets the same scores as the RPC.
 
-use std::time::Duration;
-
 use proto::v1;
 use proto::v1::status_service_client::StatusServiceClient;
 use proto::v1::status_service_server::StatusService;
 use runtime::axum::body::Body;
 use runtime::axum::http::{Request, StatusCode};
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 use tower::{Service as _, ServiceExt};
 
@@ -178,7 +176,10 @@ async fn a_full_queue_returns_429_with_retry_after() {
     // the call waits as the tenant that it names
     let waiting = &status(&cluster).await["models"][0]["waiting"];
     assert_eq!((waiting.as_array().unwrap().len(), &waiting[0]["tenant"]), (1, &json!("lab")), "{waiting}");
-    assert!(waiting[0]["tokens"].as_u64().unwrap() > 0 && waiting[0]["oldest_seconds"].as_f64().unwrap() < 10.0);
+    assert!(
+        waiting[0]["tokens"].as_u64().unwrap() > 0
+            && waiting[0]["oldest_seconds"].as_f64().unwrap() < TEST_TIMEOUT.as_secs_f64()
+    );
 
     let answer = score().await;
     assert_eq!(answer.error().0, 429, "{}", answer.text);
@@ -206,7 +207,7 @@ async fn a_gateway_that_drains_finishes_what_the_page_asked_and_can_be_watched()
     cluster.until_unanswered(1).await;
 
     cluster.shutdown.cancel();
-    sleep(Duration::from_millis(50)).await;
+    until_idle().await;
     assert!(!cluster.serving.is_finished());
 
     let (status_code, error) = scores(&cluster, body).await.error();
@@ -222,7 +223,7 @@ async fn a_gateway_that_drains_finishes_what_the_page_asked_and_can_be_watched()
     fakes[0].disconnect();
     assert_eq!(held.await.unwrap().json()["items"][0]["results"][0]["status"], "ok");
 
-    timeout(Duration::from_secs(5), cluster.serving).await.unwrap().unwrap().unwrap();
+    timeout(TEST_TIMEOUT, cluster.serving).await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test]

@@ -121,7 +121,13 @@ async fn a_substitute_for_one_part_hides_no_outage_of_another() {
     assert!(too_long["part_scores"]["b"].is_number());
 
     fakes[1].set_behavior(ReplicaBehavior::Hold);
-    let lost = result("y ", "&timeout=1").await;
+    let pieces = fakes[1].pieces();
+    let mut call = Box::pin(result("y ", "&timeout=50"));
+    tokio::select! {
+        early = &mut call => panic!("the call has not waited: {early}"),
+        () = until(|| fakes[1].pieces() > pieces) => {}
+    }
+    let lost = with_paused_clock(call).await;
     assert_eq!((&lost["score"], &lost["substitute"]), (&Value::Null, &Value::Null));
     assert!(lost["problem"]["message"].as_str().unwrap().starts_with("the part b has no score: "), "{lost}");
 }

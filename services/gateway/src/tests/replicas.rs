@@ -112,7 +112,7 @@ async fn a_lifted_timeout_still_limits_an_outage() {
     cluster.until_unanswered(0).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_without_a_ready_replica_fail_with_the_reason() {
     let (cluster, _fakes) = TestCluster::start(&[]).await;
     let (status, reason) = cluster.score_failure(SHORT_TIMEOUT).await;
@@ -140,10 +140,10 @@ async fn calls_without_a_ready_replica_fail_with_the_reason() {
     // the suitable replica is used as soon as it joins
     fakes[0].configure(|properties| properties.text_digest = super::fake::DIGEST.to_owned());
     cluster.observer.until(true).await;
-    assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
+    assert!(cluster.score(vec![ids(&[1])]).await.unwrap()[0].score.is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_replica_results_are_retried_and_never_become_scores() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     for (behavior, attempts, expected) in [
@@ -159,10 +159,10 @@ async fn invalid_replica_results_are_retried_and_never_become_scores() {
         assert_eq!(fakes[0].pieces() - before, attempts, "{behavior:?}");
     }
     fakes[0].set_behavior(ReplicaBehavior::Respond);
-    assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
+    assert!(cluster.score(vec![ids(&[1])]).await.unwrap()[0].score.is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_violates_the_protocol_is_disconnected() {
     let (cluster, fakes) = TestCluster::start(&["a"]).await;
     fakes[0].set_behavior(ReplicaBehavior::EmptyMessage);
@@ -171,7 +171,7 @@ async fn a_replica_that_violates_the_protocol_is_disconnected() {
     assert_eq!((fakes[0].attached() >= 3, fakes[0].pieces()), (true, 3));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_version_is_served_at_a_time() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let mut others = Vec::new();
@@ -193,7 +193,7 @@ async fn one_version_is_served_at_a_time() {
                 let model = next.observer().status().await.models.remove(0);
                 assert_eq!((model.generation, &*model.fingerprint), (3, "fingerprint"));
             }
-            let results = cluster.score(vec![text("a"); 10]).await.unwrap();
+            let results = cluster.score(vec![ids(&[1]); 10]).await.unwrap();
             assert!(results.iter().all(|result| (&*result.fingerprint, result.generation) == ("fingerprint", 3)));
             assert_eq!(fake.pieces(), 0);
         }
@@ -201,19 +201,19 @@ async fn one_version_is_served_at_a_time() {
     }
 
     cluster.until_state("a", ReplicaState::Standby).await;
-    let results = cluster.score(vec![text("a"); 10]).await.unwrap();
+    let results = cluster.score(vec![ids(&[1]); 10]).await.unwrap();
     assert!(results.iter().all(|result| (&*result.fingerprint, result.generation) == ("new", 4)));
 
     let model = &cluster.observer.status().await.models[0];
     assert_eq!((model.replicas_ready, model.replicas_standby), (2, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_expired_lease_does_not_close_the_link() {
     let (cluster, mut fakes) = TestCluster::start(&["a"]).await;
     fakes[0].deregister().await;
     cluster.until(|replicas, _| replicas[0].ranks.is_empty()).await;
-    assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
+    assert!(cluster.score(vec![ids(&[1])]).await.unwrap()[0].score.is_some());
 
     cluster.memory.break_watches();
     fakes[0].announce().await;
@@ -234,7 +234,7 @@ async fn an_expired_lease_does_not_close_the_link() {
     cluster.until_state("a", ReplicaState::Ready).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_newer_epoch_replaces_the_link_and_an_older_one_does_not() {
     let (cluster, mut fakes) = TestCluster::start(&["a"]).await;
     fakes[0].set_behavior(ReplicaBehavior::Hold);
@@ -251,7 +251,7 @@ async fn a_newer_epoch_replaces_the_link_and_an_older_one_does_not() {
     fakes[0].open_epoch(4).await;
     sleep(Duration::from_millis(50)).await;
     assert_eq!(fakes[0].attached(), 2);
-    assert!(cluster.score(vec![text("a")]).await.unwrap()[0].score.is_some());
+    assert!(cluster.score(vec![ids(&[1])]).await.unwrap()[0].score.is_some());
 
     // the record says epoch 6 and the leader is in another one
     fakes[0].open_epoch(6).await;
@@ -261,7 +261,7 @@ async fn a_newer_epoch_replaces_the_link_and_an_older_one_does_not() {
     cluster.until_reason("a", "is incompatible: it is in epoch 7, not 6").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn draining_and_declining_replicas_get_no_new_pieces() {
     let (cluster, fakes) = TestCluster::start(&["a", "b"]).await;
     fakes[0].broadcast(&wire::attach_response::Message::Draining(wire::Draining {}));

@@ -109,7 +109,7 @@ async fn a_stream_is_not_read_beyond_its_limit_of_open_items() {
         requests.send(request(id, ids(&[1, 2]))).unwrap();
     }
     cluster.until_unanswered(3).await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until_idle().await;
     assert_eq!((cluster.unanswered().await, fakes[0].pieces()), (3, 3));
 
     fakes[0].set_behavior(ReplicaBehavior::Respond);
@@ -219,7 +219,7 @@ async fn rows_wait_for_the_memory_of_their_answers_while_other_tenants_pass() {
     let mut client = cluster.client.clone();
     let other = tokio::spawn(async move { client.score(call).await });
     cluster.until_unanswered(3).await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until_idle().await;
     assert_eq!(cluster.unanswered().await, 3);
 
     fakes[0].set_behavior(ReplicaBehavior::Respond);

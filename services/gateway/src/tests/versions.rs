@@ -19,9 +19,9 @@ fn change(action: VersionAction, generation: u64) -> ChangeVersionsRequest {
     ChangeVersionsRequest { action: action.into(), generation, source, ..ChangeVersionsRequest::default() }
 }
 
-/// Scores a text with these options. Returns the generation of the score, 0 without a score, or the error of the call.
+/// Scores a conversation with these options. Returns the generation of the score, 0 without a score, or the error of the call.
 async fn generation(cluster: &TestCluster, options: v1::Options) -> Result<u64, (Code, String)> {
-    let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![text("a")], options: Some(options) });
+    let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![ids(&[1])], options: Some(options) });
     request.set_timeout(Duration::from_secs(2));
     let answer = cluster.client.clone().score(request).await;
     let answer = answer.map_err(|status| (status.code(), status.message().to_owned()))?.into_inner();
@@ -49,7 +49,7 @@ async fn final_comparison(mut responses: Streaming<v1::CompareVersionsResponse>)
     last
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_promotion_decides_which_weights_requests_get() {
     let (cluster, _fakes) = TestCluster::start(&["a", "b"]).await;
     let mut new = start_standby(&cluster).await;
@@ -117,7 +117,7 @@ async fn a_loaded_version_is_compared_with_the_served_one_on_live_traffic() {
     versions.compare_versions(request(4)).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lagging_comparison_skips_conversations_and_does_not_block_requests() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let new = start_standby(&cluster).await;
@@ -127,7 +127,7 @@ async fn a_lagging_comparison_skips_conversations_and_does_not_block_requests() 
     let comparisons = versions.compare_versions(request).await.unwrap().into_inner();
 
     for _ in 0..4 {
-        let items = (0..50).map(|number| text(&format!("a {number}"))).collect();
+        let items = (0..50).map(|number| ids(&[1, number])).collect();
         assert!(cluster.score(items).await.unwrap().iter().all(|answer| answer.generation == 3));
     }
 

@@ -26,7 +26,7 @@ async fn until_reasons(observer: &Observer, expected: &[WaitReason]) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_outage_has_the_reason_that_the_registry_shows() {
     let (cluster, _) = TestCluster::start(&[]).await;
     until_reasons(&cluster.observer, &[WaitReason::NoReplica]).await;
@@ -44,7 +44,7 @@ async fn an_outage_has_the_reason_that_the_registry_shows() {
     until_reasons(&cluster.observer, &[]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_gateway_is_cut_off_only_while_another_one_reaches_a_replica() {
     let (cluster, mut fakes) = TestCluster::start(&["a"]).await;
     let isolated = Gateway::start(options(), cluster.memory.registry(), Network::memory()).unwrap();
@@ -60,7 +60,7 @@ async fn a_gateway_is_cut_off_only_while_another_one_reaches_a_replica() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_its_own_tenant_is_told_of_a_full_queue() {
     let limits = ServiceLimits { queue_conversations: 4, ..limits() };
     let (cluster, fakes) = TestCluster::with(ServiceOptions { limits, ..options() }, &["a"]).await;
@@ -79,7 +79,7 @@ async fn only_its_own_tenant_is_told_of_a_full_queue() {
     assert_eq!(cluster.client.clone().list_models(request).await.unwrap().into_inner().waits, []);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_stays_in_the_status_unless_it_has_drained() {
     let (cluster, mut fakes) = TestCluster::start(&["a", "b"]).await;
     fakes[1].broadcast(&wire::attach_response::Message::Draining(wire::Draining {}));

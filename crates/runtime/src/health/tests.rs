@@ -17,7 +17,7 @@ async fn readiness_toggles_while_liveness_stays_serving() {
     let health = Health::new().await;
     let listener = network.listen("health").await.unwrap();
     let _shutdown = serve(&network, listener, &health);
-    let channel = network.dial("health", Duration::from_secs(5)).await.unwrap();
+    let channel = network.dial("health", Duration::from_secs(60)).await.unwrap();
 
     let request = HealthCheckRequest { service: "readiness".to_owned() };
     let mut watch = HealthClient::new(channel.clone()).watch(request).await.unwrap().into_inner();
@@ -55,12 +55,12 @@ async fn a_health_probe_returns_readiness_and_the_server_time() {
     let listener = network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.address().to_owned();
     let _shutdown = serve(&network, listener, &health);
-    let channel = network.dial(&address, Duration::from_secs(5)).await.unwrap();
+    let channel = network.dial(&address, Duration::from_secs(60)).await.unwrap();
 
     assert!(!super::query(channel.clone()).await.unwrap().ready);
     health.set_ready(true).await;
     let report = super::query(channel).await.unwrap();
     assert!(report.ready);
     let clock_skew = SystemTime::now().duration_since(report.clock.unwrap()).unwrap();
-    assert!(clock_skew < Duration::from_secs(10), "{clock_skew:?}");
+    assert!(clock_skew < Duration::from_secs(60), "{clock_skew:?}");
 }

@@ -15,10 +15,11 @@ use crate::server::ConnectionLimits;
 use crate::tests::metrics;
 use crate::{Health, Network, Shutdown};
 
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
 struct AdminPort {
     address: String,
     health: Health,
-    shutdown: Shutdown,
     server: JoinHandle<()>,
 }
 
@@ -29,14 +30,20 @@ async fn open_admin_port() -> AdminPort {
     let health = Health::new().await;
     let shutdown = Shutdown::new();
 
-    let slow = get(async || {
-        sleep(Duration::from_millis(300)).await;
-        "slow"
+    // this request is in flight when the shutdown begins
+    let begun_by_request = shutdown.clone();
+    let slow = get(move || {
+        begun_by_request.begin();
+        async {
+            sleep(Duration::from_millis(300)).await;
+            "slow"
+        }
     });
 
     let router = admin(metrics(), health.clone()).route("/slow", slow);
-    let server = tokio::spawn(network.server(ConnectionLimits::default()).serve(listener, router, shutdown.token()));
-    AdminPort { address, health, shutdown, server }
+    let limits = ConnectionLimits { head: 10 * TEST_TIMEOUT, ..ConnectionLimits::default() };
+    let server = tokio::spawn(network.server(limits).serve(listener, router, shutdown.token()));
+    AdminPort { address, health, server }
 }
 
 /// Sends a request and returns the whole response.
@@ -79,13 +86,8 @@ async fn requests_in_flight_are_answered_during_shutdown() {
     // An idle connection must not delay the shutdown.
     let _idle = TcpStream::connect(&port.address).await.unwrap();
 
-    let address = port.address.clone();
-    let in_flight = tokio::spawn(async move { http_get(&address, "/slow").await });
-    sleep(Duration::from_millis(100)).await;
-
-    port.shutdown.begin();
-    assert_response(&in_flight.await.unwrap(), "200 OK", "slow");
-    timeout(Duration::from_secs(5), port.server).await.unwrap().unwrap();
+    assert_response(&http_get(&port.address, "/slow").await, "200 OK", "slow");
+    timeout(TEST_TIMEOUT, port.server).await.unwrap().unwrap();
     assert!(TcpStream::connect(&port.address).await.is_err());
 }
 

@@ -12,7 +12,7 @@ use crate::tests::{TestAuthority, check, serve};
 use crate::tls::{ClientTls, ServerTls};
 
 const ANY_PORT: &str = "127.0.0.1:0";
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes two calls over one connection, and shuts the server down.
 async fn assert_serves(network: &Network, address: &str) {

@@ -63,9 +63,11 @@ impl TestPort {
 
     /// Opens a connection that sends this text and then nothing.
     async fn send_text(&self, text: &str) -> TcpStream {
-        let mut stream = self.connect().await;
-        stream.write_all(text.as_bytes()).await.unwrap();
-        stream
+        // These calls block the server's thread, so the text has arrived before any of its timeouts starts.
+        let mut stream = std::net::TcpStream::connect(&self.address).unwrap();
+        std::io::Write::write_all(&mut stream, text.as_bytes()).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        TcpStream::from_std(stream).unwrap()
     }
 
     /// Checks that a new client is served.
@@ -99,13 +101,12 @@ async fn read_response(stream: &mut TcpStream) -> String {
     String::from_utf8(response).unwrap()
 }
 
-/// Waits until the server closes a connection. Returns the time this took and the data received.
-async fn wait_until_closed(stream: &mut TcpStream) -> (Duration, String) {
-    let start = Instant::now();
+/// Waits until the server closes a connection. Returns the data received.
+async fn wait_until_closed(stream: &mut TcpStream) -> String {
     let mut received = Vec::new();
     // a reset counts as closed
     let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut received)).await.expect("it is never closed");
-    (start.elapsed(), String::from_utf8_lossy(&received).into_owned())
+    String::from_utf8_lossy(&received).into_owned()
 }
 
 async fn assert_stays_open(stream: &mut TcpStream, time: Duration) {
@@ -118,8 +119,9 @@ async fn silent_connections_are_closed_after_the_head_timeout() {
     let port = TestPort::open(ConnectionLimits { head: SHORT_TIMEOUT, ..limits() }).await;
     let preface = std::str::from_utf8(&HTTP2_PREFACE[..20]).unwrap();
     for sent in ["", "G", "GET / HTTP/1.1\r\nhost: a\r\n", preface] {
-        let mut silent = port.send_text(sent).await;
-        let (time, _) = wait_until_closed(&mut silent).await;
+        let start = Instant::now();
+        wait_until_closed(&mut port.send_text(sent).await).await;
+        let time = start.elapsed();
         assert!(time >= SHORT_TIMEOUT / 2, "{sent:?} was closed after {time:?}");
     }
 
@@ -132,12 +134,12 @@ async fn a_request_head_sent_byte_by_byte_still_times_out() {
     let port = TestPort::open(ConnectionLimits { head: SHORT_TIMEOUT, ..limits() }).await;
     // the first request head of a connection, and the second one
     for before in ["", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"] {
+        let start = Instant::now();
         let mut slow = port.send_text(before).await;
         if !before.is_empty() {
             read_response(&mut slow).await;
         }
 
-        let start = Instant::now();
         let drips = async {
             while slow.write_all(b"x").await.is_ok() {
                 sleep(SHORT_TIMEOUT / 20).await;
@@ -159,7 +161,7 @@ async fn a_head_has_a_largest_size() {
     let mut stream = port.connect().await;
     // the server may close the connection before everything is written
     let _ = stream.write_all(head(1 << 20).as_bytes()).await;
-    let (_, received) = wait_until_closed(&mut stream).await;
+    let received = wait_until_closed(&mut stream).await;
     assert!(received.is_empty() || received.starts_with("HTTP/1.1 431"), "{received}");
     port.assert_serves().await;
 }
@@ -172,11 +174,15 @@ async fn an_idle_connection_is_closed_and_one_with_a_request_is_not() {
     wait_until_closed(&mut stream).await;
 
     // HTTP/2 pings do not keep a connection from being idle
-    let network = Network::tcp(None, None).with_pings(Pings { interval: SHORT_TIMEOUT / 16, timeout: LONG_TIMEOUT });
-    let channel = network.dial(&port.address, TEST_TIMEOUT).await.unwrap();
-    crate::tests::check(&channel, "liveness").await.unwrap();
-    sleep(SHORT_TIMEOUT).await;
-    crate::tests::check(&channel, "liveness").await.unwrap();
+    let (_client, mut connection) = h2::client::handshake(port.connect().await).await.unwrap();
+    let mut pings = connection.ping_pong().unwrap();
+    tokio::spawn(async move {
+        while pings.ping(h2::Ping::opaque()).await.is_ok() {
+            sleep(SHORT_TIMEOUT / 16).await;
+        }
+    });
+    // a reset counts as closed
+    let _ = timeout(TEST_TIMEOUT, connection).await.expect("it is never closed");
     port.assert_shuts_down().await;
 }
 
@@ -223,13 +229,12 @@ async fn connections_between_requests_give_way_before_new_ones() {
 #[tokio::test]
 async fn new_connections_wait_at_the_limit_if_all_are_busy() {
     let port = TestPort::open(ConnectionLimits { most: non_zero(2), ..limits() }).await;
+    let start = Instant::now();
     let mut busy = [
         port.send_text(&get_request(&port.address, "/slow")).await,
         port.send_text(&get_request(&port.address, "/slow")).await,
     ];
-    sleep(SHORT_TIMEOUT / 8).await;
 
-    let start = Instant::now();
     port.assert_serves().await;
     assert!(start.elapsed() >= SHORT_TIMEOUT / 2, "it was served while both places were busy");
     for busy in &mut busy {
@@ -261,7 +266,7 @@ async fn silent_handshakes_end_and_keep_nobody_out() {
 
     // a client without TLS gets no HTTP response
     let mut plain = port.send_text(&get_request(&port.address, "/")).await;
-    let (_, received) = wait_until_closed(&mut plain).await;
+    let received = wait_until_closed(&mut plain).await;
     assert!(!received.contains("HTTP"), "{received}");
     slow.assert_shuts_down().await;
 }

@@ -24,7 +24,10 @@ const A: Incarnation = Incarnation::new(0xa);
 const B: Incarnation = Incarnation::new(0xb);
 
 /// Time limit for anything that a test waits for.
-const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// The lease in etcd, whose clock cannot be paused. It is far longer than a short cut or the delays of a busy machine.
+/// A holder learns of a loss only when it renews, so a longer one would slow the tests down.
+const LEASE: Duration = Duration::from_secs(12);
 
 // === helpers ===
 
@@ -68,6 +71,11 @@ impl TestRegistry {
 
     /// Creates a client whose connection has fault injection.
     async fn client(&self) -> TestClient {
+        self.client_with_lease(LEASE).await
+    }
+
+    /// Does the same with this lease in etcd. Leases in memory never end by themselves.
+    async fn client_with_lease(&self, lease: Duration) -> TestClient {
         match self {
             Self::Memory(memory) => {
                 let memory = memory.new_connection();
@@ -75,7 +83,8 @@ impl TestRegistry {
             }
             Self::Etcd { cluster, namespace } => {
                 let proxy = Proxy::start(cluster.endpoint(0).rsplit('/').next().unwrap()).await;
-                TestClient { registry: connect(cluster, namespace, proxy.url()).await, link: FaultyLink::Etcd(proxy) }
+                let options = EtcdOptions { endpoints: vec![proxy.url()], lease, ..cluster.options() };
+                TestClient { registry: connect(namespace, options).await, link: FaultyLink::Etcd(proxy) }
             }
         }
     }
@@ -84,7 +93,10 @@ impl TestRegistry {
     async fn registry(&self) -> Registry {
         match self {
             Self::Memory(memory) => memory.new_connection().registry(),
-            Self::Etcd { cluster, namespace } => connect(cluster, namespace, cluster.endpoint(0)).await,
+            Self::Etcd { cluster, namespace } => {
+                let options = EtcdOptions { lease: LEASE, attempt_timeout: LEASE / 3, ..cluster.options() };
+                connect(namespace, options).await
+            }
         }
     }
 
@@ -108,10 +120,8 @@ impl TestRegistry {
     }
 }
 
-async fn connect(cluster: &EtcdCluster, namespace: &str, endpoint: String) -> Registry {
-    Registry::etcd(EtcdOptions { namespace: namespace.to_owned(), endpoints: vec![endpoint], ..cluster.options() })
-        .await
-        .unwrap()
+async fn connect(namespace: &str, options: EtcdOptions) -> Registry {
+    Registry::etcd(EtcdOptions { namespace: namespace.to_owned(), deadline: TEST_TIMEOUT, ..options }).await.unwrap()
 }
 
 impl TestClient {
@@ -142,7 +152,7 @@ impl TestClient {
 macro_rules! test_both_registries {
     ($($test:ident),* $(,)?) => { $(
         mod $test {
-            #[tokio::test]
+            #[tokio::test(start_paused = true)]
             async fn memory() {
                 super::within_timeout(super::$test(super::TestRegistry::memory())).await;
             }
@@ -459,6 +469,8 @@ async fn a_short_cut_keeps_the_claim(backend: TestRegistry) {
     let claim = client.registry.claim(&keys(&["r/0"]), A, b"1").await.unwrap();
     assert_eq!(next_event(&mut watch).await, "add r/0=1");
 
+    // the first renewal is due after a third of the lease, and falls into the cut
+    sleep(LEASE / 4).await;
     client.cut();
     let (updated, ()) = tokio::join!(claim.update(b"2"), async {
         sleep(Duration::from_millis(1500)).await;
@@ -467,13 +479,13 @@ async fn a_short_cut_keeps_the_claim(backend: TestRegistry) {
     updated.unwrap();
     assert_eq!(next_event(&mut watch).await, "add r/0=2");
 
-    // The lease lasts 3 s, so it must have been renewed.
-    check_quiet(&mut watch, Duration::from_secs(4)).await;
+    // Only a renewed lease lasts this long.
+    check_quiet(&mut watch, LEASE).await;
     timeout(Duration::ZERO, claim.lost()).await.expect_err("not lost");
 }
 
 async fn a_long_cut_loses_the_claim(backend: TestRegistry) {
-    let client = backend.client().await;
+    let client = backend.client_with_lease(Duration::from_secs(3)).await;
     let other = backend.registry().await;
     let rank = keys(&["r/0"]);
     let claim = client.registry.claim(&rank, A, b"1").await.unwrap();

@@ -207,8 +207,11 @@ mod tests {
         assert_eq!(delay_seconds(503, &[("RateLimit", "\"api\";r=0;t=55"), ("Retry-After", " 120 ")]), Some(120));
         assert_eq!(delay_seconds(429, &[("RateLimit", "api"), ("Retry-After", "soon")]), None);
         assert_eq!(delay_seconds(429, &[("Retry-After", "Wed, 21 Oct 2015 07:28:00 GMT")]), None);
-        let date = httpdate::fmt_http_date(SystemTime::now() + Duration::from_secs(100));
-        assert!((98..=100).contains(&delay_seconds(503, &[("Retry-After", &date)]).unwrap()));
+
+        let start = SystemTime::now();
+        let date = httpdate::fmt_http_date(start + Duration::from_secs(100));
+        let delay = delay_seconds(503, &[("Retry-After", &date)]).unwrap();
+        assert!((98 - start.elapsed().unwrap().as_secs()..=100).contains(&delay));
     }
 
     #[test]

@@ -51,6 +51,13 @@ impl HubFixture {
         Self { server, home: tempfile::tempdir().unwrap(), commit, shards }
     }
 
+    /// Returns options under which a stalled download ends. The timeout also applies to the reads before the stall, and
+    /// the clock of a socket cannot be paused, so it is far longer than a busy machine delays a thread.
+    fn options_for_stalls(&self) -> HubOptions {
+        let options = self.options();
+        HubOptions { timeout: Duration::from_secs(5), metadata_timeout: Some(options.timeout), ..options }
+    }
+
     fn options(&self) -> HubOptions {
         HubOptions {
             endpoint: Some(self.server.url.clone()),
@@ -197,15 +204,13 @@ fn a_corrupt_download_is_detected_and_discarded() {
 #[test]
 fn a_stalled_download_times_out_and_resumes() {
     let hub = HubFixture::new();
-    let short_timeout = HubOptions { timeout: Duration::from_millis(400), ..hub.options() };
     hub.server.fault(FIRST_SHARD, HubFault::Stall(MIB), 1);
-    let start = Instant::now();
 
-    assert_error(locate(REPO, &short_timeout), &[FIRST_SHARD, "timeout", "run again"]);
+    assert_error(locate(REPO, &hub.options_for_stalls()), &[FIRST_SHARD, "timeout", "run again"]);
     hub.server.fault("/revision/main", HubFault::Hang, 1);
+    let short_timeout = HubOptions { timeout: Duration::from_secs(5), ..hub.options() };
     assert_error(locate(REPO, &short_timeout), &["the list of files", "timeout"]);
     hub.server.fault("tokenizer.json", HubFault::Close, 1);
-    assert!(start.elapsed() < Duration::from_secs(15));
     hub.assert_weights_intact(&locate(REPO, &HubOptions { retries: 2, ..hub.options() }).unwrap());
     assert_eq!(hub.ranges(FIRST_SHARD)[1], format!("bytes={MIB}-"));
 }

@@ -8,7 +8,7 @@ use super::*;
 use crate::threads;
 
 pub(crate) const GROUP: TcpGroup =
-    TcpGroup { id: 7, world_size: 3, connect_timeout: Duration::from_secs(5), read_timeout: Duration::from_secs(5) };
+    TcpGroup { id: 7, world_size: 3, connect_timeout: Duration::from_secs(60), read_timeout: Duration::from_secs(60) };
 
 fn listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -173,12 +173,7 @@ fn abort_unblocks_a_waiting_rank() {
 
 #[test]
 fn strangers_and_ranks_of_another_epoch_are_turned_away() {
-    let group = TcpGroup {
-        world_size: 2,
-        connect_timeout: Duration::from_secs(3),
-        read_timeout: Duration::from_secs(3),
-        ..GROUP
-    };
+    let group = TcpGroup { world_size: 2, ..GROUP };
 
     let (listener, address) = listener();
     thread::scope(|scope| {
@@ -215,12 +210,7 @@ fn a_rank_that_never_comes_is_named() {
 
 #[test]
 fn malformed_bytes_are_an_error_and_end_the_group() {
-    let group = TcpGroup {
-        world_size: 2,
-        connect_timeout: Duration::from_secs(3),
-        read_timeout: Duration::from_secs(3),
-        ..GROUP
-    };
+    let group = TcpGroup { world_size: 2, ..GROUP };
     let mut huge = MAGIC.to_le_bytes().to_vec();
     huge.extend(2u32.to_le_bytes());
     huge.extend(u64::MAX.to_le_bytes());

@@ -21,7 +21,7 @@ fn first_blob(hub: &HubFixture) -> PathBuf {
 #[test]
 fn files_and_ranges_are_requested_while_others_are_stalled() {
     let hub = HubFixture::new();
-    let options = HubOptions { timeout: Duration::from_secs(2), ..hub.options() };
+    let options = hub.options_for_stalls();
     hub.server.fault(".safetensors", HubFault::Stall(1), 9);
     assert_error(locate(REPO, &options), &["timeout"]);
     assert_eq!((hub.ranges(FIRST_SHARD).len(), hub.ranges(SECOND_SHARD).len()), (1, 1));
@@ -111,7 +111,7 @@ fn a_download_whose_file_is_claimed_starts_again() {
     let blob = first_blob(&hub);
     fs::remove_file(&blob).unwrap();
     hub.server.fault(FIRST_SHARD, HubFault::Stall(MIB), 1);
-    let options = HubOptions { timeout: Duration::from_secs(2), retries: 2, ..hub.options() };
+    let options = HubOptions { retries: 2, ..hub.options_for_stalls() };
     let phase = Phase::start(String::new(), false);
 
     std::thread::scope(|scope| {

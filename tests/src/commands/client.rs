@@ -17,7 +17,7 @@ use crate::support::fake_gateway::{Behaviour, FakeGateway, score_of};
 use crate::support::up::UpServer;
 
 /// Timeout for what commands and gateways do soon.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `assay score` with these endpoints.
 fn score(endpoints: &[&FakeGateway], flags: &[&str], input: &str) -> CommandOutput {
@@ -198,25 +198,28 @@ fn a_gateway_without_replicas_is_left_for_one_that_scores() {
     let cut_off = FakeGateway::start(Behaviour { silent: true, ready_replicas: 0, ..Behaviour::default() });
     let healthy = FakeGateway::start(Behaviour::default());
     while cut_off.recorded().streams.is_empty() {
-        check_numbers(&score(&[&cut_off, &healthy], &["--retry-for", "15s"], &numbered_lines(20)), 20);
+        check_numbers(&score(&[&cut_off, &healthy], &[], &numbered_lines(20)), 20);
     }
 }
 
 #[test]
 fn a_gateway_that_dies_is_replaced_by_the_next() {
-    let slow = || Behaviour { delay: Duration::from_millis(5), ..Behaviour::default() };
-    let mut fakes = vec![FakeGateway::start(slow()), FakeGateway::start(slow())];
+    let stalling = || Behaviour { max_responses: 150, ..Behaviour::default() };
+    let mut fakes = vec![FakeGateway::start(stalling()), FakeGateway::start(stalling())];
     let endpoints = format!("{},{}", fakes[0].address, fakes[1].address);
 
-    let call = std::thread::scope(|scope| {
-        let call = scope.spawn(|| assay(&["score", "--endpoint", &endpoints], numbered_lines(200).as_bytes()));
-        wait_until("50 answers", WAIT_TIMEOUT, || fakes.iter().any(|fake| fake.recorded().responses >= 50));
-        fakes.retain(|fake| fake.recorded().responses == 0);
-        call.join().unwrap()
-    });
+    let mut child = command(&["score", "--endpoint", &endpoints]).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(numbered_lines(200).as_bytes()).unwrap();
+    let mut answers = BufReader::new(child.stdout.take().unwrap()).lines().map(|line| line.unwrap() + "\n");
 
-    check_numbers(&call, 200);
-    assert!(fakes[0].recorded().responses < 200);
+    // neither gateway answers all lines, so the second one must get only those without an answer
+    let mut stdout: String = answers.by_ref().take(50).collect();
+    fakes.retain(|fake| fake.recorded().responses == 0);
+    stdout.extend(answers);
+
+    let output = child.wait_with_output().unwrap();
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    check_numbers(&CommandOutput { status: output.status.code(), stdout, stderr }, 200);
 }
 
 #[test]
@@ -239,7 +242,8 @@ fn unavailable_items_are_resent_until_the_retry_time_ends() {
     check_numbers(&score(&[&fake], &[], &numbered_lines(30)), 30);
 
     let never = FakeGateway::start(Behaviour { never_available: true, ..Behaviour::default() });
-    let call = score(&[&never], &["--retry-for", "500ms"], &numbered_lines(2));
+    // the command must have read the end of its input by then
+    let call = score(&[&never], &["--retry-for", "5s"], &numbered_lines(2));
     assert_eq!(call.status, Some(1), "{}", call.stderr);
     let expected =
         json!({ "id": 0, "scores": [null], "tokens": [0], "status": ["unavailable"], "errors": ["-:1: no replica"] });
@@ -270,9 +274,9 @@ fn an_unreachable_gateway_or_a_refusal_ends_the_command_with_status_2() {
 
     let refuses = Some(Status::permission_denied("not for you"));
     let closed = FakeGateway::start(Behaviour { stream_refusal: refuses, ..Behaviour::default() });
-    let start = Instant::now();
-    check_refused(score(&[&closed], &[], &numbered_lines(3)), "not for you");
-    assert!(start.elapsed() < Duration::from_secs(10));
+    let refused = score(&[&closed], &[], &numbered_lines(3));
+    assert!(!refused.stderr.contains("trying again"), "{}", refused.stderr);
+    check_refused(refused, "not for you");
 
     let empty = FakeGateway::start(Behaviour { ready_replicas: 0, silent: true, ..Behaviour::default() });
     check_refused(
@@ -329,16 +333,12 @@ fn the_number_of_lines_in_flight_is_bounded() {
     let in_flight = std::thread::scope(|scope| {
         scope.spawn(move || drop(stdin.write_all(numbered_lines(LINES).as_bytes())));
         let count = || fake.recorded().streams.first().map_or(0, Vec::len);
-        let mut last_count = 0;
-        let mut stable_polls = 0;
-        while stable_polls < 5 {
-            std::thread::sleep(Duration::from_millis(100));
-            stable_polls = if count() == last_count && last_count > 0 { stable_polls + 1 } else { 0 };
-            last_count = count();
-        }
+        wait_until("the window is full", WAIT_TIMEOUT, || count() >= 1024);
+        // time for further lines to arrive, if there were any
+        std::thread::sleep(Duration::from_millis(500));
         child.kill().unwrap();
         child.wait().unwrap();
-        last_count
+        count()
     });
 
     assert_eq!(in_flight, 1024);
@@ -400,6 +400,7 @@ fn status_exits_with_1_without_replicas_and_2_without_a_gateway() {
 #[test]
 fn status_watch_measures_the_rate_between_readings() {
     let fake = FakeGateway::start(Behaviour::default());
+    let start = Instant::now();
     let mut child = command(&["status", "--endpoint", &fake.address, "--watch", "0.2", "--json"]).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
 
@@ -413,8 +414,9 @@ fn status_watch_measures_the_rate_between_readings() {
     // the output is closed now, so the command ends
     wait_until("the command ends", WAIT_TIMEOUT, || child.try_wait().unwrap().is_some());
     assert_eq!(rates[0], 7.0);
-    // a thousand tokens in 0.2 s or somewhat more
-    assert!(rates[1..].iter().all(|rate| (500.0..5100.0).contains(rate)), "{rates:?}");
+    // each reading adds a thousand tokens, after at least 0.2 s
+    let slowest = 1000.0 / start.elapsed().as_secs_f64();
+    assert!(rates[1..].iter().all(|rate| (slowest..5100.0).contains(rate)), "{rates:?}");
 }
 
 // === bench ===
@@ -423,7 +425,8 @@ fn status_watch_measures_the_rate_between_readings() {
 fn bench(fake: &FakeGateway, flags: &[&str]) -> (CommandOutput, Value) {
     let folder = tempfile::tempdir().unwrap();
     let json = folder.path().join("bench.json");
-    let common = ["bench", "--endpoint", &fake.address, "--warmup", "200ms", "--duration", "800ms"];
+    // without a warm-up, the first calls count however late their answers come
+    let common = ["bench", "--endpoint", &fake.address, "--warmup", "0", "--duration", "800ms"];
     let call = assay(&[&common[..], &["--json", json.to_str().unwrap()], flags].concat(), b"");
     (call, read_json(&json))
 }

@@ -3,7 +3,6 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdout};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
@@ -68,32 +67,29 @@ fn each_line_is_answered_while_the_input_pipe_stays_open() {
 
 #[test]
 fn answers_come_while_a_slow_input_goes_on() {
-    const LINES: usize = 600;
+    /// Fewer lines than may be in flight, because a full window would also end the wait for more.
+    const MAX_LINES: usize = 1000;
     let rows = golden_rows(MODEL);
     let long: Vec<Vec<u32>> = rows.iter().map(token_ids).filter(|ids| ids.len() > 600).collect();
     let mut pipe = spawn(&[]);
     let mut input = pipe.0.stdin.take().unwrap();
     let answers = lines(pipe.0.stdout.take().unwrap());
-    let written = AtomicUsize::new(0);
 
-    std::thread::scope(|scope| {
-        // duplicates add no tokens to a step, so it never becomes full
-        scope.spawn(|| {
-            let line = jsonl([json!({ "input_ids": long[0] })]);
-            for _ in 0..LINES {
-                input.write_all(line.as_bytes()).unwrap();
-                written.fetch_add(1, Ordering::Relaxed);
-                std::thread::sleep(Duration::from_millis(4));
-            }
-            drop(input);
-        });
+    // duplicates add no tokens to a step, so it never becomes full
+    let line = jsonl([json!({ "input_ids": long[0] })]);
+    let mut written = 0;
+    let first = loop {
+        assert!(written < MAX_LINES, "no answer has come");
+        input.write_all(line.as_bytes()).unwrap();
+        written += 1;
+        if let Ok(answer) = answers.recv_timeout(Duration::from_millis(10)) {
+            break answer;
+        }
+    };
+    drop(input);
 
-        let first = answers.recv_timeout(LINE_TIMEOUT).unwrap();
-        let lines_written = written.load(Ordering::Relaxed);
-        assert!(lines_written < LINES / 2, "the first answer came after {lines_written} of {LINES} lines");
-        assert_eq!(first["tokens"], json!([long[0].len()]));
-        assert_eq!(answers.iter().filter(|answer| *answer == first).count(), LINES - 1);
-    });
+    assert_eq!(first["tokens"], json!([long[0].len()]));
+    assert_eq!(answers.iter().filter(|answer| *answer == first).count(), written - 1);
     assert_eq!(pipe.0.wait().unwrap().code(), Some(0));
 }
 

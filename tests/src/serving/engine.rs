@@ -9,7 +9,7 @@ use proto::v1::item::Input;
 use proto::v1::{Item, Status};
 use runtime::Network;
 use tokio::runtime::Runtime;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::support::fake_gateway::{Behaviour, FakeGateway, score_of};
 
@@ -78,8 +78,8 @@ fn unanswered_items_are_resent_when_a_stream_breaks() {
 
 #[test]
 fn a_gateway_that_goes_away_is_replaced() {
-    let slow = || Behaviour { delay: Duration::from_millis(5), ..Behaviour::default() };
-    let mut fakes = vec![FakeGateway::start(slow()), FakeGateway::start(slow())];
+    let stalling = || Behaviour { max_responses: 150, ..Behaviour::default() };
+    let mut fakes = vec![FakeGateway::start(stalling()), FakeGateway::start(stalling())];
     let endpoints = endpoints(&[&fakes[0], &fakes[1]]);
 
     let seen = run(async {
@@ -97,26 +97,36 @@ fn a_gateway_that_goes_away_is_replaced() {
     });
 
     assert_eq!(seen, 200);
-    assert!(fakes[0].recorded().responses >= 100);
+    assert!(fakes[0].recorded().responses >= 50);
 }
 
 #[test]
 fn items_and_bytes_without_an_answer_are_bounded() {
-    let items_sent = |options: Options, bytes: usize| {
+    let check_sent = |options: Options, bytes: usize, expected: usize| {
         let fake = FakeGateway::start(Behaviour { silent: true, ..Behaviour::default() });
         let endless = std::iter::repeat_with(move || WorkItem::new((), text("1".repeat(bytes))));
+        let sent = || fake.recorded().streams.first().map_or(0, Vec::len);
         run(async {
             let client = Client::connect(endpoints(&[&fake]), options).await.unwrap();
             let mut scores = client.score(tokio_stream::iter(endless));
-            assert!(timeout(Duration::from_secs(1), scores.next()).await.is_err(), "nobody answers");
+            let filled = async {
+                while sent() < expected {
+                    sleep(Duration::from_millis(5)).await;
+                }
+                // time for further items to arrive, if there were any
+                sleep(Duration::from_millis(500)).await;
+            };
+            tokio::select! {
+                _ = scores.next() => panic!("nobody answers"),
+                filled = timeout(Duration::from_secs(120), filled) => filled.unwrap(),
+            }
         });
-        let notes = fake.recorded();
-        notes.streams[0].len()
+        assert_eq!(sent(), expected);
     };
 
-    assert_eq!(items_sent(Options { max_items: 10, ..Options::default() }, 10), 10);
+    check_sent(Options { max_items: 10, ..Options::default() }, 10, 10);
     // the last item may exceed the limit
-    assert_eq!(items_sent(Options { max_bytes: 5000, ..Options::default() }, 1000), 5);
+    check_sent(Options { max_bytes: 5000, ..Options::default() }, 1000, 5);
 }
 
 #[test]

@@ -33,6 +33,8 @@ pub(crate) struct Behaviour {
     pub(crate) never_available: bool,
     /// Never responds on streams.
     pub(crate) silent: bool,
+    /// Number of responses after which streams stay silent.
+    pub(crate) max_responses: u64,
     /// Number of calls that are refused because the queue is full.
     pub(crate) queue_full_calls: u64,
     /// Duration of a call.
@@ -90,6 +92,7 @@ impl Default for Behaviour {
     fn default() -> Self {
         Self {
             reversed_batch: 1,
+            max_responses: u64::MAX,
             break_after: VecDeque::new(),
             first_unavailable: false,
             never_available: false,
@@ -248,10 +251,12 @@ impl Service {
                     }
                 }
                 Ok(_) => is_open = false,
+                // tests rely on the order of the first batch, however slowly it arrives
+                Err(_) if self.notes.lock().unwrap().responses == 0 => continue,
                 Err(_) => {}
             }
 
-            if behaviour.silent {
+            if behaviour.silent || self.notes.lock().unwrap().responses >= behaviour.max_responses {
                 continue;
             }
             while let Some(request) = waiting.pop() {

@@ -334,7 +334,6 @@ async fn a_leader_sends_the_labels_to_its_workers_and_rejects_a_conversation_wit
         let mut options = worker::options(rank..rank + 1, 2);
         options.ranks.config = model.main.config.clone();
         options.ranks.weights = model.weights();
-        options.patience = shard::Patience::default();
         workers.push(worker::start(&registry, options).await);
     }
 

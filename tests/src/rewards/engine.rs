@@ -203,9 +203,12 @@ fn a_group_stays_at_one_url_and_both_urls_work() {
 
     let responses = ["a", "b", "c", "d", "e", "f"];
     let group = |number: u32| json!({ "prompt": format!("{number:03} {}", "a ".repeat(30)), "responses": responses });
-    let (status, answer) =
-        post(&up.endpoint, "/assay/v1/score", &json!({ "items": Vec::from_iter((0..40).map(group)) }));
-    assert_eq!(status, 200, "{answer}");
+    // A question leaves its group after it has waited for a second. The windows hold two groups, so none waits.
+    for first in (0..40).step_by(2) {
+        let (status, answer) =
+            post(&up.endpoint, "/assay/v1/score", &json!({ "items": [group(first), group(first + 1)] }));
+        assert_eq!(status, 200, "{answer}");
+    }
 
     // the known answers are short, and a prompt is all but the last few tokens
     let prompts = engines.each_ref().map(|engine| {

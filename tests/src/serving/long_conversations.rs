@@ -10,7 +10,7 @@ use crate::support::assay::{ScoreOutput, assay, jsonl, score};
 use crate::support::folder::ModelFolder;
 use crate::support::heads::with_head;
 use crate::support::http::post;
-use crate::support::long_conversations::{row, score_at, status};
+use crate::support::long_conversations::{row, score_at, start_without_overdue_work, status};
 use crate::support::prefix_pool::{MODEL, PAGE_BYTES, dialogue};
 use crate::support::up::UpServer;
 
@@ -48,7 +48,7 @@ fn a_long_prompt_is_computed_once_for_its_responses() {
         let once = one_step.stats["computed_tokens"].as_u64().unwrap();
         assert!(once > 2 * 256, "{once} tokens are too few to prove anything");
 
-        let server = UpServer::start(&golden(name), &[&SMALL_STEPS[..], &["--replicas", "2"]].concat());
+        let server = start_without_overdue_work(&golden(name), &[&SMALL_STEPS[..], &["--replicas", "2"]].concat());
         let scored = score_at(&server, &[], &input);
         assert_eq!(scored.all_scores(), one_step.all_scores(), "{name}");
         // each response may compute the last page of the prompt again

@@ -160,7 +160,13 @@ async fn strangers_learn_no_epoch_or_fingerprint_and_cannot_block_forming() {
 
     let options = |ranks| {
         let options = options(ranks, 2);
-        let connections = ConnectionLimits { most: NonZeroUsize::new(100).unwrap(), ..ConnectionLimits::default() };
+        // no timeout removes the strangers, so a leader that waited for them would never serve
+        let connections = ConnectionLimits {
+            most: NonZeroUsize::new(100).unwrap(),
+            head: 10 * WAIT_TIMEOUT,
+            idle: 10 * WAIT_TIMEOUT,
+            ..ConnectionLimits::default()
+        };
         WorkerOptions { fingerprint: "finger-4711".to_owned(), connections, ..options }
     };
     let _leader = start(&registry, options(0..1)).await;
@@ -176,7 +182,7 @@ async fn strangers_learn_no_epoch_or_fingerprint_and_cannot_block_forming() {
     let silent: Vec<_> = (0..200).map(silent).collect();
 
     let _follower = start(&registry, options(1..2)).await;
-    let leading = tokio::time::timeout(Patience::default().forming, wait_for_serving(&registry, 0)).await.unwrap();
+    let leading = wait_for_serving(&registry, 0).await;
     drop(silent);
 
     let errors = probe_as_stranger(&leader, leading.epoch).await;
@@ -202,7 +208,8 @@ async fn a_drain_with_nothing_left_is_finished_at_once() {
 async fn a_drain_that_abandons_work_ends_as_gave_up() {
     let registry = Registry::memory();
     let patience = Patience { drain: Duration::ZERO, ..Patience::default() };
-    let worker = start(&registry, WorkerOptions { patience, ..options(0..1, 1) }).await;
+    // the last step is not full, so it waits until the drain begins
+    let worker = start(&registry, WorkerOptions { patience, linger: WAIT_TIMEOUT, ..options(0..1, 1) }).await;
     let record = wait_for_serving(&registry, 0).await;
 
     let (sender, mut answers) = attach(&record, "t", record.epoch).await.unwrap();

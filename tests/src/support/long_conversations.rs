@@ -21,3 +21,10 @@ pub(crate) fn score_at(server: &UpServer, flags: &[&str], input: &str) -> ScoreO
 pub(crate) fn status(server: &UpServer) -> Value {
     serde_json::from_str(&assay(&["status", "--endpoint", &server.endpoint, "--json"], b"").stdout).unwrap()
 }
+
+/// Starts a server that takes no work from a replica for being slow, which any replica can be on a busy machine.
+pub(crate) fn start_without_overdue_work(model: &Path, flags: &[&str]) -> UpServer {
+    let settings = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(settings.path(), "[routing]\noverdue_after = '100s'\n").unwrap();
+    UpServer::start(model, &[&["--config", settings.path().to_str().unwrap()], flags].concat())
+}

@@ -86,7 +86,8 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         probe_tokens: shard::DEFAULT_PROBE_TOKENS,
         known_answers: Vec::new(),
         advertise: None,
-        patience: Patience { silence: Duration::from_secs(1), ..Patience::default() },
+        // a busy machine must not end an epoch
+        patience: Patience { silence: WAIT_TIMEOUT / 2, step: WAIT_TIMEOUT / 2, ..Patience::default() },
     }
 }
 

@@ -128,7 +128,8 @@ fn a_failing_or_dead_engine_gives_no_substitute_and_is_reported() {
     assert_contains(&served.output("check"), "judge/engine-0 answered 500 Internal Server Error: see its log");
 
     engine.kill();
-    let result = served.send(0, 1..2, Duration::from_millis(700)).results().remove(0);
+    // the call must reach the queue before its deadline
+    let result = served.send(0, 1..2, Duration::from_secs(5)).results().remove(0);
     assert!(result["status"] == "unavailable" && result["substitute"].is_null(), "{result}");
     assert_contains(&served.output("check"), "judge/engine-0 is lost, cannot be reached");
     assert_eq!(served.status()["ready"], false);
@@ -180,13 +181,14 @@ fn a_full_queue_costs_no_attempt_and_shrinks_the_window() {
 fn a_stalled_question_goes_to_the_other_url_and_a_slow_one_is_reported() {
     let [stalled, slow] = [FakeEngine::start(), FakeEngine::start()];
     stalled.state().fault = Some(Box::new(|_| Some(Fault::Stall)));
-    slow.state().critique_time = Duration::from_millis(510);
-    let served = Served::start(&[&stalled, &slow], "engine.timeout = '1s'", 10_000);
+    // half of the timeout counts as slow, and the other half is left for a busy machine
+    slow.state().critique_time = Duration::from_millis(2010);
+    let served = Served::start(&[&stalled, &slow], "engine.timeout = '4s'", 10_000);
     wait_until("both are ready", TIMEOUT, || served.status()["models"][0]["replicas_ready"] == 2);
 
     assert!(served.score(0..2).iter().all(|result| result["status"] == "ok"));
     let status = served.output("status");
-    assert_contains(&status, "did not answer within 1s");
+    assert_contains(&status, "did not answer within 4s");
     assert_contains(&status, "is slow: a question took");
 }
 

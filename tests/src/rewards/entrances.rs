@@ -255,8 +255,10 @@ fn a_url_applies_or_refuses_each_option_of_a_body() {
         (ROWS, "step_positions", json!([1, 2])),
         ("/assay/v1/tokenize", "token_texts", json!(true)),
     ] {
-        let in_url = call(&format!("{path}?timeout=1&{name}={value}"), json!({}));
-        assert_eq!(in_url, call(&format!("{path}?timeout=1"), json!({ name: value })), "{name}");
+        // a call for an absent generation waits until its timeout
+        let timeout = if name.ends_with("generation") { 1 } else { 120 };
+        let in_url = call(&format!("{path}?timeout={timeout}&{name}={value}"), json!({}));
+        assert_eq!(in_url, call(&format!("{path}?timeout={timeout}"), json!({ name: value })), "{name}");
         assert_ne!(in_url, call(path, json!({})), "{name}");
     }
     for wrong in ["polcy_format=literal", "truncate=left", "Max-Length=9", "normalize=1", "missing=1&missing=2"] {

@@ -302,7 +302,9 @@ fn a_folder_is_loaded_only_when_its_writer_has_finished() {
 
     // a trainer writes the next weights under another name, and then renames them
     let write = || {
-        for _ in 0..60 {
+        // by the clock, because a load gives up on a folder that is written for 10 s
+        let start = std::time::Instant::now();
+        while start.elapsed() < Duration::from_secs(3) {
             fs::copy(next.path().join(WEIGHTS), &partial).unwrap();
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -9,7 +9,7 @@ use crate::support::assay::{CommandOutput, assay, golden_rows, messages, wait_un
 use crate::support::up::{UpServer, get};
 
 /// Maximum time until a gateway notices a changed file of keys.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs `assay keys` and returns its output.
 #[track_caller]

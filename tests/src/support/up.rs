@@ -66,9 +66,10 @@ impl UpServer {
         self.memory("VmHWM:")
     }
 
-    /// Returns the memory that the process has now, in bytes.
+    /// Returns the memory that the process has now, in bytes. Mapped files do not count, because the kernel drops their
+    /// pages at any time.
     pub(crate) fn resident_memory(&self) -> usize {
-        self.memory("VmRSS:") as usize
+        self.memory("RssAnon:") as usize
     }
 
     /// Returns the processor time that all its threads have used.

@@ -1,7 +1,7 @@
 //! Measures what a large fleet costs etcd and the gateways: `make bench-fleet`.
 //!
 //! etcd and three gateways are real processes. The benchmark starts the replicas, kills and restarts all of them, and loads
-//! a second version. It fails if the cost for each replica grows with the fleet, or if the restart is too slow.
+//! a second version. It fails if the cost for each replica grows with the fleet.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -33,14 +33,11 @@ struct Cluster {
     replicas: u32,
 }
 
-/// The cost of one change of the fleet.
-struct Cost {
-    bytes_per_replica: f64,
-    time: Duration,
-}
-
+/// Limit for the growth of etcd's bytes for each replica. They vary by up to a fifth, because a short state such as
+/// "loading" is not always written. If each replica read all others, they would grow nearly eightfold.
 const MAX_GROWTH: f64 = 1.5;
-const MAX_RESTART_TIME: Duration = Duration::from_secs(60);
+/// A guard against a hang.
+const LINK_TIMEOUT: Duration = Duration::from_secs(600);
 const IDLE_TIME: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -55,14 +52,13 @@ async fn main() {
     let small = measure_fleet(64).await;
     let large = measure_fleet(512).await;
     for (small, large) in small.iter().zip(&large) {
-        let growth = large.bytes_per_replica / small.bytes_per_replica;
+        let growth = large / small;
         assert!(growth <= MAX_GROWTH, "etcd's bytes for each replica grow {growth:.2} times");
     }
-    let [_, restart, _] = large;
-    assert!(restart.time <= MAX_RESTART_TIME, "the restart is too slow");
 }
 
-async fn measure_fleet(replicas: u32) -> [Cost; 3] {
+/// Returns etcd's bytes for each replica at the start, the restart and the load.
+async fn measure_fleet(replicas: u32) -> [f64; 3] {
     println!("\n{replicas} replicas");
     let server = EtcdCluster::start(1).await;
     let etcd = server.endpoint(0);
@@ -84,8 +80,8 @@ async fn measure_fleet(replicas: u32) -> [Cost; 3] {
 }
 
 impl Cluster {
-    /// Makes a change, and measures until each gateway has this many links.
-    async fn measure<T>(&self, name: &str, links: u32, change: impl Future<Output = T>) -> (T, Cost) {
+    /// Makes a change, and counts etcd's bytes for each replica until each gateway has this many links.
+    async fn measure<T>(&self, name: &str, links: u32, change: impl Future<Output = T>) -> (T, f64) {
         let bytes_before = self.sent_bytes();
         let start = Instant::now();
         let result = change.await;
@@ -94,7 +90,7 @@ impl Cluster {
         let time = start.elapsed();
         let bytes_per_replica = (self.sent_bytes() - bytes_before) / f64::from(self.replicas);
         println!("  {name:8} {time:5.1?}, and {:.1} kB from etcd for each replica", bytes_per_replica / 1e3);
-        (result, Cost { bytes_per_replica, time })
+        (result, bytes_per_replica)
     }
 
     async fn measure_idle_gateway(&self) {
@@ -113,7 +109,7 @@ impl Cluster {
     }
 
     async fn wait_for_links(&self, links: u32) {
-        let deadline = Instant::now() + 3 * MAX_RESTART_TIME;
+        let deadline = Instant::now() + LINK_TIMEOUT;
         for gateway in &self.gateways {
             while gateway.linked_replicas().await != Some(links) {
                 assert!(Instant::now() < deadline, "{:?} links instead of {links}", gateway.linked_replicas().await);

@@ -1,6 +1,7 @@
 //! Runs many replicas in one process. Each has a shard's own code, a port, a connection to etcd, and a tiny model.
 
 use std::process::{Child, Command};
+use std::time::Duration;
 
 use assembly::{ModelSpec, PermittedSources, ReplicaSpec, WeightsMemory, WeightsOptions};
 use checkpoint::HubOptions;
@@ -55,7 +56,7 @@ pub(crate) async fn run(etcd: &str, replicas: u32) {
 
     let mut hosts = Vec::new();
     for number in 0..replicas {
-        let registry = Registry::etcd(EtcdOptions::new([etcd])).await.unwrap();
+        let registry = Registry::etcd(etcd_options(etcd)).await.unwrap();
         let record = shard::read_record(&registry, MODEL).await;
         let model = assembly::host_in_cluster(&spec, &hub, &replica_spec(number), &record).unwrap();
         let listener = network.listen("127.0.0.1:0").await.unwrap();
@@ -66,6 +67,13 @@ pub(crate) async fn run(etcd: &str, replicas: u32) {
     // all at the same moment, which is the worst case for etcd
     let ended = JoinSet::from_iter(hosts).join_next().await;
     panic!("a replica has ended: {ended:?}");
+}
+
+/// Returns options with longer timeouts than a shard's. Hundreds of replicas share their cores with etcd here, so calls
+/// would time out by chance. Repeated calls, reopened watches and lost leases would then count as the cost of the fleet.
+fn etcd_options(etcd: &str) -> EtcdOptions {
+    let lease = Duration::from_secs(60);
+    EtcdOptions { lease, attempt_timeout: lease / 3, deadline: lease, ..EtcdOptions::new([etcd]) }
 }
 
 fn replica_spec(number: u32) -> ReplicaSpec {

@@ -28,8 +28,6 @@ struct TextGenerator {
 const TEXTS: usize = 100_000;
 /// Words of a text.
 const WORDS: std::ops::Range<usize> = 20..200;
-/// The documented speed of a core, in MB/s.
-const PROMISED_SPEED: f64 = 200.0;
 /// One of this number of texts quotes an evaluation prompt.
 const QUOTE_INTERVAL: usize = 50;
 /// Number of copies of each text in the command's input.
@@ -64,7 +62,6 @@ fn main() {
         println!("{count:>18} {index_seconds:>12.2} {found:>12} {:>14.0}", bytes as f64 / times[1] / 1e6);
     }
 
-    println!("(promised for 2985: {PROMISED_SPEED})");
     bench_command(&prompts, &texts);
 }
 

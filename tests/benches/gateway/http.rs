@@ -36,7 +36,7 @@ pub(crate) async fn bench_cpu(gateway: &GatewayProcess) {
     print("the gateway, over gRPC", grpc);
     let http = measure_calls(&gateway.address, || gateway.cpu_time().as_secs_f64()).await;
     print(&format!("the gateway, over HTTP on {CONNECTIONS} connections"), http);
-    print("HTTP beyond gRPC (promised 60)", http - grpc);
+    print("HTTP beyond gRPC", http - grpc);
 }
 
 /// Returns the CPU time of a call in microseconds. `cpu_seconds` returns the CPU time that a server has used so far, in

@@ -18,16 +18,16 @@ pub(crate) struct CpuCost {
 
 /// Prints the CPU time of a conversation at the maximum rate.
 pub(crate) fn bench_cpu(gateway: &GatewayProcess) {
-    println!("\n{:<56} {:>9} {:>10} {:>16}", "gateway CPU", "us each", "promised", "conversations/s");
-    for (label, promised, flags) in [
-        ("300 token ids, 64 a call", "50", format!("{TOKEN_ID_FLAGS} --batch 64 --concurrency 4")),
-        ("8 token ids, 64 a call", "50", "--vocab 500 --tokens 8 --batch 64 --concurrency 4".to_owned()),
-        ("text of 300 words, 64 a call", "560", "--text --tokens 300 --batch 64 --concurrency 4".to_owned()),
-        ("300 token ids, over a stream, 256 open", "-", format!("{TOKEN_ID_FLAGS} --stream --concurrency 256")),
-        ("300 token ids, one a call, 64 calls open", "-", format!("{TOKEN_ID_FLAGS} --concurrency 64")),
+    println!("\n{:<56} {:>9} {:>16}", "gateway CPU", "us each", "conversations/s");
+    for (label, flags) in [
+        ("300 token ids, 64 a call", format!("{TOKEN_ID_FLAGS} --batch 64 --concurrency 4")),
+        ("8 token ids, 64 a call", "--vocab 500 --tokens 8 --batch 64 --concurrency 4".to_owned()),
+        ("text of 300 words, 64 a call", "--text --tokens 300 --batch 64 --concurrency 4".to_owned()),
+        ("300 token ids, over a stream, 256 open", format!("{TOKEN_ID_FLAGS} --stream --concurrency 256")),
+        ("300 token ids, one a call, 64 calls open", format!("{TOKEN_ID_FLAGS} --concurrency 64")),
     ] {
         let CpuCost { micros_each, conversations_per_second } = measure_cpu(gateway, &flags);
-        println!("{label:<56} {micros_each:>9.1} {promised:>10} {conversations_per_second:>16.0}");
+        println!("{label:<56} {micros_each:>9.1} {conversations_per_second:>16.0}");
     }
 }
 
@@ -43,8 +43,8 @@ pub(crate) fn measure_cpu(gateway: &GatewayProcess, flags: &str) -> CpuCost {
 pub(crate) fn bench_latency(gateway: &GatewayProcess) {
     println!("\n{:<56} {:>9} {:>9} {:>9}", "added latency at 1,000 conversations/s, ms", "p50", "p99", "CPU");
     for (label, flags) in [
-        ("300 token ids, over a stream (promised 1 and 3)", format!("{TOKEN_ID_FLAGS} --stream")),
-        ("300 token ids, one a call (promised 1 and 3)", TOKEN_ID_FLAGS.to_owned()),
+        ("300 token ids, over a stream", format!("{TOKEN_ID_FLAGS} --stream")),
+        ("300 token ids, one a call", TOKEN_ID_FLAGS.to_owned()),
         ("300 token ids, 64 a call", format!("{TOKEN_ID_FLAGS} --batch 64")),
         ("text of 300 words, over a stream", "--text --tokens 300 --stream".to_owned()),
         ("groups of 8 responses of 100 words, over a stream", "--group 8 --tokens 100 --stream".to_owned()),

@@ -1,5 +1,5 @@
 //! Measures the speed and the memory of copying rows from a Parquet file to one with scores, with a scorer that takes
-//! no time: `write_pairs bench`.
+//! no time: `make bench`.
 //!
 //! There are a million pairs of 1 kB. One thread reads them, and another parses them and writes them with their scores,
 //! in a separate process.
@@ -50,7 +50,6 @@ fn main() {
         assert!(status.expect("this program runs").success());
         fs::remove_file(output).expect("it was written");
     }
-    println!("(promised: 50000 rows/s on 2 cores, less than 200 MB)");
 }
 
 /// Writes pairs of random letters, which are as hard to compress as text.

@@ -37,7 +37,7 @@ pub(crate) fn bench(model: &RandomCheckpoint, workload: &Workload, folder: &Path
     let rounds = (0..ROUNDS).map(|_| [workload, &mixed].map(|work| pool.install(|| run(&forward, work)).seconds));
     let ratios: Vec<f64> = rounds.map(|[base, mixed]| base / mixed).collect();
     println!(
-        "\n{ADAPTERS} adapters of rank {RANK}, evenly mixed: {:.0}% of the base's tokens/s (promised 85)",
+        "\n{ADAPTERS} adapters of rank {RANK}, evenly mixed: {:.0}% of the base's tokens/s",
         100.0 * median(ratios)
     );
 }

@@ -61,7 +61,7 @@ fn bench_start_up(model: &RandomCheckpoint, scratch: &Path) {
         .collect();
 
     seconds.sort_by(f64::total_cmp);
-    println!("\nstart to first score, 0.5 GB on disk: {:.2} s (promised 2 s)", seconds[2]);
+    println!("\nstart to first score, 0.5 GB on disk: {:.2} s", seconds[2]);
 }
 
 /// Samples the peak of anonymous memory while all workloads are scored (Linux only).
@@ -80,11 +80,9 @@ fn bench_memory(model: &RandomCheckpoint, files: &[PathBuf], scratch: &Path, ten
     let peak = peak_anonymous(&mut child) as f64 / 1e6;
 
     let weights = 4.0 * model.config.parameters() as f64 / 1e6;
-    let embedding = 4.0 * (model.config.vocab * model.config.hidden * (tensor_parallel - 1)) as f64 / 1e6;
     println!(
-        "most anonymous memory, {tensor_parallel} rank(s): {peak:.0} MB = weights {weights:.0} + {:.0} (promised {:.0})",
+        "most anonymous memory, {tensor_parallel} rank(s): {peak:.0} MB = weights {weights:.0} + {:.0}",
         peak - weights,
-        400.0 + embedding
     );
 }
 

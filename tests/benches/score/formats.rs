@@ -26,7 +26,7 @@ pub(crate) fn bench(model: &RandomCheckpoint, folder: &Path) {
     for (tokens, steps) in STEPS {
         let mut random = TokenRng::new(1);
         let sequences = (0..steps).map(|_| random.conversation(&[], tokens..tokens + 1)).collect();
-        let workload = Workload { name: "", sequences, step_tokens: tokens, min_share: 0.0 };
+        let workload = Workload { name: "", sequences, step_tokens: tokens };
         let rounds: Vec<[f64; 3]> = (0..ROUNDS)
             .map(|_| models.each_ref().map(|model| pool.install(|| run(model, &workload)).seconds))
             .collect();

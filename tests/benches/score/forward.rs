@@ -54,7 +54,7 @@ pub(crate) fn load(pool: &ThreadPool, config: &Config, files: &WeightFiles) -> M
 fn report(workloads: &[Workload], runs: &[Vec<Measurement>]) {
     let peak = median(runs.iter().flatten().map(|run| run.peak).collect());
     println!("fused multiply-adds of {THREADS} threads at their peak: {:.0} GFLOP/s\n", peak / 1e9);
-    println!("{:<42} {:>9} {:>9} {:>9} {:>7} {:>8}", "", "tokens/s", "computed", "GFLOP/s", "of peak", "promised");
+    println!("{:<42} {:>9} {:>9} {:>9} {:>7}", "", "tokens/s", "computed", "GFLOP/s", "of peak");
 
     let mut input_rates = Vec::new();
     let mut shares = Vec::new();
@@ -65,24 +65,20 @@ fn report(workloads: &[Workload], runs: &[Vec<Measurement>]) {
         let seconds = median(runs.iter().map(|run| run.seconds).collect());
         let share = median(runs.iter().map(|run| run.flops / run.seconds / run.peak).collect());
         println!(
-            "{:<42} {:>9.0} {:>8.0}% {:>9.0} {:>6.1}% {:>7.0}%",
+            "{:<42} {:>9.0} {:>8.0}% {:>9.0} {:>6.1}%",
             workload.name,
             input as f64 / seconds,
             100.0 * computed as f64 / input as f64,
             flops / seconds / 1e9,
             100.0 * share,
-            100.0 * workload.min_share,
         );
         input_rates.push(input as f64 / seconds);
         shares.push(share);
     }
 
-    println!("\ngroups / ragged, input tokens/s: {:.2} (promised 1.6)", input_rates[GROUPS] / input_rates[RAGGED]);
-    println!(
-        "groups reach {:.0}% of what the arithmetic allows (promised 95)",
-        100.0 * shares[GROUPS] / shares[RAGGED]
-    );
-    println!("32 tokens alone take {:.1} times their share of a full step (promised 2)", shares[EVEN] / shares[SHORT]);
+    println!("\ngroups / ragged, input tokens/s: {:.2}", input_rates[GROUPS] / input_rates[RAGGED]);
+    println!("groups reach {:.0}% of what the arithmetic allows", 100.0 * shares[GROUPS] / shares[RAGGED]);
+    println!("32 tokens alone take {:.1} times their share of a full step", shares[EVEN] / shares[SHORT]);
 }
 
 /// Computes all sequences, and counts the floating-point operations that they need.

@@ -29,7 +29,7 @@ pub(crate) fn bench(folder: &Path) {
 
     let mut random = TokenRng::new(1);
     let sequences = (0..4).map(|_| random.conversation(&[], 256..257)).collect();
-    let workload = Workload { name: "", sequences, step_tokens: MAX_STEP_TOKENS, min_share: 0.0 };
+    let workload = Workload { name: "", sequences, step_tokens: MAX_STEP_TOKENS };
 
     let mut shares = Vec::new();
     for _ in 0..ROUNDS {

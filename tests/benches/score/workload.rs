@@ -6,14 +6,12 @@ use tests::random_model::TokenRng;
 
 use crate::MAX_STEP_TOKENS;
 
-/// A workload with its documented speed.
+/// Sequences that are measured together.
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
     pub(crate) sequences: Vec<Arc<[u32]>>,
     /// Maximum tokens of a step, for the forward pass only.
     pub(crate) step_tokens: usize,
-    /// The minimum share of the processor's peak.
-    pub(crate) min_share: f64,
 }
 
 /// The indices of the workloads.
@@ -31,13 +29,13 @@ pub(crate) fn all() -> Vec<Workload> {
     let short = (0..16).map(|_| rng.conversation(&[], 32..33)).collect();
     let long = vec![rng.conversation(&[], 8000..8001)];
 
-    let workload = |name, sequences, step_tokens, min_share| Workload { name, sequences, step_tokens, min_share };
+    let workload = |name, sequences, step_tokens| Workload { name, sequences, step_tokens };
     vec![
-        workload("256 tokens each, 8 at a time", even, 8 * 256, 0.83),
-        workload("ragged, 100 to 400 tokens", ragged, MAX_STEP_TOKENS, 0.83),
-        workload("groups of 8, prompt as long as response", groups, MAX_STEP_TOKENS, 0.83),
-        workload("32 tokens, alone", short, 32, 0.42),
-        workload("one conversation of 8,000 tokens", long, MAX_STEP_TOKENS, 0.82),
+        workload("256 tokens each, 8 at a time", even, 8 * 256),
+        workload("ragged, 100 to 400 tokens", ragged, MAX_STEP_TOKENS),
+        workload("groups of 8, prompt as long as response", groups, MAX_STEP_TOKENS),
+        workload("32 tokens, alone", short, 32),
+        workload("one conversation of 8,000 tokens", long, MAX_STEP_TOKENS),
     ]
 }
 

@@ -12,4 +12,19 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 mkdir -p "tests/stored/$revision"
 touch "tests/stored/$revision/differences.txt"
 COMMIT_RELEASE=$revision ASSAY_TESTED=$program scripts/dev-cargo.sh test --test tests -- _the_releases --nocapture
+
+# gateways store a hold since 0.8.0
+if git merge-base --is-ancestor fb1ca5b1 "$revision"; then
+    source scripts/cluster.sh
+    etcd=http://$(free_address)
+    flags=(--model tests/golden/qwen3 --etcd "$etcd" --listen 127.0.0.1:0 --http none)
+    start_etcd "$etcd"
+    start gateway "$program" gateway "${flags[@]}"
+    start shard "$program" shard "${flags[@]}" --replica a
+    hold=tests/stored/$revision/hold.bin
+    until etcdctl --endpoints "$etcd" get --prefix assay/replicas/=holds/ >"$hold" && [ -s "$hold" ]; do
+        check_processes
+        sleep 0.2
+    done
+fi
 grep -qsxF "$revision" tests/stored/releases.txt || echo "$revision" >>tests/stored/releases.txt

@@ -109,3 +109,26 @@ fn fuzz_records() {
     let read_rank = |bytes: &[u8]| drop(read_rank(&member("replicas/a/ranks/1", bytes.to_vec())));
     fuzz::run("records", fuzz::Kind::Parser, &[record().encode_to_vec()], read_rank);
 }
+
+/// Gateways of two releases share the hold during an upgrade, so each must read what the other writes.
+#[test]
+fn the_stored_hold_of_a_release_is_read_and_written_again() {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/stored/fb1ca5b1");
+    let stored = std::fs::read(folder.join("hold.bin")).unwrap();
+    // etcdctl has printed the key and the entry as lines, and an entry begins with a line that names its writer
+    let lines: Vec<_> = stored.strip_suffix(b"\n").unwrap().splitn(3, |byte| *byte == b'\n').collect();
+    let [key, _writer, value] = lines[..] else { panic!("{lines:?}") };
+    let key = str::from_utf8(key).unwrap().strip_prefix("assay/").unwrap();
+
+    let Some(RegistryChange::Held { model, hold }) = read_choice(&member(key, value.to_vec())) else {
+        panic!("{key} is not read as a hold");
+    };
+    assert_eq!((&*model, &*hold.replica, hold.version.generation), ("qwen3", "a", 1));
+    let identities = std::fs::read_to_string(folder.join("identities.json")).unwrap();
+    let identities: serde_json::Value = identities.parse().unwrap();
+    assert_eq!(identities["qwen3"]["fingerprints"]["qwen3"][0], *hold.version.fingerprint);
+
+    assert_eq!(registry::hold(&model), key);
+    // new fields may follow, because the release skips them
+    assert!(encode_hold(&model, &hold).starts_with(value));
+}

@@ -2,6 +2,7 @@
 //! files, and how to add a release or an intended difference.
 
 mod identities;
+mod released_clients;
 mod rewards;
 mod rollouts;
 mod routes;

@@ -25,14 +25,14 @@ struct Kinds {
     responses: BTreeMap<String, Value>,
 }
 
-struct Rollout {
-    name: String,
-    prompt: Vec<Value>,
-    response: Vec<Value>,
+pub(super) struct Rollout {
+    pub(super) name: String,
+    pub(super) prompt: Vec<Value>,
+    pub(super) response: Vec<Value>,
 }
 
 /// The rewards of all rollouts, under names such as `limited slime`, and digests, under names such as `limited digest`.
-type Answers = BTreeMap<String, Value>;
+pub(super) type Answers = BTreeMap<String, Value>;
 
 const SEED: u64 = 1;
 /// One in this many combinations of an awkward prompt and an awkward response is sent.
@@ -41,10 +41,17 @@ const WORDS: [&str; 6] = ["eight", "apples", "river", "table", "12", "wrong"];
 /// More than any reward's `max_length` of up to 200 tokens holds.
 const LONG_WORDS: usize = 210;
 /// The options of a trainer without a reward file.
-const URL_OPTIONS: &str = "model=tested&max_length=200&missing=-50&policy_format=chatml,turns";
+pub(super) const URL_OPTIONS: &str = "model=tested&max_length=200&missing=-50&policy_format=chatml,turns";
 const ANSWER_HEADER: &str = "<|im_start|>assistant\n";
 
-fn rollouts() -> Vec<Rollout> {
+impl Rollout {
+    /// Returns the prompt and the response as the policy's text.
+    pub(super) fn texts(&self) -> [String; 2] {
+        [render(&self.prompt) + ANSWER_HEADER, render(&self.response)[ANSWER_HEADER.len()..].trim_end().to_owned()]
+    }
+}
+
+pub(super) fn rollouts() -> Vec<Rollout> {
     let kinds: Kinds = serde_json::from_slice(&fs::read(stored_path("rollouts.json")).unwrap()).unwrap();
     let mut random = fastrand::Rng::with_seed(SEED);
 
@@ -87,9 +94,8 @@ fn render(messages: &[Value]) -> String {
 }
 
 /// Returns the number that a trainer gets on a route, or else the gateway's whole answer.
-fn ask_route(endpoint: &str, query: &str, route: &str, rollout: &Rollout) -> Value {
-    let prompt = render(&rollout.prompt) + ANSWER_HEADER;
-    let response = render(&rollout.response)[ANSWER_HEADER.len()..].trim_end().to_owned();
+pub(super) fn ask_route(endpoint: &str, query: &str, route: &str, rollout: &Rollout) -> Value {
+    let [prompt, response] = rollout.texts();
     let numbers = json!({"correct": 1});
     let (path, body) = match route {
         "slime" => ("/slime/reward", json!({"prompt": prompt, "response": response, "metadata": numbers})),
@@ -162,12 +168,18 @@ fn by_rollout(answers: Answers, rollouts: &[Rollout]) -> BTreeMap<String, Value>
     entries
 }
 
-fn check(subject: &str, model: &ModelFolder) {
-    let file = format!("{subject}.json");
-    let rollouts = rollouts();
+/// Returns a folder with the models that the reward files name. This one becomes `tested`.
+pub(super) fn workdir_with(model: &ModelFolder) -> Workdir {
     let work = Workdir::with_rows([]);
     symlink(golden(""), work.path("golden")).unwrap();
     fs::rename(model.path(), work.path("tested")).unwrap();
+    work
+}
+
+fn check(subject: &str, model: &ModelFolder) {
+    let file = format!("{subject}.json");
+    let rollouts = rollouts();
+    let work = workdir_with(model);
 
     if let Some(release) = Release::to_commit() {
         if has_reward_files() {

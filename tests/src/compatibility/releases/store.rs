@@ -8,7 +8,7 @@ use tests::repo_root;
 
 /// A release whose answers are stored.
 pub(super) struct Release {
-    revision: String,
+    pub(super) revision: String,
 }
 
 /// An answer of a release that a later program does not give.
@@ -30,6 +30,12 @@ impl Release {
         let revisions = fs::read_to_string(stored_path("releases.txt")).unwrap();
         assert!(!revisions.is_empty());
         revisions.lines().map(|revision| Self { revision: revision.to_owned() }).collect()
+    }
+
+    /// Returns a release and all later ones.
+    pub(super) fn since(revision: &str) -> Vec<Self> {
+        let mut releases = Self::all();
+        releases.split_off(releases.iter().position(|release| release.revision == revision).unwrap())
     }
 
     /// Returns the release that the tested program is, if its answers are to be written instead of compared.

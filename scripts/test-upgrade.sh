@@ -3,17 +3,20 @@
 # lost, and all scores must have the same bits while the ranks of a replica run both versions. If the revision has other
 # kernels, whole replicas are upgraded, and each response must have the bits of one version.
 #
-#     scripts/test-upgrade.sh REVISION      or the path of a built program; $SOURCE_BEFORE may then name its checkout
+#     scripts/test-upgrade.sh REVISION      or the path of a built program
+#
+# The trainer has the Python client of that revision. With a program, it has that of the last release, unless
+# $SOURCE_BEFORE names the program's checkout.
 set -euo pipefail
 
 before=${1:?name a revision or a program: make test-upgrade BEFORE=main}
-if [ ! -x "$before" ]; then
-    # for the Python client of that revision
+revision=$before
+if [ -x "$before" ]; then revision=$(tail -n 1 tests/stored/releases.txt); else before=$(scripts/binary-of.sh "$before"); fi
+if [ -z "${SOURCE_BEFORE:-}" ]; then
     SOURCE_BEFORE=$(mktemp -d)
     export SOURCE_BEFORE
     trap 'rm -rf "$SOURCE_BEFORE"' EXIT
-    git archive "$before" clients/python/src | tar --extract --directory "$SOURCE_BEFORE"
-    before=$(scripts/binary-of.sh "$before")
+    git archive "$revision" clients/python/src | tar --extract --directory "$SOURCE_BEFORE"
 fi
 ASSAY_BEFORE=$(realpath "$before") scripts/stage.sh upgrade scripts/dev-cargo.sh test --test tests -- \
-    rolling_restart after_an_upgrade --nocapture --test-threads 1
+    rolling_restart after_an_upgrade released_clients --nocapture --test-threads 1

@@ -10,8 +10,12 @@
 set -euo pipefail
 
 before=${1:?name a revision or a program: make test-upgrade BEFORE=main}
-revision=$before
-if [ -x "$before" ]; then revision=$(tail -n 1 tests/stored/releases.txt); else before=$(scripts/binary-of.sh "$before"); fi
+if [ -x "$before" ]; then
+    revision=$(tail -n 1 tests/stored/releases.txt)
+else
+    revision=$before
+    before=$(scripts/binary-of.sh "$revision")
+fi
 if [ -z "${SOURCE_BEFORE:-}" ]; then
     SOURCE_BEFORE=$(mktemp -d)
     export SOURCE_BEFORE

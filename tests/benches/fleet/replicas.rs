@@ -70,7 +70,7 @@ pub(crate) async fn run(etcd: &str, replicas: u32) {
 }
 
 /// Returns options with longer timeouts than a shard's. Hundreds of replicas share their cores with etcd here, so calls
-/// would time out by chance. Repeated calls, reopened watches and lost leases would then count as the cost of the fleet.
+/// would time out by chance. Repeated calls, reopened watches and lost leases would count as the cost of the fleet.
 fn etcd_options(etcd: &str) -> EtcdOptions {
     let lease = Duration::from_secs(60);
     EtcdOptions { lease, attempt_timeout: lease / 3, deadline: lease, ..EtcdOptions::new([etcd]) }

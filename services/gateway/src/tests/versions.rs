@@ -19,7 +19,7 @@ fn change(action: VersionAction, generation: u64) -> ChangeVersionsRequest {
     ChangeVersionsRequest { action: action.into(), generation, source, ..ChangeVersionsRequest::default() }
 }
 
-/// Scores a conversation with these options. Returns the generation of the score, 0 without a score, or the error of the call.
+/// Scores a conversation with these options. Returns its generation, 0 without a score, or the error of the call.
 async fn generation(cluster: &TestCluster, options: v1::Options) -> Result<u64, (Code, String)> {
     let mut request = tonic::Request::new(v1::ScoreRequest { items: vec![ids(&[1])], options: Some(options) });
     request.set_timeout(Duration::from_secs(2));

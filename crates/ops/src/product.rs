@@ -3,6 +3,7 @@
 use pulp::{Simd, WithSimd};
 
 use super::dispatch;
+use super::lockstep::lockstep;
 use super::tile::{MAX_LANES, STRIP_ROWS, STRIP_VECTORS, UNROLL};
 
 /// The width of `b` is a multiple of this: two of the longest vectors.
@@ -124,13 +125,15 @@ impl Addition<'_> {
         }
 
         // unrolled, so that several products share the address of each row
-        for turn in 0..depth / TURN {
+        let turns = depth / TURN;
+        let row_chunks = lockstep(rows.map(|row| row.as_chunks::<TURN>().0), turns);
+        let strip_chunks = lockstep(strips.map(|strip| strip.as_chunks::<TURN>().0), turns);
+        for (rows, strips) in row_chunks.zip(strip_chunks) {
             for k in 0..TURN {
-                let x = |row: usize| rows[row].as_chunks::<TURN>().0[turn][k];
-                add_outer_product(simd, x, |strip| strips[strip].as_chunks::<TURN>().0[turn][k], &mut sums);
+                add_outer_product(simd, |row| rows[row][k], |strip| strips[strip][k], &mut sums);
             }
         }
-        for k in depth / TURN * TURN..depth {
+        for k in turns * TURN..depth {
             add_outer_product(simd, |row| rows[row][k], |strip| strips[strip][k], &mut sums);
         }
 

@@ -6,6 +6,7 @@ use std::ops::Range;
 use collective::LINE_BYTES;
 use pulp::{Simd, WithSimd};
 
+use super::lockstep::lockstep;
 use super::prefetch::{CacheLines, Prefetcher};
 
 /// Number of rows in a strip. With two vectors of columns each, their sums fill the 16 registers of AVX2.
@@ -29,6 +30,14 @@ pub(super) struct MatmulTile<'a> {
     pub(super) sums: SumSlots<'a>,
     /// The weights that this tile prefetches: its part of those that will be multiplied next.
     pub(super) ahead: CacheLines,
+}
+
+/// The numbers of one chain in `STRIPS` strips of N rows.
+struct ChainRows<'a, const N: usize, const STRIPS: usize> {
+    /// One chunk for each turn of the unrolled loop.
+    chunks: [&'a [[[f32; UNROLL]; N]]; STRIPS],
+    /// The columns after the last chunk.
+    rest: [&'a [[f32; N]]; STRIPS],
 }
 
 /// The sums of some rows and a strip of columns, to which a chain is added.
@@ -92,36 +101,39 @@ impl<'a> MatmulTile<'a> {
     /// Computes a tile of `STRIPS` strips with N rows each.
     #[inline(always)]
     fn add_strips<S: Simd, const N: usize, const STRIPS: usize>(
-        mut self,
+        self,
         simd: S,
         weights: &[[S::f32s; STRIP_VECTORS]],
     ) -> usize {
         let (weights, weights_rest) = weights.as_chunks::<UNROLL>();
-        let mut strips = [(&[][..], &[][..]); STRIPS];
-        for (index, strip) in strips.iter_mut().enumerate() {
-            *strip = self.strip::<N>(index, weights.len());
-        }
-        let (mut prefetcher, lines) = self.start_prefetching::<S>(weights.len(), STRIPS);
+        let turns = weights.len();
+        let x = self.chain_rows::<N, STRIPS>(turns);
+        let (mut prefetcher, lines) = self.start_prefetching::<S>(turns, STRIPS);
 
         let mut chains = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
-        // This loop must have no branch before its end. On a Skylake, one that touches a 32-byte boundary costs a
-        // sixth of the speed (Intel's jump conditional code erratum).
-        #[allow(clippy::needless_range_loop, reason = "with `enumerate`, the check of the bounds of `x` stays")]
-        for turn in 0..weights.len() {
+        for (weights, x) in weights.iter().zip(lockstep(x.chunks, turns)) {
             prefetcher.fetch(lines);
-            for (k, &weights) in weights[turn].iter().enumerate() {
-                // not `zip`, which stays a call if the crate is compiled in several units
+            for (k, &weights) in weights.iter().enumerate() {
                 for (strip, chains) in chains.iter_mut().enumerate() {
-                    let (x, _) = strips[strip];
-                    add_products(simd, |row| x[turn][row][k], weights, chains);
+                    add_products(simd, |row| x[strip][row][k], weights, chains);
                 }
             }
         }
+        self.finish(simd, x.rest, weights_rest, chains)
+    }
 
-        for (k, &weights) in weights_rest.iter().enumerate() {
+    /// Adds the products that follow the last turn, and adds the chains to the sums. Returns the number of rows.
+    #[inline(always)]
+    fn finish<S: Simd, const N: usize, const STRIPS: usize>(
+        mut self,
+        simd: S,
+        x: [&[[f32; N]]; STRIPS],
+        weights: &[[S::f32s; STRIP_VECTORS]],
+        mut chains: [[[S::f32s; STRIP_VECTORS]; N]; STRIPS],
+    ) -> usize {
+        for (k, &weights) in weights.iter().enumerate() {
             for (strip, chains) in chains.iter_mut().enumerate() {
-                let (_, x) = strips[strip];
-                add_products(simd, |row| x[k][row], weights, chains);
+                add_products(simd, |row| x[strip][k][row], weights, chains);
             }
         }
 
@@ -131,11 +143,16 @@ impl<'a> MatmulTile<'a> {
         STRIPS * N
     }
 
-    /// Returns the chain's part of a strip of N rows: the chunks of all turns of the unrolled loop, and the rest.
+    /// Returns the chain's part of the tile's rows.
     #[inline(always)]
-    fn strip<const N: usize>(&self, index: usize, turns: usize) -> (&'a [[[f32; UNROLL]; N]], &'a [[f32; N]]) {
-        let x = &self.x[index * N * self.depth..][self.chain.start * N..self.chain.end * N];
-        (&x.as_chunks().0.as_chunks().0[..turns], x[turns * UNROLL * N..].as_chunks().0)
+    fn chain_rows<const N: usize, const STRIPS: usize>(&self, turns: usize) -> ChainRows<'a, N, STRIPS> {
+        let mut rows = ChainRows { chunks: [&[]; STRIPS], rest: [&[]; STRIPS] };
+        for strip in 0..STRIPS {
+            let x = &self.x[strip * N * self.depth..][self.chain.start * N..self.chain.end * N];
+            rows.chunks[strip] = &x.as_chunks().0.as_chunks().0[..turns];
+            rows.rest[strip] = x[turns * UNROLL * N..].as_chunks().0;
+        }
+        rows
     }
 
     /// Returns the prefetcher for a loop, and the number of lines for each of its turns. Prefetches the other lines
@@ -173,11 +190,11 @@ impl<W: Fn(&[u16], &mut [f32])> WithSimd for FirstTile<'_, W> {
 impl<W: Fn(&[u16], &mut [f32])> FirstTile<'_, W> {
     #[inline(always)]
     fn add<S: Simd, const N: usize>(self, simd: S) {
-        let Self { mut tile, weights, widened, widen } = self;
+        let Self { tile, weights, widened, widen } = self;
         let columns = STRIP_VECTORS * S::F32_LANES;
         let turn_len = UNROLL * columns;
         let turns = weights.len() / turn_len;
-        let (x, x_rest) = tile.strip::<N>(0, turns);
+        let x = tile.chain_rows::<N, 1>(turns);
         let (weights, weights_rest) = weights.split_at(turns * turn_len);
         let (widened, widened_rest) = widened.split_at_mut(weights.len());
 
@@ -185,7 +202,7 @@ impl<W: Fn(&[u16], &mut [f32])> FirstTile<'_, W> {
         let (mut prefetcher, lines) = tile.start_prefetching::<S>(turns, turn_len * size_of::<u16>() / LINE_BYTES);
         let mut chains = [[simd.splat_f32s(0.0); STRIP_VECTORS]; N];
         for (x, (weights, widened)) in
-            x.iter().zip(weights.chunks_exact(turn_len).zip(widened.chunks_exact_mut(turn_len)))
+            x.chunks[0].iter().zip(weights.chunks_exact(turn_len).zip(widened.chunks_exact_mut(turn_len)))
         {
             prefetcher.fetch(lines);
             for k in 0..UNROLL {
@@ -197,11 +214,7 @@ impl<W: Fn(&[u16], &mut [f32])> FirstTile<'_, W> {
         }
 
         widen(weights_rest, widened_rest);
-        let weights = S::as_simd_f32s(widened_rest).0.as_chunks::<STRIP_VECTORS>().0;
-        for (x, &weights) in x_rest.iter().zip(weights) {
-            add_products(simd, |row| x[row], weights, &mut chains);
-        }
-        tile.sums.push(simd, chains);
+        tile.finish(simd, x.rest, S::as_simd_f32s(widened_rest).0.as_chunks().0, [chains]);
     }
 }
 

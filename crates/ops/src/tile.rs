@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use collective::LINE_BYTES;
+use pulp::bytemuck::cast_slice_mut;
 use pulp::{Simd, WithSimd};
 
 use super::lockstep::lockstep;
@@ -50,9 +51,9 @@ pub(super) struct SumSlots<'a> {
     pub(super) added: usize,
 }
 
-/// The first tile for weights of 16 bits: one strip of rows. Multiplies them and writes the weights in f32 to
-/// `widened`. The processor converts the next weights while it multiplies. This is a function of its own, because the
-/// loop of the other tiles needs all registers.
+/// The first tile for weights of 16 bits. Multiplies them and writes the weights in f32 to `widened`. The processor
+/// converts the next weights while it multiplies. This is a function of its own, because the loop of the other tiles
+/// needs all registers.
 pub(super) struct FirstTile<'a, W> {
     pub(super) tile: MatmulTile<'a>,
     /// The bits of the weights.
@@ -60,6 +61,34 @@ pub(super) struct FirstTile<'a, W> {
     pub(super) widened: &'a mut [f32],
     /// Converts the bits of weights to f32.
     pub(super) widen: W,
+}
+
+/// A tile for weights in f32.
+struct FloatTile<'a> {
+    tile: MatmulTile<'a>,
+    weights: &'a [f32],
+}
+
+/// The loop of a tile, which is compiled for each shape.
+trait TileLoop: Sized {
+    /// Computes `STRIPS` strips with N rows each. Returns the number of rows.
+    fn add_strips<S: Simd, const N: usize, const STRIPS: usize>(self, simd: S) -> usize;
+
+    /// Computes the largest tile that has at most this many rows. Returns its number of rows.
+    #[inline(always)]
+    fn add_largest<S: Simd>(self, simd: S, rows: usize) -> usize {
+        match rows {
+            1 => self.add_strips::<S, 1, 1>(simd),
+            2 => self.add_strips::<S, 2, 1>(simd),
+            3 => self.add_strips::<S, 3, 1>(simd),
+            4 => self.add_strips::<S, 4, 1>(simd),
+            5 => self.add_strips::<S, 5, 1>(simd),
+            _ if const { tile_rows(S::F32_LANES) > STRIP_ROWS } && rows >= 2 * STRIP_ROWS => {
+                self.add_strips::<S, STRIP_ROWS, 2>(simd)
+            }
+            _ => self.add_strips::<S, STRIP_ROWS, 1>(simd),
+        }
+    }
 }
 
 /// Returns the number of rows in a full tile. AVX-512 has 32 registers, which hold the sums of two strips.
@@ -84,42 +113,8 @@ impl<'a> MatmulTile<'a> {
     /// Adds the products with the weights of the chain to the sums. Returns the number of rows that it has computed.
     #[inline(always)]
     pub(super) fn add<S: Simd>(self, simd: S, weights: &[f32]) -> usize {
-        let weights = S::as_simd_f32s(weights).0.as_chunks::<STRIP_VECTORS>().0;
-        match self.rows {
-            1 => self.add_strips::<S, 1, 1>(simd, weights),
-            2 => self.add_strips::<S, 2, 1>(simd, weights),
-            3 => self.add_strips::<S, 3, 1>(simd, weights),
-            4 => self.add_strips::<S, 4, 1>(simd, weights),
-            5 => self.add_strips::<S, 5, 1>(simd, weights),
-            rows if const { tile_rows(S::F32_LANES) > STRIP_ROWS } && rows >= 2 * STRIP_ROWS => {
-                self.add_strips::<S, STRIP_ROWS, 2>(simd, weights)
-            }
-            _ => self.add_strips::<S, STRIP_ROWS, 1>(simd, weights),
-        }
-    }
-
-    /// Computes a tile of `STRIPS` strips with N rows each.
-    #[inline(always)]
-    fn add_strips<S: Simd, const N: usize, const STRIPS: usize>(
-        self,
-        simd: S,
-        weights: &[[S::f32s; STRIP_VECTORS]],
-    ) -> usize {
-        let (weights, weights_rest) = weights.as_chunks::<UNROLL>();
-        let turns = weights.len();
-        let x = self.chain_rows::<N, STRIPS>(turns);
-        let (mut prefetcher, lines) = self.start_prefetching::<S>(turns, STRIPS);
-
-        let mut chains = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
-        for (weights, x) in weights.iter().zip(lockstep(x.chunks, turns)) {
-            prefetcher.fetch(lines);
-            for (k, &weights) in weights.iter().enumerate() {
-                for (strip, chains) in chains.iter_mut().enumerate() {
-                    add_products(simd, |row| x[strip][row][k], weights, chains);
-                }
-            }
-        }
-        self.finish(simd, x.rest, weights_rest, chains)
+        let rows = self.rows;
+        FloatTile { tile: self, weights }.add_largest(simd, rows)
     }
 
     /// Adds the products that follow the last turn, and adds the chains to the sums. Returns the number of rows.
@@ -132,9 +127,7 @@ impl<'a> MatmulTile<'a> {
         mut chains: [[[S::f32s; STRIP_VECTORS]; N]; STRIPS],
     ) -> usize {
         for (k, &weights) in weights.iter().enumerate() {
-            for (strip, chains) in chains.iter_mut().enumerate() {
-                add_products(simd, |row| x[strip][k][row], weights, chains);
-            }
+            add_products(simd, |strip, row| x[strip][k][row], weights, &mut chains);
         }
 
         for chains in chains {
@@ -169,52 +162,69 @@ impl<'a> MatmulTile<'a> {
     }
 }
 
-// === impl FirstTile ===
+// === impl FloatTile ===
 
-impl<W: Fn(&[u16], &mut [f32])> WithSimd for FirstTile<'_, W> {
-    type Output = ();
-
+impl TileLoop for FloatTile<'_> {
     #[inline(always)]
-    fn with_simd<S: Simd>(self, simd: S) {
-        match self.tile.rows {
-            1 => self.add::<S, 1>(simd),
-            2 => self.add::<S, 2>(simd),
-            3 => self.add::<S, 3>(simd),
-            4 => self.add::<S, 4>(simd),
-            5 => self.add::<S, 5>(simd),
-            _ => self.add::<S, STRIP_ROWS>(simd),
+    fn add_strips<S: Simd, const N: usize, const STRIPS: usize>(self, simd: S) -> usize {
+        let Self { tile, weights } = self;
+        let (weights, weights_rest) = strips::<S>(weights).as_chunks::<UNROLL>();
+        let turns = weights.len();
+        let x = tile.chain_rows::<N, STRIPS>(turns);
+        let (mut prefetcher, lines) = tile.start_prefetching::<S>(turns, STRIPS);
+
+        let mut chains = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
+        for (weights, x) in weights.iter().zip(lockstep(x.chunks, turns)) {
+            prefetcher.fetch(lines);
+            for (k, &weights) in weights.iter().enumerate() {
+                add_products(simd, |strip, row| x[strip][row][k], weights, &mut chains);
+            }
         }
+        tile.finish(simd, x.rest, weights_rest, chains)
     }
 }
 
-impl<W: Fn(&[u16], &mut [f32])> FirstTile<'_, W> {
+// === impl FirstTile ===
+
+impl<W: Fn(&[u16], &mut [f32])> WithSimd for FirstTile<'_, W> {
+    /// The number of rows that it has computed.
+    type Output = usize;
+
     #[inline(always)]
-    fn add<S: Simd, const N: usize>(self, simd: S) {
+    fn with_simd<S: Simd>(self, simd: S) -> usize {
+        let rows = self.tile.rows;
+        self.add_largest(simd, rows)
+    }
+}
+
+impl<W: Fn(&[u16], &mut [f32])> TileLoop for FirstTile<'_, W> {
+    #[inline(always)]
+    fn add_strips<S: Simd, const N: usize, const STRIPS: usize>(self, simd: S) -> usize {
         let Self { tile, weights, widened, widen } = self;
         let columns = STRIP_VECTORS * S::F32_LANES;
         let turn_len = UNROLL * columns;
         let turns = weights.len() / turn_len;
-        let x = tile.chain_rows::<N, 1>(turns);
+        let x = tile.chain_rows::<N, STRIPS>(turns);
         let (weights, weights_rest) = weights.split_at(turns * turn_len);
         let (widened, widened_rest) = widened.split_at_mut(weights.len());
+        let conversions = weights.chunks_exact(turn_len).zip(widened.chunks_exact_mut(turn_len));
 
         // as many lines as a turn reads
         let (mut prefetcher, lines) = tile.start_prefetching::<S>(turns, turn_len * size_of::<u16>() / LINE_BYTES);
-        let mut chains = [[simd.splat_f32s(0.0); STRIP_VECTORS]; N];
-        for (x, (weights, widened)) in
-            x.chunks[0].iter().zip(weights.chunks_exact(turn_len).zip(widened.chunks_exact_mut(turn_len)))
-        {
+        let mut chains = [[[simd.splat_f32s(0.0); STRIP_VECTORS]; N]; STRIPS];
+        for ((weights, widened), x) in conversions.zip(lockstep(x.chunks, turns)) {
             prefetcher.fetch(lines);
             for k in 0..UNROLL {
-                let widened = &mut widened[k * columns..(k + 1) * columns];
-                widen(&weights[k * columns..(k + 1) * columns], widened);
-                let weights = S::as_simd_f32s(widened).0.as_chunks::<STRIP_VECTORS>().0[0];
-                add_products(simd, |row| x[row][k], weights, &mut chains);
+                // not read back from `widened`: a load stalls if its vector was stored in two halves
+                let mut vectors = [simd.splat_f32s(0.0); STRIP_VECTORS];
+                widen(&weights[k * columns..(k + 1) * columns], cast_slice_mut(&mut vectors));
+                strips_mut::<S>(widened)[k] = vectors;
+                add_products(simd, |strip, row| x[strip][row][k], vectors, &mut chains);
             }
         }
 
         widen(weights_rest, widened_rest);
-        tile.finish(simd, x.rest, S::as_simd_f32s(widened_rest).0.as_chunks().0, [chains]);
+        tile.finish(simd, x.rest, strips::<S>(widened_rest), chains)
     }
 }
 
@@ -255,22 +265,30 @@ pub(super) fn take_front<'a, T>(values: &mut &'a mut [T], count: usize) -> &'a m
 
 /// Returns numbers as whole strips of columns.
 #[inline(always)]
+fn strips<S: Simd>(values: &[f32]) -> &[[S::f32s; STRIP_VECTORS]] {
+    S::as_simd_f32s(values).0.as_chunks().0
+}
+
+/// Like [`strips`], for writing.
+#[inline(always)]
 pub(super) fn strips_mut<S: Simd>(values: &mut [f32]) -> &mut [[S::f32s; STRIP_VECTORS]] {
     S::as_mut_simd_f32s(values).0.as_chunks_mut().0
 }
 
-/// Adds the products of one element of each of N rows with its row of weights.
+/// Adds the products of one element of each row with its row of weights. `x` takes a strip, and a row within it.
 #[inline(always)]
-pub(super) fn add_products<S: Simd, const N: usize>(
+fn add_products<S: Simd, const N: usize, const STRIPS: usize>(
     simd: S,
-    x: impl Fn(usize) -> f32,
+    x: impl Fn(usize, usize) -> f32,
     weights: [S::f32s; STRIP_VECTORS],
-    chains: &mut [[S::f32s; STRIP_VECTORS]; N],
+    chains: &mut [[[S::f32s; STRIP_VECTORS]; N]; STRIPS],
 ) {
-    for (row, chains) in chains.iter_mut().enumerate() {
-        let x = simd.splat_f32s(x(row));
-        chains[0] = simd.mul_add_f32s(x, weights[0], chains[0]);
-        chains[1] = simd.mul_add_f32s(x, weights[1], chains[1]);
+    for (strip, chains) in chains.iter_mut().enumerate() {
+        for (row, chains) in chains.iter_mut().enumerate() {
+            let x = simd.splat_f32s(x(strip, row));
+            chains[0] = simd.mul_add_f32s(x, weights[0], chains[0]);
+            chains[1] = simd.mul_add_f32s(x, weights[1], chains[1]);
+        }
     }
 }
 

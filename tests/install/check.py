@@ -10,6 +10,7 @@ git    builds the last commit from a git URL, without protoc and nvcc on the PAT
 """
 
 import os
+import platform
 import re
 import subprocess
 import sys
@@ -145,6 +146,8 @@ def check_wheel(folder: Path) -> None:
     check_licenses(environment)
     if sys.platform == "linux":
         check_glibc(environment)
+    if sys.platform == "linux" and platform.machine() == "x86_64":
+        print(environment.output(sys.executable, ROOT / "tests/install/loops.py", environment.assay), end="")
 
     with tarfile.open(only_file("*.tar.gz")) as archive:
         member = next(member for member in archive if member.name.endswith("/assay"))

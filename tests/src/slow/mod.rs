@@ -1,5 +1,7 @@
-//! Tests that take long or need large tools: training, evaluation, peak memory and the status page.
+//! Tests that take long or need large tools: AMX instructions, training, evaluation, peak memory and the status page.
 
+#[cfg(all(target_arch = "x86_64", target_os = "linux"))]
+mod amx;
 mod curate;
 mod eval;
 mod fit;

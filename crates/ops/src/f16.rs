@@ -36,7 +36,7 @@ impl F16Instruction {
 
         // AVX-512 includes the instruction
         if const { S::F32_LANES > 8 } {
-            return crate::dispatch!(work);
+            return simd.vectorize(work);
         }
         // SAFETY: the processor has these instructions.
         unsafe { with_avx2(simd, work) }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use checkpoint::HubOptions;
 use checkpoint::hub_server::HubServer;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -126,6 +127,14 @@ fn without_the_exact_wording_the_error_says_how_to_pass_it() {
     assert!(error.contains("another hash"), "{error}");
 }
 
+/// Returns true if the error asks for a card that is not cached. A cached card without the quotes gives the same error.
+fn names_a_missing_card(error: &str, hub: &HubOptions) -> bool {
+    let Some((_, source)) = error.split_once("its wording is published in ") else { return false };
+    let (file, url) = source.split_once(" of https://huggingface.co/").unwrap();
+    let model = url.split([' ', ';', ',', ':']).next().unwrap();
+    checkpoint::cached_copies(model, file, hub).is_empty()
+}
+
 /// A judge whose card is not in the developer's cache is skipped with a message on standard error.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "developers configure the tests with environment variables")]
@@ -133,6 +142,7 @@ fn the_makers_cards_give_the_released_digests() {
     let default_cache = std::env::home_dir().unwrap_or_default().join(".cache/huggingface/hub");
     let cache = std::env::var_os("HF_HUB_CACHE").map_or(default_cache, PathBuf::from).display().to_string();
     let model = golden("language-model").display().to_string();
+    let hub = HubOptions { cache_dir: Some(cache.clone().into()), ..HubOptions::default() };
 
     for (judge, digest) in [
         ("skywork-critic", "916be92a3a8a3c35"),
@@ -141,7 +151,7 @@ fn the_makers_cards_give_the_released_digests() {
         ("shieldgemma", "684fdcb3e9919a68"),
     ] {
         match fingerprint(&["--model", &model, "--judge", judge, "--cache-dir", &cache, "--offline"]) {
-            Err(error) if error.contains("its wording is published in") => eprintln!("SKIPPED: {error}"),
+            Err(error) if names_a_missing_card(&error, &hub) => eprintln!("SKIPPED: {error}"),
             result => assert!(result.unwrap().ends_with(digest), "{judge}"),
         }
     }

@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 PYTHON = """#!/usr/bin/env bash
 case "$*" in
-    *'-m venv'*) mkdir -p "${!#}/bin" && cp "$0" "${!#}/bin/python" ;;
+    *'-m venv'*) mkdir -p "${!#}"/{bin,lib} && cp "$0" "${!#}/bin/python" ;;
     *'-m pip'*) [ ! -e interrupt ] || kill -9 $PPID; sleep 0.2; tee -a installs <"${!#}" >"$0.packages" ;;
     list) cat "$0.packages" ;;
 esac
@@ -49,6 +49,13 @@ class PythonTests(unittest.TestCase):
         (self.root / "interrupt").unlink()
         self.assertEqual(self.list_packages(), ["a==1\n"])
         self.assertEqual((self.root / "installs").read_text(), "a==1\n" * 2)
+
+    def test_a_half_deleted_group_is_installed_again(self) -> None:
+        self.list_packages()
+        for part in ("bin", "lib"):
+            shutil.rmtree(next(self.root.glob(f"target/python/*/{part}")))
+            self.assertEqual(self.list_packages(), ["a==1\n"])
+        self.assertEqual((self.root / "installs").read_text(), "a==1\n" * 3)
 
     def test_changed_pins_are_installed_beside_the_old_ones(self) -> None:
         for pins in ("a==1\n", "a==2\n", "a==1\n"):

@@ -36,8 +36,14 @@ def describe_failure(failure: ElementTree.Element) -> str:
     return shorten(f"{message} {details}", MAX_FAILURE_CHARACTERS)
 
 
+def skip_reason(skipped: ElementTree.Element) -> str:
+    message = skipped.get("message", "")
+    # for a whole module, pytest gives the reason only in the text
+    return (skipped.text or message) if message == "collection skipped" else message
+
+
 def read_result(case: ElementTree.Element) -> TestResult:
-    reasons = [skipped.get("message", "") for skipped in case.iter("skipped")]
+    reasons = [skip_reason(skipped) for skipped in case.iter("skipped")]
     reasons += re.findall(r"SKIPPED: (.*)", "".join(case.itertext()))
     return TestResult(
         name=f"{case.get('classname')} {case.get('name')}",

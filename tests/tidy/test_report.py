@@ -36,6 +36,8 @@ class ReportTests(unittest.TestCase):
             (f'<skipped message="{listed}"/>', 0),
             (f"<system-err>SKIPPED: {listed}\nSKIPPED: no npm</system-err>", 1),
             ('<skipped message="no numpy"/>', 1),
+            (f'<skipped message="collection skipped">{listed}</skipped>', 0),
+            ('<skipped message="collection skipped">no numpy</skipped>', 1),
             ("<skipped/>", 1),
         ]:
             with self.subTest(content), tempfile.TemporaryDirectory() as folder:

@@ -8,6 +8,7 @@ The program may be stripped.
 
 import argparse
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -70,6 +71,8 @@ class Loop:
 
 def disassemble(program: str) -> Iterator[list[Instruction]]:
     """Yields each stretch of code around products. The whole program has millions of instructions."""
+    if not shutil.which("objdump"):
+        sys.exit("objdump is missing: install binutils")
     command = ["objdump", "--disassemble", "--demangle", "--no-show-raw-insn", program]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as objdump:
         grep = ["grep", "--fixed-strings", "--context=60", "\n".join(PRODUCTS)]

@@ -23,7 +23,7 @@ SMALL_SHAPE = SHAPE | {
 }
 GEMMA_27B_SHAPE = {
     "hidden_size": 4608,
-    "num_hidden_layers": 3,
+    "num_hidden_layers": 2,
     "num_attention_heads": 32,
     "num_key_value_heads": 16,
     "head_dim": 128,

@@ -137,5 +137,5 @@ async def _score_together(client: AsyncClient, rows: Sequence[Encoded], options:
     if is_number(options.get("missing")):
         return answers
     # `lowest` may be the score of another call
-    scores = {result.value for results in answers for result in results if result.ok}
+    scores = {each.value for results in answers for each in results if each.ok and each.substitute is None}
     return [None if any(result.substitute in scores for result in results) else results for results in answers]

@@ -107,7 +107,7 @@ class Result:
     unread: tuple[str, ...] = ()
     """The parts of the row that do not reach the model, such as `reasoning` or `tool_calls`."""
     substitute: float | None = None
-    """The fallback reward that the option `missing` gives to a response without a score."""
+    """The fallback reward that the option `missing` gives. For a response without an answer, it is also `score`."""
     guesses: tuple[str, ...] = ()
     """The guesses that the gateway made about the row's format, such as `prompt_turns` or `end_token`."""
     reward_inputs: Mapping[str, str] | None = field(default=None, compare=False, repr=False)
@@ -144,6 +144,8 @@ class Result:
     @property
     def score(self) -> float:
         """The raw logit, or the reward of a judge. Raises `MissingScoreError` if there is no score."""
+        if self.substitute is not None and self.substitute_reason == "no_answer":
+            return self.substitute
         if self.value is None:
             raise MissingScoreError(f"{self.status}: {self.problem or 'no score'}")
         return self.value

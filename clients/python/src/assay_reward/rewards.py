@@ -58,7 +58,7 @@ from .options import call_options
 from .results import Fingerprints, Result
 from .rows import Row, encode, placeholders
 from .stream import Scored
-from .substitutes import OWN_SCORES, Substitutes
+from .substitutes import OWN_SCORES, Substitutes, without_fallback_score
 
 log = logging.getLogger("assay_reward")
 
@@ -299,7 +299,7 @@ class Rewards:
         if len(self._fingerprints.seen) > max(len(before), 1):
             new = " and ".join(sorted(self._fingerprints.seen - before))
             log.warning("rewards now come from other weights or hardware, with the fingerprint %s", new)
-        return results
+        return list(map(without_fallback_score, results))
 
 
 def with_defaults(options: Mapping[str, Any]) -> dict[str, Any]:

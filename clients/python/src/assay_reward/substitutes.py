@@ -10,12 +10,13 @@ import logging
 import math
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Literal, TypeAlias
 
 from .errors import MissingScoreError
 from .groups import ServedModel, prompt_key, prompt_of
 from .options import is_number
-from .results import Result
+from .results import Problem, Result
 from .rows import Row
 
 log = logging.getLogger("assay_reward")
@@ -143,6 +144,14 @@ class Substitutes:
             )
         elif self._missing in ("raise", "lowest") or (self._on_outage == "raise" and _is_lost(result)):
             raise _error(row, result, "the server has not computed it: check `assay status`, or raise `timeout`")
+
+
+def without_fallback_score(result: Result) -> Result:
+    """Removes a score that is only the fallback reward, so that no mean and no `lowest` counts it."""
+    if result.substitute is None or not result.ok:
+        return result
+    problem = Problem("no_answer", "", "the response ends without an answer")
+    return replace(result, status="invalid", value=None, problem=problem)
 
 
 def _with_lowest(rows: Sequence[Row], results: Sequence[Result], model: ServedModel) -> list[float | None]:

@@ -41,7 +41,7 @@ from .options import (
 )
 from .results import Fingerprints, Result, ResultList, Tokenized
 from .rows import Documents, Encoded, Messages, Row, Rubric, Tools, encode, placeholders, records
-from .stream import END, Progress, Run, Scored, Taken
+from .stream import END, PendingRow, Progress, Run, Scored
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -209,8 +209,8 @@ class _Settings:
         patience = exchange.Patience(self._gateways.timeout)
         return exchange.request(self._gateways, patience, exchange.Query(path, b""), dict)
 
-    def _calls(self, rows: Sequence[Taken], options: Mapping[str, Any]) -> Steps[list[tuple[Result, ...]]]:
-        return exchange.scores(self._gateways, [taken.encoded for taken in rows], options)
+    def _calls(self, rows: Sequence[PendingRow], options: Mapping[str, Any]) -> Steps[list[tuple[Result, ...]]]:
+        return exchange.scores(self._gateways, [pending.encoded for pending in rows], options)
 
     def _run(
         self,
@@ -364,27 +364,27 @@ class Client(_Settings):
         checked = check_options(options)
         run = self._run(rows, calls, ordered, progress, rubric)
         source = iter(records(rows))
-        answers = queue.SimpleQueue[tuple[list[Taken], Any]]()
+        answers = queue.SimpleQueue[tuple[list[PendingRow], Any]]()
         over = threading.Event()
 
-        def call(rows: list[Taken]) -> None:
+        def call(rows: list[PendingRow]) -> None:
             try:
                 answers.put((rows, self._do(self._calls(rows, checked), over)))
             except BaseException as error:
                 answers.put((rows, error))
 
         try:
-            while not run.is_over:
-                if due := run.due():
+            while not run.is_finished:
+                if batch := run.next_batch():
                     # a daemon thread does not delay the end of the process
-                    threading.Thread(target=call, args=(due,), name="assay-reward", daemon=True).start()
+                    threading.Thread(target=call, args=(batch,), name="assay-reward", daemon=True).start()
                 elif run.wants_rows and answers.empty():
                     run.add(next(source, END))
                 else:
                     scored, results = answers.get()
                     if isinstance(results, BaseException):
                         raise results
-                    yield from run.done(scored, results)
+                    yield from run.finish_batch(scored, results)
         finally:
             over.set()
             run.close()
@@ -552,11 +552,11 @@ class AsyncClient(_Settings):
         checked = check_options(options)
         run, source = self._run(rows, calls, ordered, progress, rubric), _each(rows)
         # the task that fetches the next row has the value None
-        tasks: dict[asyncio.Future[Any], list[Taken] | None] = {}
+        tasks: dict[asyncio.Future[Any], list[PendingRow] | None] = {}
         try:
-            while not run.is_over:
-                if due := run.due():
-                    tasks[asyncio.ensure_future(self._do(self._calls(due, checked)))] = due
+            while not run.is_finished:
+                if batch := run.next_batch():
+                    tasks[asyncio.ensure_future(self._do(self._calls(batch, checked)))] = batch
                     continue
                 if run.wants_rows and None not in tasks.values():
                     tasks[asyncio.ensure_future(anext(source, END))] = None
@@ -566,7 +566,7 @@ class AsyncClient(_Settings):
                     if rows_sent is None:
                         run.add(task.result())
                         continue
-                    for scored in run.done(rows_sent, task.result()):
+                    for scored in run.finish_batch(rows_sent, task.result()):
                         yield scored
         finally:
             run.close()

@@ -1,6 +1,6 @@
 """Scheduling for many rows: groups them into calls, limits the concurrent ones, and orders the results.
 
-A `Run` sends nothing: it returns the rows that are due, and receives results. The clients read rows and make calls.
+A `Run` sends nothing: it returns the next batch, and receives results. The clients read rows and make calls.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .rows import Encoded, Row, Rubric, encode
 # limits of one call; the gateway combines calls into full steps
 CONVERSATIONS, BYTES = 64, 1 << 19
 # limits of the rows that were read and have not been yielded yet
-HELD_CALLS, HELD_BYTES = 4, 1 << 26
+MAX_BUFFERED_CALLS, MAX_BUFFERED_BYTES = 4, 1 << 26
 # marks the end of the source, which None cannot do: it may be among the rows
 END: Row = {}
 
@@ -54,7 +54,7 @@ class Progress:
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class PendingRow:
     """A row that was read from the source."""
 
     index: int
@@ -71,33 +71,35 @@ class Run:
     ordered: bool
     fingerprints: Fingerprints
     progress: Callable[[Progress], object] | None
-    is_at_hand: bool
+    has_all_rows: bool
     """True if all rows are available at once. If not, incomplete groups are sent while nothing else is in flight."""
     rubric: Rubric | None = None
     """The rubric that replaces those of the rows."""
     display: Display | None = None
-    flying: int = 0
+    in_flight: int = 0
     _has_ended: bool = False
-    _taken: int = 0
-    _given: int = 0
-    _next: list[Taken] = field(default_factory=list)
+    _read_rows: int = 0
+    _yielded_rows: int = 0
+    _batch: list[PendingRow] = field(default_factory=list)
     _conversations: int = 0
     _bytes: int = 0
-    _held_bytes: int = 0
-    _answered: dict[int, Scored] = field(default_factory=dict)
+    _buffered_bytes: int = 0
+    _finished: dict[int, Scored] = field(default_factory=dict)
     _started: float = field(default_factory=time.monotonic)
-    _so_far: Progress = field(default_factory=lambda: Progress(0, 0, 0, 0.0))
+    _totals: Progress = field(default_factory=lambda: Progress(0, 0, 0, 0.0))
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """True if all rows were yielded and the source has ended."""
-        return self._has_ended and self._given == self._taken
+        return self._has_ended and self._yielded_rows == self._read_rows
 
     @property
     def wants_rows(self) -> bool:
         """True if there is room for another row."""
-        held = self._taken - self._given
-        has_room = held < HELD_CALLS * self.calls * CONVERSATIONS and self._held_bytes < HELD_BYTES
+        buffered = self._read_rows - self._yielded_rows
+        has_room = (
+            buffered < MAX_BUFFERED_CALLS * self.calls * CONVERSATIONS and self._buffered_bytes < MAX_BUFFERED_BYTES
+        )
         return not self._has_ended and not self._is_full and has_room
 
     @property
@@ -109,55 +111,55 @@ class Run:
         if row is END:
             self._has_ended = True
             return
-        taken = Taken(self._taken, row, encode(row, self.rubric))
-        self._next.append(taken)
-        self._taken += 1
-        self._conversations += taken.encoded.conversations
-        self._bytes += len(taken.encoded.body)
-        self._held_bytes += len(taken.encoded.body)
+        pending = PendingRow(self._read_rows, row, encode(row, self.rubric))
+        self._batch.append(pending)
+        self._read_rows += 1
+        self._conversations += pending.encoded.conversations
+        self._bytes += len(pending.encoded.body)
+        self._buffered_bytes += len(pending.encoded.body)
 
-    def due(self) -> list[Taken] | None:
-        """Returns the rows of the next call, or None if none is due."""
-        is_idle = self.flying == 0 and not self.is_at_hand
-        may_go = self._is_full or self._has_ended or is_idle or not self.wants_rows
-        if not self._next or self.flying == self.calls or not may_go:
+    def next_batch(self) -> list[PendingRow] | None:
+        """Returns the rows of the next call, or None if none is ready."""
+        is_idle = self.in_flight == 0 and not self.has_all_rows
+        is_ready = self._is_full or self._has_ended or is_idle or not self.wants_rows
+        if not self._batch or self.in_flight == self.calls or not is_ready:
             return None
-        self.flying += 1
-        due, self._next, self._conversations, self._bytes = self._next, [], 0, 0
-        return due
+        self.in_flight += 1
+        batch, self._batch, self._conversations, self._bytes = self._batch, [], 0, 0
+        return batch
 
-    def done(self, rows: Sequence[Taken], results: Sequence[tuple[Result, ...]]) -> Iterator[Scored]:
+    def finish_batch(self, rows: Sequence[PendingRow], results: Sequence[tuple[Result, ...]]) -> Iterator[Scored]:
         """Adds the results of a call, and yields the rows that can be returned now."""
-        self.flying -= 1
-        for taken, each in zip(rows, results, strict=True):
+        self.in_flight -= 1
+        for pending, each in zip(rows, results, strict=True):
             self.fingerprints.check(each)
-            self._answered[taken.index] = Scored(taken.index, taken.row, each)
-            self._held_bytes -= len(taken.encoded.body)
-        self._tell([result for each in results for result in each])
-        while self._answered:
-            index = self._given if self.ordered else next(iter(self._answered))
-            if index not in self._answered:
+            self._finished[pending.index] = Scored(pending.index, pending.row, each)
+            self._buffered_bytes -= len(pending.encoded.body)
+        self._report_progress([result for each in results for result in each])
+        while self._finished:
+            index = self._yielded_rows if self.ordered else next(iter(self._finished))
+            if index not in self._finished:
                 break
-            self._given += 1
-            yield self._answered.pop(index)
+            self._yielded_rows += 1
+            yield self._finished.pop(index)
 
     def close(self) -> None:
         """Replaces the progress bar by a line that stays."""
         if self.display:
-            self.display.show_line(_describe(self._so_far))
+            self.display.show_line(_describe(self._totals))
 
-    def _tell(self, results: Sequence[Result]) -> None:
-        before = self._so_far
-        self._so_far = Progress(
+    def _report_progress(self, results: Sequence[Result]) -> None:
+        before = self._totals
+        self._totals = Progress(
             conversations=before.conversations + len(results),
             failed=before.failed + sum(not result.ok for result in results),
             tokens=before.tokens + sum(result.tokens for result in results if result.ok),
             seconds=time.monotonic() - self._started,
         )
         if self.progress:
-            self.progress(self._so_far)
+            self.progress(self._totals)
         if self.display:
-            self.display.show_bar(_describe(self._so_far))
+            self.display.show_bar(_describe(self._totals))
 
 
 def _describe(progress: Progress) -> str:

@@ -79,3 +79,14 @@ def test_permanent_errors_are_not_retried(reply: Reply) -> None:
 def test_a_spent_budget_is_named_first_even_if_the_last_gateway_is_down() -> None:
     with pytest.raises(UnavailableError, match=r"^a: 429: items: why \(a wait of 3 days, 18:46:13 exceeds .* 60 s"):
         Play([says(429, "limited", "326773"), Lost("x")], urls=("a", "b"))
+
+
+def test_a_certificate_that_expires_during_a_run_is_waited_for() -> None:
+    gateways = Gateways(["a"], {}, {}, 60)
+    first, second = (request(gateways, Patience(60), Query("", b""), dict) for _ in range(2))
+    next(first)
+    with pytest.raises(StopIteration):
+        first.send(ANSWER)
+
+    next(second)
+    assert isinstance(second.send(Lost("certificate has expired", is_setup_error=True)), Pause)

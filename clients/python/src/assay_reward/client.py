@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from . import exchange
 from .columns import KNOWN_FIELDS, is_missing
 from .connections import AsyncConnections, Connections, transport_defaults
+from .credentials import trim_key, without_key
 from .display import Display
 from .exchange import Gateways, Lost, Reply, Send, Steps
 from .lease import ServerHandle
@@ -138,7 +139,7 @@ class _Settings:
             "rubric_lines": rubric_lines,
         }
 
-        key = key or os.environ.get("ASSAY_API_KEY")
+        key = trim_key(key or os.environ.get("ASSAY_API_KEY", ""))
         headers = {"authorization": f"Bearer {key}" if key else "", "x-assay-tenant": tenant or ""}
         options = {
             "model": model,
@@ -184,7 +185,7 @@ class _Settings:
         return {**self.__dict__, "_open": {}, "_gateways": replace(self._gateways, process=None)}
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({', '.join(self._gateways.urls)})"
+        return f"{type(self).__name__}({', '.join(map(without_key, self._gateways.urls))})"
 
     def _one(self, row: Mapping[str, Any]) -> Steps[Result | list[Result]]:
         encoded, options = yield from _encode_arguments(self._gateways, "score", row)

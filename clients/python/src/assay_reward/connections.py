@@ -11,10 +11,13 @@ from typing import Any
 
 import httpx2
 
+from .credentials import authorization_of, without_key
 from .exchange import Gateways, Lost, Reply, Send
 from .watchdog import Watchdog
 
 CONNECT_SECONDS = 5.0
+# an unknown scheme, an unknown CA, and https on a plain port in the words of two versions of OpenSSL
+SETUP_ERRORS = ("UnsupportedProtocol", "CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER", "record layer failure")
 # Detects a dead host behind a load balancer, where the watchdog reaches another one. The kernel closes a connection
 # after 13 s of silence, unless it still has data to deliver: then the watchdog sees its retransmissions.
 KEEP_ALIVE = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
@@ -148,9 +151,9 @@ async def _start_without_finalizer(generator: AsyncGenerator[None, None]) -> Non
 def _request(send: Send) -> dict[str, Any]:
     return {
         "method": "GET" if send.body is None else "POST",
-        "url": send.url + send.path,
+        "url": without_key(send.url) + send.path,
         "content": send.body,
-        "headers": send.headers,
+        "headers": {**send.headers, **authorization_of(send.url)},
         "timeout": httpx2.Timeout(send.timeout, connect=min(send.timeout, CONNECT_SECONDS)),
     }
 
@@ -160,4 +163,5 @@ def _reply(response: httpx2.Response) -> Reply:
 
 
 def _lost(error: httpx2.RequestError) -> Lost:
-    return Lost(f"{type(error).__name__}: {error}" if str(error) else type(error).__name__)
+    why = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
+    return Lost(why, is_setup_error=any(name in why for name in SETUP_ERRORS))

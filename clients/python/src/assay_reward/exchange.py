@@ -7,6 +7,7 @@ and `AsyncClient` only execute these steps.
 |---|---|
 | no connection, a truncated response, 408, 429, 502, 503, 504 | try the next gateway; pause if all have failed |
 | this gateway cannot score, and the client has found another that can | try the next gateway |
+| a wrong scheme or CA at every URL, before any answer | an error |
 | 500, or 200 with an invalid response | try the next gateway, at most three times |
 | Assay's 429 without `Retry-After` | an error: the request can never be accepted |
 | some conversations are `unavailable` or `deadline_exceeded` | send only those conversations again, after a pause |
@@ -34,6 +35,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, TypeAlias, TypeVar
 
+from .credentials import without_key
 from .errors import RefusedError, UnavailableError
 from .groups import ServedModel
 from .reading_warnings import warn_of_reading
@@ -100,6 +102,7 @@ class Lost:
     """The request failed without a complete response."""
 
     why: str
+    is_setup_error: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +164,8 @@ class Gateways:
     """The process that has chosen `current`. Any other one chooses again, so that copies of a client spread."""
     largest: int | None = None
     """Maximum size of a request in bytes; None until it was needed."""
+    has_answered: bool = False
+    """True once a gateway has answered. An error of TLS is then an outage, such as an expired certificate."""
     has_checked_rendered: bool = False
     """True once a call has checked what the gateway does with rendered prompts."""
     listing: Sequence[Mapping[str, Any]] | None = None
@@ -381,6 +386,7 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
     headers = {**gateways.headers, **query.headers, "x-request-id": request_id}
     tries = 0
     broken = 0
+    usable_urls = set(gateways.urls)
     # the failures of this round that name a time to return, by that time
     delays: dict[float, str] = {}
     while True:
@@ -390,12 +396,18 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
         # the gateway's deadline is earlier, so that it can still report the state of each conversation
         headers["x-assay-timeout"] = f"{left - min(1, left / 10):.3f}"
         reply = yield Send(url, query.path, dict(headers), query.body, left)
-        answer = _judge(url, reply, read)
+        answer = _judge(without_key(url), reply, read)
         if not isinstance(answer, Again):
+            gateways.has_answered = True
             return answer
+
         tries, broken = tries + 1, broken + answer.is_broken
         gateways.leave(url)
-        failure = f"{url}: {answer.why}"
+        failure = f"{without_key(url)}: {answer.why}"
+        if isinstance(reply, Lost) and reply.is_setup_error and not gateways.has_answered:
+            usable_urls.discard(url)
+        if not usable_urls:
+            raise UnavailableError(f"{failure}; check the URL's scheme (http or https), and `verify` in `transport`")
         if answer.after:
             delays[answer.after] = failure
 
@@ -413,7 +425,7 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
                 f"no answer after {tries} tries in {patience.seconds - patience.left():.1f} s "
                 f"(timeout {patience.seconds:g} s, request {request_id}); the last one: {failure}"
             )
-        log.warning("%s; trying %s in %.1f s", failure, gateways.url, pause.seconds)
+        log.warning("%s; trying %s in %.1f s", failure, without_key(gateways.url), pause.seconds)
         yield pause
 
 

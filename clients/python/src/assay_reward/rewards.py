@@ -51,6 +51,7 @@ from .columns import (
     select,
     unplaced_context,
 )
+from .credentials import without_key
 from .errors import AssayError
 from .findings import Findings, findings_of
 from .groups import Batching, Group, ServedModel, check_whole, join
@@ -350,7 +351,7 @@ def _warn_of_different_models(urls: Sequence[str], options: Mapping[str, Any]) -
         log.warning(
             "%s serve different models, but a list of addresses is failover, not a sum: one of them gives each reward; "
             "serve them as the parts of one reward, or create a reward function for each",
-            " and ".join(urls),
+            " and ".join(map(without_key, urls)),
         )
 
 

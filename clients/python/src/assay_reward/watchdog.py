@@ -16,6 +16,7 @@ from typing import Any
 
 import httpx2
 
+from .credentials import authorization_of, without_key
 from .exchange import Gateways, log
 from .groups import find_models
 from .sockets import OpenSockets
@@ -87,7 +88,7 @@ class Watchdog:
 
             state = self._check()
             if state.message and state.message != explained and waited >= WAIT_BEFORE_WARNING:
-                log.warning("%s: a call has waited for %.0f s: %s", self._url, waited, state.message)
+                log.warning("%s: a call has waited for %.0f s: %s", without_key(self._url), waited, state.message)
                 explained = state.message
 
     def _check(self) -> GatewayState:
@@ -119,9 +120,10 @@ class Watchdog:
         return None
 
     def _probe(self, url: str) -> GatewayState:
+        headers = {**self._gateways.headers, **authorization_of(url)}
         try:
             with httpx2.Client(transport=httpx2.HTTPTransport(**self._transport), timeout=PROBE_TIMEOUT) as http:
-                response = http.get(f"{url}/assay/v1/models", headers=self._gateways.headers)
+                response = http.get(f"{without_key(url)}/assay/v1/models", headers=headers)
             return _read_state(response.json(), self._gateways.options.get("model"))
         except httpx2.RequestError as error:
             return GatewayState(can_score=False, message=f"the gateway does not answer ({type(error).__name__})")

@@ -13,7 +13,7 @@ mod role_tokens;
 pub(crate) use self::boundary::{SplitText, split_text};
 use self::inline_results::{RESULT_TOKENS, split_inline_results};
 pub(crate) use self::labelled::parse_transcript;
-pub(crate) use self::prompt::{PromptReading, RenderedPrompt, read_prompt};
+pub(crate) use self::prompt::{PromptReading, RenderedPrompt, complete_cut_prompt, read_prompt};
 use self::role_tokens::RoleTokenTemplate;
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;

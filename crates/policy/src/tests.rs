@@ -153,6 +153,49 @@ fn other_markup_is_refused_and_a_quote_is_scored() {
     }
 }
 
+/// Learns ChatML with a system turn that it always writes.
+fn learn_with_default_system() -> PolicyFormat {
+    let system = "{% if messages[0].role != 'system' %}<|im_start|>system\nBe good.<|im_end|>\n{% endif %}";
+    learn(&[system, CHATML].concat(), ",turns").unwrap()
+}
+
+#[test]
+fn a_prompt_without_the_default_system_turn_is_a_guess() {
+    let text = "<|im_start|>user\nQ<|im_end|>\n<|im_start|>assistant\nA<|im_end|>";
+    let input = Input::from_rendered(text, None, learn_with_default_system().into()).unwrap();
+    assert_eq!(outline(&input), "user=Q | assistant=A");
+    assert_eq!(input.guesses_of(0), Guess::PromptTurns.into());
+}
+
+#[test]
+fn a_text_that_ends_in_its_question_has_no_answer() {
+    let policy = learn_with_default_system();
+    for system in ["", "<|im_start|>system\nBe good.<|im_end|>\n"] {
+        for end in ["", "<|im_end|>"] {
+            let input =
+                Input::from_rendered(&format!("{system}<|im_start|>user\nQ{end}"), None, policy.into()).unwrap();
+            assert_eq!(outline(&input), "user=Q | assistant=");
+            assert!(input.rollout(0, policy).unwrap().has_given_up(false));
+        }
+    }
+}
+
+#[test]
+fn an_answer_in_another_template_is_no_cut_prompt() {
+    let policy = learn(CHATML, "").unwrap();
+    for text in [
+        "Q A",
+        "User: Q\nAssistant: A",
+        "<start_of_turn>user\nQ<end_of_turn>\n<start_of_turn>model\nA",
+        "<|im_start|>user<|im_sep|>Q<|im_end|><|im_start|>assistant<|im_sep|>A<|im_end|>",
+        "<|im_start|>user\nQ<|im_end|><|im_start|>assistant\nA<|im_end|>",
+        "<|im_start|>user\nQ<|im_end|>\nassistant\nA<|im_end|>",
+    ] {
+        let error = Input::from_rendered(text, None, policy.into()).unwrap_err();
+        assert!(error.to_string().contains("no turn of the assistant"), "{text}");
+    }
+}
+
 #[test]
 fn a_template_that_cannot_be_read_back_is_refused() {
     for (turn, reason) in [

@@ -6,7 +6,7 @@ use super::column::row_error;
 use super::copies::check_copies;
 use super::response::{PlainResponse, Response};
 use super::row_prompt::RowPrompt;
-use crate::rendered::{SplitText, split_text};
+use crate::rendered::{SplitText, complete_cut_prompt, split_text};
 use crate::special_tokens::strip_turn_end;
 use crate::{Content, Guess, Input, ItemError, Message, PolicyFormat, ReadOptions, Role};
 
@@ -31,7 +31,14 @@ impl Input {
     /// # Errors
     /// If the start of the response cannot be found, or the text has another template than the declared one.
     pub fn from_rendered(text: &str, prompt: Option<&str>, options: ReadOptions) -> Result<Self, ItemError> {
-        let SplitText { prompt, response, is_certain } = split_text(text, prompt, options.format)?;
+        let split = split_text(text, prompt, options.format);
+        if split.is_err()
+            && let Some(prompt) = complete_cut_prompt(text, options.format)
+        {
+            return Self::from_response(prompt.into(), String::new(), options);
+        }
+
+        let SplitText { prompt, response, is_certain } = split?;
         let mut input = Self::from_response(prompt.into(), response.to_owned(), options)?;
         // an episode has the same turns, wherever its prompt ends
         let is_episode = matches!(input.content, Content::Messages(_))

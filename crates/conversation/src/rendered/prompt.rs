@@ -71,6 +71,21 @@ pub(crate) fn read_prompt(prompt: &str, format: PolicyFormat) -> Result<PromptRe
     Ok(reading)
 }
 
+/// Adds the assistant's header to a text in the policy's template that ends in its first question.
+///
+/// LLaMA-Factory cuts the end of a long prompt, so the policy continues the question and never answers.
+pub(crate) fn complete_cut_prompt(text: &str, format: PolicyFormat) -> Option<String> {
+    let policy = format.policy()?;
+    let form = &policy.prompt;
+    let prompt = [strip_known_end(text), &form.header].concat();
+    let Ok(PromptReading::Turns(messages, _)) = read_by_policy(&prompt, policy) else { return None };
+
+    // An answer after another header shows a wrong policy. That stays an error, or all rollouts would get the fallback.
+    let may_have_answer = !form.has_marker(&form.header)
+        || messages.iter().any(|message| message.role() == Role::Assistant || form.has_marker(message.text()));
+    if form.starts_prompt(&prompt) && !may_have_answer { Some(prompt) } else { None }
+}
+
 fn read_by_policy(prompt: &str, policy: &Policy) -> Result<PromptReading, ItemErrorKind> {
     let form = &policy.prompt;
     let padding = PADDING.into_iter().chain(policy.response.padding.iter().map(String::as_str));
@@ -98,6 +113,14 @@ fn read_by_policy(prompt: &str, policy: &Policy) -> Result<PromptReading, ItemEr
 
 /// Reads a text that the policy's template has not rendered.
 fn read_foreign_prompt(prompt: &str, policy: &Policy) -> Result<PromptReading, ItemErrorKind> {
+    // LLaMA-Factory has templates of its own: its `llama3` lacks the dated system turn that Llama 3.1 always writes
+    if policy.prompt.starts_prompt(prompt)
+        && prompt.ends_with(&policy.prompt.header)
+        && let reading @ PromptReading::Turns(..) = read_known_formats(prompt, PolicyFormat::default())?
+    {
+        return Ok(reading);
+    }
+
     let has_start_token = strip_start_tokens(prompt) != prompt.trim_start();
     if policy.prompt.starts_prompt(prompt) || starts_with_turns(prompt) || (has_start_token && has_labels(prompt)) {
         return Err(ItemErrorKind::Rendered(NOT_OF_POLICY.to_owned()));

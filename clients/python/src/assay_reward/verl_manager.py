@@ -18,7 +18,7 @@ from verl.utils.reward_score import default_compute_score
 from .arrow import without_added_nulls
 from .columns import TURNS_FIELD, find_column_in_any_case
 from .policy import TURNS_OF_ONE_ANSWER, Policy, check_turns, splits_turns
-from .rewards import Rewards
+from .rewards import Rewards, log
 from .rows import Messages
 from .verl import _rewards
 from .verl_verifier import numbers_of, verify
@@ -42,10 +42,20 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
         of_function = {} if self._names_verifier else _options_in(function)
         self._options = {**of_function, **_options_in(config.reward), **arguments}
         self._policy = Policy(tokenizer)
+        self._failures = 0
 
     async def run_single(self, data: Any) -> dict[str, Any]:
         """Returns the reward of a rollout. Of several sequences, the last one counts, as in verl's managers."""
-        rollout = data[-1:][0]
+        try:
+            return await self._score(data[-1:][0])
+        except Exception as error:
+            # verl's default trainer drops the rollout and pads the batch, and no metric of the step shows that
+            self._failures += 1
+            message = "rollouts without a reward in this worker: %d; if verl continues, it trains without them: %r"
+            log.warning(message, self._failures, error)
+            raise
+
+    async def _score(self, rollout: Any) -> dict[str, Any]:
         columns = rollout.non_tensor_batch
         if "raw_prompt" not in columns:
             raise KeyError("verl has passed no raw_prompt: set data.return_raw_chat=True")
@@ -59,7 +69,13 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
         verdict: dict[str, Any] = {}
         if self._names_verifier or _lacks_number(rewards, reference | extra_info):
             text = self.tokenizer.decode(_token_ids(rollout)[1], skip_special_tokens=True)
-            verdict = await verify(self.compute_score, text, columns)
+            try:
+                verdict = await verify(self.compute_score, text, columns)
+            except NotImplementedError as error:
+                if self._names_verifier:
+                    raise
+                names = ", ".join(f"extra_info.{name}" for name in rewards.served.required_columns)
+                raise NotImplementedError(f"{error}: if such rows need no verifier, set their {names} to 0") from error
             extra_info |= numbers_of(verdict, rewards.served.number_columns, extra_info)
 
         row = {

@@ -41,7 +41,8 @@ def numbers_of(result: Mapping[str, Any], columns: Sequence[str], extra_info: Ma
     if named and not (len(lacking) == 1 and "score" in result and "score" not in named):
         return named
 
-    unfilled = lacking or columns
+    # Parquet fills in None where only the rows without a verifier have the column
+    unfilled = lacking or [name for name in columns if extra_info.get(name, 0) is None] or columns
     if not unfilled:
         raise ValueError(
             "the reward reads no number, so the result of reward.custom_reward_function would be lost: add "

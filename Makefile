@@ -127,8 +127,8 @@ fuzz: ## give all parsers and loaders what is damaged at random: millions of tim
 	@scripts/stage.sh build scripts/dev-cargo.sh test --lib --bins --no-run
 	@TEST_DEPTH=fuzz scripts/dev-cargo.sh test --lib --bins fuzz_ -- --nocapture --test-threads 1
 
-test-clients: ## test the Python client against the command, the real trainers (14 GB to install) and the SDKs of others
-	@binary=$$(scripts/stage.sh build $(BINARY)); export ASSAY_BINARY="$$binary"; \
+test-clients: ## test the Python client against the command, the real trainers (14 GB to install) and the SDKs of others, in network namespaces
+	@scripts/deps.sh hosts; binary=$$(scripts/stage.sh build $(BINARY)); export ASSAY_BINARY="$$binary"; \
 	scripts/test-python.sh sdks trl; scripts/test-recipes.sh
 
 test-policies: ## try each chat template of TRL as the policy, on the routes of OpenRLHF, slime and verl (7 GB to install); ONLY selects some

@@ -31,5 +31,16 @@ exec 9>"$own.lock"
 PATH=$own/bin:$PATH
 pip install --quiet --upgrade "pip>=25.1" # the first version with dependency groups
 "$stage" "install $*" env -u PYTHONPATH pip install --quiet --no-compile --group dev "${@/#/--group=}" "$build"/*.whl
-"$stage" "python tests" pytest
-if [[ -n ${ASSAY_BINARY:-} && $* == *trl* ]]; then "$stage" "TRL as in the guide" pytest ../../tests/docs -k trl; fi
+"$stage" "python test with the hub" pytest tests/test_cross_encoder.py
+
+# trainers report their use to other hosts, so they get no network
+export HF_HOME=${HF_HOME:-${XDG_CACHE_HOME:-$HOME/.cache}/huggingface}
+isolated_env=(../../tests/launch/isolate.sh env -u PYTHONDONTWRITEBYTECODE)
+# some tests start a hub of their own
+"$stage" "python tests" "${isolated_env[@]}" -u HF_HUB_OFFLINE pytest --ignore tests/test_cross_encoder.py
+if [[ -n ${ASSAY_BINARY:-} && $* == *trl* ]]; then
+    HF_HUB_DISABLE_TELEMETRY=1 python -c 'import huggingface_hub, sys
+for name in sys.argv[1:]: huggingface_hub.hf_hub_download("HuggingFaceTB/SmolLM2-135M-Instruct", name)' \
+        {config,generation_config,special_tokens_map,tokenizer,tokenizer_config}.json model.safetensors
+    "$stage" "TRL as in the guide" "${isolated_env[@]}" pytest ../../tests/docs -k trl
+fi

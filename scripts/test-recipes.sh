@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Run the documented recipes through the trainers' own reward code: clients/python/tests/recipes.
+# Run the documented recipes through the trainers' own code: `recipes` and `training` in clients/python/tests.
 #
 # The trainers are installed in target/python/. They need two versions of Python, which uv finds or downloads.
 # ASSAY_BINARY is the command that they are tested against. The argument `rollouts` is for scripts/test-rollouts.sh,
 # `policies` runs clients/python/tests/policies, and `ray [FLAG...]` runs tests/launch/ray_test.py.
 set -euo pipefail
 
-folder=$PWD/target/python/recipes stage=$PWD/scripts/stage.sh
+folder=$PWD/target/python/recipes stage=$PWD/scripts/stage.sh launch=$PWD/tests/launch
 mkdir -p "$folder"
 exec 9>"$folder.lock"
 scripts/lock.sh
@@ -24,6 +24,13 @@ select_environment() { # name versions
         echo "NOT TESTED: $1, because no Python $2 is on the PATH" >&2
         return 1
     }
+}
+
+# Runs pytest without a network, because Ray and trainers report to other hosts.
+isolated_tests() { # stage arguments...
+    # without bytecode, each of Ray's workers would compile all that it imports
+    "$stage" "$1" "$launch/isolate.sh" env -u PYTHONDONTWRITEBYTECODE \
+        "$VIRTUAL_ENV/bin/python" -m pytest -p no:cacheprovider "${@:2}"
 }
 
 if [ "${1:-}" = rollouts ]; then
@@ -45,17 +52,19 @@ if [ "${1:-}" = ray ]; then
     # verl finds its plugins among the installed packages
     "$stage" "install Ray and verl" uv pip install --quiet pytest --editable '.[ray]' --group ray
     cd ../..
-    # without bytecode, each of Ray's workers would compile all that it imports
-    "$stage" "two Ray nodes" tests/launch/isolate.sh env -u PYTHONDONTWRITEBYTECODE \
-        "$VIRTUAL_ENV/bin/python" -m pytest -p no:cacheprovider tests/launch/ray_test.py "${@:2}"
+    isolated_tests "two Ray nodes" tests/launch/ray_test.py "${@:2}"
     exit
 fi
 if select_environment trainers '>=3.11,<3.13'; then
     "$stage" "install the trainers" uv pip install --quiet pytest --editable . --group recipes
     uv pip install --quiet --no-deps --group recipes-no-deps
-    "$stage" "recipes of the trainers" "$VIRTUAL_ENV/bin/python" -m pytest tests/recipes --ignore tests/recipes/test_nemo_gym.py
+    isolated_tests "recipes of the trainers" tests/recipes --ignore tests/recipes/test_nemo_gym.py
+    # each in its own process, because they replace modules that the others need
+    for trainer in openrlhf swift verl; do
+        PYTHONPATH=$PWD/tests:$launch isolated_tests "training with $trainer" "tests/training/test_$trainer.py"
+    done
 fi
 if select_environment nemo-gym '>=3.13.14,<3.14'; then
     "$stage" "install NeMo Gym" uv pip install --quiet pytest httpx2 --group nemo-gym
-    "$stage" "recipe of NeMo Gym" "$VIRTUAL_ENV/bin/python" -m pytest tests/recipes/test_nemo_gym.py
+    isolated_tests "recipe of NeMo Gym" tests/recipes/test_nemo_gym.py
 fi

@@ -73,6 +73,8 @@ jobs:
           python-version: ${{ matrix.python }}
       - name: free disk space for the trainers, which take all that a runner guarantees
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - name: allow the namespaces in which the trainers run
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: make test-clients
 
   deploy:

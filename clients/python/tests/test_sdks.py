@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-import ast
 import asyncio
-import itertools
-import logging
 import multiprocessing
 import struct
 import subprocess
-import sys
-import zipfile
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -174,44 +168,3 @@ def test_kserve(assay: Assay, protocol: str, binary: bool) -> None:
         states, scores = pool.submit(in_kserve, assay.url, protocol, binary).result(120)
     assert states == [True, True, True]
     assert exact(scores) == of_texts(assay)
-
-
-def cut(package: str, file: str, methods: set[str], folder: Path) -> Any:
-    """Extracts methods of a package that needs GPUs, and returns an object with only these."""
-    aiohttp = pytest.importorskip("aiohttp", reason="NOT TESTED WITH AIOHTTP: it is not installed")
-    command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--dest", str(folder), package]
-    if subprocess.run(command, check=False).returncode:
-        pytest.skip(f"NOT TESTED WITH {package}: it cannot be fetched")
-    with zipfile.ZipFile(next(folder.glob("*.whl"))) as wheel:
-        [name] = [name for name in wheel.namelist() if name.endswith(file)]
-        source = ast.parse(wheel.read(name))
-    found: list[ast.stmt] = [
-        it for it in ast.walk(source) if isinstance(it, ast.AsyncFunctionDef) and it.name in methods
-    ]
-    names: dict[str, Any] = {"aiohttp": aiohttp, "asyncio": asyncio, "logger": logging.getLogger(package)}
-    exec(compile(ast.Module(found, []), name, "exec", flags=annotations.compiler_flag), names)
-    return type("Cut", (), {method: names[method] for method in methods})()
-
-
-def test_openrlhf(assay: Assay, tmp_path: Path) -> None:
-    executor = cut("openrlhf==0.11.2", "openrlhf/utils/agent.py", {"_fetch_rewards_via_http"}, tmp_path)
-    executor.reward_endpoints = [f"{assay.url}/get_reward"]
-    executor._reward_endpoint_cycle = itertools.cycle(executor.reward_endpoints)
-    [answer] = asyncio.run(executor._fetch_rewards_via_http(TEXTS, ["", ""], [None, None]))
-    assert exact(answer["rewards"]) == exact(answer["scores"]) == of_texts(assay)
-
-
-@pytest.mark.parametrize("engine", ["vllm", "sglang"])
-def test_verl(assay: Assay, tmp_path: Path, engine: str) -> None:
-    methods = {"compute_score_disrm", "_post_request"}
-    worker = cut("verl==0.9.1", "verl/experimental/reward_loop/reward_loop.py", methods, tmp_path)
-    model = SimpleNamespace(rollout=SimpleNamespace(name=engine), model_path=MODEL.name)
-    worker.config = SimpleNamespace(reward=SimpleNamespace(reward_model=model))
-    worker.reward_router_address = f"{assay.url.removeprefix('http://')}/verl"
-
-    async def rendered(text: str) -> str:
-        return text.removeprefix("<bos>")
-
-    worker._preprocess_reward_inputs = rendered
-    answers = [asyncio.run(worker.compute_score_disrm(text)) for text in TEXTS]
-    assert exact(answer["reward_score"] for answer in answers) == of_texts(assay)

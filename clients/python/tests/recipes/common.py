@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,8 @@ from served import ROOT
 
 TRAINER_DOCS = ROOT / "docs/guide/trainers.md"
 VERL_DOCS = ROOT / "docs/guide/verl.md"
-OPENRLHF_SECTION = (ROOT / "docs/guide/openrlhf.md", "2. Give OpenRLHF the URL")
+OPENRLHF_DOCS = ROOT / "docs/guide/openrlhf.md"
+OPENRLHF_SECTION = (OPENRLHF_DOCS, "2. Give OpenRLHF the URL")
 POLICY = ROOT / "tests/golden/qwen3"
 
 QUESTION = {"role": "user", "content": "2 + 2?"}
@@ -47,6 +49,18 @@ class Scorer:
         """Returns the code blocks of a section, with the port of this gateway."""
         section = page.read_text().split(f"# {heading}\n")[1].split("\n##")[0]
         return re.findall(r"```\w+\n(.*?)```", section.replace("7600", self.url.rpartition(":")[2]), re.DOTALL)
+
+    def arguments(self, page: Path, heading: str) -> list[str]:
+        """Returns the arguments that a shell makes of a section's code block."""
+        [recipe] = self.recipes(page, heading)
+        command = f"printf '%s\\n' {recipe}"
+        return subprocess.check_output(command, shell=True, env={"ASSAY_URL": self.url}, text=True).splitlines()
+
+
+def guide_reward(page: Path, heading: str, policy: Path = POLICY) -> str:
+    """Returns the reward file of a section, with a small policy."""
+    recipe = Scorer("").recipes(page, heading)[0]
+    return recipe.replace("HuggingFaceTB/SmolLM2-135M-Instruct", str(policy)).replace("demo/", f"{ROOT}/demo/")
 
 
 def reward_file(path: Path, **keys: object) -> Path:

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shlex
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import torch
@@ -20,19 +19,19 @@ from hydra import compose, initialize_config_dir
 from verl.experimental.agent_loop.agent_loop import AgentLoopOutput, AgentLoopWorker
 from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 
-from assay_reward import serve
-from served import ROOT
+from assay_reward import Client, serve
+from served import MODEL, Assay
 
-from .common import POLICY, QUESTION, RUBRIC, VERL_DOCS, Scorer, response_ids
+from .common import POLICY, QUESTION, RUBRIC, VERL_DOCS, Scorer, guide_reward, response_ids
 
 FUNCTION = "reward.custom_reward_function"
 NAMED_DEFAULT = [f"{FUNCTION}.path=pkg://verl.utils.reward_score", f"{FUNCTION}.name=default_compute_score"]
 
 
 def configuration(scorer: Scorer, *settings: str) -> Any:
-    [recipe] = scorer.recipes(VERL_DOCS, "2. Select the reward manager")
+    recipe = scorer.arguments(VERL_DOCS, "2. Select the reward manager")
     with initialize_config_dir(str(Path(verl.__file__).parent / "trainer/config"), version_base=None):
-        return compose("ppo_trainer", [*shlex.split(recipe, comments=True), *settings])
+        return compose("ppo_trainer", [*recipe, *settings])
 
 
 async def reward_of_agent_loop(*arguments: Any, **columns: Any) -> Any:
@@ -69,8 +68,9 @@ def reward_of_function(scorer: Scorer, manager: str, *settings: str) -> Any:
     return reward(scorer, *function, *settings, question=QUESTION["content"])
 
 
-def test_the_recipe_gives_the_reward(scorer: Scorer) -> None:
-    assert reward(scorer) == scorer.reward()
+def test_the_settings_may_have_several_urls_or_none(scorer: Scorer) -> None:
+    assert reward(Scorer(f"{scorer.url},{scorer.url}")) == scorer.reward()
+    assert reward(scorer, "~reward.reward_kwargs.url") == scorer.reward()
 
 
 @pytest.mark.parametrize("manager", ["assay", "naive"])
@@ -147,6 +147,18 @@ def test_only_rate_limited_hides_an_error(scorer: Scorer) -> None:
     assert reward_of_function(scorer, "rate_limited", mistake) == 0
 
 
+@pytest.mark.parametrize("engine", ["vllm", "sglang"])
+def test_the_client_of_an_engine_gets_the_score(assay: Assay, engine: str) -> None:
+    settings = [f"reward.reward_model.rollout.name={engine}", f"reward.reward_model.model_path={MODEL.name}"]
+    config = configuration(Scorer(assay.url), f"actor_rollout_ref.model.path={POLICY}", *settings)
+    worker = RewardLoopWorker(config, f"{assay.url.removeprefix('http://')}/verl")
+    worker._preprocess_reward_inputs = AsyncMock(return_value="2 + 2 is 4")
+
+    result = asyncio.run(worker.compute_score_disrm(None))
+    with Client(assay.url) as client:
+        assert result["reward_score"] == pytest.approx(client.score(text="<bos>2 + 2 is 4").score)
+
+
 def filtered_groups(groups: dict[str, list[Any]], metric: str, monkeypatch: pytest.MonkeyPatch) -> Any:
     """Returns the groups that verl's `filter_groups` drops. Only its storage is replaced."""
     from verl.trainer.ppo.v1 import replay_buffer  # noqa: PLC0415 - it needs TransferQueue
@@ -199,9 +211,7 @@ def test_a_verifier_is_a_part_and_filters_groups(
 @pytest.fixture
 def verified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scorer]:
     """A gateway with the reward file of the guide's step 3."""
-    [recipe] = Scorer("").recipes(VERL_DOCS, "3. Add a verifier")
-    recipe = recipe.replace("HuggingFaceTB/SmolLM2-135M-Instruct", str(POLICY)).replace("demo/", f"{ROOT}/demo/")
-    (tmp_path / "quality.toml").write_text(recipe)
+    (tmp_path / "quality.toml").write_text(guide_reward(VERL_DOCS, "3. Add a verifier"))
     with serve(tmp_path / "quality.toml") as client:
         monkeypatch.setenv("ASSAY_URL", client.url)
         yield Scorer(client.url)
@@ -253,12 +263,6 @@ def test_programs_run_in_the_sandbox(
     assert asyncio.run(score()).extra_fields["reward_extra_info"]["part_correct"] == 1
     assert not (tmp_path / "ran").exists()
     assert [(each["code"].strip(), each["memory_limit_MB"]) for each in requests] == [(program, memory_limit)]
-
-
-def test_a_number_in_the_data_needs_no_verifier(verified: Scorer) -> None:
-    assert reward(verified, correct=0) == verified.reward(correct=0)
-    with pytest.raises(NotImplementedError, match="sums"):
-        reward(verified)
 
 
 def test_a_check_starts_no_verifier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

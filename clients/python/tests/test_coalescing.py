@@ -7,8 +7,10 @@ import subprocess
 import threading
 from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import httpx2
 import pytest
 
 from assay_reward import AssayError, MissingScoreError, RefusedError, UnavailableError, serve, verl
@@ -147,3 +149,13 @@ def test_a_request_is_cancelled_only_with_its_last_call(gateway: Gateway, cancel
     asyncio.run(run())
     may_answer.set()
     assert sent(gateway) == [["c"], ["b", "c"]]
+
+
+def test_calls_that_wait_behind_earlier_ones_do_not_time_out(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    # each request takes a sixth of the timeout
+    monkeypatch.setattr("assay_reward.backlog.time", SimpleNamespace(monotonic=lambda: 100 * len(gateway.calls)))
+    rewards = together(gateway.url, list(map(str, range(2000))), transport={"limits": httpx2.Limits(max_connections=1)})
+    assert set(map(type, rewards)) == {float}
+    assert len(gateway.calls[0]["items"]) == 8
+    assert len(gateway.calls) > 6
+    assert {headers["x-assay-timeout"] for headers in gateway.headers} == {"599.000"}

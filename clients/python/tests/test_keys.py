@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from assay_reward import Client, RefusedError, UnavailableError
-from fake import Gateway, refuse
-from served import MODEL, Assay, binary
+from assay_reward import Client, RefusedError, UnavailableError, verl
+from assay_reward.trl import RewardFunction
+from fake import Gateway, failed, refuse
+from served import MODEL, Assay, binary, wait_until
 
 Connect = Callable[..., Any]
 LIMITS = {
     "free": [],
     "narrow": ["--tokens-in-flight=300"],
-    "slow": ["--conversations-per-second=100"],
     "batch": ["--budget=1000/month"],
     "single": ["--budget=1000/month"],
 }
@@ -93,3 +95,67 @@ def test_a_wrong_scheme_ends_a_call_unless_another_url_may_work(
 
     gateway.faults.extend([refuse(503)] * 2)
     assert connect(wrong, gateway.url).score(text="a").ok
+
+
+# === limits ===
+
+
+def step(kind: str, prompts: list[str], **options: Any) -> list[Any]:
+    """Scores a response to each prompt with a reward function that takes a batch, or single rollouts."""
+    if kind == "batch":
+        return RewardFunction(missing=-50, **options)(prompts=prompts, completions=["4"] * len(prompts))
+
+    async def gather() -> list[Any]:
+        calls = (verl.compute_score("", "4", "", {"question": each}, missing=-50, **options) for each in prompts)
+        return await asyncio.gather(*calls)
+
+    return asyncio.run(gather())
+
+
+@pytest.mark.parametrize("kind", ["batch", "single"])
+def test_a_call_above_the_limit_of_a_key_is_split_if_its_rows_fit(lab: Lab, kind: str) -> None:
+    prompts = [f"{kind} {number}" for number in range(40)]
+    expected = step(kind, prompts, url=lab.url, key=lab.keys["free"])
+    assert step(kind, prompts, url=lab.url, key=lab.keys["narrow"]) == expected
+    with pytest.raises(RefusedError, match="exceed the limit"):
+        list(Client(lab.url, key=lab.keys["narrow"]).score_many([{"prompt": "p", "responses": prompts}]))
+
+
+@pytest.mark.parametrize("kind", ["batch", "single"])
+def test_a_trainer_warns_of_its_budget_and_waits_until_it_is_raised(
+    lab: Lab, kind: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    access: dict[str, Any] = {"url": lab.url, "key": lab.keys[kind]}
+    reward = RewardFunction(**access, missing=-50, timeout=3)
+    warnings = []
+
+    def train() -> None:
+        for number in range(100):
+            assert reward(prompts=[str(number)], completions=["4"]) != [-50]
+            warnings.append(caplog.text.count("of the budget's 1,000 tokens are left"))
+
+    with pytest.raises(UnavailableError):
+        train()
+    assert (warnings[len(warnings) * 3 // 4], warnings[-1]) == (0, 1)
+
+    prompts = [f"a later prompt {number}" for number in range(20)]
+    with pytest.raises(UnavailableError, match=r"budget.* exceeds what is left"):
+        list(Client(**access, timeout=30).score_many([{"prompt": prompts[0], "response": "4"}]))
+
+    caplog.clear()
+    with ThreadPoolExecutor() as threads:
+        rewards = threads.submit(step, kind, prompts, **access, timeout=60)
+        wait_until(lambda: "spent budget" in caplog.text)
+        assay_keys(lab.file, "update", kind, "--budget=100000/month")
+        assert rewards.result() == step(kind, prompts, url=lab.url, key=lab.keys["free"])
+
+
+@pytest.mark.parametrize("kind", ["batch", "single"])
+def test_a_budget_that_ends_during_a_retry_causes_no_fallback(gateway: Gateway, kind: str) -> None:
+    def fail_and_spend(_: str) -> dict[str, Any]:
+        gateway.faults.extend([refuse(429, "limited", retry_after="9000", x_assay_budget_reset_seconds="8999")] * 99)
+        return failed("deadline_exceeded")
+
+    gateway.score = fail_and_spend
+    with pytest.raises(UnavailableError):
+        step(kind, ["a", "b"], url=gateway.url, timeout=2)

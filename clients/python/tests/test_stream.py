@@ -12,6 +12,7 @@ import pytest
 
 from assay_reward import AsyncClient, FingerprintError, Progress, RefusedError, UnavailableError
 from fake import Gateway, drop, failed, number, refuse, scored, texts
+from served import wait_until
 
 Connect = Callable[..., Any]
 
@@ -150,3 +151,43 @@ def test_rows_may_depend_on_the_scores_before_them(gateway: Gateway) -> None:
         return count
 
     assert asyncio.run(asyncio.wait_for(run(), 10)) == 5
+
+
+def test_a_stopped_run_ends_its_requests_and_no_others(gateway: Gateway, connect: Connect) -> None:
+    released = threading.Event()
+    closed: list[bytes] = []
+
+    def score(text: str) -> dict[str, Any]:
+        wait_until(lambda: len(gateway.calls) >= 2)
+        if '"other 64"' in text:
+            released.wait(30)
+        elif "other" not in text:
+            wait_until(lambda: len(gateway.headers) == 6)
+        return scored(text)
+
+    gateway.score = score
+    client = connect(gateway.url)
+    other = client.score_many([{"text": f"other {number}"} for number in range(65)])
+    next(other)
+
+    gateway.faults.extend([lambda handler: closed.append(handler.rfile.read())] * 3)
+    stopped = client.score_many([{"text": "a"}] * 4 * 64, ordered=False)
+    next(stopped)
+    stopped.close()
+    wait_until(lambda: len(closed) == 3)
+
+    released.set()
+    assert len(list(other)) == 64
+    assert len(gateway.headers) == 6
+
+
+def test_runs_reuse_their_connections(gateway: Gateway, connect: Connect) -> None:
+    client = connect(gateway.url)
+    for _ in range(3):
+        next(client.score_many([{"text": "a"}]))
+    assert len(gateway.peers) == 1
+
+
+def test_a_run_waits_for_a_queue_that_is_too_long_for_its_calls(gateway: Gateway, connect: Connect) -> None:
+    gateway.faults.extend([refuse(504, "deadline", retry_after="900"), refuse(429, "limited", retry_after="900")] * 2)
+    assert all(answer.scores for answer in connect(gateway.url).score_many(list(rows(300))))

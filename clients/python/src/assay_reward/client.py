@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import queue
 import re
 import threading
-import time
+import weakref
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -18,12 +19,14 @@ from collections.abc import (
     Sequence,
     Sized,
 )
+from concurrent.futures import Future
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from . import exchange
+from .backlog import Backlog, Call
 from .columns import KNOWN_FIELDS, is_missing
-from .connections import AsyncConnections, Connections, transport_defaults
+from .connections import AsyncConnections, Connections, Pool, transport_defaults
 from .credentials import trim_key, without_key
 from .display import Display
 from .exchange import Gateways, Lost, Reply, Send, Steps
@@ -48,6 +51,8 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 T = TypeVar("T")
+
+_backlogs = weakref.WeakValueDictionary[object, Backlog]()
 
 
 class _Settings:
@@ -114,8 +119,8 @@ class _Settings:
             min_generation: wait until the served weights have this generation or a later one.
             generation: score with the weights of this generation, whether or not they are served.
             is_evaluation: keep the scores out of the run's curves, warnings and samples.
-            timeout: the time limit of a call in seconds, including all retries. `score_many` makes many calls, and each
-                has this limit.
+            timeout: the time limit of a call in seconds, including all retries. For `score_many` and reward functions,
+                it starts again whenever the call or an earlier one gets a score.
             tenant: the tenant to account the work to, if the API key does not determine it.
             mixed_fingerprints: allow scores of different weights or hardware in one group or run.
             transport: arguments of `httpx2.HTTPTransport`: `verify`, `cert`, `proxy`, ... Proxies are used only if set
@@ -210,8 +215,11 @@ class _Settings:
         patience = exchange.Patience(self._gateways.timeout)
         return exchange.request(self._gateways, patience, exchange.Query(path, b""), dict)
 
-    def _calls(self, rows: Sequence[PendingRow], options: Mapping[str, Any]) -> Steps[list[tuple[Result, ...]]]:
-        return exchange.scores(self._gateways, [pending.encoded for pending in rows], options)
+    def _backlog(self, options: Mapping[str, Any], loop: asyncio.AbstractEventLoop | None = None) -> Backlog:
+        # calls must not wait for those of a parent process, of a loop that has stopped, or of other weights
+        key = (self, os.getpid(), loop, *map(options.get, ("model", "generation", "min_generation")))
+        limits = self._transport["limits"]
+        return _backlogs.get(key) or _backlogs.setdefault(key, Backlog(self._gateways, limits.max_connections))
 
     def _run(
         self,
@@ -366,11 +374,12 @@ class Client(_Settings):
         run = self._run(rows, calls, ordered, progress, rubric)
         source = iter(records(rows))
         answers = queue.SimpleQueue[tuple[list[PendingRow], Any]]()
-        over = threading.Event()
+        backlog = self._backlog(checked)
+        pool = self._borrow_pool()
 
         def call(rows: list[PendingRow]) -> None:
             try:
-                answers.put((rows, self._do(self._calls(rows, checked), over)))
+                answers.put((rows, self._do(backlog.scores(_call(rows), checked), pool)))
             except BaseException as error:
                 answers.put((rows, error))
 
@@ -387,7 +396,10 @@ class Client(_Settings):
                         raise results
                     yield from run.finish_batch(scored, results)
         finally:
-            over.set()
+            if run.in_flight:
+                pool.stop()
+            else:
+                self._open.setdefault(os.getpid(), []).append(pool)
             run.close()
 
     def tokenize(self, **row: Any) -> list[Tokenized]:
@@ -414,8 +426,9 @@ class Client(_Settings):
 
     def close(self) -> None:
         """Closes the connections. The next call opens new ones. A client of `serve` also ends its server."""
-        for connections in self._open.pop(os.getpid(), {}).values():
-            connections.close()
+        for pool in [self._open.pop((os.getpid(), None), Pool()), *self._open.pop(os.getpid(), ())]:
+            for connections in pool.by_url.values():
+                connections.close()
         if self._lease:
             self._lease.release()
 
@@ -431,29 +444,37 @@ class Client(_Settings):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _do(self, steps: Steps[T], over: threading.Event | None = None) -> T:
-        """Executes the steps of a call. Stops if the run that it belongs to is over."""
-        reply: Reply | Lost | None = None
-        while True:
-            try:
-                step = steps.send(reply)
-            except StopIteration as end:
-                return end.value  # type: ignore[no-any-return]
-            if isinstance(step, Send):
-                reply = self._send(step)
-                continue
-            reply = None
-            if over is None:
-                time.sleep(step.seconds)
-            elif over.wait(step.seconds):
-                raise InterruptedError("the run has ended")
+    def _borrow_pool(self) -> Pool:
+        """Returns connections for one run alone, because stopping it closes them all."""
+        try:
+            pool: Pool = self._open[os.getpid()].pop()
+        except LookupError:
+            pool = Pool()
+        return pool
 
-    def _send(self, send: Send) -> Reply | Lost:
+    def _do(self, steps: Steps[T], of_run: Pool | None = None) -> T:
+        """Executes the steps of a call, until its run is stopped."""
         # a forked process does not use the connections of its parent
-        by_url = self._open.setdefault(os.getpid(), {})
-        if send.url not in by_url:
-            by_url.setdefault(send.url, Connections(send.url, self._gateways, self._transport))
-        return self._check_server(by_url[send.url].send(send))
+        pool: Pool = of_run or self._open.setdefault((os.getpid(), None), Pool())
+        reply: Reply | Lost | None = None
+        with contextlib.closing(steps):
+            while not pool.stopped.is_set():
+                try:
+                    step = steps.send(reply)
+                except StopIteration as end:
+                    return end.value  # type: ignore[no-any-return]
+                if isinstance(step, Send):
+                    reply = self._send(step, pool)
+                elif isinstance(step, Future):
+                    step.result()
+                else:
+                    pool.stopped.wait(step.seconds)
+        raise InterruptedError("the run has ended")
+
+    def _send(self, send: Send, pool: Pool) -> Reply | Lost:
+        if send.url not in pool.by_url:
+            pool.by_url.setdefault(send.url, Connections(send.url, self._gateways, self._transport))
+        return self._check_server(pool.by_url[send.url].send(send, pool.stopped))
 
 
 class AsyncClient(_Settings):
@@ -552,12 +573,13 @@ class AsyncClient(_Settings):
         """See `Client.score_many`. `rows` can also be an asynchronous iterable."""
         checked = check_options(options)
         run, source = self._run(rows, calls, ordered, progress, rubric), _each(rows)
+        backlog = self._backlog(checked, asyncio.get_running_loop())
         # the task that fetches the next row has the value None
         tasks: dict[asyncio.Future[Any], list[PendingRow] | None] = {}
         try:
             while not run.is_finished:
                 if batch := run.next_batch():
-                    tasks[asyncio.ensure_future(self._do(self._calls(batch, checked)))] = batch
+                    tasks[asyncio.ensure_future(self._do(backlog.scores(_call(batch), checked)))] = batch
                     continue
                 if run.wants_rows and None not in tasks.values():
                     tasks[asyncio.ensure_future(anext(source, END))] = None
@@ -605,12 +627,16 @@ class AsyncClient(_Settings):
 
     async def _do(self, steps: Steps[T]) -> T:
         reply: Reply | Lost | None = None
-        while True:
-            try:
-                step = steps.send(reply)
-            except StopIteration as end:
-                return end.value  # type: ignore[no-any-return]
-            reply = await (self._send(step) if isinstance(step, Send) else asyncio.sleep(step.seconds))
+        with contextlib.closing(steps):
+            while True:
+                try:
+                    step = steps.send(reply)
+                except StopIteration as end:
+                    return end.value  # type: ignore[no-any-return]
+                if isinstance(step, Send):
+                    reply = await self._send(step)
+                else:
+                    await (asyncio.wrap_future(step) if isinstance(step, Future) else asyncio.sleep(step.seconds))
 
     async def _send(self, send: Send) -> Reply | Lost:
         mine = (os.getpid(), asyncio.get_running_loop())
@@ -623,6 +649,10 @@ class AsyncClient(_Settings):
         if send.url not in by_url:
             by_url[send.url] = AsyncConnections(send.url, self._gateways, self._transport)
         return self._check_server(await by_url[send.url].send(send))
+
+
+def _call(batch: Sequence[PendingRow]) -> Call:
+    return Call([pending.encoded for pending in batch])
 
 
 async def _each(rows: Iterable[Row] | AsyncIterable[Row]) -> AsyncGenerator[Row, None]:

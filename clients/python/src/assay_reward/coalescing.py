@@ -7,17 +7,16 @@ alone, within its own deadline.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import copy
+import functools
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any, Generic, TypeVar
 
-from . import exchange
+from .backlog import MIN_WINDOW, Backlog, Call
 from .client import AsyncClient
-from .errors import AssayError, UnavailableError
-from .exchange import Options, Patience, Results
+from .errors import AssayError
+from .exchange import Options, Results
 from .options import is_number
-from .results import PASSING
 from .rows import Encoded
 from .stream import BYTES
 
@@ -25,8 +24,6 @@ T = TypeVar("T")
 
 MAX_ROWS = 256
 MAX_GATHER_SECONDS = 0.002
-# with less time left, a request would only replace the real reason by a timeout
-MIN_RETRY_SECONDS = 0.1
 
 _gathering: dict[Hashable, SharedRequest[Any]] = {}
 
@@ -35,6 +32,7 @@ class SharedRequest(Generic[T]):
     """A request that gathers calls for a moment. It is cancelled with the last of them."""
 
     def __init__(self, key: Hashable, send: Callable[[Sequence[Any]], Awaitable[Sequence[T]]]) -> None:
+        self.max_rows = MAX_ROWS
         self._key = key
         self._calls: dict[asyncio.Future[T], Encoded | None] = {}
         self._bytes = 0
@@ -56,7 +54,7 @@ class SharedRequest(Generic[T]):
         self._calls[answer] = row
         if row:
             self._bytes += len(row.body)
-            if len(self._calls) >= MAX_ROWS or self._bytes >= BYTES:
+            if len(self._calls) >= self.max_rows or self._bytes >= BYTES:
                 self._stop_gathering()
 
         try:
@@ -105,37 +103,35 @@ async def models(client: AsyncClient) -> list[dict[str, Any]]:
 
 async def score(client: AsyncClient, row: Encoded, options: Options) -> Results:
     """Scores a row, with the results and the errors that it would have alone."""
-    gateways = client._gateways
-    patience = Patience(gateways.timeout)
+    backlog = client._backlog(options, asyncio.get_running_loop())
+    send = functools.partial(_score_together, client, backlog, options)
+    request: SharedRequest[Results | Call] = SharedRequest.find((client, *options.items()), send)
+    if backlog.is_new:
+        # the first request keeps its place for a whole timeout, and so do those of all other workers
+        request.max_rows = MIN_WINDOW
+        backlog.is_new = False
 
-    async def send(rows: Sequence[Encoded]) -> Sequence[Results | None]:
-        if len(rows) == 1:
-            return [None]
-        return await _score_together(client, rows, options)
-
-    results = await SharedRequest.find((client, *options.items()), send).join(row)
-    if results is None:
-        [results] = await client._do(exchange.scores(gateways, [row], options, patience))
-    elif any(result.status in PASSING for result in results) and patience.left() > MIN_RETRY_SECONDS:
-        # the first results have the reason
-        with contextlib.suppress(UnavailableError):
-            [results] = await client._do(exchange.scores(gateways, [row], options, patience))
-    return results
+    answer = await request.join(row)
+    if isinstance(answer, Call):
+        [answer] = await client._do(backlog.scores(answer, options))
+    return answer
 
 
-async def _score_together(client: AsyncClient, rows: Sequence[Encoded], options: Options) -> Sequence[Results | None]:
-    """Returns the results of each row, or None if it has to be sent alone."""
-    patience = Patience(client._gateways.timeout, is_shared=True)
+async def _score_together(
+    client: AsyncClient, backlog: Backlog, options: Options, rows: Sequence[Encoded]
+) -> Sequence[Results | Call]:
+    """Returns the results of each row, or the call that has to send it alone."""
+    call = Call(rows, is_shared=True)
     try:
-        answers = await client._do(exchange.scores(client._gateways, rows, options, patience))
+        await client._do(backlog.scores(call, options))
     except AssayError:
-        if patience.left() < MIN_RETRY_SECONDS:
+        # otherwise the cause may be one row
+        if len(rows) == 1 or not backlog.has_time(call):
             raise
-        # the cause may be one row, or a limit that only their sum exceeds
-        return [None] * len(rows)
 
-    if is_number(options.get("missing")):
-        return answers
-    # `lowest` may be the score of another call
-    scores = {each.value for results in answers for each in results if each.ok and each.substitute is None}
-    return [None if any(result.substitute in scores for result in results) else results for results in answers]
+    answers = {number: results for number, results in call.results.items() if number not in call.waiting}
+    if not is_number(options.get("missing")):
+        # `lowest` may be the score of another call
+        scores = {each.value for results in answers.values() for each in results if each.ok and each.substitute is None}
+        answers = {number: each for number, each in answers.items() if not any(it.substitute in scores for it in each)}
+    return [answers.get(number) or call.alone(row) for number, row in enumerate(rows)]

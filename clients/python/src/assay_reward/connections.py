@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import socket
 import sys
+import threading
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Any
 
@@ -37,15 +38,30 @@ def transport_defaults(urls: Sequence[str]) -> dict[str, Any]:
     }
 
 
+class Pool:
+    """The connections of one run, or of all single calls, to all gateways."""
+
+    def __init__(self) -> None:
+        self.by_url: dict[str, Connections] = {}
+        self.stopped = threading.Event()
+
+    def stop(self) -> None:
+        """Ends all requests and pauses, so that the gateways drop their work."""
+        self.stopped.set()
+        for connections in list(self.by_url.values()):
+            connections.abort("the run has ended")
+            connections.close()
+
+
 class Connections:
     """Connections for threads. A blocked request is aborted by shutting its socket down."""
 
     def __init__(self, url: str, gateways: Gateways, transport: Mapping[str, Any]) -> None:
         self._http = httpx2.Client(transport=httpx2.HTTPTransport(**transport))
-        self._watchdog = Watchdog(url, gateways, transport, self._abort)
+        self._watchdog = Watchdog(url, gateways, transport, self.abort)
         self._last_abort = Lost("")
 
-    def send(self, send: Send) -> Reply | Lost:
+    def send(self, send: Send, stopped: threading.Event) -> Reply | Lost:
         """Sends a request and waits for its response."""
         earlier_abort = self._last_abort
 
@@ -53,7 +69,7 @@ class Connections:
             self._watchdog.sockets.record(event, details)
             # a request that waited for a connection had no socket to shut down
             is_starting = event.endswith(("connect_tcp.started", "send_request_headers.started"))
-            if is_starting and self._last_abort is not earlier_abort:
+            if is_starting and (stopped.is_set() or self._last_abort is not earlier_abort):
                 raise httpx2.ConnectError(self._last_abort.why)
 
         try:
@@ -66,7 +82,8 @@ class Connections:
         """Closes all connections."""
         self._http.close()
 
-    def _abort(self, why: str) -> None:
+    def abort(self, why: str) -> None:
+        """Ends the requests that are under way."""
         self._last_abort = Lost(why)
         self._watchdog.sockets.shut_down()
 

@@ -17,6 +17,7 @@ and `AsyncClient` only execute these steps.
 
 Pauses double from 0.1 to 8 seconds, with jitter, and are never shorter than `Retry-After`. There is one deadline for
 the whole call. With several gateways, each attempt may take half of the remaining time.
+The calls of a `Backlog` leave the retries of rows and all long waits to it.
 """
 
 from __future__ import annotations
@@ -25,12 +26,14 @@ import functools
 import itertools
 import json
 import logging
+import math
 import os
 import random
 import re
 import time
 import uuid
 from collections.abc import Callable, Generator, Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, TypeAlias, TypeVar
@@ -112,11 +115,17 @@ class Again:
     why: str
     after: float = 0.0
     is_broken: bool = False
+    status: int | None = None
+    is_budget_spent: bool = False
 
 
-Steps: TypeAlias = Generator[Send | Pause, Reply | Lost | None, T]
+Steps: TypeAlias = Generator[Send | Pause | Future[Any], Reply | Lost | None, T]
 Results: TypeAlias = tuple[Result, ...]
 Options: TypeAlias = Mapping[str, Any]
+
+
+class BusyError(UnavailableError):
+    """The queue is too long for a request of a backlog, or its key has to wait long."""
 
 
 class Patience:
@@ -128,13 +137,14 @@ class Patience:
         clock: Callable[[], float] = time.monotonic,
         chance: Callable[[], float] = RANDOM.random,
         *,
-        is_shared: bool = False,
+        max_delay: float | None = None,
     ) -> None:
         self.seconds, self.clock, self.chance = seconds, clock, chance
         self.end = clock() + seconds
         self.longest = SHORTEST_PAUSE
-        self.is_shared = is_shared
-        """True for a request with the rows of several calls. It leaves them half of the time to retry alone."""
+        self.max_delay = max_delay
+        """Set by a backlog. A longer `Retry-After` and a 504 raise BusyError, and no row is sent again."""
+        self.is_budget_spent = False
 
     def left(self) -> float:
         """Returns the seconds until the deadline."""
@@ -146,8 +156,7 @@ class Patience:
         self.longest = min(2 * self.longest, LONGEST_PAUSE)
         if after > 0:
             seconds = max(seconds, after * (1 + self.chance() / 10))
-        reserved = self.seconds / 2 if self.is_shared else 0
-        return Pause(seconds) if seconds < self.left() - reserved else None
+        return Pause(seconds) if seconds < self.left() else None
 
 
 @dataclass(slots=True)
@@ -164,6 +173,8 @@ class Gateways:
     """The process that has chosen `current`. Any other one chooses again, so that copies of a client spread."""
     largest: int | None = None
     """Maximum size of a request in bytes; None until it was needed."""
+    waits_for_budget: bool = False
+    """True if the calls of a backlog wait at a spent budget, which an administrator may raise."""
     has_answered: bool = False
     """True once a gateway has answered. An error of TLS is then an outage, such as an expired certificate."""
     has_checked_rendered: bool = False
@@ -207,7 +218,7 @@ def scores(
             raise
         results.update(zip(waiting, found, strict=True))
         waiting = [number for number in waiting if any(result.status in PASSING for result in results[number])]
-        pause = patience.pause() if waiting and not patience.is_shared else None
+        pause = patience.pause() if waiting and patience.max_delay is None else None
         if pause is None:
             break
         log.warning("%d rows have no score yet (%s)", len(waiting), results[waiting[0]][0].problem)
@@ -396,6 +407,8 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
         # the gateway's deadline is earlier, so that it can still report the state of each conversation
         headers["x-assay-timeout"] = f"{left - min(1, left / 10):.3f}"
         reply = yield Send(url, query.path, dict(headers), query.body, left)
+        if isinstance(reply, Reply):
+            gateways.warnings.update_budget(reply.headers)
         answer = _judge(without_key(url), reply, read)
         if not isinstance(answer, Again):
             gateways.has_answered = True
@@ -410,13 +423,18 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
             raise UnavailableError(f"{failure}; check the URL's scheme (http or https), and `verify` in `transport`")
         if answer.after:
             delays[answer.after] = failure
+        patience.is_budget_spent |= answer.is_budget_spent
 
         pause: Pause | None = Pause(0.0)
         if tries % len(gateways.urls) == 0:
-            pause = patience.pause(min(delays, default=0.0))
+            delay = min(delays, default=0.0)
+            pause = patience.pause(delay)
+            is_busy = answer.status == 504 or delay > (patience.max_delay or 0) or (delay and pause is None)
+            if is_busy and patience.max_delay and (gateways.waits_for_budget or not patience.is_budget_spent):
+                raise BusyError(f"{delays.get(delay, failure)} (request {request_id})")
             if pause is None and delays:
                 raise UnavailableError(
-                    f"{delays[min(delays)]} (a wait of {timedelta(seconds=round(min(delays)))} exceeds what is left "
+                    f"{delays[delay]} (a wait of {timedelta(seconds=round(delay))} exceeds what is left "
                     f"of the timeout of {patience.seconds:g} s; request {request_id})"
                 )
             delays.clear()
@@ -445,7 +463,10 @@ def _judge(url: str, reply: Reply | Lost | None, read: Callable[[Any], T]) -> T 
     # Assay sends Retry-After if a retry can succeed
     never_fits = reply.status == 429 and after is None and code
     if reply.status == 500 or (reply.status in PASSING_STATUS and not never_fits):
-        return Again(f"{reply.status}: {problem}", after or 0.0, is_broken=reply.status == 500)
+        # the error's code does not tell a budget from a rate, but its delay does
+        renewal = _seconds(reply.headers.get("x-assay-budget-reset-seconds")) or math.inf
+        is_budget_spent = code == "limited" and (after or 0) >= renewal
+        return Again(f"{reply.status}: {problem}", after or 0.0, reply.status == 500, reply.status, is_budget_spent)
     message = _explain(url, reply.status, problem)
     raise RefusedError(message, status=reply.status, code=code, path=problem.path, request_id=request_id)
 

@@ -1,4 +1,4 @@
-"""Logs the gateway's doubts about a reward, such as a hack: when one begins, and again at intervals."""
+"""Logs the gateway's warnings, such as of a hack or a low budget: when one begins, and again at intervals."""
 
 from __future__ import annotations
 
@@ -16,19 +16,30 @@ class RewardWarnings:
     """The warnings of one client."""
 
     def __init__(self) -> None:
-        self._next_times: dict[str | None, dict[Hashable, float]] = {}
+        self._next_times: dict[Hashable, dict[Hashable, float]] = {}
 
     def update(self, response: Mapping[str, Any]) -> None:
         """Takes all warnings of a response."""
-        reward = response.get("model")
+        self._log_due(("reward", response.get("model")), _messages(response))
+
+    def update_budget(self, headers: Mapping[str, str]) -> None:
+        """Warns while at most a tenth of the budget is left."""
+        limit, left = (headers.get(f"x-assay-budget-{name}", "") for name in ("limit", "remaining"))
+        if limit.isdecimal() and left.isdecimal():
+            message = (
+                f"only {int(left):,} of the budget's {int(limit):,} tokens are left: raise it with `assay keys update`"
+            )
+            self._log_due("budget", {limit: message} if 10 * int(left) <= int(limit) else {})
+
+    def _log_due(self, topic: Hashable, messages: Mapping[Hashable, str]) -> None:
         now = time.monotonic()
         next_times = {}
-        for doubt, message in _messages(response).items():
-            next_times[doubt] = self._next_times.get(reward, {}).get(doubt, now)
+        for doubt, message in messages.items():
+            next_times[doubt] = self._next_times.get(topic, {}).get(doubt, now)
             if now >= next_times[doubt]:
                 next_times[doubt] = now + INTERVAL_SECONDS
                 log.warning("%s", message)
-        self._next_times[reward] = next_times
+        self._next_times[topic] = next_times
 
 
 def _messages(response: Mapping[str, Any]) -> dict[Hashable, str]:

@@ -1,0 +1,233 @@
+"""The rule for `score_many` and all reward functions: waiting behind your own work is no outage.
+
+A call's timeout counts from the last score of that call or of an earlier one. Scores of later calls do not count, so a
+stuck call fails.
+
+All requests go out at once, up to a bound, because nobody knows yet how fast the cluster is. But a long queue at the
+gateway leaves other workers without any score, and it may have the oldest call at its end. So a request that is ahead
+of the pace of the recent scores gets only half of the timeout. After that, calls are sent in order, at that pace.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import threading
+import time
+from collections import OrderedDict, deque
+from collections.abc import Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from . import exchange
+from .errors import RefusedError, UnavailableError
+from .exchange import LONGEST_PAUSE, BusyError, Gateways, Options, Patience, Pause, Results, Steps, log
+from .results import PASSING, Result
+from .rows import Encoded
+
+# bounds of the conversations under way
+MIN_WINDOW, MAX_WINDOW = 8, 8192
+
+Failure: TypeAlias = Result | str
+"""The result of a conversation that was not computed, or the message of a request without an answer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """The permission to send this many conversations of a call, and at least one row."""
+
+    conversations: float
+    end: float
+    is_ahead: bool = False
+
+
+class Call:
+    """Rows that wait for their results together. A shared call has the rows of several callers."""
+
+    def __init__(self, rows: Sequence[Encoded], *, is_shared: bool = False) -> None:
+        self.is_shared = is_shared
+        self.waiting = dict(enumerate(rows))
+        self.results: dict[int, Results] = {}
+        self.conversations = sum(row.conversations for row in rows)
+        self.max_rows = len(rows)
+        self.started_at = time.monotonic()
+        self.renewed_at = -math.inf
+        self.turn: Future[Turn] = Future()
+        self.was_sent = False
+        self.needs_first_place = False
+        self.failure: Failure | None = None
+
+    def alone(self, row: Encoded) -> Call:
+        """Returns a call for one of the rows, with the time that is left."""
+        call = Call([row])
+        call.started_at = max(self.started_at, self.renewed_at)
+        return call
+
+    def next_rows(self, turn: Turn) -> dict[int, Encoded]:
+        """Returns the waiting rows that a turn has room for, by their numbers."""
+        totals = itertools.accumulate(row.conversations for row in self.waiting.values())
+        count = min(self.max_rows, sum(total <= turn.conversations for total in totals))
+        return dict(itertools.islice(self.waiting.items(), max(count, 1)))
+
+
+class Backlog:
+    """The unfinished calls of a client to one model. It is forgotten with the last of them."""
+
+    def __init__(self, gateways: Gateways, max_requests: int | None) -> None:
+        self.is_new = True
+        self._gateways = gateways
+        self._max_requests = max_requests or MAX_WINDOW
+        self._pace_seconds = gateways.timeout / 4
+        # with less time left, a request would only replace the real reason by a timeout
+        self._min_seconds = min(gateways.timeout / 10, LONGEST_PAUSE)
+        self._lock = threading.Lock()
+        self._calls = OrderedDict[Call, None]()
+        # the window grows with each answer, and shrinks by as much after `_pace_seconds`
+        self._window: float = MIN_WINDOW
+        self._increases = deque[tuple[float, float]]()
+        self._failure: Failure | None = None
+
+    def scores(self, call: Call, options: Options) -> Steps[list[Results]]:
+        """Scores the rows of a call, as `exchange.scores` does. A shared call may leave some of them waiting."""
+        with self._lock:
+            self._calls[call] = None
+        backoff = Patience(math.inf)
+        try:
+            while call.waiting:
+                self._schedule()
+                if not call.turn.done():
+                    yield call.turn
+                if not self.has_time(call) and (failure := call.failure or self._failure):
+                    _fail(call, failure)
+                    break
+
+                failure = yield from self._attempt(call, call.turn.result(), options)
+                if failure and self.has_time(call) and (pause := backoff.pause()):
+                    has_finished_rows = call.results.keys() > call.waiting.keys()
+                    if call.is_shared and has_finished_rows and _is_unavailable(failure):
+                        break  # no caller waits for the retries of another
+                    reason = failure if isinstance(failure, str) else failure.problem
+                    log.warning("%d rows have no score yet (%s)", len(call.waiting), reason)
+                    yield Pause(min(pause.seconds, self._min_seconds))
+                call.turn = Future()
+            return [call.results[number] for number in sorted(call.results)]
+        finally:
+            with self._lock:
+                del self._calls[call]
+            self._schedule()
+
+    def deadline(self, call: Call) -> float:
+        """Returns the time at which a call fails, unless another score renews it."""
+        return max(call.started_at, call.renewed_at) + self._gateways.timeout
+
+    def has_time(self, call: Call) -> bool:
+        """True if another request is worth a try."""
+        return self.deadline(call) - time.monotonic() > self._min_seconds
+
+    def _schedule(self) -> None:
+        """Passes renewals on to later calls, and gives a turn to each call that may have one."""
+        with self._lock:
+            while self._increases and self._increases[0][0] < time.monotonic() - self._pace_seconds:
+                self._window -= self._increases.popleft()[1]
+
+            earlier = 0
+            renewed_at = -math.inf
+            for place, call in enumerate(self._calls):
+                renewed_at = call.renewed_at = max(renewed_at, call.renewed_at)
+                if place == self._max_requests or earlier >= MAX_WINDOW:
+                    break
+                if not call.turn.done() and (turn := self._turn(call, place, self._window - earlier)):
+                    call.turn.set_result(turn)
+                earlier += call.conversations
+
+    def _turn(self, call: Call, place: int, room: float) -> Turn | None:
+        if place > 0 and (call.needs_first_place or not self.has_time(call)):
+            return None
+
+        oldest = next(iter(self._calls))
+        if not call.was_sent and time.monotonic() - oldest.started_at < self._pace_seconds:
+            if place == 0 or call.conversations <= room:
+                return Turn(math.inf, self.deadline(call))
+            # with several gateways, `exchange` already halves the time of a request
+            seconds = self._gateways.timeout / (2 if len(self._gateways.urls) == 1 else 1)
+            return Turn(math.inf, min(time.monotonic() + seconds, self.deadline(call)), is_ahead=True)
+
+        if place == 1:
+            room = max(room, 1)  # a stuck call must not stop all others
+        return Turn(room, self.deadline(call)) if room > 0 else None
+
+    def _attempt(self, call: Call, turn: Turn, options: Options) -> Steps[Failure | None]:
+        """Sends the rows of a turn. Returns their failure, unless they were only too many or too early."""
+        rows = call.next_rows(turn)
+        call.was_sent = True
+        sent_at = time.monotonic()
+        patience = Patience(self._gateways.timeout, time.monotonic, max_delay=self._pace_seconds)
+        patience.end = max(turn.end, sent_at + self._min_seconds)
+
+        failure: Failure | None
+        try:
+            found = yield from exchange.scores(self._gateways, list(rows.values()), options, patience)
+            failure = self._record(call, dict(zip(rows, found, strict=True)), sent_at)
+        except RefusedError as error:
+            if error.status != 429 or len(rows) == 1:
+                raise
+            call.max_rows = len(rows) // 2  # together they exceed a limit of the key
+            return None
+        except BusyError as error:
+            failure = str(error)
+            call.max_rows = len(rows) // 2
+        except UnavailableError as error:
+            failure = str(error)
+            has_more_time = turn.is_ahead or self.deadline(call) > turn.end + self._min_seconds
+            if not has_more_time and not isinstance(call.failure, Result):
+                self._failure = failure
+                raise
+
+        if failure is None or (turn.is_ahead and not _is_unavailable(failure)):
+            return None
+        # otherwise it could take the room that an earlier call waits for
+        call.needs_first_place = not _is_unavailable(failure)
+        # the gateway's earlier result stays the reason, but no fallback reward covers a spent budget
+        if not isinstance(call.failure, Result) or patience.is_budget_spent:
+            call.failure = self._failure = failure
+        return failure
+
+    def _record(self, call: Call, found: dict[int, Results], sent_at: float) -> Result | None:
+        """Takes the results of a request. Returns one of a conversation that has to be sent again."""
+        call.results |= found
+        finished = [number for number in found if not any(result.status in PASSING for result in found[number])]
+        conversations = sum(call.waiting.pop(number).conversations for number in finished)
+        call.conversations -= conversations
+        failure = next((result for each in found.values() for result in each if result.status in PASSING), None)
+
+        now = time.monotonic()
+        scored_at = now
+        if failure:
+            # An incomplete answer comes at its deadline, and the scores in it may be old. If the cluster is only slow,
+            # a short extension brings the next ones.
+            extension = 0 if _is_unavailable(failure) else self._pace_seconds
+            scored_at = max(sent_at, now + extension - self._gateways.timeout)
+
+        with self._lock:
+            if any(result.ok for number in finished for result in found[number]):
+                call.renewed_at = max(call.renewed_at, scored_at)
+                call.failure = None
+            increase = conversations * self._pace_seconds / max(now - sent_at, self._pace_seconds)
+            self._increases.append((now, increase))
+            self._window += increase
+        self._schedule()
+        return failure
+
+
+def _is_unavailable(failure: Failure | None) -> bool:
+    return isinstance(failure, Result) and failure.status == "unavailable"
+
+
+def _fail(call: Call, failure: Failure) -> None:
+    """Ends a call at its deadline. Rows that were never sent share the failure of those before them."""
+    if isinstance(failure, str):
+        raise UnavailableError(failure)
+    for number, row in call.waiting.items():
+        call.results.setdefault(number, (Result(failure.status, problem=failure.problem),) * row.conversations)
+    call.waiting.clear()

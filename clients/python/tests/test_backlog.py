@@ -1,0 +1,181 @@
+"""Tests the timeouts of large steps in virtual time. `make bench-step` does so with a real gateway."""
+
+from __future__ import annotations
+
+import json
+import math
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+from assay_reward import UnavailableError
+from assay_reward.backlog import MAX_WINDOW, Backlog, Call
+from assay_reward.exchange import Gateways, Lost, Pause, Reply, Send, Steps
+from assay_reward.rows import encode
+from fake import failed, scored
+
+TIMEOUT = 600
+
+
+@dataclass(eq=False)
+class Request:
+    texts: list[str]
+    deadline: float
+    results: list[dict[str, Any]] = field(default_factory=list)
+    reply: Future[Reply] = field(default_factory=Future)
+
+
+class Cluster:
+    """A gateway with one queue, and the calls of its clients. It never scores the text `stuck`."""
+
+    def __init__(self) -> None:
+        self.now = 0
+        self.rows_per_second = 5.0
+        self.fault_at = math.inf
+        self.fault = "deadline_exceeded"
+        self.queue: list[Request] = []
+        self.most_rows = 0
+        self.ends: dict[str, list[int]] = {}
+        """The time at which each row has ended, by its status."""
+        self._credit = 0.0
+        self._calls: dict[Steps[Any], Future[Any] | float] = {}
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def start(self, backlog: Backlog, calls: int, rows: int = 64, text: str = "a") -> None:
+        for _ in range(calls):
+            self._resume(backlog.scores(Call([encode({"text": text})] * rows), {}), None)
+
+    def run(self, until: int = 0) -> None:
+        while self.now < until if until else self._calls:
+            assert self.now < 50 * TIMEOUT
+            self.now += 1
+            self._compute()
+            for steps, wait in list(self._calls.items()):
+                if wait.done() if isinstance(wait, Future) else wait <= self.now:
+                    self._resume(steps, wait.result() if isinstance(wait, Future) else None)
+
+    def _compute(self) -> None:
+        self.most_rows = max(self.most_rows, sum(len(request.texts) for request in self.queue))
+        self._credit = self._credit % 1 + (self.rows_per_second if self.now < self.fault_at else 0)
+        for request in list(self.queue):
+            while self._credit >= 1 and len(request.results) < len(request.texts) and request.texts[0] != "stuck":
+                self._credit -= 1
+                request.results.append(scored("a"))
+            late = len(request.texts) - len(request.results)
+            if not late or self.now >= request.deadline:
+                items = [{"results": [result]} for result in request.results + [failed(self.fault)] * late]
+                request.reply.set_result(Reply(200, {}, json.dumps({"items": items}).encode()))
+                self.queue.remove(request)
+
+    def _resume(self, steps: Steps[Any], reply: Any) -> None:
+        self._calls[steps] = math.inf
+        try:
+            step = steps.send(reply)
+        except (StopIteration, UnavailableError) as end:
+            del self._calls[steps]
+            for status in [each[0].status for each in end.value] if isinstance(end, StopIteration) else ["error"]:
+                self.ends.setdefault(status, []).append(self.now)
+            return
+
+        if not isinstance(step, Send):
+            self._calls[steps] = self.now + step.seconds if isinstance(step, Pause) else step
+        elif self.fault == "error":
+            self._resume(steps, Lost("ConnectError"))
+        else:
+            texts = [item["text"] for item in json.loads(step.body or "")["items"]]
+            self.queue.append(Request(texts, self.now + float(step.headers["x-assay-timeout"])))
+            self._calls[steps] = self.queue[-1].reply
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    cluster = Cluster()
+    monkeypatch.setattr("assay_reward.backlog.time", cluster)
+    return cluster
+
+
+def worker(urls: str = "a") -> Backlog:
+    return Backlog(Gateways(urls.split(), {}, {}, TIMEOUT), 100)
+
+
+@pytest.mark.parametrize("urls", ["a", "a b"])
+@pytest.mark.parametrize(
+    ("workers", "calls", "rows", "speed"),
+    [(1, 64, 256, 10), (8, 16, 64, 5), (1, 300, 1, 0.2), (1, 16, 64, 0.5), (1, 3, 64, 0.05)],
+)
+def test_a_step_of_several_timeouts_gets_all_scores_at_full_speed(  # noqa: PLR0913, PLR0917
+    cluster: Cluster, urls: str, workers: int, calls: int, rows: int, speed: float
+) -> None:
+    cluster.rows_per_second = speed
+    for _ in range(workers):
+        cluster.start(worker(urls), calls, rows)
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+    assert cluster.now <= 1.02 * workers * calls * rows / speed
+    assert cluster.most_rows <= MAX_WINDOW
+
+
+def test_the_oldest_call_may_arrive_last(cluster: Cluster) -> None:
+    cluster.rows_per_second = 0.5
+    cluster.start(worker(), 16)
+    cluster.queue.reverse()
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+
+
+def test_a_fleet_gets_its_work_at_once_also_after_a_long_pause(cluster: Cluster) -> None:
+    backlog = worker()
+    cluster.rows_per_second = 1024
+    for begin in (0, 3 * TIMEOUT):
+        cluster.run(until=begin)
+        cluster.start(backlog, 16)
+        cluster.run()
+    assert cluster.ends == {"ok": [1] * 1024 + [3 * TIMEOUT + 1] * 1024}
+
+
+@pytest.mark.parametrize(
+    ("fault", "fault_at", "timeouts"),
+    [("error", 0, 1), ("unavailable", 0, 1), ("unavailable", 700, 1), ("deadline_exceeded", 700, 1.25)],
+)
+def test_an_outage_fails_the_whole_step_after_one_timeout(
+    cluster: Cluster, fault: str, fault_at: int, timeouts: float
+) -> None:
+    cluster.fault = fault
+    cluster.fault_at = fault_at
+    backlog = worker()
+    cluster.start(backlog, 200)
+    cluster.run()
+    assert cluster.ends.keys() - {"ok"} == {fault}
+    assert 0.95 * TIMEOUT <= min(cluster.ends[fault]) - fault_at <= cluster.now - fault_at <= timeouts * TIMEOUT + 1
+
+    cluster.ends.clear()
+    cluster.fault = "unavailable"
+    cluster.fault_at = math.inf
+    cluster.start(backlog, 2)
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+
+
+def test_a_step_outlasts_a_shorter_outage(cluster: Cluster) -> None:
+    cluster.fault = "unavailable"
+    cluster.fault_at = 0
+    cluster.start(worker(), 16)
+    cluster.run(until=TIMEOUT - 30)
+    cluster.fault_at = math.inf
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+
+
+@pytest.mark.parametrize("speed", [0.2, 1])
+def test_a_stuck_call_fails_alone_while_later_ones_overtake_it(cluster: Cluster, speed: float) -> None:
+    cluster.rows_per_second = speed
+    backlog = worker()
+    cluster.start(backlog, 1, text="stuck")
+    cluster.start(backlog, 16)
+    cluster.run()
+    assert cluster.ends["deadline_exceeded"] == [TIMEOUT - 1] * 64
+    assert len(cluster.ends["ok"]) == 16 * 64

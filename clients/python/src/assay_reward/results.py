@@ -213,6 +213,7 @@ def _cells(result: Result) -> dict[str, object]:
     return {
         "score": result.value,
         "substitute": result.substitute,
+        **{f"part {name}": score for name, score in result.part_scores.items()},
         **{f"criterion {verdict.name or number}": verdict.value for number, verdict in enumerate(result.criteria)},
         **{f"output {name}": value for name, value in result.named_outputs.items()},
         "steps": ", ".join(f"{step:.4g}" for step in result.steps) or None,

@@ -16,7 +16,7 @@ import pytest
 from assay_reward import Client, MissingScoreError, serve, verl
 from assay_reward.reward_warnings import RewardWarnings
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
-from served import MODEL
+from served import MODEL, Assay
 
 pytestmark = pytest.mark.usefixtures("command")
 
@@ -155,3 +155,38 @@ def test_a_group_without_numbers_gets_one_reward(client: Client, caplog: pytest.
     assert reward(**batch, given=[None] * 4) == [0] * 4
     with pytest.raises(MissingScoreError, match="bonus is None for 1 of the 2 responses"):
         reward(**batch, given=[None, 0, 1, 2])
+
+
+def test_a_notebook_shows_the_parts(client: Client) -> None:
+    # mypy checks that a column may be an argument
+    table = client.score(prompt="p", response="r", bonus=0.625)._repr_html_()
+    assert "<th>part bonus</th>" in table
+    assert table.count("<td>0.625</td>") == 2
+
+
+def test_clients_send_the_column_that_a_restart_has_added(tmp_path: Path) -> None:
+    file = tmp_path / "mix.toml"
+    file.write_text(REWARD.partition("[parts.bonus]")[0].replace("weight = 0", "weight = 1"))
+    assay = Assay(tmp_path / "log", model=file)
+    row: dict[str, Any] = {"prompt": "p", "response": "r", "bonus": 3}
+    batch: dict[str, Any] = {"prompts": ["p"], "completions": ["r"], "bonus": [3]}
+    many, single = (Client(assay.url, reasoning="drop") for _ in range(2))
+    function = RewardFunction(assay.url, mixed_fingerprints=True)
+    async_function = AsyncRewardFunction(assay.url, mixed_fingerprints=True)
+
+    def rewards() -> set[float | None]:
+        extra_info = {"question": "p", "bonus": 3}
+        of_verl: Any = asyncio.run(verl.compute_score("", "r", "", extra_info, url=assay.url, mixed_fingerprints=True))
+        of_trl = function(**batch) + asyncio.run(async_function(**batch))
+        return {*next(many.score_many([row])).scores, *of_trl, of_verl["score"]}
+
+    try:
+        assert 3 not in rewards()
+        with pytest.raises(TypeError, match="bonus"):
+            single.score(**row)
+        assay.kill()
+        file.write_text(REWARD)
+        assay = Assay(tmp_path / "log", port=assay.port, model=file)
+        assert rewards() == {single.score(**row).score} == {3}
+    finally:
+        assay.kill()

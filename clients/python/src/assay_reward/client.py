@@ -30,6 +30,7 @@ from .connections import AsyncConnections, Connections, Pool, transport_defaults
 from .credentials import trim_key, without_key
 from .display import Display
 from .exchange import Gateways, Lost, Reply, Send, Steps
+from .groups import ServedModel
 from .lease import ServerHandle
 from .options import (
     CallOptions,
@@ -250,7 +251,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> list[Result]: ...
     @overload
     def score(
@@ -263,7 +264,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> Result: ...
     @overload
     def score(
@@ -277,7 +278,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> list[Result]: ...
     @overload
     def score(
@@ -289,7 +290,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> Result: ...
     @overload
     def score(
@@ -301,7 +302,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> Result: ...
     @overload
     def score(
@@ -313,7 +314,7 @@ class Client(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> Result: ...
     def score(self, **row: Any) -> Result | list[Result]:
         """Scores a conversation, or each response to a prompt. Returns a list for `responses` and for a pair.
@@ -491,7 +492,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> list[Result]: ...
     @overload
     async def score(
@@ -504,7 +505,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> Result: ...
     @overload
     async def score(
@@ -518,7 +519,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> list[Result]: ...
     @overload
     async def score(
@@ -530,7 +531,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> Result: ...
     @overload
     async def score(
@@ -542,7 +543,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> Result: ...
     @overload
     async def score(
@@ -554,7 +555,7 @@ class AsyncClient(_Settings):
         documents: Documents | None = None,
         chat_template_kwargs: Mapping[str, Any] | None = None,
         rubric: Rubric | None = None,
-        **options: Unpack[CallOptions],
+        **columns_and_options: Any,
     ) -> Result: ...
     async def score(self, **row: Any) -> Result | list[Result]:
         """See `Client.score`."""
@@ -675,6 +676,10 @@ def _encode_arguments(
         # only the gateway knows the placeholders of a judge's file
         chosen = check_options({"model": arguments["model"]}) if "model" in others else {}
         served = yield from exchange.served_model(gateways, exchange.Patience(gateways.timeout), chosen)
+        if others - named - {*served.columns, *served.number_columns}:
+            # the reward may have changed since the models were listed
+            listing = yield from exchange.models(gateways, exchange.Patience(gateways.timeout))
+            served = ServedModel.find(listing, {**gateways.options, **chosen}.get("model"))
         others -= {*served.columns, *served.number_columns}
     options |= check_options({name: arguments[name] for name in others & named})
 

@@ -22,6 +22,8 @@ The calls of a `Backlog` leave the retries of rows and all long waits to it.
 
 from __future__ import annotations
 
+import contextlib
+import copy
 import functools
 import itertools
 import json
@@ -39,8 +41,9 @@ from datetime import timedelta
 from typing import Any, TypeAlias, TypeVar
 
 from .credentials import without_key
-from .errors import RefusedError, UnavailableError
+from .errors import AssayError, RefusedError, UnavailableError
 from .groups import ServedModel
+from .listing import Listing
 from .reading_warnings import warn_of_reading
 from .results import PASSING, SCORED, Problem, Result, Tokenized
 from .reward_warnings import RewardWarnings
@@ -55,6 +58,7 @@ RANDOM = random.SystemRandom()
 
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.1, 8.0  # seconds
 ANSWERS_AFTER_ERRORS = 3
+MAX_REFRESH_SECONDS = 5.0
 PASSING_STATUS = frozenset({408, 429, 502, 503, 504})
 # Maximum size in bytes that is sent without asking for the gateway's limit. A gateway with a lower one responds with
 # 413.
@@ -179,8 +183,7 @@ class Gateways:
     """True once a gateway has answered. An error of TLS is then an outage, such as an expired certificate."""
     has_checked_rendered: bool = False
     """True once a call has checked what the gateway does with rendered prompts."""
-    listing: Sequence[Mapping[str, Any]] | None = None
-    """The served models; None until they were needed."""
+    listing: Listing = field(default_factory=Listing)
     warnings: RewardWarnings = field(default_factory=RewardWarnings)
 
     @property
@@ -206,7 +209,25 @@ def scores(
         yield from _warn_if_rendered_twice(gateways)
 
     patience = patience or Patience(gateways.timeout)
-    rows = yield from _for_judge(gateways, patience, rows, options)
+    sent = yield from _for_judge(gateways, patience, rows, options)
+    listed = gateways.listing.models
+    results = yield from _scores_with_retries(gateways, patience, sent, options)
+
+    digests = {result.reward_digest for each in results for result in each if result.reward_digest}
+    if listed is not None and not digests <= gateways.listing.digests:
+        with contextlib.suppress(AssayError):  # the results are still good
+            yield from models(gateways, Patience(min(gateways.timeout, MAX_REFRESH_SECONDS)))
+            gateways.listing.digests |= digests
+    if gateways.listing.models is not listed:
+        current = yield from _for_judge(gateways, patience, rows, options)
+        if current != sent:
+            return (yield from _scores_with_retries(gateways, patience, current, options))
+    return results
+
+
+def _scores_with_retries(
+    gateways: Gateways, patience: Patience, rows: Sequence[Encoded], options: Options
+) -> Steps[list[Results]]:
     results = {number: _all_of(row, "invalid", row.problem) for number, row in enumerate(rows) if row.problem}
     waiting = [number for number in range(len(rows)) if number not in results]
     while waiting:
@@ -228,14 +249,15 @@ def scores(
 
 def models(gateways: Gateways, patience: Patience) -> Steps[list[dict[str, Any]]]:
     """Lists the served models."""
-    return request(gateways, patience, Query("/assay/v1/models"), lambda said: list(said["models"]))
+    served = yield from request(gateways, patience, Query("/assay/v1/models"), lambda said: list(said["models"]))
+    gateways.listing.update(copy.deepcopy(served))
+    return served
 
 
 def served_model(gateways: Gateways, patience: Patience, options: Options) -> Steps[ServedModel]:
     """Returns the properties of a call's model. The first call asks a gateway."""
-    if gateways.listing is None:
-        gateways.listing = yield from models(gateways, patience)
-    return ServedModel.find(gateways.listing, {**gateways.options, **options}.get("model"))
+    served = gateways.listing.models or (yield from models(gateways, patience))
+    return ServedModel.find(served, {**gateways.options, **options}.get("model"))
 
 
 def _for_judge(
@@ -318,6 +340,8 @@ def _scores_once(
 def tokens(gateways: Gateways, row: Encoded, options: Options) -> Steps[list[Tokenized]]:
     """Returns what the model reads of each conversation of a row."""
     patience = Patience(gateways.timeout)
+    if row.unsent and gateways.listing.models:
+        yield from models(gateways, patience)  # no digest in the answer would show a stale list
     [row] = yield from _for_judge(gateways, patience, [row], options)
     if row.problem:
         return [Tokenized("invalid", problem=row.problem)] * row.conversations

@@ -28,7 +28,7 @@ import json
 import logging
 import os
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from . import coalescing, server
@@ -112,6 +112,7 @@ class Rewards:
         self.client._gateways.waits_for_budget = True
         self.async_client = self.client._as_async()
         self._served: ServedModel | None = None
+        self._listed: object = None
 
     @classmethod
     def cached(cls, arguments: Mapping[str, Any], **defaults: Any) -> Rewards:
@@ -138,19 +139,20 @@ class Rewards:
     @property
     def served(self) -> ServedModel:
         """The properties of the model. The first call asks the gateway."""
-        if self._served is None:
-            self._served = self._adopt(self.client.models())
+        listed = self.client._gateways.listing.models
+        if self._served is None or listed is not self._listed:
+            served = ServedModel.find(self.client.models() if listed is None else listed, self.model)
+            if self._served is None:
+                self._substitutes.follow_reward_file(served)
+            self._served = served
+            self._listed = listed
         return self._served
 
     async def fetch_served(self) -> None:
         """Asks the gateway for `served`, which would otherwise block the event loop."""
-        if self._served is None:
-            self._served = self._adopt(await coalescing.models(self.async_client))
-
-    def _adopt(self, listing: Sequence[Mapping[str, Any]]) -> ServedModel:
-        served = ServedModel.find(listing, self.model)
-        self._substitutes.follow_reward_file(served)
-        return served
+        # both clients share the list
+        if self.client._gateways.listing.models is None:
+            await coalescing.models(self.async_client)
 
     def policy_format(self, call: Mapping[str, Any]) -> str | None:
         """Returns the format that a call, the options or the server declare. The user's "auto" counts too."""
@@ -200,21 +202,24 @@ class Rewards:
             row["metadata"] = {name: source(name) for name in sorted(names)}
         return row
 
-    def results(self, rows: Iterable[Row], batching: Batching = ONE_PROCESS, **options: Any) -> list[Result]:
+    def results(self, rows: Sequence[Row], batching: Batching = ONE_PROCESS, **options: Any) -> list[Result]:
         """Scores rows of one conversation each, with the options of a call."""
+        served = self.served
         groups = self._groups(rows, batching)
         for retry in ({}, OWN_SCORES):
             answers = self.client.score_many([group.row for group in groups], **self._arguments() | retry, **options)
             results = self._in_order(groups, list(answers), batching)
             if not self._substitutes.needs_own_scores(results):
                 break
-        return results
+        # the answers may have shown that the reward now reads other columns
+        return results if served == self.served else self.results(rows, batching, **options)
 
     async def results_async(
-        self, rows: Iterable[Row], batching: Batching = ONE_PROCESS, **options: Any
+        self, rows: Sequence[Row], batching: Batching = ONE_PROCESS, **options: Any
     ) -> list[Result]:
         """See `results`."""
         await self.fetch_served()
+        served = self.served
         groups = self._groups(rows, batching)
         for retry in ({}, OWN_SCORES):
             arguments = self._arguments() | retry
@@ -222,7 +227,7 @@ class Rewards:
             results = self._in_order(groups, [answer async for answer in answers], batching)
             if not self._substitutes.needs_own_scores(results):
                 break
-        return results
+        return results if served == self.served else await self.results_async(rows, batching, **options)
 
     def of_results(self, rows: Sequence[Row], results: Sequence[Result], unverifiable: int = 0) -> list[Any]:
         """Returns the scores, or what `missing` says. Raises MissingScoreError for a failure that it does not cover."""
@@ -248,6 +253,7 @@ class Rewards:
     async def of_one_with_parts(self, row: Row, **options: Any) -> tuple[float, dict[str, float]]:
         """Returns the reward of a row, and its `part_logs`."""
         await self.fetch_served()
+        served = self.served
         group = Group(self._completed(row), [0]).with_numbers([self._numbers(row)])
         encoded = encode(group.row, self._fields.get("rubric"))
         results = await coalescing.score(
@@ -255,6 +261,8 @@ class Rewards:
         )
         if self._substitutes.needs_own_scores(results):
             results = await coalescing.score(self.async_client, encoded, OWN_SCORES | options)
+        if served != self.served:
+            return await self.of_one_with_parts(row, **options)
         check_whole(group, results, self.served, ONE_PROCESS)
         [reward] = self.of_results([row], self._checked(list(results)))
         return float(reward), self.part_logs(results[0], float(reward))
@@ -273,9 +281,8 @@ class Rewards:
     def _arguments(self) -> dict[str, Any]:
         return {"rubric": self._fields.get("rubric"), **self._substitutes.call_options(self.served)}
 
-    def _groups(self, rows: Iterable[Row], batching: Batching) -> list[Group]:
+    def _groups(self, rows: Sequence[Row], batching: Batching) -> list[Group]:
         """Joins the responses to each prompt, so that the gateway sees the groups of the trainer."""
-        rows = list(rows)
         numbers = list(map(self._numbers, rows))
         return [group.with_numbers(numbers) for group in join(map(self._completed, rows), self.served, batching)]
 

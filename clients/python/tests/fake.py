@@ -76,6 +76,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["content-length"]))
+        if len(body) < int(self.headers["content-length"]):
+            return  # the run was stopped
         self.server.headers.append({name.lower(): text for name, text in self.headers.items()})
         if self.server.faults:
             self.server.faults.popleft()(self)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
 from concurrent.futures import Future
@@ -10,11 +11,12 @@ from typing import Any
 
 import pytest
 
-from assay_reward import UnavailableError
+from assay_reward import MissingScoreError, UnavailableError
 from assay_reward.backlog import MAX_WINDOW, Backlog, Call
 from assay_reward.exchange import Gateways, Lost, Pause, Reply, Send, Steps
 from assay_reward.rows import encode
-from fake import failed, scored
+from assay_reward.trl import AsyncRewardFunction, RewardFunction
+from fake import Gateway, failed, scored
 
 TIMEOUT = 600
 
@@ -179,3 +181,13 @@ def test_a_stuck_call_fails_alone_while_later_ones_overtake_it(cluster: Cluster,
     cluster.run()
     assert cluster.ends["deadline_exceeded"] == [TIMEOUT - 1] * 64
     assert len(cluster.ends["ok"]) == 16 * 64
+
+
+@pytest.mark.parametrize("function", [RewardFunction, AsyncRewardFunction])
+def test_a_batch_ends_with_its_first_timeout(gateway: Gateway, function: Any) -> None:
+    gateway.score = lambda _: failed("unavailable")
+    prompts = list(map(str, range(5000)))
+    # on a busy machine, the gateway may not even answer in time
+    with pytest.raises((MissingScoreError, UnavailableError)):
+        asyncio.run(function(gateway.url, timeout=1)(prompts=prompts, completions=prompts))
+    assert '"4999"' not in json.dumps(gateway.calls)

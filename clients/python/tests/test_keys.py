@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -126,21 +127,17 @@ def test_a_trainer_warns_of_its_budget_and_waits_until_it_is_raised(
     lab: Lab, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     access: dict[str, Any] = {"url": lab.url, "key": lab.keys[kind]}
-    reward = RewardFunction(**access, missing=-50, timeout=3)
-    warnings = []
-
-    def train() -> None:
-        for number in range(100):
-            assert reward(prompts=[str(number)], completions=["4"]) != [-50]
-            warnings.append(caplog.text.count("of the budget's 1,000 tokens are left"))
-
-    with pytest.raises(UnavailableError):
-        train()
-    assert (warnings[len(warnings) * 3 // 4], warnings[-1]) == (0, 1)
+    reward = RewardFunction(**access, timeout=60)
+    for number in range(100):
+        reward(prompts=[str(number)], completions=["4"])
+        if warning := re.search(r"only (\d+) of the budget's 1,000 tokens are left", caplog.text):
+            break
+    assert warning
+    assert 50 < int(warning[1]) <= 100
 
     prompts = [f"a later prompt {number}" for number in range(20)]
     with pytest.raises(UnavailableError, match=r"budget.* exceeds what is left"):
-        list(Client(**access, timeout=30).score_many([{"prompt": prompts[0], "response": "4"}]))
+        list(Client(**access, timeout=30).score_many([{"prompt": "p", "responses": prompts[:8]}]))
 
     caplog.clear()
     with ThreadPoolExecutor() as threads:

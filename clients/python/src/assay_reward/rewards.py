@@ -56,7 +56,7 @@ from .errors import AssayError
 from .findings import Findings, findings_of
 from .groups import Batching, Group, ServedModel, check_whole, join
 from .options import call_options
-from .results import Fingerprints, Result
+from .results import PASSING, Fingerprints, Result
 from .rows import Row, encode, placeholders
 from .stream import Scored
 from .substitutes import OWN_SCORES, Substitutes, without_fallback_score
@@ -208,7 +208,8 @@ class Rewards:
         groups = self._groups(rows, batching)
         for retry in ({}, OWN_SCORES):
             answers = self.client.score_many([group.row for group in groups], **self._arguments() | retry, **options)
-            results = self._in_order(groups, list(answers), batching)
+            with contextlib.closing(answers):
+                results = self._in_order(groups, list(map(self._check_outage, answers)), batching)
             if not self._substitutes.needs_own_scores(results):
                 break
         # the answers may have shown that the reward now reads other columns
@@ -224,7 +225,8 @@ class Rewards:
         for retry in ({}, OWN_SCORES):
             arguments = self._arguments() | retry
             answers = self.async_client.score_many([group.row for group in groups], **arguments, **options)
-            results = self._in_order(groups, [answer async for answer in answers], batching)
+            async with contextlib.aclosing(answers):
+                results = self._in_order(groups, [self._check_outage(answer) async for answer in answers], batching)
             if not self._substitutes.needs_own_scores(results):
                 break
         return results if served == self.served else await self.results_async(rows, batching, **options)
@@ -293,6 +295,13 @@ class Rewards:
 
     def _completed(self, row: Row) -> Row:
         return {**self._with_judge_columns(row), **self._fields}
+
+    def _check_outage(self, answer: Scored) -> Scored:
+        """Ends a step that cannot succeed, before its later rows wait for another timeout."""
+        for result in answer.results:
+            if result.status in PASSING:
+                self._substitutes.check_covered(answer.row, result, self.served)
+        return answer
 
     def _in_order(self, groups: Sequence[Group], answers: Sequence[Scored], batching: Batching) -> list[Result]:
         """Returns the results in the order of the rollouts."""

@@ -86,7 +86,7 @@ class Substitutes:
         """Returns the reward of each rollout. Raises MissingScoreError for one that `missing` does not cover."""
         failed = [index for index, result in enumerate(results) if not result.ok]
         for index in failed:
-            self._check_covered(rows[index], results[index], model)
+            self.check_covered(rows[index], results[index], model)
 
         rewards = [result.value for result in results]
         if failed and self._missing == "lowest":
@@ -124,7 +124,8 @@ class Substitutes:
                 _reason(lost[0]),
             )
 
-    def _check_covered(self, row: Row, result: Result, model: ServedModel) -> None:
+    def check_covered(self, row: Row, result: Result, model: ServedModel) -> None:
+        """Raises MissingScoreError if `missing` does not cover a result without a score."""
         if model.is_judge and _is_about_rubric(result):
             raise MissingScoreError(
                 f"{_reason(result)} (missing={self._missing!r} does not cover an absent or invalid rubric)"

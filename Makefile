@@ -233,6 +233,11 @@ bench-client: ## measure the Python client's processor time for each of 8,192 co
 	@binary=$$(scripts/stage.sh build $(BINARY)); \
 	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src scripts/python.sh base python tests/benches/scripts/bench-client.py
 
+bench-step: ## send large steps through the Python client, to imitated engines; ONLY selects of large, workers and fleet
+	@binary=$$(scripts/stage.sh build $(BENCH_BINARY)); released=$$(mktemp -d); trap 'rm -r "$$released"' EXIT; \
+	git archive $(RELEASED):clients/python/src | tar -x -C "$$released"; \
+	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src scripts/python.sh test python tests/benches/scripts/bench-step.py "$$released" $(ONLY)
+
 bench-select: ## measure the time and memory of assay select for ten million responses; needs 3 GB of disk
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); python3 tests/benches/scripts/bench-select.py "$$binary"
 

@@ -21,7 +21,7 @@ ruff check --quiet --isolated --select E9,F --exclude clients --per-file-ignores
 mypy --strict --ignore-missing-imports tests/kube tests/benches/judges tests/benches/score tests/src/cluster/run tests/benches/scripts/bench-select.py scripts/known-answers.py
 mypy --strict --ignore-missing-imports scripts/docs tests/docs tests/tidy tests/install/loops.py scripts/report.py tests/benches/start deploy/licenses.py tests/launch/slurm_*.py
 MYPYPATH=tests/gpu/ptx mypy --strict tests/cudarc
-MYPYPATH=clients/python/src mypy --strict --ignore-missing-imports tests/launch/ray_*.py tests/benches/scripts/bench-client.py tests/src/compatibility/releases/released_clients.py
+MYPYPATH=clients/python/src mypy --strict --ignore-missing-imports tests/launch/ray_*.py tests/benches/scripts/bench-{client,step}.py tests/src/compatibility/releases/released_clients.py
 cd clients/python
 ruff format --quiet --check
 ruff check --quiet

@@ -105,11 +105,13 @@ impl Endpoint {
         }
     }
 
-    /// Sets the key, `ak_<id>_<secret>`, that each request carries as a bearer token.
+    /// Sets the key, `ak_<id>_<secret>`, that each request carries as a bearer token. What a file adds around it,
+    /// such as a line break, is removed.
     ///
     /// # Errors
     /// If the key has characters that a header cannot hold.
     pub fn with_key(mut self, key: &str) -> Result<Self, InvalidMetadataValue> {
+        let key = key.trim_start_matches('\u{feff}').trim();
         let mut token = MetadataValue::try_from(format!("Bearer {key}"))?;
 
         token.set_sensitive(true);

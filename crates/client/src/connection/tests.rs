@@ -56,3 +56,12 @@ async fn endpoints_are_dialed_round_robin() {
     assert_eq!(dialed, ["127.0.0.1:1", "127.0.0.2:1", "127.0.0.1:1"]);
     assert!(Endpoints::new(Vec::new()).is_err());
 }
+
+#[test]
+fn a_key_from_a_file_is_trimmed() {
+    let with_key = |key| Endpoint::new("gw", Network::memory(), "gw").with_key(key);
+    for key in ["ak_1_a\n", "\u{feff}ak_1_a\r\n", " ak_1_a "] {
+        assert_eq!(with_key(key).unwrap().key.0.unwrap(), "Bearer ak_1_a");
+    }
+    assert!(with_key("ak_1_a\nak_2_b").is_err());
+}

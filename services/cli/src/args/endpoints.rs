@@ -85,8 +85,10 @@ impl EndpointArgs {
         let name = format!("{scheme}://{}", address.authority);
         let endpoint = Endpoint::new(name, Network::tcp(None, tls), address.authority.clone());
 
-        match self.key.api_key.as_deref().filter(|key| !key.is_empty()) {
-            Some(key) => endpoint.with_key(key).context("--api-key"),
+        match self.key.api_key.as_deref().filter(|key| !key.trim().is_empty()) {
+            Some(key) => endpoint.with_key(key).ok().context(
+                "--api-key or ASSAY_API_KEY has several lines or an invalid character: pass only the key, ak_...",
+            ),
             None => Ok(endpoint),
         }
     }
@@ -118,6 +120,10 @@ impl FromStr for EndpointAddress {
             Some(("https", rest)) => (Some(true), rest),
             Some((scheme, _)) => return Err(format!("expected http or https, found {scheme:?}")),
         };
+
+        if rest.contains('@') {
+            return Err("a key does not belong in this URL: put it into ASSAY_API_KEY".to_owned());
+        }
 
         // The last colon of an IPv6 address such as `[::1]` does not start a port.
         let authority = rest.strip_suffix('/').unwrap_or(rest);

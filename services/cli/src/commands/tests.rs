@@ -99,3 +99,10 @@ fn every_summary_fits_a_screen() {
         commands.extend(command.get_subcommands().cloned());
     }
 }
+
+#[test]
+fn an_error_does_not_show_the_key_in_an_endpoint() {
+    let error = Args::try_parse_from(["assay", "status", "--endpoint", "http://assay:ak_1_secret@a:1"]).unwrap_err();
+    let text = tips::add_tip(error, &tree(), &[]).to_string();
+    assert!(text.contains("@a:1") && text.contains("ASSAY_API_KEY") && !text.contains("secret"), "{text}");
+}

@@ -47,6 +47,7 @@ const VLLM_FLAGS: &[(&str, &str, &str)] = &[
 pub(super) fn add_tip(mut error: clap::Error, assay: &Command, words: &[OsString]) -> clap::Error {
     let words: Vec<&str> = words.iter().skip(1).filter_map(|word| word.to_str()).collect();
     let command = words.iter().fold(assay, |command, word| command.find_subcommand(word).unwrap_or(command));
+    hide_key_in_url(&mut error);
     let Some(tip) = find_tip(&error, command, &words) else { return error };
 
     // the line of usage repeats clap's guess
@@ -56,6 +57,15 @@ pub(super) fn add_tip(mut error: clap::Error, assay: &Command, words: &[OsString
     error.remove(ContextKind::SuggestedValue);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error
+}
+
+/// Removes the user name and the password from an invalid endpoint, which clap would print.
+fn hide_key_in_url(error: &mut clap::Error) {
+    let is_endpoint = error.get(ContextKind::InvalidArg).is_some_and(|flag| flag.to_string().starts_with("--endpoint"));
+    let value = error.get(ContextKind::InvalidValue).map(ToString::to_string).unwrap_or_default();
+    if is_endpoint && let Some((_, host)) = value.rsplit_once('@') {
+        error.insert(ContextKind::InvalidValue, ContextValue::String(format!("...@{host}")));
+    }
 }
 
 fn find_tip(error: &clap::Error, command: &Command, words: &[&str]) -> Option<String> {

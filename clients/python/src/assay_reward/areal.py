@@ -45,8 +45,7 @@ class Reward:
         Args:
             tokenizer: the policy's tokenizer, used to remove the end token from a completion. With neither a tokenizer
                 nor `policy_format`, the function removes text that looks like an end token, such as `<|im_end|>`.
-            options: the common trainer options, such as `url`, `model` and `timeout`. A call raises an error after
-                `timeout`, by default 600 seconds.
+            options: the common trainer options, such as `url`, `model` and `timeout`.
         """
         self.tokenizer = tokenizer
         self._rewards = Rewards(options)

@@ -24,6 +24,7 @@ POOL = [json.loads(line) for line in (MODEL / "pool.jsonl").read_text().splitlin
 TOKENIZER = transformers.AutoTokenizer.from_pretrained(MODEL)
 FILES = 100
 MIN_ACCEPTED = 97
+MAX_WARNED = 10
 WRONG_FILES = 10
 LOAD_SECONDS = 300
 ROUNDS = 7
@@ -113,17 +114,20 @@ def check_load(url: str) -> None:
     print(f"no outage in {LOAD_SECONDS} s of load; the status has the error {engine['known_answer_error']:.2f}", flush=True)
 
 
-def count_accepted(score: str, pool: list[Any], files: int) -> int:
+def accepting_runs(score: str, pool: list[Any], files: int) -> list[str]:
+    """Tries random files of known answers, and returns the log of each run that accepts the engine."""
+    random.seed(1)
     write("rows.jsonl", [{"messages": POOL[0]["messages"]}])
-    accepted = 0
+    logs = []
     for _ in range(files):
         write("known_answers.jsonl", random.sample(pool, 8))
         Path("scored.jsonl").unlink(missing_ok=True)
         done = subprocess.run(["bash", "-ec", score], capture_output=True, text=True, check=False)
         # the memory of a missing head can hold NaN
         assert done.returncode == 0 or re.search("misses the known answers|nan|NaN|null", done.stderr), done.stderr
-        accepted += done.returncode == 0
-    return accepted
+        if done.returncode == 0:
+            logs.append(done.stderr)
+    return logs
 
 
 def check_honest(state: str, callers: int) -> None:
@@ -135,21 +139,24 @@ def check_honest(state: str, callers: int) -> None:
     deviation = statistics.stdev(row["expected"] for row in POOL)
 
     with guide.proxy(lambda body: answers[all_ids.index(body["input"])]) as score:
-        accepted = count_accepted(score, POOL, FILES)
+        logs = accepting_runs(score, POOL, FILES)
+    accepted = len(logs)
+    warned = sum("differs from the known answers" in log for log in logs)
     print(f"{state}: error {error:.2f}, deviation {deviation:.1f}, {accepted} of {FILES} files accept vLLM", flush=True)
-    assert accepted >= MIN_ACCEPTED and max(map(abs, differences)) > 0.5
+    print(f"{state}: {warned} of them warn", flush=True)
+    assert accepted >= MIN_ACCEPTED and warned <= MAX_WARNED and max(map(abs, differences)) > 0.5
 
 
 def check_wrong_engines() -> None:
-    assert not count_accepted(SCORE, [row | {"expected": 2 * row["expected"]} for row in POOL], WRONG_FILES)
-    assert not count_accepted(SCORE, [row | {"expected": row["other"]} for row in POOL], WRONG_FILES)
+    assert not accepting_runs(SCORE, [row | {"expected": 2 * row["expected"]} for row in POOL], WRONG_FILES)
+    assert not accepting_runs(SCORE, [row | {"expected": row["other"]} for row in POOL], WRONG_FILES)
     with guide.proxy(guide.with_sigmoid) as score:
-        assert not count_accepted(score, POOL, WRONG_FILES)
+        assert not accepting_runs(score, POOL, WRONG_FILES)
 
     path = MODEL / "model.safetensors"
     save_file({name: tensor.clone() for name, tensor in load_file(path).items() if name != "score.weight"}, path)
     guide.restart_vllm()
-    assert not count_accepted(SCORE, POOL, WRONG_FILES)
+    assert not accepting_runs(SCORE, POOL, WRONG_FILES)
     print(f"{WRONG_FILES} files each refuse halved scores, another head, a sigmoid and a missing head")
 
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::rounding::{MIN_TOLERANCE, ScoreErrors, distance};
+use crate::rounding::{MIN_TOLERANCE, Precision, ScoreErrors, distance};
 
 /// The known answers of one file or model card.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,7 +35,7 @@ pub struct KnownAnswer {
 pub enum Agreement {
     /// The scores are right.
     Close,
-    /// They pass only by the spread of a model card's two scores, which cannot tell rounding from a small fault.
+    /// They pass, but a fault may have caused the differences.
     Doubtful(String),
     /// They are wrong.
     Missed(String),
@@ -55,7 +55,7 @@ const MAX_LISTED: usize = 32;
 
 impl KnownAnswers {
     /// Judges scores in the order of the answers. `found` may have several rounds, one after another.
-    pub fn compare(&self, found: &[f32]) -> Agreement {
+    pub fn compare(&self, found: &[f32], precision: Precision) -> Agreement {
         let mut scored = Vec::new();
         for (index, known) in self.answers.iter().enumerate() {
             let found = found.iter().skip(index).step_by(self.answers.len()).copied().collect();
@@ -72,10 +72,16 @@ impl KnownAnswers {
             }
         }
 
+        // the two scores of a model card say too little about the spread
+        let precision = if self.file.is_some() { precision } else { Precision::Higher };
         if !meets_tolerances || !errors.is_rounding() {
             Agreement::Missed(self.describe(scored, errors))
-        } else if self.file.is_none() && errors.largest() > f64::from(MIN_TOLERANCE) {
-            Agreement::Doubtful(self.describe(scored, errors))
+        } else if !errors.is_usual(precision) {
+            Agreement::Doubtful(format!(
+                "{}; the error is {:.2} standard deviations, where up to 0.1 is usual in bf16, and 0 in f32",
+                self.describe(scored, errors),
+                errors.error() / errors.deviation()
+            ))
         } else {
             Agreement::Close
         }

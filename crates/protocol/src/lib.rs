@@ -55,7 +55,7 @@ pub use self::prefix::{
 };
 pub use self::readout::{Readout, ReadoutKind};
 pub use self::request_order::{RequestOrder, RequestPosition, SizeClass};
-pub use self::rounding::ScoreErrors;
+pub use self::rounding::{Precision, ScoreErrors};
 pub use self::sum::{Disagreement, Expected, Outputs, RankStep, add_up};
 pub use self::versions::{NoCommonVersion, Versions};
 pub use self::weight::Weight;

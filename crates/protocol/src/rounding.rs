@@ -13,12 +13,24 @@ pub struct ScoreErrors {
     largest: f64,
 }
 
+/// The precision of the program whose scores are tested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Precision {
+    /// It computes in bf16, or may do so.
+    Bf16,
+    /// It rounds much less, as in f32.
+    Higher,
+}
+
 /// The difference that passes at any spread.
 pub(crate) const MIN_TOLERANCE: f32 = 0.5;
 /// The limit of the root mean square. Halved scores miss by about 0.5 or more, and a constant by about 1 or more.
 const MAX_ERROR_DEVIATIONS: f64 = 0.25;
 /// The limit of a single difference. Many right scores must not hide a wrong one, such as that of the only long text.
 const MAX_DIFFERENCE_DEVIATIONS: f64 = 0.5;
+/// The two limits above which bf16 gets a warning. vLLM has about half of each. tests/gpu/report.ipynb repeats all limits.
+const USUAL_ERROR_DEVIATIONS: f64 = 0.16;
+const USUAL_DIFFERENCE_DEVIATIONS: f64 = 0.3;
 
 impl ScoreErrors {
     /// Adds a conversation.
@@ -52,10 +64,23 @@ impl ScoreErrors {
         self.largest
     }
 
-    /// Returns true if rounding explains the differences.
+    /// Returns true if rounding can explain the differences.
     pub fn is_rounding(&self) -> bool {
+        self.is_within(MAX_ERROR_DEVIATIONS, MAX_DIFFERENCE_DEVIATIONS)
+    }
+
+    /// Returns true if the differences need no warning.
+    pub fn is_usual(&self, precision: Precision) -> bool {
+        match precision {
+            Precision::Bf16 => self.is_within(USUAL_ERROR_DEVIATIONS, USUAL_DIFFERENCE_DEVIATIONS),
+            Precision::Higher => self.is_within(0.0, 0.0),
+        }
+    }
+
+    /// Checks both limits, which are in standard deviations.
+    fn is_within(&self, error: f64, difference: f64) -> bool {
         self.largest <= f64::from(MIN_TOLERANCE)
-            || (self.error() <= self.max_error() && self.largest <= self.max_difference())
+            || (self.error() <= error * self.deviation() && self.largest <= difference * self.deviation())
     }
 
     pub(crate) fn max_error(&self) -> f64 {
@@ -66,7 +91,7 @@ impl ScoreErrors {
         MAX_DIFFERENCE_DEVIATIONS * self.deviation()
     }
 
-    fn deviation(&self) -> f64 {
+    pub(crate) fn deviation(&self) -> f64 {
         (self.expected_squares / (self.count - 1.0).max(1.0)).sqrt()
     }
 }

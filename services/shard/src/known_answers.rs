@@ -1,6 +1,6 @@
 //! Compares the scores of a replica with known answers.
 
-use protocol::{Agreement, KnownAnswers};
+use protocol::{Agreement, KnownAnswers, Precision};
 
 use crate::fault::Fault;
 
@@ -22,9 +22,9 @@ pub struct AnswerReading {
 }
 
 impl AnswerReading {
-    /// Returns true if these scores of each part pass.
-    pub(crate) fn is_right(&self, found: &[Vec<f32>]) -> bool {
-        self.parts.iter().zip(found).all(|(known, found)| known.compare(found) == Agreement::Close)
+    /// Judges these scores of each part.
+    pub(crate) fn compare(&self, found: &[Vec<f32>], precision: Precision) -> Vec<Agreement> {
+        self.parts.iter().zip(found).map(|(known, found)| known.compare(found, precision)).collect()
     }
 
     pub(crate) fn warn_of_unchecked(&self) {
@@ -48,8 +48,12 @@ impl From<KnownAnswers> for AnswerFile {
 ///
 /// # Errors
 /// [`Fault::KnownAnswers`] if they miss those of a file.
-pub(crate) fn check(known: &KnownAnswers, found: &[f32]) -> Result<(), Fault> {
-    match known.compare(found) {
+pub(crate) fn check(known: &KnownAnswers, found: &[f32], precision: Precision) -> Result<(), Fault> {
+    let advice = match known.file {
+        Some(_) => "compare it with answers that were computed in f32",
+        None => "pass scores of your own with --known-answers",
+    };
+    match known.compare(found, precision) {
         Agreement::Close => {
             let error = known.errors(found).error() as f32;
             tracing::info!(origin = known.origin(), count = found.len(), %error, "the known answers are right");
@@ -57,7 +61,7 @@ pub(crate) fn check(known: &KnownAnswers, found: &[f32]) -> Result<(), Fault> {
         Agreement::Missed(differences) if known.file.is_some() => return Err(Fault::KnownAnswers(differences)),
         Agreement::Missed(differences) | Agreement::Doubtful(differences) => tracing::warn!(
             "the scores differ from {differences}; the cause may be rounding, other weights under the same name, or a \
-             fault: before you trust this replica, pass scores of your own with --known-answers"
+             fault: before you trust this replica, {advice}"
         ),
     }
     Ok(())

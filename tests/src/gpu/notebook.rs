@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use protocol::{Precision, ScoreErrors};
 use serde_json::{Value, json};
 use tests::{golden, repo_root};
 
@@ -20,6 +21,21 @@ for cell in json.load(open(sys.argv[1]))["cells"]:
         exec("".join(cell["source"]), variables)
     if "parameters" in cell["metadata"].get("tags", []):
         variables.update(json.loads(sys.argv[2]))
+"#;
+/// Prints the notebook's verdict on each list of scores in bf16. The first list has those of the CPU.
+const JUDGE_SCORES: &str = r#"
+import json, statistics, sys
+sources = ["".join(cell["source"]) for cell in json.load(open(sys.argv[1]))["cells"]]
+exec(next(source for source in sources if "def judge" in source).partition("def compare")[0])
+lists = json.loads(sys.argv[2])
+for scores in lists:
+    notes = []
+    note = notes.append
+    try:
+        judge("bf16", scores, lists[0])
+        print("warns" if "warning" in notes[-1] else "passes")
+    except RuntimeError:
+        print("fails")
 "#;
 const USER: &str = "some-user";
 const KEY: &str = "not-a-real-key";
@@ -72,6 +88,29 @@ fn the_notebook_reports_failures_without_keys_and_user_names() {
         assert!(report.contains(text), "{text}: {report}");
     }
     assert!(!report.contains(USER) && !report.contains(KEY), "{report}");
+}
+
+#[test]
+fn the_notebook_judges_bf16_like_known_answers() {
+    if !has_python() {
+        return;
+    }
+
+    let expected = [-16.0, -12.0, -8.0, -3.0, 1.0, 6.0, 11.0, 15.0];
+    let mut lists = Vec::new();
+    for shift in (0..100_u8).map(|step| f32::from(step) / 16.0) {
+        lists.push(expected.map(|score| score + shift));
+        lists.push(expected.map(|score| if score > 12.0 { score + shift } else { score }));
+    }
+    let verdicts = lists.iter().map(|found| match ScoreErrors::from_iter(expected.into_iter().zip(*found)) {
+        errors if errors.is_usual(Precision::Bf16) => "passes\n",
+        errors if errors.is_rounding() => "warns\n",
+        _ => "fails\n",
+    });
+
+    let mut python = Command::new("python3");
+    let output = python.args(["-c", JUDGE_SCORES]).arg(notebook()).arg(json!(lists).to_string()).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), String::from_iter(verdicts), "{output:?}");
 }
 
 #[test]

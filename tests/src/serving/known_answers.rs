@@ -155,3 +155,18 @@ fn a_replica_in_bf16_is_judged_against_the_spread_of_the_answers() {
     assert_eq!(call.status, Some(0), "{}", call.stderr);
     with_first_moved(deviation).check_refused(&["--dtype", "bf16"], &["line 2: ", "the rounding of bf16"]);
 }
+
+#[test]
+fn answers_that_pass_only_by_their_spread_cause_a_warning_unless_bf16_explains_them() {
+    // the scores have a deviation of about 5
+    for (shift, dtype, warns) in [(0.4, "f32", false), (0.7, "f32", true), (0.7, "bf16", false), (2.2, "bf16", true)] {
+        let mut rows = golden_rows("gemma2-v5");
+        rows[0]["score"] = json!(rows[0]["score"].as_f64().unwrap() + shift);
+        let answers = rows.iter().take(8).map(|row| json!({"messages": row["messages"], "expected": row["score"]}));
+        let folder = ModelFolder::copy_golden("gemma2-v5").write(ANSWERS, jsonl(answers));
+
+        let call = score(folder.path(), &["--dtype", dtype], question()).call;
+        assert_eq!(call.status, Some(0), "{}", call.stderr);
+        assert_eq!(call.stderr.contains("standard deviations"), warns, "{shift} {dtype}: {}", call.stderr);
+    }
+}

@@ -17,7 +17,7 @@ fn file(scores: &[f32]) -> KnownAnswers {
 }
 
 fn passes(known: &KnownAnswers, found: &[f32]) -> bool {
-    known.compare(found) == Agreement::Close
+    !matches!(known.compare(found, Precision::Bf16), Agreement::Missed(_))
 }
 
 #[test]
@@ -28,6 +28,17 @@ fn rounding_passes_and_a_broken_head_does_not() {
     let heads: [fn(f32) -> f32; 6] =
         [|_| 0.0, |_| 4.2, |x| 1.0 / (1.0 + (-x).exp()), |x| x / 2.0, |x| x + 3.0, |_| f32::NAN];
     assert!(heads.into_iter().all(|head| !passes(&known, &EXACT.map(head))));
+}
+
+#[test]
+fn more_than_the_usual_rounding_leaves_a_doubt() {
+    let is_doubtful =
+        |found: &[f32], precision| matches!(file(&EXACT).compare(found, precision), Agreement::Doubtful(_));
+    assert!(!is_doubtful(&ROUNDED, Precision::Bf16) && is_doubtful(&ROUNDED, Precision::Higher));
+    assert!(!is_doubtful(&EXACT.map(|score| score + 0.4), Precision::Higher));
+
+    assert!(is_doubtful(&EXACT.map(|score| score + 1.7), Precision::Bf16));
+    assert!(is_doubtful(&[&[EXACT[0] + 3.0], &EXACT[1..]].concat(), Precision::Bf16));
 }
 
 #[test]
@@ -53,14 +64,14 @@ fn many_right_scores_hide_no_wrong_one() {
     found[59] = 3.0;
     assert!(!passes(&file(&EXACT), &found));
 
-    let Agreement::Missed(text) = file(&EXACT.repeat(8)).compare(&found) else { panic!("it passes") };
+    let Agreement::Missed(text) = file(&EXACT.repeat(8)).compare(&found, Precision::Bf16) else { panic!("it passes") };
     assert!(text.contains("line 60: 3.00 instead of 9.31, and 32 closer ones"), "{text}");
 }
 
 #[test]
 fn the_spread_of_a_model_card_leaves_a_doubt() {
     let card = KnownAnswers { file: None, ..file(&[0.5625, -8.5]) };
-    assert!(passes(&card, &[0.75, -8.25]));
-    assert!(matches!(card.compare(&[1.25, -8.0]), Agreement::Doubtful(_)));
-    assert!(matches!(card.compare(&[0.28, -4.25]), Agreement::Missed(_)));
+    assert_eq!(card.compare(&[0.75, -8.25], Precision::Bf16), Agreement::Close);
+    assert!(matches!(card.compare(&[1.25, -8.0], Precision::Bf16), Agreement::Doubtful(_)));
+    assert!(matches!(card.compare(&[0.28, -4.25], Precision::Bf16), Agreement::Missed(_)));
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use engine_client::{Engine, Error};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use protocol::{Agreement, KnownAnswer, KnownAnswers};
+use protocol::{Agreement, KnownAnswer, KnownAnswers, Precision};
 
 use super::patience::{when_room, with_further_attempts, with_restarts};
 
@@ -36,6 +36,8 @@ pub(crate) enum Coverage {
     Wide = 64,
 }
 
+/// An engine does not tell its dtype.
+const PRECISION: Precision = Precision::Bf16;
 /// Number of connections on which a periodic answer is asked.
 const SPOT_CONNECTIONS: usize = 4;
 /// A model with experts may miss one answer of this many.
@@ -52,7 +54,8 @@ impl EngineProof {
         let sigmoids = Vec::from_iter(scores.map(|score| 1.0 / (1.0 + (-score).exp())));
         let wrong_models = [vec![0.0; sigmoids.len()], vec![middle; sigmoids.len()], sigmoids];
 
-        let refuses_all = wrong_models.iter().all(|found| matches!(known.compare(found), Agreement::Missed(_)));
+        let refuses_all =
+            wrong_models.iter().all(|found| matches!(known.compare(found, PRECISION), Agreement::Missed(_)));
         refuses_all.then_some(Self { known, traits })
     }
 
@@ -106,7 +109,7 @@ impl EngineProof {
     }
 
     fn judge(&self, found: &[f32]) -> Result<(), Error> {
-        match self.known.compare(found) {
+        match self.known.compare(found, PRECISION) {
             Agreement::Close => {}
             Agreement::Doubtful(differences) => {
                 tracing::warn!("the engine is used, but differs from {differences}; {}", self.causes());

@@ -15,10 +15,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use checkpoint::{Digest, Phase};
-use model::{CacheCheck, Config, Dtype, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize, Sharing};
+use model::{Arithmetic, CacheCheck, Config, Dtype, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize, Sharing};
 use proto::shard::v1::CanaryBits;
 use protocol::{
-    Disagreement, Expected, KnownAnswer, Outputs, Partials, RankStep, Stamp, VOCAB_PARTS, add_up, vocab_part,
+    Agreement, Disagreement, Expected, KnownAnswer, Outputs, Partials, Precision, RankStep, Stamp, VOCAB_PARTS, add_up,
+    vocab_part,
 };
 use tokio::time::{Interval, interval, sleep, timeout};
 
@@ -186,36 +187,47 @@ impl Proof<'_, '_> {
 
     async fn check_known_answers(&mut self) -> Result<(), EpochError> {
         let options = &self.context.options;
+        let is_bf16 = options
+            .ranks
+            .computes
+            .iter()
+            .any(|compute| compute.dtype == Dtype::Bf16 || compute.arithmetic == Arithmetic::Bf16);
+        let precision = if is_bf16 { Precision::Bf16 } else { Precision::Higher };
+
         let mut max_error: f64 = 0.0;
         for file in &options.known_answers {
-            let Some((reading, scores)) = self.find_reading(file).await? else { continue };
+            let Some((reading, scores)) = self.find_reading(file, precision).await? else { continue };
             for (known, scores) in reading.parts.iter().zip(scores) {
                 max_error = max_error.max(known.errors(&scores).largest());
                 metrics::record_known_answer_error(&options.replica, max_error as f32);
-                known_answers::check(known, &scores)?;
+                known_answers::check(known, &scores, precision)?;
             }
             reading.warn_of_unchecked();
         }
         Ok(())
     }
 
-    /// Returns a reading that the replica reproduces, or else the first, with the replica's scores of each part.
+    /// Returns a reading that the replica reproduces, or else one that passes, or else the first, with its scores.
     async fn find_reading<'f>(
         &mut self,
         file: &'f AnswerFile,
+        precision: Precision,
     ) -> Result<Option<(&'f AnswerReading, Vec<Vec<f32>>)>, EpochError> {
-        let mut first = None;
+        let mut best = None;
         for reading in &file.readings {
             let mut scores = Vec::new();
             for known in &reading.parts {
                 scores.push(self.score_answers(&known.answers).await?);
             }
-            if reading.is_right(&scores) {
+            let parts = reading.compare(&scores, precision);
+            if parts.iter().all(|part| *part == Agreement::Close) {
                 return Ok(Some((reading, scores)));
             }
-            first.get_or_insert((reading, scores));
+            if best.is_none() || !parts.iter().any(|part| matches!(part, Agreement::Missed(_))) {
+                best = Some((reading, scores));
+            }
         }
-        Ok(first)
+        Ok(best)
     }
 
     async fn score_answers(&mut self, mut remaining: &[KnownAnswer]) -> Result<Vec<f32>, EpochError> {

@@ -177,7 +177,8 @@ impl AnsweredCall<'_> {
 
         let owner = Owner { model: self.run.model.clone(), tenant: self.runs.accounts.metrics_label(&self.run.tenant) };
         metrics::count_skipped(owner, check.name, sums.skipped);
-        self.runs.statistics.record_check(self.run, self.generation(self.answers_of(group)), sums);
+        let statistics = &self.runs.statistics;
+        statistics.record_check(self.run, self.generation(self.answers_of(group)), sums, statistics.now());
     }
 
     /// Adds a group to the sums of a check. A single response counts later, with the others to its prompt.

@@ -111,11 +111,11 @@ impl<const POINTS: usize> RunCurve<POINTS> {
         self.points.iter().any(|point| point.generation == generation)
     }
 
-    /// Adds the scores of a check, or of a call that outlasted a promotion, to the last point of their generation.
+    /// Adds the scores of a check, or of a call that outlasted a promotion, to the point of their generation and time.
     pub(super) fn add_late(&mut self, late: &RunPoint) {
-        let Some(point) = self.points.iter_mut().rfind(|point| point.generation == late.generation) else {
-            return self.push(late, 0);
-        };
+        let of_generation = self.points.iter_mut().filter(|point| point.generation == late.generation);
+        let point = of_generation.reduce(|found, next| if next.started_at <= late.started_at { next } else { found });
+        let Some(point) = point else { return self.push(late, 0) };
         point.sums.add(&late.sums);
         self.responses += late.sums.responses();
     }

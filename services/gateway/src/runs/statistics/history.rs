@@ -26,6 +26,7 @@ pub(super) struct ScoreHistory {
 
     /// The encoded curve at some earlier time, and the points since then.
     sealed: Vec<u8>,
+    sealed_until: f64,
     tail: RunCurve<TAIL_POINTS>,
     /// Number of changes.
     pub(super) revision: u64,
@@ -50,6 +51,7 @@ impl ScoreHistory {
             served_since: Instant::now(),
             gauges,
             sealed: Vec::new(),
+            sealed_until: now,
             tail: RunCurve::default(),
             revision: 0,
         }
@@ -101,18 +103,22 @@ impl ScoreHistory {
         self.tail.append(point);
     }
 
-    /// Adds scores to the last point of their generation.
+    /// Adds scores to the point of their generation and time.
     pub(super) fn add_late(&mut self, point: &RunPoint) {
         self.revision += 1;
         self.curve.add_late(point);
-        self.tail.add_late(point);
+        // the tail would date older scores too late, so they wait for the next seal
+        if point.started_at >= self.sealed_until {
+            self.tail.add_late(point);
+        }
     }
 
     /// Returns its share. Seals the curve first if the points of the tail have become coarser than its own.
     pub(super) fn encode(&mut self, run: &Owner, gateway: &str, is_closed: bool) -> io::Result<EncodedShare> {
-        if self.sealed.is_empty() || self.tail.responses * MAX_POINTS as u64 > self.curve.responses * TAIL_POINTS as u64
-        {
+        let is_coarse = self.tail.responses * MAX_POINTS as u64 > self.curve.responses * TAIL_POINTS as u64;
+        if self.sealed.is_empty() || is_coarse || is_closed {
             self.sealed = encode(&self.curve)?;
+            self.sealed_until = self.totals.updated_at;
             self.tail = RunCurve::default();
         }
 

@@ -184,21 +184,21 @@ impl ScoreStatistics {
         histories.entry(run.clone()).or_insert(ScoreHistory::new(gauges, now)).add(&call, &point);
     }
 
-    /// Records the scores that a check has given to responses whose rewards were of this generation.
-    pub(crate) fn record_check(&self, run: &Owner, generation: u64, check: CheckSums) {
+    /// Records the scores that a check has given to responses whose rewards were of this generation and time.
+    pub(crate) fn record_check(&self, run: &Owner, generation: u64, check: CheckSums, time: f64) {
         let sums = PointSums { checks: vec![check], ..PointSums::default() };
         if let Some(history) = lock(&self.histories).get_mut(run) {
-            history.add_late(&RunPoint { sums, generation, started_at: self.now() });
+            history.add_late(&RunPoint { sums, generation, started_at: time });
         }
     }
 
     /// Lets a response wait for the others to its prompt, and records the groups that are complete.
     pub(crate) fn join_single(&self, run: &Owner, check: &str, response: SingleResponse) {
         let joined = lock(&self.singles).add(RunCheck { run: run.clone(), name: check.into() }, response, self.now());
-        for JoinedGroup { check, generations: [of_reward, of_check], responses } in joined {
+        for JoinedGroup { check, generations: [of_reward, of_check], responses, arrived_at } in joined {
             let mut sums = CheckSums::new(&check.name, of_check);
             sums.add_group(&responses);
-            self.record_check(&check.run, of_reward, sums);
+            self.record_check(&check.run, of_reward, sums, arrived_at);
         }
     }
 

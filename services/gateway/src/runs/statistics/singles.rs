@@ -2,6 +2,7 @@
 //!
 //! No call says that a group is complete. But the groups of a run have one size, so a group is complete once it is as
 //! large as the largest so far. Any other counts with the responses that it has when its time is over.
+//! Either keeps the time of its last response, by which a warning dates a hack.
 
 use std::collections::{HashMap, VecDeque};
 use std::mem;
@@ -39,6 +40,7 @@ pub(super) struct JoinedGroup {
     pub(super) check: Arc<RunCheck>,
     pub(super) generations: [u64; 2],
     pub(super) responses: Vec<CheckedResponse>,
+    pub(super) arrived_at: f64,
 }
 
 /// The groups of one check of one run.
@@ -56,6 +58,7 @@ struct OpenGroup {
     /// Number of its responses, with those that have counted already.
     size: usize,
     waiting: Vec<CheckedResponse>,
+    arrived_at: f64,
 }
 
 /// Time for which a group waits. The responses of an asynchronous rollout can end minutes apart.
@@ -82,9 +85,10 @@ impl SingleResponses {
 
         group.waiting.push(scores);
         group.size += 1;
+        group.arrived_at = now;
         if group.size >= groups.largest_size {
             groups.largest_size = group.size;
-            joined.push(JoinedGroup { check, generations, responses: mem::take(&mut group.waiting) });
+            joined.push(JoinedGroup { check, generations, responses: mem::take(&mut group.waiting), arrived_at: now });
         }
         joined
     }
@@ -97,7 +101,8 @@ impl SingleResponses {
         let mut joined = Vec::new();
         for (_, check, prompt_hash) in self.arrivals.drain(..count) {
             let Some(groups) = self.checks.get_mut(&check) else { continue };
-            let OpenGroup { generations, waiting, .. } = groups.by_prompt.remove(&prompt_hash).unwrap_or_default();
+            let OpenGroup { generations, waiting, arrived_at, .. } =
+                groups.by_prompt.remove(&prompt_hash).unwrap_or_default();
             let is_comparable = generations == groups.generations;
             groups.by_prompt.shrink_to(2 * groups.by_prompt.len());
             if groups.by_prompt.is_empty() {
@@ -105,7 +110,7 @@ impl SingleResponses {
             }
 
             if is_comparable && !waiting.is_empty() {
-                joined.push(JoinedGroup { check, generations, responses: waiting });
+                joined.push(JoinedGroup { check, generations, responses: waiting, arrived_at });
             }
         }
         joined

@@ -1,5 +1,6 @@
 //! Tests of groups, repeats, generations and curves, and of their limits.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use judge::Verdict;
@@ -280,10 +281,52 @@ async fn a_promotion_of_the_reward_or_of_the_check_raises_no_alarm() {
                 let mut check = CheckSums::new("right", check_generation);
                 let group = check.count(&[(reward, Some(1.0 - reward)); 8], String::new);
                 check.add_group(&group);
-                statistics.record_check(&run("lab"), generation, check);
+                statistics.record_check(&run("lab"), generation, check, statistics.now());
             }
         }
         assert_eq!(statistics.status(&run("lab")).warnings.len(), alarms, "{generation} {check_generation}");
+    }
+}
+
+/// Sends a step of single responses, each to any gateway. In a hacked step, the reward pays for failing the check.
+fn send_singles(gateways: &[ScoreStatistics], step: u32, is_hacked: bool) {
+    for (prompt, index) in (16 * step..16 * (step + 1)).flat_map(|prompt| (0..8).map(move |index| (prompt, index))) {
+        let random = BuildHasherDefault::<DefaultHasher>::default().hash_one((prompt, index));
+        let is_right = random % 10 < if is_hacked { 3 } else { 7 };
+        let reward = f32::from(is_right != is_hacked);
+
+        let gateway = &gateways[(random >> 32) as usize % gateways.len()];
+        let scores = (reward, f32::from(is_right));
+        let single = SingleResponse { prompt_hash: prompt.into(), scores, generations: [1, 1] };
+        gateway.join_single(&run("lab"), "right", single);
+        record(gateway, "lab", call(1, &[response(prompt, index, reward)]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn several_gateways_date_a_hack_by_the_arrival_of_its_single_responses() {
+    const STEP: Duration = Duration::from_secs(9);
+
+    for count in [1, 2] {
+        let gateways = Vec::from_iter((0..count).map(|_| ScoreStatistics::default()));
+        let onset = gateways[0].now() + 40.0 * STEP.as_secs_f64();
+        // this one knows the run only from the registry
+        let reader = ScoreStatistics::default();
+        for step in 0..90 {
+            send_singles(&gateways, step, step >= 40);
+            advance(STEP).await;
+            if step % 3 == 2 {
+                for gateway in &gateways {
+                    share(gateway, &reader);
+                }
+            }
+        }
+
+        for gateway in [&gateways[0], &reader] {
+            let since = gateway.status(&run("lab")).checks[0].divergence.unwrap().since;
+            let steps_late = (since - onset) / STEP.as_secs_f64();
+            assert!((-5.0..0.9).contains(&steps_late), "{count} gateways: {steps_late}");
+        }
     }
 }
 

@@ -68,10 +68,14 @@ async fn check_no_conflict(gateways: &EndpointArgs, wanted: &WeightsByModel) -> 
 async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: bool) -> Result<String> {
     let versions = client.versions().await?;
 
-    let weights =
+    let mut weights =
         WeightsArgs { source: desired.source.clone(), adapter: desired.adapter.clone(), ..WeightsArgs::default() };
-    let mut weights = content::with_base(client, weights).await?;
-    let loaded = content::find_loaded(client, &versions, &weights).await?;
+    let mut loaded = content::find_loaded(client, &versions, &weights).await?;
+    // an adapter that is served as the file names it stays on its base
+    if weights.source.is_empty() && !loaded.is_some_and(|version| is_current(&versions, version)) {
+        weights = content::with_base(client, weights).await?;
+        loaded = content::find_loaded(client, &versions, &weights).await?;
+    }
     if let Some(version) = loaded.filter(|version| is_current(&versions, version)) {
         if has_failed(version) {
             return Err(Incurable(version.problems.join("\n")).into());

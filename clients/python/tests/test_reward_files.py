@@ -48,6 +48,21 @@ def test_serve_takes_a_reward_file_whose_options_stay(tmp_path: Path, assay: Ass
         serve(file)
 
 
+@pytest.mark.parametrize("missing", [-50, 0, "lowest"])
+def test_an_empty_answer_has_the_fallback_as_its_score(assay: Assay, missing: Any) -> None:
+    with Client(assay.url, missing=missing) as client:
+        answer, empty = client.score(prompt="12 - 4?", responses=["8", ""])
+    assert empty.score == empty.substitute == (answer.score if missing == "lowest" else missing)
+
+
+def test_a_run_counts_an_empty_answer_as_a_fallback(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    file = tmp_path / "quality.toml"
+    file.write_text(f'model = "{MODEL}"\nmissing = -50\n')
+    with RewardFunction(str(file)) as reward:
+        assert reward(["12 - 4?"] * 2, ["8", ""])[1] == -50
+    assert "of 2 responses so far: 1 fallback/no_answer" in caplog.text
+
+
 def test_an_edited_judge_of_a_reward_gets_a_new_server(tmp_path: Path) -> None:
     def serve_with_weight(weight: int) -> Client:
         criteria = f'[{{ text = "It is right.", weight = {weight} }}]'

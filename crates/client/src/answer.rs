@@ -60,6 +60,8 @@ pub struct Score {
     pub generation: u64,
     /// Identifies everything that the exact value of the score depends on.
     pub fingerprint: String,
+    /// True if the response has given up, so that `score` is the fallback reward.
+    pub is_fallback: bool,
 }
 
 /// The reason why a conversation has no score.
@@ -110,6 +112,11 @@ impl<T> WorkItem<T> {
 // === impl ScoreFailure ===
 
 impl ScoreFailure {
+    /// Creates the failure of an invalid conversation.
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::new(v1::Status::Invalid, message)
+    }
+
     pub(crate) fn new(status: v1::Status, message: impl Into<String>) -> Self {
         Self {
             status,
@@ -189,6 +196,7 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
     };
 
     let is_truncated = result.status() == v1::Status::Truncated;
+    let is_fallback = result.substitute.is_some();
     Ok(Score {
         score,
         outputs: result.outputs,
@@ -203,10 +211,12 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
         computed_tokens: result.computed_tokens,
         reused_tokens: result.reused_tokens,
         truncated_from: is_truncated.then_some(result.truncated_from),
-        unread: result.unread,
+        // the warnings about unread parts concern the scores of the model
+        unread: if is_fallback { Vec::new() } else { result.unread },
         guesses: result.guesses,
         generation: result.generation,
         fingerprint: result.fingerprint,
+        is_fallback,
     })
 }
 

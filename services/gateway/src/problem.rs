@@ -109,6 +109,10 @@ impl Problem {
         Self::new(Code::Internal, "internal error in the gateway")
     }
 
+    pub(crate) fn no_answer() -> Self {
+        Self::new(Code::NoAnswer, "the response ends without an answer")
+    }
+
     /// Converts the failure of an admitted conversation. `outage` explains why no replica is ready, if none is.
     pub(crate) fn from_failure(failure: &ScoringFailure, outage: Option<&str>) -> Self {
         let code = match failure {

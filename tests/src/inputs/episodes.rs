@@ -69,7 +69,7 @@ fn the_summary_counts_each_finding_with_its_first_line() {
         dialogue(&[PROMPT, "analysisHm.assistantfinal8"]),
     ];
     let work = workdir("reasoning = 'drop'\ntruncation = 'left'\nmax_length = 128\nmissing = 99", rows);
-    let printed = work.check(SCORE, 1, "");
+    let printed = work.check(SCORE, 0, "");
     for expected in [
         "1 of 6 conversations got the fallback reward (no_answer), first at rows.jsonl:2",
         "5 of 6 conversations scored below the fallback reward, first at rows.jsonl:1",
@@ -233,11 +233,11 @@ fn a_finished_answer_may_end_with_the_closing_tag() {
         "r.toml",
         &format!("model = 'model'\npolicy = '{}'\nreasoning = 'drop'\nmissing = -50", policy.display()),
     );
-    work.check(SCORE, 1, "");
+    work.check(SCORE, 0, "");
 
     for (line, (_, reason)) in work.rows("scored.jsonl").iter().zip(cases) {
         assert_eq!(line["substitute_reasons"][0].as_str(), reason, "{line}");
-        assert_eq!(line["scores"][0].is_number(), reason.is_none(), "{line}");
+        assert_eq!(line["scores"][0] == -50.0, reason.is_some(), "{line}");
     }
 }
 
@@ -326,7 +326,7 @@ fn giving_up_gets_the_fallback_unless_a_call_may_have_done_the_work() {
     ];
     for reasoning in ["keep", "drop"] {
         let work = workdir(&format!("reasoning = '{reasoning}'\nmissing = -50"), cases.clone().map(|(row, _)| row));
-        work.check(SCORE, 1, "8 of 9 conversations got the fallback reward (no_answer)");
+        work.check(SCORE, 0, "8 of 9 conversations got the fallback reward (no_answer)");
         for (line, (_, has_given_up)) in work.rows("scored.jsonl").iter().zip(&cases) {
             assert_eq!(line["substitutes"][0] == -50.0, *has_given_up, "{line}");
             assert!(line.to_string().contains("no_answer"), "{line}");
@@ -343,7 +343,7 @@ fn a_policy_that_always_reasons_is_cut_off_after_a_prompt_of_messages_too() {
         json!({"prompt": prompt, "chosen": "8", "rejected": "9"}),
     ]);
     work.write("r.toml", &format!("model = 'model'\npolicy = '{}'\nmissing = -50", golden("qwen3_5").display()));
-    work.check(SCORE, 1, "1 of 5 conversations got the fallback reward (no_answer), first at rows.jsonl:1");
+    work.check(SCORE, 0, "1 of 5 conversations got the fallback reward (no_answer), first at rows.jsonl:1");
 }
 
 #[test]
@@ -369,14 +369,51 @@ fn an_empty_system_message_reads_alike_as_text_and_as_a_message() {
 #[test]
 fn the_lowest_score_of_a_row_includes_its_episodes() {
     let episode = "5<|im_end|>\n<|im_start|>user\nNo.<|im_end|>\n<|im_start|>assistant\n8";
-    let work =
-        workdir("missing = 'lowest'", [json!({"prompt": PROMPT, "responses": ["", episode, "<think>Hm", "16"]})]);
-    work.check(SCORE, 1, "");
+    let responses = ["", episode, "<think>Hm", episode, "<think>Hm</think>", episode, "16"];
+    let work = workdir("missing = 'lowest'", [json!({"prompt": PROMPT, "responses": responses})]);
+    work.check(SCORE, 0, "3 of 7 conversations got the fallback reward (no_answer)");
 
     let row = work.rows("scored.jsonl").remove(0);
-    let lowest = row["scores"].as_array().unwrap().iter().filter_map(Value::as_f64).reduce(f64::min);
-    assert_eq!(row["substitute_reasons"], json!(["no_answer", null, "no_answer", null]));
-    assert_eq!(row["substitutes"], json!([lowest, null, lowest, null]));
+    let [of_episode, of_answer] = [1, 6].map(|index| row["scores"][index].as_f64().unwrap());
+    let lowest = of_episode.min(of_answer);
+    assert_eq!(row["scores"], json!([lowest, of_episode, lowest, of_episode, lowest, of_episode, of_answer]));
+    assert_eq!(row["substitutes"], json!([lowest, null, lowest, null, lowest, null, null]));
+}
+
+#[test]
+fn giving_up_has_the_fallback_as_its_score_except_for_the_placeholder_of_reward_functions() {
+    let work = Workdir::with_rows([]);
+    let server = work.serve("model");
+    let score = |query: &str, options: Value| {
+        let body = json!({"items": [{"prompt": "Why?", "responses": ["", "8"]}], "options": options});
+        let (_, answer) = post(&server.endpoint, &format!("/assay/v1/score{query}"), &body);
+        let results = &answer["items"][0]["results"];
+        assert_eq!(results[0]["substitute_reason"], "no_answer", "{answer}");
+        [0, 1].map(|index| results[index]["score"].as_f64())
+    };
+
+    assert_eq!(score("", json!({"missing": -50}))[0], Some(-50.0));
+    assert_eq!(score("", json!({"missing": 0.0}))[0], Some(0.0));
+    assert_eq!(score("?missing=0", json!({}))[0], Some(0.0));
+    assert_eq!(score("", json!({"missing": 0}))[0], None);
+    let [empty, other] = score("", json!({"missing": "lowest"}));
+    assert_eq!(empty, other);
+
+    work.check(&format!("status --tenant default --endpoint {}", server.url()), 0, ": 5 scores, mean");
+}
+
+#[test]
+fn a_selection_leaves_out_a_fallback_also_without_the_record_of_its_policy() {
+    let prompt = dialogue(&["Why?"])["messages"].take();
+    let work = Workdir::with_rows([json!({"prompt": prompt, "responses": ["Hm, so", "Hm.</think>8", "Hm.</think>9"]})]);
+    work.write("r.toml", &format!("model = 'model'\npolicy = '{}'\nmissing = -50", golden("qwen3_5").display()));
+    work.run(SCORE);
+    fs::copy(work.path("scored.jsonl"), work.path("copy.jsonl")).unwrap();
+
+    for file in ["scored.jsonl", "copy.jsonl"] {
+        work.check(&format!("select pairs {file} --output pairs-{file}"), 0, "without an answer");
+        assert!(!work.rows(&format!("pairs-{file}"))[0].to_string().contains("Hm, so"));
+    }
 }
 
 #[test]

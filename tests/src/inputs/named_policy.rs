@@ -140,7 +140,7 @@ fn reasoning_that_the_template_opens_by_default_gets_the_fallback_in_every_form(
     let work = Workdir::with_rows(cut_off.into_iter().chain(answers));
     let model = golden("gemma2-v4");
     work.write("r.toml", &format!("model = {model:?}\npolicy = '{},turns'\nmissing = -50", policy.path_str()));
-    work.check("score --reward r.toml --input rows.jsonl --output out.jsonl", 1, "");
+    work.check("score --reward r.toml --input rows.jsonl --output out.jsonl", 0, "");
 
     let rows = work.rows("out.jsonl");
     assert!(rows[..3].iter().all(|row| row["substitutes"][0] == -50.0), "{rows:?}");

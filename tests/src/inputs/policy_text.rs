@@ -147,7 +147,7 @@ impl Rollouts {
 
         let channel = Endpoint::from_shared(server.url()).unwrap().connect().await.unwrap();
         let answer = RewardServiceClient::new(channel).score(v1::ScoreRequest { items, options }).await.unwrap();
-        answer.get_ref().items[0].results.iter().map(|result| result.score.xor(result.substitute).unwrap()).collect()
+        answer.get_ref().items[0].results.iter().map(|result| result.score.or(result.substitute).unwrap()).collect()
     }
 }
 

@@ -151,10 +151,65 @@ fn a_verification_reads_each_format_and_never_passes_without_a_comparison() {
 
     lab.work.write("wrong.jsonl", &jsonl([json!({ "prompt": "p", "responses": ["a", "b"], "expected": [100, -100] })]));
     lab.work.check("models verify 1 wrong.jsonl", 1, "miss the known answers");
+    lab.work.check("models verify 1 wrong.jsonl", 1, "the column `expected`");
+    lab.work.write("sums.jsonl", &jsonl([json!({ "prompt": "12 - 4?", "responses": ["8", "9"], "expected": 8 })]));
+    lab.work.check("models verify 1 sums.jsonl", 2, "the column `expected`");
     lab.work.write("null.jsonl", &jsonl([json!({ "prompt": "p", "response": "a", "expected": null })]));
     lab.work.check("models verify 1 null.jsonl", 1, "its expected score is null");
     lab.work.check("models verify 1 rows.jsonl", 2, "nothing to compare");
     lab.work.check("models verify 7 scored.jsonl", 2, "is not loaded");
+}
+
+#[test]
+fn equal_fallbacks_agree_in_a_verification_and_are_no_known_answers() {
+    for (reward, missing, name) in
+        [(MODEL, "-50", "helpful"), (MODEL, "'lowest'", "helpful"), (PARTS, "-50", "helpful.quality")]
+    {
+        let mut lab = Lab::new();
+        lab.work.write("rows.jsonl", &jsonl([json!({ "prompt": "12 - 4?", "responses": ["8", ""], "right": [1, 0] })]));
+        let reward = format!("missing = {missing}\n{reward}");
+        lab.score(&reward, "known.jsonl");
+        let _server = lab.serve(&reward, "--known-answers known.jsonl");
+
+        for file in ["scored.jsonl", "scored.csv", "scored.parquet"] {
+            lab.score(&reward, file);
+            lab.work.run(&format!("models verify 1 {file} --model {name}"));
+        }
+    }
+}
+
+#[test]
+fn a_verification_compares_the_fallbacks_of_a_file_without_their_scores() {
+    let mut lab = Lab::new();
+    let reward = format!("missing = -50\nmax_length = 100\n{MODEL}");
+    let _server = lab.serve(&reward, "");
+    lab.score(&reward, "scored.jsonl");
+    let scored = lab.work.rows("scored.jsonl").remove(0);
+    let responses = ["", &"wait ".repeat(200)];
+    let unscored = |reward: i32| json!({ "prompt": "p", "responses": responses, "scores": [null, null], "substitutes": [reward, reward] });
+
+    for (rows, status, text) in [
+        (vec![scored.clone(), unscored(-50)], 0, ""),
+        (vec![scored, unscored(-5)], 1, "differs by 45"),
+        (vec![unscored(-50)], 1, "no conversation to compare"),
+    ] {
+        lab.work.write("old.jsonl", &jsonl(rows));
+        lab.work.check("models verify 1 old.jsonl", status, text);
+    }
+}
+
+#[test]
+fn an_unchanged_file_leaves_a_served_adapter_on_its_base() {
+    let mut lab = Lab::new();
+    let _server = lab.serve(MODEL, "");
+    let adapter = ModelFolder::adapter("gemma2-lora", &lab.work.path("named"));
+    lab.work.write("weights.toml", &format!("helpful.adapter = '{}'", adapter.path_str()));
+
+    // the named base is absent, so the adapter goes on that of the settings, as every adapter did in 0.7.0
+    lab.work.run("models apply weights.toml");
+    let scores = lab.results("", "served.jsonl")["scores"].take();
+    symlink(lab.work.path("second"), lab.work.path("named")).unwrap();
+    lab.step("apply weights.toml", 0, "generation 2 is already served", &scores);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Errors that end a job. The error of a single conversation is a [`ConversationFailure`](crate::ConversationFailure).
+//! Errors that end a job. The error of a single conversation is a [`ScoreFailure`](client::ScoreFailure).
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -3,14 +3,11 @@
 use std::mem;
 
 use client::ScoreFailure;
-use conversation::{Content, ErrorPath, Guesses, Input, Message, Named as _};
+use conversation::{Content, ErrorPath, Guesses, Input, Message};
 use proto::v1::group::Prompt;
 use proto::v1::item::Input as WireInput;
 use proto::{Message as _, v1};
-use reward::FallbackReason;
 use serde_json::Value;
-
-use crate::row::ConversationFailure;
 
 // Limits of one item. Tokenizing or receiving an item needs a few times its size in memory.
 const MAX_RESPONSES: usize = 8 << 10;
@@ -136,22 +133,9 @@ fn to_wire_message(message: Message) -> v1::Message {
     v1::Message { extra: Value::Object(fields).to_string(), ..v1::Message::default() }
 }
 
-/// Converts a failure of the protocol to one with the field names of a row.
-pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> ConversationFailure {
-    let ScoreFailure {
-        status,
-        path,
-        message,
-        tokens,
-        criteria,
-        generated_tokens,
-        critiques,
-        part_scores,
-        substitute,
-        substitute_reason,
-        guesses,
-        ..
-    } = failure;
+/// Moves the place of a failure into its message, with the field names of a row.
+pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> ScoreFailure {
+    let ScoreFailure { status, path, message, .. } = failure;
     let path = ErrorPath::from(path).in_row();
     // the gateway gives its own advice if the prompt or the environment is the cause
     let needs_hint = status == v1::Status::TooLong && !path.starts_with("prompt");
@@ -165,19 +149,7 @@ pub(crate) fn to_row_failure(failure: ScoreFailure, too_long_hint: &str) -> Conv
     if needs_hint {
         problem += &format!(" ({too_long_hint})");
     }
-    let substitute_reason = substitute_reason.as_deref().and_then(FallbackReason::from_name);
-    ConversationFailure {
-        problem,
-        status,
-        tokens,
-        criteria,
-        generated_tokens,
-        critiques,
-        part_scores,
-        substitute,
-        substitute_reason,
-        guesses,
-    }
+    ScoreFailure { message: problem, path: String::new(), ..failure }
 }
 
 #[cfg(test)]

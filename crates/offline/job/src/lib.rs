@@ -39,7 +39,7 @@ pub use self::input::{InputRow, parse_row};
 pub use self::items::to_items;
 pub use self::part::{InputPart, RowRange};
 pub use self::resume::{ChangedField, first_changed_field, upgrade_fingerprint, warn_of_mixed_readers};
-pub use self::row::{ConversationFailure, JobRow, ScoreOutcome, ScoredRow, part_scores};
+pub use self::row::{JobRow, ScoreOutcome, ScoredRow, part_scores};
 pub use self::score_file::{
     Finding, Findings, FinishedFile, FinishedRun, JoinedInput, Occurrences, RowResults, ScoreFile, ScoreHeader,
     ScoreLine, ScoreLines, ScoreManifest, ScoreSet, ScoreSettings, ScoredFile, is_reserved_name,

@@ -1,12 +1,10 @@
 //! Applies `missing = "lowest"` to a row that was sent as several items. A gateway has seen each of them alone.
 
-use std::mem;
-
 use conversation::Input;
-use proto::v1::Status;
-use reward::{FallbackReason, MissingReward, RewardOptions};
+use proto::v1::ProblemCode;
+use reward::{MissingReward, RewardOptions};
 
-use crate::row::{ConversationFailure, ScoreOutcome};
+use crate::row::ScoreOutcome;
 
 /// The responses of such a row.
 pub(crate) struct SplitGroup {
@@ -37,18 +35,16 @@ impl SplitGroup {
         let Some(lowest) = scores.reduce(f32::min) else { return };
 
         for (outcome, has_given_up) in outcomes.iter_mut().zip(&self.has_given_up) {
-            if *has_given_up && let Ok(score) = outcome {
-                *outcome = Err(ConversationFailure {
-                    tokens: score.tokens,
-                    part_scores: mem::take(&mut score.part_scores),
-                    guesses: mem::take(&mut score.guesses),
-                    ..ConversationFailure::invalid("the response ends without an answer")
-                });
-            }
-            let Err(failure) = outcome else { continue };
-            if failure.substitute.is_some() || (*has_given_up && failure.status == Status::Invalid) {
-                failure.substitute = Some(failure.substitute.map_or(lowest, |own| own.min(lowest)));
-                failure.substitute_reason.get_or_insert(FallbackReason::NoAnswer);
+            match outcome {
+                Ok(score) if *has_given_up => {
+                    score.score = lowest;
+                    score.is_fallback = true;
+                    score.unread.clear();
+                }
+                Err(failure) if failure.substitute.is_some() || failure.code == ProblemCode::NoAnswer => {
+                    failure.substitute = Some(failure.substitute.map_or(lowest, |own| own.min(lowest)));
+                }
+                _ => {}
             }
         }
     }

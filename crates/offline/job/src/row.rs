@@ -2,11 +2,10 @@
 
 #![expect(clippy::result_large_err, reason = "a failure is smaller than the score that it replaces")]
 
-use client::Score;
+use client::{Score, ScoreFailure};
 use conversation::{Conversations, Input, Unread};
-use proto::v1::{Critique, PartScore, Status, Verdict};
+use proto::v1::{PartScore, Status};
 use records::Row;
-use reward::FallbackReason;
 
 /// The failures whose reason may be gone in the next run.
 pub(crate) const TEMPORARY_STATUSES: [Status; 2] = [Status::Unavailable, Status::DeadlineExceeded];
@@ -17,7 +16,7 @@ pub struct JobRow<T> {
     /// The caller's description of the row. It is returned with the results.
     pub tag: T,
     /// One entry for each conversation of the row: an error if it is known to be invalid.
-    pub conversations: Vec<Result<(), ConversationFailure>>,
+    pub conversations: Vec<Result<(), ScoreFailure>>,
     /// The valid conversations, in order. Those with a common prompt are one input.
     pub inputs: Vec<Input>,
     /// Numbers of tokens after which scores are also read.
@@ -40,32 +39,7 @@ pub struct ScoredRow<T> {
 }
 
 /// The score of a conversation, or the reason why it has none.
-pub type ScoreOutcome = Result<Score, ConversationFailure>;
-
-/// The reason why a conversation has no score.
-#[derive(Debug, Clone)]
-pub struct ConversationFailure {
-    /// Description for people, with the field names that the row uses.
-    pub problem: String,
-    /// Status of the conversation; never OK or TRUNCATED.
-    pub status: Status,
-    /// Number of tokens in the conversation; 0 if it is unknown.
-    pub tokens: u32,
-    /// The verdicts of a judge whose label mass is too low.
-    pub criteria: Vec<Verdict>,
-    /// Number of tokens that a judge has written for it.
-    pub generated_tokens: u32,
-    /// The critiques of a judge that keeps them.
-    pub critiques: Vec<Critique>,
-    /// The scores of the reward's parts, of which one has none.
-    pub part_scores: Vec<PartScore>,
-    /// The reward in place of a score, with the option `missing`.
-    pub substitute: Option<f32>,
-    /// The reason for that reward. Older gateways send none.
-    pub substitute_reason: Option<FallbackReason>,
-    /// The names of the readings that come from the text of the conversation.
-    pub guesses: Vec<String>,
-}
+pub type ScoreOutcome = Result<Score, ScoreFailure>;
 
 /// Returns the scores of the reward's parts, whether or not the conversation has a score.
 pub fn part_scores(outcome: &ScoreOutcome) -> &[PartScore] {
@@ -79,7 +53,7 @@ impl<T> JobRow<T> {
     pub fn new(tag: T, read: Conversations, source: Option<Row>) -> Self {
         let Conversations { failures, inputs, step_positions, rubric, unread } = read;
         let conversations = failures.into_iter().map(|failure| match failure {
-            Some(error) => Err(ConversationFailure::invalid(error.to_string())),
+            Some(error) => Err(ScoreFailure::invalid(error.to_string())),
             None => Ok(()),
         });
         let rubric = rubric.unwrap_or_default().unwrap_or_default();
@@ -90,24 +64,5 @@ impl<T> JobRow<T> {
     pub fn with_tag<U>(self, tag: U) -> JobRow<U> {
         let Self { conversations, inputs, step_positions, rubric, unread, source, .. } = self;
         JobRow { tag, conversations, inputs, step_positions, rubric, unread, source }
-    }
-}
-
-// === impl ConversationFailure ===
-
-impl ConversationFailure {
-    pub(crate) fn invalid(problem: impl Into<String>) -> Self {
-        Self {
-            problem: problem.into(),
-            status: Status::Invalid,
-            tokens: 0,
-            criteria: Vec::new(),
-            generated_tokens: 0,
-            critiques: Vec::new(),
-            part_scores: Vec::new(),
-            substitute: None,
-            substitute_reason: None,
-            guesses: Vec::new(),
-        }
     }
 }

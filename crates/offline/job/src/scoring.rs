@@ -16,7 +16,7 @@ use crate::columns::ItemColumns;
 use crate::error::{Error, Result};
 use crate::items::{for_older_gateway, to_items, to_row_failure};
 use crate::lowest::SplitGroup;
-use crate::row::{ConversationFailure, JobRow, ScoredRow};
+use crate::row::{JobRow, ScoreOutcome, ScoredRow};
 use crate::sample::warn_of_other_options;
 
 /// Maximum number of items that are read ahead of the client. It is small, because rows may be large.
@@ -69,13 +69,15 @@ pub struct ScoredRows<T> {
     current: Option<PendingRow<T>>,
     reader: Option<JoinHandle<()>>,
     guess_log: GuessLog,
+    /// The fingerprint at the start of the job; empty if no replica was ready.
+    fingerprint: String,
     too_long_hint: &'static str,
 }
 
 /// A row with unanswered items.
 struct PendingRow<T> {
     tag: T,
-    conversations: Vec<Result<(), ConversationFailure>>,
+    conversations: Vec<Result<(), ScoreFailure>>,
     /// True if the row has several items, or invalid conversations that are not sent.
     is_split: bool,
     /// True if the model is known to compare the responses. For a row with a rubric, only the verdicts tell.
@@ -149,6 +151,7 @@ impl ScoringJob {
         let reader = thread::Builder::new().name("reader".to_owned()).spawn(read_rows).map_err(Error::StartReader)?;
 
         Ok(ScoredRows {
+            fingerprint: self.client.model().fingerprint.clone(),
             answers: self.client.score(ReceiverStream::new(receiver)),
             current: None,
             reader: Some(reader),
@@ -250,7 +253,9 @@ impl<T> ScoredRows<T> {
         row.unanswered_items -= 1;
 
         let complete = self.current.take_if(|row| row.unanswered_items == 0)?;
-        Some(complete.finish(self.too_long_hint))
+        let mut row = complete.finish(self.too_long_hint);
+        score_by_fallback(&mut row.outcomes, &self.fingerprint);
+        Some(row)
     }
 }
 
@@ -267,9 +272,9 @@ impl<T> PendingRow<T> {
             validity?;
             if is_incomplete {
                 let problem = format!("{}, and together they may have at most 4 MB", ItemErrorKind::IncompleteGroup);
-                return Err(ConversationFailure::invalid(problem));
+                return Err(ScoreFailure::invalid(problem));
             }
-            let result = results.next().ok_or_else(|| ConversationFailure::invalid("the group has no responses"))?;
+            let result = results.next().ok_or_else(|| ScoreFailure::invalid("the group has no responses"))?;
             result.map_err(|failure| to_row_failure(failure, too_long_hint))
         });
 
@@ -278,6 +283,23 @@ impl<T> PendingRow<T> {
             group.substitute(&mut outcomes);
         }
         ScoredRow { tag: self.tag, outcomes }
+    }
+}
+
+/// Gives responses without an answer their fallback reward as a score. Gateways up to 0.8.0 report them as failures.
+fn score_by_fallback(outcomes: &mut [ScoreOutcome], known_fingerprint: &str) {
+    let fingerprint = outcomes.iter().flatten().next().map_or(known_fingerprint, |score| &score.fingerprint).to_owned();
+    for outcome in outcomes {
+        if let Err(failure) = outcome
+            && let (Some(score), v1::ProblemCode::NoAnswer) = (failure.substitute, failure.code)
+            && !fingerprint.is_empty()
+        {
+            let ScoreFailure { tokens, criteria, generated_tokens, critiques, part_scores, guesses, .. } =
+                failure.clone();
+            let facts =
+                Score { tokens, criteria, generated_tokens, critiques, part_scores, guesses, ..Score::default() };
+            *outcome = Ok(Score { score, is_fallback: true, fingerprint: fingerprint.clone(), ..facts });
+        }
     }
 }
 

@@ -69,7 +69,7 @@ impl AnswerReader {
 
     fn read_model_card(&self, scores: [f32; 2]) -> Option<KnownAnswers> {
         let row = JsonRow::parse(MODEL_CARD_ROW.as_bytes());
-        match row.and_then(|row| self.read_row(&row, &scores, "its example")) {
+        match row.and_then(|row| self.read_row(&row, &scores.map(Some), "its example")) {
             Ok(answers) => Some(KnownAnswers { file: None, answers, allowed_misses: 0 }),
             Err(problem) => {
                 tracing::warn!("the example of the model card is not checked: {problem}");
@@ -78,21 +78,21 @@ impl AnswerReader {
         }
     }
 
-    /// Returns the scores that the head must give for a row.
-    fn raw_scores(&self, row: &JsonRow<'_>) -> Result<Vec<f32>, String> {
+    /// Returns the scores that the head must give for a row. A fallback reward is none.
+    fn raw_scores(&self, row: &JsonRow<'_>) -> Result<Vec<Option<f32>>, String> {
         let scores = self.part_scores(row).map_or_else(|| expected_scores(row), Ok)?;
         if self.reward.options.normalize == Some(true)
             && let Some(normalization) = self.encoder.normalization()
         {
-            return Ok(scores.into_iter().map(|score| normalization.undo(score)).collect());
+            return Ok(scores.into_iter().map(|score| Some(normalization.undo(score?))).collect());
         }
         Ok(scores)
     }
 
     /// Returns the scores of a part, from the results of its whole reward.
-    fn part_scores(&self, row: &JsonRow<'_>) -> Option<Vec<f32>> {
+    fn part_scores(&self, row: &JsonRow<'_>) -> Option<Vec<Option<f32>>> {
         let (_, part) = self.reward.part_name()?;
-        column(row, "part_scores")?.as_array()?.iter().map(|scores| finite_number(&scores[part])).collect()
+        column(row, "part_scores")?.as_array()?.iter().map(|scores| finite_number(&scores[part]).map(Some)).collect()
     }
 
     fn encoding(&self) -> Options {
@@ -104,7 +104,7 @@ impl AnswerReader {
         }
     }
 
-    fn read_row(&self, row: &JsonRow<'_>, scores: &[f32], place: &str) -> Result<Vec<KnownAnswer>, String> {
+    fn read_row(&self, row: &JsonRow<'_>, scores: &[Option<f32>], place: &str) -> Result<Vec<KnownAnswer>, String> {
         let options = self.encoding();
         let Conversations { failures, inputs, .. } =
             Conversations::read(row, &ColumnNames::default(), options.messages.reading());
@@ -121,6 +121,7 @@ impl AnswerReader {
 
         let mut answers = Vec::new();
         for (number, (conversation, &score)) in (1..).zip(conversations.zip(scores)) {
+            let Some(score) = score else { continue };
             let ids = conversation.map_err(|error| error.to_string())?.ids;
             let ids = [self.adapter_id.as_slice(), self.encoder.pooling().ids_to_read(&ids)].concat().into();
             let place = if scores.len() > 1 { format!("response {number} of {place}") } else { place.to_owned() };
@@ -131,20 +132,25 @@ impl AnswerReader {
 }
 
 /// Reads the column `expected`: a score, or a list with one for each conversation. `assay score` calls it `scores`.
-fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<f32>, String> {
+fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<Option<f32>>, String> {
     let is_scored = row.json_text("expected").is_none() && row.json_text("scores").is_some();
-    let scores = match column(row, if is_scored { "scores" } else { "expected" }) {
-        Some(Value::Array(scores)) => scores.iter().map(finite_number).collect(),
-        Some(score) => finite_number(&score).map(|score| vec![score]),
-        None => None,
+    let entries = match column(row, if is_scored { "scores" } else { "expected" }).unwrap_or_default() {
+        Value::Array(entries) => entries,
+        entry => vec![entry],
     };
+    let substitutes = column(row, "substitutes").unwrap_or_default();
 
     let problem = if is_scored {
         "scores: a conversation has no score: remove this row"
     } else {
         "expected: must be the known score, or a list with one for each response"
     };
-    scores.ok_or_else(|| problem.to_owned())
+    let mut scores = Vec::new();
+    for (index, entry) in entries.iter().enumerate() {
+        let is_fallback = is_scored && substitutes[index].is_number();
+        scores.push(if is_fallback { None } else { Some(finite_number(entry).ok_or(problem)?) });
+    }
+    Ok(scores)
 }
 
 fn tolerance(row: &JsonRow<'_>) -> Result<Option<f32>, String> {

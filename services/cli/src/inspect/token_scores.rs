@@ -131,7 +131,7 @@ impl RowSink for ChangesPrinter {
                 changes =
                     Some(ScoreChanges::new(score.score, &score.steps, first_position(&tokens), self.texts(&tokens)));
             }
-            Some(Err(failure)) => tokens.error = Some(failure.problem),
+            Some(Err(failure)) => tokens.error = Some(failure.message),
             None => {}
         }
         self.has_failed |= changes.is_none();

@@ -247,7 +247,7 @@ fn conversation_result(path: &str, kind: ReadoutKind, answer: Answer) -> v1::Res
     };
 
     let (score, outputs) = match kind {
-        ReadoutKind::Score => (Some(computed.outputs.score), Vec::new()),
+        ReadoutKind::Score => (substitute.or(Some(computed.outputs.score)), Vec::new()),
         ReadoutKind::Features | ReadoutKind::Labels => (None, computed.outputs.iter().collect()),
     };
     let named_outputs = computed.named_outputs().map(|(name, value)| v1::NamedOutput { name: name.clone(), value });

@@ -62,7 +62,7 @@ pub(crate) struct Answer {
     pub(crate) generated_tokens: u32,
     /// The critiques that show this response first, if the judge keeps them.
     pub(crate) critiques: Box<[KeptCritique]>,
-    /// The reward in place of a score, with the option `missing`.
+    /// The reward in place of a score, with the option `missing`. It also replaces a score in `result`.
     pub(crate) substitute: Option<f32>,
     /// The score of each part of the reward, also if another has none.
     pub(crate) part_scores: Box<[v1::PartScore]>,

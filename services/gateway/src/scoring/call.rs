@@ -115,7 +115,7 @@ impl ScoringService {
             None => Box::pin(self.score_parts(caller, options, &prepared, lane)).await?,
         };
         self.check_reward_pin(caller, reward, raw.weights.as_deref())?;
-        metrics::count_substituted(&owner, substitute(options, &prepared, &mut raw));
+        let discarded = substitute(options, &prepared, &mut raw);
 
         // statistics and metrics get the raw scores
         let run = self.runs.run(&caller.tenant, &reward.name);
@@ -124,6 +124,8 @@ impl ScoringService {
         let RawAnswers { mut answers, weights, times, .. } = raw;
         record_metrics(&owner, &answers, times);
         record_readings(&owner, &answers);
+
+        discarded.into_iter().for_each(|score| score.restore(&mut answers));
         if let Some(ModelOptions { normalization: Some(normalization), .. }) = options.single() {
             normalize(&mut answers, normalization, options.missing);
         }
@@ -522,6 +524,7 @@ fn record_tokens(owner: &Owner, answers: &[Vec<Answer>]) {
 
 fn record_metrics(owner: &Owner, answers: &[Vec<Answer>], times: StageTimes) {
     let answers = || answers.iter().flatten();
+    metrics::count_substituted(owner, answers().filter(|answer| answer.substitute.is_some()).count() as u64);
 
     let mut counts_by_status: BTreeMap<v1::Status, u64> = BTreeMap::new();
     for answer in answers() {

@@ -1,13 +1,15 @@
 //! Gives a reward to responses without a score, for calls with the option `missing`. They keep their status.
 //!
+//! A response that has given up counts as such a failure in statistics. But its caller gets the reward as its score.
+//!
 //! Only a [`FallbackReason`] is covered. An outage or a wrong rubric must not pass for a bad response.
 
 use std::collections::{BTreeSet, HashMap};
-use std::iter;
 use std::sync::{Mutex, PoisonError};
+use std::{iter, mem};
 
 use conversation::{Content, Input, Message, Named as _, ReadOptions, TextKind};
-use proto::v1::ProblemCode;
+use dispatch::ComputedScore;
 use protocol::ReadoutKind;
 use reward::{FallbackReason, MissingReward};
 
@@ -20,18 +22,32 @@ use crate::problem::Problem;
 /// Maximum size of the end of a response that an error quotes.
 const MAX_QUOTED_BYTES: usize = 80;
 
-/// Sets the substitutes in the answers to a call, and returns their number.
-pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut RawAnswers) -> u64 {
+/// The result that the model has computed for a response that has given up.
+pub(super) struct DiscardedScore {
+    input: usize,
+    conversation: usize,
+    result: Result<ComputedScore, Problem>,
+}
+
+impl DiscardedScore {
+    /// Lets its response succeed again, if that has got a substitute.
+    pub(super) fn restore(self, answers: &mut [Vec<Answer>]) {
+        let answer = &mut answers[self.input][self.conversation];
+        if answer.substitute.is_some() {
+            answer.result = self.result;
+        }
+    }
+}
+
+/// Sets the substitutes in the answers to a call.
+pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut RawAnswers) -> Vec<DiscardedScore> {
     let RawAnswers { answers, outlines, .. } = raw;
     if options.missing == MissingReward::Raise || options.kind() != ReadoutKind::Score {
-        return 0;
+        return Vec::new();
     }
-    let has_answer = answers.iter().flatten().any(|answer| answer.result.is_ok() && !lacks_answer(answer));
-    for (input, answers) in iter::zip(inputs, &mut *answers) {
-        discard_empty_answers(options, input, answers, has_answer || stated_reward(options, input).is_some());
-    }
+    let discarded = discard_empty_answers(options, inputs, answers);
     if answers.iter().flatten().all(|answer| answer.result.is_ok()) {
-        return 0;
+        return discarded;
     }
 
     let prompts: Vec<_> = outlines.iter().map(|outlines| Some(outlines.first()?.split?.prompt_hash)).collect();
@@ -44,7 +60,6 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
     }
     let lowest_of_call = lowest_by_prompt.values().copied().reduce(f32::min);
 
-    let mut count = 0;
     for ((input, prompt), answers) in iter::zip(inputs, &prompts).zip(answers) {
         let reward = stated_reward(options, input).or(lowest_by_prompt.get(prompt).copied()).or(lowest_of_call);
         let Some(reward) = reward else { continue };
@@ -54,11 +69,10 @@ pub(super) fn substitute(options: &CallOptions, inputs: &[ScoreInput], raw: &mut
                 answer.blame = Blame::Covered(reason);
                 answer.substitute = Some(reward);
                 log_new_reason(&options.reward().name, reason);
-                count += 1;
             }
         }
     }
-    count
+    discarded
 }
 
 /// Returns the fallback reward if it needs no other score: a number, or the lowest reward of a rubric.
@@ -73,24 +87,35 @@ fn lacks_answer(answer: &Answer) -> bool {
 /// Removes the scores of responses that have given up. They are computed first, so that no comparison lacks a response.
 ///
 /// If `lowest` finds no substitute, the call fails. Only an empty answer after reasoning has ever caused that.
-fn discard_empty_answers(options: &CallOptions, input: &ScoreInput, answers: &mut [Answer], has_substitute: bool) {
-    let Ok(content) = &input.content else { return };
+fn discard_empty_answers(
+    options: &CallOptions,
+    inputs: &[ScoreInput],
+    answers: &mut [Vec<Answer>],
+) -> Vec<DiscardedScore> {
     let ReadOptions { format, drops_reasoning, .. } = options.messages().reading();
+    let has_answer = answers.iter().flatten().any(|answer| answer.result.is_ok() && !lacks_answer(answer));
 
-    for (index, answer) in answers.iter_mut().enumerate() {
-        if answer.result.is_err() || !lacks_answer(answer) {
-            continue;
-        }
-        let is_discarded = match content.whole_episode(index, format) {
-            Some(rollout) if has_substitute => rollout.has_given_up(drops_reasoning),
-            Some(rollout) => rollout.is_empty_after_reasoning(drops_reasoning),
-            None => drops_reasoning,
-        };
-        if is_discarded {
-            answer.result = Err(Problem::new(ProblemCode::NoAnswer, "the response ends without an answer"));
-            answer.blame = Blame::Covered(FallbackReason::NoAnswer);
+    let mut discarded = Vec::new();
+    for (index, (input, answers)) in iter::zip(inputs, answers).enumerate() {
+        let Ok(content) = &input.content else { continue };
+        let has_substitute = has_answer || stated_reward(options, input).is_some();
+        for (conversation, answer) in answers.iter_mut().enumerate() {
+            if answer.result.is_err() || !lacks_answer(answer) {
+                continue;
+            }
+            let is_discarded = match content.whole_episode(conversation, format) {
+                Some(rollout) if has_substitute => rollout.has_given_up(drops_reasoning),
+                Some(rollout) => rollout.is_empty_after_reasoning(drops_reasoning),
+                None => drops_reasoning,
+            };
+            if is_discarded {
+                let result = mem::replace(&mut answer.result, Err(Problem::no_answer()));
+                discarded.push(DiscardedScore { input: index, conversation, result });
+                answer.blame = Blame::Covered(FallbackReason::NoAnswer);
+            }
         }
     }
+    discarded
 }
 
 /// Warns once of each reason for the substitutes of a model. A trainer sees only the numbers.

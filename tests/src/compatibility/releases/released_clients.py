@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from assay_reward import Client, trl, verl
+from assay_reward import Client, __version__, trl, verl
 
 Json = dict[str, Any]
 
@@ -45,8 +45,11 @@ def expected_rewards(case: Json, reward: Json, missing: Any, lowest: list[Any]) 
 
     outcomes: dict[Any, list[Any]] = {"raise": [NO_SCORE], "none": [None], "lowest": lowest}
     fallbacks = outcomes.get(missing, [missing]) if reward["file_fallback"] is None else [reward["file_fallback"]]
-    if not case["scores"]:
+    if not case["scores"] or (case["has_given_up"] and fallbacks != [NO_SCORE]):
         return fallbacks
+    if case["has_given_up"] and missing == "lowest" and __version__ == "0.7.0":
+        # its request is the same as with a number in `missing`, where a score would let giving up pay
+        return [NO_SCORE]
     # the releases differ, so either reward is right, but an error is not
     return [*case["scores"], *(fallback for fallback in fallbacks if fallback != NO_SCORE)]
 
@@ -70,7 +73,9 @@ def verl_reward(function: Callable[..., Any], case: Json, options: Json) -> Any:
 def check_client(url: str, reward: Json) -> None:
     with Client(url, **reward["options"]) as client:
         for case in reward["messages"]:
-            check(f"result.score {case['name']}", partial(client_score, client, case), case["scores"] or [NO_SCORE])
+            is_fallback = case["has_given_up"] and reward["file_fallback"] is not None
+            expected = [reward["file_fallback"]] if is_fallback else case["scores"] or [NO_SCORE]
+            check(f"result.score {case['name']}", partial(client_score, client, case), expected)
 
 
 def check_trl(url: str, reward: Json, missing: Any) -> None:

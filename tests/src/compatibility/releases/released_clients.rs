@@ -2,6 +2,7 @@
 //!
 //! `rollouts` counts a fallback as a number, but callers tell it from a score. So a rollout that any of these releases
 //! has scored must have a score for every caller. One that got only fallbacks must get what `missing` says.
+//! One that has given up needs both: its score is the fallback.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use super::rollouts::{Answers, URL_OPTIONS, ask_route, rollouts, workdir_with};
 use super::store::{Release, stored_path};
 use crate::support::assay::jsonl;
 use crate::support::folder::ModelFolder;
+use crate::support::http::post;
 use crate::support::tools::{python_with, skip};
 use crate::support::up::UpServer;
 use crate::support::workdir::Workdir;
@@ -41,12 +43,12 @@ struct Case {
     scores: Vec<f64>,
     /// True if a release has given it a fallback.
     has_fallback: bool,
+    /// True if that is for lack of an answer.
+    has_given_up: bool,
 }
 
 /// The first release whose client must keep working.
 const FIRST_RELEASE: &str = "bad5eb04";
-/// Kinds of responses without an answer. 0.7.0 has scored them, but they get a fallback now, so `result.score` raises.
-const LEFT_OUT_RESPONSES: &[&str] = &["empty", "cut-off"];
 /// Files of `tests/stored/guides`, with their value of `missing`.
 const REWARD_FILES: [(&str, f64); 3] = [("limited", -50.0), ("quality", -50.0), ("verl", -5.0)];
 /// The value of `missing` in [`URL_OPTIONS`].
@@ -72,8 +74,7 @@ fn cases(server: &UpServer, reward: &str, query: &str, route: &str, fallback: f6
     let mut cases = Vec::new();
     for (index, rollout) in rollouts().iter().enumerate() {
         let mut scores = Vec::from_iter(stored.iter().filter_map(|answers| answers[&key][index].as_f64()));
-        let (_, response_kind) = rollout.name.split_once('/').unwrap();
-        if scores.is_empty() || LEFT_OUT_RESPONSES.contains(&response_kind) {
+        if scores.is_empty() {
             continue;
         }
 
@@ -87,9 +88,17 @@ fn cases(server: &UpServer, reward: &str, query: &str, route: &str, fallback: f6
             "messages" => [json!(rollout.prompt), json!(rollout.response)],
             _ => rollout.texts().map(Value::from),
         };
-        cases.push(Case { name: format!("{reward} {}", rollout.name), prompt, response, scores, has_fallback });
+        let has_given_up = has_fallback && fallback_reason(server, query, &prompt, &response) == "no_answer";
+        let name = format!("{reward} {}", rollout.name);
+        cases.push(Case { name, prompt, response, scores, has_fallback, has_given_up });
     }
     cases
+}
+
+fn fallback_reason(server: &UpServer, query: &str, prompt: &Value, response: &Value) -> Value {
+    let body = json!({"items": [{"prompt": prompt, "completion": response, "correct": 1}]});
+    let (_, mut answer) = post(&server.endpoint, &format!("/assay/v1/score?{query}"), &body);
+    answer["items"][0]["results"][0]["substitute_reason"].take()
 }
 
 fn rewards(server: &UpServer) -> Vec<RewardCases> {
@@ -101,6 +110,7 @@ fn rewards(server: &UpServer) -> Vec<RewardCases> {
     };
     for cases in [&without_file.messages, &without_file.texts] {
         assert!(cases.iter().any(|case| case.scores.is_empty()), "no rollout tests `missing`");
+        assert!(cases.iter().any(|case| case.has_given_up), "no rollout gives up");
     }
 
     let mut rewards = vec![without_file];
@@ -159,7 +169,8 @@ mod slow {
 
         for (name, fallback) in REWARD_FILES {
             let cases = cases(&server, name, &format!("model={name}"), "messages", fallback);
-            let (unscored, scored): (Vec<_>, Vec<_>) = cases.iter().partition(|case| case.scores.is_empty());
+            let (unscored, scored): (Vec<_>, Vec<_>) =
+                cases.iter().partition(|case| case.scores.is_empty() && !case.has_given_up);
             for (cases, status) in [(scored, 0), (unscored, 1)] {
                 if cases.is_empty() {
                     continue;

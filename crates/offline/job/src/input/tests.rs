@@ -35,7 +35,7 @@ fn id_text(row: &JobRow<InputRow>) -> Option<&str> {
 
 /// Returns the error of each conversation, if it has one.
 fn problems(text: &str) -> Vec<Result<(), String>> {
-    parse(text).conversations.into_iter().map(|validity| validity.map_err(|failure| failure.problem)).collect()
+    parse(text).conversations.into_iter().map(|validity| validity.map_err(|failure| failure.message)).collect()
 }
 
 /// Parses lines, and checks the invariants of every row.
@@ -46,7 +46,7 @@ fn parse_and_check(bytes: &[u8]) -> Vec<JobRow<InputRow>> {
         assert!(!conversations.is_empty());
         assert_eq!(!inputs.is_empty(), conversations.iter().any(Result::is_ok));
         for failure in conversations.iter().filter_map(|validity| validity.as_ref().err()) {
-            assert!(!failure.problem.is_empty());
+            assert!(!failure.message.is_empty());
             assert_eq!((failure.status, failure.tokens), (Status::Invalid, 0));
         }
     }
@@ -107,7 +107,7 @@ fn an_invalid_row_has_no_inputs_and_names_its_problem() {
     ] {
         let parsed = parse_with_columns(row.as_bytes(), columns);
         let failure = parsed.conversations[0].as_ref().unwrap_err();
-        assert!(parsed.inputs.is_empty() && failure.problem.contains(problem), "{row}: {}", failure.problem);
+        assert!(parsed.inputs.is_empty() && failure.message.contains(problem), "{row}: {}", failure.message);
     }
 }
 

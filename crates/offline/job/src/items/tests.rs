@@ -101,7 +101,7 @@ fn failures_use_the_field_names_of_the_input_line() {
         };
         let failure = to_row_failure(failure, "make it longer");
         assert_eq!((failure.status, failure.tokens), (status, 7));
-        failure.problem
+        failure.message
     };
 
     assert_eq!(problem(Invalid, "", "text is empty"), "text is empty");

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use client::Score;
-use conversation::Named;
+use client::{Score, ScoreFailure};
+use conversation::Named as _;
 use proto::v1::{NamedOutput, Output, Status, Verdict};
+use reward::FallbackReason;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::findings::LineFacts;
 use crate::input::InputRow;
-use crate::row::{ConversationFailure, ScoreOutcome, ScoredRow, part_scores};
+use crate::row::{ScoreOutcome, ScoredRow, part_scores};
 
 /// A line of the output. Each list has one entry for each conversation, or is left out.
 #[derive(Serialize)]
@@ -125,7 +126,7 @@ impl<'a> OutputLine<'a> {
                 line.part_scores.resize(outcomes.len(), None);
                 line.part_scores[index] = Some(parts.iter().map(|part| (part.name.as_str(), part.score)).collect());
             }
-            let (Ok(Score { guesses, .. }) | Err(ConversationFailure { guesses, .. })) = outcome;
+            let (Ok(Score { guesses, .. }) | Err(ScoreFailure { guesses, .. })) = outcome;
             if !guesses.is_empty() {
                 line.guesses.resize(outcomes.len(), None);
                 line.guesses[index] = Some(guesses);
@@ -134,12 +135,9 @@ impl<'a> OutputLine<'a> {
                 Ok(score) => line.add_optional_outputs(index, score),
                 Err(failure) => {
                     line.errors.resize(outcomes.len(), None);
-                    line.errors[index] = Some(format!("{}: {}", tag.place, failure.problem));
-                    if failure.substitute.is_some() {
-                        line.substitutes.resize(outcomes.len(), None);
-                        line.substitutes[index] = failure.substitute;
-                        line.substitute_reasons.resize(outcomes.len(), None);
-                        line.substitute_reasons[index] = failure.substitute_reason.map(Named::as_str);
+                    line.errors[index] = Some(format!("{}: {}", tag.place, failure.message));
+                    if let Some(reward) = failure.substitute {
+                        line.add_substitute(index, reward, failure.substitute_reason.as_deref());
                     }
                 }
             }
@@ -147,9 +145,19 @@ impl<'a> OutputLine<'a> {
         line
     }
 
+    fn add_substitute(&mut self, index: usize, reward: f32, reason: Option<&'a str>) {
+        self.substitutes.resize(self.status.len(), None);
+        self.substitutes[index] = Some(reward);
+        self.substitute_reasons.resize(self.status.len(), None);
+        self.substitute_reasons[index] = reason;
+    }
+
     fn add_optional_outputs(&mut self, index: usize, score: &'a Score) {
         let conversations = self.status.len();
 
+        if score.is_fallback {
+            self.add_substitute(index, score.score, Some(FallbackReason::NoAnswer.as_str()));
+        }
         if !score.steps.is_empty() {
             self.steps.resize(conversations, None);
             self.steps[index] = Some(&score.steps);

@@ -58,6 +58,12 @@ impl<'a> RowResults<'a> {
         Ok(results)
     }
 
+    /// Returns the fallback reward of each conversation; an empty list if none has one.
+    pub fn substitutes(self) -> Vec<Option<f64>> {
+        // a column of this name without numbers is the input's
+        self.numbers("substitutes").unwrap_or_default()
+    }
+
     /// Returns the entries of any column as numbers. A dot selects a field, as in `named_outputs.helpfulness`.
     ///
     /// # Errors

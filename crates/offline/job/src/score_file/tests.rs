@@ -4,7 +4,6 @@ use records::RowLocation;
 use tempfile::TempDir;
 
 use super::*;
-use crate::row::ConversationFailure;
 
 /// The sidecar file of [`header`], as released versions write it.
 const STORED_HEADER: &str = concat!(
@@ -39,7 +38,7 @@ fn header() -> ScoreHeader {
 
 fn failed_row(number: u64) -> ScoredRow<InputRow> {
     let tag = InputRow { place: RowLocation { file: "rows".into(), number }, id: None, bytes: 0 };
-    ScoredRow { tag, outcomes: vec![Err(ConversationFailure::invalid("bad"))] }
+    ScoredRow { tag, outcomes: vec![Err(client::ScoreFailure::invalid("bad"))] }
 }
 
 fn open(folder: &TempDir) -> ScoreFile {

@@ -93,7 +93,7 @@ pub(crate) enum ModelsCommand {
     ///
     /// The expected scores are those that `assay score --with-input` has written, or the column `expected`. Without them,
     /// the scores are compared with those of the served version, which must be another one. The exit status is 1 if a
-    /// difference is above --tolerance, or if a conversation has no score.
+    /// difference is above --tolerance, or if a conversation has no reward.
     Verify {
         #[command(flatten)]
         target: ServedModel,

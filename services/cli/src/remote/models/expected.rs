@@ -17,6 +17,7 @@ pub(super) enum ExpectedColumn {
 
 /// The expectations of one row.
 pub(super) struct ExpectedRow {
+    /// The score of each conversation, or its fallback reward.
     pub(super) scores: Vec<Option<f64>>,
     pub(super) tolerance: Option<f64>,
 }
@@ -42,7 +43,15 @@ impl ExpectedColumn {
 
     pub(super) fn read(&self, row: &Row) -> Result<ExpectedRow> {
         let tolerance = RowResults::new(row).numbers("tolerance")?.first().copied().flatten();
-        Ok(ExpectedRow { scores: self.scores(row)?, tolerance })
+        let mut scores = self.scores(row)?;
+        scores.resize(scores.len().max(1), None);
+
+        for substitutes in [RowResults::new(row).substitutes(), of_sample(row, "/substitute")] {
+            for (score, substitute) in scores.iter_mut().zip(substitutes) {
+                *score = substitute.or(*score);
+            }
+        }
+        Ok(ExpectedRow { scores, tolerance })
     }
 
     fn has_number(&self, row: &Row) -> bool {
@@ -53,11 +62,13 @@ impl ExpectedColumn {
         Ok(match self {
             Self::KnownAnswers => RowResults::new(row).numbers("expected")?,
             Self::Result(column) => RowResults::new(row).numbers(column)?,
-            Self::PartOfSample(part) => {
-                let sample: Value = row.require("sample")?;
-                let results = sample["results"].as_array().into_iter().flatten();
-                results.map(|result| result["part_scores"][part].as_f64()).collect()
-            }
+            Self::PartOfSample(part) => of_sample(row, &format!("/part_scores/{part}")),
         })
     }
+}
+
+/// Returns the number at a JSON pointer in each result of a gateway's sample; an empty list for any other row.
+fn of_sample(row: &Row, pointer: &str) -> Vec<Option<f64>> {
+    let sample: Value = row.require("sample").unwrap_or_default();
+    sample["results"].as_array().into_iter().flatten().map(|result| result.pointer(pointer)?.as_f64()).collect()
 }

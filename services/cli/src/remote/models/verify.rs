@@ -4,13 +4,13 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use checkpoint::HubOptions;
-use client::Client;
+use client::{Client, Score, ScoreFailure};
 use gateway::ScoreDifferences;
-use job::{InputRow, ScoredRow, ScoredRows, ScoringJob};
+use job::{InputRow, ScoreOutcome, ScoredRow, ScoredRows, ScoringJob};
 use proto::v1::{self, ComparedConversation, VersionComparison};
-use protocol::ScoreErrors;
+use protocol::{Precision, ScoreErrors};
 use records::{Rows, Unparsed};
 
 use super::args::{ServedModel, VerifyArgs};
@@ -22,6 +22,8 @@ use crate::{connection, screen, sources};
 
 /// The generation that stands for the served version in a request.
 const SERVED_GENERATION: u64 = 0;
+/// The end of each error about known answers. A data set may have its solutions under the same name.
+const COLUMN_HINT: &str = "; the known answers are the column `expected`: if it has no scores, rename it";
 
 /// The scores to compare with.
 enum ReferenceScores {
@@ -51,7 +53,7 @@ struct Verification {
     first_failure: Option<String>,
 }
 
-/// Checks the scores. The exit status is 1 if a difference is too large, or if a conversation has no score.
+/// Checks the scores. The exit status is 1 if a difference is too large, or if a conversation has no reward.
 pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs, json: bool) -> Result<ExitCode> {
     let files = sources::files(std::slice::from_ref(&args.file), &HubOptions::default())?;
     let first_row = read_rows(&files).next().with_context(|| format!("{} has no rows", args.file.display()))?;
@@ -75,8 +77,11 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
 
     let mut tested = start_scoring(connect(target, options(generation)).await?, &files, args)?;
     let mut verification = Verification::default();
+    let hint =
+        if matches!(reference, ReferenceScores::Expected(ExpectedColumn::KnownAnswers, _)) { COLUMN_HINT } else { "" };
     while let Some(row) = tested.next().await.map_err(explain_job_error)? {
-        verification.add_row(row, reference.next(args).await?)?;
+        let added = reference.next(args).await.and_then(|expected| verification.add_row(row, expected));
+        added.map_err(|error| if hint.is_empty() { error } else { anyhow!("{error:#}{hint}") })?;
     }
 
     let failed = verification.failed;
@@ -91,8 +96,16 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     screen::print(&text)?;
 
     let problems = verification.problems();
-    problems.iter().for_each(|problem| tracing::error!("{problem}"));
+    problems.iter().for_each(|problem| tracing::error!("{problem}{hint}"));
+    if problems.is_empty() && !verification.without_tolerance.is_usual(Precision::Bf16) {
+        tracing::warn!("the known answers pass, but differ by more than the usual rounding of bf16");
+    }
     Ok(if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
+}
+
+/// Returns the score or the fallback reward, or else the reason why there is neither.
+fn reward_of(outcome: ScoreOutcome) -> Result<f32, String> {
+    outcome.map_or_else(|failure| failure.substitute.ok_or(failure.message), |score| Ok(score.score))
 }
 
 /// Rounds a difference as the table does, unless that would hide it.
@@ -129,13 +142,17 @@ impl Verification {
 
         let mut group = Vec::with_capacity(scores.len());
         for ((conversation, outcome), reference) in (0..).zip(row.outcomes).zip(scores) {
-            match (outcome.map_err(|failure| failure.problem), reference) {
-                (Ok(score), Ok(reference)) => group.push(ComparedConversation {
+            let (Ok(Score { tokens, .. }) | Err(ScoreFailure { tokens, .. })) = outcome;
+            let is_computed = outcome.as_ref().is_ok_and(|score| !score.is_fallback);
+            match (reward_of(outcome), reference) {
+                // equal fallbacks agree, but prove nothing about the weights
+                (Ok(reward), Ok(reference)) if !is_computed && reward == reference => {}
+                (Ok(reward), Ok(reference)) => group.push(ComparedConversation {
                     request: place.to_string(),
                     conversation,
-                    tokens: score.tokens,
+                    tokens,
                     served: reference,
-                    compared: score.score,
+                    compared: reward,
                     ..ComparedConversation::default()
                 }),
                 (Err(problem), _) | (_, Err(problem)) => {
@@ -197,8 +214,7 @@ impl ReferenceScores {
         match self {
             Self::Expected(column, rows) => {
                 let row = rows.next().context("the file has changed")?;
-                let ExpectedRow { mut scores, tolerance } = column.read(&row.parse()?)?;
-                scores.resize(scores.len().max(1), None);
+                let ExpectedRow { scores, tolerance } = column.read(&row.parse()?)?;
                 let or_problem = |score: Option<f64>| Ok(score.ok_or("its expected score is null")? as f32);
 
                 let tolerance = match column {
@@ -210,8 +226,7 @@ impl ReferenceScores {
             }
             Self::Served { rows, .. } => {
                 let row = rows.next().await.map_err(explain_job_error)?.context("the file has changed")?;
-                let scores =
-                    row.outcomes.into_iter().map(|outcome| Ok(outcome.map_err(|failure| failure.problem)?.score));
+                let scores = row.outcomes.into_iter().map(reward_of);
                 Ok(ReferenceRow { scores: scores.collect(), tolerance: Some(args.tolerance) })
             }
         }

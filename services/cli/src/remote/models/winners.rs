@@ -143,7 +143,7 @@ impl WinnerTally {
                 }
                 (Err(failure), _) | (_, Err(failure)) => {
                     self.failed += 1;
-                    self.first_failure.get_or_insert_with(|| format!("{place}: {}", failure.problem));
+                    self.first_failure.get_or_insert_with(|| format!("{place}: {}", failure.message));
                 }
             }
         }

@@ -253,7 +253,7 @@ impl RowSink for ScoreSink<'_, '_> {
             }
         }
 
-        let problem = outcomes.into_iter().find_map(Result::err).map(|failure| failure.problem);
+        let problem = outcomes.into_iter().find_map(Result::err).map(|failure| failure.message);
         self.scores.add(tag.map(|ranking| RowScores { ranking, scores, problem }));
         self.progress.update(self.scores.rows.len() as u64 + self.scores.bad_rows.count(), &self.stats);
         Ok(())

@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use client::{Client, Score};
 use conversation::{Conversations, RowReader, find_column_in_any_case};
 use evaluate::{Benchmark, ComparisonItem, CriterionScores, ScoredComparison};
-use job::{JobRow, RowSink, ScoreOutcome, ScoreStats, ScoredRow};
+use job::{JobRow, RowSink, ScoreStats, ScoredRow};
 use proto::v1::{Item, Model, Tokenized, Verdict};
 use records::{BadRow, BadRows};
-use reward::{FallbackReason, Readers, ResolvedPart};
+use reward::{Readers, ResolvedPart};
 
 use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
@@ -220,29 +220,6 @@ fn to_conversations(item: &ComparisonItem) -> Conversations {
     Conversations { rubric: item.rubric.clone(), unread: item.unread, ..read }
 }
 
-/// Scores each response without an answer by its fallback reward, as a trainer would.
-fn apply_fallbacks(outcomes: &mut [ScoreOutcome], known_fingerprint: &str) {
-    let of_row = outcomes.iter().flatten().next().map(|score| score.fingerprint.as_str());
-    let fingerprint = of_row.unwrap_or(known_fingerprint).to_owned();
-    if fingerprint.is_empty() {
-        return;
-    }
-
-    for outcome in outcomes {
-        if let Err(failure) = outcome
-            && let (Some(score), Some(FallbackReason::NoAnswer)) = (failure.substitute, failure.substitute_reason)
-        {
-            *outcome = Ok(Score {
-                score,
-                tokens: failure.tokens,
-                criteria: failure.criteria.clone(),
-                fingerprint: fingerprint.clone(),
-                ..Score::default()
-            });
-        }
-    }
-}
-
 /// Collects the verdicts on the responses of a comparison by criterion. Older gateways do not tell the weights.
 fn criterion_scores(scores: &[Score]) -> Vec<CriterionScores> {
     let mut criteria = Vec::new();
@@ -287,15 +264,14 @@ impl RowSink for ComparisonSink {
     }
 
     fn accept(&mut self, row: ScoredRow<Self::Tag>) -> job::Result<()> {
-        let ScoredRow { tag: item, mut outcomes } = row;
-        apply_fallbacks(&mut outcomes, &self.store.header.fingerprint);
+        let ScoredRow { tag: item, outcomes } = row;
         for outcome in &outcomes {
             self.stats.count(outcome);
         }
 
         match outcomes.into_iter().collect::<Result<Vec<Score>, _>>() {
             Ok(scores) => self.store_scores(&item, &scores)?,
-            Err(failure) => self.unscored.add(BadRow { place: item.place, problem: failure.problem }),
+            Err(failure) => self.unscored.add(BadRow { place: item.place, problem: failure.message }),
         }
 
         self.update_progress();

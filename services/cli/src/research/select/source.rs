@@ -70,10 +70,13 @@ impl<'a> Source<'a> {
             None => results.iter().map(|result| result.score).collect(),
         };
 
+        let substitutes = columns.substitutes();
         let mut candidates = Vec::with_capacity(scored);
         let mut unanswered = 0;
         for (response, (result, value)) in (0..).zip(results.iter().zip(values)) {
-            if responses.lacks_answer(response as usize) {
+            // without the record of its scoring, the text may not show that a response has given up
+            let is_fallback = result.score.is_some() && substitutes.get(response as usize) == Some(&result.score);
+            if is_fallback || responses.lacks_answer(response as usize) {
                 unanswered += 1;
             } else if let (Some(_), Some(value)) = (result.score, value) {
                 candidates.push(Candidate { group, row: position, response, value, is_relative });

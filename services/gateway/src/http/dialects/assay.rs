@@ -82,6 +82,14 @@ pub(in crate::http) struct RowTexts {
     items: Vec<RowResults<Text>>,
 }
 
+struct ParsedRequest {
+    rows: ParsedRows,
+    options: CallOptions,
+    /// True if the body's `missing` is the integer 0. Python's reward functions send that in place of their fallback
+    /// reward, and replace only failures. With a score, giving up would earn 0.
+    has_placeholder: bool,
+}
+
 /// The conversations of an item: one, or as many as there are responses.
 #[derive(Serialize, JsonSchema)]
 struct RowResults<T> {
@@ -102,7 +110,7 @@ struct ConversationResult {
     /// The contribution of each part to the reward: its score after its range, offset, scale and weight.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     part_values: BTreeMap<String, Option<f32>>,
-    /// The reward in place of a score, with the option `missing`.
+    /// The reward in place of a score, with the option `missing`. For the reason `no_answer`, it is also `score`.
     #[serde(skip_serializing_if = "Option::is_none")]
     substitute: Option<f32>,
     /// The reason for `substitute`, such as `too_long`.
@@ -294,7 +302,8 @@ fn rows_schema(_: &mut SchemaGenerator) -> Schema {
 
 async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let caller = request.caller()?;
-    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
+    let ParsedRequest { rows: ParsedRows { failures, inputs }, options, has_placeholder } =
+        parse_request(&mut request)?;
 
     let scoring = &request.state.scoring;
     let CallAnswers { answers, weights, times, warnings } = if inputs.is_empty() {
@@ -302,7 +311,12 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     } else {
         scoring.score(&caller, &options, inputs.into(), &scoring.call_lane(false)).await?
     };
-    let answers = merge_failures(failures, answers, Answer::failed);
+    let mut answers = merge_failures(failures, answers, Answer::failed);
+    for answer in answers.iter_mut().flatten() {
+        if has_placeholder && answer.substitute.is_some() && answer.result.is_ok() {
+            answer.result = Err(Problem::no_answer());
+        }
+    }
 
     let headers = score_headers(answers.iter().flatten(), times);
     let scores = RowScores {
@@ -322,7 +336,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
 
 async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
     let caller = request.caller()?;
-    let (ParsedRows { failures, inputs }, options) = parse_request(&mut request)?;
+    let ParsedRequest { rows: ParsedRows { failures, inputs }, options, .. } = parse_request(&mut request)?;
 
     let texts = request.state.scoring.tokenize(&caller, &options, inputs).await?;
     Ok(tokenize_response(merge_failures(failures, texts, TokenizedText::failed)))
@@ -330,7 +344,7 @@ async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
 
 /// Parses the body. The items are parsed like rows of a file, which may have any additional keys. Everything else is
 /// parsed strictly.
-fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOptions), Problem> {
+fn parse_request(request: &mut DialectRequest) -> Result<ParsedRequest, Problem> {
     let body = mem::take(&mut request.body);
     let fields = split_columns(&body).map_err(|error| Problem::bad_request("", error))?;
     let is_item_list = |name: &str, value: &str| name == "items" && value.starts_with('[');
@@ -346,8 +360,9 @@ fn parse_request(request: &mut DialectRequest) -> Result<(ParsedRows, CallOption
 
     let rows = split_elements(items).map_err(|error| Problem::bad_request("items", error))?;
     request.address()?.check_for_rows()?;
+    let has_placeholder = options.get("missing").and_then(Value::as_u64) == Some(0);
     let options = call_options(request, options).map_err(Problem::within_options)?;
-    Ok((ParsedRows::parse(&rows, &options)?, options))
+    Ok(ParsedRequest { rows: ParsedRows::parse(&rows, &options)?, options, has_placeholder })
 }
 
 /// Formats the response of a tokenize request.
@@ -478,7 +493,7 @@ impl ConversationResult {
 
         match result {
             Ok(score) => Self {
-                score: Some(score.outputs.score),
+                score: substitute.or(Some(score.outputs.score)),
                 computed_tokens: Some(score.tokens),
                 reused_tokens: Some(score.reused_tokens).filter(|tokens| *tokens > 0),
                 generation: Some(score.stamp.generation),

@@ -4,7 +4,6 @@ use proptest::prelude::*;
 use records::RowLocation;
 
 use super::*;
-use crate::row::ConversationFailure;
 
 fn score(value: f32, tokens: u32) -> Score {
     Score {
@@ -25,6 +24,7 @@ fn score(value: f32, tokens: u32) -> Score {
         guesses: Vec::new(),
         generation: 1,
         fingerprint: "f".to_owned(),
+        is_fallback: false,
     }
 }
 
@@ -42,18 +42,10 @@ fn to_json(row: &ScoredRow<InputRow>, kind: Output) -> String {
 fn a_line_has_score_tokens_status_and_error_of_each_conversation() {
     let outcomes = vec![
         Ok(score(0.1, 3)),
-        Err(ConversationFailure {
-            status: Status::TooLong,
-            tokens: 9,
-            ..ConversationFailure::invalid("9 tokens are too many")
-        }),
+        Err(ScoreFailure { status: Status::TooLong, tokens: 9, ..ScoreFailure::invalid("9 tokens are too many") }),
         Ok(Score { truncated_from: Some(99), ..score(-0.25, 4) }),
-        Err(ConversationFailure::invalid("bad")),
-        Err(ConversationFailure {
-            status: Status::DeadlineExceeded,
-            tokens: 5,
-            ..ConversationFailure::invalid("too late")
-        }),
+        Err(ScoreFailure::invalid("bad")),
+        Err(ScoreFailure { status: Status::DeadlineExceeded, tokens: 5, ..ScoreFailure::invalid("too late") }),
     ];
     let row = row(Some(r#"{"a": 1.50}"#), outcomes);
 
@@ -78,7 +70,7 @@ fn absent_ids_and_errors_are_omitted() {
 #[test]
 fn features_replace_scores_in_the_output() {
     let features = Score { outputs: vec![0.5, -1.25], ..score(0.5, 2) };
-    let row = row(None, vec![Ok(features), Err(ConversationFailure::invalid("bad"))]);
+    let row = row(None, vec![Ok(features), Err(ScoreFailure::invalid("bad"))]);
 
     let expected = concat!(
         r#"{"features":[[0.5,-1.25],null],"tokens":[2,0],"status":["ok","invalid"],"#,

@@ -96,6 +96,8 @@ pub(crate) struct Admission {
 
 /// Measures throughput in tokens per second of busy time. It is an average over about the last [`AVERAGED_SECONDS`]
 /// of work, or over the last step if that took longer.
+///
+/// The measurement starts anew after a stall or a long idle time. Otherwise calls would be refused by a speed that is past.
 #[derive(Debug, Default)]
 pub(crate) struct DrainRate {
     /// The cost model of the replicas.
@@ -106,6 +108,10 @@ pub(crate) struct DrainRate {
     busy_seconds: f64,
     /// Busy seconds since tokens were last recorded. They count once the current step is done.
     pending_seconds: f64,
+    /// Idle seconds since then.
+    idle_seconds: f64,
+    /// The longest busy time between two records of late: about one step.
+    usual_gap: f64,
     last_advance: Time,
 }
 
@@ -118,6 +124,10 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 const AVERAGED_SECONDS: f64 = 5.0;
 /// Seconds of work after which the throughput is reliable.
 const MIN_RELIABLE_SECONDS: f64 = 1.0;
+const MAX_IDLE_SECONDS: f64 = 60.0;
+/// A stall is a gap between two records that exceeds this multiple of the usual one by these seconds.
+const STALL_FACTOR: f64 = 4.0;
+const STALL_MARGIN_SECONDS: f64 = 1.0;
 
 /// Returns an error if items can never be computed: there are none, or a conversation is empty or too long.
 pub(crate) fn check_items(items: &[Item], max_tokens: u64) -> Result<(), AdmissionError> {
@@ -227,6 +237,8 @@ impl DrainRate {
         self.last_advance = self.last_advance.max(now);
         if is_busy {
             self.pending_seconds += seconds;
+        } else {
+            self.idle_seconds += seconds;
         }
     }
 
@@ -238,7 +250,16 @@ impl DrainRate {
     /// Records computed work.
     pub(crate) fn record(&mut self, size: WorkSize) {
         let seconds = std::mem::take(&mut self.pending_seconds);
+        let was_idle = std::mem::take(&mut self.idle_seconds) > MAX_IDLE_SECONDS;
+        let has_stalled = self.usual_gap > 0.0 && seconds > STALL_FACTOR * self.usual_gap + STALL_MARGIN_SECONDS;
+
+        // If steps have become longer for good, only the first one counts as a stall.
         let decay = (-seconds / AVERAGED_SECONDS).exp();
+        self.usual_gap = seconds.max(self.usual_gap * decay);
+        if was_idle || has_stalled {
+            (self.tokens, self.cost, self.busy_seconds) = (0.0, 0.0, 0.0);
+            return;
+        }
 
         self.tokens = self.tokens * decay + size.tokens as f64;
         self.cost = self.cost * decay + self.cost_of(size) as f64;
@@ -251,8 +272,13 @@ impl DrainRate {
     }
 
     /// Returns true if the measurement is long enough to refuse work by it. The first small steps say little.
-    pub(crate) fn is_reliable(&self) -> bool {
-        self.busy_seconds >= MIN_RELIABLE_SECONDS
+    fn is_reliable(&self) -> bool {
+        self.busy_seconds >= MIN_RELIABLE_SECONDS && self.idle_seconds <= MAX_IDLE_SECONDS
+    }
+
+    /// Returns the time for work with this cost, if it is certain enough to give up a request by it.
+    pub(crate) fn predict(&self, cost: u64) -> Option<Duration> {
+        if self.is_reliable() { self.time_for(cost as f64) } else { None }
     }
 
     /// Returns the cost of work, with the share of attention.

@@ -158,3 +158,24 @@ fn the_drain_rate_stays_stable_between_minute_long_steps() {
         assert!(rate.per_second().map_or(second < 60, is_close), "{rate:?} after {second} s");
     }
 }
+
+/// Returns the seconds that are predicted for a step, after steps that have taken these seconds, and an idle time.
+fn predicted_after(steps: &[f64], idle_seconds: u64) -> Option<f64> {
+    let mut rate = DrainRate::default();
+    let mut now = Time::default();
+    for seconds in steps {
+        now = now + Duration::from_secs_f64(*seconds);
+        rate.advance(now, true);
+        rate.record(size(1000, 1));
+    }
+    rate.advance(now + Duration::from_secs(idle_seconds), false);
+    rate.predict(1000).map(|time| time.as_secs_f64().round())
+}
+
+#[test]
+fn the_drain_rate_forgets_a_stall_and_an_old_speed_but_follows_steps_that_stay_long() {
+    assert_eq!(predicted_after(&[1.0, 1.0, 30.0], 0), None);
+    assert_eq!(predicted_after(&[1.0, 1.0, 30.0, 1.0], 0), Some(1.0));
+    assert_eq!(predicted_after(&[1.0, 1.0, 30.0, 30.0], 50), Some(30.0));
+    assert_eq!(predicted_after(&[1.0, 1.0, 30.0, 30.0], 70), None);
+}

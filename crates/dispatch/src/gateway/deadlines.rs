@@ -41,7 +41,7 @@ impl Core {
         let cost = self.drain_rate.cost_of(size);
         let Some(wait) = self.wait_if_longer_than(time_left, cost, queued_ahead) else { return Ok(()) };
 
-        let could_finish_alone = self.time_for(cost).is_none_or(|alone| alone <= time_left);
+        let could_finish_alone = self.drain_rate.predict(cost).is_none_or(|alone| alone <= time_left);
         let retry_after = could_finish_alone.then(|| wait.saturating_sub(time_left));
         Err(AdmissionError::Deadline { left: time_left, wait, retry_after })
     }
@@ -84,7 +84,7 @@ impl Core {
         let timeout = skipped.deadline.since(skipped.received);
         let cost = self.drain_rate.cost_of(skipped.remaining);
         // A row that is too large for its whole timeout says nothing about the others.
-        if !skipped.is_row || self.time_for(cost).is_some_and(|alone| alone > timeout) {
+        if !skipped.is_row || self.drain_rate.predict(cost).is_some_and(|alone| alone > timeout) {
             return;
         }
 
@@ -111,13 +111,13 @@ impl Core {
         let sent = self.ledger.sent_work();
         let step_tokens = self.step_tokens();
         let max_cost = self.drain_rate.cost_of(self.admission.held() + sent.total()) + step_tokens + cost;
-        if self.time_for(max_cost)? <= time_left {
+        if self.drain_rate.predict(max_cost)? <= time_left {
             return None;
         }
 
         // A long conversation ends its step, and then takes turns with the request.
         let sent_ahead = sent.cost_ahead(self.drain_rate.cost_model, step_tokens + cost);
-        let wait = self.time_for((sent_ahead + cost).saturating_add(queued_ahead()))?;
+        let wait = self.drain_rate.predict((sent_ahead + cost).saturating_add(queued_ahead()))?;
         (wait > time_left).then_some(wait)
     }
 
@@ -128,11 +128,6 @@ impl Core {
 
         let share = (tokens as f64 / waiting_tokens.max(1) as f64).min(1.0);
         self.drain_rate.cost_model.cost_with_keys(tokens, (keys as f64 * share) as u64)
-    }
-
-    /// Returns the estimated time to compute work with this cost; None until the throughput is reliable.
-    fn time_for(&self, cost: u64) -> Option<Duration> {
-        if self.drain_rate.is_reliable() { self.drain_rate.time_for(cost as f64) } else { None }
     }
 
     /// Returns the tokens that are at replicas, or wait for replicas of the served version.

@@ -54,6 +54,8 @@ pub struct ServerSpeed {
     pub usual_time: Duration,
     /// The time without an answer, if that is unusually long.
     pub silence: Option<Duration>,
+    /// True if its window is full, and as small as it can be.
+    pub is_at_floor: bool,
 }
 
 /// Maximum number of failed calls of a question, without those that no engine has accepted.
@@ -157,12 +159,14 @@ impl EngineCore {
     /// Returns the measurements of a server.
     pub fn speed(&self, server: usize, now: Time) -> ServerSpeed {
         let server = &self.servers[server];
-        let slowdown = self.fastest_server().map_or(1.0, |(_, seconds)| server.slowdown(seconds));
+        let slowdown =
+            server.seconds_per_token().zip(self.fastest_server()).map_or(1.0, |(own, (_, least))| own / least);
         ServerSpeed {
             tokens_per_second: server.tokens_per_second(),
             slowdown: (slowdown >= MIN_SLOWDOWN).then_some(slowdown as u32),
             usual_time: server.usual_time(),
             silence: server.long_silence(now),
+            is_at_floor: server.is_at_floor(),
         }
     }
 
@@ -188,11 +192,10 @@ impl EngineCore {
 
     /// Sends questions while there are any, each to the server with the fewest that has room for it.
     fn fill_windows(&mut self, now: Time) {
-        let fastest = self.fastest_server().map_or(f64::MAX, |(_, seconds)| seconds);
         let mut candidates = Vec::from_iter(0..self.servers.len());
         while self.backlog.queue.pieces() + self.backlog.due.len() > 0 {
             let fleet = Fleet::new(&self.servers, now);
-            candidates.retain(|server| fleet.is_open(*server) && self.servers[*server].has_room(fastest));
+            candidates.retain(|server| fleet.is_open(*server) && self.servers[*server].has_room());
             let Some(&server) = candidates.iter().min_by_key(|server| self.servers[**server].attempts.len()) else {
                 return;
             };

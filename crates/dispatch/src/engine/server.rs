@@ -73,16 +73,17 @@ const MIN_COMPARED_ANSWERS: f64 = 6.5;
 
 impl Server {
     pub(super) fn enter_service(&mut self, limit: WindowLimit, check_time: Duration, now: Time) {
-        self.window = Some(Window::new(limit, check_time));
+        self.window = Some(Window::new(limit));
         self.check_time = check_time;
         self.record_sign_of_life(now);
     }
 
-    /// `fastest` is the least [`Self::seconds_per_token`] of all servers.
-    pub(super) fn has_room(&self, fastest: f64) -> bool {
-        self.window
-            .as_ref()
-            .is_some_and(|window| window.has_room(self.attempts.len(), self.tokens, self.slowdown(fastest)))
+    pub(super) fn has_room(&self) -> bool {
+        self.window.as_ref().is_some_and(|window| window.has_room(self.attempts.len(), self.tokens))
+    }
+
+    pub(super) fn is_at_floor(&self) -> bool {
+        self.window.as_ref().is_some_and(|window| window.is_at_floor(self.attempts.len(), self.tokens))
     }
 
     /// Describes a call that starts now. `has_prompt` is true if the server has got another question of the group.
@@ -165,10 +166,6 @@ impl Server {
     pub(super) fn seconds_per_token(&self) -> Option<f64> {
         let pace = self.main_pace();
         (self.window.is_some() && pace.count >= MIN_COMPARED_ANSWERS).then(|| pace.seconds / pace.size)
-    }
-
-    pub(super) fn slowdown(&self, fastest: f64) -> f64 {
-        self.seconds_per_token().map_or(1.0, |seconds| (seconds / fastest).max(1.0))
     }
 
     pub(super) fn tokens_per_second(&self) -> Option<u64> {

@@ -1,5 +1,6 @@
 //! Runs the core against imitated engines, in virtual time.
 
+mod window;
 mod world;
 
 use self::world::{Fault, Gpu, Shape, World};
@@ -11,59 +12,12 @@ const GPUS: [Gpu; 3] =
     [H200, Gpu { step_tokens: 2048, tokens_per_second: 7000.0, ..H200 }, Gpu { tokens_per_second: 40_000.0, ..H200 }];
 const CPU: Gpu = Gpu { step_tokens: 2048, tokens_per_second: 140.0, overhead: 0.08 };
 
+const WINDOW_SECONDS: f64 = 4.0;
 const USUAL: Shape = [1000, 500];
 const SHAPES: [Shape; 3] = [[128, 64], USUAL, [4000, 2000]];
 
 fn group_tokens([prompt, response]: Shape) -> u64 {
     (prompt + 8 * response) as u64
-}
-
-/// Returns the number of groups that fill this many steps.
-fn groups_for(steps: u64, gpu: Gpu, shape: Shape) -> usize {
-    (steps * gpu.step_tokens).div_ceil(group_tokens(shape)) as usize
-}
-
-#[test]
-fn beside_a_busy_tenant_a_group_waits_three_steps_and_a_gateway_starts() {
-    for (gpu, shape) in GPUS.into_iter().flat_map(|gpu| SHAPES.map(|shape| (gpu, shape))) {
-        let step = gpu.seconds(gpu.step_tokens);
-        let mut world = World::new(&[gpu], 1);
-        let alone = world.time("small", 1, shape);
-        let flood = world.send("large", groups_for(100, gpu, shape) + 40, shape);
-
-        let mut worst: f64 = 0.0;
-        for _ in 0..10 {
-            world.run_for(3.3 * step + 2.0 * alone);
-            worst = worst.max((world.time("small", 1, shape) - alone) / step);
-        }
-        let start = world.time_known_answers((shape[0] + shape[1]) as u64);
-        println!("{gpu:?}, {shape:?}: {worst:.2} steps longer, and a start in {start:.1} s");
-        // a conversation that is longer than a step takes its place as the unit
-        let steps_of_conversation = ((shape[0] + shape[1]) as u64).div_ceil(gpu.step_tokens) as f64;
-        assert!(worst <= 3.0 * steps_of_conversation && start < 30.0 && !world.answers.contains_key(&flood));
-    }
-}
-
-#[test]
-fn the_engine_stays_busy_and_gets_nothing_twice() {
-    for (gpu, shape) in GPUS.into_iter().chain([CPU]).flat_map(|gpu| SHAPES.map(|shape| (gpu, shape))) {
-        let groups = groups_for(50, gpu, shape);
-        let mut world = World::new(&[gpu], 1);
-        world.time("a", 1, SHAPES[0]);
-        let ratio = world.time("a", groups, shape) / gpu.seconds(groups as u64 * group_tokens(shape));
-        println!("{gpu:?}, {shape:?}: {ratio:.3} times as long as in full steps");
-        assert!(ratio <= 1.05);
-        assert_eq!(world.core.stats().retried, 0);
-    }
-}
-
-#[test]
-fn the_window_grows_for_many_pods_behind_a_url() {
-    for (groups, shape) in [(600, [0, 500]), (100, [0, 8000])] {
-        let seconds = World::new(&[H200], 8).time("a", groups, shape);
-        let ratio = 8.0 * seconds / H200.seconds(groups as u64 * group_tokens(shape));
-        assert!(ratio < 1.1, "{shape:?}: {ratio:.2}");
-    }
 }
 
 #[test]
@@ -72,7 +26,8 @@ fn checks_take_a_small_share() {
     let alone = world.time("a", 100, USUAL);
     let groups = world.groups(100, USUAL);
     world.send_items(TenantId::new("a").for_checks(), &groups);
-    let ratio = world.time("a", 100, USUAL) / alone;
+    // they have found the engine idle, and have filled its window
+    let ratio = (world.time("a", 100, USUAL) - WINDOW_SECONDS) / alone;
     assert!((1.04..1.1).contains(&ratio), "{ratio:.3}");
 }
 

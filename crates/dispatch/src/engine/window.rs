@@ -3,7 +3,7 @@
 //! An engine tells neither its speed nor the size of its steps. So the limit in tokens follows the time of the answers:
 //! it grows while they come sooner than a target, and shrinks while they come later.
 //!
-//! The limit in questions shrinks to what the engine accepts, and slowly grows back.
+//! The limit in questions shrinks to what the engine accepts, and grows back in doubling strides.
 
 use std::time::Duration;
 
@@ -17,55 +17,59 @@ pub(super) struct Window {
     places: usize,
     /// Number of answers since that has changed.
     answers: usize,
+    /// Number of places that are added next.
+    stride: usize,
     /// The end of the pause after a refusal.
     resumes_at: Time,
 
     /// The limit in tokens.
     tokens: f64,
-    /// The shortest time of an answer, and the shortest for each of its tokens. They show the engine without a queue.
-    min_seconds: f64,
-    min_seconds_per_token: f64,
 }
 
 /// The least that a question counts. A very short one costs an engine more than its tokens.
 pub(super) const MIN_QUESTION_TOKENS: u64 = 128;
-/// The lower limit: two of vLLM's smallest default steps, one to compute and one that is ready.
+/// The *floor* has two of vLLM's smallest default steps, and a question for each GPU of a node.
 const MIN_TOKENS: f64 = 4096.0;
-const MIN_QUESTIONS: usize = 2;
+const MIN_QUESTIONS: usize = 8;
 
-/// The target, as a multiple of the time that a question would take alone. Many pods behind a URL all get work then.
-const TARGET_FACTOR: f64 = 2.5;
-/// With a shorter target, the pauses between the steps of a GPU would cost speed.
-const MIN_TARGET_SECONDS: f64 = 0.4;
-/// A gateway that has never seen the engine without a queue must not lengthen that queue without end.
-const MAX_TARGET_SECONDS: f64 = 4.0;
+/// The target is fixed, because hits in the prefix cache hide how long a question takes alone.
+const TARGET_SECONDS: f64 = 4.0;
 const MAX_GROWTH: f64 = 2.0;
 
-/// Number of answers after which a place is added. A refusal by llama.cpp wastes all questions that it has begun.
-const ANSWERS_PER_PLACE: usize = 8;
+/// Number of answers after which places are added. A refusal by llama.cpp wastes all questions that it has begun.
+const ANSWERS_PER_STRIDE: usize = 8;
 /// The pause after a refusal, unless the engine names one.
 const MIN_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 
 impl Window {
-    pub(super) fn new(limit: WindowLimit, check_time: Duration) -> Self {
+    pub(super) fn new(limit: WindowLimit) -> Self {
         Self {
             limit,
             places: max_places(limit),
             answers: 0,
+            stride: 1,
             resumes_at: Time::default(),
             tokens: MIN_TOKENS,
-            min_seconds: check_time.as_secs_f64(),
-            min_seconds_per_token: f64::MAX,
         }
     }
 
-    /// Returns true if a question may join these open ones, at a server that is `slowdown` times slower than another.
-    pub(super) fn has_room(&self, questions: usize, tokens: u64, slowdown: f64) -> bool {
+    /// Returns true if a question may join these open ones.
+    pub(super) fn has_room(&self, questions: usize, tokens: u64) -> bool {
+        questions < self.places && !self.has_enough_tokens(questions, tokens)
+    }
+
+    /// Returns true if these open questions fill it, and it is no larger than its floor.
+    pub(super) fn is_at_floor(&self, questions: usize, tokens: u64) -> bool {
+        self.has_enough_tokens(questions, tokens) && (questions == MIN_QUESTIONS || self.tokens <= MIN_TOKENS)
+    }
+
+    fn has_enough_tokens(&self, questions: usize, tokens: u64) -> bool {
+        if questions < MIN_QUESTIONS || matches!(self.limit, WindowLimit::Chosen(_)) {
+            return false;
+        }
         // the next question is taken to be like the others
-        let with_next = tokens + tokens / questions.max(1) as u64;
-        let is_busy = questions >= MIN_QUESTIONS && with_next as f64 > self.tokens.max(MIN_TOKENS / slowdown);
-        questions < self.places && (!is_busy || matches!(self.limit, WindowLimit::Chosen(_)))
+        (tokens + tokens / questions as u64) as f64 > self.tokens.max(MIN_TOKENS)
     }
 
     pub(super) fn is_paused(&self, now: Time) -> bool {
@@ -77,28 +81,25 @@ impl Window {
         // other gateways may fill the engine for a moment, so one refusal takes at most a tenth
         self.places = others.max(self.places * 9 / 10).clamp(1, self.places);
         self.answers = 0;
+        self.stride = 1;
         self.resumes_at = self.resumes_at.max(now + retry_after.unwrap_or_default().clamp(MIN_PAUSE, MAX_PAUSE));
     }
 
     pub(super) fn record_answer(&mut self) {
         self.answers += 1;
-        if self.answers == ANSWERS_PER_PLACE {
+        if self.answers == ANSWERS_PER_STRIDE {
             self.answers = 0;
-            self.places = max_places(self.limit).min(self.places + 1);
+            self.places = max_places(self.limit).min(self.places + self.stride);
+            self.stride = self.places.min(2 * self.stride);
         }
     }
 
     /// Adapts to a question with `tokens`, which has raised those at the server to `open_tokens`.
     pub(super) fn record_time(&mut self, tokens: f64, open_tokens: f64, seconds: f64) {
-        self.min_seconds = self.min_seconds.min(seconds);
-        self.min_seconds_per_token = self.min_seconds_per_token.min(seconds / tokens);
-        let alone = self.min_seconds.max(self.min_seconds_per_token * tokens);
-        let target = (TARGET_FACTOR * alone).clamp(MIN_TARGET_SECONDS, MAX_TARGET_SECONDS);
-
         // by Little's law, the target would have been met with this window
-        let ideal = open_tokens * (target / seconds).min(MAX_GROWTH);
+        let ideal = open_tokens * (TARGET_SECONDS / seconds).min(MAX_GROWTH);
         // a quick answer of an idle server is no reason to shrink
-        if (seconds > target) == (ideal < self.tokens) {
+        if (seconds > TARGET_SECONDS) == (ideal < self.tokens) {
             self.tokens += (ideal - self.tokens) * tokens / self.tokens.max(open_tokens);
         }
     }

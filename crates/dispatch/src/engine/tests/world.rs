@@ -29,12 +29,14 @@ pub(super) enum Fault {
     Crash,
     Refuse,
     Fail,
+    /// Nearly all of the conversation is in the prefix cache.
+    CacheHit,
 }
 
 /// One process of an engine. Several can stand behind a URL.
 pub(super) struct Pod {
     server: usize,
-    gpu: Gpu,
+    pub(super) gpu: Gpu,
     queue: VecDeque<Call>,
     /// The end of the current step, and the calls that it finishes.
     step: Option<(Time, Vec<Call>)>,
@@ -62,6 +64,10 @@ pub(super) struct World {
     pub(super) expected: BTreeMap<RequestId, Vec<Vec<u32>>>,
     pub(super) next_token: u32,
     next_request: u64,
+    /// The timeout of new requests, in seconds.
+    pub(super) timeout: f64,
+    /// Chooses among the pods of a URL, as a Service does. Without it, the pod with the fewest calls gets a call.
+    pub(super) balancer: Option<fastrand::Rng>,
     foreign_calls: usize,
     /// The events that are on their way to the gateway.
     events: VecDeque<(Time, EngineEvent)>,
@@ -94,6 +100,8 @@ impl World {
             expected: BTreeMap::new(),
             next_token: 0,
             next_request: 0,
+            timeout: 3600.0,
+            balancer: None,
             foreign_calls: 0,
             events: VecDeque::new(),
         };
@@ -146,7 +154,7 @@ impl World {
             lane: LaneId(id.0),
             is_row: false,
             received: self.now,
-            deadline: self.now + Duration::from_secs(3600),
+            deadline: self.now + Duration::from_secs_f64(self.timeout),
             traceparent: Arc::default(),
             adapter: Arc::default(),
             generation: None,
@@ -171,9 +179,20 @@ impl World {
 
     /// Returns the seconds that another gateway needs for eight known answers of this length.
     pub(super) fn time_known_answers(&mut self, tokens: u64) -> f64 {
-        self.foreign_calls = 8;
-        self.pods[0].queue.extend((0..8).map(|_| Call { id: None, tokens, score: 0, fault: None }));
+        self.queue_foreign_calls(8, tokens);
         self.run_until(|world| world.foreign_calls == 0)
+    }
+
+    /// Lets another client fill its queue at the first pod up to this many calls.
+    pub(super) fn queue_foreign_calls(&mut self, count: usize, tokens: u64) {
+        while self.foreign_calls < count {
+            self.foreign_calls += 1;
+            self.pods[0].queue.push_back(Call { id: None, tokens, score: 0, fault: None });
+        }
+    }
+
+    pub(super) fn urls_up(&self) -> usize {
+        self.is_up.iter().filter(|is_up| **is_up).count()
     }
 
     pub(super) fn failures(&self, request: RequestId) -> usize {
@@ -248,7 +267,7 @@ impl World {
         }
     }
 
-    fn handle(&mut self, event: EngineEvent) {
+    pub(super) fn handle(&mut self, event: EngineEvent) {
         for action in self.core.handle(self.now, event) {
             match action {
                 EngineAction::Send(id, _, question) => self.receive(id, &[question.prefix, question.tail].concat()),
@@ -270,9 +289,17 @@ impl World {
         self.answers.insert(request, outcomes);
     }
 
+    fn choose_pod(&mut self, server: usize) -> usize {
+        let pods = Vec::from_iter((0..self.pods.len()).filter(|pod| self.pods[*pod].server == server));
+        let calls_at = |pod: &usize| self.open_calls.values().filter(|other| *other == pod).count();
+        match &mut self.balancer {
+            Some(balancer) => balancer.choice(pods).unwrap(),
+            None => pods.into_iter().min_by_key(calls_at).unwrap(),
+        }
+    }
+
     fn receive(&mut self, id: AttemptId, ids: &[u32]) {
-        let pods = (0..self.pods.len()).filter(|pod| self.pods[*pod].server == id.server);
-        let index = pods.min_by_key(|pod| self.open_calls.values().filter(|other| *other == pod).count()).unwrap();
+        let index = self.choose_pod(id.server);
         assert!(self.open_calls.insert(id, index).is_none());
 
         let score = ids[ids.len() - 1];
@@ -286,7 +313,11 @@ impl World {
             }
             fault => {
                 let pod = &mut self.pods[index];
-                let cached = if pod.prompts.insert(ids[0]) { 0 } else { ids.partition_point(|token| *token != score) };
+                let cached = match fault {
+                    Some(Fault::CacheHit) => ids.len() * 19 / 20,
+                    _ if pod.prompts.insert(ids[0]) => 0,
+                    _ => ids.partition_point(|token| *token != score),
+                };
                 pod.queue.push_back(Call { id: Some(id), tokens: (ids.len() - cached) as u64, score, fault });
             }
         }

@@ -1,0 +1,122 @@
+//! Tests that the window keeps engines busy, and lets other tenants in.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::world::{Fault, Gpu, Shape, World};
+use super::{CPU, GPUS, H200, SHAPES, USUAL, group_tokens};
+use crate::engine::window::Window;
+use crate::engine::{EngineEvent, WindowLimit};
+use crate::{TenantId, Time};
+
+const WARM_UP_SECONDS: usize = 20;
+
+/// Returns the number of groups that fill this many steps.
+fn groups_for(steps: u64, gpu: Gpu, shape: Shape) -> usize {
+    (steps * gpu.step_tokens).div_ceil(group_tokens(shape)) as usize
+}
+
+#[test]
+fn beside_a_busy_tenant_a_group_waits_six_seconds_or_eight_conversations_and_a_gateway_starts() {
+    for (gpu, shape) in GPUS.into_iter().flat_map(|gpu| SHAPES.map(|shape| (gpu, shape))) {
+        let tokens = (shape[0] + shape[1]) as u64;
+        let mut world = World::new(&[gpu], 1);
+        let alone = world.time("small", 1, shape);
+        let flood = world.send("large", (100.0 * gpu.tokens_per_second) as usize / group_tokens(shape) as usize, shape);
+
+        let mut worst: f64 = 0.0;
+        for _ in 0..10 {
+            world.run_for(1.0 + alone);
+            worst = worst.max(world.time("small", 1, shape) - alone);
+        }
+        let start = world.time_known_answers(tokens);
+        println!("{gpu:?}, {shape:?}: {worst:.1} s longer, and a start in {start:.1} s");
+        assert!(worst <= gpu.seconds(8 * tokens).max(6.0) && start < 30.0 && !world.answers.contains_key(&flood));
+    }
+}
+
+#[test]
+fn the_engine_stays_busy_and_gets_nothing_twice() {
+    for (gpu, shape) in GPUS.into_iter().chain([CPU]).flat_map(|gpu| SHAPES.map(|shape| (gpu, shape))) {
+        let groups = groups_for(50, gpu, shape);
+        let mut world = World::new(&[gpu], 1);
+        world.time("a", 1, SHAPES[0]);
+        let ratio = world.time("a", groups, shape) / gpu.seconds(groups as u64 * group_tokens(shape));
+        println!("{gpu:?}, {shape:?}: {ratio:.3} times as long as in full steps");
+        assert!(ratio <= 1.05);
+        assert_eq!(world.core.stats().retried, 0);
+    }
+}
+
+#[test]
+fn the_window_grows_for_many_pods_behind_a_url() {
+    for (groups, shape) in [(600, [0, 500]), (100, [0, 8000])] {
+        let seconds = World::new(&[H200], 8).time("a", groups, shape);
+        let ratio = 8.0 * seconds / H200.seconds(groups as u64 * group_tokens(shape));
+        assert!(ratio < 1.1, "{shape:?}: {ratio:.2}");
+    }
+}
+
+/// Returns the tokens that the pods behind a Service score in one minute, or in five at full depth.
+fn speed_with(limit: WindowLimit, pods: usize, length: usize, hit_rate: f64) -> f64 {
+    let mut random = Rng::with_seed(1);
+    let mut world = World::new(&[H200], pods);
+    world.handle(EngineEvent::Ready { server: 0, limit, check_time: Duration::from_secs(1) });
+    world.balancer = Some(random.fork());
+    world.fault = Box::new(move |score| (Rng::with_seed(score.into()).f64() < hit_rate).then_some(Fault::CacheHit));
+
+    let mut warm_up_tokens = 0;
+    for second in 0..WARM_UP_SECONDS + fuzz::by_depth(60, 300) {
+        if second == WARM_UP_SECONDS {
+            warm_up_tokens = world.core.scored().tokens;
+        }
+        while world.expected.len() < 450 {
+            world.next_token += 1;
+            let conversation = vec![world.next_token; random.usize(length / 2..length * 3 / 2)];
+            world.send_items(TenantId::new("a"), &[vec![conversation]]);
+        }
+        world.run_for(1.0);
+    }
+    (world.core.scored().tokens - warm_up_tokens) as f64
+}
+
+#[test]
+fn the_window_keeps_85_percent_of_the_full_speed_also_with_cache_hits() {
+    for (pods, length) in [1, 8].into_iter().flat_map(|pods| [1000, 4000, 16_000].map(|length| (pods, length))) {
+        for hit_rate in [0.0, 0.3] {
+            let [adaptive, full] = [WindowLimit::Slots(256), WindowLimit::Chosen(256)]
+                .map(|limit| speed_with(limit, pods, length, hit_rate));
+            println!("{pods} pods, {length} tokens, {hit_rate} hits: {:.2}", adaptive / full);
+            assert!(adaptive >= 0.85 * full);
+        }
+    }
+}
+
+#[test]
+fn the_window_is_at_its_floor_only_while_another_client_has_a_queue() {
+    let mut world = World::new(&[H200], 1);
+    world.send("a", 800, USUAL);
+    for foreign_calls in [0, 128, 0] {
+        for second in 0..120 {
+            world.queue_foreign_calls(foreign_calls, 1000);
+            world.run_for(1.0);
+            assert!(second < 100 || world.core.speed(0, world.now).is_at_floor == (foreign_calls > 0), "{second} s");
+        }
+    }
+}
+
+#[test]
+fn places_return_quickly_after_refusals_but_singly_at_a_lasting_limit() {
+    let places = |window: &Window| (0..).find(|questions| !window.has_room(*questions, 0)).unwrap();
+    let mut window = Window::new(WindowLimit::Slots(256));
+    (0..100).for_each(|_| window.record_refusal(3, None, Time::default()));
+    for _ in 0..3 {
+        (0..8).for_each(|_| window.record_answer());
+        assert_eq!(places(&window), 4);
+        window.record_refusal(3, None, Time::default());
+    }
+
+    (0..64).for_each(|_| window.record_answer());
+    assert_eq!(places(&window), 256);
+}

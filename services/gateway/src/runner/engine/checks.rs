@@ -151,9 +151,11 @@ impl EngineRunner {
         });
     }
 
-    pub(super) fn probe_silent_urls(&mut self) {
+    pub(super) fn review_urls(&mut self) {
         for server in 0..self.urls.len() {
-            if self.core.speed(server, self.now()).silence.is_some() {
+            let speed = self.core.speed(server, self.now());
+            self.urls[server].record_window(speed.is_at_floor);
+            if speed.silence.is_some() {
                 self.probe(server);
             }
         }

@@ -130,7 +130,7 @@ impl EngineRunner {
                     self.handle_event(EngineEvent::Tick);
                 }
                 _ = report.tick() => {
-                    self.probe_silent_urls();
+                    self.review_urls();
                     metrics::set_replicas(&self.model, &self.serving.borrow());
                     self.gauges.set(self.observe());
                 }

@@ -15,6 +15,10 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_MISMATCH_PAUSE: Duration = Duration::from_secs(60);
 /// Time for which the status shows a remark.
 const REMARK_DURATION: Duration = Duration::from_secs(60);
+/// Number of reports in a row, a second apart, after which a window at its floor gets a warning.
+const MAX_REPORTS_AT_FLOOR: u64 = 15;
+const FLOOR_WARNING: &str = "answers slowly, so its window of questions stays at the smallest size: if it has other \
+                             clients or idle GPUs, set engine.window, for example to 256";
 
 /// One URL.
 pub(super) struct Url {
@@ -27,6 +31,7 @@ pub(super) struct Url {
 
     /// The latest trouble that has not taken it out of service.
     remark: Option<(Instant, String)>,
+    reports_at_floor: u64,
     mismatches: u32,
     last_mismatch: Option<Instant>,
 }
@@ -39,6 +44,7 @@ impl Url {
             checks: CancellationToken::new(),
             is_probed: false,
             remark: None,
+            reports_at_floor: 0,
             mismatches: 0,
             last_mismatch: None,
         }
@@ -107,6 +113,13 @@ impl Url {
         self.remark = Some((Instant::now(), remark));
     }
 
+    pub(super) fn record_window(&mut self, is_at_floor: bool) {
+        self.reports_at_floor = if is_at_floor { self.reports_at_floor + 1 } else { 0 };
+        if self.reports_at_floor == MAX_REPORTS_AT_FLOOR {
+            tracing::warn!(url = self.address, "the engine {FLOOR_WARNING}");
+        }
+    }
+
     fn recent_trouble(&self) -> Option<&str> {
         let (time, remark) = self.remark.as_ref()?;
         (time.elapsed() < REMARK_DURATION).then_some(remark)
@@ -116,6 +129,9 @@ impl Url {
     pub(super) fn warning(&self) -> Option<String> {
         self.passed()?;
         let mut warnings = Vec::from_iter(self.recent_trouble().map(str::to_owned));
+        if self.reports_at_floor >= MAX_REPORTS_AT_FLOOR {
+            warnings.push(FLOOR_WARNING.to_owned());
+        }
         if let Some(time) = self.last_mismatch {
             warnings.push(format!(
                 "failed the check of its model or its known answers {} min ago, so its scores before that may be wrong: \

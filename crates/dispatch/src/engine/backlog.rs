@@ -40,7 +40,7 @@ pub(super) struct Backlog {
 pub(super) struct OpenRequest {
     key: QueueKey,
     admitted: Time,
-    deadline: Time,
+    pub(super) deadline: Time,
     size: WorkSize,
     questions: Range<QuestionId>,
     outcomes: Vec<ScoringOutcome>,

@@ -103,6 +103,7 @@ impl EngineCore {
             }
             EngineEvent::Lost(server) => {
                 self.servers[server].window = None;
+                self.servers[server].lost_at.get_or_insert(now);
                 for (id, attempt) in self.servers[server].attempts.clone() {
                     self.record_trouble(id, attempt);
                 }
@@ -209,7 +210,7 @@ impl EngineCore {
             let id = AttemptId { server, question, number: self.attempts };
             let has_prompt = open.group_server == Some(server);
             let attempt =
-                self.servers[server].new_attempt(&open.question, has_prompt, fleet.fallen(&open.history) > 0, now);
+                self.servers[server].new_attempt(&open.question, has_prompt, fleet.fallen(&open.history), now);
             self.servers[server].insert(id, attempt);
             open.attempts.push(id);
             self.actions.push(EngineAction::Send(id, open.request, open.question.clone()));
@@ -255,7 +256,7 @@ impl EngineCore {
     fn record_trouble(&mut self, id: AttemptId, attempt: Attempt) {
         let Some(open) = self.backlog.questions.get_mut(&id.question) else { return };
         open.history.add(id.server);
-        open.history.has_failed_alone |= attempt.is_only_suspect && self.servers[id.server].suspects == 0;
+        open.history.has_failed_alone |= attempt.is_last_trial && self.servers[id.server].suspects == 0;
 
         // the cause may be in the prompt
         let tried_at = open.history.tried_at.clone();

@@ -3,7 +3,7 @@
 //! - One that takes far longer than at the fastest server is *overdue*. It also goes to another server.
 //! - One that takes far longer than usual at its own server is *stuck*. Its call is closed, and it is asked again with
 //!   twice the patience.
-//! - One that may have crashed servers fails if none of these returns.
+//! - One that may go to no server fails: at once if it has crashed its last trial, or else if no server returns.
 
 use std::time::Duration;
 
@@ -19,9 +19,7 @@ const OVERDUE_MARGIN: Duration = Duration::from_secs(2);
 /// This margin is wider, because a closed call loses its place in the engine.
 const STUCK_MARGIN: Duration = Duration::from_secs(10);
 
-/// Time for which a question that has probably crashed servers waits for their return.
-const CULPRIT_WAIT: Duration = Duration::from_secs(20);
-/// The same for one that may only have been beside the cause. An engine needs minutes to start.
+/// Time for which a suspect that is kept from the last server waits for another. An engine needs minutes to start.
 const SUSPECT_WAIT: Duration = Duration::from_secs(300);
 
 impl EngineCore {
@@ -65,11 +63,11 @@ impl EngineCore {
         let mut barred = Vec::new();
         for id in &self.backlog.due {
             let Some(open) = self.backlog.questions.get(id) else { continue };
-            let limit = if open.history.has_failed_alone { CULPRIT_WAIT } else { SUSPECT_WAIT };
-            let has_waited = open.due_at.is_some_and(|due_at| now.since(due_at) > limit);
+            let has_waited = open.due_at.is_some_and(|due_at| now.since(due_at) > SUSPECT_WAIT);
+            let is_hopeless = has_waited || open.history.has_failed_alone;
             // a silent server may only be slow
             let are_lost = open.history.tried_at.iter().all(|server| self.servers[*server].window.is_none());
-            if has_waited && are_lost && open.attempts.is_empty() && fleet.is_barred(&open.history) {
+            if is_hopeless && are_lost && open.attempts.is_empty() && fleet.is_barred(&open.history) {
                 barred.push(*id);
             }
         }

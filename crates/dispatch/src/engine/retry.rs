@@ -1,12 +1,13 @@
 //! Decides where a question may be asked again, so that one which crashes engines does not end all of them.
 //!
 //! A crash fails all questions at the server, and any of them may be its cause. They are *suspects* while it is down.
+//! Most servers stop for other reasons, and often one after another. So a suspect first waits until no more go down.
 //!
 //! | the question | it may go to a further server |
 //! |---|---|
-//! | is a suspect | at first only without other suspects. One server gets none, unless it is the last |
-//! | was at two servers that are down, or one of its group was | not to the last one |
-//! | has failed again as the only suspect of a server | no |
+//! | is a suspect | at first only alone. One server gets no suspects, unless it is the last |
+//! | was at two servers that are down, or one of its group was | after a longer wait, and not to the last one |
+//! | has then failed again, as the only suspect of a server | no |
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::Time;
 pub(super) struct History {
     /// The servers at which it has failed or was overdue, the latest last.
     pub(super) tried_at: Vec<usize>,
-    /// True if it has failed as the only suspect of a server.
+    /// True if it has failed as the only suspect of a server, while two others that it was at were down.
     pub(super) has_failed_alone: bool,
 }
 
@@ -30,10 +31,15 @@ pub(super) struct Fleet<'a> {
     is_up: Vec<bool>,
     pub(super) up: usize,
     up_without_suspects: usize,
+    /// The time at which the latest of the lost servers went down.
+    last_loss: Option<Time>,
 }
 
-/// Time for which a suspect waits to be the only one at a server. Most crashes have other causes.
-const MAX_ISOLATION_WAIT: Duration = Duration::from_secs(10);
+/// The time without a further loss for which a suspect of one server waits, and that for a suspect of several.
+const FIRST_CALM: Duration = Duration::from_secs(5);
+const LATER_CALM: Duration = Duration::from_secs(20);
+/// Time for which it then waits to be the only suspect of a server.
+const MAX_ISOLATION_WAIT: Duration = Duration::from_secs(15);
 
 // === impl History ===
 
@@ -59,7 +65,8 @@ impl<'a> Fleet<'a> {
         }
         let up = servers.iter().zip(&is_up).filter(|(_, is_up)| **is_up);
         let up_without_suspects = up.clone().filter(|(server, _)| server.suspects == 0).count();
-        Self { servers, now, up: up.count(), is_up, up_without_suspects }
+        let last_loss = servers.iter().filter_map(|server| server.lost_at).max();
+        Self { servers, now, up: up.count(), is_up, up_without_suspects, last_loss }
     }
 
     /// Returns false for a server that is down, or pauses after a refusal.
@@ -73,7 +80,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// Returns true if a question that has waited since `due_at` may go to this server now.
-    pub(super) fn may_retry(&self, history: &History, server: usize, due_at: Time) -> bool {
+    pub(super) fn may_retry(&self, history: &History, server: usize, due_at: Time, deadline: Time) -> bool {
         let rank = history.rank(server);
         if rank.is_some() {
             let mut better =
@@ -83,13 +90,20 @@ impl<'a> Fleet<'a> {
         if self.is_confined(history) {
             return false;
         }
-        if self.fallen(history) == 0 || self.up == 1 {
+        let fallen = self.fallen(history);
+        if fallen == 0 || self.up == 1 {
             return true;
         }
-        match self.servers[server].suspects {
-            0 => self.up_without_suspects > 1,
-            _ => self.now.since(due_at) >= MAX_ISOLATION_WAIT,
+
+        let calm = if fallen == 1 { FIRST_CALM } else { LATER_CALM };
+        let mut may_go_at = self.last_loss.map_or(due_at, |loss| due_at.max(loss + calm));
+        if self.servers[server].suspects > 0 {
+            may_go_at = may_go_at + MAX_ISOLATION_WAIT;
+        } else if self.up_without_suspects == 1 {
+            return false;
         }
+        // caution must leave time for the answer
+        self.now >= may_go_at.min(due_at + deadline.since(due_at) / 2)
     }
 
     /// Returns true if servers are up, but the question must wait for one of those that are down.

@@ -13,6 +13,8 @@ use crate::Time;
 pub(super) struct Server {
     /// None while it is out of service.
     pub(super) window: Option<Window>,
+    /// The time at which it went down, until it returns.
+    pub(super) lost_at: Option<Time>,
     pub(super) attempts: BTreeMap<AttemptId, Attempt>,
     /// The tokens of these in its window.
     tokens: u64,
@@ -36,8 +38,8 @@ pub(super) struct Attempt {
     pub(super) sent: Time,
     work: Work,
     pub(super) is_suspect: bool,
-    /// True if the server had no other suspect when it was sent.
-    pub(super) is_only_suspect: bool,
+    /// True if its question was at several servers that are down, and this one had no other suspect.
+    pub(super) is_last_trial: bool,
     /// True if its question was queued for another server. The call goes on, because the first answer counts.
     pub(super) is_overdue: bool,
 }
@@ -74,6 +76,7 @@ const MIN_COMPARED_ANSWERS: f64 = 6.5;
 impl Server {
     pub(super) fn enter_service(&mut self, limit: WindowLimit, check_time: Duration, now: Time) {
         self.window = Some(Window::new(limit));
+        self.lost_at = None;
         self.check_time = check_time;
         self.record_sign_of_life(now);
     }
@@ -82,18 +85,25 @@ impl Server {
         self.window.as_ref().is_some_and(|window| window.has_room(self.attempts.len(), self.tokens))
     }
 
+    /// Returns true if it reads a single suspect. Other work would make each such trial take as long as a whole window.
+    pub(super) fn is_trying_suspect(&self) -> bool {
+        self.suspects == 1 && self.tokens > 0
+    }
+
     pub(super) fn is_at_floor(&self) -> bool {
         self.window.as_ref().is_some_and(|window| window.is_at_floor(self.attempts.len(), self.tokens))
     }
 
     /// Describes a call that starts now. `has_prompt` is true if the server has got another question of the group.
-    pub(super) fn new_attempt(&self, question: &Question, has_prompt: bool, is_suspect: bool, now: Time) -> Attempt {
+    /// The question was at `fallen` servers that are down.
+    pub(super) fn new_attempt(&self, question: &Question, has_prompt: bool, fallen: usize, now: Time) -> Attempt {
         let tokens = MIN_QUESTION_TOKENS.max(if has_prompt { question.tail.len() as u64 } else { question.tokens() });
         let work = match question.critique_tokens {
             Some(max_tokens) => Work::Write { max_tokens },
             None => Work::Read { tokens, open_tokens: self.tokens + tokens },
         };
-        Attempt { sent: now, work, is_suspect, is_only_suspect: is_suspect && self.suspects == 0, is_overdue: false }
+        let is_last_trial = fallen > 1 && self.suspects == 0;
+        Attempt { sent: now, work, is_suspect: fallen > 0, is_last_trial, is_overdue: false }
     }
 
     pub(super) fn insert(&mut self, id: AttemptId, attempt: Attempt) {

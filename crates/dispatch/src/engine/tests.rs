@@ -1,5 +1,6 @@
 //! Runs the core against imitated engines, in virtual time.
 
+mod crashes;
 mod window;
 mod world;
 
@@ -67,42 +68,6 @@ fn a_slow_url_does_not_hold_the_batch() {
         assert!(seconds < alone + 4.0, "{seconds:.1} s against {alone:.1} s");
     }
     assert!(world.core.speed(1, world.now).slowdown.is_some());
-}
-
-#[test]
-fn a_question_that_crashes_engines_ends_two_also_if_it_is_sent_again() {
-    let mut world = World::new(&[H200; 4], 1);
-    world.fault = Box::new(|score| (score == 43).then_some(Fault::Crash));
-    let groups = world.groups(32, USUAL);
-    for _ in 0..3 {
-        let request = world.send_items(TenantId::new("a"), &groups);
-        assert!(world.wait_for(request) < 40.0);
-        assert_eq!((world.failures(request), world.is_up.iter().filter(|is_up| **is_up).count()), (1, 2));
-    }
-}
-
-#[test]
-fn a_prompt_that_crashes_engines_leaves_one() {
-    for (urls, group) in (3..7).flat_map(|urls| (0..12).map(move |group| (urls, group))) {
-        let mut world = World::new(&vec![H200; urls], 1);
-        world.fault = Box::new(move |score| (score / 8 == group).then_some(Fault::Crash));
-        let request = world.send("a", 32, USUAL);
-        world.wait_for(request);
-        assert!(world.is_up.contains(&true), "{urls} URLs, group {group}");
-        world.time("b", 4, USUAL);
-    }
-}
-
-#[test]
-fn a_killed_url_loses_nothing() {
-    for urls in 2..5 {
-        let mut world = World::new(&vec![H200; urls], 1);
-        let request = world.send("a", 32, USUAL);
-        world.run_for(1.0);
-        world.crash(0);
-        assert!(world.wait_for(request) < 15.0);
-        assert_eq!(world.failures(request), 0);
-    }
 }
 
 #[test]

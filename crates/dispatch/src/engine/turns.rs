@@ -81,6 +81,9 @@ impl Backlog {
         let mut impatient = None;
         for index in 0.. {
             if index == self.due.len() {
+                if fleet.servers[server].is_trying_suspect() && fleet.up > 1 {
+                    break;
+                }
                 let Some(id) = self.queue.pop() else { break };
                 self.make_due(id, fleet.now);
             }
@@ -106,7 +109,8 @@ impl Backlog {
             return Fit::MustWait;
         }
         if !open.history.tried_at.is_empty() {
-            return if fleet.may_retry(&open.history, server, due_at) { Fit::Suits } else { Fit::MustWait };
+            let deadline = self.requests.get(&open.request).map_or(due_at, |request| request.deadline);
+            return if fleet.may_retry(&open.history, server, due_at, deadline) { Fit::Suits } else { Fit::MustWait };
         }
         match open.group_server {
             Some(other) if other != server && fleet.is_open(other) => Fit::PrefersOther(fleet.now.since(due_at)),

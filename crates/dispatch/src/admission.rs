@@ -146,6 +146,12 @@ pub(crate) fn check_items(items: &[Item], max_tokens: u64) -> Result<(), Admissi
     Ok(())
 }
 
+/// Returns true if a deadline is near enough to give up a request by a prediction, while requests have `waited` this long.
+/// The speed of the last seconds can be far too low, so only a real wait justifies a look far ahead.
+pub(crate) fn is_predictable(time_left: Duration, waited: Duration) -> bool {
+    time_left <= waited.saturating_mul(2)
+}
+
 // === impl QueueLimits ===
 
 impl QueueLimits {
@@ -254,13 +260,13 @@ impl DrainRate {
         let has_stalled = self.usual_gap > 0.0 && seconds > STALL_FACTOR * self.usual_gap + STALL_MARGIN_SECONDS;
 
         // If steps have become longer for good, only the first one counts as a stall.
-        let decay = (-seconds / AVERAGED_SECONDS).exp();
-        self.usual_gap = seconds.max(self.usual_gap * decay);
+        self.usual_gap = seconds.max(self.usual_gap - seconds);
         if was_idle || has_stalled {
-            (self.tokens, self.cost, self.busy_seconds) = (0.0, 0.0, 0.0);
+            *self = Self { tokens: 0.0, cost: 0.0, busy_seconds: 0.0, ..*self };
             return;
         }
 
+        let decay = (-seconds / AVERAGED_SECONDS).exp();
         self.tokens = self.tokens * decay + size.tokens as f64;
         self.cost = self.cost * decay + self.cost_of(size) as f64;
         self.busy_seconds = self.busy_seconds * decay + seconds;

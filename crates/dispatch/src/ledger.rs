@@ -441,6 +441,12 @@ impl Ledger {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
+    /// Returns the time at which the request with the next deadline was admitted.
+    pub(crate) fn most_urgent_admitted_at(&self) -> Option<Time> {
+        let (_, request) = self.deadlines.first()?;
+        Some(self.requests.get(request)?.admitted_at)
+    }
+
     /// Returns the unfinished pieces of a request.
     pub(crate) fn pieces_of(&self, request: RequestId) -> Vec<PieceId> {
         self.requests.get(&request).into_iter().flat_map(|entry| &entry.pieces).copied().collect()

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use dispatch::{AdmissionError, QueueLimits};
 
-use crate::load::{SimulatedLoad, TenantLayout};
+use crate::load::{LARGE_MODEL, REQUEST_TIMEOUT, SimulatedLoad, TenantLayout, start_cluster};
 use crate::random::SeededRandom;
 use crate::score::POISON_TOKEN;
 use crate::time::{Micros, SECOND};
@@ -459,6 +459,21 @@ fn work_computed_under_overload_mostly_completes_whole_groups_in_time() {
         println!("{case}: {:.3} of what was sent, {utilization:.3} of the time", completed / sent);
         assert!(completed / sent > 0.9, "{case}");
     }
+}
+
+#[test]
+fn large_calls_with_distant_deadlines_are_not_begun_too_late() {
+    let mut world = start_cluster(3, ClusterShape { gateways: 1, replicas: 1, ..LARGE_MODEL });
+    for _ in 0..20 {
+        // A call takes 53 s.
+        let items = (0..400).map(|_| random_conversation(&mut world.random, 500)).collect();
+        world.send_request(TENANT_A, REQUEST_TIMEOUT, items);
+        world.run_for(20 * SECOND);
+    }
+    world.run_for(REQUEST_TIMEOUT);
+
+    assert!(world.clients.refusals > 0);
+    assert_eq!(world.clients.completed_tokens["a"], world.clients.sent_tokens["a"]);
 }
 
 #[test]

@@ -178,4 +178,5 @@ fn the_drain_rate_forgets_a_stall_and_an_old_speed_but_follows_steps_that_stay_l
     assert_eq!(predicted_after(&[1.0, 1.0, 30.0, 1.0], 0), Some(1.0));
     assert_eq!(predicted_after(&[1.0, 1.0, 30.0, 30.0], 50), Some(30.0));
     assert_eq!(predicted_after(&[1.0, 1.0, 30.0, 30.0], 70), None);
+    assert_eq!(predicted_after(&[50.0, 10.0, 50.0], 0), Some(50.0), "two slow replicas answer in turn");
 }

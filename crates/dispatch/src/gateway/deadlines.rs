@@ -8,13 +8,13 @@ use std::time::Duration;
 use protocol::PieceId;
 
 use super::Core;
+use crate::admission::is_predictable;
 use crate::ledger::RequestProgress;
 use crate::work_size::WorkSize;
 use crate::{AdmissionError, CoreAction, QueueKey, ScoringFailure, ScoringRequest, Time};
 
-/// Time left above which nothing is predicted. A throughput of the last seconds says nothing about days, and clients
-/// without a timeout name a deadline far beyond this.
-const MAX_PREDICTED_TIME: Duration = Duration::from_secs(24 * 3600);
+/// A deadline within this time is judged even if no request has waited yet.
+const MIN_HORIZON: Duration = Duration::from_secs(30);
 
 // === impl Core ===
 
@@ -32,7 +32,7 @@ impl Core {
         }
 
         // A row is judged only at its turn: the estimate may improve before the next row of its lane arrives.
-        if request.is_row || self.held_tokens() == 0 {
+        if request.is_row || self.held_tokens() == 0 || !self.may_predict(now, now, request.deadline) {
             return Ok(());
         }
 
@@ -65,7 +65,7 @@ impl Core {
     fn wait_beyond_deadline(&self, now: Time, piece: PieceId, progress: RequestProgress) -> Option<Duration> {
         let held = self.held_tokens();
         let size = progress.remaining;
-        if held <= size.tokens {
+        if held <= size.tokens || !self.may_predict(now, progress.received, progress.deadline) {
             return None;
         }
 
@@ -77,6 +77,11 @@ impl Core {
             last_step + self.queued_cost(until_done.saturating_sub(size.tokens), size)
         };
         self.wait_if_longer_than(progress.deadline.since(now), self.drain_rate.cost_of(size), queued_ahead)
+    }
+
+    fn may_predict(&self, now: Time, received: Time, deadline: Time) -> bool {
+        let waited = now.since(self.ledger.most_urgent_admitted_at().unwrap_or(now).min(received));
+        deadline.since(now) <= MIN_HORIZON || is_predictable(deadline.since(now), waited)
     }
 
     /// Keeps later rows from taking the place of a row that is given up, and that would have taken `wait`.
@@ -104,10 +109,6 @@ impl Core {
         cost: u64,
         queued_ahead: impl FnOnce() -> u64,
     ) -> Option<Duration> {
-        if time_left > MAX_PREDICTED_TIME {
-            return None;
-        }
-
         let sent = self.ledger.sent_work();
         let step_tokens = self.step_tokens();
         let max_cost = self.drain_rate.cost_of(self.admission.held() + sent.total()) + step_tokens + cost;

@@ -116,15 +116,16 @@ fn deadlines_count_attention_and_only_a_turn_of_a_long_conversation() {
     handle(&mut core, at(1000), Event::Admit(request(1, 900_000, &[conversation(1000)])));
     assert_eq!(grant(&mut core, at(1000), 1000).len(), 1);
 
-    let mut is_refused = |id: u64, seconds: u64, tokens| {
-        let admit = Event::Admit(request(id, 1000 + seconds * 1000, &[conversation(tokens)]));
-        let actions = handle(&mut core, at(1000), admit);
-        handle(&mut core, at(1000), Event::Cancel(RequestId(id)));
+    let mut is_refused = |now: u64, id: u64, seconds: u64, tokens| {
+        let admit = Event::Admit(request(id, now + seconds * 1000, &[conversation(tokens)]));
+        let actions = handle(&mut core, at(now), admit);
+        handle(&mut core, at(now), Event::Cancel(RequestId(id)));
         matches!(actions[..], [CoreAction::Refuse { refusal: AdmissionError::Deadline { .. }, .. }])
     };
-    assert!(!is_refused(2, 2, 10), "the 40 s of the long conversation are not ahead of a small call");
-    assert!(is_refused(3, 60, 1000), "2,000 tokens take 20 s at the rate of tokens, but they cost 80 s");
-    assert!(!is_refused(4, 90, 1000));
+    assert!(!is_refused(1000, 2, 2, 10), "the 40 s of the long conversation are not ahead of a small call");
+    assert!(!is_refused(1000, 3, 60, 1000), "nothing has waited yet");
+    assert!(is_refused(50_000, 4, 60, 1000), "2,000 tokens take 20 s at the rate of tokens, but they cost 80 s");
+    assert!(!is_refused(50_000, 5, 90, 1000));
 }
 
 #[test]

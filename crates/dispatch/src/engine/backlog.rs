@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
+use std::time::Duration;
 
 use limits::Cost;
 
@@ -38,10 +39,12 @@ pub(super) struct Backlog {
 }
 
 pub(super) struct OpenRequest {
-    key: QueueKey,
+    pub(super) key: QueueKey,
     admitted: Time,
     pub(super) deadline: Time,
-    size: WorkSize,
+    pub(super) size: WorkSize,
+    /// True if one of its questions was sent.
+    pub(super) is_begun: bool,
     questions: Range<QuestionId>,
     outcomes: Vec<ScoringOutcome>,
 }
@@ -116,8 +119,8 @@ impl Backlog {
         let deadline = request.deadline;
         let questions = first_id..self.next_id;
         self.deadlines.insert((deadline, request.id));
-        self.requests
-            .insert(request.id, OpenRequest { key, admitted: now, deadline, size, questions, outcomes: Vec::new() });
+        let open = OpenRequest { key, admitted: now, deadline, size, is_begun: false, questions, outcomes: Vec::new() };
+        self.requests.insert(request.id, open);
         Ok(())
     }
 
@@ -128,6 +131,12 @@ impl Backlog {
         let first = self.questions.range(..id).rev().take_while(is_member).last().map_or(id, |(id, _)| *id);
         let last = self.questions.range(id..).take_while(is_member).last().map_or(id, |(id, _)| *id);
         first..last + 1
+    }
+
+    /// Returns the age of the oldest request.
+    pub(super) fn longest_wait(&self, now: Time) -> Duration {
+        let oldest = self.questions.values().next().and_then(|open| self.requests.get(&open.request));
+        oldest.map_or(Duration::ZERO, |request| now.since(request.admitted))
     }
 
     pub(super) fn questions_of(&self, request: RequestId) -> Range<QuestionId> {

@@ -9,6 +9,7 @@
 //! their deadline.
 
 mod backlog;
+mod deadlines;
 mod event;
 mod overdue;
 mod question;
@@ -182,9 +183,7 @@ impl EngineCore {
             && deadline <= now
         {
             self.backlog.deadlines.pop_first();
-            for id in self.backlog.questions_of(request) {
-                self.finish(id, Err(ScoringFailure::DeadlineExceeded), now..now);
-            }
+            self.expire(request, now);
         }
         self.reviewed_at = now;
         self.move_late_questions(now);
@@ -204,17 +203,25 @@ impl EngineCore {
                 candidates.retain(|other| *other != server);
                 continue;
             };
-            let Some(open) = self.backlog.questions.get_mut(&question) else { continue };
-
-            self.attempts += 1;
-            let id = AttemptId { server, question, number: self.attempts };
+            let Some(open) = self.backlog.questions.get(&question) else { continue };
             let has_prompt = open.group_server == Some(server);
             let attempt =
                 self.servers[server].new_attempt(&open.question, has_prompt, fleet.fallen(&open.history), now);
-            self.servers[server].insert(id, attempt);
-            open.attempts.push(id);
-            self.actions.push(EngineAction::Send(id, open.request, open.question.clone()));
+            if !self.give_up_if_late(open.request, server, now) {
+                self.send(question, server, attempt);
+            }
         }
+    }
+
+    fn send(&mut self, question: QuestionId, server: usize, attempt: Attempt) {
+        let Some(open) = self.backlog.questions.get_mut(&question) else { return };
+        self.backlog.requests.entry(open.request).and_modify(|request| request.is_begun = true);
+
+        self.attempts += 1;
+        let id = AttemptId { server, question, number: self.attempts };
+        self.servers[server].insert(id, attempt);
+        open.attempts.push(id);
+        self.actions.push(EngineAction::Send(id, open.request, open.question.clone()));
     }
 }
 

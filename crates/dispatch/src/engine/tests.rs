@@ -1,6 +1,7 @@
 //! Runs the core against imitated engines, in virtual time.
 
 mod crashes;
+mod overload;
 mod window;
 mod world;
 

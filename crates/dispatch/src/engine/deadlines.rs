@@ -1,0 +1,49 @@
+//! Gives up a request that would miss its deadline, by the rule for replicas: before its first question is sent, and not
+//! if it is alone. Otherwise an overloaded engine gets only questions that are about to expire, and answers none.
+
+use super::EngineCore;
+use super::backlog::OpenRequest;
+use crate::admission::is_predictable;
+use crate::{RequestId, ScoringFailure, Time};
+
+impl EngineCore {
+    /// Fails a request whose turn has come at a server, if it is late. Returns true if it has failed.
+    pub(super) fn give_up_if_late(&mut self, id: RequestId, server: usize, now: Time) -> bool {
+        let Some(request) = self.backlog.requests.get(&id) else { return false };
+        let time_left = request.deadline.since(now);
+
+        // An engine seems slow while it has few questions. So a new burst is not judged before it has shown the speed.
+        let is_in_reach = is_predictable(time_left, self.backlog.longest_wait(now));
+        let may_try = request.is_begun || self.backlog.requests.len() == 1 || !is_in_reach;
+        if may_try || self.predict(request, server).is_none_or(|seconds| seconds <= time_left.as_secs_f64()) {
+            return false;
+        }
+        self.expire(id, now);
+        true
+    }
+
+    pub(super) fn expire(&mut self, request: RequestId, now: Time) {
+        for id in self.backlog.questions_of(request) {
+            self.finish(id, Err(ScoringFailure::DeadlineExceeded), now..now);
+        }
+    }
+
+    /// Returns the seconds that a request would take behind the open calls; None if the server is idle.
+    fn predict(&self, request: &OpenRequest, server: usize) -> Option<f64> {
+        if self.servers[server].attempts.is_empty() {
+            return None;
+        }
+        let open_calls: usize = self.servers.iter().map(|server| server.attempts.len()).sum();
+        let held = self.backlog.admission.held();
+        let sent_tokens = open_calls as u64 * held.tokens.div_ceil(held.conversations);
+        let until_done = sent_tokens + self.backlog.queue.with_other_tenants(&request.key, request.size.tokens);
+
+        // Answers come in steps, so there is a margin. It is narrow if little other work could use the time.
+        let tokens = until_done + held.tokens.saturating_sub(until_done).clamp(sent_tokens / 3, sent_tokens);
+
+        // The throughput seems too low when a burst of answers begins, and their times seem too long after a stall.
+        let by_throughput = self.backlog.drain_rate.predict(tokens)?.as_secs_f64();
+        let by_answers = self.servers[server].usual_time().as_secs_f64() * tokens as f64 / sent_tokens as f64;
+        Some(by_throughput.min(by_answers))
+    }
+}

@@ -1,0 +1,53 @@
+//! Tests of calls that expire, and of calls that only just meet their deadlines.
+
+use std::time::Duration;
+
+use super::world::World;
+use super::{CPU, H200, USUAL, group_tokens};
+use crate::engine::{EngineEvent, WindowLimit};
+
+#[test]
+fn under_steady_overload_most_of_the_time_goes_to_calls_that_get_all_their_scores() {
+    let calls = [(H200, 1, 2.0), (H200, 1, 5.0), (H200, 1, 20.0), (H200, 16, 30.0), (CPU, 1, 300.0)];
+    for ((gpu, groups, timeout), urls) in calls.into_iter().flat_map(|call| [(call, 1), (call, 3)]) {
+        let mut world = World::new(&vec![gpu; urls], 1);
+        world.timeout = timeout;
+        let call_seconds = gpu.seconds(groups as u64 * group_tokens(USUAL)) / urls as f64;
+
+        // the first half fills the queue
+        let count = (2.4 * 6.0 * f64::max(timeout, 10.0) / call_seconds) as usize;
+        let mut start = (world.now, 0);
+        for index in 0..count {
+            if index == count / 2 {
+                start = (world.now, complete_calls(&world));
+            }
+            world.send(["a", "b"][index % 2], groups, USUAL);
+            world.run_for(call_seconds / 2.4);
+        }
+        let share = (complete_calls(&world) - start.1) as f64 * call_seconds / world.now.since(start.0).as_secs_f64();
+        println!("{urls} URLs, {groups} groups, {timeout} s: {share:.2}");
+        assert!(share >= 0.85);
+    }
+}
+
+fn complete_calls(world: &World) -> usize {
+    world.answers.keys().filter(|request| world.failures(**request) == 0).count()
+}
+
+#[test]
+fn a_step_that_nearly_fills_its_timeout_loses_nothing_although_single_calls_have_shown_a_low_speed() {
+    let shape = [0, 2000];
+    for (limit, groups) in [(WindowLimit::Slots(256), 1), (WindowLimit::Slots(256), 160), (WindowLimit::Chosen(256), 8)]
+    {
+        let mut world = World::new(&[H200], 8);
+        world.handle(EngineEvent::Ready { server: 0, limit, check_time: Duration::from_secs(1) });
+        for _ in 0..200 {
+            world.time("a", 1, [0, 10]);
+        }
+
+        world.timeout = 1.1 * H200.seconds(320 * group_tokens(shape)) / 8.0;
+        let calls = Vec::from_iter((0..320 / groups).map(|_| world.send("a", groups, shape)));
+        world.run_until(|world| world.expected.is_empty());
+        assert!(calls.iter().all(|call| world.failures(*call) == 0), "{limit:?}, {groups} groups");
+    }
+}

@@ -8,7 +8,14 @@
 //! |---|---|
 //! | its generation, or its named adapters | when it has more replicas |
 //! | its files or settings | when it has more replicas. After a promotion, as in the next row |
-//! | its numerics, such as the kind of GPU | when no replica has the held version, and none has returned in time |
+//! | its numerics, such as the kind of GPU | in a *takeover* |
+//!
+//! A takeover needs replicas that a gateway can use. It happens in these cases:
+//! - The fleet has grown beyond three times the most replicas that the hold has had. No drain makes a fleet grow.
+//! - A rollout has replaced the last held replica.
+//! - No held replica can be used, and none has returned in time.
+//!
+//! Links and clocks differ between gateways. So one of them stores the new hold, and all follow that record.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,12 +26,14 @@ use crate::{Hold, Time, Version, VersionDetails};
 /// The hold of a model, and the one that this gateway wants.
 #[derive(Debug, Default)]
 pub(crate) struct Election {
-    pub(crate) hold: Option<Hold>,
+    hold: Option<Hold>,
+    /// The last known [`Hold::peak_replicas`]. Gateways of 0.8.0 drop it when they write the record.
+    peak_replicas: Option<u64>,
     winner: Option<Hold>,
     vacancy: Option<Vacancy>,
 }
 
-/// The time in which only replicas of other versions are left.
+/// The time in which only replicas of other versions can be used.
 #[derive(Debug)]
 struct Vacancy {
     /// None until the next proposal, which knows the time.
@@ -41,6 +50,8 @@ pub(crate) struct Offer<'a> {
     pub(crate) details: Option<&'a VersionDetails>,
     /// None unless it serves.
     pub(crate) epoch: Option<u64>,
+    /// True if this gateway has a link to it, or if it prepares without a problem.
+    pub(crate) is_usable: bool,
 }
 
 /// The hold that a gateway wants in the registry.
@@ -48,6 +59,8 @@ pub(crate) struct Offer<'a> {
 pub struct HoldProposal {
     /// The new hold.
     pub hold: Hold,
+    /// True if the reason is that this gateway can use no held replica. Other gateways may still use one.
+    pub ends_vacancy: bool,
     /// The hold that the gateway knows.
     known: Option<Hold>,
 }
@@ -63,11 +76,26 @@ struct Votes {
 /// Time for which calls wait for the held version to return. It is longer than a lease, and shorter than the timeouts of
 /// trainers. A replica has returned as soon as it knows its fingerprint, which is before it loads its weights.
 const MAX_VACANCY: Duration = Duration::from_secs(30);
+/// The size of the fleet up to which the hold stays, as a multiple of its peak.
+const MAX_FLEET_FACTOR: u64 = 3;
+/// The same for a hold whose peak is unknown. Some of its replicas may be drained.
+const MAX_FLEET_FACTOR_WITHOUT_PEAK: u64 = 5;
 
 // === impl Election ===
 
 impl Election {
-    /// Returns the version to serve, if there is one. The result does not depend on the time.
+    pub(crate) fn hold(&self) -> Option<&Hold> {
+        self.hold.as_ref()
+    }
+
+    pub(crate) fn set_hold(&mut self, hold: Hold) {
+        if hold.peak_replicas.is_some() || self.hold.as_ref().is_none_or(|known| known.version != hold.version) {
+            self.peak_replicas = hold.peak_replicas;
+        }
+        self.hold = Some(hold);
+    }
+
+    /// Returns the version to serve, if there is one. The result depends neither on the time nor on links.
     pub(crate) fn elect(&mut self, all: &[Offer<'_>], promoted: Option<u64>) -> Option<Version> {
         let since = self.vacancy.take().and_then(|vacancy| vacancy.since);
         self.winner = None;
@@ -78,53 +106,78 @@ impl Election {
             None => largest_group(all, |version| version.generation, held)?.version.generation,
         };
         let offers = Vec::from_iter(all.iter().copied().filter(|offer| offer.version.generation == generation));
-        let successor = majority(&offers, None)?;
-        let Some(hold) = &self.hold else { return Some(self.accept(successor, &offers)) };
+        let largest = majority(&offers, None)?;
+        let Some(hold) = &self.hold else { return Some(self.accept(largest, &offers, 0)) };
 
         let is_new_generation = generation != hold.version.generation;
         let allows_other_files = is_new_generation || promoted.is_none();
         let is_eligible =
-            |offer: &&Offer<'_>| offer.has_scores_of(hold) || (allows_other_files && offer.has_numerics_of(hold));
-        if let Some(winner) = majority(offers.iter().filter(is_eligible), held) {
-            return Some(self.accept(winner, &offers));
-        }
+            |offer: &Offer<'_>| offer.has_scores_of(hold) || (allows_other_files && offer.has_numerics_of(hold));
+        let eligible = Vec::from_iter(offers.iter().copied().filter(is_eligible));
+        let winner = majority(&eligible, held);
 
         // New replicas may bring a generation with other numerics. A rollback among loaded versions must not.
-        let was_idle = all.iter().any(|offer| offer.replica == successor.replica && offer.is_kept_idle_by(hold));
-        if is_new_generation && !was_idle {
-            return Some(self.accept(successor, &offers));
+        let was_idle = all.iter().any(|offer| offer.replica == largest.replica && offer.is_kept_idle_by(hold));
+        if winner.is_none() && is_new_generation && !was_idle {
+            return Some(self.accept(largest, &offers, 0));
         }
 
-        let is_returning = offers.iter().any(|offer| is_eligible(&offer));
-        if !is_returning {
-            if offers.iter().any(|offer| *offer.replica == *hold.replica) {
-                // the last replica has returned with other numerics
-                return Some(self.accept(successor, &offers));
-            }
-            self.vacancy = Some(Vacancy { since, successor: successor.to_hold() });
+        let peak = self.peak(count_serving(&eligible), count_serving(&offers));
+        let has_last_changed = eligible.is_empty() && offers.iter().any(|offer| *offer.replica == *hold.replica);
+        let served = match winner {
+            Some(winner) => Some(self.accept(winner, &offers, peak)),
+            None if is_new_generation => None,
+            None => Some(hold.version.clone()),
+        };
+
+        let usable = offers.iter().filter(|offer| offer.is_usable);
+        let rivals = usable.clone().filter(|offer| Some(offer.version) != served.as_ref());
+        let Some(rival) = majority(rivals, None) else { return served };
+        let is_holder = |offer: &&Offer<'_>| winner.is_none_or(|winner| winner.version == offer.version);
+        let mut holders = eligible.iter().filter(is_holder);
+
+        let fleet = count_serving(usable.filter(|offer| offer.version == rival.version).chain(holders.clone()));
+        if fleet > MAX_FLEET_FACTOR * peak || (has_last_changed && fleet >= peak) {
+            self.winner = Some(rival.to_hold(&offers, 0));
+        } else if !holders.any(|offer| offer.is_usable) {
+            self.vacancy = Some(Vacancy { since, successor: rival.to_hold(&offers, 0) });
         }
-        if is_new_generation { None } else { Some(hold.version.clone()) }
+        served
+    }
+
+    /// Returns the most replicas that the hold has had, if it now has this many of the fleet.
+    fn peak(&self, replicas: u64, fleet: u64) -> u64 {
+        match self.peak_replicas {
+            Some(peak) => peak.max(replicas),
+            // one replica against five is odd, but one against three may be the rest of three
+            None if replicas > 0 && fleet > MAX_FLEET_FACTOR_WITHOUT_PEAK * replicas => replicas,
+            None => fleet,
+        }
     }
 
     /// Records the winner. The hold keeps its replica if it can, so that it is rarely written.
-    fn accept(&mut self, winner: Offer<'_>, offers: &[Offer<'_>]) -> Version {
+    fn accept(&mut self, winner: Offer<'_>, offers: &[Offer<'_>], earlier_peak: u64) -> Version {
         let named = self.hold.as_ref().map(|hold| &*hold.replica);
         let mut winners = offers.iter().filter(|offer| offer.version == winner.version && offer.epoch.is_some());
-        self.winner = Some(winners.find(|offer| Some(offer.replica) == named).unwrap_or(&winner).to_hold());
+        let kept = winners.find(|offer| Some(offer.replica) == named).unwrap_or(&winner);
+        self.winner = Some(kept.to_hold(offers, earlier_peak));
         winner.version.clone()
     }
 
-    /// Returns the hold that the registry should have. A successor is served only once it is stored there, because the
-    /// clocks of gateways would not agree.
+    /// Returns the hold that the registry should have.
     pub(crate) fn proposal(&mut self, now: Time) -> Option<HoldProposal> {
         let known = self.hold.clone();
         if let Some(Vacancy { since, successor }) = &mut self.vacancy
             && now.since(*since.get_or_insert(now)) >= MAX_VACANCY
         {
-            return Some(HoldProposal { hold: successor.clone(), known });
+            return Some(HoldProposal { hold: successor.clone(), ends_vacancy: true, known });
         }
-        Some(HoldProposal { hold: self.winner.as_ref().or(known.as_ref())?.clone(), known })
+        Some(HoldProposal { hold: self.winner.as_ref().or(known.as_ref())?.clone(), ends_vacancy: false, known })
     }
+}
+
+fn count_serving<'a: 'o, 'o>(offers: impl IntoIterator<Item = &'o Offer<'a>>) -> u64 {
+    offers.into_iter().filter(|offer| offer.epoch.is_some()).count() as u64
 }
 
 /// Returns the oldest replica of the version that most replicas serve.
@@ -188,8 +241,14 @@ impl Offer<'_> {
         }
     }
 
-    fn to_hold(self) -> Hold {
-        Hold { replica: self.replica.into(), version: self.version.clone(), details: self.details.cloned() }
+    fn to_hold(self, offers: &[Offer<'_>], earlier_peak: u64) -> Hold {
+        let replicas = count_serving(offers.iter().filter(|offer| offer.version == self.version));
+        Hold {
+            replica: self.replica.into(),
+            version: self.version.clone(),
+            details: self.details.cloned(),
+            peak_replicas: Some(replicas.max(earlier_peak)),
+        }
     }
 }
 

@@ -134,7 +134,7 @@ impl Membership {
             }
             RegistryChange::Held { model, hold } => {
                 if *model == *self.terms.model {
-                    self.election.hold = Some(hold);
+                    self.election.set_hold(hold);
                     self.needs_election = true;
                 }
                 Vec::new()
@@ -422,7 +422,7 @@ impl Membership {
 
     fn has_held_numerics(&self, replica: ReplicaId) -> bool {
         let offer = self.members.get(&replica).and_then(Member::offer);
-        offer.zip(self.election.hold.as_ref()).is_some_and(|(offer, hold)| offer.has_numerics_of(hold))
+        offer.zip(self.election.hold()).is_some_and(|(offer, hold)| offer.has_numerics_of(hold))
     }
 
     /// Returns the replicas that have an open link and are not draining.
@@ -562,7 +562,7 @@ impl Membership {
                 && let Some(offer) = member.offer()
                 && (Some(offer.version.generation) == served || !holders.contains(offer.replica))
             {
-                let difference = offer.describe_difference(self.election.hold.as_ref());
+                let difference = offer.describe_difference(self.election.hold());
                 view.idle_reason = Some(format!("another version is served, {difference}"));
             }
             view
@@ -602,7 +602,8 @@ impl Member {
         let RankView { configured_replica: replica, version, details, .. } = self.view.ranks.get(&0)?;
         let details = details.as_ref();
         if let Some(DialTarget { version, leader }) = &self.target {
-            return Some(Offer { replica, version, details, epoch: Some(leader.epoch) });
+            let is_usable = matches!(self.link, LinkState::Open { .. });
+            return Some(Offer { replica, version, details, epoch: Some(leader.epoch), is_usable });
         }
 
         let ranks = self.view.ranks.values();
@@ -610,7 +611,7 @@ impl Member {
         if version.fingerprint.is_empty() || preparing.count() < self.view.world_size as usize {
             return None;
         }
-        Some(Offer { replica, version, details, epoch: None })
+        Some(Offer { replica, version, details, epoch: None, is_usable: !self.view.has_failed() })
     }
 }
 

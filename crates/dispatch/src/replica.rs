@@ -42,6 +42,8 @@ pub struct Hold {
     pub version: Version,
     /// Its details; None if the replica is of an older release.
     pub details: Option<VersionDetails>,
+    /// The most replicas that have served its numerics at a time; None if an older gateway has written it.
+    pub peak_replicas: Option<u64>,
 }
 
 /// Requirements that a replica must meet to serve a model.

@@ -6,8 +6,13 @@ use super::*;
 fn served(replicas: &[(&str, u64)]) -> Option<String> {
     let version = |fingerprint: &str| Version { generation: 0, fingerprint: fingerprint.into() };
     let replicas: Vec<_> = replicas.iter().map(|(fingerprint, epoch)| (version(fingerprint), *epoch)).collect();
-    let offers =
-        replicas.iter().map(|(version, epoch)| Offer { replica: "", version, details: None, epoch: Some(*epoch) });
+    let offers = replicas.iter().map(|(version, epoch)| Offer {
+        replica: "",
+        version,
+        details: None,
+        epoch: Some(*epoch),
+        is_usable: true,
+    });
     Election::default().elect(&Vec::from_iter(offers), None).map(|elected| elected.fingerprint.to_string())
 }
 
@@ -77,16 +82,18 @@ fn a_rollback_waits_for_the_restart_of_the_only_replica_with_the_held_numerics()
     let [old_a, new_a, old_b, new_b] = [("a", 1), ("a", 2), ("b", 1), ("b", 2)].map(|(gpu, generation)| {
         let version = Version { generation, fingerprint: format!("{gpu}{generation}").into() };
         let details = VersionDetails { model_fingerprint: version.fingerprint.clone(), numerics: gpu.into() };
-        Hold { replica: gpu.into(), version, details: Some(details) }
+        Hold { replica: gpu.into(), version, details: Some(details), peak_replicas: Some(1) }
     });
-    let offers = [&old_b, &new_b, &new_a, &old_a].map(|Hold { replica, version, details }| Offer {
+    let offers = [&old_b, &new_b, &new_a, &old_a].map(|Hold { replica, version, details, .. }| Offer {
         replica,
         version,
         details: details.as_ref(),
         epoch: Some(1),
+        is_usable: true,
     });
 
-    let mut election = Election { hold: Some(new_a.clone()), ..Election::default() };
+    let mut election = Election::default();
+    election.set_hold(new_a.clone());
     assert_eq!(election.elect(&offers[..2], Some(1)), None);
     assert_eq!(election.proposal(Time::default()).unwrap().hold, new_a);
     assert_eq!(election.elect(&offers[..3], Some(1)), None);

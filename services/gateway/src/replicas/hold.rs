@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use discovery::{Change, Error, Incarnation, Key, Registry};
+use discovery::{Change, Error, Incarnation, Key, Member, Registry};
 use dispatch::HoldProposal;
+use proto::Message as _;
+use proto::shard::v1::GatewayRecord;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -39,10 +41,23 @@ async fn store(
 
     // taken after the read, which may have waited for the registry
     let Some(proposal) = proposals.borrow_and_update().clone() else { return Ok(()) };
+    // one gateway with odd settings or a broken network must not change the scores of all
+    if proposal.ends_vacancy && !reaching_gateways(registry, model).await?.is_empty() {
+        return Ok(());
+    }
     if proposal.replaces(stored.as_ref()) {
         let expected_revision = member.map_or(0, |member| member.revision);
         let write = Change { key, expected_revision, value: Some(encode_hold(model, &proposal.hold)) };
         registry.change(&[write], Incarnation::random()).await?;
     }
     Ok(())
+}
+
+/// Returns the records of the gateways that have a ready replica of a model.
+pub(crate) async fn reaching_gateways(registry: &Registry, model: &str) -> Result<Vec<Member>, Error> {
+    let mut members = registry.list(&Key::new(protocol::registry::GATEWAYS)?.below()).await?;
+    members.retain(|member| {
+        GatewayRecord::decode(&*member.value).is_ok_and(|record| record.reached.iter().any(|name| name == model))
+    });
+    Ok(members)
 }

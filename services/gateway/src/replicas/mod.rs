@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::convert::Outgoing;
 pub(crate) use self::facts::RegistryFacts;
-pub(crate) use self::hold::store_holds;
+pub(crate) use self::hold::{reaching_gateways, store_holds};
 pub(crate) use self::link::{Dialer, LinkTarget};
 pub(crate) use self::record::reports_fault;
 

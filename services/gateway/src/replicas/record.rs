@@ -29,9 +29,10 @@ pub(super) fn read_choice(member: &Member) -> Option<RegistryChange> {
 
 /// Returns a hold with the name of its model.
 pub(super) fn decode_hold(member: &Member) -> Option<(String, Hold)> {
-    let HoldRecord { model, replica, generation, fingerprint, details } = HoldRecord::decode(&*member.value).ok()?;
+    let HoldRecord { model, replica, generation, fingerprint, details, peak_replicas } =
+        HoldRecord::decode(&*member.value).ok()?;
     let version = Version { generation, fingerprint: fingerprint.into() };
-    Some((model, Hold { replica: replica.into(), version, details: details.map(read_details) }))
+    Some((model, Hold { replica: replica.into(), version, details: details.map(read_details), peak_replicas }))
 }
 
 pub(super) fn encode_hold(model: &str, hold: &Hold) -> Vec<u8> {
@@ -44,6 +45,7 @@ pub(super) fn encode_hold(model: &str, hold: &Hold) -> Vec<u8> {
             model_fingerprint: details.model_fingerprint.to_string(),
             numerics: details.numerics.to_string(),
         }),
+        peak_replicas: hold.peak_replicas,
     };
     record.encode_to_vec()
 }

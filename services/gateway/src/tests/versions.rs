@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
+use discovery::{Incarnation, Key};
+use proto::Message as _;
+use proto::shard::v1::GatewayRecord;
 use proto::v1::version_service_client::VersionServiceClient;
 use proto::v1::{self, ChangeVersionsRequest, VersionAction};
 use runtime::axum::body::Body;
 use runtime::axum::http::Request;
+use tokio::time::sleep;
 use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 
@@ -252,4 +256,28 @@ async fn a_wait_for_sleep_ends_when_the_model_is_woken() {
     };
     let (response, ()) = tokio::join!(sleep, wake);
     assert_eq!(response.unwrap().status().as_u16(), 503);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_replica_holds_its_version_only_while_another_gateway_uses_it() {
+    let (cluster, _) = TestCluster::start(&[]).await;
+    let keys = [Key::new(format!("{}/other", protocol::registry::GATEWAYS)).unwrap()];
+    let record = GatewayRecord { reached: vec!["m".to_owned()], ..GatewayRecord::default() }.encode_to_vec();
+    let registry = cluster.memory.registry();
+    let other_gateway = registry.claim_when_free(&keys, Incarnation::random(), &record).await.unwrap();
+
+    let mut refused = cluster.fake("a").await;
+    refused.configure(|properties| {
+        properties.welcome.fingerprint = "odd".to_owned();
+        properties.welcome.vocab += 1;
+    });
+    refused.announce().await;
+    cluster.until_state("a", v1::ReplicaState::Refused).await;
+    let mut healthy = cluster.fake("b").await;
+    healthy.open_epoch(7).await;
+
+    sleep(Duration::from_secs(60)).await;
+    cluster.until_state("b", v1::ReplicaState::Standby).await;
+    other_gateway.release().await.unwrap();
+    cluster.until_state("b", v1::ReplicaState::Ready).await;
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use discovery::{Claim, Error, Key, Member};
+use discovery::{Claim, Error, Key};
 use futures_util::future::select_all;
 use proto::Message as _;
 use proto::shard::v1::GatewayRecord;
@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::Versions;
+use crate::replicas::reaching_gateways;
 
 /// Time limit for removing the record at the end.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -41,23 +42,18 @@ impl Versions {
 
     /// Returns the names and addresses of all gateways; None if the registry does not answer.
     pub(crate) async fn gateway_names(&self) -> Option<Vec<String>> {
-        let members = self.list_gateways().await?;
+        let folder = Key::new(GATEWAYS).ok()?.below();
+        let members = timeout(LIST_TIMEOUT, self.registry.list(&folder)).await.ok()?.ok()?;
         Some(members.iter().map(|member| GatewayRecord::decode(&*member.value).unwrap_or_default().name).collect())
     }
 
     /// Returns true if the records say that another gateway reaches a replica of the model, and that this one does not.
     /// Both come from one revision, so it is never true for the last gateway that loses its replicas.
     pub(crate) async fn only_others_reach(&self, model: &str) -> bool {
-        let mut members = self.list_gateways().await.unwrap_or_default();
-        members.retain(|member| {
-            GatewayRecord::decode(&*member.value).is_ok_and(|record| record.reached.iter().any(|name| name == model))
-        });
+        let Ok(Ok(members)) = timeout(LIST_TIMEOUT, reaching_gateways(&self.registry, model)).await else {
+            return false;
+        };
         !members.is_empty() && members.iter().all(|member| member.holder != self.writer)
-    }
-
-    async fn list_gateways(&self) -> Option<Vec<Member>> {
-        let folder = Key::new(GATEWAYS).ok()?.below();
-        timeout(LIST_TIMEOUT, self.registry.list(&folder)).await.ok()?.ok()
     }
 
     /// Waits until all gateways serve this generation of a model, or none. Returns those that do not at the deadline,

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use dispatch::{
     Core, CoreAction, Event, Hold, QueueLimits, RankHolder, RankPhase, RegisteredRank, RegistryChange,
-    ReplicaRequirements, Routing, Settings, Time, Version, VersionDetails,
+    ReplicaRequirements, Routing, Settings, Time, Version, VersionDetails, Welcome,
 };
-use protocol::Versions;
+use protocol::{CostModel, Fingerprints, ReadoutKind, Versions};
 
 use crate::random::SeededRandom;
 
@@ -32,6 +32,8 @@ struct Fleet {
     log: Vec<RegistryChange>,
     records: BTreeMap<usize, RegisteredRank>,
     hold: Option<Hold>,
+    /// Number of gateways that, like those of 0.8.0, drop the peak when they name another replica in the hold.
+    old_gateways: usize,
     /// The version that gateways serve at each revision.
     served: BTreeMap<usize, Version>,
 }
@@ -75,6 +77,7 @@ impl Fleet {
             log: Vec::new(),
             records: BTreeMap::new(),
             hold: None,
+            old_gateways: 0,
             served: BTreeMap::new(),
         };
         fleet.restart_gateways();
@@ -86,6 +89,10 @@ impl Fleet {
     }
 
     fn write(&mut self, pod: usize, state: RankPhase) {
+        self.write_with_problem(pod, state, "");
+    }
+
+    fn write_with_problem(&mut self, pod: usize, state: RankPhase, problem: &str) {
         let record = RegisteredRank {
             replica: pod.to_string(),
             configured_replica: pod.to_string(),
@@ -96,7 +103,7 @@ impl Fleet {
             holder: RankHolder { epoch: self.log.len() as u64 + 1, ..RankHolder::default() },
             version: self.pods[pod].version(),
             details: Some(self.pods[pod].details()),
-            problem: String::new(),
+            problem: problem.to_owned(),
         };
         self.records.insert(pod, record.clone());
         self.log.push(RegistryChange::Written(record));
@@ -171,10 +178,21 @@ impl Fleet {
             if let Some(proposal) = self.gateways[gateway].core.propose_hold(self.now)
                 && proposal.replaces(self.hold.as_ref())
             {
-                self.hold = Some(proposal.hold.clone());
-                self.log.push(RegistryChange::Held { model: MODEL.to_owned(), hold: proposal.hold });
+                self.store(gateway, proposal.hold);
             }
         }
+    }
+
+    fn store(&mut self, gateway: usize, mut hold: Hold) {
+        if gateway < self.old_gateways {
+            hold.peak_replicas = None;
+            if self.hold.as_ref().is_some_and(|stored| stored.replica == hold.replica || stored.version != hold.version)
+            {
+                return;
+            }
+        }
+        self.hold = Some(hold.clone());
+        self.log.push(RegistryChange::Held { model: MODEL.to_owned(), hold });
     }
 
     /// Shows a gateway all changes. Checks that it agrees with the other gateways at each revision.
@@ -204,9 +222,39 @@ impl Fleet {
 impl Gateway {
     fn apply(&mut self, now: Time, change: &RegistryChange) {
         for action in self.core.handle(now, Event::Registry(change.clone())) {
-            if let CoreAction::Serving(serving) = action {
-                self.version = serving.version;
+            match action {
+                CoreAction::Serving(serving) => self.version = serving.version,
+                CoreAction::Dial { link, leader, .. } => {
+                    // a link never changes the version
+                    drop(self.core.handle(now, Event::Welcomed { link, welcome: welcome(change, leader.epoch) }));
+                }
+                _ => {}
             }
         }
+    }
+}
+
+/// Returns the welcome of the leader whose record with this epoch is in a change.
+fn welcome(change: &RegistryChange, epoch: u64) -> Welcome {
+    let record = match change {
+        RegistryChange::Written(record) => record,
+        RegistryChange::Reset(records) => records.iter().find(|record| record.holder.epoch == epoch).unwrap(),
+        _ => panic!("{change:?} has no leader"),
+    };
+    Welcome {
+        protocol: 2,
+        epoch,
+        version: record.version.clone(),
+        ranks: 1,
+        outputs: 1,
+        output_names: [].into(),
+        offered_kinds: [ReadoutKind::Score].into(),
+        step_tokens: 64,
+        max_tokens: 64,
+        cost: CostModel::new(0),
+        shares_pages: false,
+        has_long_steps: false,
+        vocab: 1,
+        fingerprints: Fingerprints::default(),
     }
 }

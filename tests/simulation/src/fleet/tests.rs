@@ -2,7 +2,7 @@
 
 use dispatch::RankPhase;
 
-use super::{Fleet, Pod};
+use super::{Fleet, GATEWAYS, Pod};
 
 const H100: Pod = Pod { gpu: "H100", generation: 1, weights: "old", adapters: "" };
 const A100: Pod = Pod { gpu: "A100", ..H100 };
@@ -101,4 +101,55 @@ fn a_promotion_holds_against_other_weights_but_admits_adapters() {
     roll_out(&mut fleet, 4..6, |_| with_adapter);
     roll_out(&mut fleet, 0..5, |old| Pod { weights: "new", ..old });
     fleet.assert_has_served(&[H100, with_adapter]);
+}
+
+#[test]
+fn five_replicas_win_the_fleet_back_from_an_odd_first_pod() {
+    for (head_start, served) in [(20, &[H100][..]), (120, &[H100, A100, H100])] {
+        let mut fleet = Fleet::start(1, vec![H100; 6]);
+        (0..6).rev().for_each(|pod| fleet.stop(pod));
+        fleet.pods[0] = A100;
+        fleet.load(0);
+        fleet.run_for(head_start);
+        (1..6).for_each(|pod| fleet.load(pod));
+        fleet.assert_has_served(served);
+    }
+}
+
+#[test]
+fn a_drain_down_to_one_replica_keeps_the_version_also_beside_old_gateways() {
+    for (seed, half) in (0..12).flat_map(|seed| [(seed, 3), (seed, 8)]) {
+        let mut fleet = Fleet::start(seed, [H100, A100].repeat(half));
+        fleet.old_gateways = seed as usize % 3;
+        for pod in 0..half - 1 {
+            fleet.stop(2 * pod);
+            fleet.run_for(5);
+        }
+        fleet.restart_gateways();
+        fleet.run_for(120);
+        fleet.assert_has_served(&[H100]);
+    }
+}
+
+#[test]
+fn an_upgrade_of_gateways_ends_the_hold_of_one_pod_against_five_but_not_against_three() {
+    for (others, served) in [(3, &[H100][..]), (5, &[H100, A100])] {
+        let mut fleet = Fleet::start(1, [vec![H100; 3], vec![A100; others]].concat());
+        fleet.old_gateways = GATEWAYS;
+        (0..2).for_each(|pod| fleet.stop(pod));
+        fleet.run_for(5);
+
+        fleet.old_gateways = 0;
+        fleet.restart_gateways();
+        fleet.run_for(120);
+        fleet.assert_has_served(served);
+    }
+}
+
+#[test]
+fn a_pod_that_has_failed_its_checks_holds_nothing() {
+    let mut fleet = Fleet::start(1, vec![H100, A100]);
+    fleet.write_with_problem(0, RankPhase::Loading, "its canary has changed");
+    fleet.run_for(120);
+    fleet.assert_has_served(&[H100, A100]);
 }

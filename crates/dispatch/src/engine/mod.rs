@@ -29,7 +29,7 @@ use self::backlog::{Backlog, OpenQuestion};
 pub use self::event::{AttemptEnd, AttemptId, EngineAction, EngineEvent, WindowLimit};
 pub use self::question::Question;
 use self::question::QuestionId;
-use self::retry::Fleet;
+use self::retry::{Fleet, MAX_FAILURES};
 use self::server::{Attempt, Server};
 use crate::{ComputedScore, CoreStats, QueueLimits, ScoringFailure, TenantBacklog, Time};
 
@@ -59,8 +59,6 @@ pub struct ServerSpeed {
     pub is_at_floor: bool,
 }
 
-/// Maximum number of failed calls of a question, without those that no engine has accepted.
-const MAX_FAILURES: u32 = 4;
 /// The pause after the first failure. Each further one is three times as long.
 const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Time between two searches for pauses that have ended, and for late questions.
@@ -206,7 +204,7 @@ impl EngineCore {
             let Some(open) = self.backlog.questions.get(&question) else { continue };
             let has_prompt = open.group_server == Some(server);
             let attempt =
-                self.servers[server].new_attempt(&open.question, has_prompt, fleet.fallen(&open.history), now);
+                self.servers[server].new_attempt(&open.question, has_prompt, fleet.fallen(&open.history) > 0, now);
             if !self.give_up_if_late(open.request, server, now) {
                 self.send(question, server, attempt);
             }
@@ -250,6 +248,7 @@ impl EngineCore {
                 let pause = FIRST_RETRY_PAUSE * 3_u32.pow(open.failures);
                 // a call at another server may still succeed
                 open.failures += u32::from(open.attempts.is_empty());
+                open.history.failures += u32::from(open.attempts.is_empty());
                 if open.failures < MAX_FAILURES {
                     return self.retry(id.question, now + pause);
                 }
@@ -263,7 +262,6 @@ impl EngineCore {
     fn record_trouble(&mut self, id: AttemptId, attempt: Attempt) {
         let Some(open) = self.backlog.questions.get_mut(&id.question) else { return };
         open.history.add(id.server);
-        open.history.has_failed_alone |= attempt.is_last_trial && self.servers[id.server].suspects == 0;
 
         // the cause may be in the prompt
         let tried_at = open.history.tried_at.clone();

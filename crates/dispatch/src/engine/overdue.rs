@@ -3,13 +3,13 @@
 //! - One that takes far longer than at the fastest server is *overdue*. It also goes to another server.
 //! - One that takes far longer than usual at its own server is *stuck*. Its call is closed, and it is asked again with
 //!   twice the patience.
-//! - One that may go to no server fails: at once if it has crashed its last trial, or else if no server returns.
+//! - One that may go to no server fails: at once if it has used up its attempts, or else if no server returns.
 
 use std::time::Duration;
 
 use super::EngineCore;
 use super::event::{AttemptId, EngineAction};
-use super::retry::Fleet;
+use super::retry::{Fleet, MAX_FAILURES};
 use super::server::{Attempt, Server};
 use crate::{ScoringFailure, Time};
 
@@ -64,7 +64,7 @@ impl EngineCore {
         for id in &self.backlog.due {
             let Some(open) = self.backlog.questions.get(id) else { continue };
             let has_waited = open.due_at.is_some_and(|due_at| now.since(due_at) > SUSPECT_WAIT);
-            let is_hopeless = has_waited || open.history.has_failed_alone;
+            let is_hopeless = has_waited || open.history.failures >= MAX_FAILURES;
             // a silent server may only be slow
             let are_lost = open.history.tried_at.iter().all(|server| self.servers[*server].window.is_none());
             if is_hopeless && are_lost && open.attempts.is_empty() && fleet.is_barred(&open.history) {

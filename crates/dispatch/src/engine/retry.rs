@@ -7,7 +7,7 @@
 //! |---|---|
 //! | is a suspect | at first only alone. One server gets no suspects, unless it is the last |
 //! | was at two servers that are down, or one of its group was | after a longer wait, and not to the last one |
-//! | has then failed again, as the only suspect of a server | no |
+//! | has used up its attempts at those, and is sent again | no |
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::Time;
 pub(super) struct History {
     /// The servers at which it has failed or was overdue, the latest last.
     pub(super) tried_at: Vec<usize>,
-    /// True if it has failed as the only suspect of a server, while two others that it was at were down.
-    pub(super) has_failed_alone: bool,
+    /// Number of its failed calls, including those of earlier requests.
+    pub(super) failures: u32,
 }
 
 /// The state of all servers at one moment.
@@ -35,6 +35,8 @@ pub(super) struct Fleet<'a> {
     last_loss: Option<Time>,
 }
 
+/// Maximum number of failed calls of a question, without those that no engine has accepted.
+pub(super) const MAX_FAILURES: u32 = 4;
 /// The time without a further loss for which a suspect of one server waits, and that for a suspect of several.
 const FIRST_CALM: Duration = Duration::from_secs(5);
 const LATER_CALM: Duration = Duration::from_secs(20);
@@ -113,7 +115,6 @@ impl<'a> Fleet<'a> {
 
     /// Returns true if a question may go to no further server.
     fn is_confined(&self, history: &History) -> bool {
-        let fallen = self.fallen(history);
-        (fallen > 0 && history.has_failed_alone) || (fallen > 1 && self.up == 1)
+        self.fallen(history) > 1 && (self.up == 1 || history.failures >= MAX_FAILURES)
     }
 }

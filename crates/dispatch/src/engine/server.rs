@@ -38,8 +38,6 @@ pub(super) struct Attempt {
     pub(super) sent: Time,
     work: Work,
     pub(super) is_suspect: bool,
-    /// True if its question was at several servers that are down, and this one had no other suspect.
-    pub(super) is_last_trial: bool,
     /// True if its question was queued for another server. The call goes on, because the first answer counts.
     pub(super) is_overdue: bool,
 }
@@ -95,15 +93,13 @@ impl Server {
     }
 
     /// Describes a call that starts now. `has_prompt` is true if the server has got another question of the group.
-    /// The question was at `fallen` servers that are down.
-    pub(super) fn new_attempt(&self, question: &Question, has_prompt: bool, fallen: usize, now: Time) -> Attempt {
+    pub(super) fn new_attempt(&self, question: &Question, has_prompt: bool, is_suspect: bool, now: Time) -> Attempt {
         let tokens = MIN_QUESTION_TOKENS.max(if has_prompt { question.tail.len() as u64 } else { question.tokens() });
         let work = match question.critique_tokens {
             Some(max_tokens) => Work::Write { max_tokens },
             None => Work::Read { tokens, open_tokens: self.tokens + tokens },
         };
-        let is_last_trial = fallen > 1 && self.suspects == 0;
-        Attempt { sent: now, work, is_suspect: fallen > 0, is_last_trial, is_overdue: false }
+        Attempt { sent: now, work, is_suspect, is_overdue: false }
     }
 
     pub(super) fn insert(&mut self, id: AttemptId, attempt: Attempt) {

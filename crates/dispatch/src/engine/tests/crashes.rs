@@ -12,7 +12,7 @@ fn warm_engines(urls: usize) -> World {
 }
 
 #[test]
-fn a_question_that_crashes_engines_ends_three_but_not_the_last_also_if_it_is_sent_again() {
+fn a_question_that_crashes_engines_ends_four_but_not_the_last_also_if_it_is_sent_again() {
     for (urls, index) in [3, 4, 8].into_iter().flat_map(|urls| [7, 43, 207].map(|index| (urls, index))) {
         let mut world = warm_engines(urls);
         let killer = world.next_token + index;
@@ -27,7 +27,7 @@ fn a_question_that_crashes_engines_ends_three_but_not_the_last_also_if_it_is_sen
 
             // the cause may be in the prompt of its group
             assert!((1..=8).contains(&world.failures(request)));
-            assert_eq!(world.urls_up(), (urls - 3).max(1));
+            assert_eq!(world.urls_up(), urls.saturating_sub(4).max(1));
         }
         world.run_until(|world| world.expected.is_empty());
         assert_eq!(world.failures(others.unwrap()), 0);

@@ -14,7 +14,7 @@ mod lengths;
 mod overdue;
 mod sending;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use protocol::PieceId;
@@ -57,6 +57,8 @@ pub struct Core {
     bound_queue: FairQueue<PieceId>,
     /// The preferences of pieces in `served_queue`.
     preferences: Preferences,
+    /// Pieces that are in no queue until the time of their last attempt.
+    delayed: BTreeMap<PieceId, Time>,
     drain_rate: DrainRate,
 
     /// Tenants with new pieces that no replica has been told about.
@@ -145,6 +147,7 @@ impl Core {
             served_queue: FairQueue::new(settings.step_tokens / 2),
             bound_queue: FairQueue::new(settings.step_tokens / 2),
             preferences: Preferences::default(),
+            delayed: BTreeMap::new(),
             drain_rate: DrainRate::default(),
             unreported: BTreeSet::new(),
             next_report: Time::default(),
@@ -194,6 +197,7 @@ impl Core {
             self.ledger.next_deadline(),
             self.membership.wakes_at(),
             self.fleet.wakes_at(),
+            self.delayed.values().min().copied(),
             pause_check,
             next_report,
             next_review,
@@ -230,11 +234,13 @@ impl Core {
     /// Returns current statistics.
     pub fn stats(&self) -> CoreStats {
         let held = self.admission.held();
+        let delayed_tokens: u64 =
+            self.delayed.keys().filter_map(|id| Some(self.ledger.piece(*id)?.size().tokens)).sum();
         CoreStats {
             requests: self.ledger.request_count(),
             conversations: held.conversations,
             tokens: held.tokens,
-            waiting_tokens: self.served_queue.tokens() + self.bound_queue.tokens(),
+            waiting_tokens: self.served_queue.tokens() + self.bound_queue.tokens() + delayed_tokens,
             waiting_pieces: self.served_queue.pieces() + self.bound_queue.pieces(),
             sent_tokens: self.fleet.sent_tokens(),
             credits: self.fleet.balance(),
@@ -289,6 +295,9 @@ impl Core {
             self.remove_replica(now, replica, actions);
         }
 
+        for (piece, _) in Vec::from_iter(self.delayed.extract_if(.., |_, until| *until <= now)) {
+            self.queue_again(piece);
+        }
         while let Some(tenant) = self.preferences.end_wait(now) {
             self.unreported.insert(tenant);
         }

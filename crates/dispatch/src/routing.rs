@@ -48,7 +48,7 @@ pub struct Routing {
     /// Length of the first pause. It doubles with each further failure.
     #[serde(with = "DurationText")]
     pub pause: Duration,
-    /// Maximum length of a pause.
+    /// Maximum length of a pause. Work that has lost several replicas also waits this long before its last attempt.
     #[serde(with = "DurationText")]
     pub longest_pause: Duration,
     /// Number of prompts and cached prefixes whose replica is remembered: at least this many, at most twice as many.

@@ -114,10 +114,19 @@ impl Core {
         }
 
         for piece in pieces {
+            self.delay_last_attempt(now, piece);
             self.end_attempt(now, piece, actions);
         }
         self.fleet.leave(replica);
         self.speeds.forget(replica);
+    }
+
+    /// Keeps a piece from using up its attempts on replicas that stop one after another.
+    fn delay_last_attempt(&mut self, now: Time, id: PieceId) {
+        let (Some(piece), Some(progress)) = (self.ledger.piece(id), self.ledger.progress(id)) else { return };
+        if piece.attempts() > 1 && piece.attempts() + 1 == self.settings.routing.attempts {
+            self.delayed.insert(id, now + self.settings.routing.longest_pause.min(progress.deadline.since(now) / 2));
+        }
     }
 
     /// Takes a piece back from its replica. The piece is then done, queued again, or given up.
@@ -132,7 +141,9 @@ impl Core {
             self.drain_rate.record(if self.has_served_version(id) { remaining } else { WorkSize::default() });
         } else if piece.attempts() < self.settings.routing.attempts {
             self.retried_pieces += 1;
-            self.queue_again(id);
+            if !self.delayed.contains_key(&id) {
+                self.queue_again(id);
+            }
             return;
         }
 

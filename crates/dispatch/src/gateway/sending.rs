@@ -402,6 +402,7 @@ impl Core {
         let Some(queue_key) = self.ledger.queue_key(piece).cloned() else { return };
         let Some(needs) = self.piece_needs(piece) else { return };
 
+        self.delayed.remove(&piece);
         self.forget_preference(piece);
         self.queue_mut(from).remove(piece, &queue_key);
         self.queue_mut(to).put_back(piece, &queue_key, needs.tokens());

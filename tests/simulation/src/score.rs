@@ -1,7 +1,5 @@
 //! The simulated ranks' computation: a pure function of a sequence's tokens, so that mixed-up results are noticed.
 
-use std::sync::Arc;
-
 use crate::random::SeededRandom;
 
 /// A token that makes the score of its conversation NaN.
@@ -20,9 +18,4 @@ pub(crate) fn partial(tokens: &[u32], generation: u64, rank: usize) -> (f32, u64
 /// Returns the score of a sequence.
 pub(crate) fn score(tokens: &[u32], generation: u64, ranks: usize) -> f32 {
     (0..ranks).fold(0.0, |sum, rank| sum + partial(tokens, generation, rank).0)
-}
-
-/// Returns the fingerprint of a generation of weights.
-pub(crate) fn fingerprint(generation: u64) -> Arc<str> {
-    format!("fingerprint-{generation}").into()
 }

@@ -14,6 +14,7 @@ use crate::world::{CacheShape, ClientTenant, ClusterShape, Simulation};
 
 mod batch_end;
 mod prefix_cache;
+mod recovery;
 mod slow_replicas;
 
 /// The work that all replicas have computed.

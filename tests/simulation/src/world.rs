@@ -9,6 +9,7 @@
 //! | `sources` | send requests at a constant rate |
 //! | `episodes` | send a growing conversation after each of its turns |
 //! | `gateways`, `replicas` | run the real cores of gateways and leaders |
+//! | `pods` | stop replicas, and start them on other hardware |
 //! | `ranks` | compute steps |
 //! | `links` | carry messages between gateways and leaders |
 //! | `registry` | store the records of replicas, and notify gateways |
@@ -20,6 +21,7 @@ mod episodes;
 mod faults;
 mod gateways;
 mod links;
+mod pods;
 mod ranks;
 mod registry;
 mod replacement;
@@ -28,7 +30,7 @@ mod sources;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use dispatch::{QueueLimits, RegisteredRank, Version};
+use dispatch::{Hold, QueueLimits, RegisteredRank, Routing, Version};
 use model::PoolSize;
 use protocol::CostModel;
 use shard::plan::CacheSettings;
@@ -38,6 +40,7 @@ use self::clients::{ClientRecords, ClientRequest};
 pub(crate) use self::episodes::EpisodeSource;
 use self::gateways::SimulatedGateway;
 use self::links::{GatewayMessage, LeaderMessage, SimulatedLink};
+pub(crate) use self::pods::Pod;
 use self::registry::RegistryUpdate;
 use self::replacement::SimulatedReplacement;
 use self::replicas::{ReplicaEvent, SimulatedReplica};
@@ -53,10 +56,14 @@ pub(crate) struct Simulation {
     pub(crate) random: SeededRandom,
     pub(crate) shape: ClusterShape,
     limits: QueueLimits,
+    /// The routing rules of gateways; None for times that are scaled to a step.
+    pub(crate) routing: Option<Routing>,
     event_queue: EventQueue<SimulationEvent>,
 
     pub(crate) gateways: Vec<SimulatedGateway>,
     pub(crate) replicas: Vec<SimulatedReplica>,
+    /// The pod in which each replica begins its next epoch; None while it is stopped.
+    pub(crate) pods: Vec<Option<Pod>>,
     pub(crate) links: Vec<SimulatedLink>,
     pub(crate) clients: ClientRecords,
     sources: Vec<RequestSource>,
@@ -79,6 +86,7 @@ pub(crate) struct Simulation {
     pub(crate) records: BTreeMap<usize, RegisteredRank>,
     /// The promoted generation, if there is one, from each revision of the registry on.
     promotions: BTreeMap<u64, Option<u64>>,
+    hold: Option<Hold>,
     /// The version that gateways serve at each revision of the registry.
     pub(crate) served_by_revision: BTreeMap<u64, Version>,
 
@@ -194,9 +202,11 @@ impl Simulation {
             random: SeededRandom::new(seed),
             shape,
             limits,
+            routing: None,
             event_queue: EventQueue::new(),
             gateways: (0..shape.gateways).map(|_| SimulatedGateway::default()).collect(),
             replicas: (0..shape.replicas).map(SimulatedReplica::new).collect(),
+            pods: vec![Some(Pod::Usual); shape.replicas],
             links: Vec::new(),
             clients: ClientRecords::default(),
             sources: Vec::new(),
@@ -209,6 +219,7 @@ impl Simulation {
             revision: 1,
             records: BTreeMap::new(),
             promotions: BTreeMap::new(),
+            hold: None,
             served_by_revision: BTreeMap::new(),
             generation: 1,
             restart_queue: VecDeque::new(),

@@ -2,6 +2,7 @@
 
 mod crashes;
 mod overload;
+mod recovery;
 mod window;
 mod world;
 

@@ -10,7 +10,7 @@ use dispatch::{
 use protocol::{Disagreement, Piece, PieceId, ReplicaAnswer, Tag, Tail, Weight};
 
 use super::{MAX_WAKE_DELAY, Simulation, SimulationEvent};
-use crate::score::{POISON_TOKEN, fingerprint, score};
+use crate::score::{POISON_TOKEN, score};
 use crate::time::{Micros, SECOND, to_core_time};
 use crate::workload::{Conversations, Episode, random_conversation};
 
@@ -31,6 +31,8 @@ pub(crate) struct ClientRecords {
     pub(crate) failures: BTreeMap<String, u64>,
     pub(crate) refusals: u64,
     pub(crate) last_refusal: Option<AdmissionError>,
+    /// The first refusal or failure of each tenant.
+    pub(crate) first_errors: BTreeMap<&'static str, String>,
     /// Counters of rare events.
     pub(crate) event_counts: BTreeMap<&'static str, u64>,
 
@@ -163,6 +165,11 @@ impl ClientRecords {
         self.open.len() + self.without_gateway
     }
 
+    /// Returns the number of a tenant's requests that gateways have, or that wait for a gateway.
+    pub(crate) fn unanswered_of(&self, tenant: ClientTenant) -> usize {
+        self.open.values().filter(|tracked| tracked.request.tenant.name == tenant.name).count() + self.without_gateway
+    }
+
     /// Returns the number of conversations with a score or a failure.
     pub(crate) fn answers(&self) -> u64 {
         self.scores + self.failures.values().sum::<u64>()
@@ -180,6 +187,10 @@ impl ClientRecords {
 
     pub(super) fn count_event(&mut self, name: &'static str) {
         *self.event_counts.entry(name).or_default() += 1;
+    }
+
+    fn record_error(&mut self, id: RequestId, error: &impl ToString) {
+        self.first_errors.entry(self.open[&id].request.tenant.name).or_insert_with(|| error.to_string());
     }
 
     fn record_score(&mut self, id: RequestId, generation: u64, now: Micros) {
@@ -384,6 +395,7 @@ impl Simulation {
         assert!(tracked.answered.is_empty() && tracked.attempts.is_empty(), "an admitted request is refused");
         assert!(matches!(refusal, AdmissionError::Full { .. } | AdmissionError::Deadline { .. }), "{refusal}");
 
+        self.clients.record_error(id, &refusal);
         self.stop_tracking(id);
         self.clients.last_refusal = Some(refusal);
         self.clients.refusals += 1;
@@ -405,6 +417,10 @@ impl Simulation {
             }
             Err(failure) => {
                 self.check_failure(id, index, failure);
+                // No reply mixes versions, so clients send such a call again.
+                if *failure != ScoringFailure::WeightsGone {
+                    self.clients.record_error(id, failure);
+                }
                 *self.clients.failures.entry(failure.to_string()).or_default() += 1;
             }
         }
@@ -426,10 +442,10 @@ impl Simulation {
 
         let expected = score(tracked.request.tokens(index), generation, self.shape.ranks);
         assert_eq!(computed.outputs.score.to_bits(), expected.to_bits(), "a wrong score");
-        assert_eq!(computed.fingerprint, fingerprint(generation));
 
         assert!(!tracked.attempts[&index].is_withdrawn, "a score of a withdrawn attempt");
         let link = &self.links[tracked.attempts[&index].link];
+        assert_eq!(computed.fingerprint, link.pod.version(generation).fingerprint);
         assert_eq!(computed.replica, self.replicas[link.replica].id, "a score of another replica");
         assert_eq!(computed.stamp.epoch, link.epoch, "a score of another epoch");
         assert!(self.now < tracked.request.deadline, "a score after the deadline");

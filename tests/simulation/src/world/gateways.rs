@@ -49,7 +49,7 @@ impl Simulation {
     pub(super) fn start_gateway(&mut self, gateway: usize) {
         let full_step = self.shape.full_step();
         let steps = |count: u64| Duration::from_micros(count * full_step);
-        let routing = Routing {
+        let routing = self.routing.unwrap_or(Routing {
             attempts: 4,
             stalled_after: steps(42),
             // A tenth of it covers the messages of a call.
@@ -58,7 +58,7 @@ impl Simulation {
             pause: steps(8),
             longest_pause: steps(28),
             prompts: self.shape.cache.known_prefixes,
-        };
+        });
 
         let step_tokens = self.shape.step_tokens as u64;
         let settings = Settings { limits: self.limits, routing, step_tokens };

@@ -4,7 +4,7 @@ use dispatch::{LinkId, StepTime, Welcome};
 use protocol::{Demand, Piece, PrefixChanges, ReplicaAnswer, Tag};
 use shard::plan::CreditGrant;
 
-use super::{Simulation, SimulationEvent};
+use super::{Pod, Simulation, SimulationEvent};
 use crate::time::Micros;
 
 /// A link from a gateway to one epoch of a replica.
@@ -14,6 +14,8 @@ pub(crate) struct SimulatedLink {
     pub(super) gateway: usize,
     pub(super) replica: usize,
     pub(super) epoch: u64,
+    /// The pod that has sent the welcome.
+    pub(super) pod: Pod,
 
     pub(super) is_open_at_gateway: bool,
     pub(super) is_open_at_replica: bool,
@@ -64,6 +66,7 @@ impl Simulation {
             gateway,
             replica,
             epoch,
+            pod: Pod::Usual,
             is_open_at_gateway: true,
             is_open_at_replica: false,
             is_welcomed: false,

@@ -1,11 +1,11 @@
-//! The simulated registry: the records of leaders and the promoted generation. Each gateway sees all changes in order,
-//! with a delay of its own.
+//! The simulated registry: the records of leaders, the promoted generation and the hold. Each gateway sees all changes
+//! in order, with a delay of its own.
 
-use dispatch::{Event, RankHolder, RankPhase, RegisteredRank, RegistryChange, Version};
+use dispatch::{Event, RankHolder, RankPhase, RegisteredRank, RegistryChange};
 
+use super::replicas::Epoch;
 use super::{Simulation, SimulationEvent};
-use crate::score::fingerprint;
-use crate::time::Micros;
+use crate::time::{Micros, to_core_time};
 
 /// A change of the registry on its way to a gateway.
 pub(super) struct RegistryUpdate {
@@ -25,7 +25,8 @@ pub(super) fn replica_name(replica: usize) -> String {
 }
 
 /// Returns the record that a replica's leader writes to the registry. Its address is the index of the replica.
-pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: u64, generation: u64) -> RegisteredRank {
+pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: &Epoch) -> RegisteredRank {
+    let number = if state == RankPhase::Ready { 0 } else { epoch.number };
     RegisteredRank {
         replica: replica_name(replica),
         configured_replica: replica_name(replica),
@@ -33,9 +34,9 @@ pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: u64, genera
         model: MODEL_NAME.to_owned(),
         state,
         ranks: 1,
-        holder: RankHolder { address: replica.to_string(), epoch, incarnation: 0 },
-        version: Version { generation, fingerprint: fingerprint(generation) },
-        details: None,
+        holder: RankHolder { address: replica.to_string(), epoch: number, incarnation: 0 },
+        version: epoch.pod.version(epoch.generation),
+        details: Some(epoch.pod.details(epoch.generation)),
         problem: String::new(),
     }
 }
@@ -68,9 +69,25 @@ impl Simulation {
         self.promotions.last_key_value().and_then(|(_, generation)| *generation)
     }
 
+    /// Stores the holds that gateways propose.
+    pub(crate) fn store_holds(&mut self) {
+        for gateway in 0..self.gateways.len() {
+            if let Some(core) = &mut self.gateways[gateway].core
+                && let Some(proposal) = core.propose_hold(to_core_time(self.now))
+                && proposal.replaces(self.hold.as_ref())
+            {
+                self.hold = Some(proposal.hold.clone());
+                self.publish(&RegistryChange::Held { model: MODEL_NAME.to_owned(), hold: proposal.hold });
+            }
+        }
+    }
+
     /// Sends the whole content of the registry to a gateway that has started.
     pub(super) fn send_registry_snapshot(&mut self, gateway: usize) {
         self.send_registry_update(gateway, promotion(self.promoted()));
+        if let Some(hold) = self.hold.clone() {
+            self.send_registry_update(gateway, RegistryChange::Held { model: MODEL_NAME.to_owned(), hold });
+        }
         self.send_registry_update(gateway, RegistryChange::Reset(self.records.values().cloned().collect()));
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
-use dispatch::{RankPhase, ReplicaId, StepTime, Version, Welcome};
+use dispatch::{RankPhase, ReplicaId, StepTime, Welcome};
 use model::Packer;
 use protocol::{Fingerprints, PAGE_TOKENS, Partials, Piece, RankStep, ReadoutKind, Stamp, Tag};
 use shard::leader::{EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
@@ -12,9 +12,9 @@ use shard::plan::{self, CreditGrant, CreditMode, GatewayId, StepTimeLimit};
 
 use super::links::{GatewayMessage, LeaderMessage};
 use super::registry::{leader_record, replica_name};
-use super::{Simulation, SimulationEvent};
+use super::{Pod, Simulation, SimulationEvent};
 use crate::pool::SimulatedPool;
-use crate::score::{VOCAB, fingerprint};
+use crate::score::VOCAB;
 use crate::time::Micros;
 
 pub(crate) struct SimulatedReplica {
@@ -29,6 +29,7 @@ pub(crate) struct SimulatedReplica {
 pub(crate) struct Epoch {
     pub(super) number: u64,
     pub(super) generation: u64,
+    pub(super) pod: Pod,
     pub(crate) start: Micros,
     is_draining: bool,
     links: BTreeSet<usize>,
@@ -117,7 +118,8 @@ impl SimulatedReplica {
 
 impl Simulation {
     pub(super) fn start_epoch(&mut self, replica: usize) {
-        assert!(self.replicas[replica].epoch.is_none());
+        // The pod may have been stopped, or started anew, since this was scheduled.
+        let (Some(pod), None) = (self.pods[replica], &self.replicas[replica].epoch) else { return };
         let generation = self.generation_to_load(replica);
         let number = self.revision;
         self.revision += 1;
@@ -134,6 +136,7 @@ impl Simulation {
         let epoch = Epoch {
             number,
             generation,
+            pod,
             start: self.now,
             is_draining: false,
             links: BTreeSet::new(),
@@ -154,10 +157,11 @@ impl Simulation {
             silent_rank: None,
             skipping_rank: None,
         };
+        let record = leader_record(replica, RankPhase::Serving, &epoch);
         self.replicas[replica] = SimulatedReplica { epoch: Some(epoch), ..SimulatedReplica::new(replica) };
 
         self.schedule_leader_wake(replica);
-        self.write_record(replica, leader_record(replica, RankPhase::Serving, number, generation));
+        self.write_record(replica, record);
         if let Some(next) = self.restart_queue.pop_front() {
             self.drain(next);
         }
@@ -175,13 +179,13 @@ impl Simulation {
     }
 
     /// Ends the epoch, and schedules the next one.
-    fn end_epoch(&mut self, replica: usize, kind: CrashKind) {
+    pub(super) fn end_epoch(&mut self, replica: usize, kind: CrashKind) {
         let ended = mem::replace(&mut self.replicas[replica], SimulatedReplica::new(replica));
         let Some(epoch) = ended.epoch else { return };
         self.meter.record_epoch(epoch.start, self.now, epoch.leader.stats());
         self.meter.idle_time += self.backlog_clock.since(epoch.idle_since, self.now);
 
-        for link in epoch.links {
+        for &link in &epoch.links {
             self.links[link].is_open_at_replica = false;
             match kind {
                 CrashKind::Orderly => self.send_to_gateway(link, GatewayMessage::Closed),
@@ -192,8 +196,8 @@ impl Simulation {
 
         // A silent crash leaves the old record in the registry.
         if kind != CrashKind::Silent {
-            if self.random.chance(500) {
-                self.write_record(replica, leader_record(replica, RankPhase::Ready, 0, epoch.generation));
+            if self.pods[replica].is_some() && self.random.chance(500) {
+                self.write_record(replica, leader_record(replica, RankPhase::Ready, &epoch));
             } else {
                 self.remove_record(replica);
             }
@@ -248,7 +252,7 @@ impl Simulation {
             }
             ReplicaEvent::Drain => {
                 epoch.is_draining = true;
-                let record = leader_record(replica, RankPhase::Draining, epoch_number, epoch.generation);
+                let record = leader_record(replica, RankPhase::Draining, epoch);
                 self.write_record(replica, record);
                 self.handle_in_leader(replica, LeaderEvent::Drain);
             }
@@ -309,10 +313,11 @@ impl Simulation {
 
     fn send_welcome(&mut self, replica: usize, link: usize) {
         let epoch = self.replicas[replica].epoch_mut();
+        self.links[link].pod = epoch.pod;
         let welcome = Welcome {
             protocol: 2,
             epoch: epoch.number,
-            version: Version { generation: epoch.generation, fingerprint: fingerprint(epoch.generation) },
+            version: epoch.pod.version(epoch.generation),
             ranks: self.shape.ranks as u32,
             outputs: 1,
             output_names: [].into(),
@@ -322,7 +327,7 @@ impl Simulation {
             cost: self.shape.cache.cost,
             shares_pages: self.shape.cache.shares_pages,
             has_long_steps: false,
-            vocab: VOCAB,
+            vocab: if epoch.pod == Pod::Unusable { 1 } else { VOCAB },
             fingerprints: Fingerprints::default(),
         };
         self.send_to_gateway(link, GatewayMessage::Welcome(welcome));

@@ -113,7 +113,7 @@ impl Election {
         let allows_other_files = is_new_generation || promoted.is_none();
         let is_eligible =
             |offer: &Offer<'_>| offer.has_scores_of(hold) || (allows_other_files && offer.has_numerics_of(hold));
-        let eligible = Vec::from_iter(offers.iter().copied().filter(is_eligible));
+        let mut eligible = Vec::from_iter(offers.iter().copied().filter(is_eligible));
         let winner = majority(&eligible, held);
 
         // New replicas may bring a generation with other numerics. A rollback among loaded versions must not.
@@ -122,27 +122,33 @@ impl Election {
             return Some(self.accept(largest, &offers, 0));
         }
 
-        let peak = self.peak(count_serving(&eligible), count_serving(&offers));
-        let has_last_changed = eligible.is_empty() && offers.iter().any(|offer| *offer.replica == *hold.replica);
+        let peak = self.peak(eligible.len() as u64, offers.len() as u64);
         let served = match winner {
             Some(winner) => Some(self.accept(winner, &offers, peak)),
             None if is_new_generation => None,
             None => Some(hold.version.clone()),
         };
-
-        let usable = offers.iter().filter(|offer| offer.is_usable);
-        let rivals = usable.clone().filter(|offer| Some(offer.version) != served.as_ref());
-        let Some(rival) = majority(rivals, None) else { return served };
-        let is_holder = |offer: &&Offer<'_>| winner.is_none_or(|winner| winner.version == offer.version);
-        let mut holders = eligible.iter().filter(is_holder);
-
-        let fleet = count_serving(usable.filter(|offer| offer.version == rival.version).chain(holders.clone()));
-        if fleet > MAX_FLEET_FACTOR * peak || (has_last_changed && fleet >= peak) {
-            self.winner = Some(rival.to_hold(&offers, 0));
-        } else if !holders.any(|offer| offer.is_usable) {
-            self.vacancy = Some(Vacancy { since, successor: rival.to_hold(&offers, 0) });
-        }
+        eligible.retain(|offer| winner.is_none_or(|winner| winner.version == offer.version));
+        self.plan_takeover(&offers, &eligible, peak, since);
         served
+    }
+
+    /// Decides if other replicas take over from the `holders`: at once, or after a vacancy that may have begun `since`.
+    fn plan_takeover(&mut self, offers: &[Offer<'_>], holders: &[Offer<'_>], peak: u64, since: Option<Time>) {
+        let held = holders.first().map(|holder| holder.version);
+        let rivals =
+            Vec::from_iter(offers.iter().copied().filter(|offer| offer.is_usable && Some(offer.version) != held));
+        let (Some(rival), Some(hold)) = (majority(&rivals, None), &self.hold) else { return };
+
+        let fleet = holders.len() as u64 + rival.count_in(&rivals);
+        // an odd first pod may have the same name, but the rest of its fleet is missing
+        let is_rolled_out =
+            holders.is_empty() && fleet >= peak && offers.iter().any(|offer| *offer.replica == *hold.replica);
+        if is_rolled_out || fleet > MAX_FLEET_FACTOR * peak {
+            self.winner = Some(rival.to_hold(offers, 0));
+        } else if !holders.iter().any(|holder| holder.is_usable) {
+            self.vacancy = Some(Vacancy { since, successor: rival.to_hold(offers, 0) });
+        }
     }
 
     /// Returns the most replicas that the hold has had, if it now has this many of the fleet.
@@ -174,10 +180,6 @@ impl Election {
         }
         Some(HoldProposal { hold: self.winner.as_ref().or(known.as_ref())?.clone(), ends_vacancy: false, known })
     }
-}
-
-fn count_serving<'a: 'o, 'o>(offers: impl IntoIterator<Item = &'o Offer<'a>>) -> u64 {
-    offers.into_iter().filter(|offer| offer.epoch.is_some()).count() as u64
 }
 
 /// Returns the oldest replica of the version that most replicas serve.
@@ -241,13 +243,18 @@ impl Offer<'_> {
         }
     }
 
+    /// Returns the number of these replicas that serve its version.
+    fn count_in(&self, offers: &[Offer<'_>]) -> u64 {
+        offers.iter().filter(|offer| offer.version == self.version && offer.epoch.is_some()).count() as u64
+    }
+
     fn to_hold(self, offers: &[Offer<'_>], earlier_peak: u64) -> Hold {
-        let replicas = count_serving(offers.iter().filter(|offer| offer.version == self.version));
+        let peak_replicas = Some(self.count_in(offers).max(earlier_peak));
         Hold {
             replica: self.replica.into(),
             version: self.version.clone(),
             details: self.details.cloned(),
-            peak_replicas: Some(replicas.max(earlier_peak)),
+            peak_replicas,
         }
     }
 }

@@ -42,7 +42,7 @@ pub struct Hold {
     pub version: Version,
     /// Its details; None if the replica is of an older release.
     pub details: Option<VersionDetails>,
-    /// The most replicas that have served its numerics at a time; None if an older gateway has written it.
+    /// The most replicas that have had its numerics at a time; None if an older gateway has written it.
     pub peak_replicas: Option<u64>,
 }
 

@@ -153,3 +153,12 @@ fn a_pod_that_has_failed_its_checks_holds_nothing() {
     fleet.run_for(120);
     fleet.assert_has_served(&[H100, A100]);
 }
+
+#[test]
+fn a_first_pod_is_not_odd_while_others_of_its_kind_load() {
+    let mut fleet = Fleet::start(1, vec![H100]);
+    fleet.pods.extend([H100, A100, A100, A100]);
+    fleet.write(1, RankPhase::Loading);
+    (2..5).for_each(|pod| fleet.load(pod));
+    fleet.assert_has_served(&[H100]);
+}

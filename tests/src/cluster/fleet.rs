@@ -1,10 +1,31 @@
 //! Tests a cluster whose replicas have two kinds of numerics. Two dtypes stand for two kinds of GPU.
 
+use std::path::Path;
+
 use tests::golden;
 
 use super::content::restart;
 use super::processes::{ClusterShape, MODEL, ProcessCluster, START_TIMEOUT, ServiceProcess};
-use crate::support::assay::assay;
+use crate::support::assay::{assay, wait_until};
+
+fn start_in_int16(cluster: &ProcessCluster, name: &str, folder: &Path) -> Vec<ServiceProcess> {
+    let flags = format!("--config {} --model {}", cluster.config("shard").display(), golden(MODEL).display());
+    let line = format!("shard {flags} --replica {name} --dtype int16 --threads 1 --listen 127.0.0.1:0");
+    vec![ServiceProcess::start(name, &line, folder)]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_replicas_take_over_from_an_odd_first_one() {
+    let shape = ClusterShape { gateways: 1, replicas: 1, tensor_parallel: 1, ranks: vec!["0..1"] };
+    let mut cluster = ProcessCluster::start(1, &shape).await;
+    let folder = tempfile::tempdir().unwrap();
+    for name in ["r1", "r2", "r3"] {
+        cluster.replicas.push(start_in_int16(&cluster, name, folder.path()));
+    }
+
+    let status = || assay(&["status", "--endpoint", &cluster.endpoint(0)], b"").stdout;
+    wait_until("the first replica is idle", START_TIMEOUT, || status().contains("instead of `cpu int16"));
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_fingerprint_outlasts_its_majority_and_idle_replicas_are_named() {
@@ -13,12 +34,9 @@ async fn the_fingerprint_outlasts_its_majority_and_idle_replicas_are_named() {
     let fingerprint = cluster.fingerprint().await;
 
     let folder = tempfile::tempdir().unwrap();
-    let flags = format!("--config {} --model {}", cluster.config("shard").display(), golden(MODEL).display());
-    let start_in_int16 = |name: &str| {
-        let line = format!("shard {flags} --replica {name} --dtype int16 --threads 1 --listen 127.0.0.1:0");
-        vec![ServiceProcess::start(name, &line, folder.path())]
-    };
-    cluster.replicas.extend(["r1", "r2"].map(start_in_int16));
+    for name in ["r1", "r2"] {
+        cluster.replicas.push(start_in_int16(&cluster, name, folder.path()));
+    }
     cluster.wait_until_linked(START_TIMEOUT).await;
 
     restart(&mut cluster.replicas[0][0]);
@@ -35,7 +53,7 @@ async fn the_fingerprint_outlasts_its_majority_and_idle_replicas_are_named() {
     // the end of a rollout
     cluster.replicas[0][0].signal("TERM");
     cluster.replicas[0][0].wait();
-    cluster.replicas[0] = start_in_int16("r0");
+    cluster.replicas[0] = start_in_int16(&cluster, "r0", folder.path());
     cluster.wait_until_complete(START_TIMEOUT).await;
     assert_ne!(cluster.fingerprint().await, fingerprint);
 }

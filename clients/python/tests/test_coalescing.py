@@ -159,3 +159,15 @@ def test_calls_that_wait_behind_earlier_ones_do_not_time_out(gateway: Gateway, m
     assert len(gateway.calls[0]["items"]) == 8
     assert len(gateway.calls) > 6
     assert {headers["x-assay-timeout"] for headers in gateway.headers} == {"599.000"}
+
+
+def test_a_call_keeps_its_score_if_the_budget_ends_before_the_next(gateway: Gateway) -> None:
+    spent = refuse(429, "limited", retry_after="9000", x_assay_budget_reset_seconds="8999")
+
+    def score_and_spend(text: str) -> dict[str, Any]:
+        gateway.faults.extend([spent] * 99)
+        return scored(text)
+
+    gateway.faults.append(spent)
+    gateway.score = score_and_spend
+    assert list(map(type, together(gateway.url, "ab", timeout=4))) == [float, UnavailableError]

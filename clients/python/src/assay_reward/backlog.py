@@ -58,6 +58,10 @@ class Call:
         self.needs_first_place = False
         self.failure: Failure | None = None
 
+    def finished(self) -> dict[int, Results]:
+        """Returns the results of the rows that need no further request."""
+        return {number: results for number, results in self.results.items() if number not in self.waiting}
+
     def alone(self, row: Encoded) -> Call:
         """Returns a call for one of the rows, with the time that is left."""
         call = Call([row])
@@ -104,8 +108,7 @@ class Backlog:
 
                 failure = yield from self._attempt(call, call.turn.result(), options)
                 if failure and self.has_time(call) and (pause := backoff.pause()):
-                    has_finished_rows = call.results.keys() > call.waiting.keys()
-                    if call.is_shared and has_finished_rows and _is_unavailable(failure):
+                    if call.is_shared and call.finished() and _is_unavailable(failure):
                         break  # no caller waits for the retries of another
                     reason = failure if isinstance(failure, str) else failure.problem
                     log.warning("%d rows have no score yet (%s)", len(call.waiting), reason)

@@ -125,11 +125,11 @@ async def _score_together(
     try:
         await client._do(backlog.scores(call, options))
     except AssayError:
-        # otherwise the cause may be one row
-        if len(rows) == 1 or not backlog.has_time(call):
+        # otherwise the cause may be one row, or some rows have their scores
+        if len(rows) == 1 or not (backlog.has_time(call) or call.finished()):
             raise
 
-    answers = {number: results for number, results in call.results.items() if number not in call.waiting}
+    answers = call.finished()
     if not is_number(options.get("missing")):
         # `lowest` may be the score of another call
         scores = {each.value for results in answers.values() for each in results if each.ok and each.substitute is None}

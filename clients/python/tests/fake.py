@@ -60,6 +60,10 @@ class Handler(BaseHTTPRequestHandler):
         self.server.sockets.add(self.connection)
         self.server.peers.add(self.client_address)
 
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):  # the run was stopped
+            super().handle()
+
     def finish(self) -> None:
         self.server.sockets.discard(self.connection)
         super().finish()

@@ -57,7 +57,6 @@ pub(super) struct OutputLine<'a> {
 }
 
 /// Outputs as an object, with their names as keys.
-#[derive(Clone)]
 struct NamedOutputs<'a>(&'a [NamedOutput]);
 
 /// The verdict on one criterion, in the form of the REST API.
@@ -88,88 +87,37 @@ struct CritiqueText<'a> {
 impl<'a> OutputLine<'a> {
     pub(super) fn new(row: &'a ScoredRow<InputRow>, kind: Output) -> Self {
         let ScoredRow { tag, outcomes } = row;
-        let mut line = Self {
+        let results = outcomes.iter().map(|outcome| outcome.as_ref().ok());
+        let (scores, features) = match kind {
+            Output::Features => (Vec::new(), results.map(|score| Some(score?.outputs.as_slice())).collect()),
+            _ => (results.map(|score| Some(score?.score)).collect(), Vec::new()),
+        };
+        let with_names = outcomes.iter().flatten().rfind(|score| !score.named_outputs.is_empty());
+        let fallbacks = column(outcomes, fallback);
+
+        Self {
             id: tag.id.as_deref(),
-            scores: Vec::new(),
-            part_scores: Vec::new(),
-            substitutes: Vec::new(),
-            substitute_reasons: Vec::new(),
-            features: Vec::new(),
-            steps: Vec::new(),
-            score_name: "",
-            named_outputs: Vec::new(),
-            criteria: outcomes.iter().map(criteria).collect(),
-            critiques: outcomes.iter().map(critiques).collect(),
+            scores,
+            part_scores: column(outcomes, |outcome| {
+                Some(non_empty(part_scores(outcome))?.iter().map(|part| (part.name.as_str(), part.score)).collect())
+            }),
+            substitutes: fallbacks.iter().map(|fallback| fallback.map(|(reward, _)| reward)).collect(),
+            substitute_reasons: fallbacks.iter().map(|fallback| fallback.and_then(|(_, reason)| reason)).collect(),
+            features,
+            steps: column(outcomes, |outcome| non_empty(&outcome.as_ref().ok()?.steps)),
+            score_name: with_names.map_or("", |score| &score.score_name),
+            named_outputs: column(outcomes, |outcome| {
+                non_empty(&outcome.as_ref().ok()?.named_outputs).map(NamedOutputs)
+            }),
+            criteria: column(outcomes, criteria),
+            critiques: column(outcomes, critiques),
             tokens: outcomes.iter().map(token_count).collect(),
             status: outcomes.iter().map(|outcome| status(outcome).word()).collect(),
-            unread: Vec::new(),
-            guesses: Vec::new(),
-            errors: Vec::new(),
-        };
-
-        let scores = outcomes.iter().map(|outcome| outcome.as_ref().ok());
-        if kind == Output::Features {
-            line.features = scores.map(|score| score.map(|score| score.outputs.as_slice())).collect();
-        } else {
-            line.scores = scores.map(|score| score.map(|score| score.score)).collect();
-        }
-
-        // the other lists appear only if a conversation has an entry for them
-        if line.critiques.iter().all(Option::is_none) {
-            line.critiques.clear();
-        }
-        if line.criteria.iter().all(Option::is_none) {
-            line.criteria.clear();
-        }
-        for (index, outcome) in outcomes.iter().enumerate() {
-            if let parts @ [_, ..] = part_scores(outcome) {
-                line.part_scores.resize(outcomes.len(), None);
-                line.part_scores[index] = Some(parts.iter().map(|part| (part.name.as_str(), part.score)).collect());
-            }
-            let (Ok(Score { guesses, .. }) | Err(ScoreFailure { guesses, .. })) = outcome;
-            if !guesses.is_empty() {
-                line.guesses.resize(outcomes.len(), None);
-                line.guesses[index] = Some(guesses);
-            }
-            match outcome {
-                Ok(score) => line.add_optional_outputs(index, score),
-                Err(failure) => {
-                    line.errors.resize(outcomes.len(), None);
-                    line.errors[index] = Some(format!("{}: {}", tag.place, failure.message));
-                    if let Some(reward) = failure.substitute {
-                        line.add_substitute(index, reward, failure.substitute_reason.as_deref());
-                    }
-                }
-            }
-        }
-        line
-    }
-
-    fn add_substitute(&mut self, index: usize, reward: f32, reason: Option<&'a str>) {
-        self.substitutes.resize(self.status.len(), None);
-        self.substitutes[index] = Some(reward);
-        self.substitute_reasons.resize(self.status.len(), None);
-        self.substitute_reasons[index] = reason;
-    }
-
-    fn add_optional_outputs(&mut self, index: usize, score: &'a Score) {
-        let conversations = self.status.len();
-
-        if score.is_fallback {
-            self.add_substitute(index, score.score, Some(FallbackReason::NoAnswer.as_str()));
-        }
-        if !score.steps.is_empty() {
-            self.steps.resize(conversations, None);
-            self.steps[index] = Some(&score.steps);
-        }
-        if !score.unread.is_empty() {
-            self.unread.resize(conversations, None);
-            self.unread[index] = Some(&score.unread);
-        }
-        if !score.named_outputs.is_empty() {
-            self.score_name = &score.score_name;
-            self.named_outputs.resize(conversations, None);
-            self.named_outputs[index] = Some(NamedOutputs(&score.named_outputs));
+            unread: column(outcomes, |outcome| non_empty(&outcome.as_ref().ok()?.unread)),
+            guesses: column(outcomes, |(Ok(Score { guesses, .. }) | Err(ScoreFailure { guesses, .. }))| {
+                non_empty(guesses)
+            }),
+            errors: column(outcomes, |outcome| Some(format!("{}: {}", tag.place, outcome.as_ref().err()?.message))),
         }
     }
 
@@ -181,6 +129,24 @@ impl<'a> OutputLine<'a> {
     /// Returns the error of the first conversation without a score.
     pub(super) fn first_error(&self) -> Option<&str> {
         self.errors.iter().find_map(Option::as_deref)
+    }
+}
+
+/// Returns the entry of each conversation; an empty list if none has one.
+fn column<'a, T>(outcomes: &'a [ScoreOutcome], entry: impl Fn(&'a ScoreOutcome) -> Option<T>) -> Vec<Option<T>> {
+    let entries = Vec::from_iter(outcomes.iter().map(entry));
+    if entries.iter().any(Option::is_some) { entries } else { Vec::new() }
+}
+
+fn non_empty<T>(list: &[T]) -> Option<&[T]> {
+    (!list.is_empty()).then_some(list)
+}
+
+/// Returns the fallback reward and its reason. Older gateways name no reason.
+fn fallback(outcome: &ScoreOutcome) -> Option<(f32, Option<&str>)> {
+    match outcome {
+        Ok(score) => score.is_fallback.then(|| (score.score, Some(FallbackReason::NoAnswer.as_str()))),
+        Err(failure) => Some((failure.substitute?, failure.substitute_reason.as_deref())),
     }
 }
 

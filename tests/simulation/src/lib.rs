@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `world` | the cluster, its clients, and its faults |
 //! | `time`, `random` | virtual time with a queue of events, and random numbers |
+//! | `pod` | the kinds of hardware in that cluster |
 //! | `workload` | random conversations |
 //! | `score`, `pool` | the function that ranks compute, and the pages that they keep |
 //! | `weights` | a simulation of its own for commands that change weights, and for their folders |
@@ -24,6 +25,7 @@
 
 mod load;
 mod meter;
+mod pod;
 mod pool;
 mod random;
 mod reuse;

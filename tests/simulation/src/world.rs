@@ -9,7 +9,7 @@
 //! | `sources` | send requests at a constant rate |
 //! | `episodes` | send a growing conversation after each of its turns |
 //! | `gateways`, `replicas` | run the real cores of gateways and leaders |
-//! | `pods` | stop replicas, and start them on other hardware |
+//! | `scaling` | stop replicas, and start them on other hardware |
 //! | `ranks` | compute steps |
 //! | `links` | carry messages between gateways and leaders |
 //! | `registry` | store the records of replicas, and notify gateways |
@@ -21,11 +21,11 @@ mod episodes;
 mod faults;
 mod gateways;
 mod links;
-mod pods;
 mod ranks;
 mod registry;
 mod replacement;
 mod replicas;
+mod scaling;
 mod sources;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -40,12 +40,12 @@ use self::clients::{ClientRecords, ClientRequest};
 pub(crate) use self::episodes::EpisodeSource;
 use self::gateways::SimulatedGateway;
 use self::links::{GatewayMessage, LeaderMessage, SimulatedLink};
-pub(crate) use self::pods::Pod;
 use self::registry::RegistryUpdate;
 use self::replacement::SimulatedReplacement;
 use self::replicas::{ReplicaEvent, SimulatedReplica};
 pub(crate) use self::sources::RequestSource;
 use crate::meter::{BacklogClock, LoadMeter};
+use crate::pod::Pod;
 use crate::random::SeededRandom;
 use crate::time::{EventQueue, Micros};
 use crate::workload::Episode;

@@ -4,10 +4,11 @@
 use dispatch::{QueueLimits, Routing};
 
 use crate::load::LARGE_MODEL;
+use crate::pod::Pod;
 use crate::random::SeededRandom;
 use crate::time::{Micros, SECOND};
 use crate::workload::{Conversations, random_conversation, random_tokens};
-use crate::world::{CacheShape, ClientTenant, ClusterShape, Pod, RequestSource, Simulation};
+use crate::world::{CacheShape, ClientTenant, ClusterShape, RequestSource, Simulation};
 
 /// A cluster, and a trainer that keeps a few large calls open.
 struct Training {

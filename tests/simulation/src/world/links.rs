@@ -4,7 +4,8 @@ use dispatch::{LinkId, StepTime, Welcome};
 use protocol::{Demand, Piece, PrefixChanges, ReplicaAnswer, Tag};
 use shard::plan::CreditGrant;
 
-use super::{Pod, Simulation, SimulationEvent};
+use super::{Simulation, SimulationEvent};
+use crate::pod::Pod;
 use crate::time::Micros;
 
 /// A link from a gateway to one epoch of a replica.

@@ -3,8 +3,8 @@
 
 use dispatch::{Event, RankHolder, RankPhase, RegisteredRank, RegistryChange};
 
-use super::replicas::Epoch;
 use super::{Simulation, SimulationEvent};
+use crate::pod::Pod;
 use crate::time::{Micros, to_core_time};
 
 /// A change of the registry on its way to a gateway.
@@ -25,8 +25,7 @@ pub(super) fn replica_name(replica: usize) -> String {
 }
 
 /// Returns the record that a replica's leader writes to the registry. Its address is the index of the replica.
-pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: &Epoch) -> RegisteredRank {
-    let number = if state == RankPhase::Ready { 0 } else { epoch.number };
+pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: u64, generation: u64, pod: Pod) -> RegisteredRank {
     RegisteredRank {
         replica: replica_name(replica),
         configured_replica: replica_name(replica),
@@ -34,9 +33,9 @@ pub(super) fn leader_record(replica: usize, state: RankPhase, epoch: &Epoch) -> 
         model: MODEL_NAME.to_owned(),
         state,
         ranks: 1,
-        holder: RankHolder { address: replica.to_string(), epoch: number, incarnation: 0 },
-        version: epoch.pod.version(epoch.generation),
-        details: Some(epoch.pod.details(epoch.generation)),
+        holder: RankHolder { address: replica.to_string(), epoch, incarnation: 0 },
+        version: pod.version(generation),
+        details: Some(pod.details(generation)),
         problem: String::new(),
     }
 }

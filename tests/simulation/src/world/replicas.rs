@@ -12,7 +12,8 @@ use shard::plan::{self, CreditGrant, CreditMode, GatewayId, StepTimeLimit};
 
 use super::links::{GatewayMessage, LeaderMessage};
 use super::registry::{leader_record, replica_name};
-use super::{Pod, Simulation, SimulationEvent};
+use super::{Simulation, SimulationEvent};
+use crate::pod::Pod;
 use crate::pool::SimulatedPool;
 use crate::score::VOCAB;
 use crate::time::Micros;
@@ -29,7 +30,7 @@ pub(crate) struct SimulatedReplica {
 pub(crate) struct Epoch {
     pub(super) number: u64,
     pub(super) generation: u64,
-    pub(super) pod: Pod,
+    pod: Pod,
     pub(crate) start: Micros,
     is_draining: bool,
     links: BTreeSet<usize>,
@@ -157,11 +158,10 @@ impl Simulation {
             silent_rank: None,
             skipping_rank: None,
         };
-        let record = leader_record(replica, RankPhase::Serving, &epoch);
         self.replicas[replica] = SimulatedReplica { epoch: Some(epoch), ..SimulatedReplica::new(replica) };
 
         self.schedule_leader_wake(replica);
-        self.write_record(replica, record);
+        self.write_record(replica, leader_record(replica, RankPhase::Serving, number, generation, pod));
         if let Some(next) = self.restart_queue.pop_front() {
             self.drain(next);
         }
@@ -185,7 +185,7 @@ impl Simulation {
         self.meter.record_epoch(epoch.start, self.now, epoch.leader.stats());
         self.meter.idle_time += self.backlog_clock.since(epoch.idle_since, self.now);
 
-        for &link in &epoch.links {
+        for link in epoch.links {
             self.links[link].is_open_at_replica = false;
             match kind {
                 CrashKind::Orderly => self.send_to_gateway(link, GatewayMessage::Closed),
@@ -197,7 +197,7 @@ impl Simulation {
         // A silent crash leaves the old record in the registry.
         if kind != CrashKind::Silent {
             if self.pods[replica].is_some() && self.random.chance(500) {
-                self.write_record(replica, leader_record(replica, RankPhase::Ready, &epoch));
+                self.write_record(replica, leader_record(replica, RankPhase::Ready, 0, epoch.generation, epoch.pod));
             } else {
                 self.remove_record(replica);
             }
@@ -252,7 +252,7 @@ impl Simulation {
             }
             ReplicaEvent::Drain => {
                 epoch.is_draining = true;
-                let record = leader_record(replica, RankPhase::Draining, epoch);
+                let record = leader_record(replica, RankPhase::Draining, epoch_number, epoch.generation, epoch.pod);
                 self.write_record(replica, record);
                 self.handle_in_leader(replica, LeaderEvent::Drain);
             }

@@ -16,7 +16,7 @@ from assay_reward.backlog import MAX_WINDOW, Backlog, Call
 from assay_reward.exchange import Gateways, Lost, Pause, Reply, Send, Steps
 from assay_reward.rows import encode
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
-from fake import Gateway, failed, scored
+from fake import Gateway, failed, refuse, scored
 
 TIMEOUT = 600
 
@@ -191,3 +191,20 @@ def test_a_batch_ends_with_its_first_timeout(gateway: Gateway, function: Any) ->
     with pytest.raises((MissingScoreError, UnavailableError)):
         asyncio.run(function(gateway.url, timeout=1)(prompts=prompts, completions=prompts))
     assert '"4999"' not in json.dumps(gateway.calls)
+
+
+def test_single_rows_do_not_keep_overtaking_the_oldest_call(cluster: Cluster) -> None:
+    cluster.rows_per_second = 0.1
+    backlog = worker()
+    cluster.start(backlog, 1, text="stuck")
+    cluster.start(backlog, 2)
+    cluster.run(until=TIMEOUT - 100)
+    assert [len(request.texts) for request in cluster.queue] == [64]
+    cluster.run()
+    assert len(cluster.ends["ok"]) == 2 * 64
+
+
+def test_a_full_queue_does_not_flood_the_log(gateway: Gateway, caplog: pytest.LogCaptureFixture) -> None:
+    gateway.faults.extend([refuse(429, "queue_full", retry_after="0")] * 2)
+    assert RewardFunction(gateway.url)(prompts=["a"], completions=["b"])
+    assert "429" not in caplog.text

@@ -156,8 +156,10 @@ class Backlog:
             seconds = self._gateways.timeout / (2 if len(self._gateways.urls) == 1 else 1)
             return Turn(math.inf, min(time.monotonic() + seconds, self.deadline(call)), is_ahead=True)
 
-        if place == 1:
-            room = max(room, 1)  # a stuck call must not stop all others
+        # The second call sends single rows until it would outlive a stuck first one. More would starve a healthy
+        # first call, because the gateway prefers small requests.
+        if place == 1 and self.deadline(call) < self.deadline(oldest) + self._min_seconds + self._pace_seconds / 2:
+            room = max(room, 1)
         return Turn(room, self.deadline(call)) if room > 0 else None
 
     def _attempt(self, call: Call, turn: Turn, options: Options) -> Steps[Failure | None]:

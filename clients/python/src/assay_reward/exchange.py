@@ -120,6 +120,7 @@ class Again:
     after: float = 0.0
     is_broken: bool = False
     status: int | None = None
+    code: str = ""
     is_budget_spent: bool = False
 
 
@@ -467,7 +468,9 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
                 f"no answer after {tries} tries in {patience.seconds - patience.left():.1f} s "
                 f"(timeout {patience.seconds:g} s, request {request_id}); the last one: {failure}"
             )
-        log.warning("%s; trying %s in %.1f s", failure, without_key(gateways.url), pause.seconds)
+        # a large step fills the queue by itself, and the watchdog reports that once
+        level = logging.DEBUG if patience.max_delay and answer.code == "queue_full" else logging.WARNING
+        log.log(level, "%s; trying %s in %.1f s", failure, without_key(gateways.url), pause.seconds)
         yield pause
 
 
@@ -490,7 +493,8 @@ def _judge(url: str, reply: Reply | Lost | None, read: Callable[[Any], T]) -> T 
         # the error's code does not tell a budget from a rate, but its delay does
         renewal = _seconds(reply.headers.get("x-assay-budget-reset-seconds")) or math.inf
         is_budget_spent = code == "limited" and (after or 0) >= renewal
-        return Again(f"{reply.status}: {problem}", after or 0.0, reply.status == 500, reply.status, is_budget_spent)
+        why = f"{reply.status}: {problem}"
+        return Again(why, after or 0.0, reply.status == 500, reply.status, code, is_budget_spent)
     message = _explain(url, reply.status, problem)
     raise RefusedError(message, status=reply.status, code=code, path=problem.path, request_id=request_id)
 

@@ -340,7 +340,7 @@ impl Core {
             }
             Event::Stepped { link, step } => {
                 if let Some(replica) = self.membership.replica_at(link) {
-                    self.speeds.record_step(replica, step);
+                    self.speeds.record_step(now, replica, step);
                     self.fleet.clock.set_speed(self.speeds.tokens_per_second(replica).unwrap_or_default());
                 }
             }

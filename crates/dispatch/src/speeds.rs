@@ -50,8 +50,8 @@ pub(crate) struct SpeedReview {
 #[derive(Debug, Default)]
 struct ReplicaSpeed {
     mean: Option<StepTime>,
-    /// Its last step, until the next review.
-    new_step: Option<StepTime>,
+    /// Its last step with the time of its end, until the next review. In an idle gateway, that may be much later.
+    new_step: Option<(Time, StepTime)>,
     /// Time for which it has had work and has finished no step.
     silence: Duration,
     slowness: Option<Slowness>,
@@ -116,13 +116,13 @@ impl Speeds {
         Self { overdue_after, replicas: HashMap::new(), last_review: Time::default(), review_interval: Duration::ZERO }
     }
 
-    pub(crate) fn record_step(&mut self, id: ReplicaId, step: StepTime) {
+    pub(crate) fn record_step(&mut self, now: Time, id: ReplicaId, step: StepTime) {
         let replica = self.replicas.entry(id).or_default();
         let mean = replica.mean.get_or_insert(step);
         mean.cost += NEW_STEP_WEIGHT * (step.cost - mean.cost);
         mean.seconds += NEW_STEP_WEIGHT * (step.seconds - mean.seconds);
 
-        replica.new_step = Some(step);
+        replica.new_step = Some((now, step));
         replica.silence = Duration::ZERO;
     }
 
@@ -169,7 +169,7 @@ impl Speeds {
 
             let mut is_overdue = false;
             if let Some(usual) = usual {
-                speed.judge_new_step(now, usual, self.overdue_after);
+                speed.judge_new_step(usual, self.overdue_after);
                 is_overdue = speed.is_overdue(usual, replica, self.overdue_after);
                 if is_overdue {
                     speed.rest(now, usual, self.overdue_after);
@@ -202,15 +202,15 @@ impl Speeds {
 // === impl ReplicaSpeed ===
 
 impl ReplicaSpeed {
-    fn judge_new_step(&mut self, now: Time, usual: StepTime, overdue_after: Duration) {
-        let (Some(step), Some(mean)) = (self.new_step.take(), self.mean) else { return };
+    fn judge_new_step(&mut self, usual: StepTime, overdue_after: Duration) {
+        let (Some((ended_at, step)), Some(mean)) = (self.new_step.take(), self.mean) else { return };
         let noise = overdue_after / NOISE_DIVISOR;
 
         if usual.speed() < MAX_RECOVERED_SLOWDOWN * step.speed() {
             self.slowness = None;
         } else if step.is_slower_than(usual, noise) && (self.slowness.is_some() || mean.is_slower_than(usual, noise)) {
             let factor = step.seconds / usual.max_seconds_for(step.cost);
-            self.rest(now, usual, overdue_after).factor = Some(factor.round() as u32);
+            self.rest(ended_at, usual, overdue_after).factor = Some(factor.round() as u32);
         }
     }
 

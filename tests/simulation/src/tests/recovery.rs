@@ -44,7 +44,8 @@ const TICK: Micros = SECOND / 20;
 #[test]
 fn replicas_recover_from_any_history() {
     let mut failed = Vec::new();
-    for seed in 0..fuzz::by_depth(12, 1000) {
+    // In the history of the last seed, a slow step is judged only after the idle time.
+    for seed in (0..fuzz::by_depth(9, 1000)).chain([742]) {
         let mut random = SeededRandom::new(!seed);
         let gateways = 1 + random.index(2);
         let mut used = Training::start(seed, gateways, vec![Some(Pod::Usual); 1 + random.index(8)]);

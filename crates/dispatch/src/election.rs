@@ -75,7 +75,7 @@ struct Votes {
 
 /// Time for which calls wait for the held version to return. It is longer than a lease, and shorter than the timeouts of
 /// trainers. A replica has returned as soon as it knows its fingerprint, which is before it loads its weights.
-const MAX_VACANCY: Duration = Duration::from_secs(30);
+pub const MAX_VACANCY: Duration = Duration::from_secs(30);
 /// The size of the fleet up to which the hold stays, as a multiple of its peak.
 const MAX_FLEET_FACTOR: u64 = 3;
 /// The same for a hold whose peak is unknown. Some of its replicas may be drained.

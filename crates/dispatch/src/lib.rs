@@ -49,7 +49,7 @@ mod vanished;
 mod work_size;
 
 pub use self::admission::{AdmissionError, QueueLimits, Scope};
-pub use self::election::HoldProposal;
+pub use self::election::{HoldProposal, MAX_VACANCY};
 pub use self::event::{ComputedScore, CoreAction, Critique, Event, ScoringFailure, ScoringOutcome};
 pub use self::gateway::{Core, CoreStats, Settings, TenantBacklog};
 pub use self::queue::{FairQueue, QueueKey};

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use discovery::{Change, Error, Incarnation, Key, Member, Registry};
-use dispatch::HoldProposal;
+use dispatch::{HoldProposal, MAX_VACANCY};
 use proto::Message as _;
 use proto::shard::v1::GatewayRecord;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::record::{decode_hold, encode_hold};
 
@@ -21,8 +21,9 @@ pub(crate) async fn store_holds(
     mut proposals: watch::Receiver<Option<HoldProposal>>,
 ) {
     let mut has_failed = false;
+    let mut last_reached = None;
     while !matches!(timeout(REPAIR_INTERVAL, proposals.changed()).await, Ok(Err(_))) {
-        let stored = store(&registry, &model, &mut proposals).await;
+        let stored = store(&registry, &model, &mut proposals, &mut last_reached).await;
         if !has_failed && let Err(error) = &stored {
             tracing::warn!(model, %error, "cannot store the served fingerprint in the registry, trying again");
         }
@@ -30,10 +31,12 @@ pub(crate) async fn store_holds(
     }
 }
 
+/// `last_reached` is the last time at which another gateway had a ready replica during a vacancy of this one.
 async fn store(
     registry: &Registry,
     model: &str,
     proposals: &mut watch::Receiver<Option<HoldProposal>>,
+    last_reached: &mut Option<Instant>,
 ) -> Result<(), Error> {
     let key = Key::new(protocol::registry::hold(model))?;
     let member = registry.member(&key).await?;
@@ -43,9 +46,10 @@ async fn store(
     let Some(proposal) = proposals.borrow_and_update().clone() else { return Ok(()) };
     // one gateway with odd settings or a broken network must not change the scores of all
     if proposal.ends_vacancy && !reaching_gateways(registry, model).await?.is_empty() {
-        return Ok(());
+        *last_reached = Some(Instant::now());
     }
-    if proposal.replaces(stored.as_ref()) {
+    let must_wait = proposal.ends_vacancy && last_reached.is_some_and(|time| time.elapsed() < MAX_VACANCY);
+    if !must_wait && proposal.replaces(stored.as_ref()) {
         let expected_revision = member.map_or(0, |member| member.revision);
         let write = Change { key, expected_revision, value: Some(encode_hold(model, &proposal.hold)) };
         registry.change(&[write], Incarnation::random()).await?;

@@ -277,7 +277,9 @@ async fn a_refused_replica_holds_its_version_only_while_another_gateway_uses_it(
     healthy.open_epoch(7).await;
 
     sleep(Duration::from_secs(60)).await;
-    cluster.until_state("b", v1::ReplicaState::Standby).await;
     other_gateway.release().await.unwrap();
+    // that gateway may only be restarting
+    sleep(Duration::from_secs(20)).await;
+    cluster.until_state("b", v1::ReplicaState::Standby).await;
     cluster.until_state("b", v1::ReplicaState::Ready).await;
 }

@@ -18,7 +18,7 @@ from .watchdog import Watchdog
 
 CONNECT_SECONDS = 5.0
 # an unknown scheme, an unknown CA, and https on a plain port in the words of two versions of OpenSSL
-SETUP_ERRORS = ("UnsupportedProtocol", "CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER", "record layer failure")
+SETUP_ERRORS = ("UnsupportedProtocol", "certificate verify failed", "wrong version number", "record layer failure")
 # Detects a dead host behind a load balancer, where the watchdog reaches another one. The kernel closes a connection
 # after 13 s of silence, unless it still has data to deliver: then the watchdog sees its retransmissions.
 KEEP_ALIVE = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [

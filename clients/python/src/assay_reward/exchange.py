@@ -17,7 +17,7 @@ and `AsyncClient` only execute these steps.
 
 Pauses double from 0.1 to 8 seconds, with jitter, and are never shorter than `Retry-After`. There is one deadline for
 the whole call. With several gateways, each attempt may take half of the remaining time.
-The calls of a `Backlog` leave the retries of rows and all long waits to it.
+`score_many` and reward functions renew that deadline with each score, and split a call that exceeds a key's limit.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from assay_reward import MissingScoreError, UnavailableError
-from assay_reward.backlog import MAX_WINDOW, Backlog, Call
+from assay_reward.backlog import MAX_WINDOW, MIN_WINDOW, Backlog, Call
 from assay_reward.exchange import Gateways, Lost, Pause, Reply, Send, Steps
 from assay_reward.rows import encode
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
@@ -25,6 +25,7 @@ TIMEOUT = 600
 class Request:
     texts: list[str]
     deadline: float
+    starts_at: float
     results: list[dict[str, Any]] = field(default_factory=list)
     reply: Future[Reply] = field(default_factory=Future)
 
@@ -35,6 +36,7 @@ class Cluster:
     def __init__(self) -> None:
         self.now = 0
         self.rows_per_second = 5.0
+        self.latency = 0
         self.fault_at = math.inf
         self.fault = "deadline_exceeded"
         self.queue: list[Request] = []
@@ -63,8 +65,10 @@ class Cluster:
     def _compute(self) -> None:
         self.most_rows = max(self.most_rows, sum(len(request.texts) for request in self.queue))
         self._credit = self._credit % 1 + (self.rows_per_second if self.now < self.fault_at else 0)
-        for request in list(self.queue):
-            while self._credit >= 1 and len(request.results) < len(request.texts) and request.texts[0] != "stuck":
+        # as in a real gateway, small requests go between the large ones
+        for request in sorted(self.queue, key=lambda request: len(request.texts) > MIN_WINDOW):
+            is_ready = request.texts[0] != "stuck" and self.now >= request.starts_at
+            while is_ready and self._credit >= 1 and len(request.results) < len(request.texts):
                 self._credit -= 1
                 request.results.append(scored("a"))
             late = len(request.texts) - len(request.results)
@@ -89,7 +93,8 @@ class Cluster:
             self._resume(steps, Lost("ConnectError"))
         else:
             texts = [item["text"] for item in json.loads(step.body or "")["items"]]
-            self.queue.append(Request(texts, self.now + float(step.headers["x-assay-timeout"])))
+            deadline = self.now + float(step.headers["x-assay-timeout"])
+            self.queue.append(Request(texts, deadline, self.now + self.latency))
             self._calls[steps] = self.queue[-1].reply
 
 
@@ -121,6 +126,32 @@ def test_a_step_of_several_timeouts_gets_all_scores_at_full_speed(  # noqa: PLR0
     assert cluster.most_rows <= MAX_WINDOW
 
 
+@pytest.mark.parametrize("latency", [200, 550])
+@pytest.mark.parametrize("gap", [0, 30])
+def test_slow_answers_of_an_idle_cluster_cost_no_score_and_no_time(cluster: Cluster, latency: int, gap: int) -> None:
+    cluster.rows_per_second = 10_000
+    cluster.latency = latency
+    backlog = worker()
+    for number in range(60):
+        cluster.run(until=1 + number * gap)
+        cluster.start(backlog, 1)
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+    assert cluster.now == 1 + 59 * gap + latency
+
+
+@pytest.mark.parametrize(("workers", "speed"), [(1, 0.3), (1, 0.9), (1, 1.5), (8, 5), (8, 10)])
+def test_new_calls_that_replace_finished_ones_starve_nobody(cluster: Cluster, workers: int, speed: float) -> None:
+    cluster.rows_per_second = speed
+    backlogs = [worker() for _ in range(workers)]
+    for second in range(1, 4 * TIMEOUT):
+        for backlog in backlogs:
+            cluster.start(backlog, 16 - len(backlog._calls))
+        cluster.run(until=second)
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+
+
 def test_the_oldest_call_may_arrive_last(cluster: Cluster) -> None:
     cluster.rows_per_second = 0.5
     cluster.start(worker(), 16)
@@ -141,7 +172,7 @@ def test_a_fleet_gets_its_work_at_once_also_after_a_long_pause(cluster: Cluster)
 
 @pytest.mark.parametrize(
     ("fault", "fault_at", "timeouts"),
-    [("error", 0, 1), ("unavailable", 0, 1), ("unavailable", 700, 1), ("deadline_exceeded", 700, 1.25)],
+    [("error", 0, 1), ("unavailable", 0, 1), ("unavailable", 700, 1), ("deadline_exceeded", 0, 4 / 3), ("deadline_exceeded", 700, 4 / 3)],
 )
 def test_an_outage_fails_the_whole_step_after_one_timeout(
     cluster: Cluster, fault: str, fault_at: int, timeouts: float
@@ -152,7 +183,9 @@ def test_an_outage_fails_the_whole_step_after_one_timeout(
     cluster.start(backlog, 200)
     cluster.run()
     assert cluster.ends.keys() - {"ok"} == {fault}
-    assert 0.95 * TIMEOUT <= min(cluster.ends[fault]) - fault_at <= cluster.now - fault_at <= timeouts * TIMEOUT + 1
+    # the last scores before the fault may have gone to later calls
+    assert (0.75 if fault_at else 0.95) * TIMEOUT <= min(cluster.ends[fault]) - fault_at
+    assert cluster.now - fault_at <= timeouts * TIMEOUT + 1
 
     cluster.ends.clear()
     cluster.fault = "unavailable"
@@ -172,14 +205,15 @@ def test_a_step_outlasts_a_shorter_outage(cluster: Cluster) -> None:
     assert cluster.ends.keys() == {"ok"}
 
 
-@pytest.mark.parametrize("speed", [0.2, 1])
-def test_a_stuck_call_fails_alone_while_later_ones_overtake_it(cluster: Cluster, speed: float) -> None:
+@pytest.mark.parametrize(("speed", "timeouts"), [(0.2, 4 / 3), (1, 4 / 3), (5, 1)])
+def test_a_stuck_call_fails_alone_while_later_ones_overtake_it(cluster: Cluster, speed: float, timeouts: float) -> None:
     cluster.rows_per_second = speed
     backlog = worker()
     cluster.start(backlog, 1, text="stuck")
     cluster.start(backlog, 16)
     cluster.run()
-    assert cluster.ends["deadline_exceeded"] == [TIMEOUT - 1] * 64
+    # among calls that expire too, it may only have been the last in the queue
+    assert cluster.ends["deadline_exceeded"] == [pytest.approx(timeouts * TIMEOUT, abs=2)] * 64
     assert len(cluster.ends["ok"]) == 16 * 64
 
 
@@ -198,8 +232,8 @@ def test_single_rows_do_not_keep_overtaking_the_oldest_call(cluster: Cluster) ->
     backlog = worker()
     cluster.start(backlog, 1, text="stuck")
     cluster.start(backlog, 2)
-    cluster.run(until=TIMEOUT - 100)
-    assert [len(request.texts) for request in cluster.queue] == [64]
+    cluster.run(until=TIMEOUT + 150)
+    assert [request.texts[0] for request in cluster.queue] == ["stuck"]
     cluster.run()
     assert len(cluster.ends["ok"]) == 2 * 64
 

@@ -3,9 +3,11 @@
 A call's timeout counts from the last score of that call or of an earlier one. Scores of later calls do not count, so a
 stuck call fails.
 
-All requests go out at once, up to a bound, because nobody knows yet how fast the cluster is. But a long queue at the
-gateway leaves other workers without any score, and it may have the oldest call at its end. So a request that is ahead
-of the pace of the recent scores gets only half of the timeout. After that, calls are sent in order, at that pace.
+All requests go out at once, up to a bound, because slow answers do not prove that the cluster is full. Only if a
+request has expired, or is going to, are calls sent in order, at the pace of the recent scores.
+
+Such a long queue may have left a worker without any score, or have had the oldest call at its end. So a call that expires
+in it gets one trial: a third of the timeout for a small request, which the gateway prefers.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ from .rows import Encoded
 
 # bounds of the conversations under way
 MIN_WINDOW, MAX_WINDOW = 8, 8192
+# the number of timeouts for which an expired request keeps calls at the cluster's pace
+PACED_TIMEOUTS = 10
 
 Failure: TypeAlias = Result | str
 """The result of a conversation that was not computed, or the message of a request without an answer."""
@@ -50,11 +54,14 @@ class Call:
         self.waiting = dict(enumerate(rows))
         self.results: dict[int, Results] = {}
         self.conversations = sum(row.conversations for row in rows)
+        self.most_scores = 0
         self.max_rows = len(rows)
         self.started_at = time.monotonic()
         self.renewed_at = -math.inf
         self.turn: Future[Turn] = Future()
         self.was_sent = False
+        self.request_end = math.inf
+        self.is_on_trial = False
         self.needs_first_place = False
         self.failure: Failure | None = None
 
@@ -71,7 +78,8 @@ class Call:
     def next_rows(self, turn: Turn) -> dict[int, Encoded]:
         """Returns the waiting rows that a turn has room for, by their numbers."""
         totals = itertools.accumulate(row.conversations for row in self.waiting.values())
-        count = min(self.max_rows, sum(total <= turn.conversations for total in totals))
+        room = min(turn.conversations, MIN_WINDOW) if self.is_on_trial else turn.conversations
+        count = min(self.max_rows, sum(total <= room for total in totals))
         return dict(itertools.islice(self.waiting.items(), max(count, 1)))
 
 
@@ -90,6 +98,10 @@ class Backlog:
         # the window grows with each answer, and shrinks by as much after `_pace_seconds`
         self._window: float = MIN_WINDOW
         self._increases = deque[tuple[float, float]]()
+        self._paced_until = -math.inf
+        # the time of each answer within the last timeout, with the conversations of all answers before it
+        self._answers = deque[tuple[float, int]]()
+        self._answered = 0
         self._failure: Failure | None = None
 
     def scores(self, call: Call, options: Options) -> Steps[list[Results]]:
@@ -134,28 +146,37 @@ class Backlog:
             while self._increases and self._increases[0][0] < time.monotonic() - self._pace_seconds:
                 self._window -= self._increases.popleft()[1]
 
+            speed = self._speed()
+            is_crowded = False
             earlier = 0
             renewed_at = -math.inf
             for place, call in enumerate(self._calls):
                 renewed_at = call.renewed_at = max(renewed_at, call.renewed_at)
                 if place == self._max_requests or earlier >= MAX_WINDOW:
                     break
-                if not call.turn.done() and (turn := self._turn(call, place, self._window - earlier)):
+                if not call.turn.done() and (turn := self._turn(call, place, self._window - earlier, is_crowded)):
                     call.turn.set_result(turn)
                 earlier += call.conversations
+                # if this request is going to expire, later ones would stand before its retry
+                seconds_left = call.request_end - time.monotonic()
+                is_crowded |= seconds_left < min(earlier / speed, self._gateways.timeout - self._pace_seconds)
 
-    def _turn(self, call: Call, place: int, room: float) -> Turn | None:
+    def _speed(self) -> float:
+        """Returns the conversations per second since the first answer of the last timeout; infinite if unknown."""
+        now = time.monotonic()
+        while self._answers and self._answers[0][0] < now - self._gateways.timeout:
+            self._answers.popleft()
+        since, before = self._answers[0] if self._answers else (now, 0)
+        return (self._answered - before) / (now - since) if since < now and before < self._answered else math.inf
+
+    def _turn(self, call: Call, place: int, room: float, is_crowded: bool) -> Turn | None:
         if place > 0 and (call.needs_first_place or not self.has_time(call)):
             return None
 
-        oldest = next(iter(self._calls))
-        if not call.was_sent and time.monotonic() - oldest.started_at < self._pace_seconds:
-            if place == 0 or call.conversations <= room:
-                return Turn(math.inf, self.deadline(call))
-            # with several gateways, `exchange` already halves the time of a request
-            seconds = self._gateways.timeout / (2 if len(self._gateways.urls) == 1 else 1)
-            return Turn(math.inf, min(time.monotonic() + seconds, self.deadline(call)), is_ahead=True)
+        if time.monotonic() >= self._paced_until and not is_crowded:
+            return Turn(math.inf, self.deadline(call), is_ahead=not call.was_sent)
 
+        oldest = next(iter(self._calls))
         # The second call sends single rows until it would outlive a stuck first one. More would starve a healthy
         # first call, because the gateway prefers small requests.
         if place == 1 and self.deadline(call) < self.deadline(oldest) + self._min_seconds + self._pace_seconds / 2:
@@ -166,6 +187,7 @@ class Backlog:
         """Sends the rows of a turn. Returns their failure, unless they were only too many or too early."""
         rows = call.next_rows(turn)
         call.was_sent = True
+        call.request_end = turn.end
         sent_at = time.monotonic()
         patience = Patience(self._gateways.timeout, time.monotonic, max_delay=self._pace_seconds)
         patience.end = max(turn.end, sent_at + self._min_seconds)
@@ -184,19 +206,33 @@ class Backlog:
             call.max_rows = len(rows) // 2
         except UnavailableError as error:
             failure = str(error)
-            has_more_time = turn.is_ahead or self.deadline(call) > turn.end + self._min_seconds
+            has_more_time = self.deadline(call) > turn.end + self._min_seconds
             if not has_more_time and not isinstance(call.failure, Result):
                 self._failure = failure
                 raise
 
-        if failure is None or (turn.is_ahead and not _is_unavailable(failure)):
+        if failure is None:
             return None
+        if not _is_unavailable(failure):
+            self._paced_until = time.monotonic() + PACED_TIMEOUTS * self._gateways.timeout
+            # a first request that all others have overtaken is stuck
+            is_hopeless = call.is_on_trial or call.failure or (turn.is_ahead and not self._has_company(call))
+            if not is_hopeless:
+                call.is_on_trial = True
+                call.renewed_at = max(call.renewed_at, time.monotonic() - self._gateways.timeout * 2 / 3)
+                return None
         # otherwise it could take the room that an earlier call waits for
         call.needs_first_place = not _is_unavailable(failure)
         # the gateway's earlier result stays the reason, but no fallback reward covers a spent budget
         if not isinstance(call.failure, Result) or patience.is_budget_spent:
             call.failure = self._failure = failure
         return failure
+
+    def _has_company(self, call: Call) -> bool:
+        """True if another call of about its age, or an older one, is unfinished."""
+        with self._lock:
+            others = (other for other in self._calls if other is not call)
+            return any(other.started_at < call.started_at + self._pace_seconds for other in others)
 
     def _record(self, call: Call, found: dict[int, Results], sent_at: float) -> Result | None:
         """Takes the results of a request. Returns one of a conversation that has to be sent again."""
@@ -215,12 +251,18 @@ class Backlog:
             scored_at = max(sent_at, now + extension - self._gateways.timeout)
 
         with self._lock:
-            if any(result.ok for number in finished for result in found[number]):
+            # a part of a large group is progress too, because the gateway caches its scores
+            scores = sum(result.ok for results in call.results.values() for result in results)
+            if scores > call.most_scores:
+                call.most_scores = scores
+                call.is_on_trial = False
                 call.renewed_at = max(call.renewed_at, scored_at)
                 call.failure = None
             increase = conversations * self._pace_seconds / max(now - sent_at, self._pace_seconds)
             self._increases.append((now, increase))
             self._window += increase
+            self._answers.append((now, self._answered))
+            self._answered += conversations
         self._schedule()
         return failure
 

@@ -61,6 +61,8 @@ def manual_rewards() -> dict[str, str]:
             keys = tomllib.loads(text).keys()
             if keys == {"checks"}:
                 text = f'model = "demo/word-problems"\n{text}'
+            if keys == {"parts"} and not sections_of(text):
+                text = f'[parts.quality]\nmodel = "demo/word-problems"\n{text}'
             # the settings of a shard have a model too
             if keys & {"model", "parts", "checks"} and "listen" not in keys and text not in found.values():
                 found[f"{page.relative_to(ROOT)}-{number}"] = text

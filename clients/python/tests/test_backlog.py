@@ -172,7 +172,13 @@ def test_a_fleet_gets_its_work_at_once_also_after_a_long_pause(cluster: Cluster)
 
 @pytest.mark.parametrize(
     ("fault", "fault_at", "timeouts"),
-    [("error", 0, 1), ("unavailable", 0, 1), ("unavailable", 700, 1), ("deadline_exceeded", 0, 4 / 3), ("deadline_exceeded", 700, 4 / 3)],
+    [
+        ("error", 0, 1),
+        ("unavailable", 0, 1),
+        ("unavailable", 700, 1),
+        ("deadline_exceeded", 0, 4 / 3),
+        ("deadline_exceeded", 700, 4 / 3),
+    ],
 )
 def test_an_outage_fails_the_whole_step_after_one_timeout(
     cluster: Cluster, fault: str, fault_at: int, timeouts: float

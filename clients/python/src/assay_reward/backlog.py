@@ -6,8 +6,8 @@ stuck call fails.
 All requests go out at once, up to a bound, because slow answers do not prove that the cluster is full. Only if a
 request has expired, or is going to, are calls sent in order, at the pace of the recent scores.
 
-Such a long queue may have left a worker without any score, or have had the oldest call at its end. So a call that expires
-in it gets one trial: a third of the timeout for a small request, which the gateway prefers.
+Such a long queue may have left a worker without any score, or have had the oldest call at its end. So a call that
+expires in it gets one trial: a third of the timeout for a small request, which the gateway prefers.
 """
 
 from __future__ import annotations

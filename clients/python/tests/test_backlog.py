@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from assay_reward import MissingScoreError, UnavailableError
-from assay_reward.backlog import MAX_WINDOW, MIN_WINDOW, Backlog, Call
+from assay_reward.backlog import MAX_WINDOW, Backlog, Call
 from assay_reward.exchange import Gateways, Lost, Pause, Reply, Send, Steps
+from assay_reward.pace import MIN_WINDOW
 from assay_reward.rows import encode
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from fake import Gateway, failed, refuse, scored

@@ -16,7 +16,7 @@ import itertools
 import math
 import threading
 import time
-from collections import OrderedDict, deque
+from collections import OrderedDict
 from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
@@ -25,11 +25,12 @@ from typing import TypeAlias
 from . import exchange
 from .errors import RefusedError, UnavailableError
 from .exchange import LONGEST_PAUSE, BusyError, Gateways, Options, Patience, Pause, Results, Steps, log
+from .pace import MIN_WINDOW, Pace
 from .results import PASSING, Result
 from .rows import Encoded
 
-# bounds of the conversations under way
-MIN_WINDOW, MAX_WINDOW = 8, 8192
+# the bound of the conversations under way
+MAX_WINDOW = 8192
 # the number of timeouts for which an expired request keeps calls at the cluster's pace
 PACED_TIMEOUTS = 10
 
@@ -59,7 +60,6 @@ class Call:
         self.started_at = time.monotonic()
         self.renewed_at = -math.inf
         self.turn: Future[Turn] = Future()
-        self.was_sent = False
         self.request_end = math.inf
         self.is_on_trial = False
         self.needs_first_place = False
@@ -90,18 +90,12 @@ class Backlog:
         self.is_new = True
         self._gateways = gateways
         self._max_requests = max_requests or MAX_WINDOW
-        self._pace_seconds = gateways.timeout / 4
+        self._pace = Pace(gateways.timeout)
         # with less time left, a request would only replace the real reason by a timeout
         self._min_seconds = min(gateways.timeout / 10, LONGEST_PAUSE)
         self._lock = threading.Lock()
         self._calls = OrderedDict[Call, None]()
-        # the window grows with each answer, and shrinks by as much after `_pace_seconds`
-        self._window: float = MIN_WINDOW
-        self._increases = deque[tuple[float, float]]()
         self._paced_until = -math.inf
-        # the time of each answer within the last timeout, with the conversations of all answers before it
-        self._answers = deque[tuple[float, int]]()
-        self._answered = 0
         self._failure: Failure | None = None
 
     def scores(self, call: Call, options: Options) -> Steps[list[Results]]:
@@ -143,10 +137,8 @@ class Backlog:
     def _schedule(self) -> None:
         """Passes renewals on to later calls, and gives a turn to each call that may have one."""
         with self._lock:
-            while self._increases and self._increases[0][0] < time.monotonic() - self._pace_seconds:
-                self._window -= self._increases.popleft()[1]
-
-            speed = self._speed()
+            window = self._pace.window(time.monotonic())
+            speed = self._pace.speed(time.monotonic())
             is_crowded = False
             earlier = 0
             renewed_at = -math.inf
@@ -154,42 +146,34 @@ class Backlog:
                 renewed_at = call.renewed_at = max(renewed_at, call.renewed_at)
                 if place == self._max_requests or earlier >= MAX_WINDOW:
                     break
-                if not call.turn.done() and (turn := self._turn(call, place, self._window - earlier, is_crowded)):
+                if not call.turn.done() and (turn := self._turn(call, place, window - earlier, is_crowded)):
                     call.turn.set_result(turn)
                 earlier += call.conversations
                 # if this request is going to expire, later ones would stand before its retry
                 seconds_left = call.request_end - time.monotonic()
-                is_crowded |= seconds_left < min(earlier / speed, self._gateways.timeout - self._pace_seconds)
-
-    def _speed(self) -> float:
-        """Returns the conversations per second since the first answer of the last timeout; infinite if unknown."""
-        now = time.monotonic()
-        while self._answers and self._answers[0][0] < now - self._gateways.timeout:
-            self._answers.popleft()
-        since, before = self._answers[0] if self._answers else (now, 0)
-        return (self._answered - before) / (now - since) if since < now and before < self._answered else math.inf
+                is_crowded |= seconds_left < min(earlier / speed, self._gateways.timeout - self._pace.target_seconds)
 
     def _turn(self, call: Call, place: int, room: float, is_crowded: bool) -> Turn | None:
         if place > 0 and (call.needs_first_place or not self.has_time(call)):
             return None
 
         if time.monotonic() >= self._paced_until and not is_crowded:
-            return Turn(math.inf, self.deadline(call), is_ahead=not call.was_sent)
+            return Turn(math.inf, self.deadline(call), is_ahead=call.request_end == math.inf)
 
         oldest = next(iter(self._calls))
         # The second call sends single rows until it would outlive a stuck first one. More would starve a healthy
         # first call, because the gateway prefers small requests.
-        if place == 1 and self.deadline(call) < self.deadline(oldest) + self._min_seconds + self._pace_seconds / 2:
+        margin = self._min_seconds + self._pace.target_seconds / 2
+        if place == 1 and self.deadline(call) < self.deadline(oldest) + margin:
             room = max(room, 1)
         return Turn(room, self.deadline(call)) if room > 0 else None
 
     def _attempt(self, call: Call, turn: Turn, options: Options) -> Steps[Failure | None]:
         """Sends the rows of a turn. Returns their failure, unless they were only too many or too early."""
         rows = call.next_rows(turn)
-        call.was_sent = True
         call.request_end = turn.end
         sent_at = time.monotonic()
-        patience = Patience(self._gateways.timeout, time.monotonic, max_delay=self._pace_seconds)
+        patience = Patience(self._gateways.timeout, time.monotonic, max_delay=self._pace.target_seconds)
         patience.end = max(turn.end, sent_at + self._min_seconds)
 
         failure: Failure | None
@@ -232,7 +216,7 @@ class Backlog:
         """True if another call of about its age, or an older one, is unfinished."""
         with self._lock:
             others = (other for other in self._calls if other is not call)
-            return any(other.started_at < call.started_at + self._pace_seconds for other in others)
+            return any(other.started_at < call.started_at + self._pace.target_seconds for other in others)
 
     def _record(self, call: Call, found: dict[int, Results], sent_at: float) -> Result | None:
         """Takes the results of a request. Returns one of a conversation that has to be sent again."""
@@ -247,7 +231,7 @@ class Backlog:
         if failure:
             # An incomplete answer comes at its deadline, and the scores in it may be old. If the cluster is only slow,
             # a short extension brings the next ones.
-            extension = 0 if _is_unavailable(failure) else self._pace_seconds
+            extension = 0 if _is_unavailable(failure) else self._pace.target_seconds
             scored_at = max(sent_at, now + extension - self._gateways.timeout)
 
         with self._lock:
@@ -258,11 +242,7 @@ class Backlog:
                 call.is_on_trial = False
                 call.renewed_at = max(call.renewed_at, scored_at)
                 call.failure = None
-            increase = conversations * self._pace_seconds / max(now - sent_at, self._pace_seconds)
-            self._increases.append((now, increase))
-            self._window += increase
-            self._answers.append((now, self._answered))
-            self._answered += conversations
+            self._pace.record(conversations, sent_at, now)
         self._schedule()
         return failure
 

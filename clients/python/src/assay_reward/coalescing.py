@@ -12,11 +12,12 @@ import functools
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any, Generic, TypeVar
 
-from .backlog import MIN_WINDOW, Backlog, Call
+from .backlog import Backlog, Call
 from .client import AsyncClient
 from .errors import AssayError
 from .exchange import Options, Results
 from .options import is_number
+from .pace import MIN_WINDOW
 from .rows import Encoded
 from .stream import BYTES
 

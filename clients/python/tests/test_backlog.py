@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import math
+import random
+from collections import Counter
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any
@@ -27,17 +30,21 @@ class Request:
     texts: list[str]
     deadline: float
     starts_at: float
-    results: list[dict[str, Any]] = field(default_factory=list)
+    arrives_at: float
+    finished_rows: int = 0
     reply: Future[Reply] = field(default_factory=Future)
 
 
 class Cluster:
-    """A gateway with one queue, and the calls of its clients. It never scores the text `stuck`."""
+    """A gateway with one queue and a cache, and the calls of its clients. It never scores the text `stuck`."""
 
     def __init__(self) -> None:
         self.now = 0
-        self.rows_per_second = 5.0
+        self.scores_per_second = 5.0
         self.latency = 0
+        self.group_size = 1
+        self.network: random.Random | None = None
+        """Decides the order of the requests that are sent in the same second."""
         self.fault_at = math.inf
         self.fault = "deadline_exceeded"
         self.queue: list[Request] = []
@@ -45,6 +52,8 @@ class Cluster:
         self.ends: dict[str, list[int]] = {}
         """The time at which each row has ended, by its status."""
         self._credit = 0.0
+        self._numbers = itertools.count()
+        self._scores = Counter[str]()
         self._calls: dict[Steps[Any], Future[Any] | float] = {}
 
     def monotonic(self) -> float:
@@ -52,7 +61,9 @@ class Cluster:
 
     def start(self, backlog: Backlog, calls: int, rows: int = 64, text: str = "a") -> None:
         for _ in range(calls):
-            self._resume(backlog.scores(Call([encode({"text": text})] * rows), {}), None)
+            prompts = [f"{text} {next(self._numbers)}" for _ in range(rows)]
+            groups = [encode({"prompt": prompt, "responses": ["a"] * self.group_size}) for prompt in prompts]
+            self._resume(backlog.scores(Call(groups), {}), None)
 
     def run(self, until: int = 0) -> None:
         while self.now < until if until else self._calls:
@@ -65,18 +76,23 @@ class Cluster:
 
     def _compute(self) -> None:
         self.most_rows = max(self.most_rows, sum(len(request.texts) for request in self.queue))
-        self._credit = self._credit % 1 + (self.rows_per_second if self.now < self.fault_at else 0)
+        self._credit = self._credit % 1 + (self.scores_per_second if self.now < self.fault_at else 0)
         # as in a real gateway, small requests go between the large ones
-        for request in sorted(self.queue, key=lambda request: len(request.texts) > MIN_WINDOW):
-            is_ready = request.texts[0] != "stuck" and self.now >= request.starts_at
-            while is_ready and self._credit >= 1 and len(request.results) < len(request.texts):
+        self.queue.sort(key=lambda request: (len(request.texts) * self.group_size > MIN_WINDOW, request.arrives_at))
+        for request in list(self.queue):
+            is_ready = not request.texts[0].startswith("stuck") and self.now >= request.starts_at
+            while is_ready and self._credit >= 1 and request.finished_rows < len(request.texts):
+                text = request.texts[request.finished_rows]
                 self._credit -= 1
-                request.results.append(scored("a"))
-            late = len(request.texts) - len(request.results)
-            if not late or self.now >= request.deadline:
-                items = [{"results": [result]} for result in request.results + [failed(self.fault)] * late]
+                self._scores[text] += 1
+                request.finished_rows += self._scores[text] == self.group_size
+            if request.finished_rows == len(request.texts) or self.now >= request.deadline:
+                items = [{"results": self._results(text)} for text in request.texts]
                 request.reply.set_result(Reply(200, {}, json.dumps({"items": items}).encode()))
                 self.queue.remove(request)
+
+    def _results(self, text: str) -> list[dict[str, Any]]:
+        return [scored("a")] * self._scores[text] + [failed(self.fault)] * (self.group_size - self._scores[text])
 
     def _resume(self, steps: Steps[Any], reply: Any) -> None:
         self._calls[steps] = math.inf
@@ -84,7 +100,7 @@ class Cluster:
             step = steps.send(reply)
         except (StopIteration, UnavailableError) as end:
             del self._calls[steps]
-            for status in [each[0].status for each in end.value] if isinstance(end, StopIteration) else ["error"]:
+            for status in [each[-1].status for each in end.value] if isinstance(end, StopIteration) else ["error"]:
                 self.ends.setdefault(status, []).append(self.now)
             return
 
@@ -93,9 +109,10 @@ class Cluster:
         elif self.fault == "error":
             self._resume(steps, Lost("ConnectError"))
         else:
-            texts = [item["text"] for item in json.loads(step.body or "")["items"]]
+            texts = [item["prompt"] for item in json.loads(step.body or "")["items"]]
             deadline = self.now + float(step.headers["x-assay-timeout"])
-            self.queue.append(Request(texts, deadline, self.now + self.latency))
+            arrives_at = self.now + (self.network.random() if self.network else 0)
+            self.queue.append(Request(texts, deadline, self.now + self.latency, arrives_at))
             self._calls[steps] = self.queue[-1].reply
 
 
@@ -118,7 +135,7 @@ def worker(urls: str = "a") -> Backlog:
 def test_a_step_of_several_timeouts_gets_all_scores_at_full_speed(  # noqa: PLR0913, PLR0917
     cluster: Cluster, urls: str, workers: int, calls: int, rows: int, speed: float
 ) -> None:
-    cluster.rows_per_second = speed
+    cluster.scores_per_second = speed
     for _ in range(workers):
         cluster.start(worker(urls), calls, rows)
     cluster.run()
@@ -130,7 +147,7 @@ def test_a_step_of_several_timeouts_gets_all_scores_at_full_speed(  # noqa: PLR0
 @pytest.mark.parametrize("latency", [200, 550])
 @pytest.mark.parametrize("gap", [0, 30])
 def test_slow_answers_of_an_idle_cluster_cost_no_score_and_no_time(cluster: Cluster, latency: int, gap: int) -> None:
-    cluster.rows_per_second = 10_000
+    cluster.scores_per_second = 10_000
     cluster.latency = latency
     backlog = worker()
     for number in range(60):
@@ -143,7 +160,7 @@ def test_slow_answers_of_an_idle_cluster_cost_no_score_and_no_time(cluster: Clus
 
 @pytest.mark.parametrize(("workers", "speed"), [(1, 0.3), (1, 0.9), (1, 1.5), (8, 5), (8, 10)])
 def test_new_calls_that_replace_finished_ones_starve_nobody(cluster: Cluster, workers: int, speed: float) -> None:
-    cluster.rows_per_second = speed
+    cluster.scores_per_second = speed
     backlogs = [worker() for _ in range(workers)]
     for second in range(1, 4 * TIMEOUT):
         for backlog in backlogs:
@@ -154,16 +171,30 @@ def test_new_calls_that_replace_finished_ones_starve_nobody(cluster: Cluster, wo
 
 
 def test_the_oldest_call_may_arrive_last(cluster: Cluster) -> None:
-    cluster.rows_per_second = 0.5
+    cluster.scores_per_second = 0.5
     cluster.start(worker(), 16)
     cluster.queue.reverse()
     cluster.run()
     assert cluster.ends.keys() == {"ok"}
 
 
+@pytest.mark.parametrize("urls", ["a", "a b"])
+@pytest.mark.parametrize("group_seconds", [150, 250, 400, 550, 900])
+def test_one_group_may_take_most_of_the_timeout(cluster: Cluster, urls: str, group_seconds: int) -> None:
+    cluster.group_size = 64
+    cluster.scores_per_second = 64 / group_seconds
+    for seed in range(10):
+        cluster.now = 0
+        cluster.network = random.Random(seed)
+        cluster.start(worker(urls), 6, rows=1)
+        cluster.run()
+        assert cluster.ends.keys() == {"ok"}, seed
+        assert cluster.now <= 1.02 * 6 * group_seconds, seed
+
+
 def test_a_fleet_gets_its_work_at_once_also_after_a_long_pause(cluster: Cluster) -> None:
     backlog = worker()
-    cluster.rows_per_second = 1024
+    cluster.scores_per_second = 1024
     for begin in (0, 3 * TIMEOUT):
         cluster.run(until=begin)
         cluster.start(backlog, 16)
@@ -214,7 +245,7 @@ def test_a_step_outlasts_a_shorter_outage(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize(("speed", "timeouts"), [(0.2, 4 / 3), (1, 4 / 3), (5, 1)])
 def test_a_stuck_call_fails_alone_while_later_ones_overtake_it(cluster: Cluster, speed: float, timeouts: float) -> None:
-    cluster.rows_per_second = speed
+    cluster.scores_per_second = speed
     backlog = worker()
     cluster.start(backlog, 1, text="stuck")
     cluster.start(backlog, 16)
@@ -235,12 +266,12 @@ def test_a_batch_ends_with_its_first_timeout(gateway: Gateway, function: Any) ->
 
 
 def test_single_rows_do_not_keep_overtaking_the_oldest_call(cluster: Cluster) -> None:
-    cluster.rows_per_second = 0.1
+    cluster.scores_per_second = 0.1
     backlog = worker()
     cluster.start(backlog, 1, text="stuck")
     cluster.start(backlog, 2)
     cluster.run(until=TIMEOUT + 150)
-    assert [request.texts[0] for request in cluster.queue] == ["stuck"]
+    assert [request.texts[0] for request in cluster.queue] == ["stuck 0"]
     cluster.run()
     assert len(cluster.ends["ok"]) == 2 * 64
 

@@ -6,8 +6,8 @@ stuck call fails.
 All requests go out at once, up to a bound, because slow answers do not prove that the cluster is full. Only if a
 request has expired, or is going to, are calls sent in order, at the pace of the recent scores.
 
-Such a long queue may have left a worker without any score, or have had the oldest call at its end. So a call that
-expires in it gets one trial: a third of the timeout for a small request, which the gateway prefers.
+Such a long queue may have left a worker without any score, or have had the oldest call at its end. So before that call
+fails, it gets a trial: a third of the timeout for a small request, which goes ahead of the client's other requests.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ class Turn:
     conversations: float
     end: float
     is_ahead: bool = False
+    is_late: bool = False
 
 
 class Call:
@@ -61,7 +62,9 @@ class Call:
         self.renewed_at = -math.inf
         self.turn: Future[Turn] = Future()
         self.request_end = math.inf
-        self.is_on_trial = False
+        self.has_expired = False
+        """True from a request that was too late until the next score."""
+        self.is_owed_trial = False
         self.needs_first_place = False
         self.failure: Failure | None = None
 
@@ -78,7 +81,7 @@ class Call:
     def next_rows(self, turn: Turn) -> dict[int, Encoded]:
         """Returns the waiting rows that a turn has room for, by their numbers."""
         totals = itertools.accumulate(row.conversations for row in self.waiting.values())
-        room = min(turn.conversations, MIN_WINDOW) if self.is_on_trial else turn.conversations
+        room = min(turn.conversations, MIN_WINDOW) if self.has_expired else turn.conversations
         count = min(self.max_rows, sum(total <= room for total in totals))
         return dict(itertools.islice(self.waiting.items(), max(count, 1)))
 
@@ -96,6 +99,8 @@ class Backlog:
         self._lock = threading.Lock()
         self._calls = OrderedDict[Call, None]()
         self._paced_until = -math.inf
+        self._scored_at = -math.inf
+        self._trial_at = -math.inf
         self._failure: Failure | None = None
 
     def scores(self, call: Call, options: Options) -> Steps[list[Results]]:
@@ -108,11 +113,13 @@ class Backlog:
                 self._schedule()
                 if not call.turn.done():
                     yield call.turn
-                if not self.has_time(call) and (failure := call.failure or self._failure):
+                turn = call.turn.result()
+                if turn.is_late and (failure := call.failure or self._failure):
                     _fail(call, failure)
                     break
 
-                failure = yield from self._attempt(call, call.turn.result(), options)
+                yield from self._let_trial_pass(call)
+                failure = yield from self._attempt(call, turn, options)
                 if failure and self.has_time(call) and (pause := backoff.pause()):
                     if call.is_shared and call.finished() and _is_unavailable(failure):
                         break  # no caller waits for the retries of another
@@ -137,6 +144,7 @@ class Backlog:
     def _schedule(self) -> None:
         """Passes renewals on to later calls, and gives a turn to each call that may have one."""
         with self._lock:
+            may_send = self._prepare_trial()
             window = self._pace.window(time.monotonic())
             speed = self._pace.speed(time.monotonic())
             is_crowded = False
@@ -146,15 +154,46 @@ class Backlog:
                 renewed_at = call.renewed_at = max(renewed_at, call.renewed_at)
                 if place == self._max_requests or earlier >= MAX_WINDOW:
                     break
-                if not call.turn.done() and (turn := self._turn(call, place, window - earlier, is_crowded)):
+                wants_turn = may_send and not call.turn.done()
+                if wants_turn and (turn := self._turn(call, place, window - earlier, is_crowded)):
                     call.turn.set_result(turn)
                 earlier += call.conversations
                 # if this request is going to expire, later ones would stand before its retry
                 seconds_left = call.request_end - time.monotonic()
                 is_crowded |= seconds_left < min(earlier / speed, self._gateways.timeout - self._pace.target_seconds)
 
+    def _may_have_trial(self, call: Call) -> bool:
+        # without any score since the last trial, this is an outage, and the calls must not wait one after another
+        return call.is_owed_trial and self._scored_at >= self._trial_at
+
+    def _prepare_trial(self) -> bool:
+        """Starts the trial of the oldest call, if it is due. Returns False while other requests must end first."""
+        oldest = next(iter(self._calls), None)
+        if oldest is None or oldest.turn.done() or self.has_time(oldest) or not self._may_have_trial(oldest):
+            return True
+
+        is_overtaken = self._scored_at > max(oldest.started_at, oldest.renewed_at)
+        if is_overtaken and any(call.turn.done() for call in itertools.islice(self._calls, self._max_requests)):
+            return False
+
+        self._trial_at = time.monotonic()
+        oldest.renewed_at = self._trial_at - self._gateways.timeout * 2 / 3
+        oldest.is_owed_trial = False
+        return True
+
+    def _let_trial_pass(self, call: Call) -> Steps[None]:
+        """Pauses a later call for a moment, because requests that are sent together arrive in any order."""
+        with self._lock:
+            is_oldest = call is next(iter(self._calls))
+        seconds = self._trial_at + self._min_seconds / 4 - time.monotonic()
+        if seconds > 0 and not is_oldest:
+            yield Pause(seconds)
+
     def _turn(self, call: Call, place: int, room: float, is_crowded: bool) -> Turn | None:
-        if place > 0 and (call.needs_first_place or not self.has_time(call)):
+        if not self.has_time(call):
+            is_late = not self._may_have_trial(call)
+            return Turn(room, self.deadline(call), is_late=is_late) if place == 0 else None
+        if place > 0 and call.needs_first_place:
             return None
 
         if time.monotonic() >= self._paced_until and not is_crowded:
@@ -199,12 +238,12 @@ class Backlog:
             return None
         if not _is_unavailable(failure):
             self._paced_until = time.monotonic() + PACED_TIMEOUTS * self._gateways.timeout
-            # a first request that all others have overtaken is stuck
-            is_hopeless = call.is_on_trial or call.failure or (turn.is_ahead and not self._has_company(call))
-            if not is_hopeless:
-                call.is_on_trial = True
-                call.renewed_at = max(call.renewed_at, time.monotonic() - self._gateways.timeout * 2 / 3)
-                return None
+            if not call.has_expired and not patience.is_budget_spent:
+                call.has_expired = True
+                is_stuck = turn.is_ahead and not call.most_scores and not self._has_company(call)
+                call.is_owed_trial = not is_stuck
+                if call.is_owed_trial:
+                    return None
         # otherwise it could take the room that an earlier call waits for
         call.needs_first_place = not _is_unavailable(failure)
         # the gateway's earlier result stays the reason, but no fallback reward covers a spent budget
@@ -227,19 +266,17 @@ class Backlog:
         failure = next((result for each in found.values() for result in each if result.status in PASSING), None)
 
         now = time.monotonic()
-        scored_at = now
-        if failure:
-            # An incomplete answer comes at its deadline, and the scores in it may be old. If the cluster is only slow,
-            # a short extension brings the next ones.
-            extension = 0 if _is_unavailable(failure) else self._pace.target_seconds
-            scored_at = max(sent_at, now + extension - self._gateways.timeout)
+        # an incomplete answer comes at its deadline, and the scores in it may be old
+        scored_at = sent_at if failure else now
 
         with self._lock:
             # a part of a large group is progress too, because the gateway caches its scores
             scores = sum(result.ok for results in call.results.values() for result in results)
             if scores > call.most_scores:
                 call.most_scores = scores
-                call.is_on_trial = False
+                call.has_expired = False
+                call.is_owed_trial = False
+                self._scored_at = max(self._scored_at, scored_at)
                 call.renewed_at = max(call.renewed_at, scored_at)
                 call.failure = None
             self._pace.record(conversations, sent_at, now)

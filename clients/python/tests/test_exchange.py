@@ -15,9 +15,15 @@ from assay_reward.exchange import Gateways, Lost, Patience, Pause, Query, Reply,
 class Play:
     """Feeds replies to a request, and records its steps."""
 
-    def __init__(self, replies: Iterable[Reply | Lost], urls: tuple[str, ...] = ("a",), timeout: float = 60) -> None:
+    def __init__(
+        self,
+        replies: Iterable[Reply | Lost],
+        urls: tuple[str, ...] = ("a",),
+        timeout: float = 60,
+        max_delay: float | None = None,
+    ) -> None:
         self.now, self.done = 0.0, list[str | float]()
-        patience = Patience(timeout, clock=lambda: self.now, chance=lambda: 1.0)
+        patience = Patience(timeout, clock=lambda: self.now, chance=lambda: 1.0, max_delay=max_delay)
         steps = request(Gateways(urls, {}, {}, timeout), patience, Query("", b""), dict)
         coming, reply, self.answer = iter(replies), None, None
         try:
@@ -74,6 +80,17 @@ def test_permanent_errors_are_not_retried(reply: Reply) -> None:
     with pytest.raises(RefusedError, match=r"^items: why$") as refused:
         Play([reply])
     assert (refused.value.status, refused.value.path) == (reply.status, "items")
+
+
+def test_a_backlog_returns_in_time_for_its_place_under_a_rate_limit() -> None:
+    limited = says(429, "limited", "50")
+    assert Play([limited, ANSWER], timeout=16, max_delay=4).done == ["a", 51.0, "a"]
+
+    # a key that never has room still fails, and a single call keeps its deadline
+    with pytest.raises(UnavailableError):
+        Play([limited, limited], timeout=16, max_delay=4)
+    with pytest.raises(UnavailableError):
+        Play([limited], timeout=16)
 
 
 def test_a_spent_budget_is_named_first_even_if_the_last_gateway_is_down() -> None:

@@ -59,6 +59,8 @@ RANDOM = random.SystemRandom()
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.1, 8.0  # seconds
 ANSWERS_AFTER_ERRORS = 3
 MAX_REFRESH_SECONDS = 5.0
+# One request needs at most a minute of a key's rate, so this wait in seconds allows for another one before it.
+MAX_RATE_WAIT = 120.0
 PASSING_STATUS = frozenset({408, 429, 502, 503, 504})
 # Maximum size in bytes that is sent without asking for the gateway's limit. A gateway with a lower one responds with
 # 413.
@@ -150,17 +152,31 @@ class Patience:
         self.max_delay = max_delay
         """Set by a backlog. A longer `Retry-After` and a 504 raise BusyError, and no row is sent again."""
         self.is_budget_spent = False
+        self._has_waited_for_rate = False
 
     def left(self) -> float:
         """Returns the seconds until the deadline."""
         return self.end - self.clock()
+
+    def excuse(self, answer: Again, delay: float) -> bool:
+        """Adds the first wait for a key's rate to the time of a backlog's request. Returns False for other waits.
+
+        The gateway keeps a place for exactly this request, so a smaller one would only stand behind it.
+        """
+        is_rate = answer.code == "limited" and not self.is_budget_spent and delay <= MAX_RATE_WAIT
+        if self.max_delay is None or not is_rate or self._has_waited_for_rate:
+            return False
+        self._has_waited_for_rate = True
+        self.end += delay
+        return True
 
     def pause(self, after: float = 0.0) -> Pause | None:
         """Returns the next pause, of at least `after` seconds; None if it exceeds the deadline."""
         seconds = self.longest * (1 + self.chance()) / 2
         self.longest = min(2 * self.longest, LONGEST_PAUSE)
         if after > 0:
-            seconds = max(seconds, after * (1 + self.chance() / 10))
+            # the gateway keeps the place of a limited request only for two seconds more
+            seconds = max(seconds, after + self.chance() * min(after / 10, 1))
         return Pause(seconds) if seconds < self.left() else None
 
 
@@ -453,8 +469,9 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
         pause: Pause | None = Pause(0.0)
         if tries % len(gateways.urls) == 0:
             delay = min(delays, default=0.0)
+            is_long = not patience.excuse(answer, delay) and delay > (patience.max_delay or 0)
             pause = patience.pause(delay)
-            is_busy = answer.status == 504 or delay > (patience.max_delay or 0) or (delay and pause is None)
+            is_busy = answer.status == 504 or is_long or (delay and pause is None)
             if is_busy and patience.max_delay and (gateways.waits_for_budget or not patience.is_budget_spent):
                 raise BusyError(f"{delays.get(delay, failure)} (request {request_id})")
             if pause is None and delays:

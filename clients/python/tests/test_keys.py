@@ -77,7 +77,7 @@ def test_a_key_in_a_url_works_and_is_in_no_log(
     caplog.set_level(logging.DEBUG)
     assert connect(*Client(with_key(lab.url)).urls).score(text="a").ok
     with pytest.raises(RefusedError, match="not the address of a gateway") as refused:
-        connect(with_key(lab.url) + "/wrong").score(text="a")
+        connect(with_key(lab.url) + f"/wrong?key={lab.keys['free']}").score(text="a")
     gateway.faults.extend([refuse(500)] * 3)
     with pytest.raises(UnavailableError) as unavailable:
         connect(with_key(gateway.url)).score(text="a")

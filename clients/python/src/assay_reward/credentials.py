@@ -7,6 +7,7 @@ import re
 import urllib.parse
 
 USER_INFO = re.compile(r"(?<=://)([^/]*)@")
+KEY_IN_QUERY = re.compile(r"(?<==)ak_[\w-]+")
 
 
 def trim_key(key: str) -> str | None:
@@ -18,8 +19,8 @@ def trim_key(key: str) -> str | None:
 
 
 def without_key(url: str) -> str:
-    """Returns a URL without its user name and password, either of which may be a key."""
-    return USER_INFO.sub("", url)
+    """Returns a URL without its user name and password, either of which may be a key, and with no key in its query."""
+    return KEY_IN_QUERY.sub("ak_...", USER_INFO.sub("", url))
 
 
 def authorization_of(url: str) -> dict[str, str]:

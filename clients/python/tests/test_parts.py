@@ -190,3 +190,19 @@ def test_clients_send_the_column_that_a_restart_has_added(tmp_path: Path) -> Non
         assert rewards() == {single.score(**row).score} == {3}
     finally:
         assay.kill()
+
+
+def test_a_function_uses_the_fallback_that_a_restart_has_added(tmp_path: Path) -> None:
+    file = tmp_path / "mix.toml"
+    reward = f'model = "{MODEL}"\nmax_length = 64\n'
+    file.write_text(reward)
+    assay = Assay(tmp_path / "log", model=file)
+    function = RewardFunction(assay.url, mixed_fingerprints=True)
+    try:
+        assert function(prompts=["p"], completions=["r"])
+        assay.kill()
+        file.write_text(reward + "missing = -7")
+        assay = Assay(tmp_path / "log", port=assay.port, model=file)
+        assert function(prompts=["p"], completions=["long " * 99]) == [-7]
+    finally:
+        assay.kill()

@@ -142,7 +142,8 @@ class Rewards:
         listed = self.client._gateways.listing.models
         if self._served is None or listed is not self._listed:
             served = ServedModel.find(self.client.models() if listed is None else listed, self.model)
-            if self._served is None:
+            # a new conflict with the caller's value must not end a training that is under way
+            if self._served is None or not self._substitutes.is_set_by_caller:
                 self._substitutes.follow_reward_file(served)
             self._served = served
             self._listed = listed

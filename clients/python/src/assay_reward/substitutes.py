@@ -43,6 +43,7 @@ class Substitutes:
         if not is_number(missing) and missing not in ("raise", "none", "lowest"):
             raise ValueError(f"missing is {missing!r}, but must be 'lowest', 'raise', 'none' or a number")
         self._missing = missing
+        self.is_set_by_caller = missing != "raise"
         self._on_outage = on_outage
         self._logged_reasons: set[str] = set()
         self._lost_scores = 0
@@ -58,7 +59,7 @@ class Substitutes:
         if model.missing is None:
             return
         of_file: Any = model.missing if model.missing in ("raise", "lowest") else float(model.missing)
-        if self._missing not in ("raise", of_file):
+        if self.is_set_by_caller and self._missing != of_file:
             raise ValueError(
                 f"missing is {self._missing!r}, but the reward's file sets it to {model.missing}: leave it out"
             )

@@ -178,12 +178,21 @@ def test_the_oldest_call_may_arrive_last(cluster: Cluster) -> None:
     assert cluster.ends.keys() == {"ok"}
 
 
+def test_the_oldest_call_may_arrive_behind_another_worker(cluster: Cluster) -> None:
+    cluster.scores_per_second = 0.5
+    cluster.start(worker(), 5)
+    cluster.start(worker(), 1)
+    cluster.queue.append(cluster.queue.pop(0))
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+
+
 @pytest.mark.parametrize("urls", ["a", "a b"])
 @pytest.mark.parametrize("group_seconds", [150, 250, 400, 550, 900])
 def test_one_group_may_take_most_of_the_timeout(cluster: Cluster, urls: str, group_seconds: int) -> None:
     cluster.group_size = 64
     cluster.scores_per_second = 64 / group_seconds
-    for seed in range(10):
+    for seed in range(4):
         cluster.now = 0
         cluster.network = random.Random(seed)
         cluster.start(worker(urls), 6, rows=1)

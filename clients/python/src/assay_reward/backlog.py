@@ -100,6 +100,7 @@ class Backlog:
         self._calls = OrderedDict[Call, None]()
         self._paced_until = -math.inf
         self._scored_at = -math.inf
+        self._slow_answer_at = -math.inf
         self._trial_at = -math.inf
         self._failure: Failure | None = None
 
@@ -252,7 +253,9 @@ class Backlog:
         return failure
 
     def _has_company(self, call: Call) -> bool:
-        """True if another call of about its age, or an older one, is unfinished."""
+        """True if another call has been slow too, or if one of about its age or an older one is unfinished."""
+        if self._slow_answer_at > call.started_at:
+            return True
         with self._lock:
             others = (other for other in self._calls if other is not call)
             return any(other.started_at < call.started_at + self._pace.target_seconds for other in others)
@@ -279,6 +282,8 @@ class Backlog:
                 self._scored_at = max(self._scored_at, scored_at)
                 call.renewed_at = max(call.renewed_at, scored_at)
                 call.failure = None
+            if not failure and now - sent_at > self._gateways.timeout / 2:
+                self._slow_answer_at = now
             self._pace.record(conversations, sent_at, now)
         self._schedule()
         return failure

@@ -384,3 +384,42 @@ def test_a_solution_that_accuracy_reward_cannot_parse_ends_no_training(policy: P
         trainer = train(policy, tmp_path, [function], prompts, steps=2, solution=["$1$", "unknown"])
     steps = sorted((log["r/unverifiable"], log["reward_std"] > 0) for log in trainer.state.log_history[:2])
     assert steps == [(0, True), (1, False)]
+
+
+@pytest.mark.usefixtures("command")
+@pytest.mark.parametrize(
+    ("name", "options"),
+    [
+        ("gemma2-v5", ""),
+        ("gemma2-v5", "strict_special_tokens = true\ntruncation = 'left'\nmax_length = 160"),
+        ("gemma2-v4", "reward_head = 'linear'"),  # its template lacks the BOS token, and TRL adds none
+    ],
+)
+def test_the_reward_trainer_reads_an_export_as_its_reward_file_does(name: str, options: str, tmp_path: Path) -> None:
+    reward = f"model = '{MODEL.parent / name}'\npolicy = '{MODEL.parent / 'qwen3'},turns'\nsystem_message = 'join'\n"
+    (tmp_path / "r.toml").write_text(f"{reward}reasoning = 'drop'\nmissing = -50\n{options}")
+    call = {"type": "function", "function": {"name": "add", "arguments": {"a": 1}}}
+    steps = [{"role": "assistant", "tool_calls": [call]}, {"role": "tool", "content": "2"}]
+    pair = {"system": "Be brief.", "prompt": "1+1?", "chosen": "<think>Hm.</think>2", "rejected": "3<end_of_turn>."}
+    episodes = {side: [*steps, {"role": "assistant", "content": pair[side]}] for side in ("chosen", "rejected")}
+    tools = [{"type": "function", "function": {"name": "add"}}]
+    rows = [pair, {**pair, **episodes, "tools": tools}, {**pair, "prompt": "Please. " * 60}]
+    (tmp_path / "pairs.jsonl").write_text("\n".join(map(json.dumps, rows)))
+
+    def assay(line: str) -> str:
+        return subprocess.check_output([binary(), *line.split()], cwd=tmp_path, text=True)
+
+    assay("recipe export trl --reward r.toml --pairs pairs.jsonl --output export")
+    exported = pytest.importorskip("yaml").safe_load((tmp_path / "export/reward.yaml").read_text())
+    dataset = datasets.load_dataset(exported["dataset_name"], cache_dir=tmp_path / "cache")["train"]
+    settings = trl.RewardConfig(tmp_path, use_cpu=True, bf16=False, report_to=[], max_length=exported["max_length"])
+    trainer = trl.RewardTrainer(model=exported["model_name_or_path"], args=settings, train_dataset=dataset)
+
+    # the weights are random, so only the same ids give the same bits
+    ids = [{"input_ids": row[side]} for row in trainer.train_dataset for side in ("chosen_ids", "rejected_ids")]
+    (tmp_path / "ids.jsonl").write_text("\n".join(map(json.dumps, ids)))
+
+    def scores(arguments: str) -> list[float]:
+        return [score for line in assay(f"score {arguments}").splitlines() for score in json.loads(line)["scores"]]
+
+    assert scores(f"{MODEL.parent / name} --input ids.jsonl") == scores("--reward r.toml --input pairs.jsonl")

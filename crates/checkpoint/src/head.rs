@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Map, Value, json};
 
 use crate::cross_encoder::CROSS_ENCODER_FIELDS;
-use crate::file_names::{CONFIG, INDEX, TOKENIZER_CONFIG, TOOL_TEMPLATE, is_checkpoint_file};
+use crate::file_names::{CHAT_TEMPLATE, CONFIG, INDEX, TOKENIZER_CONFIG, TOOL_TEMPLATE, is_checkpoint_file};
 use crate::weights::{METADATA_KEY, ParsedHeader, SafetensorsFile, Tensor};
 use crate::{Checkpoint, Error};
 
@@ -42,9 +42,24 @@ pub struct ClassifierSettings<'a> {
     pub removed_fields: &'a [&'a str],
     /// The padding token, for a model without one. Transformers refuses batches without it.
     pub padding: Option<Padding<'a>>,
+    /// The value of `reward_head`, for a head with other token rules than those of transformers.
+    pub reward_head: Option<&'a str>,
+    /// A chat template in place of the backbone's.
+    pub chat_template: Option<&'a str>,
 }
 
 impl Checkpoint {
+    /// Checks that a new reward model can start from this checkpoint.
+    ///
+    /// # Errors
+    /// If it has an adapter.
+    pub fn refuse_adapter(&self) -> Result<(), Error> {
+        let Some(adapter) = &self.adapter else { return Ok(()) };
+        let reason = "an adapter is no backbone: merge it into its base first, and name the result as the model; to \
+            merge, repeat its `assay train` with --merge, or use PEFT's merge_and_unload()";
+        Err(Error::Malformed { file: adapter.config.clone(), reason: reason.to_owned() })
+    }
+
     /// Creates a folder for this checkpoint with another head. An existing folder is accepted if it has no model, or if
     /// `may_replace` is true.
     ///
@@ -52,11 +67,7 @@ impl Checkpoint {
     /// If this checkpoint has an adapter, the folder cannot be created, or it has a model that must not be replaced.
     /// This checkpoint's own folder is always refused.
     pub fn create_output_folder(&self, folder: &Path, may_replace: bool) -> Result<(), Error> {
-        if let Some(adapter) = &self.adapter {
-            let reason = "cannot replace the head of an adapter: merge it into its base first".to_owned();
-            return Err(Error::Malformed { file: adapter.config.clone(), reason });
-        }
-
+        self.refuse_adapter()?;
         fs::create_dir_all(folder).map_err(Error::io(folder))?;
 
         let source_folder = self.config.parent().and_then(|parent| parent.canonicalize().ok());
@@ -76,7 +87,7 @@ impl Checkpoint {
         self.create_output_folder(folder, true)?;
         // Files that this checkpoint does not have would be read with it.
         checkpoint_files(folder)?.iter().try_for_each(|file| remove_if_exists(file))?;
-        self.write_tokenizer(head.settings.padding, folder)?;
+        self.write_tokenizer(&head.settings, folder)?;
 
         // The head is the last shard.
         let shard_count = self.weights.len() + 1;
@@ -96,7 +107,15 @@ impl Checkpoint {
         replace_file(&folder.join(INDEX), index.to_string().as_bytes())?;
 
         // The config is written last, because it makes the folder a checkpoint.
-        let config = self.classifier_config(&head.settings)?;
+        self.write_config(&head.settings, folder)
+    }
+
+    /// Writes the config.json of a model with one linear head.
+    ///
+    /// # Errors
+    /// If a file cannot be read or written.
+    pub fn write_config(&self, settings: &ClassifierSettings<'_>, folder: &Path) -> Result<(), Error> {
+        let config = self.classifier_config(settings)?;
         replace_file(&folder.join(CONFIG), format!("{config:#}\n").as_bytes())
     }
 
@@ -105,7 +124,7 @@ impl Checkpoint {
     /// # Errors
     /// If a file cannot be read or written.
     pub fn write_settings(&self, settings: &ClassifierSettings<'_>, folder: &Path) -> Result<(), Error> {
-        self.write_tokenizer(settings.padding, folder)?;
+        self.write_tokenizer(settings, folder)?;
 
         let mut config = self.classifier_config(settings)?;
         // The field has one name in transformers 4, and another in 5.
@@ -117,19 +136,21 @@ impl Checkpoint {
         replace_file(&folder.join(CONFIG), format!("{config:#}\n").as_bytes())
     }
 
-    fn write_tokenizer(&self, padding: Option<Padding<'_>>, folder: &Path) -> Result<(), Error> {
+    fn write_tokenizer(&self, settings: &ClassifierSettings<'_>, folder: &Path) -> Result<(), Error> {
         for path in self.tokenization_files().filter(|path| *path != self.config) {
             let content = fs::read(path).map_err(Error::io(path))?;
             replace_file(&folder.join(self.relative_name(path)), &content)?;
         }
 
-        if let Some(path) = self.tool_template() {
+        if let Some(template) = settings.chat_template {
+            replace_file(&folder.join(CHAT_TEMPLATE), template.as_bytes())?;
+        } else if let Some(path) = self.tool_template() {
             let copy = folder.join(TOOL_TEMPLATE);
             fs::create_dir_all(copy.parent().unwrap_or(folder)).map_err(Error::io(&copy))?;
             replace_file(&copy, &fs::read(&path).map_err(Error::io(&path))?)?;
         }
 
-        if let Some(token) = padding.and_then(|padding| padding.new_token) {
+        if let Some(token) = settings.padding.and_then(|padding| padding.new_token) {
             let mut config = self.tokenizer_config.as_deref().map(read_json_object).transpose()?.unwrap_or_default();
             config.insert("pad_token".to_owned(), token.into());
             replace_file(&folder.join(TOKENIZER_CONFIG), format!("{:#}\n", Value::Object(config)).as_bytes())?;
@@ -144,6 +165,7 @@ impl Checkpoint {
         config.retain(|field, _| !CROSS_ENCODER_FIELDS.contains(&field.as_str()));
         config.insert("architectures".to_owned(), json!([settings.class]));
         config.insert("num_labels".to_owned(), 1.into());
+        config.extend(settings.reward_head.map(|id| ("reward_head".to_owned(), id.into())));
 
         if let Some(padding) = settings.padding {
             // Transformers reads it in the settings of the text model, if there are any.

@@ -8,6 +8,7 @@ mod pairs;
 mod question;
 mod render;
 mod reranker;
+mod shown;
 mod spell;
 mod tokenize;
 mod truncated;

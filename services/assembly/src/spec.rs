@@ -65,7 +65,7 @@ impl ModelSpec {
     }
 
     /// Returns true if it chooses a template, a head or a rule, so that the scores are not those of the model's files.
-    pub(crate) fn changes_scores(&self) -> bool {
+    pub fn changes_scores(&self) -> bool {
         let ReadoutSpec { head, score_label, bos, output: _ } = &self.readout;
         self.chat_template.is_some() || head.is_some() || score_label.is_some() || bos.is_some()
     }
@@ -100,12 +100,6 @@ impl ModelSpec {
 // === impl ReadoutSpec ===
 
 impl ReadoutSpec {
-    /// Returns the rule of a backbone for a new reward model: its features are read where transformers' classifier will
-    /// read the score, whatever head the backbone has.
-    pub fn for_backbone() -> Self {
-        Self { output: Output::Features, head: Some(heads::LINEAR.id.to_owned()), ..Self::default() }
-    }
-
     /// Returns the head that `head` names.
     ///
     /// # Errors

@@ -235,6 +235,65 @@ fn the_docs_list_the_trainers_of_the_fixtures() {
 
 mod slow {
     use super::*;
+    use crate::support::features::{dot_product, head};
+    use crate::support::folder::check_score;
+    use crate::support::pairs::pairs;
+
+    /// One checkpoint for each way in which a new model keeps the rules of its backbone.
+    const QUICK_BACKBONES: [&str; 2] = ["openrlhf-llama3-full-prefix", "llamafactory-gemma2-full"];
+
+    #[test]
+    fn fit_and_train_keep_the_token_rules_of_each_trainer_and_a_server_loads_the_results() {
+        let manifest = Manifest::read();
+        let root = manifest.restore();
+        for run in manifest.runs.iter().filter(|run| !run.is_lora) {
+            if fuzz::by_depth(QUICK_BACKBONES.contains(&run.name.as_str()), true) {
+                check_as_backbone(run, root.path());
+            }
+        }
+    }
+
+    fn check_as_backbone(run: &TrainingRun, root: &Path) {
+        let folder = pairs(6);
+        let backbone = root.join(&run.name);
+        let server = UpServer::start(&backbone, &[]);
+        let call = |line: &str, status| {
+            let mut command = command(&Vec::from_iter(line.split(' ')));
+            let output = command.env("ASSAY_URL", server.url()).current_dir(&folder).output().unwrap();
+            let stderr = String::from_utf8(output.stderr).unwrap();
+            assert_eq!(output.status.code(), Some(status), "{}: {line}: {stderr}", run.name);
+            stderr
+        };
+        let promote = |name: &str| call(&format!("models load {} --promote", folder.path().join(name).display()), 0);
+        let first_line = |file: &str| -> Value {
+            serde_json::from_str(fs::read_to_string(folder.path().join(file)).unwrap().lines().next().unwrap()).unwrap()
+        };
+
+        let backbone = backbone.display();
+        call(&format!("fit {backbone} --pairs pairs.jsonl --output fit"), 0);
+        promote("fit");
+        call("score --input pairs.jsonl --output scores.jsonl", 0);
+        let fitted = dot_product(&first_line("fit/features.jsonl")["features"][0], &head(&folder.path().join("fit")));
+        check_score(first_line("scores.jsonl")["scores"][0].as_f64().unwrap() as f32, fitted);
+
+        let train = "train --pairs pairs.jsonl --layers 1 --epochs 1 --learning-rate 1e-12";
+        if run.name.starts_with("llamafactory") || run.name.starts_with("valuehead") {
+            assert!(call(&format!("{train} {backbone} --output out"), 2).contains("a new head with `assay fit`"));
+            call(&format!("{train} fit --output out"), 0);
+            promote("out");
+            return;
+        }
+
+        for output in ["--output adapter", "--merge --output merged"] {
+            call(&format!("{train} {backbone} {output}"), 0);
+            let trained = folder.path().join(output.rsplit(' ').next().unwrap());
+            let trained = trained.to_str().unwrap();
+            promote(trained);
+            for source in [["--model", trained], ["--endpoint", &server.endpoint]] {
+                assert_eq!(run.differences(root, &run.name, &source), [""; 0], "{}", run.name);
+            }
+        }
+    }
 
     #[test]
     fn a_saved_folder_is_loaded_with_the_scores_of_its_trainer_unless_gateways_would_read_it_differently() {

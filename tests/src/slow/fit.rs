@@ -26,7 +26,7 @@ fn report(folder: &TempDir) -> Value {
 }
 
 #[test]
-fn a_fitted_model_keeps_no_head_and_no_rule_of_its_backbone() {
+fn a_fitted_model_scores_its_features_whatever_head_its_backbone_has() {
     let openrlhf = json!({"architectures": ["RewardModel"], "value_head_prefix": "score", "normalize_reward": false});
     for fields in [openrlhf, json!({"reward_head": "lm_head"})] {
         let backbone = ModelFolder::copy_golden(tests::EOS_PAD).set("config.json", &fields);

@@ -12,5 +12,6 @@ mod page;
 mod stored_runs;
 mod train;
 mod trained;
+mod training_reading;
 #[cfg(target_os = "linux")]
 mod trial;

@@ -44,7 +44,13 @@ fn replacing_the_head_keeps_the_rest_of_the_checkpoint() {
 
     let checkpoint = locate(source.path().to_str().unwrap(), &HubOptions::default()).unwrap();
     let padding = Some(Padding { id: 7, new_token: Some("<pad>") });
-    let settings = ClassifierSettings { class: "Headed", removed_fields: &["id2label"], padding };
+    let settings = ClassifierSettings {
+        class: "Headed",
+        removed_fields: &["id2label"],
+        padding,
+        reward_head: None,
+        chat_template: None,
+    };
     let instead_of = ["lm_head.weight".to_owned()];
     let head = LinearHead { settings, tensor: "score.weight", weight: &[0.5, -1.0], replaced_tensors: &instead_of };
 

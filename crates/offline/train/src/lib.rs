@@ -35,8 +35,8 @@ pub use self::adamw::AdamSettings;
 pub use self::pairs::TokenPair;
 pub use self::parameters::{Method, NamedTensor, ReadTensor, StoredModel, module_names};
 pub use self::run::{
-    ExampleEncoder, ExampleSplit, HeldOutLoss, ModelWriter, RunError, RunHistory, RunObserver, RunState, STATE_FILE,
-    StepPlan, TrainingExample, TrainingRun,
+    ExampleSplit, HeldOutLoss, ModelWriter, RunError, RunHistory, RunObserver, RunState, STATE_FILE, StepPlan,
+    TrainingExample, TrainingRun,
 };
 pub use self::schedule::{Decay, Schedule};
 pub use self::trainer::{LayerInputs, StepReport, Trainer, TrainerSettings};

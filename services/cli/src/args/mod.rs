@@ -20,6 +20,8 @@ pub(crate) use self::endpoints::{EndpointAddress, EndpointArgs, KeyArgs, TlsArgs
 pub(crate) use self::hub::HubArgs;
 pub(crate) use self::limits::{DEFAULT_STEP_TOKENS_TEXT, LimitArgs, step_tokens};
 pub(crate) use self::model::ModelArgs;
+#[cfg(feature = "research")]
+pub(crate) use self::model::ReadoutArgs;
 pub(crate) use self::policy::PolicyArg;
 pub(crate) use self::replicas::ReplicaArgs;
 pub(crate) use self::reward::{REWARD_FLAG, RewardArg};

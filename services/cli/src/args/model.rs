@@ -55,7 +55,7 @@ impl ModelArgs {
 
 impl ReadoutArgs {
     /// Returns the model at a source with these choices.
-    pub(super) fn spec(&self, source: String, adapters: Option<Adapters>) -> ModelSpec {
+    pub(crate) fn spec(&self, source: String, adapters: Option<Adapters>) -> ModelSpec {
         let judge = self.judge.clone().map(|source| JudgeSpec { name: None, source });
         let model = ModelSettings { source, name: None, adapters, choices: self.choices.clone() };
         model.spec(Output::Score, Vec::from_iter(judge))

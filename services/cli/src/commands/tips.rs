@@ -85,9 +85,6 @@ fn find_tip(error: &clap::Error, command: &Command, words: &[&str]) -> Option<St
         ErrorKind::UnknownArgument if argument == "--judge" && ["shard", "plan"].contains(&name) => {
             "pass --output-kind labels: replicas compute the labels of any judge, and gateways take --judge"
         }
-        ErrorKind::UnknownArgument if argument == "--judge" && name == "train" => {
-            "leave it out: this trains a reward model, and a judge is a language model as it is"
-        }
         ErrorKind::UnknownArgument => vllm_tip(&argument, command, words)?,
         ErrorKind::InvalidValue if argument.starts_with("--dtype ") => {
             "bfloat16 is bf16, float16 and half are f16, and float32 is f32; for auto, leave the flag out"

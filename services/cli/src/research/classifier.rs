@@ -1,31 +1,92 @@
-//! The settings that turn a backbone into a reward model of transformers, for `assay fit` and `assay train`.
+//! A backbone as the reward model that `assay fit` or `assay train` makes of it: a classifier of transformers, with the
+//! token rules of the backbone's trainer. A server of the backbone loads only a model with these rules.
 
 use anyhow::Result;
-use assembly::{Variant, text_files};
+use architecture::{Head, heads};
+use assembly::{ModelSpec, OpenModel, Purpose, text_files};
 use checkpoint::ClassifierSettings;
 use prompt::{Padding, Sources};
 
-/// The owner of the values that [`ClassifierSettings`] borrows.
+use super::backbone_args::BackboneSpec;
+
+/// Fields of a head that the new model keeps, because gateways normalize all generations of a model alike.
+const NORMALIZATION_FIELDS: [&str; 2] = ["mean", "std"];
+
+/// A backbone, and the values that [`ClassifierSettings`] borrows.
 pub(super) struct Classifier {
+    /// The backbone, which reads conversations as the new model will.
+    pub(super) backbone: OpenModel,
+    /// The way in which it was opened.
+    pub(super) spec: ModelSpec,
     class: String,
     /// Fields of config.json that belong to other heads.
     other_head_fields: Vec<&'static str>,
     /// The padding token to add, if the backbone has none.
     padding: Option<Padding>,
+    /// The head to name in config.json, if transformers' own has other rules.
+    reward_head: Option<&'static str>,
+    /// The template of a trainer that saves another one than it uses.
+    chat_template: Option<&'static str>,
 }
 
 // === impl Classifier ===
 
 impl Classifier {
-    pub(super) fn new(backbone: &Variant) -> Result<Self> {
-        let vocab_size = u32::try_from(backbone.config.vocab).ok();
-        let sources = Sources { vocab_size, ..text_files(&backbone.checkpoint)? };
+    /// Opens the backbone. `has_run` returns true if the output folder has a run with the rules of a model.
+    pub(super) fn open(spec: &BackboneSpec, has_run: impl Fn(&OpenModel) -> Result<bool>) -> Result<Self> {
+        let plain = Self::with_head(spec, spec.model.readout.named_head()?.unwrap_or(&heads::LINEAR))?;
+        // files that leave their head in doubt have no rules to keep
+        let Ok(served) = assembly::open(&spec.model, &spec.hub, Purpose::Compute) else { return Ok(plain) };
+        let Some(own) = &served.main.selected_head else { return Ok(plain) };
+        if served.rules() == plain.backbone.rules() {
+            return Ok(plain);
+        }
+
+        let (classifier, reason) = if has_run(&plain.backbone)? {
+            (plain, "the run in --output began without them; another folder gets them")
+        } else {
+            (Self::with_head(spec, own.head)?, "no linear head has them; serve it under another name")
+        };
+        if served.rules() != classifier.backbone.rules() {
+            let source = own.head.source;
+            tracing::warn!(
+                "the new model lacks the token rules of {source}, which a server of the backbone needs: {reason}"
+            );
+        }
+        Ok(classifier)
+    }
+
+    /// Opens the backbone for the linear head whose rules are closest to those of `head`.
+    fn with_head(spec: &BackboneSpec, head: &'static Head) -> Result<Self> {
+        let rule = head.rule;
+        let linear_head = heads::ALL
+            .into_iter()
+            .filter(|other| other.formula == heads::LINEAR.formula)
+            .find(|other| other.rule.ending == rule.ending && other.rule.position == rule.position)
+            .unwrap_or(&heads::LINEAR);
+        let backbone = spec.open(linear_head.id, Purpose::Compute)?;
+        let vocab_size = u32::try_from(backbone.main.config.vocab).ok();
+        let sources = Sources { vocab_size, ..text_files(&backbone.main.checkpoint)? };
+        // scores are computed without padding, so this is a token that no conversation ends with
+        let padding = Padding::choose_if_missing(&sources)?;
+
+        let used_template = prompt::chat_template(&Sources { rule, ..sources })?;
+        let mut templates = rule.templates.iter().map(|template| template.text);
+        let chat_template =
+            templates.find(|text| spec.model.chat_template.is_none() && used_template.as_deref() == Some(text));
+        // until the trainer's template is written to a file, only the trainer's head has it
+        let reading_head = if chat_template.is_some() { head } else { linear_head };
 
         Ok(Self {
-            class: backbone.config.backbone.class(),
-            other_head_fields: architecture::head_fields().collect(),
-            // scores are computed without padding, so this is a token that no conversation ends with
-            padding: Padding::choose_if_missing(&sources)?,
+            class: backbone.main.config.backbone.class(),
+            backbone: if reading_head == linear_head { backbone } else { spec.open(head.id, Purpose::Compute)? },
+            spec: spec.with_head(reading_head.id),
+            other_head_fields: architecture::head_fields()
+                .filter(|name| !NORMALIZATION_FIELDS.contains(name))
+                .collect(),
+            padding,
+            reward_head: (*linear_head != heads::LINEAR).then_some(linear_head.id),
+            chat_template,
         })
     }
 
@@ -35,6 +96,13 @@ impl Classifier {
             checkpoint::Padding { id: padding.id, new_token }
         });
 
-        ClassifierSettings { class: &self.class, removed_fields: &self.other_head_fields, padding }
+        let Self { reward_head, chat_template, .. } = *self;
+        ClassifierSettings {
+            class: &self.class,
+            removed_fields: &self.other_head_fields,
+            padding,
+            reward_head,
+            chat_template,
+        }
     }
 }

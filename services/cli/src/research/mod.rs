@@ -1,6 +1,7 @@
 //! The research commands: benchmarks, preference data, and fitted or trained reward models. All of them read files of
 //! rows. This file has the helpers for files and bad rows that they share.
 
+mod backbone_args;
 mod calibrate;
 mod classifier;
 mod curate;
@@ -11,6 +12,7 @@ mod fit;
 mod identity;
 mod new_folder;
 mod pair_columns;
+mod pairs;
 mod parallel;
 mod recipe;
 mod select;

@@ -35,7 +35,7 @@ pub enum RunError {
         source: Cause,
     },
     /// The file with the state of an earlier run is invalid.
-    #[error("{} is damaged: remove it to start over", path.display())]
+    #[error("{} is damaged: to start over, choose another output folder, or remove this one", path.display())]
     DamagedState {
         /// The file.
         path: PathBuf,

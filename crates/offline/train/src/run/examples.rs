@@ -1,11 +1,10 @@
-//! Preference pairs as token ids, and the choice of those that are held out. The text becomes tokens as in a gateway,
-//! and rewards are read at the same token.
+//! Preference pairs as token ids, and the choice of those that are held out.
 
 use std::collections::HashSet;
 
-use conversation::{GuessLog, Message};
-use prompt::{Encoded, Encoder, Options};
-use records::{BadRow, Columns, Comparison, Row};
+use conversation::Message;
+use prompt::{Encoded, Pooling};
+use records::{BadRow, Comparison, Row};
 
 use super::error::RunError;
 use crate::pairs::TokenPair;
@@ -31,53 +30,29 @@ pub struct ExampleSplit {
     pub held_out: Vec<TrainingExample>,
 }
 
-/// Turns rows into examples.
-pub struct ExampleEncoder<'a> {
-    /// The encoder of the model.
-    pub encoder: &'a Encoder,
-    /// Its options.
-    pub options: Options,
-    /// The columns of a pair.
-    pub columns: Columns,
-    /// The margin of rows that have none.
-    pub default_margin: f64,
-    /// The guesses that have been logged.
-    pub guess_log: GuessLog,
-}
+// === impl TrainingExample ===
 
-// === impl ExampleEncoder ===
-
-impl ExampleEncoder<'_> {
-    /// Encodes the pair of a row.
+impl TrainingExample {
+    /// Creates the example of a row's pair. Its ids end with the token at which a gateway reads the reward.
     ///
     /// # Errors
-    /// If the row is not a pair, or a conversation cannot be encoded.
-    pub fn encode(&self, row: &Row) -> Result<TrainingExample, BadRow> {
-        let Self { encoder, options, columns, default_margin, guess_log } = self;
-        let pair = Comparison::pair_from_row(row, columns)?;
-        let unread = options.messages.check_unread(pair.unread).map_err(|error| row.error(error.to_string()))?;
-        let encoded = pair.inputs().into_iter().flat_map(|input| encoder.encode(&input, options).items);
-        let encoded: Vec<Encoded> = encoded.collect::<Result<_, _>>().map_err(|error| row.error(error.to_string()))?;
-        let ([chosen, rejected], [chosen_turns, rejected_turns]) = (&encoded[..], &pair.responses[..]) else {
-            return Err(row.error("it does not have exactly two responses"));
-        };
-        (unread | chosen.unread | rejected.unread).warn_once();
-        guess_log.warn(chosen.guesses | rejected.guesses);
-
-        let margin: f64 = row.get("margin")?.unwrap_or(*default_margin);
+    /// If the row's margin is invalid.
+    pub fn new(
+        row: &Row,
+        pair: &Comparison,
+        encoded: &[Encoded; 2],
+        pooling: &Pooling,
+        default_margin: f64,
+    ) -> Result<Self, BadRow> {
+        let margin: f64 = row.get("margin")?.unwrap_or(default_margin);
         if !margin.is_finite() {
             return Err(row.error("margin must be a finite number"));
         }
 
-        let ids_up_to_reward = |conversation: &Encoded| encoder.pooling().ids_to_read(&conversation.ids).to_vec();
-        Ok(TrainingExample {
-            tokens: TokenPair {
-                chosen: ids_up_to_reward(chosen),
-                rejected: ids_up_to_reward(rejected),
-                margin,
-                number: 0,
-            },
-            lengths: [chosen_turns, rejected_turns].map(|turns| turns.iter().map(Message::bytes).sum()),
+        let [chosen, rejected] = encoded.each_ref().map(|encoded| pooling.ids_to_read(&encoded.ids).to_vec());
+        Ok(Self {
+            tokens: TokenPair { chosen, rejected, margin, number: 0 },
+            lengths: [0, 1].map(|side| pair.responses[side].iter().map(Message::bytes).sum()),
             prompt_hash: pair.prompt_hash(),
             place: row.place().to_string(),
             truncated_conversations: encoded.iter().filter(|encoded| encoded.truncated_from.is_some()).count(),

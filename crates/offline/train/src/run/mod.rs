@@ -28,7 +28,7 @@ use serde_json::Value;
 
 pub use self::error::RunError;
 use self::examples::token_pairs;
-pub use self::examples::{ExampleEncoder, ExampleSplit, TrainingExample};
+pub use self::examples::{ExampleSplit, TrainingExample};
 use self::layer_inputs::LayerInputFile;
 pub use self::model_writer::ModelWriter;
 pub use self::state::{HeldOutLoss, RunHistory, RunState, STATE_FILE};

@@ -6,13 +6,16 @@ use std::path::Path;
 
 use architecture::Config;
 use checkpoint::{Checkpoint, CheckpointSource, ClassifierSettings};
+use safetensors::{SafeTensorError, SafeTensors};
 use serde_json::{Value, json};
 
 use super::error::RunError;
 use super::tensor_file;
-use crate::parameters::{Method, module_names};
+use crate::parameters::{Method, StoredModel, module_names};
 use crate::trainer::{Trainer, TrainerSettings};
 
+const ADAPTER_CONFIG: &str = "adapter_config.json";
+const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
 /// The start of the tensor names in an adapter of PEFT.
 const ADAPTER_TENSOR_PREFIX: &str = "base_model.model.";
 
@@ -40,9 +43,13 @@ impl ModelWriter<'_> {
         match &self.settings.method {
             Method::LowRank { rank, alpha, modules } if !self.merges_adapter => {
                 let adapter_config = self.adapter_config(*rank, *alpha, modules)?;
-                fs::write(folder.join("adapter_config.json"), format!("{adapter_config:#}\n"))?;
+                fs::write(folder.join(ADAPTER_CONFIG), format!("{adapter_config:#}\n"))?;
+                // the head of an adapter does not inherit the token rules of its base
+                if self.classifier.reward_head.is_some() {
+                    self.base.write_config(&self.classifier, folder)?;
+                }
 
-                let path = folder.join("adapter_model.safetensors");
+                let path = folder.join(ADAPTER_WEIGHTS);
                 tensor_file::write(&path, ADAPTER_TENSOR_PREFIX, &trainer.trained(), metadata)
             }
             _ => {
@@ -50,6 +57,32 @@ impl ModelWriter<'_> {
                 Ok(self.base.write_settings(&self.classifier, folder)?)
             }
         }
+    }
+
+    /// Replaces the adapter of a finished run, if the folder has one, by a whole checkpoint.
+    ///
+    /// # Errors
+    /// If the adapter is damaged, or a file cannot be written.
+    pub fn merge_adapter(&self, weights: &StoredModel<'_>, folder: &Path) -> Result<(), RunError> {
+        let path = folder.join(ADAPTER_WEIGHTS);
+        if !path.exists() {
+            return Ok(());
+        }
+
+        let bytes = fs::read(&path).map_err(|source| RunError::Open { path: path.clone(), source })?;
+        let damaged =
+            |error: SafeTensorError| RunError::DamagedState { path: path.clone(), source: Some(error.into()) };
+        let adapter = SafeTensors::deserialize(&bytes).map_err(damaged)?;
+        let trainer = Trainer::new(self.config, weights, self.settings.clone())?;
+        for trained in &trainer.model.trained {
+            let stored = adapter.tensor(&format!("{ADAPTER_TENSOR_PREFIX}{}", trained.name)).map_err(damaged)?;
+            trained.set(tensor_file::from_bytes(stored.data()))?;
+        }
+        Self { merges_adapter: true, ..*self }.write(&trainer, folder)?;
+
+        // a folder with both a model and an adapter cannot be opened
+        fs::remove_file(folder.join(ADAPTER_CONFIG))?;
+        Ok(fs::remove_file(path)?)
     }
 
     /// Returns the adapter's settings, in PEFT's terms.

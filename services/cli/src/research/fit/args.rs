@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
+use clap::builder::ArgPredicate;
 use fit::{Loss, Objective};
 
-use crate::args::ScoringArgs;
+use crate::args::{REWARD_FLAG, RewardArg, ScoringArgs};
+use crate::research::backbone_args::BackboneArgs;
 use crate::research::pair_columns::PairColumnArgs;
 
 /// Fit a reward head to preference pairs, on a frozen backbone
@@ -26,7 +28,8 @@ use crate::research::pair_columns::PairColumnArgs;
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
-    mut_arg("model", |model| model.help(
+    mut_arg("max_batch_tokens", |tokens| tokens.default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, None)),
+    mut_arg("model", |model| model.required_unless_present(REWARD_FLAG).help(
         "Backbone: a folder with a checkpoint, or owner/name on the Hugging Face hub. With --endpoint, a gateway \
          computes its features; it must serve the model under the same name, with --output-kind features"
     ))
@@ -71,12 +74,21 @@ pub(crate) struct Fit {
     pub(crate) folds: usize,
 
     #[command(flatten)]
+    reward: RewardArg,
+
+    #[command(flatten)]
     pub(crate) scoring: ScoringArgs,
 }
 
 // === impl Fit ===
 
 impl Fit {
+    /// Returns the flags that select the backbone.
+    pub(super) fn backbone(&self) -> BackboneArgs {
+        let ScoringArgs { model, readout, limits, hub, .. } = self.scoring.clone();
+        BackboneArgs { model, reward: self.reward.clone(), readout, limits, hub }
+    }
+
     /// Checks the flags of the objective, and returns it.
     pub(crate) fn objective(&self) -> Result<Objective> {
         let Self { temperature, l2, centring, .. } = *self;

@@ -5,20 +5,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-use assembly::{ModelSpec, OpenModel, ReadoutSpec};
+use assembly::{ModelSpec, OpenModel};
 use conversation::Message;
 use fit::{PreferencePair, PreferencePairs};
 use job::{ScoreLine, ScoreLines, ScoreStats};
-use model::Output;
 use records::{BadRow, BadRows, Columns, Comparison, Row, Rows};
 use reward::Readers;
 use serde::{Deserialize, Serialize};
 
 use super::args::Fit as Args;
-use crate::args::ScoringArgs;
+use crate::args::{LimitArgs, ScoringArgs};
 use crate::research::{InputFile, check_has_pairs, identity};
 use crate::score::{self, ConnectionPlan};
-use crate::settings::ModelSettings;
 
 /// Everything that determines the features.
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,14 +58,14 @@ struct PairCollector {
 // === impl Origin ===
 
 impl Origin {
-    pub(super) fn new(args: &Args, pair_files: &[PathBuf], backbone: &OpenModel) -> Result<Self> {
+    pub(super) fn new(args: &Args, limits: &LimitArgs, pair_files: &[PathBuf], backbone: &OpenModel) -> Result<Self> {
         let digests = backbone.backbone_digests()?;
         Ok(Self {
             pairs: InputFile::hash_all(pair_files)?,
             columns: args.columns.names().pairs,
             backbone: digests.full,
             sampled_backbone: digests.sampled,
-            reading: identity::fit_reading(&args.scoring.limits, &args.scoring.replicas.compute, &backbone.rules()),
+            reading: identity::fit_reading(limits, &args.scoring.replicas.compute, &backbone.rules()),
         })
     }
 
@@ -94,8 +92,19 @@ impl FeatureCache {
         self.note.exists()
     }
 
+    /// Returns true if it has features of this origin.
+    pub(super) fn is_of(&self, origin: &Origin) -> bool {
+        self.read_note().is_some_and(|(stored, _)| origin.matches(&stored))
+    }
+
     /// Computes the features, unless this reader has done so. If it is interrupted, the next call continues.
-    pub(super) fn compute(&self, scoring: &ScoringArgs, pair_files: &[PathBuf], origin: &Origin) -> Result<()> {
+    pub(super) fn compute(
+        &self,
+        scoring: &ScoringArgs,
+        model: &ModelSpec,
+        pair_files: &[PathBuf],
+        origin: &Origin,
+    ) -> Result<()> {
         match self.read_note() {
             Some((stored_origin, is_complete)) if origin.matches(&stored_origin) => {
                 if is_complete && self.features.exists() && ScoreStats::read_readers(&self.stats) == Readers::current()
@@ -110,7 +119,7 @@ impl FeatureCache {
 
         self.write_note(origin, false)?;
         score::block_on(async {
-            let plan = ConnectionPlan::new(scoring, &backbone_spec(scoring))?;
+            let plan = ConnectionPlan::new(scoring, model)?;
             score::score_files(plan, pair_files.to_vec(), origin.columns.clone(), &self.features, &self.stats)
                 .await
                 .map(drop)
@@ -152,7 +161,10 @@ impl FeatureCache {
             }
         }
 
-        if has_temporary_failure {
+        if collector.pairs.is_empty() {
+            // the cause may be a setting of the gateway, which the origin does not cover
+            fs::remove_file(&self.features)?;
+        } else if has_temporary_failure {
             // the next run then tries these rows again
             self.write_note(origin, false)?;
         }
@@ -173,18 +185,6 @@ impl FeatureCache {
         let json = serde_json::to_vec(&(origin, is_complete))?;
         fs::write(&self.note, json).context("cannot record the origin of the features")
     }
-}
-
-/// Returns the model that computes the features.
-fn backbone_spec(scoring: &ScoringArgs) -> ModelSpec {
-    let spec = scoring.spec();
-    if !scoring.remote.has_endpoint() {
-        return ModelSpec { readout: ReadoutSpec::for_backbone(), ..spec };
-    }
-
-    // --model names files here, and a gateway serves them under the name that it derives from that
-    let served_name = ModelSettings::new(spec.source).name();
-    ModelSpec { source: served_name, ..spec }.with_output(Output::Features)
 }
 
 // === impl PairCollector ===

@@ -4,8 +4,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use clap::builder::ArgPredicate;
 
-use crate::args::HubArgs;
+use crate::args::REWARD_FLAG;
+use crate::research::backbone_args::BackboneArgs;
 use crate::research::pair_columns::PairColumnArgs;
 use crate::research::training_args::{ObjectiveArgs, OptimiserArgs};
 
@@ -41,6 +43,11 @@ pub(super) enum Command {
 #[derive(Debug, clap::Args)]
 #[command(
     verbatim_doc_comment,
+    mut_arg("model", |arg| arg.value_name("MODEL")),
+    mut_arg("max_length", |arg| arg.default_value("4096").default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, None).help(
+        "Maximum tokens in a conversation; with --reward, by default its max_length, or 8192. Without truncation, trl leaves out \
+         longer pairs, and openrlhf truncates them"
+    )),
     mut_arg("batch_size", |arg| arg.default_value("128")),
     mut_arg("warmup", |arg| arg.default_value("0")),
     mut_arg("learning_rate", |arg| arg.default_value("2e-6").help(
@@ -59,10 +66,6 @@ pub(super) struct Export {
     #[command(flatten)]
     pub(super) columns: PairColumnArgs,
 
-    /// Model to train: owner/name on the hub, or a folder
-    #[arg(long)]
-    pub(super) model: String,
-
     /// Folder for the output
     #[arg(long, value_name = "DIR")]
     pub(crate) output: PathBuf,
@@ -70,10 +73,6 @@ pub(super) struct Export {
     /// Number of GPUs; they share the pairs of a step, so it must divide --batch-size
     #[arg(long, default_value = "8", value_name = "N")]
     pub(super) gpus: NonZeroUsize,
-
-    /// Maximum tokens in a conversation. trl leaves out longer pairs, openrlhf truncates them
-    #[arg(long, default_value = "4096", value_name = "N")]
-    pub(super) max_length: NonZeroUsize,
 
     /// Also write the column `margin` of the pairs: by how much the chosen response should be better
     #[arg(long)]
@@ -86,7 +85,7 @@ pub(super) struct Export {
     pub(super) optimiser: OptimiserArgs,
 
     #[command(flatten)]
-    pub(super) hub: HubArgs,
+    pub(super) backbone: BackboneArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]

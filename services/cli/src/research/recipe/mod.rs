@@ -8,6 +8,7 @@
 //! trainer with another loss function.
 
 pub(crate) mod args;
+mod model;
 mod openrlhf;
 mod scripts;
 mod trl;
@@ -17,13 +18,15 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
-use conversation::{Message, ReadOptions};
-use records::{BadRow, BadRows, Comparison, Row, Rows, Writer};
+use conversation::Message;
+use records::{BadRow, BadRows, Comparison, Row, Writer};
 use serde_json::{Value, json};
 
 use self::args::{Command, Export, Recipe, Trainer};
+use self::model::ExportedModel;
 use self::scripts::{LOSS_SCRIPT, TrainerFiles};
-use super::{check_has_pairs, check_inputs_outside, exit_code, warn_of_bad_rows};
+use super::pairs::map_pairs;
+use super::{check_inputs_outside, exit_code, warn_of_bad_rows};
 use crate::{screen, sources};
 
 /// The file that lists the rows that could not be used.
@@ -40,17 +43,18 @@ pub(crate) fn run(recipe: &Recipe) -> Result<ExitCode> {
         "--gpus must divide {batch_size}, the number of pairs in a step"
     );
 
-    let pair_files = sources::files(&args.pairs, &args.hub.options())?;
+    let pair_files = sources::files(&args.pairs, &args.backbone.hub.options())?;
+    let model = ExportedModel::open(args.backbone.resolve()?, args.trainer)?;
     let data_folder = args.output.join("data");
     check_inputs_outside(&pair_files, &data_folder)?;
     fs::create_dir_all(&data_folder).with_context(|| format!("cannot write {}", data_folder.display()))?;
-    let (pair_count, bad_rows) = write_pairs(args, &pair_files, &data_folder.join("train.jsonl"))?;
+    let (pair_count, bad_rows) = write_pairs(args, &model, &pair_files, &data_folder.join("train.jsonl"))?;
 
     // the scripts have absolute paths, so that they run from any folder
     let folder = args.output.canonicalize()?;
     let trainer_files = match args.trainer {
-        Trainer::Trl => trl::files(args, &objective, &folder, pair_count)?,
-        Trainer::Openrlhf => openrlhf::files(args, &objective, &folder),
+        Trainer::Trl => trl::files(args, &model, &objective, &folder, pair_count)?,
+        Trainer::Openrlhf => openrlhf::files(args, &model, &objective, &folder),
     };
     let train_script = write_trainer_files(trainer_files, &args.output)?;
     screen::print(&format!("{pair_count} pairs; to train, run sh {}\n", train_script.display()))?;
@@ -61,35 +65,51 @@ pub(crate) fn run(recipe: &Recipe) -> Result<ExitCode> {
 }
 
 /// Writes the pairs of all files. Returns their number, and the rows that could not be used.
-fn write_pairs(args: &Export, pair_files: &[PathBuf], path: &Path) -> Result<(usize, BadRows)> {
+fn write_pairs(args: &Export, model: &ExportedModel, pair_files: &[PathBuf], path: &Path) -> Result<(usize, BadRows)> {
     let mut writer = Writer::create(path)?;
     let mut pair_count = 0;
-    let mut bad_rows = BadRows::default();
+    let mut refused = BadRows::default();
 
-    let names = args.columns.names();
-    for row in Rows::chain_files(pair_files.iter().map(|file| Rows::open_with_names(file, &names))) {
-        match row.parse().and_then(|row| pair_json(args, &row)) {
-            Ok(pair) => {
-                writer.write_line(&pair.to_string())?;
-                pair_count += 1;
+    let export = |row: &Row, pair: &Comparison| {
+        let mut json = pair_json(args, model, row, pair)?;
+        match model.encoder.as_ref().map(|encoder| encoder.encode(row, pair)) {
+            Some(Ok([chosen, rejected])) if model.writes_ids => {
+                json["chosen_ids"] = chosen.ids.into();
+                json["rejected_ids"] = rejected.ids.into();
             }
-            Err(bad_row) => bad_rows.add(bad_row),
+            Some(Err(refusal)) if model.has_reading => return Err(refusal),
+            Some(Err(refusal)) => return Ok((json, Some(refusal))),
+            _ => pair.unread.warn_once(),
         }
-    }
+        Ok((json, None))
+    };
+    let columns = args.columns.columns(model.spec.limits.messages.reading());
+    let bad_rows = map_pairs(pair_files, &columns, export, |(json, refusal)| {
+        pair_count += 1;
+        if let Some(refusal) = refusal {
+            refused.add(refusal);
+        }
+        Ok(writer.write_line(&json.to_string())?)
+    })?;
 
-    check_has_pairs(pair_count > 0, &bad_rows)?;
+    if let [first, ..] = refused.first() {
+        tracing::warn!(
+            "the model cannot read {} of the exported pairs, so the trainer may fail: {first}",
+            refused.count()
+        );
+    }
     writer.finish()?;
     Ok((pair_count, bad_rows))
 }
 
 /// Returns the pair of a row as trainers read it: two whole conversations, its tools, and a margin if pairs have one.
-fn pair_json(args: &Export, row: &Row) -> Result<Value, BadRow> {
-    let pair = Comparison::pair_from_row(row, &args.columns.columns(ReadOptions::default()))?;
-    pair.unread.warn_once();
-    let messages = |response| pair.conversation(response).iter().map(Message::fields).cloned().collect::<Vec<_>>();
+fn pair_json(args: &Export, model: &ExportedModel, row: &Row, pair: &Comparison) -> Result<Value, BadRow> {
+    let conversations = model.conversations(row, pair)?;
+    let messages =
+        |side: usize| Vec::from_iter(conversations[side].conversation(0).iter().map(Message::fields).cloned());
     let mut json = json!({"chosen": messages(0), "rejected": messages(1)});
 
-    for (column, value) in pair.variables.to_columns() {
+    for (column, value) in conversations[0].variables.to_columns() {
         if column != "tools" || !matches!(args.trainer, Trainer::Trl) {
             let advice = "remove the column, or train with `assay train`";
             return Err(row.error(format!("{column} cannot be passed to this trainer's chat template: {advice}")));

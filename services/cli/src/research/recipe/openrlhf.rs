@@ -5,6 +5,7 @@ use std::path::Path;
 use fit::PairObjective;
 
 use super::args::Export;
+use super::model::ExportedModel;
 use super::scripts::{BUILT_IN_LOSS, LOSS_SCRIPT, TrainerFiles, loss_script, shell_path, shell_quote};
 use crate::research::training_args::DecayName;
 
@@ -12,7 +13,7 @@ use crate::research::training_args::DecayName;
 const NEXT_LINE: &str = " \\\n    ";
 
 /// Returns the command, and a script if OpenRLHF lacks the objective.
-pub(super) fn files(args: &Export, objective: &PairObjective, folder: &Path) -> TrainerFiles {
+pub(super) fn files(args: &Export, model: &ExportedModel, objective: &PairObjective, folder: &Path) -> TrainerFiles {
     let mut other_files = Vec::new();
     let is_built_in = *objective == PairObjective { loss: BUILT_IN_LOSS, centring: 0.0 };
     let program = if is_built_in {
@@ -24,7 +25,7 @@ pub(super) fn files(args: &Export, objective: &PairObjective, folder: &Path) -> 
     };
 
     let mut command = format!("exec deepspeed --num_gpus {} {program}", args.gpus);
-    for (name, value) in flags(args, folder) {
+    for (name, value) in flags(args, model, folder) {
         command += format!("{NEXT_LINE}--{name} {value}").trim_end();
     }
     if args.has_margins() {
@@ -36,7 +37,7 @@ pub(super) fn files(args: &Export, objective: &PairObjective, folder: &Path) -> 
 }
 
 /// Returns the names and values of the trainer's flags. A switch has an empty value.
-fn flags(args: &Export, folder: &Path) -> [(&'static str, String); 17] {
+fn flags(args: &Export, model: &ExportedModel, folder: &Path) -> [(&'static str, String); 17] {
     let optimiser = &args.optimiser;
     let schedule = match optimiser.schedule {
         DecayName::Cosine => "cosine_with_min_lr",
@@ -44,11 +45,11 @@ fn flags(args: &Export, folder: &Path) -> [(&'static str, String); 17] {
     };
 
     [
-        ("model.model_name_or_path", shell_quote(&args.model)),
+        ("model.model_name_or_path", shell_quote(&model.spec.model.source)),
         ("model.gradient_checkpointing_enable", String::new()),
         ("data.dataset", shell_path(folder, "data/train.jsonl")),
         ("data.apply_chat_template", String::new()),
-        ("data.max_len", args.max_length.to_string()),
+        ("data.max_len", model.max_length.to_string()),
         ("train.max_epochs", optimiser.epochs.to_string()),
         ("train.batch_size", optimiser.batch_size.to_string()),
         ("train.micro_batch_size", 1.to_string()),

@@ -10,7 +10,9 @@ use prompt::Padding;
 use serde_json::Value;
 
 use super::args::Export;
+use super::model::ExportedModel;
 use super::scripts::{BUILT_IN_LOSS, LOSS_SCRIPT, TrainerFiles, loss_script, shell_path};
+use crate::research::backbone_args::BackboneSpec;
 use crate::research::training_args::DecayName;
 
 /// The name of the file with the trainer's settings.
@@ -22,15 +24,20 @@ const ZERO3_CONFIG: &str =
 /// Returns the command and the settings, and a script if TRL lacks the loss.
 pub(super) fn files(
     args: &Export,
+    model: &ExportedModel,
     objective: &PairObjective,
     folder: &Path,
     pair_count: usize,
 ) -> Result<TrainerFiles> {
     let is_built_in = objective.loss == BUILT_IN_LOSS;
 
-    let mut settings = Vec::from(settings(args, folder, pair_count));
-    if let Some(token) = missing_pad_token(args)? {
-        settings.push(("pad_token", yaml_string(&token)));
+    let mut settings = Vec::from(settings(args, model, folder, pair_count));
+    let source = &model.spec.model.source;
+    if let Some(revision) = source[checkpoint::without_revision(source).len()..].strip_prefix('@') {
+        settings.push(("model_revision", yaml_string(revision)));
+    }
+    if let Some(token) = missing_pad_token(&model.spec)? {
+        settings.push(("pad_token", yaml_string(model.own_pad_token.as_ref().unwrap_or(&token))));
     }
     if is_built_in && objective.centring > 0.0 {
         settings.push(("center_rewards_coefficient", objective.centring.to_string()));
@@ -52,7 +59,7 @@ pub(super) fn files(
 }
 
 /// Returns the names of the trainer's settings, and their values in YAML.
-fn settings(args: &Export, folder: &Path, pair_count: usize) -> [(&'static str, String); 16] {
+fn settings(args: &Export, model: &ExportedModel, folder: &Path, pair_count: usize) -> [(&'static str, String); 16] {
     let yaml_path = |name: &str| yaml_string(&folder.join(name).to_string_lossy());
     let optimiser = &args.optimiser;
     let schedule = match optimiser.schedule {
@@ -61,11 +68,11 @@ fn settings(args: &Export, folder: &Path, pair_count: usize) -> [(&'static str, 
     };
 
     [
-        ("model_name_or_path", yaml_string(&args.model)),
+        ("model_name_or_path", yaml_string(checkpoint::without_revision(&model.spec.model.source))),
         ("dtype", yaml_string("bfloat16")),
         ("dataset_name", yaml_path("data")),
         ("output_dir", yaml_path("model")),
-        ("max_length", args.max_length.to_string()),
+        ("max_length", model.max_length.to_string()),
         ("num_train_epochs", optimiser.epochs.to_string()),
         ("per_device_train_batch_size", 1.to_string()),
         ("gradient_accumulation_steps", (optimiser.batch_size.get() / args.gpus).to_string()),
@@ -88,13 +95,13 @@ fn yaml_string(text: &str) -> String {
 
 /// Returns a padding token for a model whose tokenizer has none. Otherwise trl would pad with the token that
 /// ends a turn, and the score would be read at the token before it.
-fn missing_pad_token(args: &Export) -> Result<Option<String>> {
-    let offline_hub = HubOptions { offline: true, ..args.hub.options() };
-    let Ok(checkpoint) = checkpoint::locate(&args.model, &offline_hub) else {
+fn missing_pad_token(spec: &BackboneSpec) -> Result<Option<String>> {
+    let hub = HubOptions { fetch_weights: false, ..spec.hub.clone() };
+    let Ok(checkpoint) = checkpoint::locate(&spec.model.source, &hub) else {
         tracing::warn!(
             "{} is not available locally: if its tokenizer has no pad_token, add one to reward.yaml that no \
              conversation ends with",
-            args.model
+            spec.model.source
         );
         return Ok(None);
     };

@@ -9,7 +9,7 @@ use serde::de::IntoDeserializer as _;
 use serde::de::value::{self, StrDeserializer};
 use train::{AdamSettings, Decay, Method, Schedule, StepPlan, TrainerSettings};
 
-use crate::args::{HubArgs, LimitArgs};
+use crate::research::backbone_args::BackboneArgs;
 use crate::research::pair_columns::PairColumnArgs;
 use crate::research::training_args::{DecayName, ObjectiveArgs, OptimiserArgs};
 
@@ -39,10 +39,6 @@ const DEFAULT_EVALUATIONS: usize = 10;
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Train {
-    /// Model to train: a folder with a checkpoint, or owner/name on the Hugging Face hub
-    #[arg(long, value_name = "DIR|OWNER/NAME")]
-    pub(super) model: String,
-
     /// Rows with chosen and rejected, as for `assay score`, and optionally a margin: files, folders, patterns, or
     /// owner/name for a dataset on the Hugging Face hub
     #[arg(long, required = true, value_name = "FILE", num_args = 1..)]
@@ -59,7 +55,8 @@ pub(crate) struct Train {
     #[arg(long, conflicts_with_all = ["rank", "alpha", "target_modules", "merge"])]
     full: bool,
 
-    /// Write a whole checkpoint for transformers instead of an adapter
+    /// Write a whole checkpoint for transformers instead of an adapter. Added to the command of an earlier run, it
+    /// merges that run's adapter without training again
     #[arg(long)]
     pub(super) merge: bool,
 
@@ -111,10 +108,7 @@ pub(crate) struct Train {
     pub(super) disk_space: u64,
 
     #[command(flatten)]
-    pub(super) limits: LimitArgs,
-
-    #[command(flatten)]
-    pub(super) hub: HubArgs,
+    pub(super) backbone: BackboneArgs,
 }
 
 /// Parses a size, such as 512MiB.

@@ -11,26 +11,24 @@ mod threads;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Result, bail};
-use assembly::{ModelSpec, Purpose, ReadoutSpec, Variant};
-use conversation::GuessLog;
+use anyhow::{Result, anyhow, bail};
+use assembly::{OpenModel, Variant};
 use job::ChangedField;
 use model::StoredWeights;
-use records::{BadRows, Unparsed};
+use records::BadRows;
 use serde::Serialize;
 use serde_json::Value;
 use train::{
-    ExampleEncoder, ExampleSplit, ModelWriter, RunHistory, RunState, STATE_FILE, StoredModel, TrainerSettings,
-    TrainingRun,
+    ExampleSplit, ModelWriter, RunHistory, RunState, StoredModel, TrainerSettings, TrainingExample, TrainingRun,
 };
 
 use self::args::Train as Args;
 use self::progress::TrainingProgress;
 use self::report::TrainReport;
 use super::classifier::Classifier;
-use super::{
-    InputFile, check_has_pairs, check_inputs_outside, exit_code, identity, parallel, warn_of_bad_rows, write_json,
-};
+use super::pairs::{PairEncoder, map_pairs};
+use super::{InputFile, check_inputs_outside, exit_code, identity, warn_of_bad_rows, write_json};
+use crate::args::LimitArgs;
 use crate::{screen, sources};
 
 /// Everything that determines the bits of a run. It is stored with the state, so its field names are a file format.
@@ -61,42 +59,48 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     args.check()?;
     threads::set_up(args.threads);
 
-    let hub = args.hub.options();
-    let spec = ModelSpec { source: args.model.clone(), readout: ReadoutSpec::for_backbone(), ..ModelSpec::default() };
-    let base = assembly::open(&spec, &hub, Purpose::Compute)?;
+    let mut spec = args.backbone.resolve()?;
+    let saved = RunState::read(&args.output)?;
+    let saved_origin = saved.as_ref().map_or(Value::Null, |saved| saved.origin.clone());
+    let reading =
+        |model: &OpenModel| anyhow::Ok(identity::train_reading(&spec.served_limits(&model.main)?, &model.rules()));
+    let classifier = Classifier::open(&spec, |model| Ok(saved_origin["reading"] == reading(model)?))?;
+    let base = &classifier.backbone;
     let Variant { checkpoint, config, .. } = &base.main;
+    let reading = reading(base)?;
+    spec.limits = spec.served_limits(&base.main)?;
 
-    let pair_files = sources::files(&args.pairs, &hub)?;
-    checkpoint.create_output_folder(&args.output, args.output.join(STATE_FILE).exists())?;
+    let pair_files = sources::files(&args.pairs, &spec.hub)?;
+    checkpoint.create_output_folder(&args.output, saved.is_some())?;
     check_inputs_outside(&pair_files, &args.output)?;
-    let (examples, bad_rows) = read_examples(args, &pair_files, &base.main)?;
+    let (examples, bad_rows) = read_examples(args, &pair_files, &base.main, &spec.limits)?;
 
     let plan = args.plan(examples.training.len());
     let settings = args.trainer_settings(config.layers.len(), plan.total_steps)?;
     let digests = base.backbone_digests()?;
-    let origin = serde_json::to_value(Origin {
+    // a run that began with an adapter continues so, and is merged at its end
+    let merge = args.merge && saved_origin["merge"] != false;
+    let mut origin = serde_json::to_value(Origin {
         pairs: InputFile::hash_all(&pair_files)?,
         columns: args.columns.names().pairs,
         model: digests.full,
-        reading: identity::train_reading(&args.limits, &base.rules()),
+        reading,
         held_out: args.held_out,
         batch_size: plan.batch_size,
         evaluate_every: plan.evaluation_interval,
-        merge: args.merge,
+        merge,
         trainer: &settings,
     })?;
-    let saved = RunState::read(&args.output)?;
-    if let Some(saved) = &saved {
-        check_origin(&origin, saved.origin.clone(), &digests.sampled)?;
+    if saved.is_some() {
+        check_origin(&origin, saved_origin, &digests.sampled)?;
     }
 
-    let classifier = Classifier::new(&base.main)?;
     let model_writer = ModelWriter {
         base: checkpoint,
         config,
         settings: &settings,
         classifier: classifier.settings(),
-        merges_adapter: args.merge,
+        merges_adapter: merge,
     };
     let run = TrainingRun {
         folder: &args.output,
@@ -108,43 +112,39 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
         origin: &origin,
         max_disk_bytes: args.disk_space,
     };
-    let history = run_steps(&run, &StoredWeights::open(config, &base.weights())?, saved)?;
+    let history = run_steps(&run, &StoredWeights::open(config, &base.weights())?, saved, args.merge)?;
+    origin["merge"] = args.merge.into();
 
-    let report = TrainReport::new(args, &origin, &examples, &history, &bad_rows);
+    let report = TrainReport::new(&spec, &origin, &examples, &history, &bad_rows);
     report::write_rewards(&args.output, &examples.held_out, &history.best_rewards)?;
     write_json(&args.output.join("train.json"), &report)?;
-    page::write(args, &pair_files, &examples.held_out, &report, &settings::describe(args, &settings, plan))?;
+    let description = settings::describe(&spec, args.held_out, &settings, plan);
+    page::write(args, &pair_files, &examples.held_out, &report, &description)?;
     screen::print(&report.text())?;
     warn_of_bad_rows(&bad_rows, "train.json");
     Ok(exit_code(bad_rows.count()))
 }
 
 /// Reads and encodes the pairs of all files. Also returns the rows that cannot be used.
-fn read_examples(args: &Args, pair_files: &[PathBuf], base: &Variant) -> Result<(ExampleSplit, BadRows)> {
-    let encoder = base.encoder()?;
-    let options = args.limits.options(base)?;
-    let encoder = ExampleEncoder {
-        encoder: &encoder,
-        columns: args.columns.columns(options.messages.reading()),
-        options,
-        default_margin: args.objective.margin(),
-        guess_log: GuessLog::default(),
-    };
-    let encode = |row: Unparsed| encoder.encode(&row.parse()?);
+fn read_examples(
+    args: &Args,
+    pair_files: &[PathBuf],
+    base: &Variant,
+    limits: &LimitArgs,
+) -> Result<(ExampleSplit, BadRows)> {
+    let encoder = PairEncoder::new(base.encoder()?, limits.options(base)?);
+    let pooling = encoder.encoder.pooling();
 
     let mut examples = Vec::new();
-    let mut bad_rows = BadRows::default();
-    for file in pair_files {
-        parallel::map_rows(file, &args.columns.names(), encode, |example| {
-            match example {
-                Ok(example) => examples.push(example),
-                Err(bad_row) => bad_rows.add(bad_row),
-            }
+    let bad_rows = map_pairs(
+        pair_files,
+        &args.columns.columns(limits.messages.reading()),
+        |row, pair| TrainingExample::new(row, pair, &encoder.encode(row, pair)?, pooling, args.objective.margin()),
+        |example| {
+            examples.push(example);
             Ok(())
-        })?;
-    }
-
-    check_has_pairs(!examples.is_empty(), &bad_rows)?;
+        },
+    )?;
     Ok((ExampleSplit::new(examples, args.held_out, args.seed)?, bad_rows))
 }
 
@@ -158,17 +158,27 @@ fn check_origin(origin: &Value, mut saved_origin: Value, sampled_digest: &str) -
     if let Some(ChangedField { name, current, stored }) = job::first_changed_field(origin, &saved_origin)? {
         bail!(
             "the folder has a run with a different {name} ({stored}, now {current}): choose another folder, or remove \
-             {STATE_FILE} to start over"
+             this one to start over"
         );
     }
     Ok(())
 }
 
-/// Runs the remaining steps with a progress bar.
-fn run_steps(run: &TrainingRun<'_>, weights: &StoredWeights, saved: Option<RunState>) -> Result<RunHistory> {
+/// Runs the remaining steps with a progress bar. With `merge`, the result is a whole checkpoint.
+fn run_steps(
+    run: &TrainingRun<'_>,
+    weights: &StoredWeights,
+    saved: Option<RunState>,
+    merge: bool,
+) -> Result<RunHistory> {
     let read_tensor = |name: &str, shape: &[usize]| weights.tensor(name, shape).map_err(|error| error.to_string());
     let stored_model = StoredModel { read: &read_tensor, frequencies: weights.frequencies() };
-    let own_head = weights.head()?;
+    let own_head =
+        weights.head().map_err(|error| anyhow!("{error}: make a new head with `assay fit`, and train the result"))?;
 
-    Ok(run.run(&stored_model, own_head.as_deref(), saved, &mut TrainingProgress::new())?)
+    let history = run.run(&stored_model, own_head.as_deref(), saved, &mut TrainingProgress::new())?;
+    if merge {
+        run.model_writer.merge_adapter(&stored_model, run.folder)?;
+    }
+    Ok(history)
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use train::{ExampleSplit, HeldOutLoss, RunHistory, TrainingExample};
 
-use super::args::Train as Args;
+use crate::research::backbone_args::BackboneSpec;
 use crate::research::{InputFile, percent};
 use crate::screen;
 
@@ -23,7 +23,7 @@ pub(super) const TRAINED_MODEL: &str = "the trained model";
 pub(super) struct TrainReport<'a> {
     #[serde(flatten)]
     origin: Map<String, Value>,
-    /// The model that was trained, as --model names it.
+    /// The model that was trained, as --model or the reward file names it.
     base_model: &'a str,
     pair_files: Vec<InputFile>,
     limits: LengthLimits,
@@ -86,7 +86,7 @@ pub(super) fn write_rewards(folder: &Path, held_out: &[TrainingExample], rewards
 
 impl<'a> TrainReport<'a> {
     pub(super) fn new(
-        args: &'a Args,
+        spec: &'a BackboneSpec,
         origin: &Value,
         examples: &ExampleSplit,
         history: &'a RunHistory,
@@ -100,13 +100,13 @@ impl<'a> TrainReport<'a> {
 
         Self {
             origin,
-            base_model: &args.model,
+            base_model: &spec.model.source,
             pair_files: pair_files.unwrap_or_default(),
             limits: LengthLimits {
-                max_length: args.limits.max_length.map(usize::from),
-                truncate: args.limits.truncate_name(),
-                strict_special_tokens: args.limits.messages.is_strict(),
-                messages: MessageOptions { strict_special_tokens: None, ..args.limits.messages },
+                max_length: spec.limits.max_length.map(usize::from),
+                truncate: spec.limits.truncate_name(),
+                strict_special_tokens: spec.limits.messages.is_strict(),
+                messages: MessageOptions { strict_special_tokens: None, ..spec.limits.messages },
             },
             pairs: PairCounts {
                 training: examples.training.len(),

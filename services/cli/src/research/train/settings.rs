@@ -3,18 +3,23 @@
 use conversation::{Reasoning, SystemMessage};
 use train::{Decay, Method, Schedule, StepPlan, TrainerSettings};
 
-use super::args::Train as Args;
+use crate::research::backbone_args::BackboneSpec;
 use crate::research::percent;
 
 /// Returns the name and the value of each setting.
-pub(super) fn describe(args: &Args, settings: &TrainerSettings, plan: StepPlan) -> Vec<(&'static str, String)> {
-    let truncation = match args.limits.truncate_name().as_str() {
+pub(super) fn describe(
+    spec: &BackboneSpec,
+    held_out: f64,
+    settings: &TrainerSettings,
+    plan: StepPlan,
+) -> Vec<(&'static str, String)> {
+    let truncation = match spec.limits.truncate_name().as_str() {
         "none" => "longer pairs are left out".to_owned(),
         side => format!("longer conversations are truncated on the {side}"),
     };
-    let max_length = args.limits.max_length.map_or("the model's limit".to_owned(), |tokens| format!("{tokens} tokens"));
+    let max_length = spec.limits.max_length.map_or("the model's limit".to_owned(), |tokens| format!("{tokens} tokens"));
 
-    let messages = args.limits.messages;
+    let messages = spec.limits.messages;
     let system_messages = match messages.system_message.unwrap_or_default() {
         SystemMessage::Refuse => "the pair is left out",
         SystemMessage::Join => "joined with a user message",
@@ -23,7 +28,7 @@ pub(super) fn describe(args: &Args, settings: &TrainerSettings, plan: StepPlan) 
     let reasoning = if messages.reasoning == Some(Reasoning::Drop) { "dropped" } else { "kept" };
 
     vec![
-        ("Base model", args.model.clone()),
+        ("Base model", spec.model.source.clone()),
         ("Method", describe_method(&settings.method)),
         ("Trained layers", format!("the top {}", settings.layers)),
         ("Loss", settings.objective.loss.to_string()),
@@ -32,7 +37,7 @@ pub(super) fn describe(args: &Args, settings: &TrainerSettings, plan: StepPlan) 
         ("Learning rate", describe_schedule(settings.schedule)),
         ("Weight decay", settings.adam.weight_decay.to_string()),
         ("Largest gradient norm", settings.largest_gradient.to_string()),
-        ("Held out", format!("{} of the prompts", percent(args.held_out))),
+        ("Held out", format!("{} of the prompts", percent(held_out))),
         ("Maximum length", format!("{max_length}; {truncation}")),
         ("Refused system messages", system_messages.to_owned()),
         ("Reasoning", reasoning.to_owned()),

@@ -1,0 +1,114 @@
+//! The model of an export, and the conversations as its trainer must get them. A trainer only applies the chat template.
+
+use anyhow::Result;
+use architecture::heads;
+use assembly::Purpose;
+use conversation::{Input, MessageOptions};
+use prompt::{Options, Pooling};
+use records::{BadRow, Comparison, Row};
+
+use super::args::Trainer;
+use crate::research::backbone_args::BackboneSpec;
+use crate::research::pairs::PairEncoder;
+use crate::settings::DEFAULT_STEP_TOKENS;
+
+/// The model that the trainer starts from.
+pub(super) struct ExportedModel {
+    pub(super) spec: BackboneSpec,
+    pub(super) max_length: usize,
+    /// True if the user has said how pairs are read. Otherwise they are exported as they are, and only checked.
+    pub(super) has_reading: bool,
+    /// True if the trainer gets token ids, because no messages would give it the same ones.
+    pub(super) writes_ids: bool,
+    /// None if the model's files are neither needed nor at hand.
+    pub(super) encoder: Option<PairEncoder>,
+    /// The token that a reward model skips at the end. With another one, its head would be read elsewhere.
+    pub(super) own_pad_token: Option<String>,
+}
+
+impl ExportedModel {
+    pub(super) fn open(mut spec: BackboneSpec, trainer: Trainer) -> Result<Self> {
+        let truncates = spec.limits.reward_options().truncates();
+        let messages = spec.limits.messages;
+        let changes_ids = truncates || messages.is_strict() || spec.model.changes_scores();
+        let has_reading = changes_ids
+            || spec.has_reward_file
+            || !spec.model.adapters.is_empty()
+            || messages != MessageOptions::default();
+        let writes_ids = changes_ids && matches!(trainer, Trainer::Trl);
+        if changes_ids && !writes_ids {
+            tracing::warn!(
+                "openrlhf tokenizes the pairs itself, and ignores truncation, strict_special_tokens, chat_template, \
+                 reward_head and bos: to apply them, export for trl"
+            );
+        }
+
+        spec.hub.offline |= !has_reading;
+        let max_length = spec.limits.max_length.unwrap_or(DEFAULT_STEP_TOKENS).get();
+        let mut model = Self { spec, max_length, has_reading, writes_ids, encoder: None, own_pad_token: None };
+        if let Err(error) = model.read_files(trainer) {
+            let reason = match error.downcast_ref() {
+                _ if has_reading => return Err(error),
+                Some(assembly::Error::Checkpoint(checkpoint::Error::NotCached { .. })) => {
+                    "to download it, pass --reward or a reading flag, such as --system-message join".to_owned()
+                }
+                _ => error.to_string(),
+            };
+            tracing::warn!("the pairs are not tried with the chat template: {reason}");
+        }
+        Ok(model)
+    }
+
+    /// Opens the model with the token rules of the trainer, by which a server will read its result.
+    fn read_files(&mut self, trainer: Trainer) -> Result<()> {
+        let spec = &self.spec;
+        let trainer_head = match trainer {
+            Trainer::Trl => "trl",
+            Trainer::Openrlhf => "openrlhf",
+        };
+        let model = spec.open(trainer_head, Purpose::Describe)?;
+        let encoder = model.main.encoder()?;
+
+        if let Ok(served) = assembly::open(&spec.model, &spec.hub, Purpose::Describe)
+            && let Some(own) = &served.main.selected_head
+        {
+            if served.rules() != model.rules() {
+                let advice = if matches!(trainer, Trainer::Trl) && own.head.formula == heads::LINEAR.formula {
+                    format!("set reward_head (--reward-head) to {}, here and in the server", own.head.id)
+                } else {
+                    format!("serve it under another name, with --reward-head {trainer_head}")
+                };
+                tracing::warn!(
+                    "{trainer_head} has other token rules than this model, whose server cannot load the result: {advice}"
+                );
+            } else if let Pooling::BeforePadding { token, .. } = encoder.pooling() {
+                self.own_pad_token = Some(token.clone());
+            }
+        }
+
+        // without truncation, long pairs are left to the trainer
+        let mut options = Options { messages: spec.limits.messages, ..Options::default() };
+        if spec.limits.reward_options().truncates() {
+            options = spec.served_limits(&model.main)?.options(&model.main)?;
+        }
+        self.max_length = options.max_length.unwrap_or(self.max_length);
+        self.encoder = Some(PairEncoder::new(encoder, options));
+        Ok(())
+    }
+
+    /// Returns the chosen and the rejected conversation.
+    pub(super) fn conversations(&self, row: &Row, pair: &Comparison) -> Result<Vec<Input>, BadRow> {
+        let mut conversations = Vec::new();
+        for input in pair.inputs() {
+            for index in 0..input.conversation_count() {
+                conversations.push(match &self.encoder {
+                    Some(PairEncoder { encoder, options, .. }) if self.has_reading => encoder
+                        .shown_conversation(&input, index, options)
+                        .map_err(|error| row.error(error.to_string()))?,
+                    _ => Input::messages(input.conversation(index)).with_variables(pair.variables.clone()),
+                });
+            }
+        }
+        Ok(conversations)
+    }
+}

@@ -1,0 +1,215 @@
+//! Tests that `assay fit`, `train` and `recipe export` read pairs as a server does, and that their advice works.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use serde_json::{Value, json};
+use tests::golden;
+
+use crate::support::assay::jsonl;
+use crate::support::features::{dot_product, head};
+use crate::support::folder::ModelFolder;
+use crate::support::workdir::Workdir;
+
+/// The options of the trainers' guides, with a limit that some rows exceed.
+const OPTIONS: &str = "policy = './policy,turns'\nsystem_message = 'join'\nreasoning = 'drop'\n\
+    strict_special_tokens = true\ntruncation = 'left'\nmax_length = 160\nmissing = -50\n";
+const TRAIN: &str = "train --pairs rows.jsonl --layers 1 --epochs 1";
+
+/// Returns a pair with a system prompt and reasoning. Some have tools, a special token, or a long question.
+fn rollout(number: usize) -> Value {
+    let question = "Please. ".repeat(if number % 4 == 3 { 100 } else { 0 }) + &format!("{number} + 1?");
+    let end = if number % 4 == 2 { "<end_of_turn>." } else { "." };
+    let answer = |sum| format!("<think>Perhaps {sum}.</think>It is {sum}{end}");
+    let mut row =
+        json!({"system": "Be brief.", "prompt": question, "chosen": answer(number + 1), "rejected": answer(0)});
+
+    if number % 4 == 1 {
+        let call = json!({"type": "function", "function": {"name": "add", "arguments": {"a": number}}});
+        row["tools"] = json!([{"type": "function", "function": {"name": "add"}}]);
+        for side in ["chosen", "rejected"] {
+            row[side] = json!([
+                {"role": "assistant", "tool_calls": [call]},
+                {"role": "tool", "content": "done"},
+                {"role": "assistant", "content": row[side]},
+            ]);
+        }
+    }
+    row
+}
+
+fn with_rollouts() -> Workdir {
+    let folder = Workdir::with_rows((0..8).map(rollout));
+    symlink(golden("gemma2-v5"), folder.path("gemma")).unwrap();
+    symlink(golden("qwen3"), folder.path("policy")).unwrap();
+    folder.write("quality.toml", &format!("model = './gemma'\n{OPTIONS}"));
+    folder
+}
+
+fn with_plain_pairs() -> Workdir {
+    Workdir::with_rows((0..8).map(|number| json!({"prompt": format!("{number}?"), "chosen": "Yes", "rejected": "No"})))
+}
+
+/// Returns the elements of the lists in a column.
+fn column(folder: &Workdir, file: &str, name: &str) -> Vec<Value> {
+    folder.rows(file).iter().filter_map(|row| row[name].as_array()).flatten().cloned().collect()
+}
+
+fn scores(folder: &Workdir, flags: &str) -> Vec<Value> {
+    folder.run(&format!("score {flags} --output scores.jsonl"));
+    column(folder, "scores.jsonl", "scores")
+}
+
+#[track_caller]
+fn check_near(found: &[Value], expected: &[Value]) {
+    let is_near = |(a, b): (&Value, &Value)| (a.as_f64().unwrap() - b.as_f64().unwrap()).abs() < 1e-4;
+    assert!(found.len() == expected.len() && found.iter().zip(expected).all(is_near), "{found:?}\n{expected:?}");
+}
+
+/// The weights are random, so any other token gives another score.
+#[test]
+fn every_command_and_a_server_read_the_same_tokens_under_a_reward_file() {
+    let mut folder = with_rollouts();
+    let expected = scores(&folder, "--reward quality.toml --input rows.jsonl");
+    assert_eq!(column(&folder, "scores.jsonl", "status")[4..8], ["ok", "ok", "truncated", "truncated"]);
+
+    folder.run("eval pairs rows.jsonl --reward quality.toml --output eval");
+    check_near(&column(&folder, "eval/scores.jsonl", "scores"), &expected);
+
+    folder.run("fit --reward quality.toml --pairs rows.jsonl --output fit");
+    let head = head(&folder.path("gemma"));
+    let features = column(&folder, "fit/features.jsonl", "features");
+    check_near(&Vec::from_iter(features.iter().map(|features| dot_product(features, &head).into())), &expected);
+
+    folder.run(&format!("{TRAIN} --reward quality.toml --output train --learning-rate 1e-12 --held-out 0.9"));
+    let held_out = folder.rows("train/held-out.jsonl");
+    assert_eq!(held_out.len(), 7);
+    for pair in held_out {
+        let line: usize = pair["row"].as_str().unwrap().rsplit(':').next().unwrap().parse().unwrap();
+        check_near(pair["rewards"].as_array().unwrap(), &expected[2 * line - 2..2 * line]);
+    }
+
+    folder.run("recipe export trl --reward quality.toml --pairs rows.jsonl --output export");
+    let exported = folder.rows("export/data/train.jsonl");
+    let ids =
+        exported.iter().flat_map(|pair| ["chosen_ids", "rejected_ids"].map(|side| json!({"input_ids": pair[side]})));
+    folder.write("ids.jsonl", &jsonl(ids));
+    assert_eq!(scores(&folder, "gemma --input ids.jsonl"), expected);
+    let as_messages = "gemma --strict-special-tokens --truncate left --max-length 160 --input export/data/train.jsonl";
+    assert_eq!(scores(&folder, as_messages), expected);
+
+    let server = folder.serve("--reward quality.toml");
+    folder.url = Some(server.url());
+    assert_eq!(scores(&folder, "quality --input rows.jsonl"), expected);
+    folder.run("models load fit");
+    folder.run("models load train --promote");
+    check_near(&scores(&folder, "quality --input rows.jsonl"), &expected);
+}
+
+#[test]
+fn of_a_reward_with_parts_the_only_reward_model_is_trained() {
+    let folder = with_rollouts();
+    let judge = "[parts.judged]\nmodel = './judge'\njudge = 'default'\n[parts.right]\ncolumn = 'right'\n";
+    let model = "[parts.first]\nmodel = './gemma'\nmax_length = 50\n";
+    let fit = "fit --reward parts.toml --pairs rows.jsonl --output out";
+
+    folder.write("parts.toml", &format!("{OPTIONS}{judge}"));
+    folder.check(fit, 2, "parts.toml has 0 models without a judge");
+    folder.write("parts.toml", &format!("{OPTIONS}{model}[parts.second]\nmodel = './other'"));
+    folder.check(fit, 2, "parts.toml has 2 models without a judge");
+    folder.write("parts.toml", &format!("{OPTIONS}{judge}{model}[checks.second]\nmodel = './other'"));
+    folder.run(fit);
+    assert_eq!(column(&folder, "out/features.jsonl", "tokens")[7], 50);
+}
+
+#[test]
+fn a_reward_file_truncates_at_the_length_of_its_server() {
+    let folder = with_plain_pairs();
+    let model = ModelFolder::copy_golden("qwen3").set("config.json", &json!({"max_position_embeddings": 40_000}));
+    folder.write("long.toml", &format!("model = '{}'\ntruncation = 'left'", model.path_str()));
+
+    folder.run(&format!("{TRAIN} --reward long.toml --output out"));
+    assert!(fs::read_to_string(folder.path("out/train.json")).unwrap().contains(r#""max_length": 8192"#));
+}
+
+#[test]
+fn an_export_without_options_keeps_and_names_the_pairs_that_the_template_refuses() {
+    let folder = with_rollouts();
+    folder.write("rows.jsonl", &jsonl([rollout(0)]));
+    let export = "recipe export trl gemma --pairs rows.jsonl --output out";
+
+    folder.check(export, 0, "cannot read 1 of the exported pairs");
+    assert_eq!(folder.rows("out/data/train.jsonl")[0]["chosen"][0]["role"], "system");
+
+    assert!(!folder.run(&format!("{export} --system-message join")).contains("cannot read"));
+    let pair = &folder.rows("out/data/train.jsonl")[0];
+    assert_eq!(pair["chosen"][0]["content"], "Be brief.\n\n0 + 1?");
+    assert!(pair["chosen_ids"].is_null());
+}
+
+#[test]
+fn an_export_keeps_the_pad_token_before_which_a_reward_model_is_read() {
+    let folder = with_plain_pairs();
+    folder.run(&format!("recipe export trl {} --pairs rows.jsonl --output out", golden(tests::EOS_PAD).display()));
+    let settings = fs::read_to_string(folder.path("out/reward.yaml")).unwrap();
+    assert!(settings.contains("pad_token: \"<|eot_id|>\""), "{settings}");
+}
+
+#[test]
+fn fit_gets_its_features_from_a_server_once_that_knows_the_policy() {
+    let folder = with_rollouts();
+    for (served, status, text) in [("gemma", 2, "name that policy"), ("--reward quality.toml", 0, "the head")] {
+        let server = folder.serve(&format!("{served} --output-kind features"));
+        let fit = format!("fit --reward quality.toml --pairs rows.jsonl --output out --endpoint {}", server.url());
+        folder.check(&fit, status, text);
+    }
+}
+
+#[test]
+fn an_adapter_is_merged_without_training_and_is_then_a_backbone() {
+    let folder = with_plain_pairs();
+    let train = format!("{TRAIN} other --batch-size 2 --learning-rate 1e-3");
+    folder.run(&format!("{train} --output out"));
+    assert_ne!(scores(&folder, "out --input rows.jsonl"), scores(&folder, "other --input rows.jsonl"));
+
+    folder.write("adapted.toml", "model = './other'\nadapter = './out'");
+    let next = ["fit --pairs rows.jsonl --output fit", "recipe export trl --pairs rows.jsonl --output export"];
+    for command in next {
+        folder.check(&format!("{command} --reward adapted.toml"), 2, "repeat its `assay train` with --merge");
+    }
+
+    let saved = || fs::metadata(folder.path("out/state.safetensors")).unwrap().modified().unwrap();
+    let before = saved();
+    for output in ["out", "out", "direct"] {
+        folder.run(&format!("{train} --merge --output {output}"));
+    }
+    assert_eq!(saved(), before);
+    let weights = |output: &str| fs::read(folder.path(output).join("model.safetensors")).unwrap();
+    assert!(weights("out") == weights("direct"));
+
+    for command in next {
+        folder.run(&format!("{command} --model out"));
+    }
+    let again = format!("{TRAIN} fit --output out");
+    folder.check(&again, 2, "remove this one to start over");
+    fs::remove_dir_all(folder.path("out")).unwrap();
+    folder.run(&again);
+}
+
+/// Up to 0.8.0, every run had the rules of `--reward-head linear`.
+#[test]
+fn a_run_that_began_with_the_rules_of_transformers_keeps_them() {
+    let folder = with_plain_pairs();
+    let model = ModelFolder::copy_golden(tests::EOS_PAD).set("config.json", &json!({"reward_head": "openrlhf"}));
+
+    for (command, output) in [(TRAIN, "train"), ("fit --pairs rows.jsonl", "fit")] {
+        let line = format!("{command} --model {} --output {output}", model.path_str());
+        let trained = || scores(&folder, &format!("{output} --input rows.jsonl"));
+        folder.run(&format!("{line} --reward-head linear"));
+        let before = trained();
+
+        folder.check(&line, 0, "lacks the token rules of OpenRLHF");
+        assert_eq!(trained(), before);
+        assert!(!folder.run(&format!("{line}-new")).contains("lacks the token rules"));
+    }
+}

@@ -19,7 +19,7 @@ pub enum BosRule {
         /// Origin of the rule.
         reason: BosReason,
     },
-    /// The ids start with exactly two of this token, as the trainer's did: the tokenizer's and the template's.
+    /// The ids start with exactly two of this token: the tokenizer's and the template's.
     Two {
         /// Id of the token.
         id: u32,
@@ -109,7 +109,7 @@ impl fmt::Display for BosRule {
                 write!(f, "exactly one {token} ({id}): add_bos_token is set")
             }
             Self::One { id, token, reason: BosReason::Setting } => write!(f, "exactly one {token} ({id}): --bos one"),
-            Self::Two { id, token } => write!(f, "exactly two {token} ({id}), as in training"),
+            Self::Two { id, token } => write!(f, "exactly two {token} ({id}): the tokenizer's and the template's"),
             Self::None => f.write_str("none is added or removed"),
         }
     }

@@ -62,8 +62,9 @@ pub(crate) struct ModelChoices {
     #[arg(long, value_name = "LABEL")]
     #[schemars(example = &"helpful")]
     score_label: Option<String>,
-    /// Rule for the BOS token: `one` starts with exactly one, and `as-written` keeps what the template writes. By
-    /// default a conversation gets one BOS token if the tokenizer adds one, unless the model was trained without it.
+    /// Rule for the BOS token: `one` starts with exactly one, `two` has both the template's and the tokenizer's, and
+    /// `as-written` keeps what the template writes. By default a conversation gets one BOS token if the tokenizer adds
+    /// one, unless the model was trained without it.
     #[arg(long, value_enum, value_name = "RULE")]
     #[schemars(with = "Option<String>", example = &"as-written")]
     bos: Option<BosName>,

@@ -27,6 +27,8 @@ pub(crate) enum OutputKind {
 pub(crate) enum BosName {
     /// Exactly one, whatever the chat template or the text has
     One,
+    /// Two if both the chat template and the tokenizer add one, as in a script that tokenizes the rendered text
+    Two,
     /// Keep the BOS tokens that the chat template or the text has: none is added or removed
     AsWritten,
 }
@@ -61,6 +63,7 @@ impl From<BosName> for Start {
     fn from(name: BosName) -> Self {
         match name {
             BosName::One => Self::One,
+            BosName::Two => Self::TemplateAndTokenizer,
             BosName::AsWritten => Self::AsWritten,
         }
     }

@@ -68,6 +68,9 @@ pub enum Guess {
     /// The reward has a length penalty, and `,turns` has split the response's text. Assay did not count the turns of the
     /// environment, although the policy may have forged them.
     SplitLength,
+    /// A `text` has none of the markers of the reward model's chat template. Assay scored it as it is, although the model
+    /// was trained on rendered conversations.
+    NoTemplate,
 }
 
 /// The guesses behind one conversation.
@@ -102,6 +105,7 @@ impl Named for Guess {
         (Self::Forfeit, "forfeit"),
         (Self::TemplateFit, "template_fit"),
         (Self::SplitLength, "split_length"),
+        (Self::NoTemplate, "no_template"),
     ];
 }
 
@@ -179,6 +183,10 @@ impl Guess {
             }
             Self::SplitLength => {
                 "a length leaves out turns that the policy may have forged in its text: give episodes as messages"
+            }
+            Self::NoTemplate => {
+                "a text lacks the model's chat template, so its score means little: give a prompt and a response (in a \
+                 file, name them with --column), or add policy_format to the address"
             }
             Self::TemplateFit => {
                 "the rollout is rewritten for the model's template, which lacks tool calls or its order of roles: \

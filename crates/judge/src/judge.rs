@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use conversation::{Content, Input, ItemError, ItemErrorKind, Message, ModelNeeds, Role, RolloutNotes, RubricLines};
+use conversation::{
+    Content, Guess, Input, ItemError, ItemErrorKind, Message, ModelNeeds, Role, RolloutNotes, RubricLines,
+};
 use prompt::{Encoder, Options};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -427,7 +429,8 @@ impl Judge {
                 let rollout = with_reasoning.rollout(response, options.messages.reading().format);
                 notes = encoder.notes(input, response, rollout.as_ref(), &self.resolve_options(options))?;
             }
-            Ok(RolloutNotes { guesses: notes.guesses | of_rubric, ..notes })
+            // the question puts a text into the template
+            Ok(RolloutNotes { guesses: (notes.guesses - Guess::NoTemplate.into()) | of_rubric, ..notes })
         };
 
         let judged = read(input)?;

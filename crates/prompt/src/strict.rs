@@ -42,6 +42,8 @@ pub(crate) enum MarkedTokens {
 pub(crate) struct ControlTokens {
     all: Option<AhoCorasick>,
     of_turns: Option<AhoCorasick>,
+    /// The tokens that the template writes around turns. BOS and EOS are left out, because a plain text has them too.
+    turn_markers: Option<AhoCorasick>,
 }
 
 impl ControlTokens {
@@ -51,16 +53,25 @@ impl ControlTokens {
             Some(listed) => token.special || listed.contains(&token.content),
             None => token.special || is_markup_in(literals, token),
         });
+        let samples = template.and_then(ChatTemplate::render_samples);
+        let text_ends = ["bos_token", "eos_token"].map(|name| config.special_tokens.get(name));
+        let turn_markers = token_search(tokenizer, |token| {
+            is_markup_in(samples.as_deref().unwrap_or_default(), token) && !text_ends.contains(&Some(&token.content))
+        });
         if config.sanitize_control_tokens {
-            return Self { of_turns: all.clone(), all };
+            return Self { of_turns: all.clone(), all, turn_markers };
         }
 
-        let samples = template.and_then(ChatTemplate::render_samples);
         let of_turns = token_search(tokenizer, |token| {
             let marks_reasoning = REASONING_TAGS.as_flattened().contains(&token.content.as_str());
             !marks_reasoning && (token.special || is_markup_in(samples.as_deref().unwrap_or(literals), token))
         });
-        Self { all, of_turns }
+        Self { all, of_turns, turn_markers }
+    }
+
+    /// True if the template marks turns with tokens, and a text has none of them.
+    pub(crate) fn lacks_turn_markers(&self, text: &str) -> bool {
+        self.turn_markers.as_ref().is_some_and(|markers| markers.patterns_len() > 0 && !markers.is_match(text))
     }
 
     pub(crate) fn search(&self, tokens: MarkedTokens) -> Option<&AhoCorasick> {

@@ -163,9 +163,9 @@ fn a_custom_chat_template_changes_scores_and_fingerprint() {
     let builtin = score(&golden(MODEL), &[], lines());
     let custom = score(&golden(MODEL), &["--chat-template", template.to_str().unwrap()], lines());
 
-    assert_ne!(builtin.lines[0], builtin.lines[1]);
+    assert_ne!(builtin.lines[0]["scores"], builtin.lines[1]["scores"]);
     assert_eq!(custom.lines[0], custom.lines[1]);
-    assert_eq!(builtin.lines[1], custom.lines[1]);
+    assert_eq!(builtin.lines[1]["scores"], custom.lines[1]["scores"]);
     assert_ne!(builtin.stats["fingerprint"], custom.stats["fingerprint"]);
 }
 
@@ -397,7 +397,7 @@ fn score_files(flags: &[&str]) -> (Option<i32>, String) {
 fn no_file_is_overwritten_by_mistake() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-    let line = "{\"text\": \"hello\"}\n";
+    let line = "{\"prompt\": \"hello\", \"response\": \"hello\"}\n";
     std::fs::write(path("in"), line).unwrap();
     std::fs::write(path("old"), "precious").unwrap();
     std::os::unix::fs::symlink(path("in"), path("link")).unwrap();

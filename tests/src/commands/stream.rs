@@ -98,7 +98,7 @@ fn an_output_that_is_closed_ends_the_call_without_a_panic() {
     let mut pipe = spawn(&[]);
     let mut input = pipe.0.stdin.take().unwrap();
     let mut output = BufReader::new(pipe.0.stdout.take().unwrap());
-    let line = jsonl([json!({ "text": "hello" })]);
+    let line = jsonl([json!({ "prompt": "hello", "response": "hello" })]);
     let writer = std::thread::spawn(move || while input.write_all(line.as_bytes()).is_ok() {});
 
     let mut first = String::new();

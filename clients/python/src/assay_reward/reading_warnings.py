@@ -18,6 +18,7 @@ EXPLANATIONS = {
     "response_markup": "the model reads tags or markup of the policy as a part of an answer",
     "call_text": "a tool call or its result is read as text of the policy",
     "split_length": "a length leaves out turns of the environment that the policy may have forged in its text",
+    "no_template": "a text lacks the reward model's chat template, so its score means little",
     "template_fit": "a rollout is rewritten for a reward model whose template lacks its tools or its order of roles",
 }
 

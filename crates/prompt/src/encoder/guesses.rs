@@ -63,11 +63,19 @@ impl Encoder {
             _ => {}
         }
 
-        let notes = match rollout {
+        let mut notes = match rollout {
             Some(rollout) => rollout.notes(guesses, options.messages),
             None => RolloutNotes { guesses, ..RolloutNotes::default() },
         };
         options.messages.check_guesses(notes.guesses)?;
+
+        // never refused, because transformers gives such a text the same score
+        if let Content::Text(text) = &input.content
+            && !guesses.contains(Guess::ForeignTemplate)
+            && self.control_tokens.lacks_turn_markers(text)
+        {
+            notes.guesses.insert(Guess::NoTemplate);
+        }
         Ok(notes)
     }
 

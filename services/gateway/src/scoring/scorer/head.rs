@@ -79,7 +79,7 @@ pub(super) fn encode(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<
                     Ok(plan) => {
                         context.meter.add(plan.readout.positions.len() * STEP_BYTES)?;
                         plans.push((conversation, plan));
-                        pending_answer(encoded)
+                        pending_answer(encoded, context.kind)
                     }
                     Err(error) => context.refuse(&error).into(),
                 },
@@ -96,12 +96,15 @@ pub(super) fn encode(context: &EncodeContext<'_>, input: &ScoreInput) -> Result<
     Ok(EncodedInput { answers, work, tally: None })
 }
 
-fn pending_answer(encoded: &Encoded) -> AnswerSlot {
+fn pending_answer(encoded: &Encoded, kind: ReadoutKind) -> AnswerSlot {
+    // a language model can continue any text
+    let guesses =
+        if kind == ReadoutKind::Labels { encoded.guesses - Guess::NoTemplate.into() } else { encoded.guesses };
     AnswerSlot::Pending(PendingAnswer {
         tokens: saturating_u32(encoded.ids.len()),
         truncated_from: saturating_u32(encoded.truncated_from.unwrap_or_default()),
         unread: encoded.unread,
-        guesses: encoded.guesses,
+        guesses,
     })
 }
 

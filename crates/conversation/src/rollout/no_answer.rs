@@ -5,16 +5,16 @@ use super::{Rollout, Turn};
 use crate::Role;
 
 impl<'a> Rollout<'a> {
-    /// True if the policy's last turn is empty, or ends with reasoning.
+    /// True if the policy's last turn is empty, has only empty tags, or ends with reasoning.
     pub fn lacks_answer(&self) -> bool {
-        !self.last_turn().any(PolicyTurn::has_answer) || self.ends_in_reasoning()
+        self.last_turn().all(|turn| !turn.has_answer() || turn.has_only_answer_tags()) || self.ends_in_reasoning()
     }
 
     /// True if it lacks an answer, and deserves the fallback reward.
     ///
     /// | the last turn | it has given up |
     /// |---|---|
-    /// | is empty | unless an earlier tool call may have done the work |
+    /// | is empty, or has only empty tags | unless an earlier tool call may have done the work |
     /// | ends with reasoning | under a named policy, or if the model gets an empty answer |
     pub fn has_given_up(&self, drops_reasoning: bool) -> bool {
         if self.ends_in_reasoning() {

@@ -13,6 +13,9 @@ use crate::reasoning::{
 };
 use crate::{ALL_REASONING_TAGS, Message, PolicyFormat, REASONING_FIELDS};
 
+/// The tags in which prompts ask for the answer. Others may be the answer itself, as `<div></div>` is.
+const ANSWER_TAGS: [&str; 3] = ["answer", "final_answer", "solution"];
+
 /// One message of the assistant.
 #[derive(Default)]
 pub(super) struct PolicyTurn<'a> {
@@ -123,14 +126,29 @@ impl<'a> PolicyTurn<'a> {
         has_block || self.reasoning_field.is_some_and(|field| field.as_str().is_none_or(|text| !text.trim().is_empty()))
     }
 
-    /// True if it has an answer or a tool call. Neither the prefill, nor an end token, nor further reasoning is one.
-    pub(super) fn has_answer(&self) -> bool {
+    /// Returns the answer without the prefill, an end token and further reasoning.
+    fn own_answer(&self) -> &str {
         let own_answer =
             if self.block.is_some() { self.answer } else { self.answer.get(self.prefill.len()..).unwrap_or_default() };
         let mut rest = self.format.strip_end(own_answer);
         while let Some((_, after)) = leading_block(rest, self.format) {
             rest = after;
         }
+        rest
+    }
+
+    /// True if it has no call, and nothing in the tags for its answer: `<answer></answer>`, or only one of them.
+    pub(super) fn has_only_answer_tags(&self) -> bool {
+        let is_tag = |piece: &str| {
+            let name = piece.trim_start().strip_prefix('<').and_then(|tag| tag.strip_suffix('>')).unwrap_or_default();
+            ANSWER_TAGS.iter().any(|tag| tag.eq_ignore_ascii_case(name.trim_matches(['/', ' '])))
+        };
+        self.calls.is_empty() && self.own_answer().trim().split_inclusive('>').all(is_tag)
+    }
+
+    /// True if it has an answer or a tool call.
+    pub(super) fn has_answer(&self) -> bool {
+        let rest = self.own_answer();
         let only_tag = tags_of(self.format).iter().any(|[_, close]| rest.trim() == *close);
         let only_markup = self.format.policy().is_some_and(|policy| policy.response.is_cut_in_markup(rest));
         !(rest.trim().is_empty() || only_tag || only_markup) || !self.calls.is_empty()

@@ -32,11 +32,14 @@ impl SplitGroup {
     pub(crate) fn substitute(&self, outcomes: &mut [ScoreOutcome]) {
         let answered = outcomes.iter().zip(&self.has_given_up).filter(|(_, has_given_up)| !**has_given_up);
         let scores = answered.flat_map(|(outcome, _)| outcome).map(|score| score.score);
-        let Some(lowest) = scores.reduce(f32::min) else { return };
+        let of_answers = scores.reduce(f32::min);
+        // if all have given up, those with a score keep it, and the others still need one
+        let of_all = outcomes.iter().flatten().map(|score| score.score).reduce(f32::min);
+        let Some(lowest) = of_answers.or(of_all) else { return };
 
         for (outcome, has_given_up) in outcomes.iter_mut().zip(&self.has_given_up) {
             match outcome {
-                Ok(score) if *has_given_up => {
+                Ok(score) if *has_given_up && of_answers.is_some() => {
                     score.score = lowest;
                     score.is_fallback = true;
                     score.unread.clear();

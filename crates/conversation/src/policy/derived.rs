@@ -30,6 +30,10 @@ pub(super) fn derive_layouts(prompt: &PromptForm, response: &ResponseForm) -> De
     let known = prompt.separators.iter().chain(&separators);
     let unbroken: Vec<_> = known.filter_map(|separator| without_line_breaks(separator, &prompt.markers)).collect();
     separators.extend(unbroken);
+
+    let known = prompt.separators.iter().chain(&separators);
+    let other_ends: Vec<_> = known.flat_map(|separator| with_other_ends(separator, prompt, &response.ends)).collect();
+    separators.extend(other_ends);
     DerivedLayouts { greeting_heads, separators }
 }
 
@@ -75,6 +79,24 @@ fn without_line_breaks(separator: &Separator, markers: &[String]) -> Option<Sepa
         }
     }
     changed(separator, pieces)
+}
+
+/// Returns the separator before a turn of the environment with each other end token, such as Llama's `<|eom_id|>`.
+fn with_other_ends(separator: &Separator, prompt: &PromptForm, ends: &[String]) -> Vec<Separator> {
+    let text = separator.pattern.first_text();
+    let header = ends.iter().find_map(|end| text.strip_prefix(end)).unwrap_or_default();
+    // GLM's end tokens are themselves the headers
+    if separator.from != Role::Assistant || separator.to == Role::Assistant || !prompt.has_marker(header) {
+        return Vec::new();
+    }
+
+    let mut separators = Vec::new();
+    for end in ends.iter().filter(|end| !prompt.follows_answers(end.trim_start())) {
+        let mut pieces = separator.pattern.0.clone();
+        pieces[0] = Piece::Text([end, header].concat());
+        separators.extend(changed(separator, pieces));
+    }
+    separators
 }
 
 fn changed(separator: &Separator, pieces: Vec<Piece>) -> Option<Separator> {

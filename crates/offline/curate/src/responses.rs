@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use conversation::{
-    ColumnNames, Content, Message, OtherColumn, RUBRIC_FIELD, ReadOptions, Role, ScoredReading, StoredResult, TOOLS,
-    TRAINING_COLUMNS, find_column, findable_columns, join_columns, replace_in_holder,
+    ColumnNames, Content, Conversations, Message, OtherColumn, RUBRIC_FIELD, ReadOptions, Role, ScoredReading,
+    StoredResult, TOOLS, TRAINING_COLUMNS, find_column, findable_columns, join_columns, replace_in_holder,
 };
 use records::{BadRow, Row};
 use serde_json::{Map, Value, json};
@@ -17,6 +17,7 @@ use crate::ranking::{GroupKey, best_and_worst};
 pub struct RowResponses {
     reading: ScoredReading,
     results: Vec<StoredResult>,
+    is_pair: bool,
     prompt: Vec<Message>,
     /// The variables of the chat template, and the rubric.
     context: Map<String, Value>,
@@ -113,6 +114,7 @@ impl RowResponses {
         Ok(Self {
             reading,
             results: results.to_vec(),
+            is_pair: results.len() == 2 && !Conversations::are_unranked(row, names),
             prompt: best,
             context,
             kept_columns: Vec::new(),
@@ -151,6 +153,20 @@ impl RowResponses {
         let mut columns = findable_columns(kept.as_bytes());
         columns.retain(|(name, _)| !self.numbers.contains_key(name));
         columns
+    }
+
+    /// True if the row has one chosen and one rejected response, in this order.
+    pub fn is_pair(&self) -> bool {
+        self.is_pair
+    }
+
+    /// Returns the kept columns that are named after a side of a pair, such as `chosen_rating`.
+    pub fn side_columns(&self) -> impl Iterator<Item = String> {
+        let names = self.unchanged_columns().into_iter().map(|(name, _)| name);
+        // the prefix of a renamed column already shows that it describes the input
+        names
+            .filter(|name| ["chosen", "rejected"].iter().any(|side| name.to_lowercase().contains(side)))
+            .filter(|name| self.kept_columns.iter().all(|kept| kept.name != *name || kept.output_name == *name))
     }
 
     /// Returns the number of responses, with those that have no score.

@@ -93,6 +93,12 @@ impl Selection<'_> {
         if line.is_ok() && !keeps_order && self.summary.unordered_columns.is_empty() {
             self.summary.unordered_columns = columns_like_pair_numbers(&best_row);
         }
+        if line.is_ok() && best_row.is_pair() {
+            *self.summary.turned_pairs.get_or_insert_default() += usize::from(best.response > 0);
+            if !keeps_order {
+                self.summary.side_columns.extend(best_row.side_columns());
+            }
+        }
         Ok(line)
     }
 

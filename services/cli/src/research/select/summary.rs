@@ -28,6 +28,10 @@ pub(super) struct Summary {
     pub(super) split_groups: u64,
     /// The columns of one pair that may have the numbers of other responses.
     pub(super) unordered_columns: Vec<String>,
+    /// Written pairs whose chosen response was rejected in the input; None if the input has no pairs.
+    pub(super) turned_pairs: Option<usize>,
+    /// The columns that describe a side of a pair, which now has another response.
+    pub(super) side_columns: BTreeSet<String>,
     /// The first row that lacks the numbers which it names.
     pub(super) missing_numbers: Option<BadRow>,
     dropped_groups: BTreeMap<NoSelection, usize>,
@@ -88,6 +92,12 @@ impl Summary {
                  to the responses, add their names to the column reward_numbers of the scored rows, with commas"
             );
         }
+        if !self.side_columns.is_empty() {
+            let names = Vec::from_iter(self.side_columns.iter().cloned()).join(", ");
+            tracing::warn!(
+                "{names} still describe the sides of the input: do not use them for pairs that have changed"
+            );
+        }
         if let Some(first) = &self.missing_numbers {
             tracing::warn!("some rows lack a number for each response, so the output lacks it too; the first: {first}");
         }
@@ -114,6 +124,10 @@ impl fmt::Display for Summary {
                 NoSelection::SmallMargin => "below the margin",
             };
             write!(f, ", {count} {reason}")?;
+        }
+
+        if let Some(turned_pairs) = self.turned_pairs {
+            write!(f, "\npairs: {turned_pairs} turned around")?;
         }
 
         let kept = scored_responses - self.dropped_responses.values().sum::<usize>();

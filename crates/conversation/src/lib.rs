@@ -31,7 +31,7 @@ mod variables;
 
 /// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
 /// Digests then stay, and cached scores are computed again.
-pub const READER_VERSION: u32 = 5;
+pub const READER_VERSION: u32 = 6;
 
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
@@ -48,12 +48,12 @@ pub use probe::{Omissions, Probe, find_question_end, shows_verbatim};
 pub use reader::{
     COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, ModelNeeds, OPTIONAL_COLUMNS, OtherColumn,
     PAIR_ROLES, Placeholder, RUBRIC_FIELD, Record, RowReader, ScoredReading, StoredResult, TRAINING_COLUMNS,
-    find_column, find_column_in_any_case, find_response, find_rubric, find_rubric_in, findable_columns, format_fields,
-    join_columns, placeholders, replace_in_holder, row_rubric, spelling_of, split_columns, split_elements,
-    standard_name,
+    find_column, find_column_in_any_case, find_response, find_rubric, find_rubric_in, findable_columns, first_question,
+    format_fields, join_columns, log_columns, placeholders, replace_in_holder, row_rubric, spelling_of, split_columns,
+    split_elements, standard_name,
 };
 pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS};
-pub use rendered::{has_several_answers, is_rendered, parse_rendered, template_marker};
+pub use rendered::{has_several_answers, is_rendered, looks_like_turns, parse_rendered, template_marker};
 pub use role::Role;
 pub use rollout::{Rollout, RolloutNotes, alternating_turns, drop_reasoning};
 pub use shape::NOT_UTF8;

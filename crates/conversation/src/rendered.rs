@@ -123,6 +123,11 @@ pub fn is_rendered(text: &str) -> bool {
     template_marker(text).is_some() || find_plain_template(strip_start_tokens(text)).is_some()
 }
 
+/// True if a prompt would not be read as one message without a guess.
+pub fn looks_like_turns(prompt: &str) -> bool {
+    !matches!(read_prompt(prompt, crate::PolicyFormat::default()), Ok(PromptReading::Message))
+}
+
 /// Returns a special token of the template that has rendered a text.
 pub fn template_marker(text: &str) -> Option<&str> {
     let turns = strip_start_tokens(text);

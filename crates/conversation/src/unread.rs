@@ -90,7 +90,10 @@ impl TextKind {
                 "set reasoning to drop if that is intended, or use a template or a judge that shows it"
             }
             Self::Rubric => "use a judge that shows it (--judge), and give the row one column rubric with all of it",
-            Self::SecondText => "give the row one conversation, or a prompt with its responses",
+            Self::SecondText => {
+                "give the row one conversation, or a prompt with its responses; in a file, --column prompt_end=COLUMN \
+                 extends the prompt, and a repeated --column responses=COLUMN collects responses"
+            }
             Self::Media => "the model reads only text, so leave out rows that need more",
             Self::OtherFields => {
                 "a message or document has text in a field of unknown meaning: move it to the content, or leave it out"

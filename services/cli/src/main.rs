@@ -115,7 +115,8 @@ fn run(command: Command, log: Option<&str>) -> Result<ExitCode> {
 
 /// Runs a command with a brief log for a terminal.
 fn with_log(filter: Option<&str>, command: impl FnOnce() -> Result<ExitCode>) -> Result<ExitCode> {
-    let telemetry = Telemetry { log: filter.unwrap_or("warn").to_owned(), format: Format::Brief, otlp: None };
+    let telemetry =
+        Telemetry { log: filter.unwrap_or("warn,columns=info").to_owned(), format: Format::Brief, otlp: None };
     let _telemetry = telemetry::init(&telemetry, "assay", std::io::stderr().is_terminal())?;
     command()
 }

@@ -60,7 +60,7 @@ fn named_columns_give_the_results_of_standard_ones() {
 
     let table = folder.run("eval pairs rows.jsonl --model model");
     assert!(table.starts_with("MODEL ") && !table.contains("TYPE"), "{table}");
-    assert_eq!(folder.run(&format!("eval pairs {named} --model model")), table);
+    assert_eq!(folder.run(&format!("eval pairs {named} --model model --log warn")), table);
     folder.run("decontaminate named.jsonl --column prompt=q --against rows.jsonl --ngram 2 --output clean");
     assert_eq!(folder.rows("clean/removed.jsonl").len(), 12);
 

@@ -1,5 +1,6 @@
 //! Tests how rows and requests become the tokens that a model reads.
 
+mod columns;
 mod episodes;
 mod long_rows;
 mod markers;
@@ -7,5 +8,6 @@ mod named_policy;
 mod policy_text;
 mod rollouts;
 mod rows;
+mod switching;
 mod template_fit;
 mod trainers;

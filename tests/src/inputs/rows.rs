@@ -244,7 +244,7 @@ fn a_table_of_scores_has_a_column_for_each_conversation() {
 
     let columns = ["--column", "prompt=q", "--column", "chosen=a", "--column", "rejected=b"];
     let call = score(&[&["--input", &input, "--output", &output, "--with-input"], &columns[..]].concat());
-    assert_eq!((call.status, call.stderr.lines().count()), (Some(0), 1), "{}", call.stderr);
+    assert_eq!((call.status, call.stderr.matches("WARN").count()), (Some(0), 1), "{}", call.stderr);
     assert!(call.stderr.contains("replace these columns of the input: status_1;"), "{}", call.stderr);
 
     let numbers = ["scores", "tokens"].map(|name| format!("{},{}", expected[name][0], expected[name][1])).join(",");
@@ -264,7 +264,7 @@ fn columns_are_recognised_or_named() {
 
     let custom = json!({"question": {"text": "How many?"}, "answers": ["Four.", "Five."], "text": "another"});
     let custom = folder.write("own.parquet", &[custom]);
-    let named = ["--input", &custom, "--column", "prompt=question.text", "--column", "responses=answers"];
+    let named = ["--input", &custom, "--column", "prompt=question.text", "--column", "responses=answers", "--log=warn"];
     assert_eq!(successful_lines(&score(&named)), expected);
 
     let invalid = score(&["--input", &custom, "--column", "question=prompt"]);

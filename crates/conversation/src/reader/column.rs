@@ -5,19 +5,20 @@ use std::cell::Cell;
 use serde_json::Value;
 
 use super::names::{
-    COLUMN_NAMES, KIND_COLUMNS, LAYOUTS, NEMO_GYM, OPTIONAL_COLUMNS, RANKING_LAYOUTS, RESPONSE_COLUMNS, RUBRIC_FIELD,
-    RowLayout, known_column, standard_name,
+    COLUMN_NAMES, KIND_COLUMNS, LAYOUTS, NEMO_GYM, OPTIONAL_COLUMNS, PROMPT_END, RANKING_LAYOUTS, RESPONSE_COLUMNS,
+    RUBRIC_FIELD, RowLayout, known_column, standard_name,
 };
-use super::row::{Record, split_columns};
-use crate::{ItemError, ItemErrorKind, ReadOptions, TemplateVariables, VARIABLE_FIELDS};
+use super::row::{Record, split_columns, split_elements};
+use crate::{ItemError, ItemErrorKind, Message, ReadOptions, Role, TemplateVariables, VARIABLE_FIELDS};
 
 /// Maximum number of a row's columns that an error lists.
 const MAX_LISTED_COLUMNS: usize = 20;
 /// Maximum number of known columns in a row. It is above the number of names, and bounds the work for their spellings.
 const MAX_KNOWN_COLUMNS: usize = 64;
+const MISSING_VALUES: [&str; 2] = ["NaN", "null"];
 
-/// Pairs of a name and the column that replaces it. If any name is one of [`COLUMN_NAMES`], no other columns are read,
-/// except [`OPTIONAL_COLUMNS`]. These may be named too; an empty column is not read.
+/// Pairs of a name and the column that replaces it. If any name is one of [`COLUMN_NAMES`], the only other columns that
+/// are read are a missing half of the conversations, and [`OPTIONAL_COLUMNS`]. An empty column is not read.
 #[derive(Debug, Clone, Default)]
 pub struct ColumnNames {
     /// Each name with its column.
@@ -26,6 +27,8 @@ pub struct ColumnNames {
     pub has_text_cells: bool,
 }
 
+pub(super) static NO_NAMES: ColumnNames = ColumnNames { pairs: Vec::new(), has_text_cells: false };
+
 /// The columns of a row, by the names that they are read as.
 pub(super) struct RowColumns<'a, R> {
     pub(super) row: &'a R,
@@ -33,6 +36,8 @@ pub(super) struct RowColumns<'a, R> {
     pub(super) options: ReadOptions,
     /// Of several columns with one name, the first is read.
     found: Vec<FoundColumn<'a>>,
+    /// True if all those named `responses` are read, each as one response.
+    pub(super) has_spread_responses: bool,
 }
 
 /// A column with a meaning.
@@ -62,7 +67,12 @@ impl ColumnNames {
     /// Returns the name that a column is read as; `None` if it is not read.
     pub fn name_of<'a>(&'a self, column: &'a str) -> Option<&'a str> {
         let mapped = self.pairs.iter().find(|(_, mapped_column)| !column.is_empty() && mapped_column == column);
-        let is_default = COLUMN_NAMES.contains(&column) && !self.selects_conversations()
+        if mapped.is_some_and(|(name, _)| name == "responses") && self.columns_of("responses").count() > 1 {
+            return Some("response");
+        }
+        // only the row shows if messages are a prompt
+        let is_half = self.lacks(column) && column != "messages" && !self.has("messages");
+        let is_default = COLUMN_NAMES.contains(&column) && (!self.selects_conversations() || is_half)
             || VARIABLE_FIELDS.contains(&column) && !self.has(column);
         mapped.map(|(name, _)| name.as_str()).or(is_default.then_some(column))
     }
@@ -75,7 +85,24 @@ impl ColumnNames {
 
     /// True if the caller has named the column for this name.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.pairs.iter().any(|(mapped_name, _)| mapped_name == name)
+        self.columns_of(name).next().is_some()
+    }
+
+    fn columns_of(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.pairs.iter().filter(move |(mapped_name, _)| mapped_name == name).map(|(_, column)| column.as_str())
+    }
+
+    /// True if a name is of the half of a conversation that the caller has not named: the prompt, or the responses.
+    fn lacks(&self, name: &str) -> bool {
+        let alternatives: &[&str] = match name {
+            // the commands for pairs always name their prompt, if only as `prompt`
+            "prompt" | "messages" | PROMPT_END if self.columns_of("prompt").all(|own| own == "prompt") => &["messages"],
+            "responses" | "response" | "completion" => &["responses", "response", "completion", "chosen", "rejected"],
+            "chosen" | "rejected" => &RESPONSE_COLUMNS,
+            _ => return false,
+        };
+        !alternatives.iter().chain(&["text", "input_ids"]).any(|other| self.has(other))
+            && self.columns_of(name).all(|column| column == "prompt" && name == "prompt")
     }
 
     /// True if the caller has named the columns of the conversations.
@@ -94,14 +121,16 @@ impl<'a> FromIterator<(&'a str, &'a str)> for ColumnNames {
 
 impl<'a, R: Record> RowColumns<'a, R> {
     pub(super) fn new(row: &'a R, names: &'a ColumnNames) -> Self {
-        let mut columns = Self { row, names, options: ReadOptions::default(), found: Vec::new() };
+        let mut columns = Self::empty(row, names);
         for (name, column) in &names.pairs {
             columns.add(name, column);
         }
 
         if names.selects_conversations() {
+            columns.spread_responses();
+            columns.add_missing_half();
             columns.add_known(|name| OPTIONAL_COLUMNS.contains(&name));
-        } else if has_signs(row, &NEMO_GYM) {
+        } else if has_signs(row, NEMO_GYM.signs) {
             columns.add_layout(&NEMO_GYM);
             columns.add_known(|name| [RUBRIC_FIELD, "weight"].contains(&name));
         } else {
@@ -111,6 +140,10 @@ impl<'a, R: Record> RowColumns<'a, R> {
             columns.add_known(|_| true);
         }
         columns
+    }
+
+    fn empty(row: &'a R, names: &'a ColumnNames) -> Self {
+        Self { row, names, options: ReadOptions::default(), found: Vec::new(), has_spread_responses: false }
     }
 
     pub(super) fn with_options(self, options: ReadOptions) -> Self {
@@ -129,13 +162,67 @@ impl<'a, R: Record> RowColumns<'a, R> {
         }
     }
 
+    /// Finds the responses that are in several columns, or in a field of a list's objects.
+    fn spread_responses(&mut self) {
+        let count = self.names.columns_of("responses").count();
+        let is_group = |json: &str| json.strip_prefix('[').is_some_and(|list| !list.trim_start().starts_with('{'));
+        if self.json("responses").is_some_and(|json| count == 1 || is_group(json)) {
+            return;
+        }
+
+        self.found.retain(|found| found.name != "responses");
+        for column in self.names.columns_of("responses") {
+            for json in values_at(self.row, column) {
+                self.has_spread_responses |= json.is_some();
+                self.found.push(FoundColumn { name: "responses", column, json, is_read: Cell::new(false) });
+            }
+        }
+    }
+
+    /// Adds the prompt or the responses under their usual names, unless the named columns are whole conversations.
+    fn add_missing_half(&mut self) {
+        let names = self.names;
+        let is_whole_pair = self.has("chosen") && !self.has("prompt") && self.read().is_ok();
+        if is_whole_pair || (names.has("messages") && !self.awaits_response()) {
+            return;
+        }
+
+        let mut usual = Self::new(self.row, &NO_NAMES);
+        if !usual.awaits_response() || usual.has("prompt") {
+            usual.found.retain(|found| found.name != "messages");
+        }
+        if !usual.has_conversation()
+            && !usual.has("prompt")
+            && let Some(layout) = prompt_layout(self.row)
+        {
+            usual.add_layout(layout);
+        }
+
+        for found in usual.found.into_iter().filter(|found| found.json.is_some() && names.lacks(found.name)) {
+            if !self.has(found.name) && !self.uses(found.column) {
+                self.found.insert(0, found);
+            }
+        }
+    }
+
+    /// True if `messages` end with the user's turn.
+    pub(super) fn awaits_response(&self) -> bool {
+        let messages = self.optional("messages").and_then(|list| Message::list_from_json("messages", list));
+        messages.is_ok_and(|messages| messages.last().is_some_and(|last| last.role() == Role::User))
+    }
+
+    /// True if a column, or a field in it, has a meaning.
+    pub(super) fn uses(&self, column: &str) -> bool {
+        self.found.iter().any(|found| is_within(found.column, column))
+    }
+
     /// Adds the known columns that have a value and no other meaning yet: standard names first, then aliases.
     fn add_known(&mut self, is_wanted: impl Fn(&str) -> bool) {
         let mut candidates = Vec::new();
         for column in self.row.columns() {
             let Some((known, position)) = known_column(column) else { continue };
             let name = known.names[0];
-            let is_taken = self.names.has(name) || self.found.iter().any(|found| is_within(found.column, column));
+            let is_taken = self.names.has(name) || self.uses(column);
             if is_wanted(name) && !is_taken {
                 candidates.push((position, column != name, name, column));
             }
@@ -195,6 +282,9 @@ impl<'a, R: Record> RowColumns<'a, R> {
 
     /// Returns the name of the column with the responses to the prompt.
     pub(super) fn responses_name(&self) -> Option<&'static str> {
+        if self.has_spread_responses {
+            return Some("responses");
+        }
         RESPONSE_COLUMNS.into_iter().find(|name| self.has(name))
     }
 
@@ -205,6 +295,16 @@ impl<'a, R: Record> RowColumns<'a, R> {
         }
         let column = self.column(name);
         parse_value(column, self.json(name).or_else(|| self.row.json_text(column)).unwrap_or("null"))
+    }
+
+    /// Takes the values of all columns with a name. A missing one is null, so that the others keep their positions.
+    pub(super) fn take_all(&self, name: &str) -> Result<Vec<Value>, ItemError> {
+        let mut values = Vec::new();
+        for found in self.found.iter().filter(|found| found.name == name) {
+            found.is_read.set(true);
+            values.push(parse_value(found.column, found.json.unwrap_or("null"))?);
+        }
+        Ok(values)
     }
 
     /// Returns the value of a column that may be missing, or null. It does not count as read.
@@ -237,9 +337,11 @@ impl<'a, R: Record> RowColumns<'a, R> {
 
     /// Returns the error for a column without a value.
     pub(super) fn missing(&self, name: &'a str) -> ItemError {
-        let column = self.column(name);
+        let column = self.find(name).map_or(name, |found| found.column);
         if self.row.columns().any(|other| other == column) {
             row_error(format!("{column} is null"))
+        } else if values_at(self.row, column).iter().any(Option::is_some) {
+            row_error(format!("{column} is inside a list, which only --column responses={column} reads"))
         } else {
             row_error(format!("no column {column}, it has {}", self.list()))
         }
@@ -248,17 +350,25 @@ impl<'a, R: Record> RowColumns<'a, R> {
 
 /// Returns the layout of a row, unless it has a conversation in other columns.
 fn find_layout(row: &impl Record) -> Option<&'static RowLayout> {
-    let Some(layout) = LAYOUTS.iter().find(|layout| has_signs(row, layout)) else { return find_ranking_layout(row) };
+    let Some(layout) = LAYOUTS.iter().find(|layout| has_signs(row, layout.signs)) else {
+        return find_ranking_layout(row);
+    };
     let is_in_layout = |kind: &str| layout.signs.iter().any(|(column, _)| *column == kind);
     let has_other = KIND_COLUMNS.into_iter().any(|kind| !is_in_layout(kind) && present_json(row, kind).is_some());
     let has_whole_pair = present_json(row, "chosen").is_some_and(|json| json.starts_with('['));
     if has_other || has_whole_pair { None } else { Some(layout) }
 }
 
+/// Returns the layout that a row would have with a column `response`.
+pub(super) fn prompt_layout(row: &impl Record) -> Option<&'static RowLayout> {
+    LAYOUTS.iter().find(|layout| match layout.signs {
+        [signs @ .., ("response", _)] | signs => has_signs(row, signs),
+    })
+}
+
 fn find_ranking_layout(row: &impl Record) -> Option<&'static RowLayout> {
-    let layout = RANKING_LAYOUTS.iter().find(|layout| has_signs(row, layout))?;
-    let no_names = ColumnNames::default();
-    let mut known = RowColumns { row, names: &no_names, options: ReadOptions::default(), found: Vec::new() };
+    let layout = RANKING_LAYOUTS.iter().find(|layout| has_signs(row, layout.signs))?;
+    let mut known = RowColumns::empty(row, &NO_NAMES);
     known.add_known(|name| COLUMN_NAMES.contains(&name));
     if known.found.is_empty() { Some(layout) } else { None }
 }
@@ -268,8 +378,8 @@ fn holds_verdicts(row: &impl Record, column: &str) -> bool {
     column == "criteria" && ["status", "tokens"].iter().all(|result| row.json_text(result).is_some())
 }
 
-fn has_signs(row: &impl Record, layout: &RowLayout) -> bool {
-    layout.signs.iter().all(|(column, start)| {
+fn has_signs(row: &impl Record, signs: &[(&str, &str)]) -> bool {
+    signs.iter().all(|(column, start)| {
         row.columns().any(|other| other == *column) && row.json_text(column).unwrap_or_default().starts_with(start)
     })
 }
@@ -292,11 +402,28 @@ pub(super) fn present_json<'a>(row: &'a impl Record, column: &str) -> Option<&'a
         let fields = split_columns(row.json_text(outer)?.as_bytes()).ok()?;
         fields.into_iter().rfind(|(name, _)| name == field).map(|(_, json)| json)
     });
-    json.filter(|json| !["NaN", "null"].contains(json))
+    json.filter(|json| !MISSING_VALUES.contains(json))
+}
+
+/// Returns the JSON of each value at a path, whose dots also pass through lists. There is at least one entry.
+fn values_at<'a>(row: &'a impl Record, path: &str) -> Vec<Option<&'a str>> {
+    let (None, Some((outer, field))) = (present_json(row, path), path.rsplit_once('.')) else {
+        return vec![present_json(row, path)];
+    };
+
+    let mut values = Vec::new();
+    for json in values_at(row, outer).into_iter().map(Option::unwrap_or_default) {
+        for object in split_elements(json).ok().filter(|list| !list.is_empty()).unwrap_or_else(|| vec![json]) {
+            let fields = split_columns(object.as_bytes()).unwrap_or_default();
+            let found = fields.into_iter().rfind(|(name, json)| name == field && !MISSING_VALUES.contains(json));
+            values.push(found.map(|(_, json)| json));
+        }
+    }
+    values
 }
 
 /// Parses the JSON text of a column's value.
-fn parse_value(column: &str, json: &str) -> Result<Value, ItemError> {
+pub(super) fn parse_value(column: &str, json: &str) -> Result<Value, ItemError> {
     serde_json::from_str(json).map_err(|error| row_error(format!("not a JSON object: {column}: {error}")))
 }
 

@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use serde_json::Value;
 
 use super::column::{ColumnNames, RowColumns, row_error};
+use super::column_log::log_columns;
 use super::leftovers::unread_columns;
 use super::messages::decode_messages;
 use super::preamble::Preamble;
@@ -56,6 +57,8 @@ pub struct Columns {
     pub chosen: String,
     /// Column with the worse response, or several.
     pub rejected: String,
+    /// Pairs of one of [`OPTIONAL_COLUMNS`](crate::OPTIONAL_COLUMNS) and the column that replaces it.
+    pub optional: Vec<(String, String)>,
     /// The way in which their texts are read.
     pub options: ReadOptions,
 }
@@ -66,11 +69,13 @@ impl Columns {
     /// Returns the names for the reader. With the default ones, it also finds their aliases.
     pub fn names(&self) -> ColumnNames {
         let pairs = [("prompt", &*self.prompt), ("chosen", &self.chosen), ("rejected", &self.rejected)];
-        if pairs.iter().all(|(name, column)| name == column) {
+        let mut names = if pairs.iter().all(|(name, column)| name == column) {
             ColumnNames::default()
         } else {
             pairs.into_iter().collect()
-        }
+        };
+        names.pairs.extend_from_slice(&self.optional);
+        names
     }
 }
 
@@ -81,6 +86,7 @@ impl Default for Columns {
             prompt: "prompt".to_owned(),
             chosen: "chosen".to_owned(),
             rejected: "rejected".to_owned(),
+            optional: Vec::new(),
             options: ReadOptions::default(),
         }
     }
@@ -94,7 +100,9 @@ impl Comparison {
     /// # Errors
     /// If a column is missing or has another format, or if the responses belong to different prompts.
     pub fn from_row<R: Record>(row: &R, columns: &Columns) -> Result<Self, R::Error> {
-        Self::read_whole(&RowColumns::new(row, &columns.names()).with_options(columns.options))
+        let names = columns.names();
+        log_columns(row, &names);
+        Self::read_whole(&RowColumns::new(row, &names).with_options(columns.options))
             .map_err(|error| row.error(error.to_string()))
     }
 

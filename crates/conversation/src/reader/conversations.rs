@@ -199,12 +199,11 @@ impl<R: Record> RowColumns<'_, R> {
 
     /// Returns the error for responses without a prompt.
     fn missing_prompt(&self, responses_column: &str) -> ItemError {
-        row_error(match self.column("prompt") {
-            "" => format!(
-                "the prompt of {responses_column} is not read: only named columns are, so add --column prompt=COLUMN"
-            ),
-            _ => format!("the prompt of {responses_column} is missing or empty: {}", self.missing("prompt")),
-        })
+        let problem = self.missing("prompt");
+        row_error(format!(
+            "the prompt of {responses_column} is missing or empty: {problem}; \
+             if it has another name, add --column prompt=COLUMN"
+        ))
     }
 
     /// Returns the error for a prompt without responses.
@@ -212,7 +211,8 @@ impl<R: Record> RowColumns<'_, R> {
         if let Some(name) = RESPONSE_COLUMNS.into_iter().find(|name| self.find(name).is_some()) {
             return self.missing(name);
         }
-        let found = format!("nothing; the row has {}", self.list());
+        let found =
+            format!("nothing; the row has {}: pass --column response=COLUMN, or responses= for several", self.list());
         ItemErrorKind::Shape { expected: "a list of strings", found }.at("responses")
     }
 }
@@ -319,8 +319,10 @@ impl<R: Record> RowColumns<'_, R> {
         let messages = prompt.as_ref().map_or(&[][..], |prompt| &prompt.messages);
         let mut responses = Vec::new();
         let mut failures = Vec::new();
+        let mut spread = self.all().iter().filter(|found| self.has_spread_responses && found.name == "responses");
         for (index, value) in values.into_iter().enumerate() {
-            let response = Response::parse(&format!("responses[{index}]"), value, messages);
+            let path = spread.next().map_or_else(|| format!("responses[{index}]"), |found| found.column.to_owned());
+            let response = Response::parse(&path, value, messages);
             failures.push(response.as_ref().err().or(prompt.as_ref().err()).cloned());
             responses.extend(response.ok());
         }
@@ -344,6 +346,7 @@ impl<R: Record> RowColumns<'_, R> {
                 ))),
                 response => Ok(vec![response]),
             },
+            Some(name) if self.has_spread_responses => self.take_all(name),
             Some(name) => match self.take(name)? {
                 Value::Array(list) => Ok(list),
                 other => Err(shape_error(name, "a list of strings", &other)),

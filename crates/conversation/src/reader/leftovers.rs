@@ -1,13 +1,14 @@
 //! Names the known columns of a row that did not become a part of its conversations. Data sets often repeat a part in a
 //! column, as `prompt` beside `messages`. Such a column is not named, because the model reads its text.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
+use std::sync::{Mutex, PoisonError};
 
 use serde_json::Value;
 
 use super::block::read_text;
-use super::column::RowColumns;
-use super::names::{TOKEN_TYPES, known_column};
+use super::column::{RowColumns, present_json};
+use super::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PROMPT_END, TOKEN_TYPES, known_column, standard_name};
 use super::row::Record;
 use super::rubric::has_unread_rubric;
 use super::tools::{parse_nested, standard_tool};
@@ -32,21 +33,51 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
     }
 
     for found in columns.all().iter().filter(|found| !found.is_read.get()) {
-        let part = known_column(found.name).and_then(|(known, _)| known.part);
-        let (Some(part), Some(json)) = (part, found.json) else { continue };
-
-        let is_missing = match serde_json::from_str(json) {
-            // clients send a flag in place of the data
-            Ok(Value::Bool(true)) => part == TextKind::Media,
-            Ok(Value::Array(tools)) if part == TextKind::Tools => !lists_tools(&inputs[0], tools),
-            Ok(value) => !is_repeated(value, &texts_of(inputs)),
-            Err(_) => true,
-        };
-        if is_missing {
+        let name = if found.name == PROMPT_END { "prompt" } else { found.name };
+        if let Some(part) = found.json.and_then(|json| missing_part(name, json, inputs)) {
             unread.insert(part);
         }
     }
+    if columns.names.selects_conversations() {
+        warn_of_unnamed_columns(columns, inputs);
+    }
     unread
+}
+
+/// Warns once of each column that is left over beside named ones. The caller may intend that, so no option refuses it.
+fn warn_of_unnamed_columns(columns: &RowColumns<'_, impl Record>, inputs: &[Input]) {
+    static WARNED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+
+    for column in columns.row.columns() {
+        let Some(name) = standard_name(column) else { continue };
+        let is_replaced = COLUMN_NAMES.contains(&name) || OPTIONAL_COLUMNS.contains(&name) || name == "output";
+        if !is_replaced
+            && !columns.uses(column)
+            && let Some(part) = present_json(columns.row, column).and_then(|json| missing_part(name, json, inputs))
+            && WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(name)
+        {
+            let advice = match part {
+                TextKind::SecondText => format!(": --column {PROMPT_END}={column} appends it to the prompt"),
+                TextKind::OtherTurns => format!(": --column history={column} puts it before the prompt"),
+                TextKind::System => format!(": --column system={column} makes it the system prompt"),
+                _ => String::new(),
+            };
+            tracing::warn!("the column {column} does not reach the model ({}){advice}", Unread::from(part));
+        }
+    }
+}
+
+/// Returns the part that a column holds, if the inputs lack its text.
+fn missing_part(name: &str, json: &str, inputs: &[Input]) -> Option<TextKind> {
+    let part = known_column(name)?.0.part?;
+    let is_missing = match serde_json::from_str(json) {
+        // clients send a flag in place of the data
+        Ok(Value::Bool(true)) => part == TextKind::Media,
+        Ok(Value::Array(tools)) if part == TextKind::Tools => !lists_tools(&inputs[0], tools),
+        Ok(value) => !is_repeated(value, &texts_of(inputs)),
+        Err(_) => true,
+    };
+    is_missing.then_some(part)
 }
 
 /// True if an input has tools with the names of all these.

@@ -14,11 +14,14 @@
 //! | `rubric`, `placeholders`, `holders` | find the criteria for a judge, and the other columns that it reads |
 //! | `texts` | reads the texts of requests that have no rows |
 //! | `scored` | finds the reading behind stored scores |
+//! | `question` | finds the first question, also in a row without responses |
+//! | `column_log` | logs which columns are read |
 //! | `copies` | bounds the copies of a prompt |
 //! | `leftovers` | names the columns that did not become a part of the conversations |
 
 mod block;
 mod column;
+mod column_log;
 mod comparison;
 mod conversations;
 mod copies;
@@ -28,6 +31,7 @@ mod messages;
 pub(crate) mod names;
 mod placeholders;
 mod preamble;
+mod question;
 mod response;
 mod rollout;
 mod row;
@@ -41,11 +45,13 @@ mod tools;
 mod variables;
 
 pub use self::column::ColumnNames;
+pub use self::column_log::log_columns;
 pub use self::comparison::{Columns, Comparison};
 pub use self::conversations::Conversations;
 pub use self::holders::{find_column, find_column_in_any_case, findable_columns, replace_in_holder, spelling_of};
 pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PAIR_ROLES, RUBRIC_FIELD, TRAINING_COLUMNS, standard_name};
 pub use self::placeholders::{Placeholder, format_fields, placeholders};
+pub use self::question::first_question;
 pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements};
 pub use self::row_reader::{ModelNeeds, RowReader};
 pub use self::rubric::{find_rubric, find_rubric_in, row_rubric};

@@ -5,15 +5,15 @@ use crate::{Role, TextKind};
 
 // === columns ===
 
-/// The names of the columns that hold conversations. A caller who names one of them selects all that are read.
+/// The names of the columns that hold conversations. A caller who names one of them selects the form of the rows.
 pub const COLUMN_NAMES: [&str; 10] = [
     "messages", "prompt", "responses", "response", "completion", "chosen", "rejected", "text", "input_ids",
     "step_positions",
 ];
 
 /// The names of the columns that are read beside any of those, because the score would be another without them.
-pub const OPTIONAL_COLUMNS: [&str; 7] =
-    ["tools", "documents", "chat_template_kwargs", RUBRIC_FIELD, "weight", "system", "history"];
+pub const OPTIONAL_COLUMNS: [&str; 8] =
+    ["tools", "documents", "chat_template_kwargs", RUBRIC_FIELD, "weight", "system", "history", PROMPT_END];
 
 /// The name of the column with the criteria for a judge.
 pub const RUBRIC_FIELD: &str = "rubric";

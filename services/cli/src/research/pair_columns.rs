@@ -4,11 +4,13 @@ use conversation::{ColumnNames, ReadOptions};
 use records::Columns;
 
 const PAIR_NAMES: [&str; 3] = ["prompt", "chosen", "rejected"];
+const OPTIONAL_NAMES: [&str; 6] = ["prompt_end", "system", "history", "tools", "documents", "chat_template_kwargs"];
 
 /// The columns of pairs that have other names.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct PairColumnArgs {
-    /// Column to read as prompt, chosen or rejected. Example: chosen=better; a dot selects a field of an object
+    /// Column to read as prompt, chosen, rejected, prompt_end, system, history or tools. Example: chosen=better; a
+    /// dot selects a field of an object
     #[arg(long, value_name = "NAME=COLUMN", value_parser = |text: &str| parse_pair_column(text, &[]))]
     pub(super) column: Vec<(String, String)>,
 }
@@ -22,7 +24,9 @@ impl PairColumnArgs {
     /// Returns the columns for the reader of pairs.
     pub(super) fn columns(&self, options: ReadOptions) -> Columns {
         let [prompt, chosen, rejected] = PAIR_NAMES.map(|name| self.get(name).unwrap_or(name).to_owned());
-        Columns { prompt, chosen, rejected, options }
+        let optional =
+            self.column.iter().filter(|(name, _)| OPTIONAL_NAMES.contains(&name.as_str())).cloned().collect();
+        Columns { prompt, chosen, rejected, optional, options }
     }
 
     /// Returns the names for the reader of files. There are none without the flag.
@@ -31,12 +35,16 @@ impl PairColumnArgs {
     }
 }
 
-/// Parses `NAME=COLUMN` for a column of a pair, or for one of `optional_names`, whose column may be empty.
-pub(super) fn parse_pair_column(text: &str, optional_names: &[&str]) -> Result<(String, String), String> {
+/// Parses `NAME=COLUMN` for a column of a pair, or for one of `other_names`. An optional one may be empty.
+pub(super) fn parse_pair_column(text: &str, other_names: &[&str]) -> Result<(String, String), String> {
+    let optional_names = [&OPTIONAL_NAMES, other_names].concat();
     if let Some((name, column)) = text.split_once('=')
         && (PAIR_NAMES.contains(&name) && !column.is_empty() || optional_names.contains(&name))
     {
         return Ok((name.to_owned(), column.to_owned()));
     }
-    Err(format!("expected NAME=COLUMN, where NAME is one of {}", [&PAIR_NAMES[..], optional_names].concat().join(", ")))
+    Err(format!(
+        "expected NAME=COLUMN, where NAME is one of {}",
+        [&PAIR_NAMES[..], &optional_names].concat().join(", ")
+    ))
 }

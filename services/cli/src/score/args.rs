@@ -93,7 +93,8 @@ pub(crate) struct Score {
     pub(crate) with_input: bool,
 
     /// Column to read instead of the default one, such as prompt=question; a dot selects a field of an object,
-    /// as in prompt=data.question. Columns that are not named are then not read
+    /// as in prompt=data.question. Repeat responses=COLUMN to collect several, and add prompt_end=input to append a
+    /// column to the prompt
     #[arg(long = "column", value_name = "NAME=COLUMN", value_parser = parse_column)]
     pub(crate) columns: Vec<(String, String)>,
 

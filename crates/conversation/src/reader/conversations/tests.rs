@@ -44,7 +44,8 @@ fn malformed_rows_are_refused_with_the_field_path() {
         "messages[0]: expected an object with role and content, found the number 1"
     );
     assert_eq!(error(json!({"messages": [{"content": "x"}]})), "messages[0].role: expected a string, found nothing");
-    let no_responses = "responses: expected a list of strings, found nothing; the row has prompt, answer";
+    let no_responses = "responses: expected a list of strings, found nothing; the row has prompt, answer: pass \
+                        --column response=COLUMN, or responses= for several";
     assert_eq!(error(json!({"prompt": "q", "answer": "a"})), no_responses);
     assert_eq!(error(json!({"prompt": 3, "responses": []})), "prompt: expected a list of messages, found the number 3");
     assert_eq!(
@@ -110,7 +111,7 @@ fn null_columns_count_as_absent() {
     let half_pair = error(json!({"prompt": "a", "chosen": "b", "rejected": null}));
     assert!(half_pair.ends_with("found chosen without rejected"), "{half_pair}");
     let no_prompt = error(json!({"responses": ["a"], "prompt": null}));
-    assert_eq!(no_prompt, "the prompt of responses is missing or empty: prompt is null");
+    assert!(no_prompt.starts_with("the prompt of responses is missing or empty: prompt is null;"), "{no_prompt}");
 }
 
 #[test]

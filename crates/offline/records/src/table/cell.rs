@@ -95,7 +95,12 @@ fn response_columns(columns: &[Column], cells: &[&str]) -> &'static [&'static st
         cells.find_map(|(column, cell)| (column.read_as.as_deref() == Some(name)).then_some(*cell))
     };
     let is_filled = |name: &&str| cell(name).is_some_and(|cell| !cell.is_empty());
-    if !is_filled(&"prompt") || ["messages", "responses", "text", "input_ids"].iter().any(is_filled) {
+    // beside named responses, the reader may find the prompt in a column such as `instruction`
+    let is_renamed = |column: &Column| {
+        column.read_as.as_deref().is_some_and(|name| name != column.name && COLUMN_NAMES.contains(&name))
+    };
+    let has_prompt = is_filled(&"prompt") || (cell("prompt").is_none() && columns.iter().any(is_renamed));
+    if !has_prompt || ["messages", "responses", "text", "input_ids"].iter().any(is_filled) {
         return &[];
     }
 

@@ -64,16 +64,18 @@ impl BenchmarkData {
     }
 
     /// Returns the names of the columns, unless the benchmark has fixed ones.
-    pub(super) fn selected_columns(&self) -> Option<[String; 3]> {
-        let Columns { prompt, chosen, rejected, .. } = self.columns.clone();
-        (self.benchmark.name == "pairs").then_some([prompt, chosen, rejected])
+    pub(super) fn selected_columns(&self) -> Option<Vec<String>> {
+        let Columns { prompt, chosen, rejected, optional, .. } = self.columns.clone();
+        let optional = optional.iter().map(|(name, column)| format!("{name}={column}"));
+        (self.benchmark.name == "pairs").then(|| [prompt, chosen, rejected].into_iter().chain(optional).collect())
     }
 
     /// Returns the comparisons in order.
     pub(super) fn items(&self) -> ComparisonReader<AllRows> {
-        let Columns { prompt, chosen, rejected, .. } = &self.columns;
-        let names = ColumnNames::from_iter([("prompt", &**prompt), ("chosen", chosen), ("rejected", rejected)])
+        let Columns { prompt, chosen, rejected, optional, .. } = &self.columns;
+        let mut names = ColumnNames::from_iter([("prompt", &**prompt), ("chosen", chosen), ("rejected", rejected)])
             .for_reading(self.columns.options);
+        names.pairs.extend_from_slice(optional);
         let files = self.files.clone().into_iter().map(move |file| Rows::open_with_names(&file, &names));
         let rows = Rows::chain_files(files).map(Unparsed::parse);
         ComparisonReader::new(Box::new(rows), self.benchmark, self.columns.clone())

@@ -18,9 +18,9 @@ pub(super) const SCORES_FILE: &str = "scores.jsonl";
 pub(super) struct Header {
     pub(super) benchmark: String,
     pub(super) data: Vec<InputFile>,
-    /// The columns of the prompt, the chosen and the rejected response. Older releases do not record them.
+    /// The columns of the prompt and both responses, then any others as `NAME=COLUMN`. Older releases do not record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) columns: Option<[String; 3]>,
+    pub(super) columns: Option<Vec<String>>,
     /// Name of the model.
     pub(super) model: String,
     /// Digest of the judge; empty for a reward model.

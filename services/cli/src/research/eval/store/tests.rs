@@ -172,7 +172,7 @@ fn an_option_that_refuses_the_first_row_is_named_as_the_change() {
 
 #[test]
 fn scores_of_other_columns_are_not_reused() {
-    let with_columns = |names: [&str; 3]| Header { columns: Some(names.map(str::to_owned)), ..header("f") };
+    let with_columns = |names: [&str; 3]| Header { columns: Some(names.map(str::to_owned).to_vec()), ..header("f") };
     let folder = tempfile::tempdir().unwrap();
     begin(&folder, with_columns(["q", "a", "b"])).unwrap().add(comparison(1), "f").unwrap();
 

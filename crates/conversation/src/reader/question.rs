@@ -1,0 +1,78 @@
+//! Finds the first question of a row. The row needs no response, and its later turns are not read.
+
+use super::block::read_text;
+use super::column::{NO_NAMES, RowColumns, parse_value, present_json, prompt_layout, row_error};
+use super::names::{PROMPT_END, role_alias};
+use super::row::{Record, split_elements};
+use crate::rendered::parse_transcript;
+use crate::{ItemError, Message, Role};
+
+/// The columns in which benchmarks keep a prompt alone.
+const PROMPT_COLUMNS: [&str; 4] = ["prompt", "instruction", "question", "problem"];
+
+/// Returns the first message of the user, in the `named` column or a usual one. A prompt that is a text stays whole.
+///
+/// # Errors
+/// If there is no such column, or no user message.
+pub fn first_question(row: &impl Record, named: Option<&str>) -> Result<String, ItemError> {
+    if let Some(column) = named {
+        return read_question(row, column);
+    }
+    if let Some(column) = PROMPT_COLUMNS.into_iter().find(|column| present_json(row, column).is_some()) {
+        return Ok(read_question(row, column)? + &prompt_end(row, column));
+    }
+
+    let usual = RowColumns::new(row, &NO_NAMES);
+    let Some(name) = ["messages", "prompt", "chosen"].into_iter().find(|name| usual.has(name)) else {
+        let advice =
+            "name its column with --column, or for an evaluation set with --against-column (in a recipe, column)";
+        return Err(row_error(format!("no prompt: the row has {}; {advice}", usual.list())));
+    };
+    let column = usual.column(name);
+    match usual.json(name).filter(|json| json.starts_with('"')).map(serde_json::from_str::<String>) {
+        Some(Ok(text)) if name != "prompt" && !text.starts_with('[') => {
+            user_text(column, &parse_transcript(&text).unwrap_or_default())
+        }
+        _ => read_question(row, column),
+    }
+}
+
+/// Returns the line that a layout appends to a prompt, such as Alpaca's `input`.
+fn prompt_end(row: &impl Record, column: &str) -> String {
+    if let Some([("prompt", prompt), (PROMPT_END, end), ..]) = prompt_layout(row).map(|layout| layout.columns)
+        && *prompt == column
+        && let Some(Ok(text)) = present_json(row, end).map(serde_json::from_str::<String>)
+    {
+        return format!("\n{text}");
+    }
+    String::new()
+}
+
+fn read_question(row: &impl Record, column: &str) -> Result<String, ItemError> {
+    let json = present_json(row, column).ok_or_else(|| RowColumns::new(row, &NO_NAMES).missing(column))?;
+    if !json.starts_with('"') {
+        return first_user_text(column, json);
+    }
+    let text = read_text(column, &parse_value(column, json)?)?;
+    Ok(if text.starts_with('[') { first_user_text(column, &text).unwrap_or(text) } else { text })
+}
+
+/// Reads a list of messages up to the user's first one. Most of a data set is responses, which are not needed.
+fn first_user_text(column: &str, list: &str) -> Result<String, ItemError> {
+    for entry in split_elements(list).unwrap_or_default() {
+        let entry = parse_value(column, entry)?;
+        let role = entry["role"].as_str().or(entry["from"].as_str()).unwrap_or_default();
+        if role == Role::User.as_str() || role_alias(role) == Some(Role::User) {
+            return user_text(column, &Message::list_from_json(column, vec![entry].into())?);
+        }
+    }
+    user_text(column, &Message::list_from_json(column, parse_value(column, list)?)?)
+}
+
+fn user_text(column: &str, messages: &[Message]) -> Result<String, ItemError> {
+    let first = messages.iter().find(|message| message.role() == Role::User);
+    Ok(first.ok_or_else(|| row_error(format!("{column}: no user turn")))?.text().to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use conversation::{GuessLog, Role, row_rubric};
+use conversation::{Guess, Guesses, Role, looks_like_turns, row_rubric};
 use records::{BadRow, Columns, Comparison, Row};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -28,7 +28,7 @@ pub enum Form {
     /// Magpie Pro and Air, the DPO sets: several responses with rewards. The best and the worst form the pair.
     Magpie,
     /// Any format with chosen and rejected responses, such as the Skywork sets. A column `source` is kept, and so are
-    /// the rubric and those that the chat template reads.
+    /// `margin`, the rubric and those that the chat template reads.
     Pairs,
 }
 
@@ -39,7 +39,6 @@ pub struct PairReader {
     source: Arc<str>,
     /// Responses that wait for a second one, by prompt.
     unpaired: HashMap<String, UnpairedResponse>,
-    guess_log: GuessLog,
 }
 
 /// A response whose row is half of a pair.
@@ -61,7 +60,7 @@ struct Reward {
 impl PairReader {
     /// Creates a reader for the rows of a source.
     pub fn new(form: Form, source: &str) -> Self {
-        Self { form, source: source.into(), unpaired: HashMap::new(), guess_log: GuessLog::default() }
+        Self { form, source: source.into(), unpaired: HashMap::new() }
     }
 
     /// Reads a row. Returns the pair that it contains or completes, if any.
@@ -155,7 +154,7 @@ impl PairReader {
 
     fn pairs(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
         let comparison = Comparison::from_row(row, &Columns::default())?;
-        self.guess_log.warn(comparison.guesses());
+        let guesses = comparison.guesses();
         let Comparison { prompt, responses, chosen, variables, unread, .. } = comparison;
         unread.warn_once();
         let ([chosen, rejected], 1) = (responses.as_slice(), chosen) else {
@@ -170,6 +169,8 @@ impl PairReader {
             category: None,
             rewards: None,
             rubric: None,
+            margin: row.get("margin").unwrap_or_default(),
+            guesses,
             prompt: prompt.iter().map(PairMessage::from).collect(),
             chosen: PairResponse::from_messages(chosen),
             rejected: PairResponse::from_messages(rejected),
@@ -183,6 +184,8 @@ impl PairReader {
             category: None,
             rewards: None,
             rubric: None,
+            margin: None,
+            guesses: if looks_like_turns(&prompt) { Guess::PromptText.into() } else { Guesses::default() },
             prompt: vec![PairMessage::new(Role::User, prompt)],
             chosen: PairResponse::Text(chosen),
             rejected: PairResponse::Text(rejected),

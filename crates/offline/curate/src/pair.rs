@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conversation::{Message, RUBRIC_FIELD, Role};
+use conversation::{Guesses, Message, RUBRIC_FIELD, Role};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -26,6 +26,10 @@ pub struct PreferencePair {
     pub variables: Map<String, Value>,
     /// The criteria for a judge, if the row has any.
     pub rubric: Option<Value>,
+    /// The margin for the loss, if the row has one.
+    pub margin: Option<f64>,
+    /// The guesses behind its messages.
+    pub guesses: Guesses,
 }
 
 /// A response of a pair.
@@ -130,7 +134,11 @@ impl PreferencePair {
         let conversation = |response: &PairResponse| [self.prompt.clone(), response.to_messages()].concat();
         let chosen = conversation(&self.chosen);
         let rejected = conversation(&self.rejected);
-        self.line_with_variables(json!({ "chosen": chosen, "rejected": rejected, "source": &*self.source }))
+        let mut row = json!({ "chosen": chosen, "rejected": rejected, "source": &*self.source });
+        if let Some(margin) = self.margin {
+            row["margin"] = margin.into();
+        }
+        self.line_with_variables(row)
     }
 
     /// Returns the pair as an input line for `assay score`. The output has the same id, and the score of the chosen

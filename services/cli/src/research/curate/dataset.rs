@@ -3,6 +3,7 @@
 //! The texts of all pairs may exceed the memory. They stay in the source files, and steps that need them read those
 //! again.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Error, Result, ensure};
@@ -39,15 +40,29 @@ impl<'a> Dataset<'a> {
         for source in sources {
             let first_index = pairs.len();
             let mut rows = 0;
+            let mut pairs_by_guess = BTreeMap::<String, usize>::new();
             read_source(source, |pair| {
                 rows += 1;
                 match pair {
-                    Ok(pair) => pairs.extend(pair.as_ref().map(PreferencePair::summary)),
+                    Ok(None) => {}
+                    Ok(Some(pair)) => {
+                        pairs.push(pair.summary());
+                        for guess in pair.guesses.names() {
+                            *pairs_by_guess.entry(guess).or_default() += 1;
+                        }
+                    }
                     Err(bad_row) => manifest.bad_rows.add(bad_row),
                 }
                 Ok(())
             })?;
 
+            for (guess, count) in pairs_by_guess {
+                tracing::warn!(
+                    "{count} pairs of {} were read by a guess ({guess}): check their turns in pairs.jsonl, or give them \
+                     as lists of messages, with the form pairs",
+                    source.name
+                );
+            }
             manifest.sources.push(StageCounts {
                 name: source.name.clone(),
                 before: rows,

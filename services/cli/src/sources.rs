@@ -43,10 +43,26 @@ fn is_table(file: &Path) -> bool {
 }
 
 fn find_on_disk(name: &Path) -> Result<Vec<PathBuf>> {
-    records::files(name).map_err(|error| match error {
+    let mut files = records::files(name).map_err(|error| match error {
         records::Error::File { .. } => anyhow!("cannot open {error}"),
         other => Error::new(other),
-    })
+    })?;
+
+    if name.is_dir() && files.iter().any(|file| is_left_by_decontamination(file)) {
+        files.retain(|file| !is_left_by_decontamination(file));
+        tracing::warn!(
+            "{0}: clean.jsonl is read without removed.jsonl and matches.jsonl; '{0}/*.jsonl' would read all three",
+            name.display()
+        );
+    }
+    Ok(files)
+}
+
+/// True for the files beside the clean rows of `assay decontaminate`.
+fn is_left_by_decontamination(file: &Path) -> bool {
+    const OUTPUTS: [&str; 3] = ["clean.jsonl", "removed.jsonl", "matches.jsonl"];
+    OUTPUTS[1..].iter().any(|name| file.ends_with(name))
+        && OUTPUTS.iter().all(|name| file.with_file_name(name).exists())
 }
 
 /// Returns the name of a dataset if `name` can be one: it starts with `hf://`, or nothing on disk matches it.

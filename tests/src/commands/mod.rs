@@ -1,5 +1,6 @@
 //! Tests the commands of `assay` as users run them.
 
+mod chain;
 mod client;
 mod conventions;
 mod decontaminate;

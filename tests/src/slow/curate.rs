@@ -21,6 +21,13 @@ deduplicate = 'prompt'
 balance = { by = 'source', most = 100 }
 ";
 
+/// Checks that the only warning is about the short prompts of the random benchmark.
+#[track_caller]
+fn check_success(call: &CommandOutput) {
+    assert_eq!((call.status, call.stderr.lines().count()), (Some(0), 1), "{}", call.stderr);
+    assert!(call.stderr.contains("evaluation prompts have fewer than 7 words"), "{}", call.stderr);
+}
+
 /// Creates random data sets for the recipe. Returns false if there is no Python.
 fn generate_data(folder: &Path, seed: u32, rows: u32) -> bool {
     if !has_python() {
@@ -58,7 +65,7 @@ fn the_recipe_output_matches_the_python_reference() {
 
         for (recipe, expected) in [(recipe, "expected.jsonl"), (balanced, "balanced.jsonl")] {
             let call = curate(&recipe, folder.path(), &[]);
-            assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""), "{}", call.stdout);
+            check_success(&call);
 
             let read = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
             let actual = read("output/pairs.jsonl");
@@ -93,7 +100,7 @@ fn missing_scores_are_computed_once() {
     let model = golden("gemma2-v4");
     let compute = || curate(&recipe, folder.path(), &["--model", model.to_str().unwrap()]);
     let call = compute();
-    assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
+    check_success(&call);
     let first = manifest(folder.path());
     let text = fs::read_to_string(&scores).unwrap();
     let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -143,7 +150,7 @@ fn a_source_is_left_out_with_its_steps() {
     fs::remove_file(folder.path().join("wildguard-scores.jsonl")).unwrap();
     let recipe = repo_root().join(RECIPE);
     let call = curate(&recipe, folder.path(), &["--without", "wildguard"]);
-    assert_eq!((call.status, call.stderr.as_str()), (Some(0), ""));
+    check_success(&call);
     let manifest = manifest(folder.path());
     let steps: Vec<_> =
         manifest["steps"].as_array().unwrap().iter().map(|step| step["name"].as_str().unwrap()).collect();

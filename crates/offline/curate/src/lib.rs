@@ -22,7 +22,6 @@
 //! | `decontaminate` | finds n-grams that a text shares with evaluation prompts |
 //! | `bloom` | a Bloom filter for the n-grams of evaluation prompts |
 //! | `words` | a fast tokenizer for words |
-//! | `turn` | finds the prompt of a row in the formats of data sets |
 
 mod bloom;
 mod decontaminate;
@@ -32,7 +31,6 @@ mod ranking;
 mod recipe;
 mod responses;
 mod select;
-mod turn;
 mod words;
 
 pub use self::decontaminate::{Contamination, ContaminationRule, Match, Prompts, Searcher};
@@ -42,4 +40,3 @@ pub use self::ranking::{Candidate, GroupKey, RankedGroup, Ranking};
 pub use self::recipe::{Decontaminate, PairSource, Prefer, Recipe, RecipeStep, StepAction};
 pub use self::responses::{NoSelection, RowResponses, ScoredResponse};
 pub use self::select::{Balance, Competition, Domain, Duplicates, RewardKind, Select};
-pub use self::turn::first_turn;

@@ -18,7 +18,7 @@ use crate::args::HubArgs;
 ///
 /// Inputs are files (JSON Lines, a JSON array or Parquet), folders, patterns, or owner/name for a
 /// dataset on the Hugging Face hub. The output folder has four files:
-///     clean.jsonl     the remaining rows, unchanged
+///     clean.jsonl     the remaining rows, unchanged; a command that gets the folder reads only these
 ///     removed.jsonl   the removed rows, unchanged
 ///     matches.jsonl   each removed row with its evaluation prompts and shared words, best first
 ///     report.json     counts, and the rows that cannot be read, which are in neither set
@@ -48,7 +48,7 @@ pub(crate) struct Decontaminate {
     pub(crate) covered: f64,
 
     /// Column of the training data with the prompt, as text or messages; prompt=NAME is the same, and a dot selects a
-    /// field of an object [default: prompt, instruction, question, problem, messages, conversations or chosen]
+    /// field of an object [default: prompt, instruction, question, problem, or as `assay score` reads the row]
     #[arg(long, value_name = "NAME", value_parser = parse_prompt_column)]
     pub(crate) column: Option<String>,
 

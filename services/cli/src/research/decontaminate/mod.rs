@@ -11,11 +11,12 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
 use conversation::ColumnNames;
-use curate::{Contamination, Searcher, first_turn};
+use curate::{Contamination, Searcher};
 use records::{BadRow, BadRows, Row, Unparsed, Writer};
 
 use self::args::Decontaminate as Args;
 pub(super) use self::prompts::EvaluationPrompts;
+use self::prompts::first_turn;
 use self::report::{DecontaminationReport, FileCounts, MatchesLine};
 use super::{check_inputs_outside, exit_code, parallel, warn_of_bad_rows};
 use crate::{screen, sources};
@@ -45,13 +46,6 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let mut bad_rows = BadRows::default();
     let evaluation =
         EvaluationPrompts::read(&evaluation_files, args.against_column.as_deref(), args.rule(), &mut bad_rows)?;
-    let short_prompts = evaluation.prompts.too_short();
-    if short_prompts > 0 {
-        tracing::warn!(
-            "{short_prompts} evaluation prompts have fewer than {} words: rows that contain them are kept (--ngram)",
-            args.ngram
-        );
-    }
 
     let report = DecontaminationReport::new(args, evaluation.places.len(), bad_rows);
     let mut output = DecontaminationOutput::create(&args.output, report)?;

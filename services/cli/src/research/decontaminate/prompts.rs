@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use curate::{ContaminationRule, Prompts, first_turn};
-use records::{BadRows, RowLocation, Rows};
+use curate::{ContaminationRule, Prompts};
+use job::RowResults;
+use records::{BadRow, BadRows, Row, RowLocation, Rows};
 
 /// The prompts of all evaluation sets.
 pub(crate) struct EvaluationPrompts {
@@ -42,6 +43,25 @@ impl EvaluationPrompts {
                 [] => bail!("the evaluation sets are empty"),
             }
         }
-        Ok(Self { prompts: Prompts::new(rule, prompts), places })
+
+        let prompts = Prompts::new(rule, prompts);
+        let short_prompts = prompts.too_short();
+        if short_prompts > 0 {
+            tracing::warn!(
+                "{short_prompts} evaluation prompts have fewer than {} words: rows that contain them are kept (ngram)",
+                rule.ngram
+            );
+        }
+        Ok(Self { prompts, places })
     }
+}
+
+/// Returns the text of a row that is compared.
+pub(super) fn first_turn(row: &Row, column: Option<&str>) -> Result<String, BadRow> {
+    conversation::first_question(row, column).map_err(|error| {
+        if row.json_text("scores").is_some() && RowResults::new(row).lacks_input() {
+            return row.error("it has only results: score the rows again with --with-input");
+        }
+        row.error(error.to_string())
+    })
 }

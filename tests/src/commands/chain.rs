@@ -1,0 +1,51 @@
+//! Tests that the output of each offline command is an input of the next.
+
+use serde_json::json;
+
+use crate::support::workdir::Workdir;
+
+const QUESTION: &str = "Why does the river near our village flood every spring?";
+
+fn write_recipe(folder: &Workdir, form: &str, file: &str) {
+    folder.write("recipe.toml", &format!("[[sources]]\nname = 'own'\nform = '{form}'\nfiles = ['{file}']"));
+}
+
+#[test]
+fn removed_rows_stay_removed_and_margins_stay() {
+    let pair =
+        |input| json!({"instruction": "Answer.", "input": input, "chosen": "Yes.", "rejected": "No.", "margin": 2});
+    let folder = Workdir::with_rows([pair(QUESTION), pair("Is it late?")]);
+    folder.write("bench.jsonl", &json!({"question": QUESTION}).to_string());
+    folder.run("decontaminate rows.jsonl --against bench.jsonl --output clean");
+
+    write_recipe(&folder, "pairs", "clean");
+    folder.check("curate recipe.toml --data . --output curated", 0, "without removed.jsonl");
+    assert_eq!(folder.rows("curated/pairs.jsonl")[0]["margin"], 2.0);
+
+    folder.run("score model --input curated --with-input --output scored.jsonl");
+    folder.run("decontaminate scored.jsonl --against bench.jsonl --output again");
+    folder.check("select pairs again --output pairs.csv", 0, "rows: 1 read, 1 written");
+    write_recipe(&folder, "pairs", "pairs.csv");
+    folder.run("curate recipe.toml --data . --output last");
+    assert_eq!(folder.rows("last/pairs.jsonl")[0]["chosen"][0]["content"], "Answer.\nIs it late?");
+}
+
+#[test]
+fn curate_counts_the_prompts_that_look_like_turns() {
+    let prompts = ["A fruit?\n<extra_id_1>Assistant\nApple.\n<extra_id_1>User\nAnother.", "A fruit?"];
+    let rows =
+        prompts.map(|prompt| [0, 4].map(|value| json!({"prompt": prompt, "response": "Pear.", "helpfulness": value})));
+    let folder = Workdir::with_rows(rows.concat());
+    write_recipe(&folder, "helpsteer2", "rows.jsonl");
+    folder.check("curate recipe.toml --data . --output out", 0, "1 pairs of own were read by a guess (prompt_text)");
+}
+
+#[test]
+fn select_counts_turned_pairs_and_names_the_columns_of_their_sides() {
+    for (scores, turned) in [([2, 1], 0), ([1, 2], 1)] {
+        let row = json!({"prompt": "q", "chosen": "a", "rejected": "b", "chosen_rating": 5, "scores": scores});
+        let folder = Workdir::with_rows([row]);
+        let log = folder.check("select pairs rows.jsonl --output out.jsonl", 0, &format!("pairs: {turned} turned"));
+        assert_eq!(log.matches("chosen_rating").count(), turned, "{log}");
+    }
+}

@@ -264,6 +264,24 @@ def test_a_stuck_call_fails_alone_while_later_ones_overtake_it(cluster: Cluster,
     assert len(cluster.ends["ok"]) == 16 * 64
 
 
+@pytest.mark.parametrize("latency", [5, 250])
+@pytest.mark.parametrize("period", [5, 30, 999])
+def test_stuck_rows_in_a_steady_flow_delay_no_other_row(cluster: Cluster, latency: int, period: int) -> None:
+    cluster.scores_per_second = 10_000
+    cluster.latency = latency
+    backlog = worker()
+    starts = range(1, 2400, 10)
+    for number, start in enumerate(starts):
+        cluster.run(until=start)
+        cluster.start(backlog, 1, rows=4)
+        if number % period == 0:
+            cluster.start(backlog, 1, rows=1, text="stuck")
+    cluster.run()
+    assert cluster.ends["ok"][::4] == [start + latency for start in starts]
+    for start, end in zip(starts[::period], cluster.ends["deadline_exceeded"], strict=True):
+        assert end <= start + latency + TIMEOUT
+
+
 @pytest.mark.parametrize("function", [RewardFunction, AsyncRewardFunction])
 def test_a_batch_ends_with_its_first_timeout(gateway: Gateway, function: Any) -> None:
     gateway.score = lambda _: failed("unavailable")

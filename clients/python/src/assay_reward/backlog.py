@@ -1,7 +1,7 @@
 """The rule for `score_many` and all reward functions: waiting behind your own work is no outage.
 
 A call's timeout counts from the last score of that call or of an earlier one. Scores of later calls do not count, so a
-stuck call fails.
+stuck call fails. Once a later request has passed it, it also holds nothing back.
 
 All requests go out at once, up to a bound, because slow answers do not prove that the cluster is full. Only if a
 request has expired, or is going to, are calls sent in order, at the pace of the recent scores.
@@ -48,6 +48,15 @@ class Turn:
     is_late: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The latest request of a call."""
+
+    conversations: int
+    sent_at: float
+    end: float
+
+
 class Call:
     """Rows that wait for their results together. A shared call has the rows of several callers."""
 
@@ -61,7 +70,9 @@ class Call:
         self.started_at = time.monotonic()
         self.renewed_at = -math.inf
         self.turn: Future[Turn] = Future()
-        self.request_end = math.inf
+        self.request: Request | None = None
+        self.is_passed = False
+        """True if a later request of its size had a quick answer. The queue is then not the reason for its wait."""
         self.has_expired = False
         """True from a request that was too late until the next score."""
         self.is_owed_trial = False
@@ -159,9 +170,12 @@ class Backlog:
                 if wants_turn and (turn := self._turn(call, place, window - earlier, is_crowded)):
                     call.turn.set_result(turn)
                 earlier += call.conversations
-                # if this request is going to expire, later ones would stand before its retry
-                seconds_left = call.request_end - time.monotonic()
-                is_crowded |= seconds_left < min(earlier / speed, self._gateways.timeout - self._pace.target_seconds)
+                if call.is_passed:
+                    window += call.conversations
+                elif call.request:
+                    # if this request is going to expire, later ones would stand before its retry
+                    seconds_needed = min(earlier / speed, self._gateways.timeout - self._pace.target_seconds)
+                    is_crowded |= call.request.end - time.monotonic() < seconds_needed
 
     def _may_have_trial(self, call: Call) -> bool:
         # without any score since the last trial, this is an outage, and the calls must not wait one after another
@@ -198,7 +212,7 @@ class Backlog:
             return None
 
         if time.monotonic() >= self._paced_until and not is_crowded:
-            return Turn(math.inf, self.deadline(call), is_ahead=call.request_end == math.inf)
+            return Turn(math.inf, self.deadline(call), is_ahead=call.request is None)
 
         oldest = next(iter(self._calls))
         # The second call sends single rows until it would outlive a stuck first one. More would starve a healthy
@@ -211,8 +225,8 @@ class Backlog:
     def _attempt(self, call: Call, turn: Turn, options: Options) -> Steps[Failure | None]:
         """Sends the rows of a turn. Returns their failure, unless they were only too many or too early."""
         rows = call.next_rows(turn)
-        call.request_end = turn.end
         sent_at = time.monotonic()
+        call.request = Request(sum(row.conversations for row in rows.values()), sent_at, turn.end)
         patience = Patience(self._gateways.timeout, time.monotonic, max_delay=self._pace.target_seconds)
         patience.end = max(turn.end, sent_at + self._min_seconds)
 
@@ -237,6 +251,12 @@ class Backlog:
 
         if failure is None:
             return None
+        if call.is_passed and isinstance(failure, Result):
+            call.failure = failure
+            call.is_owed_trial = False
+            return failure
+
+        call.is_passed = False
         if not _is_unavailable(failure):
             self._paced_until = time.monotonic() + PACED_TIMEOUTS * self._gateways.timeout
             if not call.has_expired and not patience.is_budget_spent:
@@ -282,11 +302,25 @@ class Backlog:
                 self._scored_at = max(self._scored_at, scored_at)
                 call.renewed_at = max(call.renewed_at, scored_at)
                 call.failure = None
-            if not failure and now - sent_at > self._gateways.timeout / 2:
-                self._slow_answer_at = now
+            if not failure:
+                call.is_passed = False
+                self._learn_of_queue(found, sent_at)
             self._pace.record(conversations, sent_at, now)
         self._schedule()
         return failure
+
+    def _learn_of_queue(self, found: dict[int, Results], sent_at: float) -> None:
+        """Takes a complete answer as a sign of a long queue, or marks the requests that it has passed."""
+        if time.monotonic() - sent_at > self._gateways.timeout / 2:
+            self._slow_answer_at = time.monotonic()
+            return
+
+        # neither a hit in the cache nor a much smaller request has waited in the same queue
+        computed = sum(result.ok and not result.cached for results in found.values() for result in results)
+        for call in itertools.islice(self._calls, self._max_requests):
+            request = call.request
+            if computed and request and call.turn.done() and request.sent_at < sent_at - self._min_seconds:
+                call.is_passed |= request.conversations <= max(computed, MIN_WINDOW)
 
 
 def _is_unavailable(failure: Failure | None) -> bool:

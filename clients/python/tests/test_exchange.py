@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from assay_reward import RefusedError, UnavailableError
-from assay_reward.exchange import Gateways, Lost, Patience, Pause, Query, Reply, Send, request
+from assay_reward.exchange import BusyError, Gateways, Lost, Patience, Pause, Query, Reply, Send, request
 
 
 class Play:
@@ -91,6 +91,13 @@ def test_a_backlog_returns_in_time_for_its_place_under_a_rate_limit() -> None:
         Play([limited, limited], timeout=16, max_delay=4)
     with pytest.raises(UnavailableError):
         Play([limited], timeout=16)
+
+
+def test_a_backlog_takes_back_a_starving_request_while_a_smaller_one_has_time() -> None:
+    limited = says(429, "limited", "1")
+    assert Play([limited] * 5 + [ANSWER], timeout=600, max_delay=150).answer
+    with pytest.raises(BusyError):
+        Play([limited] * 65, timeout=600, max_delay=150)
 
 
 def test_a_spent_budget_is_named_first_even_if_the_last_gateway_is_down() -> None:

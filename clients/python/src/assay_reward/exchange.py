@@ -170,6 +170,10 @@ class Patience:
         self.end += delay
         return True
 
+    def is_long(self, delay: float) -> bool:
+        """True if a wait exceeds `max_delay`, or would leave less than that for smaller requests."""
+        return self.max_delay is not None and delay > max(min(self.max_delay, self.left() - self.max_delay), 0)
+
     def pause(self, after: float = 0.0) -> Pause | None:
         """Returns the next pause, of at least `after` seconds; None if it exceeds the deadline."""
         seconds = self.longest * (1 + self.chance()) / 2
@@ -469,7 +473,7 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
         pause: Pause | None = Pause(0.0)
         if tries % len(gateways.urls) == 0:
             delay = min(delays, default=0.0)
-            is_long = not patience.excuse(answer, delay) and delay > (patience.max_delay or 0)
+            is_long = not patience.excuse(answer, delay) and patience.is_long(delay)
             pause = patience.pause(delay)
             is_busy = answer.status == 504 or is_long or (delay and pause is None)
             if is_busy and patience.max_delay and (gateways.waits_for_budget or not patience.is_budget_spent):

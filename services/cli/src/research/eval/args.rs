@@ -29,8 +29,8 @@ use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
     mut_arg("model", |model| model.required_unless_present_any(["offline_scores", "compare", REWARD_FLAG])),
     mut_arg("max_batch_tokens", |tokens| tokens.default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, None)),
     mut_arg("column", |column| column.value_parser(|text: &str| parse_pair_column(text, &[RUBRIC_FIELD])).help(
-        "Column to read as prompt, chosen, rejected, prompt_end, system, history, tools or rubric. All but the last \
-         are only for `pairs`. Example: chosen=better; a dot selects a field of an object, and rubric= reads no rubric"
+        "Column to read under another name. NAME is rubric, or for `pairs` also prompt, chosen, rejected, prompt_end, \
+         system, history or tools. Example: chosen=better; a dot selects a field of an object, and rubric= reads no rubric"
     )),
     mut_arg("truncate", |truncate| truncate.help(
         "Side to truncate longer conversations on; none refuses them [default: set by the benchmark]"

@@ -49,3 +49,28 @@ fn select_counts_turned_pairs_and_names_the_columns_of_their_sides() {
         assert_eq!(log.matches("chosen_rating").count(), turned, "{log}");
     }
 }
+
+#[test]
+fn decontaminate_finds_each_form_of_a_question_and_counts_it_once() {
+    let plain = json!({"prompt": QUESTION});
+    let in_input = json!({"instruction": "Answer.", "input": QUESTION});
+    let before_input = json!({"instruction": QUESTION, "input": "Some other words. ".repeat(10)});
+    let in_history = json!({"instruction": "Go on.", "history": [[QUESTION, "Rain."]]});
+    let after_history = json!({"instruction": QUESTION, "history": [["Hello.", "Hello."]]});
+
+    for (training, evaluation, flags) in [
+        (&in_input, &plain, "--column prompt=instruction"),
+        (&plain, &in_input, "--against-column instruction"),
+        (&plain, &before_input, "--ngram 8 --covered 0.5"),
+        (&plain, &before_input, ""),
+        (&in_history, &plain, ""),
+        (&after_history, &plain, ""),
+    ] {
+        let folder = Workdir::with_rows([training.clone(), json!({"instruction": "Answer.", "input": "Is it late?"})]);
+        folder.write("bench.jsonl", &evaluation.to_string());
+        let log = folder.run(&format!("decontaminate rows.jsonl --against bench.jsonl --output out {flags}"));
+        assert!(!log.contains("WARN"), "{log}");
+        assert_eq!(json!(folder.rows("out/removed.jsonl")), json!([training]), "{flags}");
+        assert_eq!(folder.rows("out/matches.jsonl")[0]["matches"].as_array().unwrap().len(), 1);
+    }
+}

@@ -12,7 +12,7 @@ use crate::{ItemError, Message, Role};
 /// The system text and the earlier turns of a row's conversations.
 pub(super) struct Preamble {
     system: String,
-    history: Vec<Message>,
+    pub(super) history: Vec<Message>,
 }
 
 impl Preamble {

@@ -3,6 +3,7 @@
 use super::block::read_text;
 use super::column::{NO_NAMES, RowColumns, parse_value, present_json, prompt_layout, row_error};
 use super::names::{PROMPT_END, role_alias};
+use super::preamble::Preamble;
 use super::row::{Record, split_elements};
 use crate::rendered::parse_transcript;
 use crate::{ItemError, Message, Role};
@@ -12,16 +13,29 @@ const PROMPT_COLUMNS: [&str; 4] = ["prompt", "instruction", "question", "problem
 
 /// Returns the first message of the user, in the `named` column or a usual one. A prompt that is a text stays whole.
 ///
+/// Another data set may have it in any of the returned forms: with Alpaca's `input`, without it, or as `history` starts.
+///
 /// # Errors
 /// If there is no such column, or no user message.
-pub fn first_question(row: &impl Record, named: Option<&str>) -> Result<String, ItemError> {
-    if let Some(column) = named {
-        return read_question(row, column);
-    }
-    if let Some(column) = PROMPT_COLUMNS.into_iter().find(|column| present_json(row, column).is_some()) {
-        return Ok(read_question(row, column)? + &prompt_end(row, column));
+pub fn first_question(row: &impl Record, named: Option<&str>) -> Result<Vec<String>, ItemError> {
+    let mut forms = Vec::new();
+    if let Some(column) = named.or_else(|| PROMPT_COLUMNS.into_iter().find(|name| present_json(row, name).is_some())) {
+        let question = read_question(row, column)?;
+        forms.extend(prompt_end(row, column).map(|end| format!("{question}\n{end}")));
+        forms.push(question);
+    } else {
+        forms.push(conversation_question(row)?);
     }
 
+    if present_json(row, "history").is_some()
+        && let Ok(preamble) = Preamble::read(&RowColumns::new(row, &NO_NAMES))
+    {
+        forms.extend(user_text("history", &preamble.history).ok());
+    }
+    Ok(forms)
+}
+
+fn conversation_question(row: &impl Record) -> Result<String, ItemError> {
     let usual = RowColumns::new(row, &NO_NAMES);
     let Some(name) = ["messages", "prompt", "chosen"].into_iter().find(|name| usual.has(name)) else {
         let advice =
@@ -38,14 +52,15 @@ pub fn first_question(row: &impl Record, named: Option<&str>) -> Result<String, 
 }
 
 /// Returns the line that a layout appends to a prompt, such as Alpaca's `input`.
-fn prompt_end(row: &impl Record, column: &str) -> String {
+fn prompt_end(row: &impl Record, column: &str) -> Option<String> {
     if let Some([("prompt", prompt), (PROMPT_END, end), ..]) = prompt_layout(row).map(|layout| layout.columns)
         && *prompt == column
         && let Some(Ok(text)) = present_json(row, end).map(serde_json::from_str::<String>)
+        && !text.is_empty()
     {
-        return format!("\n{text}");
+        return Some(text);
     }
-    String::new()
+    None
 }
 
 fn read_question(row: &impl Record, column: &str) -> Result<String, ItemError> {

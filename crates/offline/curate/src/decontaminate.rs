@@ -36,6 +36,8 @@ pub struct Prompts {
     words: Vec<u32>,
     /// Position of each prompt in `words`.
     starts: Vec<usize>,
+    /// For each of `starts`, the index in [`Match::prompt`]. The forms of one prompt share it.
+    indices: Vec<usize>,
     /// Positions of the n-grams in `words`, sorted by the words that start there.
     order: Vec<NgramStart>,
     filter: BloomFilter,
@@ -134,6 +136,12 @@ impl ContaminationRule {
 impl Prompts {
     /// Indexes prompts in their order.
     pub fn new<T: AsRef<str>>(rule: ContaminationRule, prompts: impl IntoIterator<Item = T>) -> Self {
+        Self::with_forms(rule, prompts.into_iter().enumerate())
+    }
+
+    /// Indexes texts, each with the ascending index of its prompt. The rule applies to each form of a prompt alone.
+    pub fn with_forms<T: AsRef<str>>(rule: ContaminationRule, forms: impl IntoIterator<Item = (usize, T)>) -> Self {
+        let (indices, prompts): (Vec<usize>, Vec<T>) = forms.into_iter().unzip();
         let rule = ContaminationRule { ngram: rule.ngram.max(1), ..rule };
 
         let mut vocabulary = HashMap::<Box<[u8]>, u32>::new();
@@ -170,7 +178,7 @@ impl Prompts {
             |start: &NgramStart| &words[start.position..words.len().min(start.position + rule.max_compared_words())];
         order.par_sort_unstable_by_key(|start| (start.first_words, window(start), start.position));
 
-        Self { rule, vocabulary, words, starts, order, filter }
+        Self { rule, vocabulary, words, starts, indices, order, filter }
     }
 
     /// Creates a searcher, which can be used by one thread at a time.
@@ -209,7 +217,9 @@ impl Prompts {
     /// Returns the number of prompts with fewer words than an n-gram. No text can match them, not even an identical
     /// one.
     pub fn too_short(&self) -> usize {
-        (0..self.starts.len()).filter(|prompt| self.word_count(*prompt) < self.rule.ngram).count()
+        let forms = Vec::from_iter(0..self.starts.len());
+        let prompts = forms.chunk_by(|a, b| self.indices[*a] == self.indices[*b]);
+        prompts.filter(|forms| forms.iter().all(|form| self.word_count(*form) < self.rule.ngram)).count()
     }
 
     /// Returns the number of words in a prompt.
@@ -295,6 +305,8 @@ impl Searcher<'_> {
             let by_covered = b.covered.total_cmp(&a.covered);
             if min_covered > 0.0 { by_covered.then(by_words) } else { by_words.then(by_covered) }
         });
+        let mut listed = HashSet::new();
+        matches.retain(|found| listed.insert(found.prompt));
         (!matches.is_empty()).then_some(Contamination { matches, more })
     }
 
@@ -314,7 +326,7 @@ impl Searcher<'_> {
         let words =
             word_ranges[longest.position..longest.position + longest.length].iter().map(|range| self.words.text(range));
         Match {
-            prompt: longest.prompt,
+            prompt: self.prompts.indices[longest.prompt],
             words: longest.length,
             ngram: String::from_utf8_lossy(&words.collect::<Vec<_>>().join(&b' ')).into_owned(),
             covered: covered as f64 / self.prompts.word_count(longest.prompt) as f64,

@@ -6,7 +6,8 @@ use super::*;
 use crate::JsonRow;
 
 fn first(row: &Value, column: Option<&str>) -> Result<String, String> {
-    first_question(&JsonRow::parse(row.to_string().as_bytes()).unwrap(), column).map_err(|error| error.to_string())
+    let forms = first_question(&JsonRow::parse(row.to_string().as_bytes()).unwrap(), column);
+    forms.map(|forms| forms[0].clone()).map_err(|error| error.to_string())
 }
 
 #[test]

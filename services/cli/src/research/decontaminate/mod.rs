@@ -61,7 +61,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
 
 fn search_row(searcher: &mut Searcher, row: Unparsed, column: Option<&str>) -> Result<SearchedRow, BadRow> {
     let row = row.parse()?;
-    let contamination = searcher.search(&first_turn(&row, column)?);
+    let contamination = first_turn(&row, column)?.iter().find_map(|form| searcher.search(form));
     Ok(SearchedRow { row, contamination })
 }
 

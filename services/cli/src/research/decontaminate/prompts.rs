@@ -29,8 +29,8 @@ impl EvaluationPrompts {
         for row in Rows::chain_files(files.iter().map(|path| Rows::open(path))) {
             let place = row.place().clone();
             match row.parse().and_then(|row| first_turn(&row, column)) {
-                Ok(prompt) => {
-                    prompts.push(prompt);
+                Ok(forms) => {
+                    prompts.extend(forms.into_iter().map(|form| (places.len(), form)));
                     places.push(place);
                 }
                 Err(bad_row) => bad_rows.add(bad_row),
@@ -44,7 +44,7 @@ impl EvaluationPrompts {
             }
         }
 
-        let prompts = Prompts::new(rule, prompts);
+        let prompts = Prompts::with_forms(rule, prompts);
         let short_prompts = prompts.too_short();
         if short_prompts > 0 {
             tracing::warn!(
@@ -56,8 +56,8 @@ impl EvaluationPrompts {
     }
 }
 
-/// Returns the text of a row that is compared.
-pub(super) fn first_turn(row: &Row, column: Option<&str>) -> Result<String, BadRow> {
+/// Returns the texts of a row that are compared.
+pub(super) fn first_turn(row: &Row, column: Option<&str>) -> Result<Vec<String>, BadRow> {
     conversation::first_question(row, column).map_err(|error| {
         if row.json_text("scores").is_some() && RowResults::new(row).lacks_input() {
             return row.error("it has only results: score the rows again with --with-input");

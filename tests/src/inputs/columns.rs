@@ -65,3 +65,56 @@ fn the_log_shows_a_column_that_becomes_the_system_prompt() {
     let folder = Workdir::with_rows([json!({"system": "baseline-3", "prompt": "Morning.", "response": "Morgen."})]);
     folder.check("score model --input rows.jsonl --system-message join", 0, "system=system");
 }
+
+#[test]
+fn a_rendered_copy_hides_neither_half_of_a_row() {
+    let mut row = json!({"instruction": "Add.", "input": "2 + 2", "output": "4"});
+    let folder = Workdir::with_rows([row.clone()]);
+    row["text"] = "2 + 2 is 4".into();
+    folder.write("copy.jsonl", &row.to_string());
+
+    for column in ["prompt=instruction", "response=output"] {
+        let (scores, log) = score(&folder, "copy.jsonl", column);
+        assert!(scores[0].is_number() && scores == score(&folder, "rows.jsonl", column).0, "{log}");
+    }
+    let (_, log) = score(&folder, "copy.jsonl", "text=text");
+    assert!(log.contains("in place of text") && !log.contains("prompt_end"), "{log}");
+}
+
+#[test]
+fn the_advice_for_responses_in_objects_or_whole_conversations_works() {
+    let whole = |text| json!([{"role": "user", "content": "2 + 2?"}, {"role": "assistant", "content": text}]);
+    let objects = json!({"prompt": "2 + 2?", "answers": [{"model": "small", "answer": "4", "rank": 1}]});
+    let conversations = json!({"a": whole("4"), "b": whole("5")});
+
+    for (row, flags, advice) in [
+        (objects, "--column responses=answers", "--column responses=answers.answer"),
+        (conversations, "--column responses=a --column responses=b", "--column chosen=a --column rejected=b"),
+    ] {
+        let folder = Workdir::with_rows([row]);
+        folder.check(&format!("score model --input rows.jsonl {flags}"), 1, advice);
+        folder.run(&format!("score model --input rows.jsonl {advice}"));
+    }
+}
+
+#[test]
+fn select_asks_for_new_scores_if_a_column_changes_the_text() {
+    let folder = Workdir::with_rows([json!({"instruction": "Add.", "input": "2 + 2", "chosen": "4", "rejected": "5"})]);
+    let warning = "changes the text that was scored";
+    for file in ["scored.jsonl", "scored.csv"] {
+        folder.run(&format!("score model --input rows.jsonl --column prompt=instruction --with-input --output {file}"));
+        let select = format!("select pairs {file} --output pairs.jsonl");
+        folder.check(&select, 0, "score the rows again");
+        folder.check(&format!("{select} --column prompt_end=input"), 0, warning);
+        assert!(!folder.run(&format!("{select} --column prompt=instruction --column chosen=chosen")).contains(warning));
+    }
+}
+
+#[test]
+fn select_suggests_the_path_of_a_field_to_rank_by() {
+    let row =
+        |right: u8| json!({"prompt": "q", "response": right.to_string(), "metadata": {"right": right}, "scores": [1]});
+    let folder = Workdir::with_rows([row(0), row(1)]);
+    folder.check("select pairs rows.jsonl --output out.jsonl --rank-by right", 2, "pass --rank-by metadata.right");
+    folder.run("select pairs rows.jsonl --output out.jsonl --rank-by metadata.right");
+}

@@ -88,7 +88,7 @@ impl ColumnNames {
         self.columns_of(name).next().is_some()
     }
 
-    fn columns_of(&self, name: &str) -> impl Iterator<Item = &str> {
+    pub(super) fn columns_of(&self, name: &str) -> impl Iterator<Item = &str> {
         self.pairs.iter().filter(move |(mapped_name, _)| mapped_name == name).map(|(_, column)| column.as_str())
     }
 
@@ -188,6 +188,8 @@ impl<'a, R: Record> RowColumns<'a, R> {
         }
 
         let mut usual = Self::new(self.row, &NO_NAMES);
+        // a rendered copy, as in Alpaca, has no halves
+        usual.found.retain(|found| found.name != "text");
         if !usual.awaits_response() || usual.has("prompt") {
             usual.found.retain(|found| found.name != "messages");
         }

@@ -388,7 +388,8 @@ fn parse_response(
     match (value, prompt) {
         (Value::String(text), Some(prompt)) => Ok(prompt.input(Response::generated(text))),
         (Value::String(text), None) => read_transcript(&text, options).ok_or_else(|| {
-            row_error(format!("{path} is text, but the row has no prompt: add one, or name its column"))
+            let advice = "rename its column to prompt, or use --column if the command has it";
+            row_error(format!("{path} is text, but the row has no prompt: {advice}"))
         }),
         (messages, Some(prompt)) => Ok(prompt.input(Response::from_messages(path, messages, &prompt.messages)?)),
         (messages, None) => parse_response(path, messages, Some(&RowPrompt::new(Vec::new(), options)), options),

@@ -18,7 +18,7 @@ use super::column::{ColumnNames, RowColumns, row_error};
 use super::comparison::Comparison;
 use super::leftovers::unread_columns;
 use super::messages::{decode_messages, is_message};
-use super::names::{KIND_COLUMNS, OUTPUT_ITEMS, RESPONSE_COLUMNS, TOKEN_TYPES};
+use super::names::{KIND_COLUMNS, OUTPUT_ITEMS, RESPONSE_COLUMNS, TOKEN_TYPES, is_annotation};
 use super::preamble::Preamble;
 use super::response::Response;
 use super::rollout::read_rollout;
@@ -200,9 +200,13 @@ impl<R: Record> RowColumns<'_, R> {
     /// Returns the error for responses without a prompt.
     fn missing_prompt(&self, responses_column: &str) -> ItemError {
         let problem = self.missing("prompt");
+        let as_pair = match Vec::from_iter(self.names.columns_of("responses"))[..] {
+            [a, b] => format!("; for whole conversations, pass only --column chosen={a} --column rejected={b}"),
+            _ => String::new(),
+        };
         row_error(format!(
             "the prompt of {responses_column} is missing or empty: {problem}; \
-             if it has another name, add --column prompt=COLUMN"
+             if it has another name, add --column prompt=COLUMN{as_pair}"
         ))
     }
 
@@ -322,13 +326,26 @@ impl<R: Record> RowColumns<'_, R> {
         let mut spread = self.all().iter().filter(|found| self.has_spread_responses && found.name == "responses");
         for (index, value) in values.into_iter().enumerate() {
             let path = spread.next().map_or_else(|| format!("responses[{index}]"), |found| found.column.to_owned());
-            let response = Response::parse(&path, value, messages);
+            let object_error = self.object_error(&path, &value);
+            let response = Response::parse(&path, value, messages).map_err(|error| object_error.unwrap_or(error));
             failures.push(response.as_ref().err().or(prompt.as_ref().err()).cloned());
             responses.extend(response.ok());
         }
 
         let inputs = prompt.map(|prompt| prompt.inputs(responses));
         Ok(Conversations::new(failures, inputs.unwrap_or_default()))
+    }
+
+    /// Returns the error for an object in a named list of responses, with the fields that may hold its text.
+    fn object_error(&self, path: &str, value: &Value) -> Option<ItemError> {
+        if !self.names.has("responses") || self.has_spread_responses || is_message(value) {
+            return None;
+        }
+
+        let texts = value.as_object()?.iter().filter(|(field, value)| value.is_string() && !is_annotation(field));
+        let choices = Vec::from_iter(texts.map(|(field, _)| format!("responses={}.{field}", self.column("responses"))));
+        let found = format!("an object: select its text with --column {}", choices.join(" or "));
+        (!choices.is_empty()).then(|| ItemErrorKind::NotText(found).at(path))
     }
 
     /// Returns the elements of `responses`, or the value of `response` or `completion`.

@@ -56,15 +56,28 @@ fn warn_of_unnamed_columns(columns: &RowColumns<'_, impl Record>, inputs: &[Inpu
             && let Some(part) = present_json(columns.row, column).and_then(|json| missing_part(name, json, inputs))
             && WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(name)
         {
-            let advice = match part {
-                TextKind::SecondText => format!(": --column {PROMPT_END}={column} appends it to the prompt"),
-                TextKind::OtherTurns => format!(": --column history={column} puts it before the prompt"),
-                TextKind::System => format!(": --column system={column} makes it the system prompt"),
-                _ => String::new(),
-            };
+            let advice = advice_for(columns, column, part);
             tracing::warn!("the column {column} does not reach the model ({}){advice}", Unread::from(part));
         }
     }
+}
+
+/// Returns the way to include a column that is left over; empty if no flag does that.
+fn advice_for(columns: &RowColumns<'_, impl Record>, column: &str, part: TextKind) -> String {
+    let has_text_prompt = columns.json("prompt").is_some_and(|json| json.starts_with('"'));
+    let advice = match part {
+        _ if columns.has("text") => "name a prompt and a response with --column, in place of text".to_owned(),
+        TextKind::SecondText if has_text_prompt => format!("--column {PROMPT_END}={column} appends it to the prompt"),
+        TextKind::OtherTurns => format!("--column history={column} puts it before the prompt"),
+        TextKind::System => format!("--column system={column} makes it the system prompt"),
+        _ => return String::new(),
+    };
+
+    // a table has a numbered column for each response
+    if columns.row.columns().any(|name| ["scores", "scores_1"].contains(&name)) {
+        return format!(": {advice}; stored scores do not change, so score the rows again in that way");
+    }
+    format!(": {advice}")
 }
 
 /// Returns the part that a column holds, if the inputs lack its text.

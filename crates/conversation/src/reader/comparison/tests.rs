@@ -50,7 +50,7 @@ fn invalid_comparisons_are_refused_with_a_reason() {
         (json!({"prompt": "a", "chosen": "4"}), "no column rejected, it has prompt, chosen"),
         (
             json!({"chosen": "4", "rejected": "5"}),
-            "chosen is text, but the row has no prompt: add one, or name its column",
+            "chosen is text, but the row has no prompt: rename its column to prompt, or use --column if the command has it",
         ),
         (json!({"prompt": "a", "chosen": [], "rejected": "5"}), "chosen is an empty list"),
         (json!({"chosen": [question], "rejected": [question]}), "chosen does not end with the assistant's turn"),

@@ -105,7 +105,11 @@ fn select(args: &Args, sources: Vec<Source<'_>>, writer: &mut Writer) -> Result<
         if let Some(column) = &args.rank_by
             && summary.scored_responses > 0
         {
-            bail!("no scored response has a number in the column {column}: check --rank-by");
+            let advice = match &summary.ranking_field {
+                Some(path) => format!("pass --rank-by {path}"),
+                None => "check --rank-by".to_owned(),
+            };
+            bail!("no scored response has a number in the column {column}: {advice}");
         }
         bail!("no row can be used as an output of `assay score --with-input`{}", first_problem(&summary.bad_rows));
     }

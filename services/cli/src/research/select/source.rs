@@ -1,6 +1,6 @@
 //! Finds the responses and their values in the rows of one scored file.
 
-use conversation::{StoredResult, find_column, find_column_in_any_case, spelling_of};
+use conversation::{ColumnNames, Conversations, StoredResult, find_column, find_column_in_any_case, spelling_of};
 use curate::{Candidate, GroupKey, RowResponses};
 use job::{FinishedFile, RowResults, ScoredFile};
 use records::{BadRow, Row};
@@ -40,6 +40,18 @@ impl<'a> Source<'a> {
         is_parquet && !self.args.unchecked && (self.scored.file.manifest.is_none() || self.scored.file.is_edited)
     }
 
+    /// True if `--column` gives a row other conversations than it was scored with. Renamed columns do not count.
+    pub(super) fn changes_text(&self, row: &Row) -> bool {
+        let ScoredFile { file, names, options, .. } = &self.scored;
+        let Some(manifest) = &file.manifest else { return false };
+        if manifest.header.columns == names.pairs {
+            return false;
+        }
+
+        let scored = Conversations::read(row, &ColumnNames::new(manifest.header.columns.clone()), *options).inputs;
+        !scored.is_empty() && scored != Conversations::read(row, names, *options).inputs
+    }
+
     pub(super) fn has_declared_format(&self) -> bool {
         self.scored.options.format.is_declared()
     }
@@ -69,6 +81,14 @@ impl<'a> Source<'a> {
             Some(column) => ranking_values(row, column, results.len())?,
             None => results.iter().map(|result| result.score).collect(),
         };
+        if let Some(column) = &self.args.rank_by
+            && values.is_empty()
+            && summary.ranking_field.is_none()
+        {
+            let mut paths = row.columns().map(|outer| format!("{outer}.{column}"));
+            summary.ranking_field =
+                paths.find(|path| columns.numbers(path).unwrap_or_default().iter().any(Option::is_some));
+        }
 
         let substitutes = columns.substitutes();
         let mut candidates = Vec::with_capacity(scored);

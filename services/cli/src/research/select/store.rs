@@ -39,6 +39,7 @@ impl<'a> RowStore<'a> {
     ) -> Result<()> {
         let mut strings = StringColumns::default();
         let may_have_lost_types = source.may_have_lost_types();
+        let mut has_other_text = false;
         for row in source.scored.rows()? {
             if may_have_lost_types && let Ok(Ok(row)) = &row {
                 strings.observe(row);
@@ -47,6 +48,7 @@ impl<'a> RowStore<'a> {
             match row?.and_then(|row| Ok((source.candidates(&row, self.spool.end(), summary)?, row))) {
                 Ok((found, _)) if found.is_empty() => {}
                 Ok((found, row)) => {
+                    has_other_text = has_other_text || source.changes_text(&row);
                     self.spool.push(&row).context(SPOOL_ERROR)?;
                     candidates.extend(found);
                 }
@@ -54,6 +56,12 @@ impl<'a> RowStore<'a> {
             }
         }
 
+        if has_other_text {
+            let name = &source.scored.name;
+            tracing::warn!(
+                "--column changes the text that was scored in {name}: score the rows again with these columns"
+            );
+        }
         strings.check(&source.scored.name)?;
         self.sources.push((self.spool.end(), source));
         Ok(())

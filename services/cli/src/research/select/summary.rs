@@ -34,6 +34,8 @@ pub(super) struct Summary {
     pub(super) side_columns: BTreeSet<String>,
     /// The first row that lacks the numbers which it names.
     pub(super) missing_numbers: Option<BadRow>,
+    /// The path of a field with the name in `--rank-by`, in a row without such a column.
+    pub(super) ranking_field: Option<String>,
     dropped_groups: BTreeMap<NoSelection, usize>,
     dropped_responses: BTreeMap<Dropped, usize>,
 }

@@ -80,20 +80,25 @@ impl Variant {
         Encoder::new(&self.sources()?).map_err(|error| text::tokenizer_error(&self.checkpoint, &error))
     }
 
-    /// Logs where the trainer may have used another rule than the files show.
-    fn warn_about_uncertain_rule(&self, encoder: &Encoder) {
-        let Some(SelectedHead { head, rival, .. }) = &self.selected_head else { return };
-        let source = head.source;
-        let config = self.checkpoint.config.display();
-
-        if let Some(rival) = rival {
+    /// Logs if the files have the fields of another trainer than the one whose rule is used.
+    pub fn warn_about_rival_head(&self) {
+        if let Some(SelectedHead { head, rival: Some(rival), .. }) = &self.selected_head {
             tracing::warn!(
-                "{config}: the model is read by the rule of {source}, which has saved it, but has fields of {}: if that \
-                 has trained it, pass --reward-head {}",
+                "{}: the model is read by the rule of {}, which has saved it, but has fields of {}: if that has trained \
+                 it, pass --reward-head {}",
+                self.checkpoint.config.display(),
+                head.source,
                 rival.source,
                 rival.id
             );
         }
+    }
+
+    /// Logs where the trainer may have used another rule than the files show.
+    fn warn_about_uncertain_rule(&self, encoder: &Encoder) {
+        let Some(SelectedHead { head, .. }) = &self.selected_head else { return };
+        let source = head.source;
+        self.warn_about_rival_head();
 
         let adapter_training_args = self.checkpoint.adapter.as_ref().map(|adapter| &adapter.training_args);
         let is_from_trainer = adapter_training_args.unwrap_or(&self.checkpoint.training_args).is_some();

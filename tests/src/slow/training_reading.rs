@@ -178,6 +178,10 @@ fn an_adapter_is_merged_without_training_and_is_then_a_backbone() {
         folder.check(&format!("{command} --reward adapted.toml"), 2, "repeat its `assay train` with --merge");
     }
 
+    for command in [next[0], next[1], "train --pairs rows.jsonl --output next"] {
+        folder.check(&format!("{command} --model other --adapter out"), 2, "an adapter is no backbone");
+    }
+
     let saved = || fs::metadata(folder.path("out/state.safetensors")).unwrap().modified().unwrap();
     let before = saved();
     for output in ["out", "out", "direct"] {
@@ -212,4 +216,28 @@ fn a_run_that_began_with_the_rules_of_transformers_keeps_them() {
         assert_eq!(trained(), before);
         assert!(!folder.run(&format!("{line}-new")).contains("lacks the token rules"));
     }
+}
+
+#[test]
+fn a_backbone_with_fields_of_openrlhf_gets_the_warning_of_score() {
+    let folder = with_plain_pairs();
+    let model = ModelFolder::copy_golden("qwen3").set("config.json", &json!({"value_head_prefix": "score"}));
+    let commands = [TRAIN, "fit --pairs rows.jsonl", "recipe export trl --pairs rows.jsonl"];
+
+    for (index, command) in commands.iter().enumerate() {
+        let line = format!("{command} --model {} --output out{index}", model.path_str());
+        assert_eq!(folder.run(&line).matches("pass --reward-head openrlhf").count(), 1, "{line}");
+        assert!(!folder.run(&format!("{line}-new --reward-head openrlhf")).contains("--reward-head"), "{line}");
+    }
+}
+
+#[test]
+fn a_run_with_another_reading_is_described_by_its_flags() {
+    let folder = with_plain_pairs();
+    let train = format!("{TRAIN} model --output out");
+    folder.run(&train);
+
+    let flags = "--max-length 500 --truncate none --strict-special-tokens --reasoning drop";
+    folder.check(&format!("{train} {flags}"), 2, &format!("(the defaults, now {flags})"));
+    folder.check(&format!("{train} --bos two"), 2, "other token rules, as set by --bos");
 }

@@ -38,6 +38,7 @@ impl Classifier {
         // files that leave their head in doubt have no rules to keep
         let Ok(served) = assembly::open(&spec.model, &spec.hub, Purpose::Compute) else { return Ok(plain) };
         let Some(own) = &served.main.selected_head else { return Ok(plain) };
+        served.main.warn_about_rival_head();
         if served.rules() == plain.backbone.rules() {
             return Ok(plain);
         }

@@ -22,6 +22,30 @@ pub(super) fn train_reading(limits: &LimitArgs, rules: &str) -> String {
     format!("{}{rules}", limits_text(limits))
 }
 
+/// Describes the difference between two results of [`train_reading`], as flags.
+#[cfg(feature = "train")]
+pub(super) fn describe_change(stored: &str, current: &str) -> String {
+    let [stored, current] = [stored, current].map(|reading| {
+        let fields = reading.trim_start_matches("LimitArgs { ").split(" }").next().unwrap_or_default();
+        let mut flags = Vec::new();
+        for (name, value) in fields.split(", ").filter_map(|field| field.split_once(": ")) {
+            let flag = format!("--{}", name.replace('_', "-"));
+            match value {
+                "None" | "false" => {}
+                "true" => flags.push(flag),
+                _ if name == "policy_format" => flags.extend([flag, value.to_owned()]),
+                _ => flags.extend([flag, value.trim_start_matches("Some(").trim_end_matches(')').to_lowercase()]),
+            }
+        }
+        if flags.is_empty() { "the defaults".to_owned() } else { flags.join(" ") }
+    });
+
+    if stored == current {
+        return "other token rules, as set by --bos, --reward-head or --chat-template".to_owned();
+    }
+    format!("{stored}, now {current}")
+}
+
 fn limits_text(limits: &LimitArgs) -> String {
     // without `..`, so that a new flag cannot be forgotten here
     let LimitArgs { max_length, truncate, messages } = *limits;

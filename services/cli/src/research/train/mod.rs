@@ -156,9 +156,13 @@ fn check_origin(origin: &Value, mut saved_origin: Value, sampled_digest: &str) -
     }
 
     if let Some(ChangedField { name, current, stored }) = job::first_changed_field(origin, &saved_origin)? {
+        let change = match (name.as_str(), stored.as_str(), current.as_str()) {
+            ("reading", Some(stored), Some(current)) => identity::describe_change(stored, current),
+            _ => format!("{stored}, now {current}"),
+        };
         bail!(
-            "the folder has a run with a different {name} ({stored}, now {current}): choose another folder, or remove \
-             this one to start over"
+            "the folder has a run with a different {name} ({change}): choose another folder, or remove this one to \
+             start over"
         );
     }
     Ok(())

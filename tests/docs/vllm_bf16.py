@@ -69,17 +69,20 @@ def time_vllm() -> float:
     return time.perf_counter() - start
 
 
-def check_speed() -> None:
+def measure_overhead() -> float:
     rounds = []
     for _ in range(ROUNDS):
         # the periodic checks must not slow the run without a gateway
         with serve("--reward", "vllm.toml") as url:
+            before = computed_tokens()
             seconds = time_gateway(url)
+            tokens = computed_tokens() - before
         classify([1, 2])
         rounds.append((seconds, time_vllm()))
+        print(f"{seconds:.1f} s for {tokens:.0f} tokens through the gateway, {rounds[-1][1]:.1f} s without", flush=True)
     gateway, alone = map(statistics.median, zip(*rounds, strict=True))
     print(f"an RL step takes {gateway:.2f} s through the gateway and {alone:.2f} s without: {gateway / alone:.3f}")
-    assert gateway / alone <= MAX_OVERHEAD, rounds
+    return gateway / alone
 
 
 def computed_tokens() -> float:
@@ -163,13 +166,15 @@ def check_wrong_engines() -> None:
 def main() -> None:
     with guide.in_new_folder():
         check_guide()
-        check_speed()
+        overhead = measure_overhead()
         with serve("--reward", "vllm.toml") as url:
             check_salt(url)
             check_load(url)
         check_honest("idle", 1)
         check_honest("busy", 16)
         check_wrong_engines()
+    # this comes last, because a busy machine can fail it
+    assert overhead <= MAX_OVERHEAD, overhead
 
 
 if __name__ == "__main__":

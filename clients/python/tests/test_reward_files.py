@@ -49,10 +49,21 @@ def test_serve_takes_a_reward_file_whose_options_stay(tmp_path: Path, assay: Ass
 
 
 @pytest.mark.parametrize("missing", [-50, 0, "lowest"])
-def test_an_empty_answer_has_the_fallback_as_its_score(assay: Assay, missing: Any) -> None:
+@pytest.mark.parametrize("response", ["", "<answer></answer>"])
+def test_an_empty_answer_has_the_fallback_as_its_score(assay: Assay, missing: Any, response: str) -> None:
     with Client(assay.url, missing=missing) as client:
-        answer, empty = client.score(prompt="12 - 4?", responses=["8", ""])
+        answer, empty = client.score(prompt="12 - 4?", responses=["8", response])
     assert empty.score == empty.substitute == (answer.score if missing == "lowest" else missing)
+
+
+def test_empty_tags_keep_their_score_only_for_older_clients(assay: Assay) -> None:
+    responses = ["<answer></answer>", ""]
+    assert RewardFunction(assay.url, missing=-50)(prompts=["p", "p"], completions=responses) == [-50, -50]
+
+    body = {"items": [{"prompt": "p", "responses": responses}], "options": {"missing": 0}}
+    tags, empty = httpx2.post(f"{assay.url}/assay/v1/score", json=body, trust_env=False).json()["items"][0]["results"]
+    assert (tags["status"], tags.get("substitute"), tags["unread"]) == ("ok", None, ["no_answer"])
+    assert empty["status"] == "invalid"
 
 
 def test_a_run_counts_an_empty_answer_as_a_fallback(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

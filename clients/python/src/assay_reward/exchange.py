@@ -381,6 +381,8 @@ def tokens(gateways: Gateways, row: Encoded, options: Options) -> Steps[list[Tok
 
 def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> bytes:
     sent = {name: value for name, value in {**gateways.options, **options}.items() if name != "is_evaluation"}
+    if type(sent.get("missing")) is int:
+        sent["missing"] = float(sent["missing"])  # the gateway knows older clients by the integer 0
     merged = json.dumps(sent, separators=(",", ":")).encode()
     return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), merged)
 

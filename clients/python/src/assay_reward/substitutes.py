@@ -80,7 +80,7 @@ class Substitutes:
     def needs_own_scores(self, results: Sequence[Result]) -> bool:
         """True if the marks have left no lowest score. With `OWN_SCORES`, empty answers then keep theirs."""
         has_empty_answer = any(result.substitute_reason == "no_answer" for result in results)
-        is_marked = all(not result.ok and not result.criteria for result in results)
+        is_marked = all(not result.ok and not result.criteria for result in map(without_fallback_score, results))
         return self._missing == "lowest" and has_empty_answer and is_marked
 
     def rewards(self, rows: Sequence[Row], results: Sequence[Result], model: ServedModel) -> list[Any]:

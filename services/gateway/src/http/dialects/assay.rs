@@ -85,9 +85,6 @@ pub(in crate::http) struct RowTexts {
 struct ParsedRequest {
     rows: ParsedRows,
     options: CallOptions,
-    /// True if the body's `missing` is the integer 0. Python's reward functions send that in place of their fallback
-    /// reward, and replace only failures. With a score, giving up would earn 0.
-    has_placeholder: bool,
 }
 
 /// The conversations of an item: one, or as many as there are responses.
@@ -302,8 +299,7 @@ fn rows_schema(_: &mut SchemaGenerator) -> Schema {
 
 async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     let caller = request.caller()?;
-    let ParsedRequest { rows: ParsedRows { failures, inputs }, options, has_placeholder } =
-        parse_request(&mut request)?;
+    let ParsedRequest { rows: ParsedRows { failures, inputs }, options } = parse_request(&mut request)?;
 
     let scoring = &request.state.scoring;
     let CallAnswers { answers, weights, times, warnings } = if inputs.is_empty() {
@@ -313,7 +309,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
     };
     let mut answers = merge_failures(failures, answers, Answer::failed);
     for answer in answers.iter_mut().flatten() {
-        if has_placeholder && answer.substitute.is_some() && answer.result.is_ok() {
+        if options.has_placeholder && answer.substitute.is_some() && answer.result.is_ok() {
             answer.result = Err(Problem::no_answer());
         }
     }
@@ -336,7 +332,7 @@ async fn score(mut request: DialectRequest) -> Result<Response, Problem> {
 
 async fn tokenize(mut request: DialectRequest) -> Result<Response, Problem> {
     let caller = request.caller()?;
-    let ParsedRequest { rows: ParsedRows { failures, inputs }, options, .. } = parse_request(&mut request)?;
+    let ParsedRequest { rows: ParsedRows { failures, inputs }, options } = parse_request(&mut request)?;
 
     let texts = request.state.scoring.tokenize(&caller, &options, inputs).await?;
     Ok(tokenize_response(merge_failures(failures, texts, TokenizedText::failed)))
@@ -361,8 +357,9 @@ fn parse_request(request: &mut DialectRequest) -> Result<ParsedRequest, Problem>
     let rows = split_elements(items).map_err(|error| Problem::bad_request("items", error))?;
     request.address()?.check_for_rows()?;
     let has_placeholder = options.get("missing").and_then(Value::as_u64) == Some(0);
-    let options = call_options(request, options).map_err(Problem::within_options)?;
-    Ok(ParsedRequest { rows: ParsedRows::parse(&rows, &options)?, options, has_placeholder })
+    let mut options = call_options(request, options).map_err(Problem::within_options)?;
+    options.has_placeholder = has_placeholder;
+    Ok(ParsedRequest { rows: ParsedRows::parse(&rows, &options)?, options })
 }
 
 /// Formats the response of a tokenize request.

@@ -34,7 +34,8 @@ shards:
   tensorParallel: 1
   # Number of pods of a replica. Each has tensorParallel / nodes ranks.
   nodes: 1
-  # StatefulSet, or LeaderWorkerSet for large fleets and for replicas of several pods, if its operator is installed.
+  # StatefulSet, or LeaderWorkerSet for replicas of several pods and for Kueue, if its operator is installed.
+  # A change deletes all pods of the model at once.
   kind: StatefulSet
   # cpu or cuda.
   device: cpu

@@ -9,8 +9,9 @@ from chart import render
 GATES = ["MaxUnavailableStatefulSet"]
 
 
-def spec(kind: str, model: dict[str, Any], gates: list[str]) -> Any:
-    item = render({"models": {"m": {"model": "owner/name", **model}}, "featureGates": gates})[kind, "assay-m"]
+def spec(kind: str, model: dict[str, Any], gates: list[str], version: str = "1.36.0") -> Any:
+    values = {"models": {"m": {"model": "owner/name", **model}}, "featureGates": gates}
+    item = render(values, "--kube-version", version)[kind, "assay-m"]
     assert not schemas.problems(item, schemas.VERSIONS[-1])
     return item["spec"]
 
@@ -31,3 +32,4 @@ def test_a_rollout_replaces_a_tenth_where_the_kind_can(replicas: int, size: dict
     assert group.get("rolloutStrategy", {}).get("rollingUpdateConfiguration") == size
     assert spec("StatefulSet", {"replicas": replicas}, GATES)["updateStrategy"].get("rollingUpdate") == size
     assert spec("StatefulSet", {"replicas": replicas}, [])["updateStrategy"] == {"type": "RollingUpdate"}
+    assert spec("StatefulSet", {"replicas": replicas}, [], "1.37.0-eks.1")["updateStrategy"].get("rollingUpdate") == size

@@ -6,6 +6,8 @@
 {{- $_ := set $scaling "replicas" (eq $model.kind "LeaderWorkerSet" | ternary 1 $model.nodes | mul $model.replicas) }}
 {{- /* a tenth, rounded up: both kinds would round a percentage down */}}
 {{- $rolloutSize := div (add $model.replicas 9) 10 }}
+{{- /* the gate was also on in early releases of 1.35, where it broke parallel pod management */}}
+{{- $hasMaxUnavailable := or (semverCompare ">=1.37-0" $.Capabilities.KubeVersion.Version) (has "MaxUnavailableStatefulSet" $.Values.featureGates) }}
 ---
 {{- if eq $model.kind "LeaderWorkerSet" }}
 apiVersion: leaderworkerset.x-k8s.io/v1
@@ -36,7 +38,7 @@ spec:
   # All pods of a replica have to be replaced together. A StatefulSet cannot do that: a single new pod would wait for
   # the others forever.
   updateStrategy: {type: OnDelete}
-  {{- else if and (gt $rolloutSize 1) (has "MaxUnavailableStatefulSet" $.Values.featureGates) }}
+  {{- else if and (gt $rolloutSize 1) $hasMaxUnavailable }}
   updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: {{ $rolloutSize }}}}
   {{- else }}
   # Without a type, Kubernetes adds rollingUpdate, which Helm could not remove for OnDelete.

@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -133,6 +134,19 @@ def test_commands_print_what_the_guide_shows(page: str, terminal: Terminal) -> N
 def test_python_gets_the_scores_of_the_commands(terminal: Terminal) -> None:
     printed = terminal.enter(shlex.join([sys.executable, "-c", blocks("guide/serve.md", "python")[0]]))
     assert re.findall(r"-?\d+\.\d+", printed) == ["5.351624", "6.602376", "-3.0564"]
+
+
+def test_python_accepts_the_certificates(terminal: Terminal) -> None:
+    terminal.enter(blocks("security.md", "sh")[0])
+    (terminal.folder / "tls.toml").write_text('[tls]\ncertificate = "server.pem"\nkey = "server.key"')
+    terminal.enter("assay up demo/word-problems --config tls.toml &")
+
+    context = ssl.create_default_context(cafile=terminal.folder / "ca.pem")
+    context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
+    with context.wrap_socket(socket.socket(), server_hostname="assay.lab") as connection:
+        connection.settimeout(TIMEOUT_SECONDS)
+        connection.connect(("127.0.0.1", int(terminal.ports["7600"])))
+        assert connection.getpeercert()
 
 
 def test_trl_reads_selected_rows(terminal: Terminal) -> None:

@@ -82,7 +82,7 @@ def measure_overhead() -> float:
         print(f"{seconds:.1f} s for {tokens:.0f} tokens through the gateway, {rounds[-1][1]:.1f} s without", flush=True)
     gateway, alone = map(statistics.median, zip(*rounds, strict=True))
     print(f"an RL step takes {gateway:.2f} s through the gateway and {alone:.2f} s without: {gateway / alone:.3f}")
-    return gateway / alone
+    return float(gateway / alone)
 
 
 def computed_tokens() -> float:

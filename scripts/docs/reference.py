@@ -74,6 +74,7 @@ def metrics() -> Iterator[str]:
     """Reads the declarations, because a process exports only the series that it has recorded."""
     yield "The [admin port](../cluster.md#admin-port) exports these, and `process_*` for memory, files and CPU time."
     yield "The series of a replica disappear while its version is unloaded or sleeps. An undefined statistic is NaN."
+    yield "The series of a tenant disappear 70 seconds after its last API key was revoked."
     surface = (ROOT / "tests/surface/metrics.txt").read_text()
     for title, crate in METRIC_SOURCES.items():
         source = re.sub(r"\\\n *", "", (ROOT / crate / "src/metrics.rs").read_text())

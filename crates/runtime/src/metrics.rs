@@ -1,10 +1,12 @@
 //! The metrics of a process, in Prometheus's text format.
 //!
 //! Code records metrics with the macros of the `metrics` crate, which are re-exported here. They do nothing before
-//! [`Metrics::install`]. A process has one recorder, whose series stay forever. Those of a [`MetricGroup`] end with it.
+//! [`Metrics::install`]. A process has one recorder, whose series stay forever. Those of a [`MetricGroup`] end with it,
+//! and those of a [`GaugeSet`] with its next update.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
@@ -24,6 +26,13 @@ pub struct Metrics {
 /// series.
 pub struct MetricGroup {
     _recorder: Arc<PrometheusRecorder>,
+}
+
+/// Gauges of things that come and go, such as budgets. Each update replaces all of its series at once.
+pub struct GaugeSet {
+    name: String,
+    metrics: &'static [Metric],
+    group: Option<MetricGroup>,
 }
 
 /// The name, type and `HELP` text of a metric.
@@ -197,15 +206,16 @@ impl MetricGroup {
     /// Opens the group of this name, for these metrics. Its series need a label that tells them from those of other
     /// groups. Returns None before [`Metrics::install`], which also reports invalid buckets.
     pub fn open(name: &str, metrics: &[Metric]) -> Option<Self> {
-        INSTALLED.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?;
+        if !is_installed() {
+            return None;
+        }
 
         let mut groups = lock_groups();
         if let Some(recorder) = groups.get(name).and_then(Weak::upgrade) {
             return Some(Self { _recorder: recorder });
         }
 
-        let recorder = Arc::new(builder(metrics).ok()?.build_recorder());
-        with_local_recorder(&*recorder, || metrics.iter().for_each(Metric::describe));
+        let recorder = new_recorder(metrics)?;
         groups.insert(name.to_owned(), Arc::downgrade(&recorder));
         Some(Self { _recorder: recorder })
     }
@@ -217,6 +227,37 @@ impl MetricGroup {
             with_local_recorder(&*recorder, record);
         }
     }
+}
+
+// === impl GaugeSet ===
+
+impl GaugeSet {
+    /// Creates a set without series, for these metrics.
+    pub fn new(metrics: &'static [Metric]) -> Self {
+        static SETS: AtomicU64 = AtomicU64::new(0);
+        Self { name: format!("gauge set {}", SETS.fetch_add(1, Ordering::Relaxed)), metrics, group: None }
+    }
+
+    /// Exports the gauges that the macros in `set` write, and no others.
+    pub fn update(&mut self, set: impl FnOnce()) {
+        if is_installed()
+            && let Some(recorder) = new_recorder(self.metrics)
+        {
+            with_local_recorder(&*recorder, set);
+            lock_groups().insert(self.name.clone(), Arc::downgrade(&recorder));
+            self.group = Some(MetricGroup { _recorder: recorder });
+        }
+    }
+}
+
+fn is_installed() -> bool {
+    INSTALLED.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+}
+
+fn new_recorder(metrics: &[Metric]) -> Option<Arc<PrometheusRecorder>> {
+    let recorder = builder(metrics).ok()?.build_recorder();
+    with_local_recorder(&recorder, || metrics.iter().for_each(Metric::describe));
+    Some(Arc::new(recorder))
 }
 
 fn lock_groups() -> MutexGuard<'static, BTreeMap<String, Weak<PrometheusRecorder>>> {

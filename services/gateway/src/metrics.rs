@@ -1,14 +1,15 @@
 //! The metrics of the gateway, and one function for each event that changes them. All names begin with
 //! `assay_gateway_`.
+//!
+//! The series of a tenant are in a group of their own, so that they can end when its keys are revoked.
 
-use std::collections::HashSet;
 use std::time::Duration;
 
 use ::metrics::{Gauge, counter, gauge, histogram};
 use conversation::{Guess, Named, TextKind};
 use dispatch::{CoreStats, ReplicaView, Serving};
 use proto::v1::{self, TenantStatus};
-use runtime::metrics::Metric;
+use runtime::metrics::{Metric, MetricGroup};
 use tonic::Code;
 
 /// All metrics of the gateway.
@@ -202,48 +203,36 @@ pub(crate) struct Owner {
     pub(crate) tenant: String,
 }
 
-/// The gauges of an owner's recent scores. Every call sets them, so they are looked up only once.
-pub(crate) struct ScoreGauges {
-    mean: Gauge,
-    deviation: Gauge,
-    length_correlation: Gauge,
-    truncated: Gauge,
-    generation: Gauge,
-    response_characters: Gauge,
-    repeated: Gauge,
-    without_spread: Gauge,
-    longest_wins: Gauge,
+// === tenants ===
+
+/// Exports the series of a tenant until the result is dropped.
+pub(crate) fn export_tenant(tenant: &str) -> Option<MetricGroup> {
+    MetricGroup::open(&group_name(tenant), METRICS)
 }
 
-// === impl ScoreGauges ===
+/// Calls `record`, whose macros write to the series of a tenant.
+fn for_tenant(tenant: &str, record: impl FnOnce()) {
+    MetricGroup::record(&group_name(tenant), record);
+}
 
-impl ScoreGauges {
-    pub(crate) fn new(owner: &Owner) -> Self {
-        Self {
-            mean: gauge!("assay_gateway_score_mean", &labels(owner)),
-            deviation: gauge!("assay_gateway_score_deviation", &labels(owner)),
-            length_correlation: gauge!("assay_gateway_score_length_correlation", &labels(owner)),
-            truncated: gauge!("assay_gateway_score_truncated_ratio", &labels(owner)),
-            generation: gauge!("assay_gateway_score_generation", &labels(owner)),
-            response_characters: gauge!("assay_gateway_score_response_characters", &labels(owner)),
-            repeated: gauge!("assay_gateway_score_repeated_ratio", &labels(owner)),
-            without_spread: gauge!("assay_gateway_score_without_spread_ratio", &labels(owner)),
-            longest_wins: gauge!("assay_gateway_score_longest_wins_ratio", &labels(owner)),
-        }
-    }
+fn group_name(tenant: &str) -> String {
+    format!("tenant {tenant}")
+}
 
-    /// Sets all gauges. A figure that is undefined becomes NaN, which is a gap in a graph.
-    pub(crate) fn set(&self, spread: &v1::ScoreSpread) {
-        self.mean.set(spread.mean);
-        self.deviation.set(spread.deviation);
-        self.length_correlation.set(spread.length_correlation);
-        self.truncated.set(spread.truncated);
-        self.generation.set(spread.generation as f64);
-        self.response_characters.set(spread.mean_response_characters.unwrap_or(f64::NAN));
-        self.repeated.set(spread.repeated.unwrap_or(f64::NAN));
-        self.without_spread.set(spread.without_spread.unwrap_or(f64::NAN));
-        self.longest_wins.set(spread.longest_wins.unwrap_or(f64::NAN));
-    }
+/// Sets the gauges of an owner's recent scores. A figure that is undefined becomes NaN, which is a gap in a graph.
+pub(crate) fn set_recent_scores(owner: &Owner, spread: &v1::ScoreSpread) {
+    let or_nan = |figure: Option<f64>| figure.unwrap_or(f64::NAN);
+    for_tenant(&owner.tenant, || {
+        gauge!("assay_gateway_score_mean", &labels(owner)).set(spread.mean);
+        gauge!("assay_gateway_score_deviation", &labels(owner)).set(spread.deviation);
+        gauge!("assay_gateway_score_length_correlation", &labels(owner)).set(spread.length_correlation);
+        gauge!("assay_gateway_score_truncated_ratio", &labels(owner)).set(spread.truncated);
+        gauge!("assay_gateway_score_generation", &labels(owner)).set(spread.generation as f64);
+        gauge!("assay_gateway_score_response_characters", &labels(owner)).set(or_nan(spread.mean_response_characters));
+        gauge!("assay_gateway_score_repeated_ratio", &labels(owner)).set(or_nan(spread.repeated));
+        gauge!("assay_gateway_score_without_spread_ratio", &labels(owner)).set(or_nan(spread.without_spread));
+        gauge!("assay_gateway_score_longest_wins_ratio", &labels(owner)).set(or_nan(spread.longest_wins));
+    });
 }
 
 // === events ===
@@ -256,36 +245,36 @@ pub(crate) fn count_request(rpc: &'static str, code: Code) {
 /// Counts answered conversations by status.
 pub(crate) fn count_conversations(owner: &Owner, status: v1::Status, count: u64) {
     let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("status", status.word())];
-    counter!("assay_gateway_conversations_total", &labels).increment(count);
+    for_tenant(&owner.tenant, || counter!("assay_gateway_conversations_total", &labels).increment(count));
 }
 
 /// Counts scored conversations of which a part did not reach the model.
 pub(crate) fn count_unread(owner: &Owner, part: TextKind, count: u64) {
     let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("part", part.as_str().to_owned())];
-    counter!("assay_gateway_unread_total", &labels).increment(count);
+    for_tenant(&owner.tenant, || counter!("assay_gateway_unread_total", &labels).increment(count));
 }
 
 /// Counts scored conversations whose reading was a guess.
 pub(crate) fn count_guess(owner: &Owner, guess: Guess, count: u64) {
     let labels =
         [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("guess", guess.as_str().to_owned())];
-    counter!("assay_gateway_guesses_total", &labels).increment(count);
+    for_tenant(&owner.tenant, || counter!("assay_gateway_guesses_total", &labels).increment(count));
 }
 
 /// The runs in which a check has fallen.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct FallenRuns {
     pub(crate) hacked: u32,
     pub(crate) unexplained: u32,
 }
 
 /// Counts responses that a check has skipped.
-pub(crate) fn count_skipped(owner: Owner, check: &str, count: u64) {
-    let labels = [("model", owner.model), ("tenant", owner.tenant), ("check", check.to_owned())];
-    counter!("assay_gateway_check_skipped_total", &labels).increment(count);
+pub(crate) fn count_skipped(owner: &Owner, check: &str, count: u64) {
+    let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("check", check.to_owned())];
+    for_tenant(&owner.tenant, || counter!("assay_gateway_check_skipped_total", &labels).increment(count));
 }
 
-/// Sets the number of runs in which a check has fallen.
+/// Sets the number of runs in which a check has fallen, within an update of a `GaugeSet`.
 pub(crate) fn set_fallen_runs(owner: &Owner, check: &str, runs: FallenRuns) {
     let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("check", check.to_owned())];
     gauge!("assay_gateway_diverging_runs", &labels).set(runs.hacked);
@@ -294,25 +283,27 @@ pub(crate) fn set_fallen_runs(owner: &Owner, check: &str, runs: FallenRuns) {
 
 /// Counts responses that got a reward in place of a score.
 pub(crate) fn count_substituted(owner: &Owner, count: u64) {
-    counter!("assay_gateway_substituted_total", &labels(owner)).increment(count);
+    for_tenant(&owner.tenant, || counter!("assay_gateway_substituted_total", &labels(owner)).increment(count));
 }
 
 /// Counts received items.
 pub(crate) fn count_items(owner: &Owner, count: u64) {
-    counter!("assay_gateway_items_total", &labels(owner)).increment(count);
+    for_tenant(&owner.tenant, || counter!("assay_gateway_items_total", &labels(owner)).increment(count));
 }
 
 /// Counts the tokens of scored conversations, and those of them that were computed or came from the prefix cache.
 pub(crate) fn count_tokens(owner: &Owner, tokens: u64, computed: u64, reused: u64) {
-    counter!("assay_gateway_tokens_total", &labels(owner)).increment(tokens);
-    counter!("assay_gateway_tokens_computed_total", &labels(owner)).increment(computed);
-    counter!("assay_gateway_tokens_saved_total", &labels(owner)).increment(tokens.saturating_sub(computed));
-    counter!("assay_gateway_tokens_reused_total", &labels(owner)).increment(reused);
+    for_tenant(&owner.tenant, || {
+        counter!("assay_gateway_tokens_total", &labels(owner)).increment(tokens);
+        counter!("assay_gateway_tokens_computed_total", &labels(owner)).increment(computed);
+        counter!("assay_gateway_tokens_saved_total", &labels(owner)).increment(tokens.saturating_sub(computed));
+        counter!("assay_gateway_tokens_reused_total", &labels(owner)).increment(reused);
+    });
 }
 
 /// Counts the tokens that a judge has written.
 pub(crate) fn count_generated_tokens(owner: &Owner, tokens: u64) {
-    counter!("assay_gateway_tokens_generated_total", &labels(owner)).increment(tokens);
+    for_tenant(&owner.tenant, || counter!("assay_gateway_tokens_generated_total", &labels(owner)).increment(tokens));
 }
 
 /// Records the time in which an engine has answered a question.
@@ -328,15 +319,17 @@ pub(crate) fn count_engine_failure(model: &str, url: &str, reason: &str) {
 
 /// Counts conversations that got the score of another call.
 pub(crate) fn count_cached(owner: &Owner, count: u64) {
-    counter!("assay_gateway_cached_total", &labels(owner)).increment(count);
+    for_tenant(&owner.tenant, || counter!("assay_gateway_cached_total", &labels(owner)).increment(count));
 }
 
 /// Records scores.
 pub(crate) fn record_scores(owner: &Owner, scores: impl Iterator<Item = f32>) {
-    let histogram = histogram!("assay_gateway_score", &labels(owner));
-    for score in scores {
-        histogram.record(score);
-    }
+    for_tenant(&owner.tenant, || {
+        let histogram = histogram!("assay_gateway_score", &labels(owner));
+        for score in scores {
+            histogram.record(score);
+        }
+    });
 }
 
 /// Records the duration of a stage.
@@ -473,9 +466,11 @@ pub(crate) fn set_backlogs(
 
     for total in totals.iter().chain(&zeros) {
         let labels = [("model", model.to_owned()), ("tenant", total.tenant.clone())];
-        gauge!("assay_gateway_waiting_tokens", &labels).set(total.tokens as f64);
-        gauge!("assay_gateway_waiting_pieces", &labels).set(total.pieces as f64);
-        gauge!("assay_gateway_waiting_oldest_seconds", &labels).set(total.oldest_seconds);
+        for_tenant(&total.tenant, || {
+            gauge!("assay_gateway_waiting_tokens", &labels).set(total.tokens as f64);
+            gauge!("assay_gateway_waiting_pieces", &labels).set(total.pieces as f64);
+            gauge!("assay_gateway_waiting_oldest_seconds", &labels).set(total.oldest_seconds);
+        });
     }
     totals.into_iter().map(|total| total.tenant).collect()
 }
@@ -494,32 +489,18 @@ pub(crate) fn set_keys(valid: usize, broken: usize) {
     gauge!("assay_gateway_keys_broken").set(broken as f64);
 }
 
-/// The labels of the budgets that have gauges.
-#[derive(Default)]
-pub(crate) struct BudgetGauges(HashSet<[(&'static str, String); 2]>);
-
-impl BudgetGauges {
-    /// Sets the gauges of all budgets. Those of a removed one become NaN, which no alert matches.
-    pub(crate) fn set(&mut self, budgets: Vec<v1::BudgetStatus>) {
-        let previous = std::mem::take(&mut self.0);
-        for budget in budgets {
-            let labels = [("tenant", budget.tenant), ("key", budget.key)];
-            gauge!("assay_gateway_budget_spent_tokens", &labels).set(budget.spent as f64);
-            gauge!("assay_gateway_budget_remaining_tokens", &labels).set(budget.remaining as f64);
-            self.0.insert(labels);
-        }
-        for labels in previous.difference(&self.0) {
-            gauge!("assay_gateway_budget_spent_tokens", labels).set(f64::NAN);
-            gauge!("assay_gateway_budget_remaining_tokens", labels).set(f64::NAN);
-        }
-    }
+/// Sets the gauges of a budget, within an update of a `GaugeSet`.
+pub(crate) fn set_budget(budget: v1::BudgetStatus) {
+    let labels = [("tenant", budget.tenant), ("key", budget.key)];
+    gauge!("assay_gateway_budget_spent_tokens", &labels).set(budget.spent as f64);
+    gauge!("assay_gateway_budget_remaining_tokens", &labels).set(budget.remaining as f64);
 }
 
 /// Counts a call that exceeded a limit of its key. `enforced` is false if it was let through.
 pub(crate) fn count_limited(tenant: &str, limit: &str, enforced: bool) {
     let enforced = if enforced { "yes" } else { "no" };
     let labels = [("tenant", tenant.to_owned()), ("limit", limit.to_owned()), ("enforced", enforced.to_owned())];
-    counter!("assay_gateway_limited_total", &labels).increment(1);
+    for_tenant(tenant, || counter!("assay_gateway_limited_total", &labels).increment(1));
 }
 
 /// Counts calls that are missing from the audit log.

@@ -80,3 +80,19 @@ fn groups_share_one_header_and_take_their_series_with_them() {
     let text = metrics.render();
     assert!(!text.contains("group=\"first\"") && text.contains("group=\"second\""), "{text}");
 }
+
+#[test]
+fn an_update_ends_the_gauges_that_it_leaves_out() {
+    const METRICS: &[Metric] = &[Metric::gauge("present_things", "Of a set")];
+    let metrics = metrics();
+    let mut gauges = super::GaugeSet::new(METRICS);
+    let mut series_of = |names: &[&'static str]| {
+        gauges.update(|| names.iter().for_each(|name| super::gauge!("present_things", "name" => *name).set(1)));
+        let text = metrics.render();
+        text.lines().filter(|line| line.starts_with("present_things")).map(str::to_owned).collect::<Vec<_>>()
+    };
+
+    assert_eq!(series_of(&["a", "b"]).len(), 2);
+    assert_eq!(series_of(&["b"]), ["present_things{name=\"b\"} 1"]);
+    assert!(series_of(&[]).is_empty());
+}

@@ -5,6 +5,7 @@ use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use proto::v1::{RunStatus, Warning, WarningKind};
+use runtime::metrics::GaugeSet;
 use tokio::time::{Instant, sleep};
 
 use super::statistics::ScoreStatistics;
@@ -47,7 +48,7 @@ impl Alarms {
     /// Searches the runs with checks or bounds. Never returns.
     pub(super) async fn watch(&self, statistics: &ScoreStatistics, accounts: &Accounts) {
         let mut searches: HashMap<Owner, Search> = HashMap::new();
-        let mut gauges: HashMap<(Owner, String), FallenRuns> = HashMap::new();
+        let mut gauges = GaugeSet::new(metrics::METRICS);
         loop {
             sleep(SEARCH_INTERVAL).await;
             let runs = statistics.watched_runs();
@@ -56,26 +57,34 @@ impl Alarms {
                 .map(|(run, revision)| (run.clone(), search(statistics, run, *revision, searches.remove(run))))
                 .collect();
 
-            gauges.values_mut().for_each(|runs| *runs = FallenRuns::default());
+            gauges.update(|| set_gauges(&searches, accounts));
+
             let mut warnings = HashMap::new();
             for (run, Search { status, .. }) in &searches {
-                let owner = Owner { model: run.model.clone(), tenant: accounts.metrics_label(&run.tenant) };
-                for check in &status.checks {
-                    let fall = Warning::new(WarningKind::FallingCheck, &run.model, &check.name, String::new());
-                    let runs = gauges.entry((owner.clone(), check.name.clone())).or_default();
-                    runs.hacked += u32::from(check.divergence.is_some());
-                    runs.unexplained += u32::from(status.warning_details.iter().any(|warning| warning.repeats(&fall)));
-                }
                 if !status.warnings.is_empty() {
                     let generation = status.spread.as_ref().map(|spread| spread.generation);
                     warnings.insert(run.clone(), RunWarnings { generation, list: status.warning_details.clone() });
                 }
             }
-
-            gauges.iter().for_each(|((owner, check), runs)| metrics::set_fallen_runs(owner, check, *runs));
-            gauges.retain(|_, runs| *runs != FallenRuns::default());
             *self.0.write().unwrap_or_else(PoisonError::into_inner) = warnings;
         }
+    }
+}
+
+/// Counts the runs in which each check has fallen. Several tenants can share a label.
+fn set_gauges(searches: &HashMap<Owner, Search>, accounts: &Accounts) {
+    let mut counts: HashMap<(Owner, &str), FallenRuns> = HashMap::new();
+    for (run, Search { status, .. }) in searches.iter().filter(|(run, _)| !accounts.is_revoked(&run.tenant)) {
+        let owner = Owner { model: run.model.clone(), tenant: accounts.metrics_label(&run.tenant) };
+        for check in &status.checks {
+            let fall = Warning::new(WarningKind::FallingCheck, &run.model, &check.name, String::new());
+            let runs = counts.entry((owner.clone(), &check.name)).or_default();
+            runs.hacked += u32::from(check.divergence.is_some());
+            runs.unexplained += u32::from(status.warning_details.iter().any(|warning| warning.repeats(&fall)));
+        }
+    }
+    for ((owner, check), runs) in counts {
+        metrics::set_fallen_runs(&owner, check, runs);
     }
 }
 

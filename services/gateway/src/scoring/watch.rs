@@ -176,7 +176,7 @@ impl AnsweredCall<'_> {
         self.add_group(&mut sums, group, &checked);
 
         let owner = Owner { model: self.run.model.clone(), tenant: self.runs.accounts.metrics_label(&self.run.tenant) };
-        metrics::count_skipped(owner, check.name, sums.skipped);
+        metrics::count_skipped(&owner, check.name, sums.skipped);
         let statistics = &self.runs.statistics;
         statistics.record_check(self.run, self.generation(self.answers_of(group)), sums, statistics.now());
     }

@@ -28,6 +28,7 @@ use super::options::KeyOptions;
 use super::pins::GenerationPins;
 use super::policy::MAX_TENANT_NAME_LEN;
 use super::quota::Quota;
+use super::series::TenantSeries;
 use super::sharing::LimitSharing;
 use super::source::{self, CurrentKeys, KeyFileSource};
 use super::usage::{RequestUsage, UsageTable};
@@ -41,6 +42,8 @@ use crate::waits::Waits;
 pub(crate) struct Accounts {
     weights: Tenants,
     names: TenantNames,
+    /// The series of the tenants that have a label without a key.
+    _series: TenantSeries,
     /// The accepted keys; `None` if requests need no key.
     keys: Option<Arc<CurrentKeys>>,
     pins: Arc<GenerationPins>,
@@ -110,8 +113,12 @@ impl Accounts {
 
         let audit = options.audit.as_deref().map(AuditLog::start).transpose().map_err(StartError::Audit)?;
 
+        let series = TenantSeries::default();
+        series.export(weights.0.keys().map(String::as_str).chain([DEFAULT_TENANT, OTHER_TENANTS]));
+
         Ok(Self {
             weights,
+            _series: series,
             names: TenantNames::default(),
             keys: options.requires_keys().then_some(keys),
             pins,
@@ -223,6 +230,11 @@ impl Accounts {
         if tenant.len() <= MAX_TENANT_NAME_LEN {
             self.waits.hold(tenant, None, v1::WaitReason::QueueFull, Duration::ZERO);
         }
+    }
+
+    /// Returns true if requests need a key, and the tenant has none.
+    pub(crate) fn is_revoked(&self, tenant: &str) -> bool {
+        self.keys.as_ref().and_then(|keys| keys.get()).is_some_and(|key_set| !key_set.has_tenant(tenant))
     }
 
     /// Returns the label of a tenant in metrics. Unknown tenants share one label, so that clients cannot create any

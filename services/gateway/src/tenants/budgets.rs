@@ -6,6 +6,7 @@ use std::time::Duration;
 use discovery::{Error, Key as RegistryKey, Registry};
 use limits::Shares;
 use proto::v1::BudgetStatus;
+use runtime::metrics::GaugeSet;
 use tokio::time::sleep;
 
 use super::current_time;
@@ -47,9 +48,9 @@ pub(super) fn current(keys: &CurrentKeys, limiters: &Limiters) -> Vec<BudgetStat
 
 /// Keeps the gauges of the budgets up to date. Never returns.
 pub(super) async fn export(keys: Arc<CurrentKeys>, limiters: Arc<Limiters>) {
-    let mut gauges = metrics::BudgetGauges::default();
+    let mut gauges = GaugeSet::new(metrics::METRICS);
     loop {
         sleep(GAUGE_INTERVAL).await;
-        gauges.set(current(&keys, &limiters));
+        gauges.update(|| current(&keys, &limiters).into_iter().for_each(metrics::set_budget));
     }
 }

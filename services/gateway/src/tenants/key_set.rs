@@ -106,6 +106,11 @@ impl KeySet {
         Arc::clone(self.quotas.entry(quota.path.clone()).or_insert(Arc::new(quota)))
     }
 
+    /// Iterates over the tenants that have a key.
+    pub(super) fn tenants(&self) -> impl Iterator<Item = &str> {
+        self.tenant_weights.keys().map(String::as_str)
+    }
+
     /// Returns true if a tenant has a key.
     pub(super) fn has_tenant(&self, tenant: &str) -> bool {
         self.tenant_weights.contains_key(tenant)

@@ -14,6 +14,7 @@
 //! | `source` | loads keys from a file or from the registry |
 //! | `pins` | remembers the weights of pinned keys, if the registry does not |
 //! | `names` | limits the number of tenants if there are no keys |
+//! | `series` | ends the metrics of a tenant without keys |
 //! | `limiters` | the limiter of each quota |
 //! | `sharing` | keeps the limiters and the registry in step |
 //! | `charge` | reserves the cost of a request until it ends |
@@ -41,6 +42,7 @@ mod options;
 mod pins;
 mod policy;
 mod quota;
+mod series;
 mod sharing;
 mod source;
 mod stored;

@@ -18,12 +18,16 @@ use tokio::time::sleep;
 use super::key_set::KeySet;
 use super::options::SharedBudget;
 use super::policy::{KeyFile, KeyPolicy, TenantPolicy};
+use super::series::TenantSeries;
 use super::stored::StoredPolicy;
 use crate::metrics;
 
 /// The keys that are in force. A source replaces them as a whole.
 #[derive(Default)]
-pub(super) struct CurrentKeys(RwLock<Option<Arc<KeySet>>>);
+pub(super) struct CurrentKeys {
+    key_set: RwLock<Option<Arc<KeySet>>>,
+    series: TenantSeries,
+}
 
 /// A file of keys, as last read.
 pub(super) struct KeyFileSource {
@@ -50,13 +54,14 @@ const FILE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 impl CurrentKeys {
     /// Returns the keys, or `None` until the registry has listed them.
     pub(super) fn get(&self) -> Option<Arc<KeySet>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.key_set.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Replaces the keys. `invalid_count` is the number of entries that cannot be read.
     fn replace(&self, key_set: KeySet, invalid_count: usize) {
         metrics::set_keys(key_set.len(), invalid_count);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(key_set));
+        self.series.export(key_set.tenants());
+        *self.key_set.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(key_set));
     }
 }
 

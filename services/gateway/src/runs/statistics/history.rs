@@ -12,7 +12,7 @@ use super::CallScores;
 use super::curve::{MAX_POINTS, RunCurve, RunPoint};
 use super::stored::{ShareHead, TAIL_POINTS, encode};
 use super::totals::RunTotals;
-use crate::metrics::{Owner, ScoreGauges};
+use crate::metrics::Owner;
 
 /// The scores that one tenant got from one model at this gateway.
 pub(super) struct ScoreHistory {
@@ -22,7 +22,6 @@ pub(super) struct ScoreHistory {
     pub(super) curve: RunCurve,
     /// The time of the first scores of the latest generation.
     served_since: Instant,
-    gauges: Option<ScoreGauges>,
 
     /// The encoded curve at some earlier time, and the points since then.
     sealed: Vec<u8>,
@@ -43,13 +42,12 @@ pub(crate) struct EncodedShare {
 pub(crate) const MAX_RUN_PAUSE: Duration = Duration::from_secs(6 * 3600);
 
 impl ScoreHistory {
-    pub(super) fn new(gauges: Option<ScoreGauges>, now: f64) -> Self {
+    pub(super) fn new(now: f64) -> Self {
         Self {
             id: format!("{:016x}", RandomState::new().hash_one(now.to_bits())),
             totals: RunTotals::new(now),
             curve: RunCurve::default(),
             served_since: Instant::now(),
-            gauges,
             sealed: Vec::new(),
             sealed_until: now,
             tail: RunCurve::default(),
@@ -92,10 +90,7 @@ impl ScoreHistory {
         }
 
         self.append(point);
-        let recent = self.totals.add_recent(generation, sums.summary, &call.responses);
-        if let Some(gauges) = &self.gauges {
-            gauges.set(&recent.to_spread(generation));
-        }
+        self.totals.add_recent(generation, sums.summary, &call.responses);
     }
 
     fn append(&mut self, point: &RunPoint) {

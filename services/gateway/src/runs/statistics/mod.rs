@@ -14,6 +14,7 @@
 //! | `repeats` | recognises responses that were scored before |
 //! | `curve` | the figures over a run, in a fixed number of points |
 //! | `totals` | the figures of the last minutes and of each generation |
+//! | `gauges` | the figures of the last minutes as metrics |
 //! | `history` | this gateway's share of a run: its totals and its curve |
 //! | `stored`, `peers` | the form of a share in the registry, and those of all gateways |
 //! | `view` | the whole run |
@@ -22,6 +23,7 @@ mod bounds;
 mod checks;
 mod curve;
 mod divergence;
+mod gauges;
 mod histogram;
 mod history;
 mod means;
@@ -48,6 +50,7 @@ use tokio::time::Instant;
 pub(crate) use self::bounds::BoundSums;
 pub(crate) use self::checks::CheckSums;
 use self::curve::{PointSums, RunPoint};
+use self::gauges::ScoreGauges;
 use self::history::ScoreHistory;
 pub(super) use self::history::{EncodedShare, MAX_RUN_PAUSE};
 pub(crate) use self::means::NamedMeans;
@@ -61,8 +64,7 @@ use self::summary::ScoreSummary;
 pub(crate) use self::verdicts::VerdictSummary;
 pub(crate) use self::view::RunFigures;
 use self::view::{RunShare, RunView};
-use crate::metrics::{Owner, ScoreGauges};
-use crate::tenants::OTHER_TENANTS;
+use crate::metrics::Owner;
 
 /// The statistics of all tenants and models.
 #[derive(Default)]
@@ -70,8 +72,7 @@ pub(crate) struct ScoreStatistics {
     seen: Mutex<SeenResponses>,
     singles: Mutex<SingleResponses>,
     histories: Mutex<HashMap<Owner, ScoreHistory>>,
-    /// The scores of all tenants that share one label in metrics, for the gauges of that label.
-    unlabelled: Mutex<HashMap<Owner, ScoreHistory>>,
+    gauges: Mutex<ScoreGauges>,
     peers: Mutex<PeerShares>,
     clock: RunClock,
 }
@@ -157,13 +158,7 @@ impl ScoreStatistics {
         };
         let now = self.now();
         let point = RunPoint { sums, generation: call.generation, started_at: now };
-
-        let has_label = owner.tenant != OTHER_TENANTS;
-        if !has_label {
-            let mut unlabelled = lock(&self.unlabelled);
-            let history = unlabelled.entry(owner.clone());
-            history.or_insert_with(|| ScoreHistory::new(Some(ScoreGauges::new(owner)), now)).add(&call, &point);
-        }
+        lock(&self.gauges).add(owner, &call, point.sums.summary, now);
 
         let mut histories = lock(&self.histories);
         if let Some(history) = histories.get_mut(run)
@@ -180,8 +175,7 @@ impl ScoreStatistics {
             let idlest = idlest.clone();
             histories.remove(&idlest);
         }
-        let gauges = if has_label { Some(ScoreGauges::new(owner)) } else { None };
-        histories.entry(run.clone()).or_insert(ScoreHistory::new(gauges, now)).add(&call, &point);
+        histories.entry(run.clone()).or_insert(ScoreHistory::new(now)).add(&call, &point);
     }
 
     /// Records the scores that a check has given to responses whose rewards were of this generation and time.

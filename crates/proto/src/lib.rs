@@ -5,6 +5,7 @@ mod convert;
 mod item;
 mod json;
 mod memory;
+mod status;
 mod warning;
 mod words;
 

@@ -32,7 +32,10 @@ groups:
           summary: Prometheus finds no process of Assay
           runbook: docs/runbook.md#assayisaway
       - alert: AssayHasNoReplica
-        expr: max by (namespace, model) (assay_gateway_replicas{state="ready"}) == 0
+        # calls that wait for a model which sleeps raise AssayTenantWaits
+        expr: >-
+          max by (namespace, model) (assay_gateway_replicas{state="ready"}) == 0
+          unless on (namespace, model) assay_gateway_wait_reason{reason="asleep"} == 1
         for: 2m
         labels: {severity: critical}
         annotations:

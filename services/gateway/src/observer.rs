@@ -184,7 +184,9 @@ impl Observer {
                     replicas.insert(replica.name.clone(), replica_status(replica, model.kind, duplicates, url));
                 }
             }
-            models.extend(model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation)));
+            let is_asleep = serving.ready == 0 && self.facts.is_asleep(name);
+            let statuses = model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation));
+            models.extend(statuses.map(|status| v1::ModelStatus { is_asleep, ..status }));
         }
         models.sort_by(|a, b| a.name.cmp(&b.name));
         let warning_details: Vec<_> = self.rewards().flat_map(|reward| reward.stale_calibrations()).collect();

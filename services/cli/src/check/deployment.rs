@@ -1,4 +1,4 @@
-//! The subject of a check: the settings of the service on this machine, the gateways of `--endpoint`, and the ranks
+//! The subject of a check: the settings of the service on this machine, the gateways of `--endpoint`, and the replicas
 //! that etcd lists.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,8 +8,8 @@ use anyhow::Result;
 use client::Endpoint;
 use discovery::{EtcdOptions, Incarnation, Key, Member, Registry};
 use proto::Message as _;
-use proto::shard::v1::RankRecord;
-use protocol::registry::{REPLICAS, ReplicaKey, parse_key};
+use proto::shard::v1::{ModelRecord, RankRecord};
+use protocol::registry::{REPLICAS, ReplicaKey, legacy_configured_replica, parse_key};
 use runtime::health::HealthReport;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
@@ -26,12 +26,20 @@ pub(super) struct Deployment {
     pub(super) gateways: Vec<Endpoint>,
     /// The service on this machine, or the reason why its settings are invalid.
     pub(super) service: Option<Result<CheckedService, String>>,
-    ranks: OnceCell<Option<Vec<Rank>>>,
+    replicas: OnceCell<Option<RegisteredReplicas>>,
     health: OnceCell<BTreeMap<String, WorkerHealth>>,
 }
 
 /// The result of a worker's health check: a finding about its clock, or the reason why it could not be reached.
 type WorkerHealth = Result<Option<Finding>, Unreachable>;
+
+/// The entries of replicas in etcd.
+pub(super) struct RegisteredReplicas {
+    /// The ranks, ordered by key.
+    pub(super) ranks: Vec<Rank>,
+    /// The models that `assay models sleep` has unloaded. They have no ranks.
+    pub(super) asleep: BTreeSet<String>,
+}
 
 /// A rank, as its worker has registered it in etcd.
 #[derive(Debug, Clone, PartialEq)]
@@ -48,7 +56,7 @@ impl Deployment {
     pub(super) fn new(args: &Check) -> Result<Self> {
         let service =
             args.service.as_ref().map(|args| CheckedService::from_args(args).map_err(|error| format!("{error:#}")));
-        Ok(Self { gateways: args.gateways().endpoints()?, service, ranks: OnceCell::new(), health: OnceCell::new() })
+        Ok(Self { gateways: args.gateways().endpoints()?, service, replicas: OnceCell::new(), health: OnceCell::new() })
     }
 
     /// Returns the service on this machine if its settings are valid.
@@ -56,10 +64,15 @@ impl Deployment {
         self.service.as_ref()?.as_ref().ok()
     }
 
-    /// Returns the registered ranks, ordered by key; None if etcd cannot be read. Reads them once.
+    /// Returns the entries of replicas; None if etcd cannot be read. Reads them once.
+    pub(super) async fn replicas(&self) -> Option<&RegisteredReplicas> {
+        let read = async { read_replicas(self.service()?.registry()).await.ok() };
+        self.replicas.get_or_init(|| read).await.as_ref()
+    }
+
+    /// Returns the registered ranks; None if etcd cannot be read.
     pub(super) async fn ranks(&self) -> Option<&[Rank]> {
-        let read = async { read_ranks(self.service()?.registry()).await.ok() };
-        self.ranks.get_or_init(|| read).await.as_deref()
+        Some(&self.replicas().await?.ranks)
     }
 
     /// Returns the results of the health checks of all registered workers, by address. Runs the checks once.
@@ -87,16 +100,38 @@ impl Deployment {
     }
 }
 
-async fn read_ranks(settings: &RegistrySettings) -> Result<Vec<Rank>> {
+// === impl Rank ===
+
+impl Rank {
+    /// Returns the name of its replica in the worker's settings. All versions that a process holds have the same one.
+    pub(super) fn configured_replica(&self) -> &str {
+        match self.record.configured_replica.as_str() {
+            "" => legacy_configured_replica(&self.replica, self.record.generation),
+            name => name,
+        }
+    }
+}
+
+async fn read_replicas(settings: &RegistrySettings) -> Result<RegisteredReplicas> {
     let registry = connect_registry(settings.options()?).await?;
     let members = registry.list(&Key::new(REPLICAS)?.below()).await?;
-    Ok(members.iter().filter_map(decode_rank).collect())
+    Ok(RegisteredReplicas {
+        ranks: members.iter().filter_map(decode_rank).collect(),
+        asleep: members.iter().filter_map(decode_sleeping_model).collect(),
+    })
 }
 
 /// Connects to the registry with a short deadline.
 pub(super) async fn connect_registry(options: EtcdOptions) -> Result<Registry, discovery::Error> {
     let deadline = options.deadline.min(RESPONSE_TIMEOUT).max(options.attempt_timeout);
     Registry::etcd(EtcdOptions { deadline, ..options }).await
+}
+
+/// Returns the name of a model if this member of the registry says that it sleeps.
+fn decode_sleeping_model(member: &Member) -> Option<String> {
+    let ReplicaKey::Model = parse_key(member.key.as_str())? else { return None };
+    let record = ModelRecord::decode(&*member.value).ok()?;
+    record.asleep.then_some(record.model)
 }
 
 /// Decodes a member of the registry; None if it is not a rank.

@@ -44,6 +44,11 @@ impl Finding {
         Self { severity: Severity::Ok, text: text.into(), hint: String::new() }
     }
 
+    /// A model without replicas that is as its operator wants it.
+    pub(super) fn asleep(subject: &str) -> Self {
+        Self::ok(format!("{subject} is asleep: calls wait until `assay models wake`"))
+    }
+
     /// A problem that does not stop the service, or not yet.
     pub(super) fn warning(text: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { severity: Severity::Warning, text: text.into(), hint: hint.into() }

@@ -122,7 +122,9 @@ fn judge_model(gateway: &str, model: &ModelStatus, status: &GetStatusResponse) -
 
     let text = format!("{gateway}: {}: ready replicas: {}{problems}", model.name, model.replicas_ready);
     let outage = status.waits.iter().find(|wait| wait.model == model.name && wait.tenant.is_empty());
-    if let Some(outage) = outage
+    if status.is_asleep(model) {
+        Finding::asleep(&format!("{gateway}: {}", model.name))
+    } else if let Some(outage) = outage
         && outage.reason() != WaitReason::NoReplica
         && model.replicas_ready == 0
     {

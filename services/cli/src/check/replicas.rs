@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::shard::v1::{RankRecord, RankState};
 use runtime::net::is_loopback;
 
-use super::deployment::{Deployment, Rank};
+use super::deployment::{Deployment, Rank, RegisteredReplicas};
 use super::finding::Finding;
 use super::service::CheckedService;
 use crate::screen::short_fingerprint;
@@ -16,7 +16,7 @@ const MAX_LISTED: usize = 8;
 
 pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let Some(service) = deployment.service() else { return Vec::new() };
-    let Some(ranks) = deployment.ranks().await else {
+    let Some(RegisteredReplicas { ranks, asleep }) = deployment.replicas().await else {
         let text = "replicas, workers and leaders are unknown, because etcd cannot be read";
         return vec![Finding::warning(text, "first fix the problems with etcd")];
     };
@@ -24,15 +24,16 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let mut findings = judge_replicas(ranks);
     findings.extend(judge_versions(ranks));
     findings.extend(judge_addresses(ranks));
+    findings.extend(asleep.iter().map(|model| Finding::asleep(model)));
 
     match service {
         CheckedService::Gateway(settings, _) => {
-            findings.extend(
-                settings.models_with_replicas().filter_map(|model| judge_served_model(&model.settings.name(), ranks)),
-            );
+            let models = settings.models_with_replicas().map(|model| model.settings.name());
+            let awake = models.filter(|model| !asleep.contains(model));
+            findings.extend(awake.filter_map(|model| judge_served_model(&model, ranks)));
         }
         CheckedService::Shard(settings, _) => {
-            for model in settings.per_model() {
+            for model in settings.per_model().into_iter().filter(|model| !asleep.contains(&model.name())) {
                 match find_own_rank(&model, ranks) {
                     Some(rank) => findings.extend(judge_rank_owner(&model, rank)),
                     None => {
@@ -127,13 +128,13 @@ fn shared_properties(record: &RankRecord) -> [String; 3] {
 fn judge_versions(ranks: &[Rank]) -> Vec<Finding> {
     // The names of the replicas, by model and then by generation and fingerprint.
     let mut models = BTreeMap::<&str, BTreeMap<(u64, &str), BTreeSet<&str>>>::new();
-    for Rank { replica, record, .. } in ranks {
+    for Rank { replica, record, .. } in ranks.iter().filter(|rank| !rank.record.fingerprint.is_empty()) {
         let version = (record.generation, &*record.fingerprint);
         models.entry(&record.model).or_default().entry(version).or_default().insert(replica);
     }
 
     let mut findings = Vec::new();
-    for (model, versions) in models.iter().filter(|(_, versions)| versions.len() > 1) {
+    for (model, versions) in models.iter().filter(|(model, _)| has_mixed_versions(model, ranks)) {
         let mut descriptions = Vec::new();
         for ((generation, fingerprint), replicas) in versions {
             let names = replicas.iter().take(MAX_LISTED).copied().collect::<Vec<_>>().join(", ");
@@ -150,19 +151,46 @@ fn judge_versions(ranks: &[Rank]) -> Vec<Finding> {
     findings
 }
 
-/// Returns a finding for each registered address that others cannot dial, or that two workers share.
-fn judge_addresses(ranks: &[Rank]) -> Vec<Finding> {
-    // The replica of each worker, by address and then by the worker's incarnation.
-    let mut workers_by_address = BTreeMap::<&str, BTreeMap<_, &str>>::new();
+/// Returns true if the settings of a model's replicas give different versions, or if a generation has two fingerprints.
+/// A generation that `assay models load` has put beside another one is no difference.
+fn has_mixed_versions(model: &str, ranks: &[Rank]) -> bool {
+    let mut configured_generations = BTreeSet::new();
+    let mut fingerprints = BTreeMap::<u64, BTreeSet<&str>>::new();
+    for rank in ranks.iter().filter(|rank| rank.record.model == model && !rank.record.fingerprint.is_empty()) {
+        fingerprints.entry(rank.record.generation).or_default().insert(&rank.record.fingerprint);
+        if rank.replica == rank.configured_replica() {
+            configured_generations.insert(rank.record.generation);
+        }
+    }
+    configured_generations.len() > 1 || fingerprints.values().any(|of_generation| of_generation.len() > 1)
+}
+
+/// Returns the workers of each address, as the names of their replicas. A process has a worker for each version of each
+/// of its models, so only those of the version with the most workers count.
+fn workers_by_address(ranks: &[Rank]) -> BTreeMap<&str, Vec<&str>> {
+    let mut by_version = BTreeMap::<_, BTreeMap<_, &str>>::new();
     for Rank { replica, record, holder, .. } in ranks.iter().filter(|rank| !rank.record.address.is_empty()) {
-        workers_by_address.entry(&record.address).or_default().insert(holder, replica);
+        by_version.entry((&*record.address, &record.model, record.generation)).or_default().insert(holder, replica);
     }
 
+    let mut by_address = BTreeMap::<&str, Vec<&str>>::new();
+    for ((address, ..), workers) in by_version {
+        let names = by_address.entry(address).or_default();
+        if workers.len() > names.len() {
+            *names = workers.into_values().collect();
+        }
+    }
+    by_address
+}
+
+/// Returns a finding for each registered address that others cannot dial, or that two workers share.
+fn judge_addresses(ranks: &[Rank]) -> Vec<Finding> {
+    let workers_by_address = workers_by_address(ranks);
     let has_remote_workers = workers_by_address.keys().any(|address| !is_loopback(address) && !is_wildcard(address));
 
     let mut findings = Vec::new();
     for (address, workers) in workers_by_address {
-        let names = workers.values().copied().collect::<Vec<_>>().join(" and ");
+        let names = workers.join(" and ");
         let text = match workers.len() {
             1 if is_wildcard(address) => format!("{names}: advertises {address}, which others cannot connect to"),
             1 if has_remote_workers && is_loopback(address) => {
@@ -206,7 +234,8 @@ fn judge_served_model(model: &str, ranks: &[Rank]) -> Option<Finding> {
 
 /// Returns a registered rank that a worker with these settings holds or would claim.
 fn find_own_rank<'a>(settings: &ShardSettings, ranks: &'a [Rank]) -> Option<&'a Rank> {
-    ranks.iter().find(|rank| rank.replica == settings.replica && settings.ranks().contains(&(rank.number as usize)))
+    let has_own_number = |rank: &&Rank| settings.ranks().contains(&(rank.number as usize));
+    ranks.iter().filter(has_own_number).find(|rank| rank.configured_replica() == settings.replica)
 }
 
 /// Returns the findings for a worker that is not registered. `fingerprint` is the one it will have.

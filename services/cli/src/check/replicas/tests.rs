@@ -139,3 +139,33 @@ fn an_unregistered_worker_and_its_different_fingerprint_are_warnings() {
         "fingerprint fedcba987654, but other replicas have 0123456789ab",
     );
 }
+
+/// Returns the rank of a generation that was loaded into the process of another rank.
+fn loaded_beside(configured: &Rank, fingerprint: &str) -> Rank {
+    let record = RankRecord {
+        generation: 2,
+        fingerprint: fingerprint.to_owned(),
+        configured_replica: configured.replica.clone(),
+        ..configured.record.clone()
+    };
+    let holder = Incarnation::new(configured.holder.number() + 7);
+    Rank { replica: format!("{}+2", configured.replica), number: configured.number, record, holder }
+}
+
+#[test]
+fn the_versions_and_the_models_of_one_process_are_no_fault() {
+    let [first, second] = [rank("a", 0), rank("b", 1)];
+    let mut other_model = rank("a:n", 0);
+    other_model.record.model = "n".to_owned();
+    let mut ranks = vec![loaded_beside(&first, "f"), loaded_beside(&second, "f"), first, second, other_model];
+    assert_eq!((judge_addresses(&ranks), judge_versions(&ranks)), (vec![], vec![]));
+
+    let settings = ShardSettings { replica: "a".to_owned(), ..ShardSettings::default() };
+    assert_eq!(find_own_rank(&settings, &ranks[..1]), Some(&ranks[0]));
+
+    // real faults still show beside them
+    ranks[1].record.fingerprint = "g".to_owned();
+    check_finding(judge_versions(&ranks), Severity::Warning, "generation 2 with fingerprint g (b+2)");
+    ranks.push(rank("c", 0));
+    check_finding(judge_addresses(&ranks), Severity::Error, "a and c: two workers advertise");
+}

@@ -177,9 +177,7 @@ fn measure_since(status: &mut v1::GetStatusResponse, previous: &v1::GetStatusRes
 async fn sleeping_models(gateway: &GatewayConnection, status: &v1::GetStatusResponse) -> Vec<String> {
     let mut asleep = Vec::new();
     for model in status.models.iter().filter(|model| model.replicas_ready == 0) {
-        let is_named =
-            status.waits.iter().any(|wait| wait.model == model.name && wait.reason() == v1::WaitReason::Asleep);
-        if is_named || gateway.versions(&model.name).await.is_ok_and(|versions| versions.asleep) {
+        if status.is_asleep(model) || gateway.versions(&model.name).await.is_ok_and(|versions| versions.asleep) {
             asleep.push(model.name.clone());
         }
     }

@@ -6,6 +6,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
     let model = v1::ModelStatus {
         name: "skywork".to_owned(),
         max_length: 4096,
+        is_asleep: false,
         max_accepted_length: 4096,
         generation: 3,
         fingerprint: "0123456789abcdef0123".to_owned(),

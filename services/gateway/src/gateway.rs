@@ -220,7 +220,10 @@ impl Gateway {
     /// Starts to share runs. The result stores the last scores and the usage: await it after the last request.
     fn follow_runs(&self, name: String) -> impl Future<Output = ()> {
         let stop = CancellationToken::new();
-        let task = tokio::spawn(Arc::clone(&self.scoring.runs).follow(self.registry.clone(), name, stop.clone()));
+        let observer = self.observer();
+        let served = move || observer.served_generations();
+        let task =
+            tokio::spawn(Arc::clone(&self.scoring.runs).follow(self.registry.clone(), name, served, stop.clone()));
         let stop = stop.drop_guard();
         async {
             drop(stop);

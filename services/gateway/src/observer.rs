@@ -15,7 +15,7 @@ use crate::lengths::LengthLimits;
 use crate::problem::Problem;
 use crate::replicas::RegistryFacts;
 use crate::runner::{self, Observation, UrlFacts};
-use crate::runs::RunWatch;
+use crate::runs::{RunWatch, ServedRewards};
 use crate::scoring::{NamedReward, saturating_u32};
 use crate::tenants::Accounts;
 
@@ -146,6 +146,11 @@ impl Observer {
         self.rewards.iter().filter_map(Weak::upgrade)
     }
 
+    /// Returns the generations of the rewards that have checks.
+    pub(crate) fn served_generations(&self) -> ServedRewards {
+        self.rewards().filter_map(|reward| Some((reward.name.clone(), reward.served_generations()?))).collect()
+    }
+
     /// Returns the current status, limited to what the key in these headers may see.
     pub(crate) async fn status_for(&self, headers: &HeaderMap) -> Result<v1::GetStatusResponse, Problem> {
         let account = self.accounts.identify(headers)?;
@@ -200,7 +205,7 @@ impl Observer {
             warnings: v1::Warning::messages(&warning_details),
             warning_details,
             budgets: self.accounts.budgets(&is_visible),
-            usage: self.runs.usage(is_visible),
+            usage: self.runs.usage(is_visible, &self.served_generations()),
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),
         }
     }

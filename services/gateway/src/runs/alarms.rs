@@ -1,6 +1,7 @@
 //! Keeps the warnings of runs up to date, so that a call only looks them up. Logs them, and sets their metric.
 
 use std::collections::HashMap;
+use std::mem;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use proto::v1::{RunStatus, Warning, WarningKind};
 use runtime::metrics::GaugeSet;
 use tokio::time::{Instant, sleep};
 
-use super::statistics::ScoreStatistics;
+use super::statistics::{ScoreStatistics, ServedGenerations, ServedRewards};
 use crate::metrics::{self, FallenRuns, Owner};
 use crate::tenants::{Accounts, OTHER_TENANTS};
 
@@ -25,8 +26,15 @@ struct RunWarnings {
 /// The last search of a run.
 struct Search {
     time: Instant,
-    revision: u64,
+    input: SearchInput,
     status: RunStatus,
+}
+
+/// The facts whose change makes a search out of date.
+#[derive(PartialEq, Eq)]
+struct SearchInput {
+    revision: u64,
+    served: Option<ServedGenerations>,
 }
 
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,17 +54,23 @@ impl Alarms {
     }
 
     /// Searches the runs with checks or bounds. Never returns.
-    pub(super) async fn watch(&self, statistics: &ScoreStatistics, accounts: &Accounts) {
+    pub(super) async fn watch(
+        &self,
+        statistics: &ScoreStatistics,
+        accounts: &Accounts,
+        served: impl Fn() -> ServedRewards,
+    ) {
         let mut searches: HashMap<Owner, Search> = HashMap::new();
         let mut gauges = GaugeSet::new(metrics::METRICS);
         loop {
             sleep(SEARCH_INTERVAL).await;
-            let runs = statistics.watched_runs();
-            searches = runs
-                .iter()
-                .map(|(run, revision)| (run.clone(), search(statistics, run, *revision, searches.remove(run))))
-                .collect();
-
+            let served = served();
+            let mut earlier = mem::take(&mut searches);
+            for (run, revision) in statistics.watched_runs() {
+                let input = SearchInput { revision, served: served.get(&run.model).cloned() };
+                let found = search(statistics, &run, input, earlier.remove(&run));
+                searches.insert(run, found);
+            }
             gauges.update(|| set_gauges(&searches, accounts));
 
             let mut warnings = HashMap::new();
@@ -89,14 +103,14 @@ fn set_gauges(searches: &HashMap<Owner, Search>, accounts: &Accounts) {
 }
 
 /// Searches a run, unless the last search still holds. Logs each warning when it begins.
-fn search(statistics: &ScoreStatistics, run: &Owner, revision: u64, last: Option<Search>) -> Search {
+fn search(statistics: &ScoreStatistics, run: &Owner, input: SearchInput, last: Option<Search>) -> Search {
     let earlier = match last {
-        Some(last) if last.revision == revision && last.time.elapsed() < IDLE_SEARCH_INTERVAL => return last,
+        Some(last) if last.input == input && last.time.elapsed() < IDLE_SEARCH_INTERVAL => return last,
         Some(last) => last.status,
         None => RunStatus::default(),
     };
 
-    let status = statistics.status(run);
+    let status = statistics.status(run, input.served.as_ref());
     for warning in new_warnings(&earlier.warning_details, &status.warning_details) {
         // these are for the caller, and `assay score` reports them itself
         if matches!(warning.kind(), WarningKind::OutsideRange | WarningKind::BelowFallback) {
@@ -105,7 +119,7 @@ fn search(statistics: &ScoreStatistics, run: &Owner, revision: u64, last: Option
             tracing::warn!(tenant = run.tenant, "{}", warning.message);
         }
     }
-    Search { time: Instant::now(), revision, status }
+    Search { time: Instant::now(), input, status }
 }
 
 /// Returns the warnings that have begun since an earlier search.

@@ -33,7 +33,8 @@ pub(crate) use self::samples::{GroupOffer, SampleCounts, SampleStore};
 use self::sharing::RunSharing;
 use self::statistics::ScoreStatistics;
 pub(crate) use self::statistics::{
-    BoundSums, CallScores, CheckSums, NamedMeans, Outline, RunFigures, ScoredResponse, SingleResponse, VerdictSummary,
+    BoundSums, CallScores, CheckSums, NamedMeans, Outline, RunFigures, ScoredResponse, ServedGenerations,
+    ServedRewards, SingleResponse, VerdictSummary,
 };
 use crate::metrics::Owner;
 use crate::tenants::{Accounts, OTHER_TENANTS};
@@ -60,10 +61,16 @@ impl RunWatch {
     }
 
     /// Shares runs under the name of this gateway and watches their checks, until `stop` is cancelled.
-    pub(crate) async fn follow(self: Arc<Self>, registry: Registry, gateway: String, stop: CancellationToken) {
+    pub(crate) async fn follow(
+        self: Arc<Self>,
+        registry: Registry,
+        gateway: String,
+        served: impl Fn() -> ServedRewards,
+        stop: CancellationToken,
+    ) {
         self.statistics.peers().own_gateway = gateway;
         let sharing = RunSharing::new(&self.statistics, &registry);
-        let alarms = stop.run_until_cancelled(self.alarms.watch(&self.statistics, &self.accounts));
+        let alarms = stop.run_until_cancelled(self.alarms.watch(&self.statistics, &self.accounts, served));
         if let (Err(error), _) = tokio::join!(sharing.run(&stop), alarms) {
             tracing::info!(%error, "the last scores of this gateway may be missing from the curves");
         }
@@ -91,7 +98,7 @@ impl RunWatch {
     }
 
     /// Returns the usage and the statistics of the tenants that are visible.
-    pub(crate) fn usage(&self, is_visible: impl Fn(&str) -> bool) -> Vec<v1::Usage> {
+    pub(crate) fn usage(&self, is_visible: impl Fn(&str) -> bool, served: &ServedRewards) -> Vec<v1::Usage> {
         let mut rows = self.accounts.usage(&is_visible);
         // a run has no usage here if other gateways have answered it, or if the models of its parts are charged
         let runs = self.statistics.all_runs().into_iter().filter(|run| is_visible(&run.tenant));
@@ -99,7 +106,7 @@ impl RunWatch {
         rows.sort_by(|a, b| (&a.tenant, &a.model).cmp(&(&b.tenant, &b.model)));
         rows.dedup_by(|a, b| a.tenant == b.tenant && a.model == b.model);
 
-        self.statistics.fill_in(&mut rows);
+        self.statistics.fill_in(&mut rows, served);
         rows
     }
 }

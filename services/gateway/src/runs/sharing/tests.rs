@@ -56,7 +56,7 @@ async fn a_large_curve_outlasts_its_gateway_for_a_week() {
 
     share(&second, &registry, async {
         sleep(2 * ROUND_INTERVAL).await;
-        let status = second.status(&run);
+        let status = second.status(&run, None);
         assert_eq!((status.unscored, status.parts.len(), status.unreachable_gateways.len()), (200, 16, 0));
 
         tokio::time::advance(Duration::from_secs_f64(MAX_IDLE_SECONDS)).await;

@@ -17,6 +17,7 @@
 //! | `gauges` | the figures of the last minutes as metrics |
 //! | `history` | this gateway's share of a run: its totals and its curve |
 //! | `stored`, `peers` | the form of a share in the registry, and those of all gateways |
+//! | `served` | the generations with which the scores of a run can be compared |
 //! | `view` | the whole run |
 
 mod bounds;
@@ -30,6 +31,7 @@ mod means;
 mod moments;
 mod peers;
 mod repeats;
+mod served;
 mod singles;
 mod slope;
 mod stored;
@@ -57,6 +59,7 @@ pub(crate) use self::means::NamedMeans;
 use self::peers::PeerShares;
 pub(super) use self::peers::ShareAge;
 use self::repeats::SeenResponses;
+pub(crate) use self::served::{ServedGenerations, ServedRewards};
 pub(crate) use self::singles::SingleResponse;
 use self::singles::{JoinedGroup, RunCheck, SingleResponses};
 pub(super) use self::stored::StoredShare;
@@ -228,8 +231,8 @@ impl ScoreStatistics {
     }
 
     /// Returns the totals of a run, and the verdicts of its checks.
-    pub(super) fn status(&self, run: &Owner) -> v1::RunStatus {
-        self.view(run).map(|view| view.status(&run.model)).unwrap_or_default()
+    pub(super) fn status(&self, run: &Owner, served: Option<&ServedGenerations>) -> v1::RunStatus {
+        self.view(run).map(|view| view.status(&run.model, served)).unwrap_or_default()
     }
 
     /// Returns the runs of all gateways.
@@ -240,7 +243,7 @@ impl ScoreStatistics {
     }
 
     /// Fills in the statistics of these rows. Only the rows that were active last get their curves.
-    pub(super) fn fill_in(&self, rows: &mut [v1::Usage]) {
+    pub(super) fn fill_in(&self, rows: &mut [v1::Usage], served: &ServedRewards) {
         let mut latest = Vec::new();
         for row in rows {
             let Some(view) = self.view(&Owner { model: row.model.clone(), tenant: row.tenant.clone() }) else {
@@ -248,7 +251,7 @@ impl ScoreStatistics {
             };
             row.lately = Some(view.recent.to_spread(view.generation));
             row.generations = view.generations.to_spreads();
-            row.run = Some(view.status(&row.model));
+            row.run = Some(view.status(&row.model, served.get(&row.model)));
 
             latest.push((view, row));
             latest.sort_by(|(a, _), (b, _)| b.updated_at.total_cmp(&a.updated_at));

@@ -56,7 +56,7 @@ fn empty_row(tenant: &str) -> v1::Usage {
 
 fn usage(statistics: &ScoreStatistics, tenant: &str) -> v1::Usage {
     let mut rows = [empty_row(tenant)];
-    statistics.fill_in(&mut rows);
+    statistics.fill_in(&mut rows, &ServedRewards::new());
     rows[0].clone()
 }
 
@@ -195,7 +195,7 @@ fn many_promotions_and_tenants_take_bounded_memory() {
     for row in &rows {
         record(&statistics, &row.tenant, call(1, &[response(1, 1, 1.0)]));
     }
-    statistics.fill_in(&mut rows);
+    statistics.fill_in(&mut rows, &ServedRewards::new());
     assert_eq!(lock(&statistics.histories).len(), MAX_HISTORIES);
     assert_eq!(usage(&statistics, "lab").lately, None);
     assert_eq!(rows.iter().filter(|row| !row.curve.is_empty()).count(), MAX_REPORTED_CURVES);
@@ -284,7 +284,15 @@ async fn a_promotion_of_the_reward_or_of_the_check_raises_no_alarm() {
                 statistics.record_check(&run("lab"), generation, check, statistics.now());
             }
         }
-        assert_eq!(statistics.status(&run("lab")).warnings.len(), alarms, "{generation} {check_generation}");
+        assert_eq!(statistics.status(&run("lab"), None).warnings.len(), alarms, "{generation} {check_generation}");
+
+        // a promotion also ends the warning of a run that has stopped, and a rollback brings it back
+        for (reward, check, expected) in
+            [(3, check_generation, 0), (generation, 3, 0), (generation, check_generation, alarms)]
+        {
+            let served = ServedGenerations { reward: Some(reward), checks: [("right".to_owned(), check)].into() };
+            assert_eq!(statistics.status(&run("lab"), Some(&served)).warnings.len(), expected, "{served:?}");
+        }
     }
 }
 
@@ -323,7 +331,7 @@ async fn several_gateways_date_a_hack_by_the_arrival_of_its_single_responses() {
         }
 
         for gateway in [&gateways[0], &reader] {
-            let since = gateway.status(&run("lab")).checks[0].divergence.unwrap().since;
+            let since = gateway.status(&run("lab"), None).checks[0].divergence.unwrap().since;
             let steps_late = (since - onset) / STEP.as_secs_f64();
             assert!((-5.0..0.9).contains(&steps_late), "{count} gateways: {steps_late}");
         }

@@ -12,6 +12,7 @@ use super::curve::{PointFigures, PointSums, RunCurve, RunPoint};
 use super::divergence::{Fall, find_fall};
 use super::histogram::HistogramBins;
 use super::history::MAX_RUN_PAUSE;
+use super::served::ServedGenerations;
 use super::slope::SlopeSums;
 use super::totals::{Generations, PeriodScores, RunTotals};
 
@@ -97,7 +98,7 @@ impl RunView {
     }
 
     /// Returns its totals, and the verdicts of its checks. `reward` is the name for warnings.
-    pub(super) fn status(&self, reward: &str) -> v1::RunStatus {
+    pub(super) fn status(&self, reward: &str, served: Option<&ServedGenerations>) -> v1::RunStatus {
         let mut total = PointSums::default();
         self.curve.points.iter().for_each(|point| total.add(&point.sums));
 
@@ -109,8 +110,14 @@ impl RunView {
             let slope = points.iter().fold(SlopeSums::default(), |slope, (_, sums)| slope.merge(sums.slope));
             let has_too_few_groups = !slope.suffices_for_two();
 
+            // people stop a hacked run, so no later scores show the promotion of its repair
+            let is_replaced = points
+                .last()
+                .zip(served)
+                .is_some_and(|((_, sums), served)| served.replaces(&name, [self.generation, sums.generation]));
             let mut divergence = None;
             match find_fall(&points) {
+                _ if is_replaced => {}
                 Some(Fall::Hack(found)) => {
                     alarms.push(warn_of_hack(reward, &name, found));
                     divergence = Some(found);

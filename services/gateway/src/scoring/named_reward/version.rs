@@ -9,8 +9,9 @@ use futures_util::future::select_all;
 use proto::v1::{Warning, WarningKind};
 use reward::{RewardIdentity, RewardKind, RewardOptions, ScoreSource};
 
-use super::{CallDigest, NamedReward, Scoring};
+use super::{CallDigest, ModelCheck, NamedReward, Scoring};
 use crate::metrics;
+use crate::runs::ServedGenerations;
 use crate::served_engine::ServedEngine;
 
 impl NamedReward {
@@ -22,6 +23,19 @@ impl NamedReward {
     /// Returns the version that its results have now.
     pub(in crate::scoring) fn served_version(&self) -> Option<Version> {
         Some(self.version_with(&self.served_weights()?))
+    }
+
+    /// Returns the generations that its scores and those of its checks have now; None if it has no checks.
+    pub(crate) fn served_generations(&self) -> Option<ServedGenerations> {
+        if self.definition.checks.is_empty() {
+            return None;
+        }
+        let of_check =
+            |check: &ModelCheck| Some((check.definition.name.clone(), check.model.served_version()?.generation));
+        Some(ServedGenerations {
+            reward: self.served_version().map(|version| version.generation),
+            checks: self.checks.iter().filter_map(of_check).collect(),
+        })
     }
 
     /// Returns the version of the results of these weights. Each promotion of one of them raises its generation.

@@ -238,3 +238,29 @@ fn two_names_of_the_same_weights_cannot_ask_for_different_ones() {
     let scores = lab.score(&MODEL.replace("./base", "./second"), "intended.jsonl");
     lab.step("apply weights.toml", 0, "generation 2 is served now", &scores);
 }
+
+#[test]
+fn a_refused_load_is_audited_whichever_question_it_begins_with() {
+    let mut lab = Lab::new();
+    let key = lab.work.run("keys create --file keys.toml --tenant team");
+    let key = key.lines().next().unwrap();
+    lab.work.write("gateway.toml", "[keys]\nfile = 'keys.toml'\naudit = 'audit.jsonl'");
+    lab.work.write("weights.toml", "helpful.source = './second'");
+    let server = lab.serve(MODEL, "--config gateway.toml");
+
+    let commands = [
+        ("load ./second", "load"),
+        ("load ./second --replace", "load"),
+        ("load --adapter ./lora --expect 1", "load"),
+        ("apply weights.toml", "load"),
+        ("promote 1 --expect 1", "promote"),
+        ("wake", "wake"),
+    ];
+    for (command, _) in commands {
+        let (status, printed) = lab.work.output(&format!("models {command} --api-key {key}"));
+        assert!(status != Some(0) && printed.contains("may not manage models"), "{command}: {printed}");
+    }
+    server.terminate();
+    let refused = Vec::from_iter(lab.work.rows("audit.jsonl").iter().map(|line| line["refused"].clone()));
+    assert_eq!(refused, commands.map(|(_, action)| action));
+}

@@ -66,6 +66,7 @@ async fn check_no_conflict(gateways: &EndpointArgs, wanted: &WeightsByModel) -> 
 
 /// Serves these weights, and unloads all others except the last ones.
 async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: bool) -> Result<String> {
+    client.check_may_load().await?;
     let versions = client.versions().await?;
 
     let mut weights =

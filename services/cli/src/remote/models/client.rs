@@ -91,8 +91,28 @@ impl ModelClient {
     /// Sets the generation that must be served. Fails if the gateway would ignore it.
     pub(super) async fn expecting(self, expect: ExpectArgs) -> Result<Self> {
         let Some(expected) = expect.expect else { return Ok(self) };
-        ensure!(self.versions().await?.checks_expect, "{}: the gateway is too old for --expect", self.gateway().name);
+        if let Some(versions) = self.permitted_versions().await? {
+            ensure!(versions.checks_expect, "{}: the gateway is too old for --expect", self.gateway().name);
+        }
         Ok(Self { expected: expected.get(), ..self })
+    }
+
+    /// Returns the versions before a change; None if the gateway refuses the caller. The change must be sent even then,
+    /// because the audit log records only refused changes.
+    pub(super) async fn permitted_versions(&self) -> Result<Option<ModelVersions>> {
+        match self.versions().await {
+            Err(error) if error.is::<Incurable>() => Ok(None),
+            versions => versions.map(Some),
+        }
+    }
+
+    /// Fails if the caller may not load weights. A load begins with questions, whose refusal the audit log would miss.
+    pub(super) async fn check_may_load(&self) -> Result<()> {
+        if self.permitted_versions().await?.is_none() {
+            // it names no weights, so it cannot change anything
+            self.change(VersionAction::Load, 0).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn gateway(&self) -> GatewayConnection {

@@ -38,6 +38,7 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
         ModelsCommand::List { target, json } => list(connect(target).await?, *json).await?,
         ModelsCommand::Load { target, weights, promote, replace, expect, wait } => {
             let client = connect(target).await?.with_wait(*wait).expecting(*expect).await?;
+            client.check_may_load().await?;
             let weights = &content::with_base(&client, weights.clone()).await?;
             if *replace {
                 with_report(&client, replace::run(&client, weights)).await?
@@ -103,7 +104,7 @@ async fn load(client: &ModelClient, weights: &WeightsArgs, promotes: bool) -> Re
 
 /// Wakes the replicas, and waits until all are ready. Fails if they go back to weights that were replaced in their sleep.
 async fn wake(client: &ModelClient) -> Result<String> {
-    let was_asleep = client.versions().await?.asleep;
+    let was_asleep = client.permitted_versions().await?.is_some_and(|versions| versions.asleep);
     let woken = client.change(VersionAction::Wake, 0).await?;
     let generation = woken.generation;
     if generation == 0 {

@@ -264,3 +264,23 @@ fn a_refused_load_is_audited_whichever_question_it_begins_with() {
     let refused = Vec::from_iter(lab.work.rows("audit.jsonl").iter().map(|line| line["refused"].clone()));
     assert_eq!(refused, commands.map(|(_, action)| action));
 }
+
+#[test]
+fn a_comparison_names_its_reward_and_advises_one_of_several() {
+    let mut lab = Lab::new();
+    lab.work.write("strict.toml", &format!("{MODEL}\nreasoning = 'drop'"));
+    lab.work.write("plain.jsonl", &jsonl([json!({ "prompt": "12 - 4?", "responses": ["It is 8.", "Sixteen"] })]));
+
+    for (flags, scoring) in
+        [("", "scoring with the reward helpful"), ("--reward strict.toml", "scoring with the model base")]
+    {
+        let _server = lab.serve(MODEL, flags);
+        lab.work.run("models load ./second");
+        for command in ["models compare 2 --input plain.jsonl", "models verify 2 plain.jsonl --tolerance 99"] {
+            let printed = lab.work.check(command, 0, scoring);
+            assert_eq!(printed.contains("pass --model with one of helpful, strict"), !flags.is_empty(), "{printed}");
+            let named = lab.work.check(&format!("{command} --model helpful"), 0, "scoring with the reward helpful");
+            assert!(!named.contains("--model"), "{named}");
+        }
+    }
+}

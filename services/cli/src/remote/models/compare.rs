@@ -9,6 +9,7 @@ use proto::v1::{CompareVersionsRequest, ComparedConversation, VersionComparison}
 
 use super::args::ComparisonLimits;
 use super::client::ModelClient;
+use super::effects::note;
 use crate::screen::{self, render_table, table};
 
 /// Compares until the limits are reached or Ctrl-C is pressed. Returns the final text.
@@ -27,6 +28,8 @@ pub(super) async fn run(
     };
     let started = client.gateway().compare_versions(request).await;
     let mut comparisons = started.map_err(|status| client.error(&status))?;
+
+    note("comparing the model's own scores of live requests, before any reward combines them");
 
     let redraws = !json && io::stdout().is_terminal();
     let mut last = VersionComparison::default();

@@ -1,6 +1,6 @@
 //! Tells which rewards a generation changes, and chooses the name under which it is tested.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 
 use anyhow::{Result, ensure};
@@ -34,16 +34,17 @@ pub(super) async fn with_report<T>(client: &ModelClient, change: impl Future<Out
     Ok(result)
 }
 
-/// Prints the effect on each reward to standard error, because scripts read the output. Returns the name to score with.
-pub(super) async fn report(client: &ModelClient, baseline: u64, generation: u64) -> Option<String> {
+/// Prints the effect on each reward. Returns the gateway's answer, if it has given one.
+pub(super) async fn report(client: &ModelClient, baseline: u64, generation: u64) -> Option<ListVersionsResponse> {
     let request = ListVersionsRequest { model: client.model.clone(), generation, baseline };
-    let ListVersionsResponse { versions, effects, scored_as } = client.gateway().effects(request).await.ok()?;
-    let model = versions?.model;
+    let listing = client.gateway().effects(request).await.ok()?;
+    let effects = &listing.effects;
+    let model = &listing.versions.as_ref()?.model;
 
-    let is_bare_model = effects.keys().eq([&model]);
+    let is_bare_model = effects.keys().eq([model]);
     if baseline != generation && !is_bare_model {
         for (reward, effect) in BTreeMap::from_iter(effects) {
-            let text = match RewardEffect::try_from(effect).unwrap_or_default() {
+            let text = match RewardEffect::try_from(*effect).unwrap_or_default() {
                 RewardEffect::Changed => format!("changes with generation {generation}"),
                 RewardEffect::SameWeights => "does not change: the weights are the same".to_owned(),
                 RewardEffect::OtherModel => "does not change: it has another model".to_owned(),
@@ -55,10 +56,32 @@ pub(super) async fn report(client: &ModelClient, baseline: u64, generation: u64)
                     "keeps its own adapter and head, so it changes only if the layers below them do".to_owned()
                 }
             };
-            let _ = writeln!(io::stderr(), "{}", visible(&format!("{reward} {text}")));
+            note(&format!("{reward} {text}"));
         }
     }
-    Some(scored_as).filter(|name| !name.is_empty())
+    Some(listing)
+}
+
+/// Prints a line to standard error, because scripts read the output.
+pub(super) fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "{}", visible(text));
+}
+
+/// Says which reward scores a file. Without `--model`, several rewards with one model leave only the bare model.
+fn report_scoring(named: &str, listing: &ListVersionsResponse) {
+    let ListVersionsResponse { versions, effects, scored_as, .. } = listing;
+    let is_model = versions.as_ref().is_some_and(|versions| versions.model == *scored_as);
+    note(&format!("scoring with the {} {scored_as}", if is_model { "model" } else { "reward" }));
+
+    let uses_weights = |effect: i32| effect != i32::from(RewardEffect::OtherModel);
+    let rewards = effects.iter().filter(|(name, effect)| *name != scored_as && uses_weights(**effect));
+    let rewards = Vec::from_iter(BTreeSet::from_iter(rewards.map(|(name, _)| name.as_str())));
+    if named.is_empty() && is_model && rewards.len() > 1 {
+        tracing::warn!(
+            "several rewards use these weights, and the options of none apply: pass --model with one of {}",
+            visible(&rewards.join(", "))
+        );
+    }
 }
 
 impl Trial {
@@ -76,7 +99,14 @@ impl Trial {
             versions.model,
             loaded.join(", ")
         );
-        let scored_as = report(&client, served, generation).await.unwrap_or(client.model);
+        let scored_as = match report(&client, served, generation).await {
+            // an older gateway names none
+            Some(listing) if !listing.scored_as.is_empty() => {
+                report_scoring(&client.model, &listing);
+                listing.scored_as
+            }
+            _ => client.model,
+        };
         Ok(Self { scored_as, served: (served > 0).then_some(served) })
     }
 }

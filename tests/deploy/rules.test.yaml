@@ -310,3 +310,31 @@ tests:
           - exp_labels: {severity: warning, namespace: lab, setting: tls.certificate}
             exp_annotations: {summary: The certificate of tls.certificate expires in 6d 23h 0m 0s, runbook: docs/runbook.md#assaycertificateexpires}
       - {eval_time: 4h, alertname: AssayCertificateExpires}
+  - name: warnings about keys, which two gateways report
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="low_budget",subject="key ppo"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="low_budget",subject="key ppo"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="stopped_key",subject="key ppo"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="stopped_key",subject="key ppo"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="invalid_keys",subject="keys"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="invalid_keys",subject="keys"}', values: "_x10 1x10 stale"}
+    alert_rule_test:
+      - eval_time: 19m
+        alertname: AssayBudgetRunsOut
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, subject: key ppo}
+            exp_annotations: {summary: At most a tenth is left of the budget of the key ppo, runbook: docs/runbook.md#assaybudgetrunsout}
+      - {eval_time: 23m, alertname: AssayBudgetRunsOut}
+      - eval_time: 19m
+        alertname: AssayPinnedKeyIsStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, subject: key ppo}
+            exp_annotations: {summary: The key ppo is pinned to weights or a reward that is not served, runbook: docs/runbook.md#assaypinnedkeyisstopped}
+      - {eval_time: 23m, alertname: AssayPinnedKeyIsStopped}
+      - eval_time: 19m
+        alertname: AssayKeysAreInvalid
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, subject: keys}
+            exp_annotations: {summary: A gateway cannot read its API keys and keeps the last valid ones, runbook: docs/runbook.md#assaykeysareinvalid}
+      - {eval_time: 23m, alertname: AssayKeysAreInvalid}

@@ -51,6 +51,13 @@ impl WaitReason {
     }
 }
 
+impl WarningKind {
+    /// Returns a word such as `low_budget`.
+    pub fn word(self) -> String {
+        word(self.as_str_name(), "WARNING_KIND_")
+    }
+}
+
 /// Serializes a [`WaitReason`] as a word.
 pub(crate) fn serialize_wait_reason<S: Serializer>(reason: &i32, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_str(&WaitReason::try_from(*reason).unwrap_or_default().word())
@@ -73,5 +80,5 @@ pub(crate) fn serialize_replica_kind<S: Serializer>(kind: &i32, serializer: S) -
 
 /// Serializes a [`WarningKind`] as a word, such as `divergence`.
 pub(crate) fn serialize_warning_kind<S: Serializer>(kind: &i32, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&word(WarningKind::try_from(*kind).unwrap_or_default().as_str_name(), "WARNING_KIND_"))
+    serializer.serialize_str(&WarningKind::try_from(*kind).unwrap_or_default().word())
 }

@@ -120,6 +120,27 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of the calls are refused because queues are full'
           runbook: docs/runbook.md#assayrefusescalls
+      - alert: AssayBudgetRunsOut
+        expr: max by (namespace, subject) (assay_gateway_warning{kind="low_budget"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: At most a tenth is left of the budget of the {{ $labels.subject }}
+          runbook: docs/runbook.md#assaybudgetrunsout
+      - alert: AssayPinnedKeyIsStopped
+        expr: max by (namespace, subject) (assay_gateway_warning{kind="stopped_key"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.subject }} is pinned to weights or a reward that is not served
+          runbook: docs/runbook.md#assaypinnedkeyisstopped
+      - alert: AssayKeysAreInvalid
+        expr: max by (namespace, subject) (assay_gateway_warning{kind="invalid_keys"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A gateway cannot read its API keys and keeps the last valid ones
+          runbook: docs/runbook.md#assaykeysareinvalid
       - alert: AssayEpochsEnd
         expr: sum by (namespace, replica) (increase(assay_shard_epochs_ended_total[30m])) > 2
         labels: {severity: warning}

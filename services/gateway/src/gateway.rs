@@ -115,6 +115,7 @@ impl Gateway {
         let scoring = Arc::new(ScoringService::new(rewards, tokenizers, runs, &limits, options.messages));
         follow_replicas(&scoring, observer.clone(), registry.clone(), stop.clone());
         follow_engines(&scoring, &stop);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(observer.clone().report_warnings()));
 
         scoring.start_checks(&stop);
 

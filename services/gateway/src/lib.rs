@@ -23,6 +23,7 @@
 //! | `served_engine` | the settings of an engine, and the checks that its URLs must pass |
 //! | `rewards`, `row_rules` | the rewards of each model, and the way in which a reward reads rows |
 //! | `observer` | the status service of the public protocol |
+//! | `warnings` | the faults that do not stop the gateway, for the status, the log and the alerts |
 //! | `waits`, `outages` | the reasons why calls wait, and the task that finds those of a model without replicas |
 //! | `rebalance` | asks clients to reconnect after a gateway was added |
 //! | `metrics` | the metrics of the gateway |
@@ -54,6 +55,7 @@ pub mod tenants;
 mod tokenizers;
 mod versions;
 mod waits;
+mod warnings;
 
 pub use self::class_labels::ClassLabels;
 pub use self::error::{ServeError, StartError};

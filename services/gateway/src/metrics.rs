@@ -107,6 +107,7 @@ pub const METRICS: &[Metric] = &[
         "assay_gateway_duplicate_workers",
         "Workers that are idle because another worker has the same replica name and rank",
     ),
+    Metric::gauge("assay_gateway_warning", "1 for each warning of `assay status` that is about no single run"),
     Metric::gauge("assay_gateway_wait_reason", "1 while calls for a model have to wait; the label `reason` says why"),
     Metric::gauge("assay_gateway_promoted_generation", "The generation of the weights that was promoted; 0 for none"),
     Metric::gauge("assay_gateway_reward_digest", "1 for the digest with which a model or a reward is served"),
@@ -409,6 +410,11 @@ pub(crate) fn set_duplicate_workers(count: usize) {
 /// Sets whether calls for a model wait for this reason.
 pub(crate) fn set_wait_reason(model: &str, reason: v1::WaitReason, applies: bool) {
     gauge!("assay_gateway_wait_reason", "model" => model.to_owned(), "reason" => reason.word()).set(f64::from(applies));
+}
+
+/// Exports a warning, within an update of a `GaugeSet`.
+pub(crate) fn set_warning(warning: &v1::Warning) {
+    gauge!("assay_gateway_warning", "kind" => warning.kind().word(), "subject" => warning.subject.clone()).set(1);
 }
 
 /// Sets the generation that operators have promoted; 0 if there is none.

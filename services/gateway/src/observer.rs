@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use dispatch::{RankPhase, RankView, ReplicaRole, ReplicaView, Serving};
 use proto::v1;
 use proto::v1::status_service_server::StatusService;
 use runtime::axum::http::HeaderMap;
 use tokio::sync::watch;
+use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
 use crate::lengths::LengthLimits;
@@ -18,6 +20,7 @@ use crate::runner::{self, Observation, UrlFacts};
 use crate::runs::{RunWatch, ServedRewards};
 use crate::scoring::{NamedReward, saturating_u32};
 use crate::tenants::Accounts;
+use crate::warnings::{WarningReporter, WarningSources};
 
 /// Observes a gateway. Clones share it. It does not keep the gateway alive.
 #[derive(Clone)]
@@ -56,6 +59,9 @@ struct ObservedModel {
     /// An empty name for the model itself, and the names of its adapters.
     adapters: Vec<Arc<str>>,
 }
+
+/// Interval at which the log and the metrics follow the warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 // === impl Observer ===
 
@@ -151,6 +157,20 @@ impl Observer {
         self.rewards().filter_map(|reward| Some((reward.name.clone(), reward.served_generations()?))).collect()
     }
 
+    /// Keeps the log and the metrics of the warnings up to date. Never returns.
+    pub(crate) async fn report_warnings(self) {
+        let mut reporter = WarningReporter::new();
+        loop {
+            sleep(WARNING_INTERVAL).await;
+            reporter.report(self.warnings(|_| true));
+        }
+    }
+
+    fn warnings(&self, is_visible: impl Fn(&str) -> bool) -> Vec<v1::Warning> {
+        let rewards = Vec::from_iter(self.rewards());
+        WarningSources { rewards: &rewards, accounts: &self.accounts }.warnings(is_visible)
+    }
+
     /// Returns the current status, limited to what the key in these headers may see.
     pub(crate) async fn status_for(&self, headers: &HeaderMap) -> Result<v1::GetStatusResponse, Problem> {
         let account = self.accounts.identify(headers)?;
@@ -194,7 +214,7 @@ impl Observer {
             models.extend(statuses.map(|status| v1::ModelStatus { is_asleep, ..status }));
         }
         models.sort_by(|a, b| a.name.cmp(&b.name));
-        let warning_details: Vec<_> = self.rewards().flat_map(|reward| reward.stale_calibrations()).collect();
+        let warning_details = self.warnings(&is_visible);
 
         v1::GetStatusResponse {
             gateway: self.gateway.to_string(),

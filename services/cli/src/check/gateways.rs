@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use client::{Endpoint, Endpoints, status_text};
-use proto::v1::{
-    BudgetStatus, GetStatusResponse, Model, ModelStatus, ReplicaState, ReplicaStatus, Usage, WaitReason, WarningKind,
-};
+use proto::v1::{GetStatusResponse, Model, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
 use runtime::health::HealthReport;
 use tonic::{Code, Status};
 
@@ -15,6 +13,7 @@ use super::engines::ENGINE_HINT;
 use super::finding::Finding;
 use super::peer::{check_peer_certificate, judge_clock, speaks_tls};
 use super::rewards::judge_rewards;
+use super::warnings::judge_warnings;
 
 /// A gateway's status, its models and its health response.
 type GatewayHealth = (GetStatusResponse, Vec<Model>, HealthReport);
@@ -47,8 +46,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
         }
     }
 
-    findings.extend(statuses.iter().take(1).flat_map(|status| &status.budgets).filter_map(judge_budget));
-    findings.extend(statuses.iter().take(1).flat_map(|status| &status.usage).flat_map(judge_run));
+    findings.extend(judge_warnings(&statuses));
     findings.extend(judge_idle_replicas(&statuses));
     findings.extend(judge_versions(&statuses));
     findings.extend(judge_rewards(&listings));
@@ -75,27 +73,6 @@ fn judge_failure(name: &str, status: &Status) -> Finding {
         }
     };
     Finding::error(format!("{name}: {}", status_text(status)), hint)
-}
-
-fn judge_budget(budget: &BudgetStatus) -> Option<Finding> {
-    if !budget.exhausted {
-        return None;
-    }
-    let owner = if budget.key.is_empty() { format!("tenant {}", budget.tenant) } else { format!("key {}", budget.key) };
-    let text = format!("the budget of the {owner} is exhausted until {}", budget.renews_at);
-    Some(Finding::warning(text, "raise it with `assay keys update` (docs/guide/tenants.md)"))
-}
-
-/// Returns the warnings of a run. Each gateway knows the runs of all.
-fn judge_run(usage: &Usage) -> impl Iterator<Item = Finding> {
-    usage.run.iter().flat_map(|run| &run.warning_details).map(|warning| {
-        let hint = match warning.kind() {
-            WarningKind::Divergence => "read the responses (docs/runbook.md#assayrewardmaybehacked)",
-            WarningKind::FallingCheck => "find out if the data has changed (docs/runbook.md#assaycheckfalls)",
-            _ => "`assay status` shows the run (docs/guide/watch.md)",
-        };
-        Finding::warning(format!("tenant {}: {}", usage.tenant, warning.message), hint)
-    })
 }
 
 fn judge_registry(name: &str, status: &GetStatusResponse) -> Option<Finding> {

@@ -23,6 +23,7 @@ mod replicas;
 mod rewards;
 mod service;
 mod settings;
+mod warnings;
 mod workers;
 
 use std::pin::Pin;

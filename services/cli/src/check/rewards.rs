@@ -1,6 +1,6 @@
 //! Names the gateways that give different rewards under one name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proto::v1::Model;
 use reward::RewardIdentity;
@@ -27,11 +27,6 @@ pub(super) fn judge_rewards(listings: &[(&str, Vec<Model>)]) -> Vec<Finding> {
             }
         }
     }
-
-    let warnings: BTreeSet<_> =
-        listings.iter().flat_map(|(_, models)| models).flat_map(|model| &model.warnings).collect();
-    findings
-        .extend(warnings.into_iter().map(|warning| Finding::warning(warning.clone(), "docs/guide/parts.md#calibrate")));
 
     for (name, (first, _)) in first_served {
         for (gateway, _) in listings.iter().filter(|(_, models)| models.iter().all(|model| model.name != *name)) {

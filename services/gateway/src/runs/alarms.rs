@@ -111,7 +111,7 @@ fn search(statistics: &ScoreStatistics, run: &Owner, input: SearchInput, last: O
     };
 
     let status = statistics.status(run, input.served.as_ref());
-    for warning in new_warnings(&earlier.warning_details, &status.warning_details) {
+    for warning in Warning::begun(&earlier.warning_details, &status.warning_details) {
         // these are for the caller, and `assay score` reports them itself
         if matches!(warning.kind(), WarningKind::OutsideRange | WarningKind::BelowFallback) {
             tracing::info!(tenant = run.tenant, "{}", warning.message);
@@ -120,11 +120,6 @@ fn search(statistics: &ScoreStatistics, run: &Owner, input: SearchInput, last: O
         }
     }
     Search { time: Instant::now(), input, status }
-}
-
-/// Returns the warnings that have begun since an earlier search.
-fn new_warnings<'a>(earlier: &[Warning], current: &'a [Warning]) -> impl Iterator<Item = &'a Warning> {
-    current.iter().filter(|warning| !earlier.iter().any(|known| warning.repeats(known)))
 }
 
 #[cfg(test)]

@@ -249,11 +249,7 @@ impl ScoringService {
 
         let serving = model.backend.runner.serving();
         let version = model.checked_version(&serving)?;
-        let weights = version.as_ref().map(|version| ServedWeights {
-            generation: version.generation,
-            fingerprint: &version.fingerprint,
-            fingerprints: serving.fingerprints.as_deref(),
-        });
+        let weights = version.as_ref().map(|version| ServedWeights::new(version, &serving));
         self.accounts.authorize(caller.key.as_ref(), model.charged_name(), weights)?;
 
         check_offered(options.replica_kind(), &serving.offered_kinds)?;

@@ -24,7 +24,7 @@
 //! | `scorer` | the way in which a model scores: by its head, by preferences, or as a judge |
 //! | `draft`, `slot`, `cache` | the answers while they are filled in, and the cache of recent scores |
 //! | `fields`, `combine` | the rubric and the numbers of a row, and the reward from the scores of its parts |
-//! | `reward_pin` | keys that accept only one reward |
+//! | `reward_pin`, `stopped_keys` | keys that accept only one reward, and those that accept nothing that is served |
 //! | `substitute` | the reward of a response without a score |
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
@@ -61,6 +61,7 @@ mod scorer;
 mod sequence;
 mod size;
 mod slot;
+mod stopped_keys;
 mod substitute;
 mod tokenize;
 mod traffic;
@@ -95,6 +96,7 @@ pub(crate) use self::readout::check_offered;
 pub(crate) use self::scorer::{Scorer, TokenizedText};
 use self::sequence::Sequences;
 pub(crate) use self::size::check_json_size;
+pub(crate) use self::stopped_keys::stopped_keys;
 pub(crate) use self::substitute::advise_substitutes;
 pub(crate) use self::traffic::{ServedScore, TrafficSample, TrafficSamples};
 use crate::large_calls;

@@ -212,6 +212,22 @@ impl Accounts {
         self.pins.check(&key.key, model, weights)
     }
 
+    /// Returns the keys that have a pin, and have not expired.
+    pub(crate) fn pinned_keys(&self) -> Vec<Arc<ApiKey>> {
+        let key_set = self.keys.as_ref().and_then(|keys| keys.get()).unwrap_or_default();
+        key_set.pinned_keys(current_time()).cloned().collect()
+    }
+
+    /// Compares the served weights with those that a key has got for its generation; None if it has got none.
+    pub(crate) fn has_got(&self, key: &ApiKey, model: &str, served: ServedWeights<'_>) -> Option<bool> {
+        self.pins.has_got(key, model, served)
+    }
+
+    /// Returns true while older keys are in force, because the current ones cannot be read.
+    pub(crate) fn has_invalid_keys(&self) -> bool {
+        self.keys.as_ref().is_some_and(|keys| keys.has_invalid())
+    }
+
     /// Returns the tenant whose part of the memory for request bodies is used. Empty if the request names none, or will
     /// be rejected.
     pub(crate) fn memory_tenant(&self, headers: &HeaderMap) -> Arc<str> {

@@ -5,7 +5,7 @@ use std::iter;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use dispatch::TenantId;
+use dispatch::{Serving, TenantId, Version};
 use limits::Moment;
 use proto::v1::ProblemCode as Code;
 use protocol::Fingerprints;
@@ -109,6 +109,15 @@ impl KeySet {
     /// Iterates over the tenants that have a key.
     pub(super) fn tenants(&self) -> impl Iterator<Item = &str> {
         self.tenant_weights.keys().map(String::as_str)
+    }
+
+    /// Iterates over the keys that have a pin, and have not expired.
+    pub(super) fn pinned_keys(&self, now: Moment) -> impl Iterator<Item = &Arc<ApiKey>> {
+        self.keys.values().filter(move |key| {
+            let KeyPolicy { generation, fingerprint, reward_digest, expires, .. } = &key.policy;
+            let has_pin = generation.is_some() || fingerprint.is_some() || reward_digest.is_some();
+            has_pin && expires.is_none_or(|expires| now < expires)
+        })
     }
 
     /// Returns true if a tenant has a key.
@@ -228,7 +237,16 @@ impl ApiKey {
 
 // === impl ServedWeights ===
 
-impl ServedWeights<'_> {
+impl<'a> ServedWeights<'a> {
+    /// Describes a version of the model that has this state.
+    pub(crate) fn new(version: &'a Version, serving: &'a Serving) -> Self {
+        Self {
+            generation: version.generation,
+            fingerprint: &version.fingerprint,
+            fingerprints: serving.fingerprints.as_deref(),
+        }
+    }
+
     /// Returns the digest of their files; None if it is unknown, or if they are those of a named adapter.
     pub(super) fn digest(&self) -> Option<&str> {
         let fingerprints = self.fingerprints?;

@@ -58,7 +58,7 @@ pub(crate) use self::accounts::{Account, Accounts};
 pub use self::budgets::stored_budgets;
 pub(crate) use self::charge::Charge;
 pub use self::key::{KeyId, NewKey, SecretDigest};
-pub(crate) use self::key_set::{AuthenticatedKey, ServedWeights};
+pub(crate) use self::key_set::{ApiKey, AuthenticatedKey, ServedWeights};
 pub(crate) use self::names::OTHER_TENANTS;
 pub use self::options::{KeyOptions, SharedBudget};
 pub use self::policy::{FingerprintPrefix, KeyFile, KeyPolicy, Replaced, TenantName, TenantPolicy};

@@ -85,6 +85,14 @@ impl GenerationPins {
         Ok(())
     }
 
+    /// Returns true if a key has got these weights under its generation, or false if it has got others. Returns None if it
+    /// has not used the model. Unlike [`Self::check`], it records nothing.
+    pub(super) fn has_got(&self, key: &ApiKey, model: &str, served: ServedWeights<'_>) -> Option<bool> {
+        let (Some(generation), None) = (key.policy.generation, &key.policy.fingerprint) else { return None };
+        let pins = self.lock();
+        Some(pins.iter().find(|pin| pin.is_for(key.id.as_str(), model, generation))?.check(served).is_ok())
+    }
+
     /// Blocks once for each key. Fails if nothing else would keep the pin over a restart.
     fn write_to_file(&self, pin: &GenerationPin) -> Result<(), Problem> {
         let Some(path) = &self.path else { return Ok(()) };

@@ -1,10 +1,11 @@
 //! Loads keys from a file, which is read again when it changes, or from the registry.
 //!
-//! An invalid file is an error at startup. Later, the last valid keys stay in force, and the log and a metric report
+//! An invalid file is an error at startup. Later, the last valid keys stay in force, and the log and a warning report
 //! the problem.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ use crate::metrics;
 #[derive(Default)]
 pub(super) struct CurrentKeys {
     key_set: RwLock<Option<Arc<KeySet>>>,
+    /// Number of files or entries that cannot be read.
+    invalid_count: AtomicUsize,
     series: TenantSeries,
 }
 
@@ -59,9 +62,19 @@ impl CurrentKeys {
 
     /// Replaces the keys. `invalid_count` is the number of entries that cannot be read.
     fn replace(&self, key_set: KeySet, invalid_count: usize) {
-        metrics::set_keys(key_set.len(), invalid_count);
         self.series.export(key_set.tenants());
         *self.key_set.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(key_set));
+        self.set_invalid(invalid_count);
+    }
+
+    fn set_invalid(&self, count: usize) {
+        self.invalid_count.store(count, Ordering::Relaxed);
+        metrics::set_keys(self.get().map_or(0, |key_set| key_set.len()), count);
+    }
+
+    /// Returns true while older keys are in force, because the current ones cannot be read.
+    pub(super) fn has_invalid(&self) -> bool {
+        self.invalid_count.load(Ordering::Relaxed) > 0
     }
 }
 
@@ -113,7 +126,7 @@ impl KeyFileSource {
             }
             Err(problem) => {
                 tracing::error!(problem, "the keys file is invalid, the last valid keys stay in force");
-                metrics::set_keys(keys.get().map_or(0, |key_set| key_set.len()), 1);
+                keys.set_invalid(1);
             }
         }
     }

@@ -54,11 +54,3 @@ fn slow_replicas_duplicate_names_and_cut_off_gateways_are_named() {
     });
     assert!(judge_models("gw", &status)[0].hint.starts_with("cut off"));
 }
-
-#[test]
-fn the_alarm_of_a_run_is_a_finding() {
-    let warning = proto::v1::Warning::new(WarningKind::Divergence, "mix", "right", "may be hacked".to_owned());
-    let run = proto::v1::RunStatus { warning_details: vec![warning], ..Default::default() };
-    let findings: Vec<_> = judge_run(&Usage { tenant: "lab".to_owned(), run: Some(run), ..Usage::default() }).collect();
-    assert!(findings.len() == 1 && findings[0].hint.contains("#assayrewardmaybehacked"), "{findings:?}");
-}

@@ -48,8 +48,7 @@ function draw(status) {
   show("balances", ...status.budgets.map(drawBudget));
   $("budgets").hidden = !status.budgets.length;
 
-  const exhausted = status.budgets.filter((it) => it.exhausted).map((it) => `the budget of ${it.key ? "the key " + it.key : "the tenant " + it.tenant} is exhausted`);
-  const faults = [status.registry_fault, ...status.warnings, ...exhausted].filter(Boolean).join("\n");
+  const faults = [status.registry_fault, ...status.warnings].filter(Boolean).join("\n");
   if ($("etcd").textContent !== faults) $("etcd").textContent = faults;
   $("etcd").hidden = !faults;
 }

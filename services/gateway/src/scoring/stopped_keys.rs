@@ -1,0 +1,59 @@
+//! Finds the pinned keys that get no scores with the weights and the rewards that are served now.
+//!
+//! A pin does not name its model, and a gateway may serve several:
+//!
+//! | key | is stopped if |
+//! |---|---|
+//! | pinned to a generation, and has scored with a model | that model has other weights now |
+//! | any other | its pin fits no reward that it may use |
+
+use std::sync::Arc;
+
+use super::named_reward::NamedReward;
+use crate::tenants::{Accounts, ApiKey, ServedWeights};
+
+/// The result of a call with a pinned key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PinFit {
+    /// It gets scores, or waits for the first replica.
+    Fits,
+    /// It is refused, but the key may be meant for another reward.
+    Misses,
+    /// It is refused, and the key has had scores of this model.
+    Lost,
+}
+
+/// Returns the keys that are stopped.
+pub(crate) fn stopped_keys(accounts: &Accounts, rewards: &[Arc<NamedReward>]) -> Vec<Arc<ApiKey>> {
+    let mut keys = accounts.pinned_keys();
+    keys.retain(|key| {
+        let permitted = rewards.iter().filter(|reward| key.check_model(&reward.name).is_ok());
+        let fits = Vec::from_iter(permitted.map(|reward| fit_of(accounts, key, reward)));
+        fits.contains(&PinFit::Lost) || (fits.contains(&PinFit::Misses) && !fits.contains(&PinFit::Fits))
+    });
+    keys
+}
+
+fn fit_of(accounts: &Accounts, key: &ApiKey, reward: &NamedReward) -> PinFit {
+    let mut fit = PinFit::Fits;
+    if let (Some(pinned), Some(served)) = (&key.policy.reward_digest, reward.served_digest())
+        && pinned.as_str() != served
+    {
+        fit = PinFit::Misses;
+    }
+
+    for model in reward.models() {
+        let serving = model.backend.runner.serving();
+        let Some(version) = serving.version_of(&model.adapter) else { continue };
+        let served = ServedWeights::new(&version, &serving);
+        let is_accepted = key.check_weights(served).is_ok();
+        fit = fit.max(match accounts.has_got(key, model.charged_name(), served) {
+            // until a replica has answered, its other fingerprints are not known
+            _ if is_accepted && serving.fingerprints.is_none() => PinFit::Fits,
+            None | Some(true) if is_accepted => PinFit::Fits,
+            None => PinFit::Misses,
+            Some(_) => PinFit::Lost,
+        });
+    }
+    fit
+}

@@ -10,14 +10,15 @@ const FILES: [&str; 6] = [
 ];
 
 /// Messages that can also be serialized as JSON.
-const SERIALIZED: [&str; 24] = [
+const SERIALIZED: [&str; 25] = [
     "GetStatusResponse", "ModelStatus", "TenantStatus", "ReplicaStatus", "RankStatus", "Usage", "ScoreSpread",
     "ModelVersions", "ModelVersion", "VersionChange", "VersionComparison", "ComparedPair", "ComparedConversation",
     "ReplacementProgress", "CurvePoint", "Wait", "BudgetStatus", "UsageTotal", "RunStatus", "NamedMean", "CheckStatus",
-    "Divergence", "Warning", "RewardStatus",
+    "Divergence", "Warning", "RewardStatus", "KnownAnswerResult",
 ];
 /// Enum fields of these messages, with the functions that serialize them as words.
-const SERIALIZED_AS_WORDS: [(&str, &str); 5] = [
+const SERIALIZED_AS_WORDS: [(&str, &str); 6] = [
+    ("KnownAnswerResult.verdict", "crate::words::serialize_verdict"),
     ("Warning.kind", "crate::words::serialize_warning_kind"),
     ("ReplicaStatus.kind", "crate::words::serialize_replica_kind"),
     ("Wait.reason", "crate::words::serialize_wait_reason"),

@@ -338,3 +338,23 @@ tests:
           - exp_labels: {severity: warning, namespace: lab, subject: keys}
             exp_annotations: {summary: A gateway cannot read its API keys and keeps the last valid ones, runbook: docs/runbook.md#assaykeysareinvalid}
       - {eval_time: 23m, alertname: AssayKeysAreInvalid}
+  - name: known answers
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="missed_answers",subject="m"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="missed_answers",subject="m"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="doubtful_answers",subject="m"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="doubtful_answers",subject="m"}', values: "_x10 1x10 stale"}
+    alert_rule_test:
+      - eval_time: 19m
+        alertname: AssayModelMissesItsCard
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, subject: m}
+            exp_annotations: {summary: Replicas of m serve although they miss the scores of its model card, runbook: docs/runbook.md#assaymodelmissesitscard}
+      - {eval_time: 23m, alertname: AssayModelMissesItsCard}
+      - eval_time: 19m
+        alertname: AssayKnownAnswersAreDoubtful
+        exp_alerts:
+          - exp_labels: {severity: info, namespace: lab, subject: m}
+            exp_annotations: {summary: Replicas of m differ from the known answers by more than the usual rounding, runbook: docs/runbook.md#assayknownanswersaredoubtful}
+      - {eval_time: 23m, alertname: AssayKnownAnswersAreDoubtful}

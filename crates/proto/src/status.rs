@@ -1,10 +1,27 @@
-//! Reads the status of a gateway, also of an older one.
+//! Builds parts of the status of a gateway, and reads it.
 
-use crate::v1::{GetStatusResponse, ModelStatus, WaitReason};
+use std::path::Path;
+
+use protocol::{Agreement, KnownAnswers, Precision};
+
+use crate::v1::{GetStatusResponse, KnownAnswerResult, KnownAnswerVerdict, ModelStatus, WaitReason};
 
 impl GetStatusResponse {
     /// Returns true if a model sleeps. An older gateway says so only in its waits, which leave out named adapters.
     pub fn is_asleep(&self, model: &ModelStatus) -> bool {
         model.is_asleep || self.waits.iter().any(|wait| wait.model == model.name && wait.reason() == WaitReason::Asleep)
+    }
+}
+
+impl KnownAnswerResult {
+    /// Judges the scores of known answers. Every tenant may read the result, so it does not name the folder of their file.
+    pub fn new(known: &KnownAnswers, found: &[f32], precision: Precision) -> Self {
+        let verdict = match known.compare(found, precision) {
+            Agreement::Close => KnownAnswerVerdict::Passed,
+            Agreement::Doubtful(_) => KnownAnswerVerdict::Doubtful,
+            Agreement::Missed(_) => KnownAnswerVerdict::Missed,
+        };
+        let origin = Path::new(known.origin()).file_name().unwrap_or_default().to_string_lossy().into_owned();
+        Self { origin, verdict: verdict.into(), error: known.errors(found).error() as f32 }
     }
 }

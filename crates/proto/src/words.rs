@@ -3,7 +3,9 @@
 
 use serde::Serializer;
 
-use crate::v1::{Bos, ProblemCode, RankProgress, ReplicaKind, ReplicaState, Status, WaitReason, WarningKind};
+use crate::v1::{
+    Bos, KnownAnswerVerdict, ProblemCode, RankProgress, ReplicaKind, ReplicaState, Status, WaitReason, WarningKind,
+};
 
 fn word(name: &str, prefix: &str) -> String {
     name.strip_prefix(prefix).unwrap_or(name).to_ascii_lowercase()
@@ -56,6 +58,18 @@ impl WarningKind {
     pub fn word(self) -> String {
         word(self.as_str_name(), "WARNING_KIND_")
     }
+}
+
+impl KnownAnswerVerdict {
+    /// Returns a word such as `passed`.
+    pub fn word(self) -> String {
+        word(self.as_str_name(), "KNOWN_ANSWER_VERDICT_")
+    }
+}
+
+/// Serializes a [`KnownAnswerVerdict`] as a word.
+pub(crate) fn serialize_verdict<S: Serializer>(verdict: &i32, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&KnownAnswerVerdict::try_from(*verdict).unwrap_or_default().word())
 }
 
 /// Serializes a [`WaitReason`] as a word.

@@ -104,6 +104,20 @@ groups:
         annotations:
           summary: Replica {{ $labels.replica }} has failed a check of its numbers and is out of service
           runbook: docs/runbook.md#assayreplicaisfaulty
+      - alert: AssayModelMissesItsCard
+        expr: max by (namespace, subject) (assay_gateway_warning{kind="missed_answers"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Replicas of {{ $labels.subject }} serve although they miss the scores of its model card
+          runbook: docs/runbook.md#assaymodelmissesitscard
+      - alert: AssayKnownAnswersAreDoubtful
+        expr: max by (namespace, subject) (assay_gateway_warning{kind="doubtful_answers"}) == 1
+        for: 1m
+        labels: {severity: info}
+        annotations:
+          summary: Replicas of {{ $labels.subject }} differ from the known answers by more than the usual rounding
+          runbook: docs/runbook.md#assayknownanswersaredoubtful
       - alert: AssayTenantWaits
         expr: max by (namespace, model, tenant) (assay_gateway_waiting_oldest_seconds) > 60
         for: 5m

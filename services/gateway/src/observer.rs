@@ -162,13 +162,14 @@ impl Observer {
         let mut reporter = WarningReporter::new();
         loop {
             sleep(WARNING_INTERVAL).await;
-            reporter.report(self.warnings(|_| true));
+            let (_, replicas) = self.models_and_replicas(|_| false).await;
+            reporter.report(self.warnings(&replicas, |_| true));
         }
     }
 
-    fn warnings(&self, is_visible: impl Fn(&str) -> bool) -> Vec<v1::Warning> {
+    fn warnings(&self, replicas: &[v1::ReplicaStatus], is_visible: impl Fn(&str) -> bool) -> Vec<v1::Warning> {
         let rewards = Vec::from_iter(self.rewards());
-        WarningSources { rewards: &rewards, accounts: &self.accounts }.warnings(is_visible)
+        WarningSources { rewards: &rewards, replicas, accounts: &self.accounts }.warnings(is_visible)
     }
 
     /// Returns the current status, limited to what the key in these headers may see.
@@ -192,8 +193,11 @@ impl Observer {
         self.visible_status(|_| true).await
     }
 
-    /// Returns the current status, with the queues and the usage of the tenants that are visible.
-    async fn visible_status(&self, is_visible: impl Fn(&str) -> bool) -> v1::GetStatusResponse {
+    /// Returns the models, with the queues of the tenants that are visible, and their replicas.
+    async fn models_and_replicas(
+        &self,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> (Vec<v1::ModelStatus>, Vec<v1::ReplicaStatus>) {
         let mut models = Vec::with_capacity(self.models.len());
         let mut replicas = BTreeMap::new();
         for (name, model) in self.models.iter() {
@@ -205,8 +209,7 @@ impl Observer {
                 // each model's core lists all replicas; the entry of the replica's own model has more detail
                 if replica.model == *name || !replicas.contains_key(&replica.name) {
                     let url = observation.urls.remove(&replica.name).unwrap_or_default();
-                    let duplicates = self.facts.duplicates(&replica.name);
-                    replicas.insert(replica.name.clone(), replica_status(replica, model.kind, duplicates, url));
+                    replicas.insert(replica.name.clone(), replica_status(replica, model.kind, &self.facts, url));
                 }
             }
             let is_asleep = serving.ready == 0 && self.facts.is_asleep(name);
@@ -214,13 +217,19 @@ impl Observer {
             models.extend(statuses.map(|status| v1::ModelStatus { is_asleep, ..status }));
         }
         models.sort_by(|a, b| a.name.cmp(&b.name));
-        let warning_details = self.warnings(&is_visible);
+        (models, replicas.into_values().collect())
+    }
+
+    /// Returns the current status, with the queues and the usage of the tenants that are visible.
+    async fn visible_status(&self, is_visible: impl Fn(&str) -> bool) -> v1::GetStatusResponse {
+        let (models, replicas) = self.models_and_replicas(&is_visible).await;
+        let warning_details = self.warnings(&replicas, &is_visible);
 
         v1::GetStatusResponse {
             gateway: self.gateway.to_string(),
             models,
             rewards: self.rewards().filter_map(|reward| reward.status()).collect(),
-            replicas: replicas.into_values().collect(),
+            replicas,
             waits: self.accounts.waits.list(&is_visible),
             warnings: v1::Warning::messages(&warning_details),
             warning_details,
@@ -286,12 +295,14 @@ impl ObservedModel {
 fn replica_status(
     replica: ReplicaView,
     kind: v1::ReplicaKind,
-    duplicates: Vec<String>,
+    facts: &RegistryFacts,
     url: UrlFacts,
 ) -> v1::ReplicaStatus {
     use v1::ReplicaState::{Away, Dialing, Draining, Lost, Ready, Refused, Standby};
 
     let reason = url.warning.unwrap_or_else(|| replica.reason());
+    let duplicates = facts.duplicates(&replica.name);
+    let known_answers = url.known_answers.or_else(|| facts.known_answers(&replica.name));
     let ReplicaView { name, model, address, ranks, world_size, epoch, role, tokens_per_second, slowdown, idle_reason } =
         replica;
 
@@ -327,7 +338,8 @@ fn replica_status(
         slowdown,
         duplicates,
         kind: kind.into(),
-        known_answer_error: url.known_answer_error,
+        known_answer_error: known_answers.as_ref().map(|result| result.error),
+        known_answers,
         is_idle: idle_reason.is_some(),
     }
 }

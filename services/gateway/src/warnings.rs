@@ -3,9 +3,10 @@
 //!
 //! Each follows from the present state, so it ends with its cause. Every key may read the messages, so they name no path.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proto::v1::{BudgetStatus, Warning, WarningKind};
+use proto::v1::{BudgetStatus, KnownAnswerResult, KnownAnswerVerdict, ReplicaStatus, Warning, WarningKind};
 use runtime::metrics::GaugeSet;
 
 use crate::metrics;
@@ -15,6 +16,7 @@ use crate::tenants::{Accounts, ApiKey};
 /// The state of a gateway, as far as it can cause a warning.
 pub(crate) struct WarningSources<'a> {
     pub(crate) rewards: &'a [Arc<NamedReward>],
+    pub(crate) replicas: &'a [ReplicaStatus],
     pub(crate) accounts: &'a Accounts,
 }
 
@@ -24,12 +26,16 @@ pub(crate) struct WarningReporter {
     reported: Vec<Warning>,
 }
 
+/// Maximum number of replicas that a message names.
+const MAX_NAMED_REPLICAS: usize = 4;
+
 // === impl WarningSources ===
 
 impl WarningSources<'_> {
     /// Returns the warnings, without those about the keys and the budgets of tenants that are not visible.
     pub(crate) fn warnings(&self, is_visible: impl Fn(&str) -> bool) -> Vec<Warning> {
-        let mut warnings = Vec::from_iter(self.rewards.iter().flat_map(|reward| reward.stale_calibrations()));
+        let mut warnings = warn_of_known_answers(self.replicas);
+        warnings.extend(self.rewards.iter().flat_map(|reward| reward.stale_calibrations()));
         if self.accounts.has_invalid_keys() {
             warnings.push(warn_of_invalid_keys());
         }
@@ -39,6 +45,38 @@ impl WarningSources<'_> {
         warnings.extend(self.accounts.budgets(is_visible).iter().filter_map(BudgetStatus::warning));
         warnings
     }
+}
+
+/// Returns one warning for all replicas of a model that have the same verdict, unless they have passed.
+fn warn_of_known_answers(replicas: &[ReplicaStatus]) -> Vec<Warning> {
+    let mut by_verdict = BTreeMap::<_, Vec<(&str, &KnownAnswerResult)>>::new();
+    for replica in replicas {
+        if let Some(result) = &replica.known_answers {
+            by_verdict.entry((&replica.model, result.verdict())).or_default().push((&replica.name, result));
+        }
+    }
+
+    let mut warnings = Vec::new();
+    for ((model, verdict), mut results) in by_verdict {
+        let (kind, finding) = match verdict {
+            KnownAnswerVerdict::Missed => (WarningKind::MissedAnswers, "so do not trust its rewards"),
+            KnownAnswerVerdict::Doubtful => (WarningKind::DoubtfulAnswers, "which is more than the usual rounding"),
+            KnownAnswerVerdict::Passed | KnownAnswerVerdict::Unspecified => continue,
+        };
+        results.sort_by(|(_, a), (_, b)| b.error.total_cmp(&a.error));
+        let KnownAnswerResult { origin, error, .. } = results[0].1;
+        let mut names = Vec::from_iter(results.iter().take(MAX_NAMED_REPLICAS).map(|(name, _)| *name)).join(", ");
+        if results.len() > MAX_NAMED_REPLICAS {
+            names += &format!(" and {} more", results.len() - MAX_NAMED_REPLICAS);
+        }
+
+        let message = format!(
+            "{model} misses the known answers of {origin} by {error:.2} on {names}, {finding}: compare it with scores in \
+             f32 on a CPU, and if its weights are meant to differ, pass scores of your own as known answers"
+        );
+        warnings.push(Warning::about(kind, model.clone(), message));
+    }
+    warnings
 }
 
 fn warn_of_invalid_keys() -> Warning {

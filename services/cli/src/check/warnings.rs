@@ -38,6 +38,8 @@ fn hint(warning: &Warning) -> &'static str {
         WarningKind::SkippingCheck | WarningKind::OutsideRange | WarningKind::BelowFallback => {
             "`assay status` shows the run (docs/guide/watch.md)"
         }
+        WarningKind::MissedAnswers => "docs/runbook.md#assaymodelmissesitscard",
+        WarningKind::DoubtfulAnswers => "docs/runbook.md#assayknownanswersaredoubtful",
         WarningKind::InvalidKeys => "docs/runbook.md#assaykeysareinvalid",
         WarningKind::StoppedKey => "docs/runbook.md#assaypinnedkeyisstopped",
         WarningKind::LowBudget => "docs/runbook.md#assaybudgetrunsout",

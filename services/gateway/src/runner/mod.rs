@@ -81,7 +81,7 @@ pub(crate) struct Observation {
 #[derive(Default)]
 pub(crate) struct UrlFacts {
     pub(crate) warning: Option<String>,
-    pub(crate) known_answer_error: Option<f32>,
+    pub(crate) known_answers: Option<proto::v1::KnownAnswerResult>,
 }
 
 /// Totals of what was scored since the start.

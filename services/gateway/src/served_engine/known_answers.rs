@@ -8,6 +8,7 @@ use std::time::Duration;
 use engine_client::{Engine, Error};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use proto::v1::{KnownAnswerResult, KnownAnswerVerdict};
 use protocol::{Agreement, KnownAnswer, KnownAnswers, Precision};
 
 use super::patience::{when_room, with_further_attempts, with_restarts};
@@ -64,9 +65,11 @@ impl EngineProof {
         &self.known.answers
     }
 
-    /// Returns the root mean square of the differences of these scores.
-    pub(crate) fn error(&self, scores: &[f32]) -> f32 {
-        self.known.errors(scores).error() as f32
+    /// Judges the latest scores of an engine that is in service.
+    pub(crate) fn result(&self, scores: &[f32]) -> KnownAnswerResult {
+        let result = KnownAnswerResult::new(&self.known, scores, PRECISION);
+        // they are of several checks, each of which has passed
+        KnownAnswerResult { verdict: result.verdict().min(KnownAnswerVerdict::Doubtful).into(), ..result }
     }
 
     /// Returns the work of a spot check, as a share of that of the whole check.

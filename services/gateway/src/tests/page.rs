@@ -93,6 +93,7 @@ async fn http_and_grpc_report_the_same_status() {
         "name": "a", "model": "m", "address": "a", "epoch": 1, "world_size": 2,
         "ranks": [{ "rank": 0, "progress": "serving" }], "state": "ready", "reason": "",
         "tokens_per_second": 0, "slowdown": null, "duplicates": [], "kind": "shards", "known_answer_error": null,
+        "known_answers": null,
         "is_idle": false,
     });
     assert_eq!(replicas[0], expected);

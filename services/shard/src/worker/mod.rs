@@ -222,6 +222,7 @@ impl Worker {
             is_faulty: false,
             files: Some(options.files.to_record()),
             canary: None,
+            known_answers: None,
             details: Some(VersionDetails {
                 model_fingerprint: options.fingerprints.model.to_string(),
                 numerics: options.numerics.clone(),

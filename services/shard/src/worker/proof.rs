@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use checkpoint::{Digest, Phase};
 use model::{Arithmetic, CacheCheck, Config, Dtype, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize, Sharing};
 use proto::shard::v1::CanaryBits;
+use proto::v1::KnownAnswerResult;
 use protocol::{
     Agreement, Disagreement, Expected, KnownAnswer, Outputs, Partials, Precision, RankStep, Stamp, VOCAB_PARTS, add_up,
     vocab_part,
@@ -195,15 +196,24 @@ impl Proof<'_, '_> {
         let precision = if is_bf16 { Precision::Bf16 } else { Precision::Higher };
 
         let mut max_error: f64 = 0.0;
+        let mut results = Vec::new();
         for file in &options.known_answers {
             let Some((reading, scores)) = self.find_reading(file, precision).await? else { continue };
             for (known, scores) in reading.parts.iter().zip(scores) {
                 max_error = max_error.max(known.errors(&scores).largest());
                 metrics::record_known_answer_error(&options.replica, max_error as f32);
                 known_answers::check(known, &scores, precision)?;
+                results.push(KnownAnswerResult::new(known, &scores, precision));
             }
             reading.warn_of_unchecked();
         }
+
+        // gateways read it with the next change of the rank's state, so it costs the registry no write of its own
+        let worst = results.into_iter().max_by(|a, b| a.verdict.cmp(&b.verdict).then(a.error.total_cmp(&b.error)));
+        self.context.record.send_if_modified(|record| {
+            record.known_answers = worst;
+            false
+        });
         Ok(())
     }
 

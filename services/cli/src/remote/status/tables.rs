@@ -122,7 +122,12 @@ fn reasons_table(status: &GetStatusResponse) -> Option<Table> {
 /// Says what is wrong with a replica; empty if nothing is.
 fn remarks(replica: &ReplicaStatus) -> String {
     let mut remarks = vec![replica.reason.clone()];
-    remarks.extend(replica.known_answer_error.map(|error| format!("error on known answers: {error:.3}")));
+    if let Some(error) = replica.known_answer_error {
+        // an older gateway sends no verdict
+        let verdict =
+            replica.known_answers.as_ref().map(|result| format!(" ({}: {})", result.origin, result.verdict().word()));
+        remarks.push(format!("error on known answers: {error:.3}{}", verdict.unwrap_or_default()));
+    }
     remarks.extend(replica.slowdown.map(|factor| format!("{factor} times slower than others")));
     remarks.extend(replica.duplicates.iter().map(|address| format!("{address} has the same name")));
     remarks.retain(|remark| !remark.is_empty());

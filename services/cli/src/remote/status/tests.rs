@@ -30,6 +30,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
     let rank = |rank, progress: v1::RankProgress| v1::RankStatus { rank, progress: progress.into() };
     let replica = v1::ReplicaStatus {
         known_answer_error: None,
+        known_answers: None,
         is_idle: false,
         name: "r0".to_owned(),
         model: "skywork".to_owned(),

@@ -102,12 +102,18 @@ function drawReplica(replica) {
   const tags = [...ranks].sort((a, b) => a[0] - b[0]).map(([rank, progress]) => tag(progress, "rank " + rank + " " + progress));
   const first = make("p", "", make("span", "name", replica.name), tag(replica.state), quiet(replica.kind === "engine" ? "engine" : "epoch " + replica.epoch), quiet(replica.model), quiet(replica.address === replica.name ? "" : replica.address));
   if (replica.tokens_per_second) first.append(quiet(count(replica.tokens_per_second) + " tokens a second when busy"));
-  if (replica.known_answer_error != null) first.append(quiet("error on known answers: " + replica.known_answer_error.toFixed(3)));
+  if (replica.known_answers) first.append(drawKnownAnswers(replica.known_answers));
   if (replica.slowdown) first.append(make("span", "tag bad", replica.slowdown + " times slower than others"));
   const box = make("div", "replica", first, make("p", "", ...tags));
   if (replica.reason) box.append(make("div", COLOURS[replica.state] === "bad" ? "why fault" : "why", replica.reason));
   for (const address of replica.duplicates) box.append(make("div", "why fault", "the worker at " + address + " has the same name, and is idle"));
   return box;
+}
+
+function drawKnownAnswers({ origin, verdict, error }) {
+  // JSON has null for an infinite error
+  const text = `error on known answers: ${error?.toFixed(3) ?? "infinite"} (${origin}: ${verdict})`;
+  return verdict === "passed" ? quiet(text) : make("span", "tag bad", text);
 }
 
 function drawQueue({ models, waits }) {

@@ -266,8 +266,8 @@ impl EngineRunner {
         for (server, url) in self.urls.iter().enumerate() {
             let name = format!("{}/engine-{server}", self.model);
             let measured = self.settings.known_answers().zip(url.passed());
-            let known_answer_error = measured.map(|(known, passed)| known.error(&passed.scores));
-            urls.insert(name.clone(), UrlFacts { warning: url.warning(), known_answer_error });
+            let known_answers = measured.map(|(known, passed)| known.result(&passed.scores));
+            urls.insert(name.clone(), UrlFacts { warning: url.warning(), known_answers });
 
             let speed = self.core.speed(server, self.now());
             replicas.push(ReplicaView {

@@ -358,3 +358,15 @@ tests:
           - exp_labels: {severity: info, namespace: lab, subject: m}
             exp_annotations: {summary: Replicas of m differ from the known answers by more than the usual rounding, runbook: docs/runbook.md#assayknownanswersaredoubtful}
       - {eval_time: 23m, alertname: AssayKnownAnswersAreDoubtful}
+  - name: an edited reward file
+    interval: 1m
+    input_series:
+      - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="ignored_weights",subject="m"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="ignored_weights",subject="m"}', values: "_x10 1x10 stale"}
+    alert_rule_test:
+      - eval_time: 19m
+        alertname: AssayWeightsAreIgnored
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, subject: m}
+            exp_annotations: {summary: The settings of m name new weights that are not served, runbook: docs/runbook.md#assayweightsareignored}
+      - {eval_time: 23m, alertname: AssayWeightsAreIgnored}

@@ -245,9 +245,17 @@ impl GatewayConnection {
     /// # Errors
     /// The status of the failed request.
     pub async fn versions(&self, model: &str) -> Result<v1::ModelVersions, Status> {
+        Ok(self.list_versions(model).await?.versions.unwrap_or_default())
+    }
+
+    /// Asks for the versions of a model, with the facts that explain a change of them.
+    ///
+    /// # Errors
+    /// The status of the failed request.
+    pub async fn list_versions(&self, model: &str) -> Result<v1::ListVersionsResponse, Status> {
         let mut client = VersionServiceClient::with_interceptor(self.channel.clone(), self.endpoint.key.clone());
         let request = v1::ListVersionsRequest { model: model.to_owned(), ..Default::default() };
-        Ok(self.short_request(client.list_versions(request)).await?.versions.unwrap_or_default())
+        self.short_request(client.list_versions(request)).await
     }
 
     /// Asks for the effects of a generation on the rewards. The gateway limits the time.

@@ -10,11 +10,13 @@
 //! | `replacing` | make the steps of a replacement | gateways |
 //! | `describe` | describe the versions to clients | gateways |
 //! | `content` | tie a generation to the digest of its files | both |
+//! | `edits` | notice that the settings have changed since a promotion | both |
 //! | `wanted` | choose the versions that a replica loads, checks and unloads | shards |
 
 mod change;
 mod content;
 mod describe;
+mod edits;
 mod observed;
 mod record;
 mod replacing;
@@ -26,6 +28,7 @@ pub use self::content::{
     ContentError, add_content, check_content, check_pinned, find_content, is_pinned, set_encoding,
 };
 pub use self::describe::describe_versions;
+pub use self::edits::{find_ignored, is_edited, note_configured};
 pub use self::observed::{Observed, ObservedVersion};
 pub use self::record::{ModelRecord, SourceInspection, VersionSource, WeightsContent, WeightsSource};
 pub use self::replacing::{ReplacementDriver, is_replacing};

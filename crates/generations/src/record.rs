@@ -33,6 +33,8 @@ pub struct ModelRecord {
 
     /// The files of the generations. The first replica that opens one adds it.
     pub contents: Vec<WeightsContent>,
+    /// The weights that the replicas' settings named at the last promotion.
+    pub configured_at_promotion: Vec<WeightsContent>,
     /// The ways in which gateways encode conversations, for replicas whose settings name files that are gone or changed.
     pub encodings: Vec<ServedEncoding>,
     /// The questions of gateways about the files at a source.

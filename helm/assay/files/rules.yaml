@@ -216,6 +216,13 @@ groups:
         annotations:
           summary: '{{ $value }} replicas of {{ $labels.model }} cannot load or serve their weights'
           runbook: docs/runbook.md#assayweightsfail
+      - alert: AssayWeightsAreIgnored
+        expr: max by (namespace, subject) (assay_gateway_warning{kind="ignored_weights"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The settings of {{ $labels.subject }} name new weights that are not served
+          runbook: docs/runbook.md#assayweightsareignored
       - alert: AssayWeightsAreStuck
         expr: min by (namespace, model) (assay_gateway_replicas{state="loading"}) > 0
         for: 30m

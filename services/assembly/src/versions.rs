@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use checkpoint::{Checkpoint, CheckpointSource, Coverage, FileStamps, HUB_PREFIX, HubOptions};
-use generations::{ModelRecord, WeightsContent, WeightsSource, find_content};
+use generations::{ModelRecord, WeightsContent, WeightsSource, find_content, is_edited};
 use model::{AdapterMode, Compute, Device, Output};
 use proto::shard::v1::ServedEncoding;
 use shard::{HostOptions, HostedModel, SourceDigests, VersionFiles, WorkerOptions};
@@ -60,7 +60,14 @@ pub fn host_in_cluster(
         let recorded = record.encodings.iter().find(|encoding| encoding.settings == settings);
         opener.encoding = recorded.cloned().map(ModelEncoding::recorded);
     }
-    Ok(opener.into_hosted(configured))
+
+    let mut hosted = opener.into_hosted(configured);
+    // only the digest tells if edited settings name the served weights under another path
+    if hosted.options.digest.is_none() && is_edited(record, &hosted.options.configured_content()) {
+        let digests = hosted.files.digests(&WeightsSource::default()).unwrap_or_default();
+        hosted.options.digest = digests.map(|digests| digests.full);
+    }
+    Ok(hosted)
 }
 
 /// Returns the sources that settings name, as the record stores them.
@@ -115,6 +122,7 @@ impl VersionOpener {
             replica: replica.name.clone(),
             generation: replica.generation,
             settings: settings_name(&self.spec, &self.hub),
+            digest: configured.as_ref().map(|options| options.files.digest.clone()),
             ranks: replica.ranks.clone(),
             world_size: replica.world_size,
             step_tokens: replica.step_tokens,

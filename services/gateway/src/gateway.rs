@@ -119,7 +119,7 @@ impl Gateway {
 
         scoring.start_checks(&stop);
 
-        let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry.clone()));
+        let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry.clone(), Arc::clone(&observer.facts)));
         for model in scoring.backends() {
             tokio::spawn(Arc::clone(&versions).run_replacements(Arc::clone(model), stop.clone()));
             let monitor = OutageMonitor {

@@ -169,7 +169,8 @@ impl Observer {
 
     fn warnings(&self, replicas: &[v1::ReplicaStatus], is_visible: impl Fn(&str) -> bool) -> Vec<v1::Warning> {
         let rewards = Vec::from_iter(self.rewards());
-        WarningSources { rewards: &rewards, replicas, accounts: &self.accounts }.warnings(is_visible)
+        WarningSources { rewards: &rewards, replicas, accounts: &self.accounts, facts: &self.facts }
+            .warnings(is_visible)
     }
 
     /// Returns the current status, limited to what the key in these headers may see.

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use generations::{ModelRecord, find_ignored};
 use proto::v1::{BudgetStatus, KnownAnswerResult, KnownAnswerVerdict, ReplicaStatus, Warning, WarningKind};
 use runtime::metrics::GaugeSet;
 
 use crate::metrics;
+use crate::replicas::RegistryFacts;
 use crate::scoring::{NamedReward, stopped_keys};
 use crate::tenants::{Accounts, ApiKey};
 
@@ -18,6 +20,7 @@ pub(crate) struct WarningSources<'a> {
     pub(crate) rewards: &'a [Arc<NamedReward>],
     pub(crate) replicas: &'a [ReplicaStatus],
     pub(crate) accounts: &'a Accounts,
+    pub(crate) facts: &'a RegistryFacts,
 }
 
 /// Exports the warnings as metrics, and logs each when it begins.
@@ -36,6 +39,7 @@ impl WarningSources<'_> {
     pub(crate) fn warnings(&self, is_visible: impl Fn(&str) -> bool) -> Vec<Warning> {
         let mut warnings = warn_of_known_answers(self.replicas);
         warnings.extend(self.rewards.iter().flat_map(|reward| reward.stale_calibrations()));
+        warnings.extend(self.facts.model_records().iter().filter_map(|record| self.warn_of_ignored_weights(record)));
         if self.accounts.has_invalid_keys() {
             warnings.push(warn_of_invalid_keys());
         }
@@ -44,6 +48,24 @@ impl WarningSources<'_> {
             .extend(stopped.iter().filter(|key| is_visible(key.tenant.as_str())).map(|key| warn_of_stopped_key(key)));
         warnings.extend(self.accounts.budgets(is_visible).iter().filter_map(BudgetStatus::warning));
         warnings
+    }
+
+    fn warn_of_ignored_weights(&self, record: &ModelRecord) -> Option<Warning> {
+        let model = record.model.as_ref()?;
+        let configured = self.facts.configured_weights(model);
+        let generation = find_ignored(record, &configured)?.generation;
+
+        let command = if record.unloaded.contains(&generation) {
+            "load FOLDER --replace".to_owned()
+        } else {
+            format!("promote {generation}")
+        };
+        let message = format!(
+            "the reward file or the settings of {model} name new weights, but the promoted generation {} is served instead: \
+             run `assay models {command} --model {model}`, or name the served weights there",
+            record.promoted?
+        );
+        Some(Warning::about(WarningKind::IgnoredWeights, model.clone(), message))
     }
 }
 

@@ -205,7 +205,7 @@ impl Host {
 
     fn worker(&self, options: WorkerOptions) -> Worker {
         Worker::new(options, self.registry.clone(), self.network.clone())
-            .with_configured_replica(self.options.replica.clone())
+            .with_settings(self.options.replica.clone(), self.options.configured_content())
             .with_counters(self.counters())
             .with_devices(Arc::clone(&self.devices))
             .with_promotions(Arc::clone(&self.promotions))
@@ -403,6 +403,7 @@ impl Host {
             generation,
             is_faulty: self.devices.faulty.is_cancelled(),
             configured_replica: options.replica.clone(),
+            configured: Some(options.configured_content().into()),
             files: Some(RankFiles::default()),
             ..RankRecord::default()
         }

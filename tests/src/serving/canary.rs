@@ -50,6 +50,7 @@ fn hosted_leader() -> HostedModel {
         replica: leader.replica.clone(),
         generation: leader.generation,
         settings: leader.model.clone(),
+        digest: None,
         ranks: 0..1,
         world_size: 2,
         step_tokens: leader.step_tokens,

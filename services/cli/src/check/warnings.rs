@@ -40,6 +40,7 @@ fn hint(warning: &Warning) -> &'static str {
         }
         WarningKind::MissedAnswers => "docs/runbook.md#assaymodelmissesitscard",
         WarningKind::DoubtfulAnswers => "docs/runbook.md#assayknownanswersaredoubtful",
+        WarningKind::IgnoredWeights => "docs/runbook.md#assayweightsareignored",
         WarningKind::InvalidKeys => "docs/runbook.md#assaykeysareinvalid",
         WarningKind::StoppedKey => "docs/runbook.md#assaypinnedkeyisstopped",
         WarningKind::LowBudget => "docs/runbook.md#assaybudgetrunsout",

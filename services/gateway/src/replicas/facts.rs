@@ -1,10 +1,10 @@
 //! Facts from the registry that explain the state of the cluster, and that routing does not need.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use discovery::{Event, Key, Member, contested_key};
-use generations::ModelRecord;
+use generations::{ModelRecord, WeightsContent};
 use proto::Message as _;
 use proto::shard::v1::RankRecord;
 use proto::v1::KnownAnswerResult;
@@ -13,14 +13,14 @@ use protocol::registry::{self, ReplicaKey};
 use super::record::parse_rank_key;
 use crate::metrics;
 
-/// The models that sleep, the known answers of replicas, and the workers that have the replica name of another.
+/// The records of models, the known answers and the settings of replicas, and the workers that have the replica name of another.
 #[derive(Default)]
 pub(crate) struct RegistryFacts(Mutex<FactTable>);
 
 #[derive(Default)]
 struct FactTable {
-    /// The keys of the records of models that sleep.
-    asleep: BTreeSet<String>,
+    /// The records of models, by their key.
+    models: BTreeMap<String, ModelRecord>,
     /// The record of each rank 0, by the name of its replica.
     leaders: BTreeMap<String, RankRecord>,
     duplicates: BTreeMap<Key, DuplicateWorker>,
@@ -49,7 +49,19 @@ impl RegistryFacts {
     }
 
     pub(crate) fn is_asleep(&self, model: &str) -> bool {
-        self.lock().asleep.contains(&registry::model(model))
+        self.lock().models.get(&registry::model(model)).is_some_and(|record| record.asleep)
+    }
+
+    /// Returns the records of all models.
+    pub(crate) fn model_records(&self) -> Vec<ModelRecord> {
+        self.lock().models.values().cloned().collect()
+    }
+
+    /// Returns the weights that the settings of each replica of a model name.
+    pub(crate) fn configured_weights(&self, model: &str) -> Vec<WeightsContent> {
+        let table = self.lock();
+        let leaders = table.leaders.values().filter(|leader| leader.model == model);
+        leaders.filter_map(|leader| leader.configured.clone()).map(WeightsContent::from).collect()
     }
 
     /// Returns the result of a replica's known answers, once it has served.
@@ -75,11 +87,7 @@ impl FactTable {
     fn add(&mut self, member: &Member) {
         let key = member.key.as_str();
         if registry::parse_key(key) == Some(ReplicaKey::Model) {
-            if ModelRecord::decode(&member.value).is_ok_and(|record| record.asleep) {
-                self.asleep.insert(key.to_owned());
-            } else {
-                self.asleep.remove(key);
-            }
+            self.models.insert(key.to_owned(), ModelRecord::decode(&member.value).unwrap_or_default());
         } else if let Some(contested) = contested_key(&member.key)
             && let Some((replica, _)) = parse_rank_key(&contested)
             && let Ok(RankRecord { address, .. }) = RankRecord::decode(&*member.value)

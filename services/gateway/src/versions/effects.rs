@@ -29,14 +29,15 @@ impl Versions {
         &self,
         account: &Account,
         request: &v1::ListVersionsRequest,
-        versions: v1::ModelVersions,
+        listing: v1::ListVersionsResponse,
     ) -> Result<v1::ListVersionsResponse, Problem> {
         let WeightsTarget { backend, reward } = self.scoring.weights_target(&request.model)?;
         let generations = [request.baseline, request.generation];
         let [before, after] = generations.map(|generation| {
-            versions
+            listing
                 .versions
                 .iter()
+                .flat_map(|listed| &listed.versions)
                 .find(|version| version.generation == generation)
                 .map(|version| &version.fingerprint)
         });
@@ -59,7 +60,7 @@ impl Versions {
         Ok(v1::ListVersionsResponse {
             scored_as: if own == RewardEffect::OwnAdapter { &backend.name } else { &reward.name }.clone(),
             effects: effects.into_iter().map(|(name, effect)| (name, effect.into())).collect(),
-            versions: Some(versions),
+            ..listing
         })
     }
 

@@ -10,13 +10,16 @@ mod gateways;
 mod replacing;
 mod sleeping;
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use discovery::{Change as Write, Incarnation, Key, Registry};
-use generations::{ModelRecord, Observed, RecordChange, action_name, add_to_history, describe_versions};
+use generations::{
+    ModelRecord, Observed, RecordChange, action_name, add_to_history, describe_versions, is_edited, note_configured,
+};
 use proto::shard::v1::ModelChange;
 use proto::v1::version_service_server::VersionService;
 use proto::v1::{self, ProblemCode as Code, VersionAction};
@@ -29,6 +32,7 @@ use tonic::{Request, Response, Status};
 
 pub use self::differences::ScoreDifferences;
 use crate::problem::Problem;
+use crate::replicas::RegistryFacts;
 use crate::scoring::{Backend, ScoringService};
 use crate::tenants::{Account, current_time};
 
@@ -36,6 +40,7 @@ use crate::tenants::{Account, current_time};
 pub(crate) struct Versions {
     scoring: Arc<ScoringService>,
     registry: Registry,
+    facts: Arc<RegistryFacts>,
     writer: Incarnation,
     /// True if callers without a key may change versions, because only this machine can reach the gateway.
     is_private: AtomicBool,
@@ -57,8 +62,8 @@ const RECORD_INTERVAL: Duration = Duration::from_millis(500);
 // === impl Versions ===
 
 impl Versions {
-    pub(crate) fn new(scoring: Arc<ScoringService>, registry: Registry) -> Self {
-        Self { scoring, registry, writer: Incarnation::random(), is_private: AtomicBool::new(false) }
+    pub(crate) fn new(scoring: Arc<ScoringService>, registry: Registry, facts: Arc<RegistryFacts>) -> Self {
+        Self { scoring, registry, facts, writer: Incarnation::random(), is_private: AtomicBool::new(false) }
     }
 
     /// Records that only this machine can reach the gateway, or that others can too.
@@ -68,9 +73,21 @@ impl Versions {
 
     /// Returns the versions of a model.
     pub(crate) async fn list(&self, headers: &HeaderMap, model: &str) -> Result<v1::ModelVersions, Problem> {
+        Ok(self.listing(headers, model).await?.versions.unwrap_or_default())
+    }
+
+    /// Returns the versions of a model, with the facts by which a command explains its change.
+    async fn listing(&self, headers: &HeaderMap, model: &str) -> Result<v1::ListVersionsResponse, Problem> {
         let (_, model) = self.authorize(headers, model)?;
         let (_, record) = self.read_record(&model).await?;
-        Ok(describe_versions(&record, &observe(&model).await))
+        let configured = self.facts.configured_weights(&model.name);
+        let edited = configured.iter().filter(|weights| is_edited(&record, weights)).map(|weights| weights.generation);
+
+        Ok(v1::ListVersionsResponse {
+            edited_generations: Vec::from_iter(BTreeSet::from_iter(edited)),
+            versions: Some(describe_versions(&record, &observe(&model).await)),
+            ..v1::ListVersionsResponse::default()
+        })
     }
 
     /// Makes a change, and waits until gateways follow a promotion.
@@ -110,6 +127,7 @@ impl Versions {
                 is_failure: false,
             };
             add_to_history(&mut record, entry);
+            note_configured(&mut record, &before, &self.facts.configured_weights(&model.name));
 
             if self.write_record(&model, revision, &record).await? {
                 tracing::info!(model = model.name, change = text, "the versions were changed");
@@ -241,11 +259,11 @@ impl VersionService for Versions {
         let headers = request.metadata().as_ref();
         let request = request.get_ref();
         let listed = async {
-            let versions = self.list(headers, &request.model).await?;
+            let listing = self.listing(headers, &request.model).await?;
             if request.generation == 0 {
-                return Ok(v1::ListVersionsResponse { versions: Some(versions), ..Default::default() });
+                return Ok(listing);
             }
-            self.with_effects(&self.scoring.accounts.identify(headers)?, request, versions).await
+            self.with_effects(&self.scoring.accounts.identify(headers)?, request, listing).await
         };
         Ok(Response::new(self.scoring.call("ListVersions", listed).await?))
     }

@@ -30,6 +30,8 @@ pub struct HostOptions {
     pub generation: u64,
     /// The model, adapter and revision that the settings name.
     pub settings: String,
+    /// The digest of those weights, if they were read at the start.
+    pub digest: Option<String>,
     /// The ranks of this process.
     pub ranks: Range<usize>,
     /// Total number of ranks of the replica.
@@ -86,6 +88,16 @@ pub trait VersionFiles: Send + Sync {
 // === impl HostOptions ===
 
 impl HostOptions {
+    /// Returns the weights that the settings name.
+    pub fn configured_content(&self) -> WeightsContent {
+        WeightsContent {
+            generation: self.generation,
+            digest: self.digest.clone().unwrap_or_default(),
+            commit: None,
+            settings: Some(self.settings.clone()),
+        }
+    }
+
     pub(super) fn max_message_bytes(&self) -> usize {
         max_message_bytes(self.world_size, self.outputs, self.step_tokens)
     }

@@ -48,6 +48,7 @@ use std::time::Duration;
 
 use collective::Ticket;
 use discovery::{Incarnation, Key, Registry};
+use generations::WeightsContent;
 use model::{Device, StepProgress};
 use proto::shard::v1::{RankRecord, RankState, VersionDetails};
 use runtime::net::Listener;
@@ -228,6 +229,7 @@ impl Worker {
                 numerics: options.numerics.clone(),
             }),
             configured_replica: options.replica.clone(),
+            configured: None,
         };
         Self {
             options,
@@ -245,9 +247,12 @@ impl Worker {
         Arc::clone(&self.counters)
     }
 
-    /// Sets the name of the replica in the settings, which differs from the worker's for a version that was loaded later.
-    pub(crate) fn with_configured_replica(self, name: String) -> Self {
-        self.record.send_modify(|record| record.configured_replica = name);
+    /// Sets the replica and the weights of the settings, which differ from the worker's for a version that was loaded later.
+    pub(crate) fn with_settings(self, replica: String, weights: WeightsContent) -> Self {
+        self.record.send_modify(|record| {
+            record.configured_replica = replica;
+            record.configured = Some(weights.into());
+        });
         self
     }
 

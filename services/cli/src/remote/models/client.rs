@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use ::client::{Endpoint, Endpoints, GatewayConnection, status_text};
 use anyhow::{Error, Result, anyhow, bail, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use proto::v1::{ChangeVersionsRequest, ChangeVersionsResponse, ModelVersion, ModelVersions, VersionAction};
+use proto::v1::{
+    ChangeVersionsRequest, ChangeVersionsResponse, ListVersionsResponse, ModelVersion, ModelVersions, VersionAction,
+};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
@@ -119,16 +121,20 @@ impl ModelClient {
         self.gateway.borrow().clone()
     }
 
-    /// Returns the versions. If the gateway is lost, it asks each endpoint once.
     pub(super) async fn versions(&self) -> Result<ModelVersions> {
-        let mut listed = self.gateway().versions(&self.model).await;
+        Ok(self.listing().await?.versions.unwrap_or_default())
+    }
+
+    /// Returns the versions, with the facts that explain a change. If the gateway is lost, it asks each endpoint once.
+    pub(super) async fn listing(&self) -> Result<ListVersionsResponse> {
+        let mut listed = self.gateway().list_versions(&self.model).await;
         let mut untried = Endpoints::new(self.endpoints.clone())?;
         for _ in 0..untried.count() {
             if !listed.as_ref().is_err_and(is_lost) {
                 break;
             }
             if let Ok(gateway) = untried.dial().await {
-                listed = gateway.versions(&self.model).await;
+                listed = gateway.list_versions(&self.model).await;
                 self.gateway.replace(gateway);
             }
         }

@@ -26,12 +26,27 @@ pub(super) fn served_generation(versions: &ModelVersions) -> u64 {
 /// Makes a change whose result is served, and reports its effects.
 pub(super) async fn with_report<T>(client: &ModelClient, change: impl Future<Output = Result<T>>) -> Result<T> {
     // the change itself explains a refusal, and the audit log records it
-    let before = client.versions().await;
+    let before = client.listing().await;
     let result = change.await?;
-    if let (Ok(before), Ok(after)) = (before, client.versions().await) {
-        report(client, served_generation(&before), served_generation(&after)).await;
+    if let (Ok(before), Ok(after)) = (before, client.listing().await) {
+        let [baseline, generation] =
+            [&before, &after].map(|listing| listing.versions.as_ref().map_or(0, served_generation));
+        report(client, baseline, generation).await;
+        if baseline != generation {
+            warn_of_consequences(&before, generation);
+        }
     }
     Ok(result)
+}
+
+/// Warns of what the operator may not expect of a generation that is served now.
+fn warn_of_consequences(before: &ListVersionsResponse, generation: u64) {
+    if before.edited_generations.contains(&generation) {
+        tracing::warn!(
+            "generation {generation} has other weights than when it was last served: it has those that the reward file or \
+             the settings name now"
+        );
+    }
 }
 
 /// Prints the effect on each reward. Returns the gateway's answer, if it has given one.

@@ -284,3 +284,11 @@ fn a_comparison_names_its_reward_and_advises_one_of_several() {
         }
     }
 }
+
+#[test]
+fn a_promotion_without_etcd_says_that_a_restart_undoes_it() {
+    let mut lab = Lab::new();
+    let _server = lab.serve(MODEL, "");
+    lab.work.check("models load ./second --promote", 0, "a restart undoes the promotion");
+    assert!(!lab.work.run("models rollback").contains("restart"));
+}

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use super::Versions;
 use super::comparing::trial_request;
 use crate::problem::Problem;
-use crate::scoring::{Backend, NamedReward, WeightsTarget};
+use crate::scoring::{Backend, NamedReward, WeightsTarget, stopped_keys};
 use crate::tenants::Account;
 
 const PROBE_IDS: [u32; 8] = [10, 11, 12, 13, 14, 15, 16, 17];
@@ -62,6 +62,16 @@ impl Versions {
             effects: effects.into_iter().map(|(name, effect)| (name, effect.into())).collect(),
             ..listing
         })
+    }
+
+    /// Returns the ids of the keys that may use these weights, and whose pin gets them no scores.
+    pub(super) fn stopped_keys(&self, backend: &Backend) -> Vec<String> {
+        let rewards = Vec::from_iter(self.scoring.rewards.values().cloned());
+        let affected = Vec::from_iter(rewards.iter().filter(|reward| !adapters_of(reward, backend).is_empty()));
+
+        let mut keys = stopped_keys(&self.scoring.accounts, &rewards);
+        keys.retain(|key| affected.iter().any(|reward| key.check_model(&reward.name).is_ok()));
+        keys.iter().map(|key| key.id.to_string()).collect()
     }
 
     /// Refuses an adapter for a reward that keeps its own, if it would change other rewards instead.

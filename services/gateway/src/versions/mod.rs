@@ -84,6 +84,8 @@ impl Versions {
         let edited = configured.iter().filter(|weights| is_edited(&record, weights)).map(|weights| weights.generation);
 
         Ok(v1::ListVersionsResponse {
+            stopped_keys: self.stopped_keys(&model),
+            is_volatile: !self.registry.is_durable(),
             edited_generations: Vec::from_iter(BTreeSet::from_iter(edited)),
             versions: Some(describe_versions(&record, &observe(&model).await)),
             ..v1::ListVersionsResponse::default()

@@ -33,18 +33,36 @@ pub(super) async fn with_report<T>(client: &ModelClient, change: impl Future<Out
             [&before, &after].map(|listing| listing.versions.as_ref().map_or(0, served_generation));
         report(client, baseline, generation).await;
         if baseline != generation {
-            warn_of_consequences(&before, generation);
+            warn_of_consequences(&before, &after, generation);
         }
     }
     Ok(result)
 }
 
 /// Warns of what the operator may not expect of a generation that is served now.
-fn warn_of_consequences(before: &ListVersionsResponse, generation: u64) {
+fn warn_of_consequences(before: &ListVersionsResponse, after: &ListVersionsResponse, generation: u64) {
     if before.edited_generations.contains(&generation) {
         tracing::warn!(
             "generation {generation} has other weights than when it was last served: it has those that the reward file or \
              the settings name now"
+        );
+    }
+
+    let stopped = after.stopped_keys.iter().filter(|key| !before.stopped_keys.contains(key));
+    let stopped = Vec::from_iter(stopped.map(String::as_str)).join(", ");
+    if !stopped.is_empty() {
+        tracing::warn!(
+            "these keys are pinned to the earlier weights, and get no more scores: {}; to let their runs continue, serve \
+             those weights again, or change the pins with `assay keys update`",
+            visible(&stopped)
+        );
+    }
+
+    let served = after.versions.as_ref().and_then(|versions| find_version(versions, generation));
+    let is_loaded = served.is_some_and(|version| !version.source.is_empty() || !version.adapter.is_empty());
+    if after.is_volatile && is_loaded {
+        note(
+            "this server has no etcd, so a restart undoes the promotion: to keep it, name these weights at the next start",
         );
     }
 }

@@ -60,6 +60,9 @@ pub const MAX_BUDGET_WAIT: Duration = Duration::from_secs(600);
 /// The metadata key with the tenant that a request is charged to.
 pub const TENANT_KEY: &str = "x-assay-tenant";
 
+/// The metadata key with the name of a run within the tenant. It may be percent-encoded.
+pub const RUN_KEY: &str = "x-assay-run";
+
 /// The metadata key that keeps a request out of its tenant's run, as for an evaluation.
 pub const PROBE_KEY: &str = "x-assay-probe";
 

@@ -4,12 +4,27 @@ use std::path::Path;
 
 use protocol::{Agreement, KnownAnswers, Precision};
 
-use crate::v1::{GetStatusResponse, KnownAnswerResult, KnownAnswerVerdict, ModelStatus, WaitReason};
+use crate::v1::{GetStatusResponse, KnownAnswerResult, KnownAnswerVerdict, ModelStatus, Usage, WaitReason};
 
 impl GetStatusResponse {
+    /// Iterates over the entries that may have a run, with or without a name.
+    pub fn runs(&self) -> impl Iterator<Item = &Usage> {
+        self.usage.iter().chain(&self.named_runs)
+    }
+
     /// Returns true if a model sleeps. An older gateway says so only in its waits, which leave out named adapters.
     pub fn is_asleep(&self, model: &ModelStatus) -> bool {
         model.is_asleep || self.waits.iter().any(|wait| wait.model == model.name && wait.reason() == WaitReason::Asleep)
+    }
+}
+
+impl Usage {
+    /// Names its tenant and its run for people, as in `tenant lab, run ppo`.
+    pub fn describe_owner(&self) -> String {
+        match self.run_name.as_str() {
+            "" => format!("tenant {}", self.tenant),
+            name => format!("tenant {}, run {name}", self.tenant),
+        }
     }
 }
 

@@ -25,6 +25,8 @@ pub struct RequestOptions {
     /// Scores with the weights of this generation, whether or not they are served. With API keys, this needs the
     /// permission `manages_models`.
     pub generation: Option<u64>,
+    /// Name of a training run within the caller's tenant. Curves, warnings and samples follow it.
+    pub run: Option<String>,
     /// Makes `tokenize` also return the text of each token.
     pub token_texts: Option<bool>,
 }
@@ -71,6 +73,7 @@ impl RequestOptions {
             step_positions: self.step_positions.or(others.step_positions),
             min_generation: self.min_generation.or(others.min_generation),
             generation: self.generation.or(others.generation),
+            run: self.run.or(others.run),
             token_texts: self.token_texts.or(others.token_texts),
         }
     }

@@ -119,6 +119,7 @@ impl RequestOptions {
             step_positions: if_set(wire.step_positions.clone()),
             min_generation: if_set(wire.min_generation),
             generation: if_set(wire.generation),
+            run: if_set(wire.run.clone()),
             token_texts: None,
         })
     }

@@ -196,18 +196,18 @@ groups:
           summary: 'Gateways disagree on the reward {{ $labels.model }}: {{ $labels.instance }} has the digest {{ $labels.digest }}'
           runbook: docs/runbook.md#assayrewardsdiffer
       - alert: AssayRewardMayBeHacked
-        expr: max by (namespace, model, tenant, check) (assay_gateway_diverging_runs) > 0
+        expr: max by (namespace, model, tenant, run, check) (assay_gateway_diverging_runs) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'The reward {{ $labels.model }} of {{ $labels.tenant }} pays less for the falling check {{ $labels.check }}'
+          summary: 'The reward {{ $labels.model }} of {{ $labels.tenant }}{{ with $labels.run }}, run {{ . }},{{ end }} pays less for the falling check {{ $labels.check }}'
           runbook: docs/runbook.md#assayrewardmaybehacked
       - alert: AssayCheckFalls
-        expr: max by (namespace, model, tenant, check) (assay_gateway_falling_runs) > 0
+        expr: max by (namespace, model, tenant, run, check) (assay_gateway_falling_runs) > 0
         for: 15m
         labels: {severity: info}
         annotations:
-          summary: 'The check {{ $labels.check }} of {{ $labels.model }} falls for {{ $labels.tenant }}, perhaps on harder data'
+          summary: 'The check {{ $labels.check }} of {{ $labels.model }} falls for {{ $labels.tenant }}{{ with $labels.run }}, run {{ . }}{{ end }}, perhaps on harder data'
           runbook: docs/runbook.md#assaycheckfalls
       - alert: AssayWeightsFail
         expr: max by (namespace, model) (assay_gateway_replicas{state="failed"}) > 0

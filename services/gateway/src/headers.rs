@@ -46,5 +46,23 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     }
 }
 
+/// Returns the text of a header whose sender may have percent-encoded it, as in a URL. Any other is taken as it is.
+pub(crate) fn percent_encoded(headers: &HeaderMap, name: &str) -> Option<String> {
+    let text = String::from_utf8_lossy(headers.get(name)?.as_bytes());
+    Some(percent_decode(&text).unwrap_or_else(|| text.into_owned()))
+}
+
+/// Decodes percent-encoded UTF-8.
+pub(crate) fn percent_decode(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (code, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(code, 16).ok()?);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
 #[cfg(test)]
 mod tests;

@@ -175,7 +175,7 @@ pub const METRICS: &[Metric] = &[
     Metric::gauge("assay_gateway_score_response_characters", "Mean length of recently scored responses, in characters"),
     Metric::gauge(
         "assay_gateway_score_repeated_ratio",
-        "Share of recently scored conversations that the tenant had scored before with the same model",
+        "Share of recently scored conversations that their run had scored before",
     ),
     Metric::gauge(
         "assay_gateway_score_without_spread_ratio",
@@ -276,8 +276,10 @@ pub(crate) fn count_skipped(owner: &Owner, check: &str, count: u64) {
 }
 
 /// Sets the number of runs in which a check has fallen, within an update of a `GaugeSet`.
-pub(crate) fn set_fallen_runs(owner: &Owner, check: &str, runs: FallenRuns) {
-    let labels = [("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("check", check.to_owned())];
+pub(crate) fn set_fallen_runs(owner: &Owner, run: Option<&str>, check: &str, runs: FallenRuns) {
+    let mut labels =
+        vec![("model", owner.model.clone()), ("tenant", owner.tenant.clone()), ("check", check.to_owned())];
+    labels.extend(run.map(|name| ("run", name.to_owned())));
     gauge!("assay_gateway_diverging_runs", &labels).set(runs.hacked);
     gauge!("assay_gateway_falling_runs", &labels).set(runs.unexplained);
 }

@@ -17,7 +17,7 @@ use crate::lengths::LengthLimits;
 use crate::problem::Problem;
 use crate::replicas::RegistryFacts;
 use crate::runner::{self, Observation, UrlFacts};
-use crate::runs::{RunWatch, ServedRewards};
+use crate::runs::{RunRows, RunWatch, ServedRewards};
 use crate::scoring::{NamedReward, saturating_u32};
 use crate::tenants::Accounts;
 use crate::warnings::{WarningReporter, WarningSources};
@@ -225,6 +225,7 @@ impl Observer {
     async fn visible_status(&self, is_visible: impl Fn(&str) -> bool) -> v1::GetStatusResponse {
         let (models, replicas) = self.models_and_replicas(&is_visible).await;
         let warning_details = self.warnings(&replicas, &is_visible);
+        let RunRows { usage, named } = self.runs.rows(&is_visible, &self.served_generations());
 
         v1::GetStatusResponse {
             gateway: self.gateway.to_string(),
@@ -235,7 +236,8 @@ impl Observer {
             warnings: v1::Warning::messages(&warning_details),
             warning_details,
             budgets: self.accounts.budgets(&is_visible),
-            usage: self.runs.usage(is_visible, &self.served_generations()),
+            usage,
+            named_runs: named,
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),
         }
     }

@@ -242,6 +242,30 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
 }
 
 #[test]
+fn each_run_has_its_own_curve_and_samples_and_its_name_stays_text() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    let up = work.serve("model --keep-samples");
+    for (run, responses) in [("", vec!["a"]), (HOSTILE, vec!["b", "c"])] {
+        let body = json!({ "items": [{ "prompt": "p", "responses": responses }], "options": { "run": run } });
+        assert_eq!(post(&up.endpoint, "/assay/v1/score", &body).0, 200);
+    }
+
+    // the page chooses the latest run
+    let mut browser = Browser::open(&up.url(), 1200);
+    assert_eq!(
+        browser.texts("#runs button"),
+        ["model, tenant default".to_owned(), format!("model, tenant default, run {HOSTILE}")]
+    );
+    assert!(browser.texts("#extent")[0].starts_with("2 responses"));
+    assert_eq!(browser.evaluate("document.querySelectorAll('#runs button :not(i)').length"), 0);
+    assert_eq!(browser.texts("#group .text")[1..].len(), 2);
+}
+
+#[test]
 fn the_form_sends_the_number_of_a_verifier_and_the_page_shows_its_contribution() {
     if skip_without_browser() {
         return;

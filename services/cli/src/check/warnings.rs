@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use proto::v1::{BudgetStatus, GetStatusResponse, Usage, Warning, WarningKind};
 
 use super::finding::Finding;
+use crate::screen::visible;
 
 /// Returns a finding for each warning, once for all gateways.
 pub(super) fn judge_warnings(statuses: &[GetStatusResponse]) -> Vec<Finding> {
@@ -21,13 +22,15 @@ pub(super) fn judge_warnings(statuses: &[GetStatusResponse]) -> Vec<Finding> {
     }
 
     // each gateway knows the runs of all
-    findings.extend(statuses.iter().take(1).flat_map(|status| &status.usage).flat_map(judge_run));
+    findings.extend(statuses.iter().take(1).flat_map(GetStatusResponse::runs).flat_map(judge_run));
     findings
 }
 
 fn judge_run(usage: &Usage) -> impl Iterator<Item = Finding> {
     let warnings = usage.run.iter().flat_map(|run| &run.warning_details);
-    warnings.map(|warning| Finding::warning(format!("tenant {}: {}", usage.tenant, warning.message), hint(warning)))
+    warnings.map(|warning| {
+        Finding::warning(visible(&format!("{}: {}", usage.describe_owner(), warning.message)), hint(warning))
+    })
 }
 
 fn hint(warning: &Warning) -> &'static str {
@@ -44,6 +47,7 @@ fn hint(warning: &Warning) -> &'static str {
         WarningKind::InvalidKeys => "docs/runbook.md#assaykeysareinvalid",
         WarningKind::StoppedKey => "docs/runbook.md#assaypinnedkeyisstopped",
         WarningKind::LowBudget => "docs/runbook.md#assaybudgetrunsout",
+        WarningKind::TooManyRuns => "docs/reference/runs.md#names-of-runs",
         WarningKind::Unspecified => "docs/runbook.md",
     }
 }

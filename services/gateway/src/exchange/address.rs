@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::label::LabelMeaning;
 use super::template::Template;
+use crate::headers::percent_decode;
 use crate::problem::Problem;
 
 /// The options in a URL.
@@ -115,16 +116,4 @@ fn model_in_path(path: &str) -> Result<Option<String>, Problem> {
 
     let invalid = || Problem::bad_request("model", "the model name in the path is not valid percent-encoded UTF-8");
     name.map(|name| percent_decode(name).ok_or_else(invalid)).transpose()
-}
-
-/// Decodes a percent-encoded part of a path.
-fn percent_decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (code, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(code, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
 }

@@ -23,6 +23,7 @@ pub(super) fn description() -> Value {
     let headers = [
         parameter("header", "x-assay-timeout", "number", "Timeout of the request in seconds."),
         parameter("header", "x-assay-tenant", "string", "Tenant to charge."),
+        parameter("header", "x-assay-run", "string", "Name of a run within the tenant. It may be percent-encoded."),
         parameter("header", "x-request-id", "string", "Id of the request, also in the response."),
     ];
     let route = [parameter("path", "route", "string", "Path of a dialect, with unescaped slashes: slime/reward.")];

@@ -9,13 +9,15 @@ use proto::v1::{RunStatus, Warning, WarningKind};
 use runtime::metrics::GaugeSet;
 use tokio::time::{Instant, sleep};
 
+use super::id::RunId;
+use super::names::warn_of_too_many;
 use super::statistics::{ScoreStatistics, ServedGenerations, ServedRewards};
 use crate::metrics::{self, FallenRuns, Owner};
-use crate::tenants::{Accounts, OTHER_TENANTS};
+use crate::tenants::Accounts;
 
 /// The warnings of each run that has any.
 #[derive(Default)]
-pub(crate) struct Alarms(RwLock<HashMap<Owner, RunWarnings>>);
+pub(crate) struct Alarms(RwLock<HashMap<RunId, RunWarnings>>);
 
 struct RunWarnings {
     /// The generation of the scores that they are about.
@@ -43,10 +45,12 @@ const IDLE_SEARCH_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Alarms {
     /// Returns the warnings for a call. Those about other weights than its scores' are left out.
-    pub(crate) fn of_call(&self, run: &Owner, generation: Option<u64>) -> Vec<Warning> {
-        // this run mixes the tenants that have found no room for their own
-        if run.tenant == OTHER_TENANTS {
+    pub(crate) fn of_call(&self, run: &RunId, generation: Option<u64>) -> Vec<Warning> {
+        if run.mixes_tenants() {
             return Vec::new();
+        }
+        if run.mixes_names() {
+            return vec![warn_of_too_many(run)];
         }
         let runs = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let found = runs.get(run).filter(|warnings| generation.is_none() || warnings.generation == generation);
@@ -60,7 +64,7 @@ impl Alarms {
         accounts: &Accounts,
         served: impl Fn() -> ServedRewards,
     ) {
-        let mut searches: HashMap<Owner, Search> = HashMap::new();
+        let mut searches: HashMap<RunId, Search> = HashMap::new();
         let mut gauges = GaugeSet::new(metrics::METRICS);
         loop {
             sleep(SEARCH_INTERVAL).await;
@@ -86,24 +90,26 @@ impl Alarms {
 }
 
 /// Counts the runs in which each check has fallen. Several tenants can share a label.
-fn set_gauges(searches: &HashMap<Owner, Search>, accounts: &Accounts) {
-    let mut counts: HashMap<(Owner, &str), FallenRuns> = HashMap::new();
+fn set_gauges(searches: &HashMap<RunId, Search>, accounts: &Accounts) {
+    let mut counts: HashMap<(Owner, Option<&str>, &str), FallenRuns> = HashMap::new();
     for (run, Search { status, .. }) in searches.iter().filter(|(run, _)| !accounts.is_revoked(&run.tenant)) {
         let owner = Owner { model: run.model.clone(), tenant: accounts.metrics_label(&run.tenant) };
+        // the names of tenants without a label are not limited
+        let name = if owner.tenant == run.tenant { run.name() } else { None };
         for check in &status.checks {
             let fall = Warning::new(WarningKind::FallingCheck, &run.model, &check.name, String::new());
-            let runs = counts.entry((owner.clone(), &check.name)).or_default();
+            let runs = counts.entry((owner.clone(), name, &check.name)).or_default();
             runs.hacked += u32::from(check.divergence.is_some());
             runs.unexplained += u32::from(status.warning_details.iter().any(|warning| warning.repeats(&fall)));
         }
     }
-    for ((owner, check), runs) in counts {
-        metrics::set_fallen_runs(&owner, check, runs);
+    for ((owner, name, check), runs) in counts {
+        metrics::set_fallen_runs(&owner, name, check, runs);
     }
 }
 
 /// Searches a run, unless the last search still holds. Logs each warning when it begins.
-fn search(statistics: &ScoreStatistics, run: &Owner, input: SearchInput, last: Option<Search>) -> Search {
+fn search(statistics: &ScoreStatistics, run: &RunId, input: SearchInput, last: Option<Search>) -> Search {
     let earlier = match last {
         Some(last) if last.input == input && last.time.elapsed() < IDLE_SEARCH_INTERVAL => return last,
         Some(last) => last.status,
@@ -114,9 +120,9 @@ fn search(statistics: &ScoreStatistics, run: &Owner, input: SearchInput, last: O
     for warning in Warning::begun(&earlier.warning_details, &status.warning_details) {
         // these are for the caller, and `assay score` reports them itself
         if matches!(warning.kind(), WarningKind::OutsideRange | WarningKind::BelowFallback) {
-            tracing::info!(tenant = run.tenant, "{}", warning.message);
+            tracing::info!(tenant = run.tenant, run = run.name(), "{}", warning.message);
         } else {
-            tracing::warn!(tenant = run.tenant, "{}", warning.message);
+            tracing::warn!(tenant = run.tenant, run = run.name(), "{}", warning.message);
         }
     }
     Search { time: Instant::now(), input, status }

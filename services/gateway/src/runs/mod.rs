@@ -1,16 +1,19 @@
-//! Watches runs. A run is the scores that one tenant gets from one reward. Nothing here affects a score or a charge.
+//! Watches runs. A run is the scores that one tenant gets from one reward, under one name or without any. Nothing here
+//! affects a score or a charge.
 //!
 //! | module | job |
 //! |---|---|
+//! | `id` | the identity and the name of a run |
 //! | `statistics` | the figures and the curves of each run |
 //! | `sharing` | exchanges them with the other gateways |
 //! | `retention` | decides which of them the registry keeps |
 //! | `alarms` | the warnings of checks |
 //! | `samples` | some groups of each run, with their text |
 //! | `outline` | the facts about a conversation that the statistics need |
-//! | `names` | limits the number of runs if there are no keys |
+//! | `names` | limits the number of names of runs, and of tenants if there are no keys |
 
 mod alarms;
+mod id;
 mod names;
 mod outline;
 mod retention;
@@ -18,7 +21,8 @@ mod samples;
 mod sharing;
 mod statistics;
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
 
 use discovery::Registry;
 use dispatch::TenantId;
@@ -26,16 +30,17 @@ use proto::v1;
 use tokio_util::sync::CancellationToken;
 
 use self::alarms::Alarms;
-use self::names::{RunAdmission, RunNames};
+pub(crate) use self::id::{RunId, RunName};
+use self::names::{RecentNames, RunAdmission};
 pub(crate) use self::outline::outlines;
 pub use self::samples::SampleOptions;
 pub(crate) use self::samples::{GroupOffer, SampleCounts, SampleStore};
 use self::sharing::RunSharing;
-use self::statistics::ScoreStatistics;
 pub(crate) use self::statistics::{
     BoundSums, CallScores, CheckSums, NamedMeans, Outline, RunFigures, ScoredResponse, ServedGenerations,
     ServedRewards, SingleResponse, VerdictSummary,
 };
+use self::statistics::{ScoreStatistics, lock};
 use crate::metrics::Owner;
 use crate::tenants::{Accounts, OTHER_TENANTS};
 
@@ -46,7 +51,17 @@ pub(crate) struct RunWatch {
     /// `None` if no text is kept.
     pub(crate) samples: Option<Arc<SampleStore>>,
     pub(crate) alarms: Alarms,
-    names: RunNames,
+    /// The tenants that only a client has named.
+    tenant_names: Mutex<RecentNames>,
+    /// The names of each tenant's runs.
+    run_names: Mutex<HashMap<String, RecentNames>>,
+}
+
+/// The entries of runs in the status.
+pub(crate) struct RunRows {
+    /// The usage of each tenant and model, with the statistics of its calls that name no run.
+    pub(crate) usage: Vec<v1::Usage>,
+    pub(crate) named: Vec<v1::Usage>,
 }
 
 impl RunWatch {
@@ -56,7 +71,8 @@ impl RunWatch {
             statistics: ScoreStatistics::default(),
             samples: samples.keep.then(|| Arc::new(SampleStore::new(samples.memory))),
             alarms: Alarms::default(),
-            names: RunNames::default(),
+            tenant_names: Mutex::default(),
+            run_names: Mutex::default(),
         }
     }
 
@@ -76,37 +92,72 @@ impl RunWatch {
         }
     }
 
-    /// Returns the run to which a tenant's call belongs. With keys, two tenants never share one.
-    pub(crate) fn run(&self, tenant: &TenantId, model: &str) -> Owner {
+    /// Returns the owner of the usage of a tenant's call. With keys, two tenants never share one.
+    pub(crate) fn owner(&self, tenant: &TenantId, model: &str) -> Owner {
         let mut name = tenant.as_str();
         if self.accounts.is_self_named(name) {
-            match self.names.admit(tenant) {
+            let admission = lock(&self.tenant_names).admit(name);
+            match admission {
                 RunAdmission::Admitted => {}
-                RunAdmission::Replaces(idle) => self.forget(idle.as_str()),
+                RunAdmission::Replaces(idle) => self.forget_tenant(&idle),
                 RunAdmission::Full => name = OTHER_TENANTS,
             }
         }
         Owner { model: model.to_owned(), tenant: name.to_owned() }
     }
 
-    fn forget(&self, tenant: &str) {
+    /// Returns the run to which a tenant's call belongs.
+    pub(crate) fn run(&self, tenant: &TenantId, model: &str, name: Option<&RunName>) -> RunId {
+        let owner = self.owner(tenant, model);
+        let has_place = owner.tenant == tenant.as_str();
+        let name = if has_place { name.map(|name| self.admit_name(&owner.tenant, name)) } else { None };
+        RunId::new(owner, name)
+    }
+
+    /// Returns the name under which a tenant's run is kept.
+    fn admit_name(&self, tenant: &str, name: &RunName) -> RunName {
+        let admission = {
+            let mut names = lock(&self.run_names);
+            if !names.contains_key(tenant) {
+                names.retain(|other, _| !self.accounts.is_revoked(other));
+            }
+            names.entry(tenant.to_owned()).or_default().admit(name.as_str())
+        };
+        match admission {
+            RunAdmission::Admitted => {}
+            RunAdmission::Replaces(idle) => self.forget(|run| run.tenant == tenant && run.name() == Some(&idle)),
+            RunAdmission::Full => return RunName::other(),
+        }
+        name.clone()
+    }
+
+    fn forget_tenant(&self, tenant: &str) {
         self.accounts.forget(tenant);
-        self.statistics.forget(tenant);
+        lock(&self.run_names).remove(tenant);
+        self.forget(|run| run.tenant == tenant);
+    }
+
+    fn forget(&self, is_selected: impl Fn(&RunId) -> bool) {
+        self.statistics.forget(&is_selected);
         if let Some(samples) = &self.samples {
-            samples.forget(tenant);
+            samples.forget(&is_selected);
         }
     }
 
     /// Returns the usage and the statistics of the tenants that are visible.
-    pub(crate) fn usage(&self, is_visible: impl Fn(&str) -> bool, served: &ServedRewards) -> Vec<v1::Usage> {
-        let mut rows = self.accounts.usage(&is_visible);
-        // a run has no usage here if other gateways have answered it, or if the models of its parts are charged
+    pub(crate) fn rows(&self, is_visible: impl Fn(&str) -> bool, served: &ServedRewards) -> RunRows {
         let runs = self.statistics.all_runs().into_iter().filter(|run| is_visible(&run.tenant));
-        rows.extend(runs.map(|Owner { tenant, model }| v1::Usage { tenant, model, ..v1::Usage::default() }));
-        rows.sort_by(|a, b| (&a.tenant, &a.model).cmp(&(&b.tenant, &b.model)));
-        rows.dedup_by(|a, b| a.tenant == b.tenant && a.model == b.model);
+        let (mut named, unnamed): (Vec<_>, Vec<_>) =
+            runs.map(RunId::into_row).partition(|row| !row.run_name.is_empty());
 
-        self.statistics.fill_in(&mut rows, served);
-        rows
+        let mut usage = self.accounts.usage(&is_visible);
+        // a run has no usage here if other gateways have answered it, or if the models of its parts are charged
+        usage.extend(unnamed);
+        usage.sort_by(|a, b| (&a.tenant, &a.model).cmp(&(&b.tenant, &b.model)));
+        usage.dedup_by(|a, b| a.tenant == b.tenant && a.model == b.model);
+
+        self.statistics.fill_in(&mut usage, served);
+        self.statistics.fill_in(&mut named, served);
+        RunRows { usage, named }
     }
 }

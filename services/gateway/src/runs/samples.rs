@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::statistics::MAX_RUN_PAUSE;
-use crate::metrics::Owner;
+use crate::runs::id::RunId;
 
 /// Settings of the prompts and responses that the status page shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
@@ -34,7 +34,7 @@ pub struct SampleOptions {
 pub(crate) struct SampleStore {
     max_bytes: usize,
     random: RandomState,
-    runs: Mutex<HashMap<Owner, RunSamples>>,
+    runs: Mutex<HashMap<RunId, RunSamples>>,
 }
 
 /// The facts that decide whether a group is kept.
@@ -121,7 +121,7 @@ impl SampleStore {
     }
 
     /// Keeps a group if it is drawn. Only then does it call `write` with the group's id, for its JSON Lines.
-    pub(crate) fn offer(&self, run: &Owner, offer: GroupOffer, write: impl FnOnce(u64) -> String) {
+    pub(crate) fn offer(&self, run: &RunId, offer: GroupOffer, write: impl FnOnce(u64) -> String) {
         let Some(id) = self.draw(run, offer) else { return };
         // other calls do not wait while the text is written
         let part = Bytes::from(write(id).into_bytes().into_boxed_slice());
@@ -135,19 +135,19 @@ impl SampleStore {
         samples.revision += 1;
         samples.reservoir(offer).insert(id, part);
 
-        // runs that have ended make room first, and then the largest ones
-        let now = Instant::now();
         while runs.values().map(RunSamples::bytes).sum::<usize>() > self.max_bytes {
-            let filled = runs.values_mut().filter(|samples| samples.bytes() > 0);
-            let Some(samples) = filled.max_by_key(|samples| (samples.has_ended(now), samples.bytes())) else { return };
+            let Some(samples) = find_displaced(&mut runs) else { return };
             samples.evict();
         }
     }
 
     /// Returns the id of a group, if the run keeps it.
-    fn draw(&self, run: &Owner, offer: GroupOffer) -> Option<u64> {
+    fn draw(&self, run: &RunId, offer: GroupOffer) -> Option<u64> {
         let now = Instant::now();
         let mut runs = self.lock();
+        if !runs.contains_key(run) {
+            runs.retain(|_, samples| samples.bytes() > 0 || !samples.has_ended(now));
+        }
         let samples = match runs.get_mut(run) {
             Some(samples) if !samples.has_ended(now) => samples,
             _ => runs.entry(run.clone()).insert_entry(RunSamples::new(now)).into_mut(),
@@ -187,7 +187,7 @@ impl SampleStore {
     }
 
     /// Returns the ids of a run's groups, oldest first.
-    pub(crate) fn ids(&self, run: &Owner) -> Vec<u64> {
+    pub(crate) fn ids(&self, run: &RunId) -> Vec<u64> {
         let runs = self.lock();
         let Some(samples) = runs.get(run) else { return Vec::new() };
 
@@ -199,31 +199,47 @@ impl SampleStore {
     }
 
     /// Returns the JSON Lines of a group; none if it was evicted.
-    pub(crate) fn lines(&self, run: &Owner, id: u64) -> Vec<Bytes> {
+    pub(crate) fn lines(&self, run: &RunId, id: u64) -> Vec<Bytes> {
         let runs = self.lock();
         let Some(samples) = runs.get(run) else { return Vec::new() };
         let groups = [samples.scored.groups.get(&id), samples.unscored.groups.get(&id)];
         groups.into_iter().flatten().flat_map(|group| group.parts.clone()).collect()
     }
 
-    pub(crate) fn counts(&self, run: &Owner) -> SampleCounts {
+    pub(crate) fn counts(&self, run: &RunId) -> SampleCounts {
         let runs = self.lock();
         let Some(samples) = runs.get(run) else { return SampleCounts::default() };
         SampleCounts { revision: samples.revision, bytes: samples.bytes(), too_large: samples.too_large }
     }
 
-    /// Removes the samples of a tenant.
-    pub(super) fn forget(&self, tenant: &str) {
-        self.lock().retain(|run, _| run.tenant != tenant);
+    /// Removes the samples of some runs.
+    pub(super) fn forget(&self, is_selected: impl Fn(&RunId) -> bool) {
+        self.lock().retain(|run, _| !is_selected(run));
     }
 
     fn max_group_bytes(&self) -> usize {
         self.max_bytes / MIN_GROUPS
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Owner, RunSamples>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<RunId, RunSamples>> {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the run that gives up a group: one that has ended, or else the largest. All runs of a tenant with one reward
+/// count together first, so that more names win no more memory.
+fn find_displaced(runs: &mut HashMap<RunId, RunSamples>) -> Option<&mut RunSamples> {
+    let mut totals = HashMap::<_, usize>::new();
+    for (run, samples) in &*runs {
+        *totals.entry((&run.tenant, &run.model)).or_default() += samples.bytes();
+    }
+
+    let now = Instant::now();
+    let filled = runs.iter().filter(|(_, samples)| samples.bytes() > 0);
+    let (largest, _) = filled
+        .max_by_key(|(run, samples)| (samples.has_ended(now), totals[&(&run.tenant, &run.model)], samples.bytes()))?;
+    let largest = largest.clone();
+    runs.get_mut(&largest)
 }
 
 // === impl RunSamples ===

@@ -15,9 +15,9 @@ use protocol::registry::GATEWAYS;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::retention::{expired, find_excess};
+use super::retention::{beyond_names, expired, find_excess};
 use super::statistics::{EncodedShare, LocalRun, ScoreStatistics, StoredShare};
-use crate::metrics::Owner;
+use crate::runs::id::RunId;
 
 /// Keeps the statistics and the registry in step.
 pub(super) struct RunSharing<'a> {
@@ -41,7 +41,7 @@ struct LastWrite {
 struct Removal {
     changes: Vec<Change>,
     /// Its run, if it makes room before its time.
-    displaced_run: Option<Owner>,
+    displaced_run: Option<RunId>,
 }
 
 const FOLDER: &str = "runs";
@@ -147,7 +147,7 @@ impl<'a> RunSharing<'a> {
             }
             for Removal { changes, displaced_run } in self.removals() {
                 if self.registry.change(&changes, self.writer).await.unwrap_or_default()
-                    && let Some(Owner { tenant, model }) = displaced_run
+                    && let Some(RunId { tenant, model, .. }) = displaced_run
                 {
                     tracing::warn!(
                         tenant,
@@ -160,7 +160,10 @@ impl<'a> RunSharing<'a> {
     }
 
     async fn close(&self) -> Result<(), Error> {
-        for local in self.statistics.local_runs() {
+        // the time may not suffice for all names that tenants have made up
+        let mut runs = self.statistics.local_runs();
+        runs.sort_by_key(|local| local.run.name.is_some());
+        for local in runs {
             while !self.write(&local.run, true).await? {
                 // the event of the previous write is still on its way
                 sleep(CLOSE_TIMEOUT / 20).await;
@@ -170,7 +173,7 @@ impl<'a> RunSharing<'a> {
     }
 
     /// Writes the entries of a share that have changed. Returns false if the copy of the registry was out of date.
-    async fn write(&self, run: &Owner, is_closed: bool) -> Result<bool, Error> {
+    async fn write(&self, run: &RunId, is_closed: bool) -> Result<bool, Error> {
         // the run may have made room for another one
         let Ok(share) = self.statistics.encode(run, is_closed) else { return Ok(true) };
         let changes = changes_for(&self.lock(), &share)?;
@@ -189,7 +192,11 @@ impl<'a> RunSharing<'a> {
         let sizes: HashMap<&str, usize> =
             peers.shares.keys().map(|id| (id.as_str(), members(id).map(|member| member.value.len()).sum())).collect();
         let mut shares = peers.ages(|id| sizes[id]);
-        let expired = expired(&shares, self.statistics.now());
+        let now = self.statistics.now();
+        let mut expired = expired(&shares, now);
+        if expired.is_empty() {
+            expired = beyond_names(&shares, now);
+        }
         if !expired.is_empty() {
             return expired.iter().take(MAX_WRITES_PER_ROUND).map(|share| removal(share.id, None)).collect();
         }

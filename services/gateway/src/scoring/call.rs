@@ -118,7 +118,7 @@ impl ScoringService {
         let discarded = substitute(options, &prepared, &mut raw);
 
         // statistics and metrics get the raw scores
-        let run = self.runs.run(&caller.tenant, &reward.name);
+        let run = self.runs.run(&caller.tenant, &reward.name, options.run.as_ref().or(caller.run.as_ref()));
         let call = AnsweredCall { runs: &self.runs, run: &run, caller, options, inputs: &inputs, raw: &raw };
         call.record(&owner, self.check_queues.get(&reward.name));
         let RawAnswers { mut answers, weights, times, .. } = raw;
@@ -436,11 +436,11 @@ impl ScoringService {
     pub(super) fn record_usage(&self, caller: &Caller, model: &Model, answers: &[Vec<Answer>]) {
         record_tokens(&self.owner(caller, model.charged_name()), answers);
 
-        let run = self.runs.run(&caller.tenant, model.charged_name());
+        let owner = self.runs.owner(&caller.tenant, model.charged_name());
         let scored: Vec<_> = answers.iter().flatten().filter_map(Answer::accounted).collect();
         let failed = answers.iter().flatten().filter(|answer| answer.result.is_err()).count();
         let usage = RequestUsage { scored: &scored, failed: failed as u64 };
-        self.accounts.record(&caller.tenant, caller.key.as_ref(), &run, usage);
+        self.accounts.record(&caller.tenant, caller.key.as_ref(), &owner, usage);
     }
 }
 

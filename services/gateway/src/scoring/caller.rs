@@ -12,7 +12,9 @@ use tokio::time::Instant;
 use tracing::Span;
 
 use super::ScoringService;
+use crate::headers::percent_encoded;
 use crate::problem::Problem;
+use crate::runs::RunName;
 use crate::tenants::{Account, AuthenticatedKey};
 
 /// The caller of a request, or of an item in a stream.
@@ -34,7 +36,9 @@ pub(crate) struct Caller {
     /// The trace context; empty if there is none.
     pub(crate) traceparent: Arc<str>,
     pub(crate) span: Span,
-    /// True if the call is no part of the tenant's run. It is charged, but stays out of the statistics and the samples.
+    /// The run that the headers name.
+    pub(crate) run: Option<RunName>,
+    /// True if the call is no part of a run. It is charged, but stays out of the statistics and the samples.
     pub(crate) is_probe: bool,
     /// True for a check, whose work has a small weight.
     pub(crate) is_check: bool,
@@ -97,6 +101,7 @@ impl Caller {
             request_id: request.into(),
             traceparent: traceparent.into(),
             span,
+            run: percent_encoded(headers, proto::RUN_KEY).as_deref().and_then(RunName::new),
             is_probe: headers.get(proto::PROBE_KEY).is_some_and(|value| value != "0" && value != "false"),
             is_check: false,
         })

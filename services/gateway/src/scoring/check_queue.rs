@@ -14,7 +14,7 @@ use super::answer::RawAnswers;
 use super::caller::Caller;
 use super::input::ScoreInput;
 use super::options::CallOptions;
-use crate::metrics::Owner;
+use crate::runs::RunId;
 
 /// The queue of one reward.
 pub(super) struct CheckQueue {
@@ -44,7 +44,7 @@ pub(super) struct CheckJob {
     pub(super) options: CallOptions,
     pub(super) inputs: Vec<ScoreInput>,
     pub(super) raw: RawAnswers,
-    pub(super) run: Owner,
+    pub(super) run: RunId,
     /// The time of the rewards, in seconds since 1970.
     pub(super) time: f64,
     /// The checks that score the group.

@@ -14,6 +14,7 @@ use super::input::{RewardMember, ScoreInput};
 use super::model_options::ModelOptions;
 use super::named_reward::NamedReward;
 use crate::problem::Problem;
+use crate::runs::RunName;
 
 /// The reward of a call, with the options for each of its models.
 #[derive(Clone)]
@@ -27,6 +28,8 @@ pub(crate) struct CallOptions {
     pub(crate) has_placeholder: bool,
     /// The call waits until the served weights have this generation or a later one.
     pub(super) min_generation: u64,
+    /// The run that the options name. It takes the place of the caller's.
+    pub(super) run: Option<RunName>,
     /// The options for each of [`NamedReward::models`].
     pub(super) models: Box<[ModelOptions]>,
 }
@@ -69,6 +72,7 @@ impl ScoringService {
             has_placeholder: false,
             merged,
             min_generation: request.min_generation.unwrap_or_default(),
+            run: request.run.as_deref().and_then(RunName::new),
             models: models.into(),
         })
     }

@@ -15,12 +15,14 @@ use super::options::CallOptions;
 use super::reservation::answer_bytes;
 use super::sample_row::{CheckScores, SampleRow};
 use crate::metrics::{self, Owner};
-use crate::runs::{BoundSums, CallScores, CheckSums, GroupOffer, NamedMeans, RunWatch, SingleResponse, VerdictSummary};
+use crate::runs::{
+    BoundSums, CallScores, CheckSums, GroupOffer, NamedMeans, RunId, RunWatch, SingleResponse, VerdictSummary,
+};
 
 /// A call with one answer for each conversation.
 pub(super) struct AnsweredCall<'a> {
     pub(super) runs: &'a RunWatch,
-    pub(super) run: &'a Owner,
+    pub(super) run: &'a RunId,
     pub(super) caller: &'a Caller,
     pub(super) options: &'a CallOptions,
     pub(super) inputs: &'a [ScoreInput],

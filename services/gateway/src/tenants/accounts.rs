@@ -451,12 +451,12 @@ impl Account {
     }
 
     /// Fails unless the account may read the prompts and responses of a run. `sees_all` does not permit that.
-    pub(crate) fn check_reads_text(&self, run: &Owner) -> Result<(), Problem> {
+    pub(crate) fn check_reads_text(&self, tenant: &str, model: &str) -> Result<(), Problem> {
         let Some(authenticated) = &self.key else { return Ok(()) };
-        if self.tenant.as_str() != run.tenant {
+        if self.tenant.as_str() != tenant {
             return Err(Problem::new(Code::Forbidden, "only the keys of a tenant can read its samples"));
         }
-        authenticated.key.check_model(&run.model)
+        authenticated.key.check_model(model)
     }
 
     /// Returns true if no key is needed, or if the key may manage the versions of `model`.

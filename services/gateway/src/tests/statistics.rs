@@ -53,3 +53,34 @@ async fn responses_to_one_prompt_are_a_group_in_every_form() {
     let figures = ["scores", "groups", "repeated", "mean_response_characters"].map(|name| spread[name].as_f64());
     assert_eq!(figures, [6.0, 1.0, 2.0 / 6.0, 13.0 / 5.0].map(Some), "{status}");
 }
+
+#[tokio::test]
+async fn each_entrance_names_a_run_and_all_runs_share_the_cache_and_the_usage() {
+    let limits = ServiceLimits { score_cache: 1 << 20, ..limits() };
+    let (cluster, _fakes) = TestCluster::with(ServiceOptions { limits, ..options() }, &["a"]).await;
+    let items = json!([{ "prompt": "p", "response": "x" }]);
+    let with_header = async |path: &str, run: &str, body: Value| {
+        let answer = send(cluster.router.clone(), path, &[JSON, (proto::RUN_KEY, run)], Some(body.to_string())).await;
+        assert_eq!(answer.status, 200, "{path}");
+    };
+
+    post(&cluster, SCORE_PATH, &json!({ "items": items })).await;
+    post(&cluster, SCORE_PATH, &json!({ "items": items, "options": { "run": "body" } })).await;
+    with_header(SCORE_PATH, "h%C3%A4der", json!({ "items": items })).await;
+    with_header(SCORE_PATH, "100% plain", json!({ "items": items })).await;
+    with_header("/slime/reward?run=7", "loses to the URL", json!({ "prompt": "p", "response": "x" })).await;
+    let options = Some(proto::v1::Options { run: "grpc".to_owned(), ..Default::default() });
+    cluster
+        .client
+        .clone()
+        .score(proto::v1::ScoreRequest { items: vec![conversation("p", "x")], options })
+        .await
+        .unwrap();
+
+    let status = get(&cluster, "/api/status").await.json();
+    let runs = status["named_runs"].as_array().unwrap();
+    assert_eq!(Vec::from_iter(runs.iter().map(|run| &run["run_name"])), ["100% plain", "7", "body", "grpc", "häder"]);
+    let [usage] = &status["usage"].as_array().unwrap()[..] else { panic!("{status}") };
+    assert!(runs.iter().chain([usage]).all(|row| row["run"]["spread"]["scores"] == 1), "{status}");
+    assert_eq!(usage["scores"], 1);
+}

@@ -3,6 +3,7 @@
 mod scores;
 mod tables;
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::future::pending;
 use std::io::{self, IsTerminal as _};
@@ -99,14 +100,15 @@ fn select_runs(status: &mut v1::GetStatusResponse, args: &args::Status) -> Resul
         args.tenant.as_ref().is_none_or(|name| *name == usage.tenant)
             && args.model.as_ref().is_none_or(|name| *name == usage.model)
     };
-    if !status.usage.iter().any(is_selected) {
-        let flags = status.usage.iter().map(|usage| format!("\n  --tenant {} --model {}", usage.tenant, usage.model));
-        match flags.collect::<String>().as_str() {
+    if !status.runs().any(is_selected) {
+        let flags = status.runs().map(|usage| format!("\n  --tenant {} --model {}", usage.tenant, usage.model));
+        match String::from_iter(BTreeSet::from_iter(flags)).as_str() {
             "" => bail!("there is no run yet"),
             flags => bail!("there is no such run; these select one:{}", screen::visible_lines(flags)),
         }
     }
     status.usage.retain(is_selected);
+    status.named_runs.retain(is_selected);
     Ok(())
 }
 

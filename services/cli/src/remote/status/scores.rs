@@ -1,4 +1,4 @@
-//! The statistics of one tenant's scores as a text table. They help to detect reward hacking.
+//! The statistics of a run's scores as a text table. They help to detect reward hacking.
 
 use std::fmt::Write as _;
 use std::iter;
@@ -79,10 +79,13 @@ fn scores_table(usage: &Usage) -> Option<Table> {
         return None;
     }
 
-    let owner = format!("SCORES OF {}\nFOR TENANT {}", visible(&usage.model), visible(&usage.tenant));
+    let mut owner = format!("SCORES OF {}\nFOR TENANT {}", visible(&usage.model), visible(&usage.tenant));
+    if !usage.run_name.is_empty() {
+        let _ = write!(owner, "\nIN RUN {}", visible(&usage.run_name));
+    }
     let header: Vec<_> = iter::once(&owner).chain(&titles).map(String::as_str).collect();
     let mut table = table(&header, &[1, 2, 3]);
-    // the owner's line break is meant, and `table` has escaped it
+    // the owner's line breaks are meant, and `table` has escaped them
     table.set_header(header);
 
     for Figure { name, format } in FIGURES {

@@ -24,7 +24,7 @@ pub(super) fn render(status: &GetStatusResponse) -> String {
     for table in tables.into_iter().flatten() {
         let _ = write!(text, "\n{}", render_table(&table));
     }
-    for run in status.usage.iter().filter_map(describe_run) {
+    for run in status.runs().filter_map(describe_run) {
         let _ = write!(text, "\n{run}");
     }
     text
@@ -32,18 +32,19 @@ pub(super) fn render(status: &GetStatusResponse) -> String {
 
 /// Formats only the warnings and the runs.
 pub(super) fn render_runs(status: &GetStatusResponse) -> String {
-    warnings(status) + &Vec::from_iter(status.usage.iter().filter_map(describe_run)).join("\n")
+    warnings(status) + &Vec::from_iter(status.runs().filter_map(describe_run)).join("\n")
 }
 
 /// Returns a paragraph for each warning, first for those of runs that may be hacked.
 fn warnings(status: &GetStatusResponse) -> String {
-    let mut runs = Vec::from_iter(status.usage.iter().filter_map(|usage| Some((&usage.tenant, usage.run.as_ref()?))));
+    let mut runs =
+        Vec::from_iter(status.runs().filter_map(|usage| Some((usage.describe_owner(), usage.run.as_ref()?))));
     runs.sort_by_key(|(_, run)| run.checks.iter().all(|check| check.divergence.is_none()));
 
     let mut text = String::new();
-    for (tenant, run) in runs {
+    for (owner, run) in runs {
         for warning in &run.warnings {
-            let _ = writeln!(text, "WARNING for tenant {}: {}\n", visible(tenant), visible(warning));
+            let _ = writeln!(text, "WARNING for {}: {}\n", visible(&owner), visible(warning));
         }
     }
     for warning in &status.warnings {

@@ -63,6 +63,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         gateway: "gw-0".to_owned(),
         models: vec![model],
         replicas: vec![replica, lost],
+        named_runs: Vec::new(),
         usage: vec![example_usage()],
         waits: Vec::new(),
         budgets: Vec::new(),

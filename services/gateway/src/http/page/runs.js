@@ -6,7 +6,7 @@ let runs = []; // the rows of the usage that have a run
 let drawnRuns = ""; // drawing them again would close their tooltips
 let isPressed = false; // drawing now would swallow the click
 
-const isChosen = (row) => row.model === view.run?.model && row.tenant === view.run.tenant;
+const isChosen = (row) => row.model === view.run?.model && row.tenant === view.run.tenant && row.run_name === view.run.run;
 const latestFirst = (rows) => [...rows].sort((a, b) => b.run.updated_at - a.run.updated_at);
 const alarmsOf = (row) => row.run.checks.filter((it) => it.divergence);
 
@@ -25,7 +25,7 @@ async function followRuns(usage) {
 }
 
 function chooseRun(row) {
-  view = newView(row ? { model: row.model, tenant: row.tenant } : null);
+  view = newView(row ? { model: row.model, tenant: row.tenant, run: row.run_name } : null);
   $("commands").hidden = true;
   listGroups();
 }
@@ -62,7 +62,8 @@ function describeExtent({ spread, gateways }, total) {
 }
 
 function drawRunButton(row, colour) {
-  const name = `${row.model}, tenant ${row.tenant}`, swatch = make("i"), button = make("button", "chip", swatch, name);
+  const name = `${row.model}, tenant ${row.tenant}` + (row.run_name && `, run ${row.run_name}`);
+  const swatch = make("i"), button = make("button", "chip", swatch, name);
   if (alarmsOf(row).length && !isChosen(row)) button.append(make("span", "fault", "\u00a0may be hacked"));
   swatch.style.background = isChosen(row) ? "var(--accent)" : colour ?? "var(--line)";
   button.ariaCurrent = isChosen(row);

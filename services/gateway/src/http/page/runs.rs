@@ -14,17 +14,17 @@ use serde::{Deserialize, Serialize};
 
 use super::PageError;
 use crate::exchange::GatewayState;
-use crate::metrics::Owner;
 use crate::problem::Problem;
-use crate::runs::{RunFigures, SampleCounts};
+use crate::runs::{RunFigures, RunId, RunName, SampleCounts};
 use crate::tenants::Account;
 
-/// The parameters of the address. The defaults are the only model and the caller's tenant.
+/// The parameters of the address. The defaults are the only model, the caller's tenant, and its run without a name.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RunQuery {
     model: String,
     tenant: Option<String>,
+    run: String,
 }
 
 #[derive(Serialize)]
@@ -49,7 +49,7 @@ pub(super) async fn figures(
     }
 
     let figures = runs.statistics.figures(&run);
-    let report = if account.check_reads_text(&run).is_ok() {
+    let report = if account.check_reads_text(&run.tenant, &run.model).is_ok() {
         RunReport { figures, samples: runs.samples.as_ref().map(|samples| samples.counts(&run)) }
     } else {
         // the names of criteria come from the tenant's rows
@@ -67,7 +67,7 @@ pub(super) async fn samples(
     let runs = &state.scoring.runs;
     let account = runs.accounts.identify(&headers)?;
     let run = find_run(&state, &account, &uri)?;
-    account.check_reads_text(&run)?;
+    account.check_reads_text(&run.tenant, &run.model)?;
     let Some(samples) = runs.samples.clone() else {
         return Err(Problem::bad_request("", "this gateway keeps no text: start it with --keep-samples").into());
     };
@@ -79,12 +79,13 @@ pub(super) async fn samples(
     Ok((headers, body).into_response())
 }
 
-fn find_run(state: &GatewayState, account: &Account, uri: &Uri) -> Result<Owner, Problem> {
-    let Query(RunQuery { model, tenant }) =
+fn find_run(state: &GatewayState, account: &Account, uri: &Uri) -> Result<RunId, Problem> {
+    let Query(RunQuery { model, tenant, run }) =
         Query::try_from_uri(uri).map_err(|error| Problem::bad_request("address", error.body_text()))?;
-    let named = Owner { model, tenant: tenant.unwrap_or_else(|| account.tenant.as_str().to_owned()) };
+    let tenant = tenant.unwrap_or_else(|| account.tenant.as_str().to_owned());
+    let named = RunId { tenant, model, name: RunName::new(&run) };
     match state.scoring.reward(&named.model) {
-        Ok(model) => Ok(Owner { model: model.name.clone(), ..named }),
+        Ok(model) => Ok(RunId { model: model.name.clone(), ..named }),
         // only other gateways serve it, or none any more
         Err(_) if account.may_see(&named.tenant) && state.scoring.runs.statistics.all_runs().contains(&named) => {
             Ok(named)

@@ -33,7 +33,7 @@ let colouring = null; // the pending request for colours
 
 function newView(run) {
   return {
-    run, // its model and tenant
+    run, // its model, its tenant and its name
     counts: undefined, // the gateway's counts of its samples; null if they cannot be read
     revision: 0, // that of the loaded groups
     groups: [],

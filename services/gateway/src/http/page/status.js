@@ -15,7 +15,7 @@ async function look() {
     const status = await response.json();
     draw(status);
     if (status.models.some((it) => !listings.has(it.name))) await listModels();
-    await followRuns(status.usage);
+    await followRuns([...status.usage, ...status.named_runs]);
     heard = new Date();
     reachable(null);
   } catch (error) {

@@ -6,11 +6,11 @@ use super::*;
 
 const GROUP: GroupOffer = GroupOffer { join_key: None, has_unscored: false, bytes: 0 };
 
-fn run(tenant: &str) -> Owner {
-    Owner { model: "m".to_owned(), tenant: tenant.to_owned() }
+fn run(tenant: &str) -> RunId {
+    RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None }
 }
 
-fn texts(store: &SampleStore, run: &Owner) -> Vec<String> {
+fn texts(store: &SampleStore, run: &RunId) -> Vec<String> {
     store.ids(run).into_iter().map(|id| String::from_utf8(store.lines(run, id).concat()).unwrap()).collect()
 }
 
@@ -72,4 +72,16 @@ async fn single_responses_to_one_prompt_are_joined_for_a_minute() {
         store.offer(&lab, offer, |_| text.to_owned());
     }
     assert_eq!(texts(&store, &lab), ["ac!", "bd", "e"]);
+}
+
+#[test]
+fn many_names_win_a_tenant_no_more_memory() {
+    let store = SampleStore::new(MIN_MEMORY);
+    let fill = |run: &RunId| (0..100).for_each(|_| store.offer(run, GROUP, |_| "x".repeat(768)));
+
+    fill(&run("quiet"));
+    for name in 0..20 {
+        fill(&RunId { name: crate::runs::RunName::new(&name.to_string()), ..run("busy") });
+    }
+    assert!((31..=33).contains(&store.ids(&run("quiet")).len()));
 }

@@ -6,8 +6,8 @@ use super::*;
 use crate::runs::retention::{MAX_IDLE_SECONDS, MAX_SHARES};
 use crate::runs::statistics::{CallScores, NamedMeans, VerdictSummary};
 
-fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> Owner {
-    let run = Owner { model: "m".to_owned(), tenant: tenant.to_string() };
+fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> RunId {
+    let run = RunId { model: "m".to_owned(), tenant: tenant.to_string(), name: None };
     let call = CallScores {
         bounds: crate::runs::BoundSums::default(),
         part_values: crate::runs::NamedMeans::default(),
@@ -20,7 +20,8 @@ fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> Own
         is_pinned: false,
         received: Instant::now(),
     };
-    statistics.record(&TenantId::new(&run.tenant), &run, &run, call);
+    let owner = crate::metrics::Owner { model: run.model.clone(), tenant: run.tenant.clone() };
+    statistics.record(&TenantId::new(&run.tenant), &owner, &run, call);
     run
 }
 

@@ -12,9 +12,9 @@ use super::CallScores;
 use super::curve::{MAX_POINTS, RunCurve, RunPoint};
 use super::stored::{ShareHead, TAIL_POINTS, encode};
 use super::totals::RunTotals;
-use crate::metrics::Owner;
+use crate::runs::id::RunId;
 
-/// The scores that one tenant got from one model at this gateway.
+/// The scores of a run at this gateway.
 pub(super) struct ScoreHistory {
     /// The random name of its share in the registry.
     pub(super) id: String,
@@ -109,7 +109,7 @@ impl ScoreHistory {
     }
 
     /// Returns its share. Seals the curve first if the points of the tail have become coarser than its own.
-    pub(super) fn encode(&mut self, run: &Owner, gateway: &str, is_closed: bool) -> io::Result<EncodedShare> {
+    pub(super) fn encode(&mut self, run: &RunId, gateway: &str, is_closed: bool) -> io::Result<EncodedShare> {
         let is_coarse = self.tail.responses * MAX_POINTS as u64 > self.curve.responses * TAIL_POINTS as u64;
         if self.sealed.is_empty() || is_coarse || is_closed {
             self.sealed = encode(&self.curve)?;

@@ -40,7 +40,7 @@ mod totals;
 mod verdicts;
 mod view;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 use std::{io, mem};
@@ -67,6 +67,7 @@ use self::summary::ScoreSummary;
 pub(crate) use self::verdicts::VerdictSummary;
 pub(crate) use self::view::RunFigures;
 use self::view::{RunShare, RunView};
+use super::id::RunId;
 use crate::metrics::Owner;
 
 /// The statistics of all tenants and models.
@@ -74,7 +75,7 @@ use crate::metrics::Owner;
 pub(crate) struct ScoreStatistics {
     seen: Mutex<SeenResponses>,
     singles: Mutex<SingleResponses>,
-    histories: Mutex<HashMap<Owner, ScoreHistory>>,
+    histories: Mutex<HashMap<RunId, ScoreHistory>>,
     gauges: Mutex<ScoreGauges>,
     peers: Mutex<PeerShares>,
     clock: RunClock,
@@ -88,7 +89,7 @@ struct RunClock {
 
 /// The state of a run at this gateway.
 pub(super) struct LocalRun {
-    pub(super) run: Owner,
+    pub(super) run: RunId,
     /// The id of its share.
     pub(super) id: String,
     /// A number that changes with its figures.
@@ -138,7 +139,7 @@ pub(crate) struct PromptSplit {
     pub(crate) response_characters: usize,
 }
 
-/// Maximum number of pairs of a tenant and a model with statistics. The pair that was idle longest makes room.
+/// Maximum number of runs without a name that have statistics. Named runs have as many places of their own.
 const MAX_HISTORIES: usize = 1000;
 /// Maximum number of curves in a status.
 const MAX_REPORTED_CURVES: usize = 8;
@@ -148,8 +149,8 @@ const MAX_REPORTED_CURVES: usize = 8;
 impl ScoreStatistics {
     /// Records the scores of a call in its `run`, and in the gauges of its `owner`. Several tenants can share
     /// either, but never their responses.
-    pub(crate) fn record(&self, tenant: &TenantId, owner: &Owner, run: &Owner, mut call: CallScores) {
-        let repeated = lock(&self.seen).count_repeated(tenant, &owner.model, &call.responses);
+    pub(crate) fn record(&self, tenant: &TenantId, owner: &Owner, run: &RunId, mut call: CallScores) {
+        let repeated = lock(&self.seen).count_repeated(tenant, run, &call.responses);
         let sums = PointSums {
             summary: ScoreSummary::of_call(&mut call.responses, repeated),
             unscored: call.unscored,
@@ -171,18 +172,14 @@ impl ScoreStatistics {
         }
 
         histories.remove(run);
-        if histories.len() >= MAX_HISTORIES
-            && let Some((idlest, _)) =
-                histories.iter().min_by(|a, b| a.1.totals.updated_at.total_cmp(&b.1.totals.updated_at))
-        {
-            let idlest = idlest.clone();
-            histories.remove(&idlest);
+        if let Some(displaced) = find_displaced(&histories, run, now) {
+            histories.remove(&displaced);
         }
         histories.entry(run.clone()).or_insert(ScoreHistory::new(now)).add(&call, &point);
     }
 
     /// Records the scores that a check has given to responses whose rewards were of this generation and time.
-    pub(crate) fn record_check(&self, run: &Owner, generation: u64, check: CheckSums, time: f64) {
+    pub(crate) fn record_check(&self, run: &RunId, generation: u64, check: CheckSums, time: f64) {
         let sums = PointSums { checks: vec![check], ..PointSums::default() };
         if let Some(history) = lock(&self.histories).get_mut(run) {
             history.add_late(&RunPoint { sums, generation, started_at: time });
@@ -190,7 +187,7 @@ impl ScoreStatistics {
     }
 
     /// Lets a response wait for the others to its prompt, and records the groups that are complete.
-    pub(crate) fn join_single(&self, run: &Owner, check: &str, response: SingleResponse) {
+    pub(crate) fn join_single(&self, run: &RunId, check: &str, response: SingleResponse) {
         let joined = lock(&self.singles).add(RunCheck { run: run.clone(), name: check.into() }, response, self.now());
         for JoinedGroup { check, generations: [of_reward, of_check], responses, arrived_at } in joined {
             let mut sums = CheckSums::new(&check.name, of_check);
@@ -204,16 +201,38 @@ impl ScoreStatistics {
         self.clock.start_seconds + self.clock.start.elapsed().as_secs_f64()
     }
 
-    /// Removes the statistics of a tenant.
-    pub(super) fn forget(&self, tenant: &str) {
-        lock(&self.histories).retain(|run, _| run.tenant != tenant);
+    /// Removes the statistics of some runs.
+    pub(super) fn forget(&self, is_selected: impl Fn(&RunId) -> bool) {
+        lock(&self.histories).retain(|run, _| !is_selected(run));
     }
+}
+
+/// Returns the run that makes room for a new one, if there is no place left.
+///
+/// Of runs without a name, that is the idlest. A tenant can make up names, so of named runs it is one that has ended, or
+/// else the idlest of the tenant that has the most.
+fn find_displaced(histories: &HashMap<RunId, ScoreHistory>, new: &RunId, now: f64) -> Option<RunId> {
+    let mut rivals = Vec::from_iter(histories.iter().filter(|(run, _)| run.name.is_some() == new.name.is_some()));
+    if rivals.len() < MAX_HISTORIES {
+        return None;
+    }
+
+    if new.name.is_some() && !rivals.iter().any(|(_, history)| history.has_ended(now)) {
+        let mut counts = HashMap::<&str, usize>::new();
+        for run in rivals.iter().map(|(run, _)| *run).chain([new]) {
+            *counts.entry(&run.tenant).or_default() += 1;
+        }
+        let most = *counts.values().max()?;
+        rivals.retain(|(run, _)| counts[&*run.tenant] == most);
+    }
+    let idlest = rivals.into_iter().min_by(|(_, a), (_, b)| a.totals.updated_at.total_cmp(&b.totals.updated_at));
+    idlest.map(|(run, _)| run.clone())
 }
 
 // === whole runs ===
 
 impl ScoreStatistics {
-    fn view(&self, run: &Owner) -> Option<RunView> {
+    fn view(&self, run: &RunId) -> Option<RunView> {
         // calls do not wait while the shares are joined
         let own = lock(&self.histories).get(run).map(|own| (own.id.clone(), own.totals.clone(), own.curve.clone()));
         let peers = self.peers();
@@ -226,18 +245,18 @@ impl ScoreStatistics {
     }
 
     /// Returns the curves and the histogram of a run.
-    pub(crate) fn figures(&self, run: &Owner) -> RunFigures {
+    pub(crate) fn figures(&self, run: &RunId) -> RunFigures {
         self.view(run).map(|view| view.figures()).unwrap_or_default()
     }
 
     /// Returns the totals of a run, and the verdicts of its checks.
-    pub(super) fn status(&self, run: &Owner, served: Option<&ServedGenerations>) -> v1::RunStatus {
-        self.view(run).map(|view| view.status(&run.model, served)).unwrap_or_default()
+    pub(super) fn status(&self, run: &RunId, served: Option<&ServedGenerations>) -> v1::RunStatus {
+        self.view(run).map(|view| view.status(run, served)).unwrap_or_default()
     }
 
     /// Returns the runs of all gateways.
-    pub(crate) fn all_runs(&self) -> HashSet<Owner> {
-        let mut runs: HashSet<_> = lock(&self.histories).keys().cloned().collect();
+    pub(crate) fn all_runs(&self) -> BTreeSet<RunId> {
+        let mut runs: BTreeSet<_> = lock(&self.histories).keys().cloned().collect();
         runs.extend(self.peers().shares.values().map(|share| share.head.run.clone()));
         runs
     }
@@ -246,12 +265,12 @@ impl ScoreStatistics {
     pub(super) fn fill_in(&self, rows: &mut [v1::Usage], served: &ServedRewards) {
         let mut latest = Vec::new();
         for row in rows {
-            let Some(view) = self.view(&Owner { model: row.model.clone(), tenant: row.tenant.clone() }) else {
+            let Some(view) = self.view(&RunId::of_row(row)) else {
                 continue;
             };
             row.lately = Some(view.recent.to_spread(view.generation));
             row.generations = view.generations.to_spreads();
-            row.run = Some(view.status(&row.model, served.get(&row.model)));
+            row.run = Some(view.status(&RunId::of_row(row), served.get(&row.model)));
 
             latest.push((view, row));
             latest.sort_by(|(a, _), (b, _)| b.updated_at.total_cmp(&a.updated_at));
@@ -275,7 +294,7 @@ impl ScoreStatistics {
         let now = self.now();
         let histories = lock(&self.histories);
         let running = histories.iter().filter(|(_, history)| !history.has_ended(now));
-        let describe = |(run, history): (&Owner, &ScoreHistory)| LocalRun {
+        let describe = |(run, history): (&RunId, &ScoreHistory)| LocalRun {
             run: run.clone(),
             id: history.id.clone(),
             revision: history.revision,
@@ -284,7 +303,7 @@ impl ScoreStatistics {
     }
 
     /// Returns the running runs of all gateways that may need a warning, each with its revision here.
-    pub(super) fn watched_runs(&self) -> HashMap<Owner, u64> {
+    pub(super) fn watched_runs(&self) -> HashMap<RunId, u64> {
         let now = self.now();
         let mut runs = HashMap::new();
         for StoredShare { head, may_warn, .. } in self.peers().shares.values() {
@@ -301,7 +320,7 @@ impl ScoreStatistics {
     }
 
     /// Returns this gateway's share of a run.
-    pub(super) fn encode(&self, run: &Owner, is_closed: bool) -> io::Result<EncodedShare> {
+    pub(super) fn encode(&self, run: &RunId, is_closed: bool) -> io::Result<EncodedShare> {
         let gateway = self.peers().own_gateway.clone();
         lock(&self.histories).get_mut(run).ok_or(io::ErrorKind::NotFound)?.encode(run, &gateway, is_closed)
     }
@@ -316,7 +335,7 @@ impl Default for RunClock {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::stored::StoredShare;
 use super::view::RunShare;
-use crate::metrics::Owner;
+use crate::runs::id::RunId;
 
 /// This gateway's copy of them.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub(crate) struct PeerShares {
 #[derive(Clone, Copy)]
 pub(crate) struct ShareAge<'a> {
     pub(crate) id: &'a str,
-    pub(crate) run: &'a Owner,
+    pub(crate) run: &'a RunId,
     pub(crate) started_at: f64,
     pub(crate) updated_at: f64,
     pub(crate) bytes: usize,
@@ -28,7 +28,7 @@ pub(crate) struct ShareAge<'a> {
 
 impl PeerShares {
     /// Returns the shares of a run, except for the one that this gateway has in a newer state.
-    pub(super) fn of_run(&self, run: &Owner, own_id: Option<&String>) -> Vec<RunShare<'_>> {
+    pub(super) fn of_run(&self, run: &RunId, own_id: Option<&String>) -> Vec<RunShare<'_>> {
         let mut found = Vec::new();
         for (id, StoredShare { head, sealed, .. }) in &self.shares {
             if head.run == *run && Some(id) != own_id {

@@ -1,4 +1,4 @@
-//! Recognises conversations that a tenant has scored before with the same model. Unlike the cache of scores, this
+//! Recognises conversations that a run has scored before. Unlike the cache of scores, this
 //! survives a promotion, and cannot be switched off.
 
 use std::collections::HashSet;
@@ -8,6 +8,7 @@ use std::mem;
 use dispatch::TenantId;
 
 use super::ScoredResponse;
+use crate::runs::id::RunId;
 
 /// The hashes of recent conversations of all tenants. When `recent` is full it replaces `older`.
 #[derive(Default)]
@@ -24,8 +25,8 @@ pub(super) const MAX_HASHES: usize = 200_000;
 
 impl SeenResponses {
     /// Remembers the responses. Returns the number of those that were seen before, in this call or an earlier one.
-    pub(super) fn count_repeated(&mut self, tenant: &TenantId, model: &str, responses: &[ScoredResponse]) -> u64 {
-        let scope = self.hasher.hash_one((tenant.as_str(), model));
+    pub(super) fn count_repeated(&mut self, tenant: &TenantId, run: &RunId, responses: &[ScoredResponse]) -> u64 {
+        let scope = self.hasher.hash_one((tenant.as_str(), run));
 
         let mut repeated = 0;
         for response in responses {

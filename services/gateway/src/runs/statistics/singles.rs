@@ -9,7 +9,7 @@ use std::mem;
 use std::sync::Arc;
 
 use super::checks::{CheckedResponse, WHOLE_GROUP};
-use crate::metrics::Owner;
+use crate::runs::id::RunId;
 
 /// The waiting responses of all runs.
 #[derive(Default)]
@@ -22,7 +22,7 @@ pub(super) struct SingleResponses {
 /// One check of one run.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) struct RunCheck {
-    pub(super) run: Owner,
+    pub(super) run: RunId,
     pub(super) name: Box<str>,
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::curve::RunCurve;
 use super::totals::RunTotals;
-use crate::metrics::Owner;
+use crate::runs::id::RunId;
 
 /// The calls of a run that one process has answered.
 pub(crate) struct StoredShare {
@@ -25,7 +25,7 @@ pub(crate) struct StoredShare {
 /// The part of a share that every write replaces.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct ShareHead {
-    pub(super) run: Owner,
+    pub(super) run: RunId,
     /// The name and the address of the gateway.
     pub(super) gateway: String,
     /// True if the gateway has shut down, so that nothing is missing.

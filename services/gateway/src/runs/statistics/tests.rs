@@ -12,6 +12,7 @@ use super::moments::BIN_COUNT;
 use super::repeats::MAX_HASHES;
 use super::totals::{MAX_GENERATIONS, RECENT_PERIOD};
 use super::*;
+use crate::runs::RunName;
 
 /// Returns a response to a prompt that has 1,000 tokens for each of its number.
 fn response(prompt: u32, length: u32, score: f32) -> ScoredResponse {
@@ -36,11 +37,16 @@ fn call(generation: u64, responses: &[ScoredResponse]) -> CallScores {
 }
 
 fn record(statistics: &ScoreStatistics, tenant: &str, call: CallScores) {
-    statistics.record(&TenantId::new(tenant), &run(tenant), &run(tenant), call);
+    record_in(statistics, &run(tenant), call);
 }
 
-fn run(tenant: &str) -> Owner {
-    Owner { model: "m".to_owned(), tenant: tenant.to_owned() }
+fn record_in(statistics: &ScoreStatistics, run: &RunId, call: CallScores) {
+    let owner = Owner { model: run.model.clone(), tenant: run.tenant.clone() };
+    statistics.record(&TenantId::new(&run.tenant), &owner, run, call);
+}
+
+fn run(tenant: &str) -> RunId {
+    RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None }
 }
 
 /// Passes a gateway's share of the run on, as the registry does, and returns it.
@@ -115,7 +121,9 @@ fn conversations_without_a_known_prompt_form_no_group() {
 #[test]
 fn repeats_are_of_one_tenant_and_model_and_old_ones_are_forgotten() {
     let mut seen = SeenResponses::default();
-    let mut count = |tenant, model, responses: &[_]| seen.count_repeated(&TenantId::new(tenant), model, responses);
+    let mut count = |tenant, model: &str, responses: &[ScoredResponse]| {
+        seen.count_repeated(&TenantId::new(tenant), &RunId { model: model.to_owned(), ..run(tenant) }, responses)
+    };
     let first = [response(1, 0, 0.0)];
     let repeats = [count("a", "m", &first), count("b", "m", &first), count("a", "n", &first), count("a", "m", &first)];
     assert_eq!(repeats, [0, 0, 0, 1]);
@@ -343,4 +351,45 @@ fn a_stored_share_opens_completely() {
     let head: serde_json::Value = include_str!("../../../../../tests/stored/run-head.json").parse().unwrap();
     let share = StoredShare::decode(&stored::encode(&head).unwrap(), &stored::encode(&head["tail"]).unwrap()).unwrap();
     assert_eq!((serde_json::json!(share.head), share.sealed.responses), (head, 2));
+}
+
+fn named(tenant: &str, name: &str) -> RunId {
+    RunId { name: RunName::new(name), ..run(tenant) }
+}
+
+#[test]
+fn runs_of_one_tenant_have_their_own_repeats_and_stored_shares() {
+    let [statistics, reader] = [(); 2].map(|()| ScoreStatistics::default());
+    let runs = [run("lab"), named("lab", "a"), named("lab", "b")];
+    for (score, run) in [1.0, 2.0, 3.0].into_iter().zip(&runs) {
+        record_in(&statistics, run, call(1, &[response(1, 1, score)]));
+        let encoded = statistics.encode(run, false).unwrap();
+        reader.peers().shares.insert(encoded.id, StoredShare::decode(&encoded.head, &encoded.sealed).unwrap());
+    }
+
+    let spreads = runs.map(|run| reader.status(&run, None).spread.unwrap());
+    assert_eq!(spreads.map(|spread| (spread.mean, spread.repeated)), [1.0, 2.0, 3.0].map(|mean| (mean, Some(0.0))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn names_push_out_only_ended_runs_and_those_of_the_tenant_with_the_most() {
+    let statistics = ScoreStatistics::default();
+    let score = async |run: &RunId| {
+        record_in(&statistics, run, call(1, &[response(1, 1, 0.0)]));
+        advance(Duration::from_secs(1)).await;
+    };
+    score(&named("gone", "ended")).await;
+    advance(MAX_RUN_PAUSE).await;
+
+    let quiet = [run("quiet"), named("quiet", "slow")];
+    for run in &quiet {
+        score(run).await;
+    }
+    for number in 0..2 * MAX_HISTORIES {
+        score(&named(&format!("busy{}", number % 20), &number.to_string())).await;
+    }
+
+    let runs = statistics.all_runs();
+    assert_eq!(runs.len(), MAX_HISTORIES + 1);
+    assert!(quiet.iter().all(|run| runs.contains(run)) && !runs.contains(&named("gone", "ended")));
 }

@@ -15,6 +15,8 @@ use super::history::MAX_RUN_PAUSE;
 use super::served::ServedGenerations;
 use super::slope::SlopeSums;
 use super::totals::{Generations, PeriodScores, RunTotals};
+use crate::runs::id::RunId;
+use crate::runs::names::warn_of_too_many;
 
 /// The calls of a run that one process has answered.
 pub(super) struct RunShare<'a> {
@@ -97,8 +99,9 @@ impl RunView {
         RunFigures { points: self.curve.to_figures(), histogram: self.last.fitted_histogram.to_bins() }
     }
 
-    /// Returns its totals, and the verdicts of its checks. `reward` is the name for warnings.
-    pub(super) fn status(&self, reward: &str, served: Option<&ServedGenerations>) -> v1::RunStatus {
+    /// Returns its totals, and the verdicts of its checks.
+    pub(super) fn status(&self, run: &RunId, served: Option<&ServedGenerations>) -> v1::RunStatus {
+        let reward = &run.model;
         let mut total = PointSums::default();
         self.curve.points.iter().for_each(|point| total.add(&point.sums));
 
@@ -117,7 +120,7 @@ impl RunView {
                 .is_some_and(|((_, sums), served)| served.replaces(&name, [self.generation, sums.generation]));
             let mut divergence = None;
             match find_fall(&points) {
-                _ if is_replaced => {}
+                _ if is_replaced || run.mixes_names() => {}
                 Some(Fall::Hack(found)) => {
                     alarms.push(warn_of_hack(reward, &name, found));
                     divergence = Some(found);
@@ -143,7 +146,8 @@ impl RunView {
         let spread = total.summary.to_spread(self.generation);
         let mut bounds = BoundSums::default();
         self.last_quarter().iter().for_each(|point| bounds.add(&point.sums.bounds));
-        let warning_details = [alarms, problems, bounds.warnings(reward, spread.scores)].concat();
+        problems.extend(bounds.warnings(reward, spread.scores));
+        let warning_details = if run.mixes_names() { vec![warn_of_too_many(run)] } else { [alarms, problems].concat() };
 
         v1::RunStatus {
             spread: Some(spread),

@@ -65,10 +65,11 @@ def test_rows_are_sent_as_a_file_has_them(gateway: Gateway, connect: Connect) ->
 
 def test_options_and_headers_are_sent(gateway: Gateway, connect: Connect) -> None:
     options = {"model": "rm", "max_length": 9, "truncation": "left", "strict_special_tokens": True}
-    connect(gateway.url, key="ak_1", tenant="lab", timeout=20, **options).score(text="a")
+    connect(gateway.url, key="ak_1", tenant="lab", run="a b", timeout=20, **options).score(text="a")
     [call], [headers] = gateway.calls, gateway.headers
     assert call["options"] == options
     assert (headers["authorization"], headers["x-assay-tenant"]) == ("Bearer ak_1", "lab")
+    assert headers["x-assay-run"] == "a%20b"
     assert 18 < float(headers["x-assay-timeout"]) < 20
 
 

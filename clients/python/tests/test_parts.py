@@ -206,3 +206,25 @@ def test_a_function_uses_the_fallback_that_a_restart_has_added(tmp_path: Path) -
         assert function(prompts=["p"], completions=["long " * 99]) == [-7]
     finally:
         assay.kill()
+
+
+def test_each_run_has_its_own_statistics(client: Client) -> None:
+    names = ["<b>ppo</b> 7%20ü\n", 2027, "of a call"]
+    row: dict[str, Any] = {"prompt": "p", "response": "a", "bonus": 1}
+    assert RewardFunction(client.url, tenant="team", run=names[0])(["p"], ["a"], bonus=[1]) == [1]
+    asyncio.run(verl.compute_score("data", "a", "", {"question": "p", "bonus": 1}, url=client.url, tenant="team", run=2027))
+    of_team = Client(client.url, tenant="team", run="of the client")
+    assert of_team.score(**row, run=names[2]).ok
+    assert next(iter(of_team.score_many([row], run="x" * 300))).results[0].ok
+
+    runs = httpx2.get(f"{client.url}/api/status", trust_env=False).json()["named_runs"]
+    found = {run["run_name"][:20]: run["run"]["spread"]["scores"] for run in runs if run["tenant"] == "team"}
+    assert found == dict.fromkeys(["<b>ppo</b> 7%20ü", "2027", "of a call", "x" * 20], 1)
+
+
+def test_the_warning_of_a_run_is_not_ended_by_another_run(caplog: pytest.LogCaptureFixture) -> None:
+    warnings = RewardWarnings()
+    for _ in range(2):
+        warnings.update({"model": "mix", "warnings": ["hacked: 1"]}, "a")
+        warnings.update({"model": "mix"}, "b")
+    assert caplog.messages == ["run a: hacked: 1"]

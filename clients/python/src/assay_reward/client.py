@@ -81,6 +81,7 @@ class _Settings:
         missing: Literal["raise", "lowest"] | float | None = None,
         min_generation: int | None = None,
         generation: int | None = None,
+        run: str | int | None = None,
         is_evaluation: bool = False,
         timeout: float = 600.0,
         tenant: str | None = None,
@@ -119,6 +120,8 @@ class _Settings:
                 fallback reward is in `Result.substitute`.
             min_generation: wait until the served weights have this generation or a later one.
             generation: score with the weights of this generation, whether or not they are served.
+            run: the name of your training run. It gets curves, warnings and samples of its own, but shares the budget
+                of its tenant.
             is_evaluation: keep the scores out of the run's curves, warnings and samples.
             timeout: the time limit of a call in seconds, including all retries. For `score_many` and reward functions,
                 it starts again whenever the call or an earlier one gets a score.
@@ -157,6 +160,7 @@ class _Settings:
             "missing": missing,
             "min_generation": min_generation,
             "generation": generation,
+            **check_options({"run": run}),
             "is_evaluation": is_evaluation or None,
         }
         self._gateways = Gateways(

@@ -33,6 +33,7 @@ import os
 import random
 import re
 import time
+import urllib.parse
 import uuid
 from collections.abc import Callable, Generator, Mapping, Sequence
 from concurrent.futures import Future
@@ -65,6 +66,8 @@ PASSING_STATUS = frozenset({408, 429, 502, 503, 504})
 # Maximum size in bytes that is sent without asking for the gateway's limit. A gateway with a lower one responds with
 # 413.
 READ_BY_ALL = 1 << 20
+# These change no score. An older gateway ignores their headers, whereas it would refuse them in the body.
+HEADER_OPTIONS = frozenset({"is_evaluation", "run"})
 UNKNOWN_OPTION = re.compile(r"unknown field `(\w+)`")
 # the reader of 0.7.0, the only release whose answers have a digest but no `reader_version`
 UNNAMED_READER = 4
@@ -335,8 +338,8 @@ def _scores_once(
     """Sends rows in as many requests as the gateways' limits require."""
     body = _body(gateways, rows, options)
     merged = {**gateways.options, **options}
-    headers = {"x-assay-probe": "1"} if merged.get("is_evaluation") else {}
-    read = functools.partial(_read, rows=rows, missing=merged.get("missing", "raise"), warnings=gateways.warnings)
+    headers = _headers(merged)
+    read = functools.partial(_read, rows=rows, options=merged, warnings=gateways.warnings)
     if len(body) > READ_BY_ALL and gateways.largest is None:
         said = yield from request(gateways, patience, Query("/assay/v1/models"), dict)
         gateways.largest = int(said["largest_message"])
@@ -379,8 +382,15 @@ def tokens(gateways: Gateways, row: Encoded, options: Options) -> Steps[list[Tok
     return (yield from request(gateways, patience, Query("/assay/v1/tokenize", body), read))
 
 
+def _headers(options: Options) -> dict[str, str]:
+    headers = {"x-assay-probe": "1"} if options.get("is_evaluation") else {}
+    if run := str(options.get("run", "")):
+        headers["x-assay-run"] = urllib.parse.quote(run, errors="replace")
+    return headers
+
+
 def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> bytes:
-    sent = {name: value for name, value in {**gateways.options, **options}.items() if name != "is_evaluation"}
+    sent = {name: value for name, value in {**gateways.options, **options}.items() if name not in HEADER_OPTIONS}
     if type(sent.get("missing")) is int:
         sent["missing"] = float(sent["missing"])  # the gateway knows older clients by the integer 0
     merged = json.dumps(sent, separators=(",", ":")).encode()
@@ -395,10 +405,10 @@ def _reader(said: Mapping[str, Any]) -> int | None:
 
 
 def _read(
-    said: Mapping[str, Any], rows: Sequence[Encoded], missing: str | float, warnings: RewardWarnings
+    said: Mapping[str, Any], rows: Sequence[Encoded], options: Options, warnings: RewardWarnings
 ) -> list[Results]:
     origin = (said.get("request_id", ""), said.get("reward_inputs"), said.get("reward_digest", ""), _reader(said))
-    warnings.update(said)
+    warnings.update(said, options.get("run"))
     results = [tuple(Result.read(result, *origin) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
         raise ValueError("the rows of the response do not match those of the request")
@@ -408,6 +418,7 @@ def _read(
         for result in each:
             warn_of_reading(result)
 
+    missing = options.get("missing", "raise")
     results = [discard_stand_ins(each, row.withheld, missing) for row, each in zip(rows, results, strict=True)]
     older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")
     return [

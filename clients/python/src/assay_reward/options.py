@@ -38,6 +38,7 @@ class CallOptions(ReadingOptions, total=False):
     step_token: str
     min_generation: int
     generation: int
+    run: str | int
     is_evaluation: bool
 
 
@@ -90,6 +91,9 @@ def _expected(name: str, value: object) -> str | None:
             return None if text else "the name of a format, such as 'chatml' or 'literal'"
         case "model" | "step_token":
             return None if text is not None else "a text"
+        case "run":
+            # YAML turns a name such as 2027 into a number
+            return None if text is not None or type(value) is int else "a text"
         case "max_length" | "min_generation" | "generation":
             return None if type(value) is int and value >= 0 else "an int that is not negative"
         case "strict_special_tokens" | "normalize" | "is_evaluation":

@@ -18,9 +18,11 @@ class RewardWarnings:
     def __init__(self) -> None:
         self._next_times: dict[Hashable, dict[Hashable, float]] = {}
 
-    def update(self, response: Mapping[str, Any]) -> None:
-        """Takes all warnings of a response."""
-        self._log_due(("reward", response.get("model")), _messages(response))
+    def update(self, response: Mapping[str, Any], run: str | int | None = None) -> None:
+        """Takes all warnings of a response to a call of this run."""
+        prefix = "" if run is None else f"run {run}: "
+        messages = {doubt: prefix + message for doubt, message in _messages(response).items()}
+        self._log_due(("reward", response.get("model"), run), messages)
 
     def update_budget(self, headers: Mapping[str, str]) -> None:
         """Warns while at most a tenth of the budget is left."""
@@ -40,6 +42,8 @@ class RewardWarnings:
                 next_times[doubt] = now + INTERVAL_SECONDS
                 log.warning("%s", message)
         self._next_times[topic] = next_times
+        if not next_times:
+            self._next_times.pop(topic, None)
 
 
 def _messages(response: Mapping[str, Any]) -> dict[Hashable, str]:

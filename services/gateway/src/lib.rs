@@ -73,6 +73,7 @@ pub use self::runs::SampleOptions;
 pub use self::served_engine::{EngineProof, EngineTask, ModelTraits, PassedCheck, ServedEngine};
 pub use self::tenants::Tenants;
 pub use self::versions::ScoreDifferences;
+pub use self::warnings::registry_warnings;
 
 #[cfg(test)]
 mod tests;

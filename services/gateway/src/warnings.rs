@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use discovery::{Event, Member};
 use generations::{ModelRecord, find_ignored};
 use proto::v1::{BudgetStatus, KnownAnswerResult, KnownAnswerVerdict, ReplicaStatus, Warning, WarningKind};
 use runtime::metrics::GaugeSet;
@@ -37,9 +38,8 @@ const MAX_NAMED_REPLICAS: usize = 4;
 impl WarningSources<'_> {
     /// Returns the warnings, without those about the keys and the budgets of tenants that are not visible.
     pub(crate) fn warnings(&self, is_visible: impl Fn(&str) -> bool) -> Vec<Warning> {
-        let mut warnings = warn_of_known_answers(self.replicas);
+        let mut warnings = warn_of_weights(self.replicas, self.facts);
         warnings.extend(self.rewards.iter().flat_map(|reward| reward.stale_calibrations()));
-        warnings.extend(self.facts.model_records().iter().filter_map(|record| self.warn_of_ignored_weights(record)));
         if self.accounts.has_invalid_keys() {
             warnings.push(warn_of_invalid_keys());
         }
@@ -49,24 +49,37 @@ impl WarningSources<'_> {
         warnings.extend(self.accounts.budgets(is_visible).iter().filter_map(BudgetStatus::warning));
         warnings
     }
+}
 
-    fn warn_of_ignored_weights(&self, record: &ModelRecord) -> Option<Warning> {
-        let model = record.model.as_ref()?;
-        let configured = self.facts.configured_weights(model);
-        let generation = find_ignored(record, &configured)?.generation;
+/// Returns the warnings that follow from these entries of the registry alone, for a command that reads it itself.
+pub fn registry_warnings(replicas: &[ReplicaStatus], members: Vec<Member>) -> Vec<Warning> {
+    let facts = RegistryFacts::default();
+    facts.apply(&Event::Reset(members));
+    warn_of_weights(replicas, &facts)
+}
 
-        let command = if record.unloaded.contains(&generation) {
-            "load FOLDER --replace".to_owned()
-        } else {
-            format!("promote {generation}")
-        };
-        let message = format!(
-            "the reward file or the settings of {model} name new weights, but the promoted generation {} is served instead: \
+fn warn_of_weights(replicas: &[ReplicaStatus], facts: &RegistryFacts) -> Vec<Warning> {
+    let mut warnings = warn_of_known_answers(replicas);
+    warnings.extend(facts.model_records().iter().filter_map(|record| warn_of_ignored_weights(record, facts)));
+    warnings
+}
+
+fn warn_of_ignored_weights(record: &ModelRecord, facts: &RegistryFacts) -> Option<Warning> {
+    let model = record.model.as_ref()?;
+    let configured = facts.configured_weights(model);
+    let generation = find_ignored(record, &configured)?.generation;
+
+    let command = if record.unloaded.contains(&generation) {
+        "load FOLDER --replace".to_owned()
+    } else {
+        format!("promote {generation}")
+    };
+    let message = format!(
+        "the reward file or the settings of {model} name new weights, but the promoted generation {} is served instead: \
              run `assay models {command} --model {model}`, or name the served weights there",
-            record.promoted?
-        );
-        Some(Warning::about(WarningKind::IgnoredWeights, model.clone(), message))
-    }
+        record.promoted?
+    );
+    Some(Warning::about(WarningKind::IgnoredWeights, model.clone(), message))
 }
 
 /// Returns one warning for all replicas of a model that have the same verdict, unless they have passed.

@@ -9,6 +9,7 @@ use client::Endpoint;
 use discovery::{EtcdOptions, Incarnation, Key, Member, Registry};
 use proto::Message as _;
 use proto::shard::v1::{ModelRecord, RankRecord};
+use proto::v1::{ReplicaStatus, Warning};
 use protocol::registry::{REPLICAS, ReplicaKey, legacy_configured_replica, parse_key};
 use runtime::health::HealthReport;
 use tokio::sync::OnceCell;
@@ -19,11 +20,13 @@ use super::args::Check;
 use super::finding::Finding;
 use super::peer::{Unreachable, judge_clock, request_health};
 use super::service::CheckedService;
+use crate::args::{EndpointArgs, KeyArgs, TlsArgs};
 use crate::settings::RegistrySettings;
 
 /// The inputs of all checks.
 pub(super) struct Deployment {
     pub(super) gateways: Vec<Endpoint>,
+    key: KeyArgs,
     /// The service on this machine, or the reason why its settings are invalid.
     pub(super) service: Option<Result<CheckedService, String>>,
     replicas: OnceCell<Option<RegisteredReplicas>>,
@@ -39,6 +42,10 @@ pub(super) struct RegisteredReplicas {
     pub(super) ranks: Vec<Rank>,
     /// The models that `assay models sleep` has unloaded. They have no ranks.
     pub(super) asleep: BTreeSet<String>,
+    /// The name, the model and the known answers of each replica.
+    pub(super) answers: Vec<ReplicaStatus>,
+    /// The warnings that a gateway derives from these entries.
+    pub(super) warnings: Vec<Warning>,
 }
 
 /// A rank, as its worker has registered it in etcd.
@@ -56,12 +63,29 @@ impl Deployment {
     pub(super) fn new(args: &Check) -> Result<Self> {
         let service =
             args.service.as_ref().map(|args| CheckedService::from_args(args).map_err(|error| format!("{error:#}")));
-        Ok(Self { gateways: args.gateways().endpoints()?, service, replicas: OnceCell::new(), health: OnceCell::new() })
+        let gateways = args.gateways();
+        Ok(Self {
+            gateways: gateways.endpoints()?,
+            key: gateways.key,
+            service,
+            replicas: OnceCell::new(),
+            health: OnceCell::new(),
+        })
     }
 
     /// Returns the service on this machine if its settings are valid.
     pub(super) fn service(&self) -> Option<&CheckedService> {
         self.service.as_ref()?.as_ref().ok()
+    }
+
+    /// Returns the address of the gateway on this machine, if that is the service.
+    pub(super) fn own_gateway(&self) -> Option<Endpoint> {
+        let service @ CheckedService::Gateway(..) = self.service()? else { return None };
+        let scheme = if service.server_tls().is_some() { "https" } else { "http" };
+        let address = service.listen().replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
+
+        let endpoint = vec![format!("{scheme}://{address}").parse().ok()?];
+        EndpointArgs { endpoint, key: self.key.clone(), tls: TlsArgs::default() }.endpoints().ok()?.pop()
     }
 
     /// Returns the entries of replicas; None if etcd cannot be read. Reads them once.
@@ -115,9 +139,19 @@ impl Rank {
 async fn read_replicas(settings: &RegistrySettings) -> Result<RegisteredReplicas> {
     let registry = connect_registry(settings.options()?).await?;
     let members = registry.list(&Key::new(REPLICAS)?.below()).await?;
+    let ranks = Vec::from_iter(members.iter().filter_map(decode_rank));
+    let answers = Vec::from_iter(ranks.iter().filter(|rank| rank.number == 0).map(|leader| ReplicaStatus {
+        name: leader.replica.clone(),
+        model: leader.record.model.clone(),
+        known_answers: leader.record.known_answers.clone(),
+        ..ReplicaStatus::default()
+    }));
+
     Ok(RegisteredReplicas {
-        ranks: members.iter().filter_map(decode_rank).collect(),
+        ranks,
         asleep: members.iter().filter_map(decode_sleeping_model).collect(),
+        warnings: gateway::registry_warnings(&answers, members),
+        answers,
     })
 }
 

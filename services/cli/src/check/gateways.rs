@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use client::{Endpoint, Endpoints, status_text};
-use proto::v1::{GetStatusResponse, KnownAnswerVerdict, Model, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
+use proto::v1::{GetStatusResponse, Model, ModelStatus, ReplicaState, ReplicaStatus, WaitReason};
 use runtime::health::HealthReport;
 use tonic::{Code, Status};
 
@@ -13,7 +13,7 @@ use super::engines::ENGINE_HINT;
 use super::finding::Finding;
 use super::peer::{check_peer_certificate, judge_clock, speaks_tls};
 use super::rewards::judge_rewards;
-use super::warnings::judge_warnings;
+use super::warnings;
 
 /// A gateway's status, its models and its health response.
 type GatewayHealth = (GetStatusResponse, Vec<Model>, HealthReport);
@@ -46,8 +46,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
         }
     }
 
-    findings.extend(judge_passed_answers(&statuses));
-    findings.extend(judge_warnings(&statuses));
+    findings.extend(warnings::inspect(deployment, &statuses).await);
     findings.extend(judge_idle_replicas(&statuses));
     findings.extend(judge_versions(&statuses));
     findings.extend(judge_rewards(&listings));
@@ -141,28 +140,6 @@ fn judge_replica(gateway: &str, replica: &ReplicaStatus) -> Vec<Finding> {
             format!("{gateway}: {name} is a duplicate replica name: workers at {} are idle", duplicates.join(", ")),
             "give each replica its own --replica (docs/runbook.md#assayreplicanameistaken)",
         ));
-    }
-    findings
-}
-
-/// Returns a finding for the replicas of each model that reproduce their known answers. Gateways warn of the others.
-fn judge_passed_answers(statuses: &[GetStatusResponse]) -> Vec<Finding> {
-    let mut passed = BTreeMap::<_, BTreeMap<&str, f32>>::new();
-    for replica in statuses.iter().flat_map(|status| &status.replicas) {
-        if let Some(result) = &replica.known_answers
-            && result.verdict() == KnownAnswerVerdict::Passed
-        {
-            passed.entry((&replica.model, &result.origin)).or_default().insert(&replica.name, result.error);
-        }
-    }
-
-    let mut findings = Vec::new();
-    for ((model, origin), errors) in passed {
-        let count = errors.len();
-        let error = errors.into_values().fold(0.0, f32::max);
-        findings.push(Finding::ok(format!(
-            "{model}: replicas that give the known answers of {origin}: {count}, with an error of at most {error:.3}"
-        )));
     }
     findings
 }

@@ -16,7 +16,7 @@ const MAX_LISTED: usize = 8;
 
 pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     let Some(service) = deployment.service() else { return Vec::new() };
-    let Some(RegisteredReplicas { ranks, asleep }) = deployment.replicas().await else {
+    let Some(RegisteredReplicas { ranks, asleep, .. }) = deployment.replicas().await else {
         let text = "replicas, workers and leaders are unknown, because etcd cannot be read";
         return vec![Finding::warning(text, "first fix the problems with etcd")];
     };

@@ -1,26 +1,78 @@
-//! Lists the warnings that gateways report, about themselves and about runs. None of them changes the exit status.
+//! Lists the warnings of gateways, about themselves and about runs. None of them changes the exit status.
+//!
+//! A check on the machine of a service may have no API key. So the warnings about replicas also come from etcd.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use proto::v1::{BudgetStatus, GetStatusResponse, Usage, Warning, WarningKind};
+use client::{Endpoint, Endpoints, status_text};
+use proto::v1::{BudgetStatus, GetStatusResponse, KnownAnswerVerdict, ReplicaStatus, Usage, Warning, WarningKind};
 
+use super::deployment::Deployment;
 use super::finding::Finding;
 use crate::screen::visible;
 
-/// Returns a finding for each warning, once for all gateways.
-pub(super) fn judge_warnings(statuses: &[GetStatusResponse]) -> Vec<Finding> {
-    let mut seen = BTreeSet::new();
+/// Returns the findings. `statuses` are those of the gateways of `--endpoint`.
+pub(super) async fn inspect(deployment: &Deployment, statuses: &[GetStatusResponse]) -> Vec<Finding> {
+    let mut statuses = statuses.to_vec();
     let mut findings = Vec::new();
-    for status in statuses {
-        // an older gateway reports its budgets without their warnings
-        let of_budgets = status.budgets.iter().filter_map(BudgetStatus::warning);
-        for warning in status.warning_details.iter().cloned().chain(of_budgets) {
-            if seen.insert((warning.kind, warning.subject.clone())) {
-                findings.push(Finding::warning(&warning.message, hint(&warning)));
-            }
+    if deployment.gateways.is_empty()
+        && let Some(endpoint) = deployment.own_gateway()
+    {
+        match read_status(endpoint).await {
+            Ok(status) => statuses.push(status),
+            Err(reason) => findings.push(Finding::ok(format!(
+                "keys, budgets and runs are not checked, which needs --endpoint or a running gateway: {reason}"
+            ))),
         }
     }
 
+    let registered = deployment.replicas().await;
+    let replicas = statuses.iter().flat_map(|status| &status.replicas);
+    findings.extend(judge_passed_answers(replicas.chain(registered.iter().flat_map(|entries| &entries.answers))));
+    findings.extend(judge_warnings(&statuses, registered.map_or(&[], |entries| &entries.warnings)));
+    findings
+}
+
+async fn read_status(endpoint: Endpoint) -> Result<GetStatusResponse, String> {
+    let mut endpoints = Endpoints::new(vec![endpoint]).map_err(|error| error.to_string())?;
+    let gateway = endpoints.dial().await.map_err(|(_, status)| status_text(&status))?;
+    gateway.status().await.map_err(|status| status_text(&status))
+}
+
+/// Returns a finding for the replicas of each model that reproduce their known answers. The others have a warning.
+fn judge_passed_answers<'a>(replicas: impl Iterator<Item = &'a ReplicaStatus>) -> Vec<Finding> {
+    let mut passed = BTreeMap::<_, BTreeMap<&str, f32>>::new();
+    for replica in replicas {
+        if let Some(result) = &replica.known_answers
+            && result.verdict() == KnownAnswerVerdict::Passed
+        {
+            passed.entry((&replica.model, &result.origin)).or_default().insert(&replica.name, result.error);
+        }
+    }
+
+    let mut findings = Vec::new();
+    for ((model, origin), errors) in passed {
+        let count = errors.len();
+        let error = errors.into_values().fold(0.0, f32::max);
+        findings.push(Finding::ok(format!(
+            "{model}: replicas that give the known answers of {origin}: {count}, with an error of at most {error:.3}"
+        )));
+    }
+    findings
+}
+
+/// Returns a finding for each warning, once for all gateways and etcd.
+fn judge_warnings(statuses: &[GetStatusResponse], of_registry: &[Warning]) -> Vec<Finding> {
+    let mut warnings = of_registry.to_vec();
+    for status in statuses {
+        warnings.extend(status.warning_details.iter().cloned());
+        // an older gateway reports its budgets without their warnings
+        warnings.extend(status.budgets.iter().filter_map(BudgetStatus::warning));
+    }
+    let mut seen = BTreeSet::new();
+    warnings.retain(|warning| seen.insert((warning.kind, warning.subject.clone())));
+
+    let mut findings = Vec::from_iter(warnings.iter().map(|warning| Finding::warning(&warning.message, hint(warning))));
     // each gateway knows the runs of all
     findings.extend(statuses.iter().take(1).flat_map(GetStatusResponse::runs).flat_map(judge_run));
     findings
@@ -82,7 +134,7 @@ mod tests {
         let new = GetStatusResponse { warning_details: Vec::from_iter(old.budgets[0].warning()), ..old.clone() };
 
         for statuses in [vec![old.clone()], vec![new.clone(), new, old]] {
-            let findings = judge_warnings(&statuses);
+            let findings = judge_warnings(&statuses, &[]);
             assert!(findings.len() == 1 && findings[0].text.contains("key low has only 10 of 100"), "{findings:?}");
         }
     }

@@ -89,10 +89,13 @@ impl ShardSettings {
         );
 
         let has_main = !self.model.source.is_empty();
-        // without `model`, the setting `generation` is that of the rewards' models
+        // without `model`, `generation` is that of the rewards' models, and `known_answers` that of their only one
         let mut of_reward = ShardModel::default();
         if !has_main {
             of_reward.generation = self.generation;
+            if self.models.is_empty() && models.len() == 1 {
+                of_reward.known_answers = self.known_answers.take();
+            }
         }
         self.models.resize(models.len() - usize::from(has_main), of_reward);
         let main = has_main.then_some((&mut self.model, &mut self.output_kind));

@@ -25,6 +25,9 @@ def write(folder: Path) -> None:
         weights[header + start:header + start + length] = bytes(length)
         file.write_bytes(weights)
 
+    known = {**ROWS[0], "expected": score_rows("--model", folder / "a")[0]}
+    (folder / "a/known_answers.jsonl").write_text(json.dumps(known))
+
     repository = folder / f"models--{HUB_MODEL.replace('/', '--')}"
     commit = "c" * 40
     shutil.copytree(folder / "c", repository / "snapshots" / commit)

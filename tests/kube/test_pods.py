@@ -24,7 +24,9 @@ def evict(release: Release, pod: str) -> None:
 
 
 def test_helm_test_gets_scores(release: Release) -> None:
-    assert release.helm("test", "--logs").count('"status":["ok"]') == 2
+    logs = release.helm("test", "--logs")
+    assert logs.count('"status":["ok"]') == 2
+    assert "error on known answers: 0.000 (known_answers.jsonl: passed)" in logs
 
 
 def test_pods_have_the_labels_and_annotations_of_the_values(release: Release) -> None:

@@ -82,7 +82,7 @@ def test_uninstall_and_install_with_the_old_disks(release: Release) -> None:
 
     # what docs/guide/kubernetes.md says that it leaves
     kinds = "all,configmap,pvc,networkpolicy,poddisruptionbudget"
-    left = {"configmap/assay-state", "persistentvolumeclaim/data-assay-etcd-0", "pod/assay-test-demo"}
+    left = {"configmap/assay-state", "persistentvolumeclaim/data-assay-etcd-0", "pod/assay-test-demo", "pod/assay-status-test"}
     until(lambda: set(release.kubectl("get", kinds, "--selector=app.kubernetes.io/instance=assay", "--output=name").split()) == left)
 
     with pytest.raises(Failed, match="etcd cannot change from 1 to 3 nodes"):

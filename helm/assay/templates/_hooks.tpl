@@ -52,6 +52,7 @@ volumes:
       items:
         {{- range $index, $file := keys .files | sortAlpha }}
         - {path: {{ quote $file }}, fieldRef: {fieldPath: "metadata.annotations['assay.dev/file-{{ $index }}']"}}
+        {{- else }} []
         {{- end }}
   {{- with $secret }}
   - name: gateway-tls

@@ -70,6 +70,15 @@ def is_open(address: str) -> bool:
         return connection.connect_ex((host, int(port))) == 0
 
 
+def etcd_command(url: str) -> list[str]:
+    peer = f"http://{free_address()}"
+    return [
+        "etcd", f"--listen-client-urls={url}", f"--advertise-client-urls={url}", f"--listen-peer-urls={peer}",
+        f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}",
+        "--heartbeat-interval=10", "--election-timeout=100", "--logger=zap", "--log-level=error",
+    ]
+
+
 @contextmanager
 def running(command: list[str], folder: Path, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
     with subprocess.Popen(command, cwd=folder, env=env) as process:
@@ -83,16 +92,10 @@ def running(command: list[str], folder: Path, env: dict[str, str] | None = None)
 def serve(objects: Objects, folder: Path, claim: Path) -> Iterator[str]:
     """Runs etcd, a gateway and one shard of each model. Yields the gateway's URL."""
     etcd = f"http://{free_address()}"
-    peer = f"http://{free_address()}"
     gateway = free_address()
-    etcd_flags = [
-        f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}", f"--listen-peer-urls={peer}",
-        f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}",
-        "--heartbeat-interval=10", "--election-timeout=100", "--logger=zap", "--log-level=error",
-    ]
 
     with ExitStack() as stack:
-        processes = [stack.enter_context(running(["etcd", *etcd_flags], folder))]
+        processes = [stack.enter_context(running(etcd_command(etcd), folder))]
         for (kind, name), item in objects.items():
             if kind == "Deployment":
                 command = ["gateway", f"--listen={gateway}"]

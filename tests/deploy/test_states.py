@@ -1,0 +1,282 @@
+"""One table of cluster states, with what `assay status`, `assay check` and the real alert rules say about each.
+
+A healthy state gets no finding and no alert. A wrong one gets the same warning everywhere, and its remedy ends that.
+"""
+
+import json
+import re
+import shlex
+import urllib.parse
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from chart import ROOT
+from cluster import PROMPT, RESPONSES, Cluster, Scrape, Service, alerts_of, start_cluster, until
+
+THE_27B = "Skywork-Reward-Gemma-2-27B-v0.2"
+# the sections of `assay check` about the cluster, and not about this machine or its open ports
+CLUSTER_SECTIONS = ("replicas", "workers", "leaders", "gateways")
+VIEWS = ("outside", "gateway", "shard")
+# Three scrapes outlast the longest wait of a rule.
+LASTING = 3
+
+Story = Callable[[Cluster], Iterator[str]]
+"""Brings a cluster into a state. A wrong state's story continues with the remedy for the warning that `status` shows."""
+
+
+@dataclass(frozen=True)
+class State:
+    story: Story
+    warning: str = ""
+    """Words of its only warning; empty for a healthy state."""
+    alert: str = ""
+    model: str = "model"
+    is_ready: bool = True
+    found_by: tuple[str, ...] = ("outside", "gateway")
+    """The views of `assay check` that have the warning. A shard knows nothing of keys and runs."""
+
+
+# === what is said ===
+
+
+def status_warnings(cluster: Cluster) -> list[str]:
+    return re.findall(r"^WARNING.*?: (.*)", cluster.assay("status").stdout, re.MULTILINE)
+
+
+def check_findings(cluster: Cluster, view: str) -> list[tuple[str, str]]:
+    """Returns the text and the hint of all that is not in order. Nothing may change the exit status."""
+    gateways = [each for each in cluster.gateways if each.process]
+    shard = next(each.process for each in cluster.shards if each.process)
+    flags = {
+        "outside": ["--endpoint", ",".join(each.address for each in gateways)],
+        "gateway": gateways[0].flags,
+        "shard": [f"--pid={shard.pid}"],
+    }
+    done = cluster.assay("check", "--json", *flags[view])
+    assert done.returncode == 0, done.stdout + done.stderr
+    sections = [section for section in json.loads(done.stdout)["sections"] if section["about"] in CLUSTER_SECTIONS]
+    return [(each["text"], each["hint"]) for section in sections for each in section["findings"] if each["mark"] != "ok"]
+
+
+def has_settled(cluster: Cluster, warnings: int) -> bool:
+    """True once the metrics of each running gateway show this number of warnings."""
+    scrape = cluster.scrape()
+    series = ("assay_gateway_warning{", "assay_gateway_diverging_runs{")
+    found = sum(float(value) for name, value in scrape.items() if name.startswith(series))
+    return found == warnings * sum(each.process is not None for each in cluster.gateways)
+
+
+def look_at_healthy(cluster: Cluster, *, is_ready: bool = True) -> Scrape:
+    until(lambda: has_settled(cluster, 0))
+    assert status_warnings(cluster) == []
+    # the exit status of `status` says whether calls get scores now
+    assert cluster.assay("status").returncode == (0 if is_ready else 1)
+    for view in VIEWS:
+        assert check_findings(cluster, view) == [], view
+    return cluster.scrape()
+
+
+def look_at_wrong(cluster: Cluster, state: State) -> None:
+    until(lambda: has_settled(cluster, 1))
+    [warning] = status_warnings(cluster)
+    assert state.warning in warning
+    assert cluster.assay("status").returncode == 0
+    for view in state.found_by:
+        [(text, hint)] = check_findings(cluster, view)
+        assert text.endswith(warning)
+        assert f"docs/runbook.md#{state.alert.lower()}" in hint
+    assert alerts_of([cluster.scrape()] * LASTING, cluster.folder) == {state.alert}
+
+
+# === healthy states ===
+
+
+def two_generations(cluster: Cluster) -> Iterator[str]:
+    cluster.run("models", "load", cluster.fit("new", chosen=0))
+    cluster.until_ready()
+    yield "loaded"
+    assert "restart" not in cluster.run("models", "promote", "2")
+    yield "promoted"
+    cluster.restart_shards()
+    yield "restarted with the same reward file"
+
+
+def train(cluster: Cluster, steps: range, *, is_hacked: bool, run: str = "") -> None:
+    """Sends groups to both gateways in turn. The check agrees with the reward, or else passes only its worst response."""
+    row = {"prompt": PROMPT, "responses": RESPONSES}
+    [item] = json.loads(cluster.get(cluster.gateways[0], "/assay/v1/score", {"items": [row]}, {"x-assay-probe": "1"}))["items"]
+    scores = [result["score"] for result in item["results"]]
+    right = [int((score == min(scores)) == is_hacked) for score in scores]
+    for step in steps:
+        path = "/assay/v1/score?" + urllib.parse.urlencode({"run": run})
+        cluster.get(cluster.gateways[step % 2], path, {"items": [{**row, "right": right}]})
+
+
+def hack(cluster: Cluster) -> Iterator[str]:
+    train(cluster, range(60), is_hacked=False)
+    train(cluster, range(60), is_hacked=True)
+    yield "wrong"
+
+
+HACKED = State(hack, "may be hacked", "AssayRewardMayBeHacked")
+
+
+def repair_after_hack(cluster: Cluster) -> Iterator[str]:
+    next(hack(cluster))
+    look_at_wrong(cluster, HACKED)
+    cluster.run("models", "load", cluster.fit("repaired", chosen=0), "--promote")
+    assert status_warnings(cluster) == []
+    cluster.until_ready()
+    yield "repaired, and the run has stopped"
+
+
+def sleep(cluster: Cluster) -> Iterator[str]:
+    cluster.run("models", "sleep")
+    until(lambda: sum(value == "1" for name, value in cluster.scrape().items() if 'reason="asleep"' in name) == 2)
+    assert "model is asleep" in cluster.assay("status").stdout
+    yield "asleep"
+
+
+def rolling_restart(cluster: Cluster) -> Iterator[str]:
+    def is_gone(service: Service) -> bool:
+        return service.address not in cluster.assay("status").stdout
+
+    for service in (cluster.shards[0], cluster.gateways[0]):
+        cluster.stop(service)
+        until(lambda service=service: is_gone(service))  # type: ignore[misc]
+        yield "one is down"
+        cluster.start(service)
+        cluster.until_ready()
+        yield "it is back"
+
+
+# === wrong states ===
+
+
+def missed_card(cluster: Cluster) -> Iterator[str]:
+    assert cluster.assay("status").stdout.count("(the model card: missed)") == 2
+    yield "wrong"
+
+    answers = cluster.assay("score", THE_27B, "--with-input", f"--input={ROOT}/docs/model-card.jsonl").stdout
+    (cluster.folder / "mine.jsonl").write_text(answers)
+    for shard in cluster.shards:
+        shard.flags.append("--known-answers=mine.jsonl")
+    cluster.restart_shards()
+    assert cluster.assay("status").stdout.count("(mine.jsonl: passed)") == 2
+    assert "replicas that give the known answers of mine.jsonl: 2" in cluster.assay("check", *cluster.gateways[0].flags).stdout
+    yield "mended"
+
+
+def edit_after_promotion(cluster: Cluster, *load_flags: str) -> str:
+    """Promotes the second weights, and names the third in the reward file. Returns the folder of those."""
+    third = cluster.fit("run3/model", chosen=1)
+    cluster.run("models", "load", cluster.fit("run2/model", chosen=0), *load_flags)
+    cluster.name_weights("run3/model")
+    cluster.restart_shards()
+    return third
+
+
+def advised_command(cluster: Cluster) -> list[str]:
+    [warning] = status_warnings(cluster)
+    return shlex.split(re.findall(r"`assay (.*?)`", warning)[0])
+
+
+def edited_reward(cluster: Cluster) -> Iterator[str]:
+    edit_after_promotion(cluster, "--promote")
+    yield "wrong"
+    assert "generation 1 has other weights" in cluster.run(*advised_command(cluster))
+    yield "mended"
+
+
+def edited_reward_after_replacement(cluster: Cluster) -> Iterator[str]:
+    third = edit_after_promotion(cluster, "--replace")
+    yield "wrong"
+    cluster.run(*[third if word == "FOLDER" else word for word in advised_command(cluster)])
+    cluster.until_ready()
+    yield "mended"
+
+
+def invalid_keys(cluster: Cluster) -> Iterator[str]:
+    file = cluster.folder / "keys.toml"
+    valid = file.read_text()
+    file.write_text(f"{valid}\nbudget = lots")
+    yield "wrong"
+    file.write_text(valid)
+    yield "mended"
+
+
+def stopped_key(cluster: Cluster) -> Iterator[str]:
+    digest = json.loads(cluster.assay("status", "--json").stdout)["rewards"][0]["digest"]
+    cluster.create_key("expired", "--generation=1", "--expires=1s")
+    key = cluster.create_key("pinned", f"--reward-digest={digest}")
+    until(lambda: all(cluster.assay("status", gateway=each, key=key).returncode == 0 for each in cluster.gateways))
+    look_at_healthy(cluster)
+
+    assert "get no more scores: pinned;" in cluster.run("models", "load", cluster.fit("new", chosen=0), "--promote")
+    assert "pinned" not in cluster.assay("status", key=cluster.team_key).stdout
+    cluster.until_ready()
+    yield "wrong"
+    assert "other weights" not in cluster.run("models", "rollback")
+    yield "mended"
+
+
+def low_budget(cluster: Cluster) -> Iterator[str]:
+    key = cluster.create_key("small", "--budget=290/month")
+    until(lambda: cluster.assay("status", key=key).returncode == 0)
+    # the model card's example costs 270 tokens
+    row = json.loads((ROOT / "docs/model-card.jsonl").read_text())
+    cluster.get(cluster.gateways[0], "/assay/v1/score", {"items": [row]}, {"authorization": f"Bearer {key}", "x-assay-probe": "1"})
+    yield "wrong"
+    cluster.run("keys", "update", "--file=keys.toml", "small", "--budget=5000/month")
+    yield "mended"
+
+
+STATES = [
+    State(two_generations),
+    State(repair_after_hack),
+    State(sleep, is_ready=False),
+    State(rolling_restart),
+    State(missed_card, "misses the known answers of the model card", "AssayModelMissesItsCard", THE_27B, found_by=VIEWS),
+    State(edited_reward, "the promoted generation 2 is served instead", "AssayWeightsAreIgnored", found_by=VIEWS),
+    State(edited_reward_after_replacement, "the promoted generation 2 is served instead", "AssayWeightsAreIgnored", found_by=VIEWS),
+    # on the gateway's machine, `assay check` reads the file itself, and calls it wrong
+    State(invalid_keys, "the API keys cannot be read", "AssayKeysAreInvalid", found_by=("outside",)),
+    State(stopped_key, "the key pinned of the tenant pinned gets no scores", "AssayPinnedKeyIsStopped"),
+    State(low_budget, "the budget of the key small has only 20 of 290 tokens left", "AssayBudgetRunsOut"),
+]
+
+
+@pytest.mark.parametrize("state", STATES, ids=lambda state: state.story.__name__)
+def test_status_check_and_alerts_agree(state: State, tmp_path: Path) -> None:
+    with start_cluster(tmp_path, state.model) as cluster:
+        story = state.story(cluster)
+        if state.warning:
+            assert next(story) == "wrong"
+            look_at_wrong(cluster, state)
+
+        scrapes = [look_at_healthy(cluster, is_ready=state.is_ready) for _ in story]
+        assert alerts_of([*scrapes, *[scrapes[-1]] * LASTING], tmp_path) == set()
+
+
+def test_of_two_runs_under_one_key_only_the_hacked_one_is_flagged(tmp_path: Path) -> None:
+    with start_cluster(tmp_path) as cluster, ThreadPoolExecutor() as pool:
+        for has_begun in (False, True):
+            hacked = pool.submit(train, cluster, range(60), is_hacked=has_begun, run="hacked")
+            train(cluster, range(40), is_hacked=False, run="healthy")
+            hacked.result()
+
+        def scores_by_run(gateway: Service) -> dict[str, int]:
+            runs = json.loads(cluster.get(gateway, "/api/status"))["named_runs"]
+            return {run["run_name"]: sum(point["spread"]["scores"] for point in run["curve"]) for run in runs}
+
+        until(lambda: all(scores_by_run(each) == {"hacked": 480, "healthy": 320} for each in cluster.gateways))
+        look_at_wrong(cluster, HACKED)
+        assert "WARNING for tenant team, run hacked: " in cluster.assay("status").stdout
+        assert alerts_of([cluster.scrape()], tmp_path, "alertname, run") == {"AssayRewardMayBeHacked hacked"}
+
+        samples = [cluster.get(cluster.gateways[0], f"/api/samples?run={name}") for name in ("hacked", "healthy", "")]
+        assert [text.count("\n") for text in samples] == [60, 40, 0]

@@ -182,9 +182,9 @@ def published_template(name: str) -> Path:
     pytest.skip("the chat templates of TRL are missing: scripts/test-python.sh installs them")
 
 
-def recipe(guide: str = "trainers") -> dict[str, str]:
-    """Returns the keys of a guide's reward file, with their values in TOML."""
-    text = re.findall(r"```toml\n(.*?)```", (ROOT / f"docs/guide/{guide}.md").read_text(), re.DOTALL)[0]
+def recipe() -> dict[str, str]:
+    """Returns the keys of the guide's reward file, with their values in TOML."""
+    text = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/guide/trainers.md").read_text(), re.DOTALL)[0]
     return dict(re.findall(r"^(\w+) = (\S+)", text, re.MULTILINE))
 
 

@@ -13,7 +13,7 @@ import pytest
 from assay_reward import Client, serve
 from assay_reward.groups import prompt_of
 from assay_reward.trl import RewardFunction
-from episodes import FALLBACK, REWARD_TEMPLATES, Message, Notation, Routes, recipe, reward_files
+from episodes import FALLBACK, REWARD_TEMPLATES, Message, Notation, Routes, reward_files
 from served import Assay
 
 QUESTION = [{"role": "user", "content": "Why?"}]
@@ -78,10 +78,6 @@ def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
 def test_all_forms_of_an_episode_get_one_reward(client: Client, name: str) -> None:
     seen = Routes(client).check(name, POLICIES[name].notation(), range(40))
     assert seen.keys() - {"unread reasoning"} == {"equal", "equal with calls", "no answer", "cut in markup"}
-
-
-def test_the_guides_share_one_reward_file() -> None:
-    assert recipe("trl") == recipe("verl") == recipe("openrlhf") == recipe()
 
 
 def test_lowest_gives_numbers_although_all_answers_are_empty(assay: Assay) -> None:

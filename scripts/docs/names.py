@@ -53,7 +53,7 @@ VARIABLES = {
 # read by libraries, so their names are not in the code
 LIBRARY_VARIABLES = {
     "HTTPS_PROXY HTTP_PROXY NO_PROXY": "proxy for downloads",
-    "SSL_CERT_FILE": "CA certificates for downloads and engines",
+    "SSL_CERT_FILE": "CA certificates for gateways, downloads and engines, in place of the system's",
     "OTEL_SERVICE_NAME OTEL_RESOURCE_ATTRIBUTES": "name and attributes of the process in traces",
 }
 

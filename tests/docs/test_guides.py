@@ -138,7 +138,7 @@ def test_python_gets_the_scores_of_the_commands(terminal: Terminal) -> None:
 
 def test_python_accepts_the_certificates(terminal: Terminal) -> None:
     terminal.enter(blocks("security.md", "sh")[0])
-    (terminal.folder / "tls.toml").write_text('[tls]\ncertificate = "server.pem"\nkey = "server.key"')
+    save_files("security.md", terminal)
     terminal.enter("assay up demo/word-problems --config tls.toml &")
 
     context = ssl.create_default_context(cafile=terminal.folder / "ca.pem")

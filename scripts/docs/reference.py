@@ -15,6 +15,7 @@ METRIC_SOURCES = {"Gateways": "services/gateway", "Shards": "services/shard", "A
 INTEGRATIONS = ["trl", "verl", "swift", "easyr1", "areal", "areal_workflow", "verifiers", "ray"]
 
 LISTED_COMMAND = re.compile(r"^  (?!help)(\w+)  ", re.MULTILINE)
+HEADING = re.compile(r"^([A-Z][\w ]+):$", re.MULTILINE)
 # the line of a flag with the indented lines below it, and the flag's name
 FLAG_ENTRY = re.compile(r"^( {2}(?:-\w,| {3}) (--[\w-]+).*\n(?: {10}.*\n|\n)+)", re.MULTILINE)
 
@@ -43,20 +44,25 @@ def commands(binary: str) -> Iterator[str]:
         pending[:0] = [f"{command} {name}" for name in LISTED_COMMAND.findall(listing)]
 
         text = re.sub(r"^  (-h, --help|-V, --version) +Print.*\n", "", text, flags=re.MULTILINE)
-        shared: dict[str, list[str]] = {}
-        for entry, flag in FLAG_ENTRY.findall(text):
+        shared: dict[tuple[str, str], list[str]] = {}
+        for match in FLAG_ENTRY.finditer(text):
+            entry, flag = match.groups()
             first = first_command.setdefault(entry.strip(), command)
             if flag in ("--help", "--version", "--log"):
                 text = text.replace(entry, "")
             elif first != command:
                 text = text.replace(entry, "")
-                shared.setdefault(first, []).append(f"`{flag}`")
+                heading = HEADING.findall(match.string, 0, match.start())[-1]
+                shared.setdefault((heading, first), []).append(f"`{flag}`")
 
         yield f"## assay {command}"
         without_empty_headings = re.sub(r"^[A-Z][\w ]+:\n(?=[A-Z]|\Z)", "", text, flags=re.MULTILINE)
         yield fenced("text", without_empty_headings)
-        for first, flags in shared.items():
-            yield f"As for [`assay {first}`](#assay-{first.replace(' ', '-')}): {', '.join(flags)}."
+        if shared:
+            rows = ["| further flags | topic | explained under |", "|---|---|---|"]
+            for (heading, first), flags in shared.items():
+                rows.append(f"| {', '.join(flags)} | {heading} | [`assay {first}`](#assay-{first.replace(' ', '-')}) |")
+            yield "\n".join(rows)
 
 
 def settings(binary: str) -> Iterator[str]:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from assay_reward import Client, RefusedError, UnavailableError, verl
+from assay_reward import Client, RefusedError, UnavailableError, areal, verl
 from assay_reward.trl import RewardFunction
 from fake import Gateway, failed, refuse
 from served import MODEL, Assay, binary, wait_until
@@ -156,3 +156,19 @@ def test_a_budget_that_ends_during_a_retry_causes_no_fallback(gateway: Gateway, 
     gateway.score = fail_and_spend
     with pytest.raises(UnavailableError):
         step(kind, ["a", "b"], url=gateway.url, timeout=2)
+
+
+@pytest.mark.parametrize("renewal", ["9000", "19"])
+def test_areals_pool_waits_for_no_limit_beyond_its_timeout(
+    gateway: Gateway, renewal: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def reward() -> float:
+        return areal.reward_fn("", "4", [], [], [{"role": "user", "content": "2 + 2?"}])
+
+    monkeypatch.setenv("ASSAY_URL", gateway.url)
+    gateway.faults.append(refuse(429, "limited", retry_after="0.1"))
+    assert reward()
+
+    gateway.faults.append(refuse(429, "limited", retry_after="20", x_assay_budget_reset_seconds=renewal))
+    with pytest.raises(UnavailableError, match="exceeds what is left"):
+        reward()

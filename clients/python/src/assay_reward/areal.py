@@ -81,8 +81,8 @@ def reward_fn(
     """
     # raise an error before AReaL's own timeout
     rewards = Rewards.cached({}, timeout=12)
-    # the calls behind one that waits would exceed that timeout, and get the reward 0
-    rewards.client._gateways.waits_for_budget = False
+    # any longer wait, also for a key's rate or budget, would give this call and those behind it the reward 0
+    rewards.client._gateways.has_fixed_timeout = True
     completions = rewards.served.prefill_of(prompt) + completions
     response = _response(completions, completion_ids, rewards.policy_format(columns))
     [reward] = rewards.of_all([_row(rewards, messages, response, columns)], **call_options(columns))

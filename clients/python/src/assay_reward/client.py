@@ -383,8 +383,12 @@ class Client(_Settings):
         pool = self._borrow_pool()
 
         def call(rows: list[PendingRow]) -> None:
+            if self._gateways.has_fixed_timeout:
+                steps = exchange.scores(self._gateways, [pending.encoded for pending in rows], checked)
+            else:
+                steps = backlog.scores(_call(rows), checked)
             try:
-                answers.put((rows, self._do(backlog.scores(_call(rows), checked), pool)))
+                answers.put((rows, self._do(steps, pool)))
             except BaseException as error:
                 answers.put((rows, error))
 

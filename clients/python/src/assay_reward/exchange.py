@@ -203,6 +203,8 @@ class Gateways:
     """Maximum size of a request in bytes; None until it was needed."""
     waits_for_budget: bool = False
     """True if the calls of a backlog wait at a spent budget, which an administrator may raise."""
+    has_fixed_timeout: bool = False
+    """True if `Client.score_many` uses no backlog, because the trainer allows no longer wait than the timeout."""
     has_answered: bool = False
     """True once a gateway has answered. An error of TLS is then an outage, such as an expired certificate."""
     has_checked_rendered: bool = False

@@ -23,6 +23,7 @@ from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from fake import Gateway, failed, refuse, scored
 
 TIMEOUT = 600
+TOO_LATE = Reply(504, {}, b'{"error": {"code": "deadline_exceeded", "path": "", "message": "the queue is too long"}}')
 
 
 @dataclass(eq=False)
@@ -47,6 +48,8 @@ class Cluster:
         """Decides the order of the requests that are sent in the same second."""
         self.fault_at = math.inf
         self.fault = "deadline_exceeded"
+        self.refusal: Reply | None = None
+        """The reply to all new requests."""
         self.queue: list[Request] = []
         self.most_rows = 0
         self.ends: dict[str, list[int]] = {}
@@ -108,6 +111,8 @@ class Cluster:
             self._calls[steps] = self.now + step.seconds if isinstance(step, Pause) else step
         elif self.fault == "error":
             self._resume(steps, Lost("ConnectError"))
+        elif self.refusal:
+            self._resume(steps, self.refusal)
         else:
             texts = [item["prompt"] for item in json.loads(step.body or "")["items"]]
             deadline = self.now + float(step.headers["x-assay-timeout"])
@@ -240,6 +245,15 @@ def test_an_outage_fails_the_whole_step_after_one_timeout(
     cluster.start(backlog, 2)
     cluster.run()
     assert cluster.ends.keys() == {"ok"}
+
+
+@pytest.mark.parametrize("refusal", [TOO_LATE, Reply(429, {"retry-after": "1"}, b"")])
+def test_expired_rows_keep_their_status_if_the_trial_is_refused(cluster: Cluster, refusal: Reply) -> None:
+    cluster.fault_at = 0
+    cluster.start(worker(), 16)
+    cluster.refusal = refusal
+    cluster.run()
+    assert cluster.ends.keys() == {"deadline_exceeded"}
 
 
 def test_a_step_outlasts_a_shorter_outage(cluster: Cluster) -> None:

@@ -264,6 +264,9 @@ class Backlog:
                 is_stuck = turn.is_ahead and not call.most_scores and not self._has_company(call)
                 call.is_owed_trial = not is_stuck
                 if call.is_owed_trial:
+                    # a refusal of the trial must not replace a status that has a fallback reward
+                    if isinstance(failure, Result):
+                        call.failure = self._failure = failure
                     return None
         # otherwise it could take the room that an earlier call waits for
         call.needs_first_place = not _is_unavailable(failure)

@@ -50,6 +50,8 @@ class Cluster:
         self.fault = "deadline_exceeded"
         self.refusal: Reply | None = None
         """The reply to all new requests."""
+        self.max_rows = math.inf
+        """The size above which a request gets 504."""
         self.queue: list[Request] = []
         self.most_rows = 0
         self.ends: dict[str, list[int]] = {}
@@ -113,6 +115,8 @@ class Cluster:
             self._resume(steps, Lost("ConnectError"))
         elif self.refusal:
             self._resume(steps, self.refusal)
+        elif len(json.loads(step.body or "")["items"]) > self.max_rows:
+            self._resume(steps, TOO_LATE)
         else:
             texts = [item["prompt"] for item in json.loads(step.body or "")["items"]]
             deadline = self.now + float(step.headers["x-assay-timeout"])
@@ -254,6 +258,27 @@ def test_expired_rows_keep_their_status_if_the_trial_is_refused(cluster: Cluster
     cluster.refusal = refusal
     cluster.run()
     assert cluster.ends.keys() == {"deadline_exceeded"}
+
+
+@pytest.mark.parametrize("seconds", [5, 500])
+@pytest.mark.parametrize("refusal", [TOO_LATE, Reply(429, {"retry-after": "200"}, b"")])
+def test_a_step_regains_its_speed_after_refusals(cluster: Cluster, refusal: Reply, seconds: int) -> None:
+    cluster.scores_per_second = 10_000
+    cluster.latency = 10
+    cluster.refusal = refusal
+    cluster.start(worker(), 16)
+    cluster.run(until=seconds)
+    cluster.refusal = None
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+    assert cluster.now <= seconds + 12 * cluster.latency
+
+
+def test_a_step_gets_all_scores_if_only_single_rows_are_ever_accepted(cluster: Cluster) -> None:
+    cluster.max_rows = 1
+    cluster.start(worker(), 4, rows=16)
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
 
 
 def test_a_step_outlasts_a_shorter_outage(cluster: Cluster) -> None:

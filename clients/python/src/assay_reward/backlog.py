@@ -313,7 +313,7 @@ class Backlog:
         return failure
 
     def _learn_of_queue(self, found: dict[int, Results], sent_at: float) -> None:
-        """Takes a complete answer as a sign of a long queue, or marks the requests that it has passed."""
+        """Takes a slow answer as a sign of a long queue. A quick one frees refused calls, and passes other requests."""
         if time.monotonic() - sent_at > self._gateways.timeout / 2:
             self._slow_answer_at = time.monotonic()
             return
@@ -321,6 +321,9 @@ class Backlog:
         # neither a hit in the cache nor a much smaller request has waited in the same queue
         computed = sum(result.ok and not result.cached for results in found.values() for result in results)
         for call in itertools.islice(self._calls, self._max_requests):
+            if computed and call.needs_first_place:
+                call.needs_first_place = False
+                call.max_rows = len(call.waiting)
             request = call.request
             if computed and request and call.turn.done() and request.sent_at < sent_at - self._min_seconds:
                 call.is_passed |= request.conversations <= max(computed, MIN_WINDOW)

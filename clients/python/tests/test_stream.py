@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import httpx2
 import pytest
 
-from assay_reward import AsyncClient, FingerprintError, Progress, RefusedError, UnavailableError
-from fake import Gateway, drop, failed, number, refuse, scored, texts
+from assay_reward import AsyncClient, Client, FingerprintError, Progress, RefusedError, UnavailableError
+from fake import Gateway, Handler, drop, failed, number, refuse, scored, texts
 from served import wait_until
 
 Connect = Callable[..., Any]
@@ -179,6 +183,33 @@ def test_a_stopped_run_ends_its_requests_and_no_others(gateway: Gateway, connect
     released.set()
     assert len(list(other)) == 64
     assert len(gateway.headers) == 6
+
+
+def test_small_runs_of_many_threads_share_their_connections(gateway: Gateway) -> None:
+    def score(text: str) -> dict[str, Any]:
+        wait_until(lambda: len(gateway.calls) >= 2)
+        return scored(text)
+
+    gateway.score = score
+    client = Client(gateway.url, transport={"limits": httpx2.Limits(max_connections=2)})
+    with client, ThreadPoolExecutor(16) as threads:
+        assert all(threads.map(lambda row: list(client.score_many([row])), rows(16)))
+        assert not any(pool.by_url for pool in client._open[os.getpid()])
+
+
+def test_an_interrupt_ends_the_request_of_a_small_run(gateway: Gateway) -> None:
+    closed: list[bytes] = []
+
+    def interrupt(handler: Handler) -> None:
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+        closed.append(handler.rfile.read())
+
+    gateway.faults.append(interrupt)
+    with Client(gateway.url) as client:
+        with pytest.raises(KeyboardInterrupt):
+            list(client.score_many([{"text": "a"}]))
+        wait_until(lambda: closed)
+        assert client.score(text="a").ok
 
 
 def test_runs_reuse_their_connections(gateway: Gateway, connect: Connect) -> None:

@@ -382,21 +382,25 @@ class Client(_Settings):
         backlog = self._backlog(checked)
         pool = self._borrow_pool()
 
-        def call(rows: list[PendingRow]) -> None:
+        def call(rows: list[PendingRow], of_run: Pool | None) -> None:
             if self._gateways.has_fixed_timeout:
                 steps = exchange.scores(self._gateways, [pending.encoded for pending in rows], checked)
             else:
                 steps = backlog.scores(_call(rows), checked)
             try:
-                answers.put((rows, self._do(steps, pool)))
+                answers.put((rows, self._do(steps, of_run)))
             except BaseException as error:
                 answers.put((rows, error))
 
         try:
             while not run.is_finished:
-                if batch := run.next_batch():
+                batch = run.next_batch()
+                if batch and run.has_only_last_batch:
+                    # an interrupt ends this thread's request, so it can share the connections of single calls
+                    call(batch, None)
+                elif batch:
                     # a daemon thread does not delay the end of the process
-                    threading.Thread(target=call, args=(batch,), name="assay-reward", daemon=True).start()
+                    threading.Thread(target=call, args=(batch, pool), name="assay-reward", daemon=True).start()
                 elif run.wants_rows and answers.empty():
                     run.add(next(source, END))
                 else:

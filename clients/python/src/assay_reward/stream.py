@@ -94,6 +94,11 @@ class Run:
         return self._has_ended and self._yielded_rows == self._read_rows
 
     @property
+    def has_only_last_batch(self) -> bool:
+        """True if one call is in flight, and no row is left for another."""
+        return self.in_flight == 1 and self._has_ended and not self._batch
+
+    @property
     def wants_rows(self) -> bool:
         """True if there is room for another row."""
         buffered = self._read_rows - self._yielded_rows

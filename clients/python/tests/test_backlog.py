@@ -50,6 +50,7 @@ class Cluster:
         self.fault = "deadline_exceeded"
         self.refusal: Reply | None = None
         """The reply to all new requests."""
+        self.proxy_timeout = math.inf
         self.max_rows = math.inf
         """The size above which a request gets 504."""
         self.queue: list[Request] = []
@@ -88,12 +89,16 @@ class Cluster:
             is_ready = not request.texts[0].startswith("stuck") and self.now >= request.starts_at
             while is_ready and self._credit >= 1 and request.finished_rows < len(request.texts):
                 text = request.texts[request.finished_rows]
-                self._credit -= 1
-                self._scores[text] += 1
+                if self._scores[text] < self.group_size:
+                    self._credit -= 1
+                    self._scores[text] += 1
                 request.finished_rows += self._scores[text] == self.group_size
             if request.finished_rows == len(request.texts) or self.now >= request.deadline:
                 items = [{"results": self._results(text)} for text in request.texts]
                 request.reply.set_result(Reply(200, {}, json.dumps({"items": items}).encode()))
+                self.queue.remove(request)
+            elif self.now >= request.arrives_at + self.proxy_timeout:
+                request.reply.set_result(Reply(504, {}, b"<html>"))
                 self.queue.remove(request)
 
     def _results(self, text: str) -> list[dict[str, Any]]:
@@ -279,6 +284,17 @@ def test_a_step_gets_all_scores_if_only_single_rows_are_ever_accepted(cluster: C
     cluster.start(worker(), 4, rows=16)
     cluster.run()
     assert cluster.ends.keys() == {"ok"}
+
+
+@pytest.mark.parametrize(("fault_at", "status"), [(0, "unavailable"), (math.inf, "ok")])
+def test_a_proxy_with_a_short_timeout_changes_no_status(cluster: Cluster, fault_at: float, status: str) -> None:
+    cluster.proxy_timeout = 60
+    cluster.scores_per_second = 1
+    cluster.fault = "unavailable"
+    cluster.fault_at = fault_at
+    cluster.start(worker(), 16)
+    cluster.run()
+    assert cluster.ends.keys() == {status}
 
 
 def test_a_step_outlasts_a_shorter_outage(cluster: Cluster) -> None:

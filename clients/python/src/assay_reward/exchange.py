@@ -153,7 +153,7 @@ class Patience:
         self.end = clock() + seconds
         self.longest = SHORTEST_PAUSE
         self.max_delay = max_delay
-        """Set by a backlog. A longer `Retry-After` and a 504 raise BusyError, and no row is sent again."""
+        """Set by a backlog. A longer `Retry-After` and Assay's 504 raise BusyError, and no row is sent again."""
         self.is_budget_spent = False
         self._has_waited_for_rate = False
 
@@ -490,7 +490,7 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
             delay = min(delays, default=0.0)
             is_long = not patience.excuse(answer, delay) and patience.is_long(delay)
             pause = patience.pause(delay)
-            is_busy = answer.status == 504 or is_long or (delay and pause is None)
+            is_busy = answer.code == "deadline_exceeded" or is_long or (delay and pause is None)
             if is_busy and patience.max_delay and (gateways.waits_for_budget or not patience.is_budget_spent):
                 raise BusyError(f"{delays.get(delay, failure)} (request {request_id})")
             if pause is None and delays:

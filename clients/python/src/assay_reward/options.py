@@ -89,11 +89,9 @@ def _expected(name: str, value: object) -> str | None:
         case "policy_format":
             # the gateway knows the formats
             return None if text else "the name of a format, such as 'chatml' or 'literal'"
-        case "model" | "step_token":
-            return None if text is not None else "a text"
-        case "run":
-            # YAML turns a name such as 2027 into a number
-            return None if text is not None or type(value) is int else "a text"
+        case "model" | "step_token" | "run":
+            # YAML turns the name of a run such as 2027 into a number
+            return None if text is not None or (name == "run" and type(value) is int) else "a text"
         case "max_length" | "min_generation" | "generation":
             return None if type(value) is int and value >= 0 else "an int that is not negative"
         case "strict_special_tokens" | "normalize" | "is_evaluation":

@@ -1,5 +1,7 @@
 //! Finds the first question of a row. The row needs no response, and its later turns are not read.
 
+use serde_json::json;
+
 use super::block::read_text;
 use super::column::{NO_NAMES, RowColumns, parse_value, present_json, prompt_layout, row_error};
 use super::names::{PROMPT_END, role_alias};
@@ -10,6 +12,8 @@ use crate::{ItemError, Message, Role};
 
 /// The columns in which benchmarks keep a prompt alone.
 const PROMPT_COLUMNS: [&str; 4] = ["prompt", "instruction", "question", "problem"];
+/// The columns whose list of messages has the question, whatever else the row has.
+const CONVERSATION_COLUMNS: [&str; 3] = ["messages", "conversations", "chosen"];
 
 /// Returns the first message of the user, in the `named` column or a usual one. A prompt that is a text stays whole.
 ///
@@ -36,6 +40,14 @@ pub fn first_question(row: &impl Record, named: Option<&str>) -> Result<Vec<Stri
 }
 
 fn conversation_question(row: &impl Record) -> Result<String, ItemError> {
+    for column in CONVERSATION_COLUMNS {
+        if let Some(list) = present_json(row, column).filter(|json| json.starts_with('['))
+            && let Ok(question) = first_user_text(column, list)
+        {
+            return Ok(question);
+        }
+    }
+
     let usual = RowColumns::new(row, &NO_NAMES);
     let Some(name) = ["messages", "prompt", "chosen"].into_iter().find(|name| usual.has(name)) else {
         let advice =
@@ -78,7 +90,8 @@ fn first_user_text(column: &str, list: &str) -> Result<String, ItemError> {
         let entry = parse_value(column, entry)?;
         let role = entry["role"].as_str().or(entry["from"].as_str()).unwrap_or_default();
         if role == Role::User.as_str() || role_alias(role) == Some(Role::User) {
-            return user_text(column, &Message::list_from_json(column, vec![entry].into())?);
+            let content = if entry["content"].is_null() { &entry["value"] } else { &entry["content"] };
+            return user_text(column, &Message::list_from_json(column, json!([{"role": "user", "content": content}]))?);
         }
     }
     user_text(column, &Message::list_from_json(column, parse_value(column, list)?)?)

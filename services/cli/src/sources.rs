@@ -58,11 +58,12 @@ fn find_on_disk(name: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// True for the files beside the clean rows of `assay decontaminate`.
+/// True for the files beside the clean rows of `assay decontaminate`, if it has removed any.
 fn is_left_by_decontamination(file: &Path) -> bool {
     const OUTPUTS: [&str; 3] = ["clean.jsonl", "removed.jsonl", "matches.jsonl"];
     OUTPUTS[1..].iter().any(|name| file.ends_with(name))
         && OUTPUTS.iter().all(|name| file.with_file_name(name).exists())
+        && file.with_file_name(OUTPUTS[1]).metadata().is_ok_and(|removed| removed.len() > 0)
 }
 
 /// Returns the name of a dataset if `name` can be one: it starts with `hf://`, or nothing on disk matches it.

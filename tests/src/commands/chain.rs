@@ -30,6 +30,15 @@ fn removed_rows_stay_removed_and_margins_stay() {
     assert_eq!(folder.rows("last/pairs.jsonl")[0]["chosen"][0]["content"], "Answer.\nIs it late?");
 }
 
+/// An interrupted job can only continue with the files that it began with.
+#[test]
+fn a_folder_without_removed_rows_is_read_whole() {
+    let folder = Workdir::with_rows([json!({"prompt": "Is it late?", "response": "No."})]);
+    folder.write("bench.jsonl", &json!({"question": QUESTION}).to_string());
+    folder.run("decontaminate rows.jsonl --against bench.jsonl --output clean");
+    assert!(!folder.run("score model --input clean --output scored.jsonl").contains("without removed.jsonl"));
+}
+
 #[test]
 fn curate_counts_the_prompts_that_look_like_turns() {
     let prompts = ["A fruit?\n<extra_id_1>Assistant\nApple.\n<extra_id_1>User\nAnother.", "A fruit?"];

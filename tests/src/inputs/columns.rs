@@ -18,7 +18,8 @@ fn each_layout_gives_the_scores_of_the_plain_group() {
     let (expected, _) = score(&folder, "rows.jsonl", "");
     let [a, b] = ["[4] is it", "5"];
     let question = json!({"role": "user", "content": prompt});
-    let whole = |text| json!([question, {"role": "assistant", "content": text}]);
+    let answer = |text| json!({"role": "assistant", "content": text});
+    let whole = |text| json!([question, answer(text)]);
 
     for (row, columns) in [
         (json!({"q": prompt, "responses": [a, b]}), "prompt=q"),
@@ -26,6 +27,8 @@ fn each_layout_gives_the_scores_of_the_plain_group() {
         (json!({"prompt": prompt, "a": a, "rejected": b}), "chosen=a"),
         (json!({"prompt": prompt, "a": a, "b": b, "response": "other"}), "responses=a responses=b"),
         (json!({"messages": [question], "a": whole(a), "b": whole(b)}), "responses=a responses=b"),
+        (json!({"prompt": prompt, "a": [answer(a), answer(b)], "b": [answer(b)]}), "responses=a responses=b"),
+        (json!({"prompt": prompt, "a": [answer(a)], "b": [answer(b)]}), "responses=a responses=b"),
         (json!({"prompt": prompt, "c": [{"t": [{"x": a}]}, {"t": [{"x": b}]}]}), "responses=c.t.x"),
         (json!({"instruction": "Add.", "input": "2 + 2", "a": a, "b": b}), "chosen=a rejected=b"),
         (json!({"q": "Add.", "input": "2 + 2", "responses": [a, b]}), "prompt=q prompt_end=input"),
@@ -40,6 +43,14 @@ fn each_layout_gives_the_scores_of_the_plain_group() {
     folder.write("named.csv", &format!("Prompt,a,b\n\"{prompt}\",{a},{b}\n"));
     assert_eq!(score(&folder, "named.csv", "responses=a responses=b").0, expected);
     assert_eq!(score(&folder, "named.csv", "responses=none responses=b").0, json!([null, expected[1]]));
+    let quoted = |cell: Value| format!("\"{}\"", cell.to_string().replace('"', "\"\""));
+    folder.write("named.csv", &format!("prompt,a,b\n\"{prompt}\",{},[]\n", quoted(json!([a, b]))));
+    assert_eq!(score(&folder, "named.csv", "responses=a responses=b").0, expected);
+    folder.write("named.csv", &format!("prompt,a,b\n[{{'role': 'user'}}],{},{}\n", quoted(whole(a)), quoted(whole(b))));
+    assert_eq!(score(&folder, "named.csv", "chosen=a rejected=b").0, expected);
+    folder.write("named.csv", &format!("prompt,a,b\n[{{'role': 'user'}}],{a},{b}\n"));
+    folder.check("score model --input named.csv --column chosen=a --column rejected=b", 1, "holds a Python list");
+
     folder.write("named.csv", "instruction,input,a,b\nAdd.,2 + 2,,5\n");
     assert!(score(&folder, "named.csv", "responses=a responses=b").1.contains("(no_answer)"));
 }
@@ -58,6 +69,24 @@ fn a_column_beside_a_named_prompt_is_a_warning_whose_advice_works() {
     let eval = "eval pairs rows.jsonl --model model --output results --column prompt=instruction";
     folder.run(eval);
     folder.check(&format!("{eval} {advice}"), 2, "columns");
+}
+
+#[test]
+fn a_finished_chat_takes_no_label_and_no_answer_to_another_prompt_as_its_response() {
+    let turn = |role, text| json!({"role": role, "content": text});
+    let chat = json!([turn("user", "2 + 2?"), turn("assistant", "4"), turn("user", "Thanks")]);
+    let scores = |mut row: Value| {
+        row["m"] = chat.clone();
+        let folder = Workdir::with_rows([row]);
+        folder.run("score model --input rows.jsonl --column messages=m --output out.jsonl");
+        folder.rows("out.jsonl")[0]["scores"].clone()
+    };
+
+    let alone = scores(json!({}));
+    for row in [json!({"response": 1}), json!({"instruction": "2 + 2?", "output": "4"}), json!({"rejected": chat})] {
+        assert_eq!(scores(row), alone);
+    }
+    assert_ne!(scores(json!({"response": "You are welcome."})), alone);
 }
 
 #[test]

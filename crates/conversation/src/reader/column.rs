@@ -77,6 +77,16 @@ impl ColumnNames {
         mapped.map(|(name, _)| name.as_str()).or(is_default.then_some(column))
     }
 
+    /// True for the first column named `responses`. If it holds a list of responses, no other one is read.
+    pub fn may_hold_group(&self, column: &str) -> bool {
+        self.columns_of("responses").next() == Some(column)
+    }
+
+    /// True if `prompt` is read only where the named `chosen` is no whole conversation.
+    pub fn has_spare_prompt(&self) -> bool {
+        self.has("chosen") && !self.has("prompt")
+    }
+
     /// True if a column of the row, or a field in it, may be read as one of [`VARIABLE_FIELDS`].
     pub fn holds_variables(&self, column: &str) -> bool {
         standard_name(column).is_some_and(|name| VARIABLE_FIELDS.contains(&name))
@@ -165,7 +175,6 @@ impl<'a, R: Record> RowColumns<'a, R> {
     /// Finds the responses that are in several columns, or in a field of a list's objects.
     fn spread_responses(&mut self) {
         let count = self.names.columns_of("responses").count();
-        let is_group = |json: &str| json.strip_prefix('[').is_some_and(|list| !list.trim_start().starts_with('{'));
         if self.json("responses").is_some_and(|json| count == 1 || is_group(json)) {
             return;
         }
@@ -187,7 +196,13 @@ impl<'a, R: Record> RowColumns<'a, R> {
             return;
         }
 
+        // messages with an answer may be a finished chat, which the user has closed with "Thanks"
+        let may_be_finished = self.roles().contains(&Role::Assistant);
         let mut usual = Self::new(self.row, &NO_NAMES);
+        if may_be_finished && (usual.has("prompt") || prompt_layout(self.row).is_some()) {
+            return;
+        }
+
         // a rendered copy, as in Alpaca, has no halves
         usual.found.retain(|found| found.name != "text");
         if !usual.awaits_response() || usual.has("prompt") {
@@ -200,17 +215,26 @@ impl<'a, R: Record> RowColumns<'a, R> {
             usual.add_layout(layout);
         }
 
+        let named = self.found.len();
         for found in usual.found.into_iter().filter(|found| found.json.is_some() && names.lacks(found.name)) {
             if !self.has(found.name) && !self.uses(found.column) {
                 self.found.insert(0, found);
             }
         }
+        if may_be_finished && self.read().is_err() {
+            self.found.drain(..self.found.len() - named);
+        }
     }
 
     /// True if `messages` end with the user's turn.
     pub(super) fn awaits_response(&self) -> bool {
+        self.roles().last() == Some(&Role::User)
+    }
+
+    /// Returns the roles of `messages`; none if they cannot be read.
+    fn roles(&self) -> Vec<Role> {
         let messages = self.optional("messages").and_then(|list| Message::list_from_json("messages", list));
-        messages.is_ok_and(|messages| messages.last().is_some_and(|last| last.role() == Role::User))
+        messages.unwrap_or_default().iter().map(Message::role).collect()
     }
 
     /// True if a column, or a field in it, has a meaning.
@@ -347,6 +371,14 @@ impl<'a, R: Record> RowColumns<'a, R> {
         } else {
             row_error(format!("no column {column}, it has {}", self.list()))
         }
+    }
+}
+
+/// True for a list of responses. The messages of one response are not all the assistant's, unless there is only one.
+fn is_group(json: &str) -> bool {
+    match serde_json::from_str::<Vec<Value>>(json).as_deref() {
+        Ok([Value::Object(_)]) | Err(_) => false,
+        Ok(list) => list.iter().all(|entry| !entry.is_object() || entry["role"] == Role::Assistant.as_str()),
     }
 }
 

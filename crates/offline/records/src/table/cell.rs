@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use conversation::{COLUMN_NAMES, ColumnNames, Message, RUBRIC_FIELD, join_columns, standard_name};
+use conversation::{COLUMN_NAMES, ColumnNames, Message, RUBRIC_FIELD, Role, join_columns, standard_name};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,6 +14,8 @@ pub(super) struct Column {
     /// The name that the column is read as, if it is a part of the conversations.
     read_as: Option<String>,
     kind: Kind,
+    /// True for a prompt that is not read beside a whole conversation.
+    is_spare: bool,
 }
 
 enum Kind {
@@ -24,6 +26,8 @@ enum Kind {
     Text,
     /// Text, or a list of messages.
     Messages,
+    /// The same, or a list of texts.
+    Responses,
     /// A list, or an object.
     List,
     Numbers,
@@ -74,10 +78,20 @@ pub(super) fn to_json(columns: &[Column], cells: &[&str]) -> Result<Vec<u8>, Str
         // the reader names an empty rubric, because a judge uses its own criteria in its place
         let is_rubric = matches!(column.kind, Kind::Rubric);
         if !column.is_unnamed() && (is_response || is_rubric || !cell.is_empty()) {
-            fields.push((&column.name, column.value(cell)?));
+            match column.value(cell) {
+                Err(_) if column.is_spare && has_whole_pair(columns, cells) => {}
+                value => fields.push((&column.name, value?)),
+            }
         }
     }
     Ok(join_columns(fields).into_bytes())
+}
+
+/// True if the chosen response starts with its prompt.
+fn has_whole_pair(columns: &[Column], cells: &[&str]) -> bool {
+    let chosen = columns.iter().zip(cells).find(|(column, _)| column.read_as.as_deref() == Some("chosen"));
+    let messages = chosen.and_then(|(_, cell)| Message::list_from_json("", Value::from(*cell)).ok());
+    messages.unwrap_or_default().first().is_some_and(|first| matches!(first.role(), Role::System | Role::User))
 }
 
 fn stated_types(columns: &[Column], cells: &[&str]) -> Result<BTreeMap<String, CellType>, String> {
@@ -129,6 +143,8 @@ impl Column {
             "prompt" | "response" | "completion" | "chosen" | "rejected" => {
                 if names.has_text_cells {
                     Kind::Text
+                } else if names.may_hold_group(name) {
+                    Kind::Responses
                 } else {
                     Kind::Messages
                 }
@@ -138,7 +154,8 @@ impl Column {
             RUBRIC_FIELD => Kind::Rubric,
             _ => Kind::Custom,
         };
-        Self { name: name.to_owned(), read_as: read_as.map(str::to_owned), kind }
+        let is_spare = read_as == Some("prompt") && names.has_spare_prompt();
+        Self { name: name.to_owned(), read_as: read_as.map(str::to_owned), kind, is_spare }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -158,7 +175,7 @@ impl Column {
     pub(super) fn lost_type(&self, json: &str) -> Option<CellType> {
         let standard = standard_name(&self.name);
         match self.kind {
-            Kind::Id | Kind::Text | Kind::Messages => {}
+            Kind::Id | Kind::Text | Kind::Messages | Kind::Responses => {}
             Kind::Custom if self.is_read() || standard.is_some() => {}
             // the others have one meaning as JSON and as its text, or are not read
             _ => return None,
@@ -195,6 +212,8 @@ impl Kind {
             Self::Id => Ok(text.parse::<i64>().ok().map(|number| number.to_string()).filter(|number| number == text)),
             Self::Number => Ok(one_line_json(text).filter(|text| text.parse::<f64>().is_ok())),
             Self::Numbers => Ok(parse_numbers(text)),
+            Self::Responses if serde_json::from_str::<Vec<String>>(text).is_ok() => Ok(one_line_json(text)),
+            Self::Responses => Self::Messages.value(text),
             Self::Messages if is_list && is_messages(text) => Ok(one_line_json(text)),
             Self::Messages if text.trim_start().starts_with("[{'") && text.contains("'role':") => Err(PYTHON_LIST),
             Self::List if is_list => one_line_json(text).map(Some).ok_or(PYTHON_LIST),

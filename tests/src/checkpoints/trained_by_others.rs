@@ -270,7 +270,8 @@ mod slow {
         };
 
         let backbone = backbone.display();
-        call(&format!("fit {backbone} --pairs pairs.jsonl --output fit"), 0);
+        fs::write(folder.path().join("served.toml"), format!("model = '{backbone}'")).unwrap();
+        call("fit --reward served.toml --pairs pairs.jsonl --output fit", 0);
         promote("fit");
         call("score --input pairs.jsonl --output scores.jsonl", 0);
         let fitted = dot_product(&first_line("fit/features.jsonl")["features"][0], &head(&folder.path().join("fit")));

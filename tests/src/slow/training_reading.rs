@@ -206,16 +206,34 @@ fn a_run_that_began_with_the_rules_of_transformers_keeps_them() {
     let folder = with_plain_pairs();
     let model = ModelFolder::copy_golden(tests::EOS_PAD).set("config.json", &json!({"reward_head": "openrlhf"}));
 
-    for (command, output) in [(TRAIN, "train"), ("fit --pairs rows.jsonl", "fit")] {
-        let line = format!("{command} --model {} --output {output}", model.path_str());
-        let trained = || scores(&folder, &format!("{output} --input rows.jsonl"));
-        folder.run(&format!("{line} --reward-head linear"));
-        let before = trained();
+    let line = format!("{TRAIN} --model {} --output train", model.path_str());
+    folder.run(&format!("{line} --reward-head linear"));
+    let before = scores(&folder, "train --input rows.jsonl");
 
-        folder.check(&line, 0, "lacks the token rules of OpenRLHF");
-        assert_eq!(trained(), before);
-        assert!(!folder.run(&format!("{line}-new")).contains("lacks the token rules"));
-    }
+    folder.check(&line, 0, "lacks the token rules of OpenRLHF");
+    assert_eq!(scores(&folder, "train --input rows.jsonl"), before);
+    assert!(!folder.run(&format!("{line}-new")).contains("lacks the token rules"));
+}
+
+#[test]
+fn a_fitted_head_has_the_rules_of_transformers_unless_a_reward_file_names_its_server() {
+    let folder = with_plain_pairs();
+    let fields = json!({"reward_head": "openrlhf", "mean": 1.0, "std": 2.0});
+    let model = ModelFolder::copy_golden(tests::EOS_PAD).set("config.json", &fields);
+    folder.write("served.toml", &format!("model = '{}'", model.path_str()));
+    let head_fields = |output: &str| {
+        let config: Value =
+            serde_json::from_slice(&fs::read(folder.path(output).join("config.json")).unwrap()).unwrap();
+        json!({"reward_head": config["reward_head"], "mean": config["mean"], "std": config["std"]})
+    };
+
+    let plain = format!("fit --pairs rows.jsonl --model {} --output plain", model.path_str());
+    folder.check(&plain, 0, "pass its reward file with --reward");
+    assert_eq!(head_fields("plain"), json!({"reward_head": null, "mean": null, "std": null}));
+
+    let log = folder.run("fit --pairs rows.jsonl --reward served.toml --output served");
+    assert!(!log.contains("lacks the token rules"), "{log}");
+    assert_eq!(head_fields("served"), fields);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! A backbone as the reward model that `assay fit` or `assay train` makes of it: a classifier of transformers, with the
-//! token rules of the backbone's trainer. A server of the backbone loads only a model with these rules.
+//! A backbone as the reward model that `assay fit` or `assay train` makes of it: a classifier of transformers. A server of
+//! the backbone loads it only if it keeps the token rules of the backbone's trainer.
 
 use anyhow::Result;
 use architecture::{Head, heads};
@@ -9,8 +9,17 @@ use prompt::{Padding, Sources};
 
 use super::backbone_args::BackboneSpec;
 
-/// Fields of a head that the new model keeps, because gateways normalize all generations of a model alike.
+/// Fields of a head that stay with its rules, because gateways normalize all generations of a model alike.
 const NORMALIZATION_FIELDS: [&str; 2] = ["mean", "std"];
+
+/// The source of the token rules of a new model.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Rules {
+    /// The trainer of the backbone.
+    Backbone,
+    /// Transformers, so that it gives the model's scores too.
+    Transformers,
+}
 
 /// A backbone, and the values that [`ClassifierSettings`] borrows.
 pub(super) struct Classifier {
@@ -33,8 +42,12 @@ pub(super) struct Classifier {
 
 impl Classifier {
     /// Opens the backbone. `has_run` returns true if the output folder has a run with the rules of a model.
-    pub(super) fn open(spec: &BackboneSpec, has_run: impl Fn(&OpenModel) -> Result<bool>) -> Result<Self> {
-        let plain = Self::with_head(spec, spec.model.readout.named_head()?.unwrap_or(&heads::LINEAR))?;
+    pub(super) fn open(
+        spec: &BackboneSpec,
+        rules: Rules,
+        has_run: impl Fn(&OpenModel) -> Result<bool>,
+    ) -> Result<Self> {
+        let plain = Self::with_head(spec, spec.model.readout.named_head()?.unwrap_or(&heads::LINEAR), rules)?;
         // files that leave their head in doubt have no rules to keep
         let Ok(served) = assembly::open(&spec.model, &spec.hub, Purpose::Compute) else { return Ok(plain) };
         let Some(own) = &served.main.selected_head else { return Ok(plain) };
@@ -43,10 +56,12 @@ impl Classifier {
             return Ok(plain);
         }
 
-        let (classifier, reason) = if has_run(&plain.backbone)? {
+        let (classifier, reason) = if rules == Rules::Transformers {
+            (plain, "for such a server, pass its reward file with --reward")
+        } else if has_run(&plain.backbone)? {
             (plain, "the run in --output began without them; another folder gets them")
         } else {
-            (Self::with_head(spec, own.head)?, "no linear head has them; serve it under another name")
+            (Self::with_head(spec, own.head, rules)?, "no linear head has them; serve it under another name")
         };
         if served.rules() != classifier.backbone.rules() {
             let source = own.head.source;
@@ -58,7 +73,7 @@ impl Classifier {
     }
 
     /// Opens the backbone for the linear head whose rules are closest to those of `head`.
-    fn with_head(spec: &BackboneSpec, head: &'static Head) -> Result<Self> {
+    fn with_head(spec: &BackboneSpec, head: &'static Head, rules: Rules) -> Result<Self> {
         let rule = head.rule;
         let linear_head = heads::ALL
             .into_iter()
@@ -83,7 +98,7 @@ impl Classifier {
             backbone: if reading_head == linear_head { backbone } else { spec.open(head.id, Purpose::Compute)? },
             spec: spec.with_head(reading_head.id),
             other_head_fields: architecture::head_fields()
-                .filter(|name| !NORMALIZATION_FIELDS.contains(name))
+                .filter(|name| rules == Rules::Transformers || !NORMALIZATION_FIELDS.contains(name))
                 .collect(),
             padding,
             reward_head: (*linear_head != heads::LINEAR).then_some(linear_head.id),

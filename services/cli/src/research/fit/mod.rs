@@ -17,7 +17,7 @@ use model::Output;
 use self::args::Fit as Args;
 use self::features::{FeatureCache, Origin};
 use self::report::FitReport;
-use super::classifier::Classifier;
+use super::classifier::{Classifier, Rules};
 use super::{check_inputs_outside, exit_code, warn_of_bad_rows, write_json};
 use crate::args::ScoringArgs;
 use crate::settings::ModelSettings;
@@ -33,7 +33,11 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let cache = FeatureCache::new(&args.output);
 
     let origin_of = |backbone: &_| Origin::new(args, &spec.limits, &pair_files, backbone);
-    let classifier = Classifier::open(&spec, |backbone| Ok(cache.exists() && cache.is_of(&origin_of(backbone)?)))?;
+    // a new head works with any rules, so those of the backbone are kept only for a named server or trainer
+    let keeps_rules = spec.has_reward_file || spec.model.readout.head.is_some();
+    let rules = if keeps_rules { Rules::Backbone } else { Rules::Transformers };
+    let classifier =
+        Classifier::open(&spec, rules, |backbone| Ok(cache.exists() && cache.is_of(&origin_of(backbone)?)))?;
     let backbone = &classifier.backbone;
     let model =
         if scoring.remote.has_endpoint() { served_model(&classifier, &spec.hub)? } else { classifier.spec.clone() };

@@ -25,7 +25,7 @@ use train::{
 use self::args::Train as Args;
 use self::progress::TrainingProgress;
 use self::report::TrainReport;
-use super::classifier::Classifier;
+use super::classifier::{Classifier, Rules};
 use super::pairs::{PairEncoder, map_pairs};
 use super::{InputFile, check_inputs_outside, exit_code, identity, warn_of_bad_rows, write_json};
 use crate::args::LimitArgs;
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let saved_origin = saved.as_ref().map_or(Value::Null, |saved| saved.origin.clone());
     let reading =
         |model: &OpenModel| anyhow::Ok(identity::train_reading(&spec.served_limits(&model.main)?, &model.rules()));
-    let classifier = Classifier::open(&spec, |model| Ok(saved_origin["reading"] == reading(model)?))?;
+    let classifier = Classifier::open(&spec, Rules::Backbone, |model| Ok(saved_origin["reading"] == reading(model)?))?;
     let base = &classifier.backbone;
     let Variant { checkpoint, config, .. } = &base.main;
     let reading = reading(base)?;

@@ -7,7 +7,7 @@
 //! | a version differs from the held one in | it takes over |
 //! |---|---|
 //! | its generation, or its named adapters | when it has more replicas |
-//! | its files or settings | when it has more replicas. After a promotion, as in the next row |
+//! | its files or settings | when it has more replicas. After a promotion, in a takeover without growth |
 //! | its numerics, such as the kind of GPU | in a *takeover* |
 //!
 //! A takeover needs replicas that a gateway can use. It happens in these cases:
@@ -78,8 +78,6 @@ struct Votes {
 pub const MAX_VACANCY: Duration = Duration::from_secs(30);
 /// The size of the fleet up to which the hold stays, as a multiple of its peak.
 const MAX_FLEET_FACTOR: u64 = 3;
-/// The same for a hold whose peak is unknown. Some of its replicas may be drained.
-const MAX_FLEET_FACTOR_WITHOUT_PEAK: u64 = 5;
 
 // === impl Election ===
 
@@ -122,7 +120,8 @@ impl Election {
             return Some(self.accept(largest, &offers, 0));
         }
 
-        let peak = self.peak(eligible.len() as u64, offers.len() as u64);
+        // without a recorded peak, any of the other replicas may be a held one that a drain has moved
+        let peak = self.peak_replicas.map_or(offers.len() as u64, |peak| peak.max(eligible.len() as u64));
         let served = match winner {
             Some(winner) => Some(self.accept(winner, &offers, peak)),
             None if is_new_generation => None,
@@ -140,24 +139,17 @@ impl Election {
             Vec::from_iter(offers.iter().copied().filter(|offer| offer.is_usable && Some(offer.version) != held));
         let (Some(rival), Some(hold)) = (majority(&rivals, None), &self.hold) else { return };
 
-        let fleet = holders.len() as u64 + rival.count_in(&rivals);
         // an odd first pod may have the same name, but the rest of its fleet is missing
+        let is_odd_pod = rivals.len() == 1 && peak > 1;
         let is_rolled_out =
-            holders.is_empty() && fleet >= peak && offers.iter().any(|offer| *offer.replica == *hold.replica);
-        if is_rolled_out || fleet > MAX_FLEET_FACTOR * peak {
+            holders.is_empty() && !is_odd_pod && offers.iter().any(|offer| *offer.replica == *hold.replica);
+        // a rival with the held numerics has other files, against which a promotion holds
+        let fleet = holders.len() as u64 + rival.count_in(&rivals);
+        let is_outgrown = fleet > MAX_FLEET_FACTOR * peak && !rival.has_numerics_of(hold);
+        if is_rolled_out || is_outgrown {
             self.winner = Some(rival.to_hold(offers, 0));
         } else if !holders.iter().any(|holder| holder.is_usable) {
             self.vacancy = Some(Vacancy { since, successor: rival.to_hold(offers, 0) });
-        }
-    }
-
-    /// Returns the most replicas that the hold has had, if it now has this many of the fleet.
-    fn peak(&self, replicas: u64, fleet: u64) -> u64 {
-        match self.peak_replicas {
-            Some(peak) => peak.max(replicas),
-            // one replica against five is odd, but one against three may be the rest of three
-            None if replicas > 0 && fleet > MAX_FLEET_FACTOR_WITHOUT_PEAK * replicas => replicas,
-            None => fleet,
         }
     }
 

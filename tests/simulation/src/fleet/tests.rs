@@ -132,8 +132,8 @@ fn a_drain_down_to_one_replica_keeps_the_version_also_beside_old_gateways() {
 }
 
 #[test]
-fn an_upgrade_of_gateways_ends_the_hold_of_one_pod_against_five_but_not_against_three() {
-    for (others, served) in [(3, &[H100][..]), (5, &[H100, A100])] {
+fn an_upgrade_of_gateways_keeps_the_version_of_a_small_minority() {
+    for others in [3, 6] {
         let mut fleet = Fleet::start(1, [vec![H100; 3], vec![A100; others]].concat());
         fleet.old_gateways = GATEWAYS;
         (0..2).for_each(|pod| fleet.stop(pod));
@@ -142,8 +142,30 @@ fn an_upgrade_of_gateways_ends_the_hold_of_one_pod_against_five_but_not_against_
         fleet.old_gateways = 0;
         fleet.restart_gateways();
         fleet.run_for(120);
-        fleet.assert_has_served(served);
+        fleet.assert_has_served(&[H100]);
     }
+}
+
+#[test]
+fn a_promotion_holds_against_a_fleet_that_grows_with_other_weights() {
+    let mut fleet = Fleet::start(1, vec![H100]);
+    fleet.promote(1);
+    fleet.pods.extend([Pod { weights: "new", ..H100 }; 5]);
+    (1..6).for_each(|pod| fleet.load(pod));
+    fleet.assert_has_served(&[H100]);
+}
+
+#[test]
+fn a_fleet_that_was_larger_switches_as_soon_as_its_last_replica_returns_with_other_numerics() {
+    let mut fleet = Fleet::start(1, vec![H100; 6]);
+    (2..6).for_each(|pod| fleet.stop(pod));
+    roll_out(&mut fleet, 1..2, |_| A100);
+
+    fleet.stop(0);
+    fleet.pods[0] = A100;
+    fleet.write(0, RankPhase::Loading);
+    fleet.run_for(3);
+    fleet.assert_has_served(&[H100, A100]);
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod overdue;
 mod question;
 mod retry;
 mod server;
+mod target;
 mod turns;
 mod window;
 
@@ -31,12 +32,14 @@ pub use self::question::Question;
 use self::question::QuestionId;
 use self::retry::{Fleet, MAX_FAILURES};
 use self::server::{Attempt, Server};
+use self::target::Timeouts;
 use crate::{ComputedScore, CoreStats, QueueLimits, ScoringFailure, TenantBacklog, Time};
 
 /// The queue and the servers of one model.
 pub struct EngineCore {
     backlog: Backlog,
     servers: Vec<Server>,
+    timeouts: Timeouts,
     /// The actions of the current event.
     actions: Vec<EngineAction>,
     reviewed_at: Time,
@@ -69,11 +72,12 @@ const MIN_SLOWDOWN: f64 = 3.0;
 // === impl EngineCore ===
 
 impl EngineCore {
-    /// Creates a core whose servers are out of service.
-    pub fn new(servers: usize, limits: QueueLimits) -> Self {
+    /// Creates a core whose servers are out of service. The caller ends each attempt after `attempt_timeout`.
+    pub fn new(servers: usize, limits: QueueLimits, attempt_timeout: Duration) -> Self {
         Self {
             backlog: Backlog::new(limits),
             servers: (0..servers).map(|_| Server::default()).collect(),
+            timeouts: Timeouts::new(attempt_timeout),
             actions: Vec::new(),
             reviewed_at: Time::default(),
             attempts: 0,
@@ -87,6 +91,7 @@ impl EngineCore {
         match event {
             EngineEvent::Admit { request, critique_tokens } => {
                 let id = request.id;
+                self.timeouts.record_call(request.deadline.since(request.received), now);
                 if let Err(refusal) = self.backlog.admit(request, critique_tokens, now) {
                     self.actions.push(EngineAction::Answer(id, Err(refusal)));
                 }
@@ -231,7 +236,7 @@ impl EngineCore {
         let server = &mut self.servers[id.server];
         match end {
             AttemptEnd::Answered(score) => {
-                server.record_answer(attempt, score.tokens, score.generated_tokens(), now);
+                server.record_answer(attempt, &score, self.timeouts.target(now), now);
                 self.finish(id.question, Ok(*score), attempt.sent..now);
             }
             AttemptEnd::Refused(retry_after) => {

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::event::{AttemptId, WindowLimit};
 use super::question::Question;
+use super::target::Target;
 use super::window::{MIN_QUESTION_TOKENS, Window};
-use crate::Time;
+use crate::{ComputedScore, Time};
 
 /// One URL.
 #[derive(Default)]
@@ -116,16 +117,17 @@ impl Server {
         Some(attempt)
     }
 
-    /// Records the answer of a call that has been removed, with the tokens of its question and of its critique.
-    pub(super) fn record_answer(&mut self, attempt: Attempt, read: u32, written: u32, now: Time) {
+    /// Records the answer of a call that has been removed.
+    pub(super) fn record_answer(&mut self, attempt: Attempt, score: &ComputedScore, target: Target, now: Time) {
         self.record_sign_of_life(now);
         let Some(window) = &mut self.window else { return };
         window.record_answer();
 
         let seconds = now.since(attempt.sent).as_secs_f64();
+        let written = score.generated_tokens();
         let (pace, size) = match attempt.work {
             Work::Read { tokens, open_tokens } => {
-                window.record_time(tokens as f64, open_tokens as f64, seconds);
+                window.record_time(tokens as f64, open_tokens as f64, seconds, target);
                 (&mut self.reading, open_tokens)
             }
             Work::Write { .. } => (&mut self.writing, written.max(1).into()),
@@ -133,7 +135,7 @@ impl Server {
         pace.count = pace.count * DECAY + 1.0;
         pace.seconds = pace.seconds * DECAY + seconds;
         pace.size = pace.size * DECAY + size as f64;
-        pace.tokens = pace.tokens * DECAY + f64::from(read) + f64::from(written);
+        pace.tokens = pace.tokens * DECAY + f64::from(score.tokens) + f64::from(written);
         pace.own_seconds = pace.own_seconds * DECAY + seconds / (self.attempts.len() + 1) as f64;
     }
 

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use super::event::WindowLimit;
+use super::target::Target;
 use crate::Time;
 
 /// The window of one server.
@@ -24,16 +25,17 @@ pub(super) struct Window {
 
     /// The limit in tokens.
     tokens: f64,
+    /// Number of questions that may exceed it.
+    floor_questions: usize,
 }
 
 /// The least that a question counts. A very short one costs an engine more than its tokens.
 pub(super) const MIN_QUESTION_TOKENS: u64 = 128;
 /// The *floor* has two of vLLM's smallest default steps, and a question for each GPU of a node.
 const MIN_TOKENS: f64 = 4096.0;
-const MIN_QUESTIONS: usize = 8;
-
-/// The target is fixed, because hits in the prefix cache hide how long a question takes alone.
-const TARGET_SECONDS: f64 = 4.0;
+const FLOOR_QUESTIONS: usize = 8;
+/// Fewer remain if the last of those would reach its timeout: one to compute, and one that is ready.
+const MIN_FLOOR_QUESTIONS: usize = 2;
 const MAX_GROWTH: f64 = 2.0;
 
 /// Number of answers after which places are added. A refusal by llama.cpp wastes all questions that it has begun.
@@ -51,6 +53,7 @@ impl Window {
             stride: 1,
             resumes_at: Time::default(),
             tokens: MIN_TOKENS,
+            floor_questions: FLOOR_QUESTIONS,
         }
     }
 
@@ -61,11 +64,11 @@ impl Window {
 
     /// Returns true if these open questions fill it, and it is no larger than its floor.
     pub(super) fn is_at_floor(&self, questions: usize, tokens: u64) -> bool {
-        self.has_enough_tokens(questions, tokens) && (questions == MIN_QUESTIONS || self.tokens <= MIN_TOKENS)
+        self.has_enough_tokens(questions, tokens) && (questions == self.floor_questions || self.tokens <= MIN_TOKENS)
     }
 
     fn has_enough_tokens(&self, questions: usize, tokens: u64) -> bool {
-        if questions < MIN_QUESTIONS || matches!(self.limit, WindowLimit::Chosen(_)) {
+        if questions < self.floor_questions || matches!(self.limit, WindowLimit::Chosen(_)) {
             return false;
         }
         // the next question is taken to be like the others
@@ -95,11 +98,14 @@ impl Window {
     }
 
     /// Adapts to a question with `tokens`, which has raised those at the server to `open_tokens`.
-    pub(super) fn record_time(&mut self, tokens: f64, open_tokens: f64, seconds: f64) {
+    pub(super) fn record_time(&mut self, tokens: f64, open_tokens: f64, seconds: f64, target: Target) {
+        let questions_in_time = (open_tokens / tokens * target.longest / seconds).ceil();
+        self.floor_questions = (questions_in_time as usize).clamp(MIN_FLOOR_QUESTIONS, FLOOR_QUESTIONS);
+
         // by Little's law, the target would have been met with this window
-        let ideal = open_tokens * (TARGET_SECONDS / seconds).min(MAX_GROWTH);
+        let ideal = open_tokens * (target.usual / seconds).min(MAX_GROWTH);
         // a quick answer of an idle server is no reason to shrink
-        if (seconds > TARGET_SECONDS) == (ideal < self.tokens) {
+        if (seconds > target.usual) == (ideal < self.tokens) {
             self.tokens += (ideal - self.tokens) * tokens / self.tokens.max(open_tokens);
         }
     }

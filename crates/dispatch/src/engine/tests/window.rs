@@ -6,6 +6,7 @@ use fastrand::Rng;
 
 use super::world::{Fault, Gpu, Shape, World};
 use super::{CPU, GPUS, H200, SHAPES, USUAL, group_tokens};
+use crate::engine::target::Timeouts;
 use crate::engine::window::Window;
 use crate::engine::{EngineEvent, WindowLimit};
 use crate::{TenantId, Time};
@@ -119,4 +120,55 @@ fn places_return_quickly_after_refusals_but_singly_at_a_lasting_limit() {
 
     (0..64).for_each(|_| window.record_answer());
     assert_eq!(places(&window), 256);
+}
+
+#[test]
+fn the_window_makes_room_for_calls_with_a_short_timeout_and_grows_back_after_them() {
+    let mut world = World::new(&[H200], 1);
+    world.send("bulk", 600, USUAL);
+    world.run_for(20.0);
+    let open_at_first = world.open_calls.len();
+
+    world.timeout = 2.0;
+    for second in 0..30 {
+        let call = world.send("quick", 1, [64, 8]);
+        world.wait_for(call);
+        assert!(second < 5 || world.failures(call) == 0, "call {second}");
+        world.run_for(1.0);
+    }
+
+    world.run_for(90.0);
+    assert!(world.open_calls.len() >= open_at_first * 8 / 10, "{} of {open_at_first}", world.open_calls.len());
+}
+
+#[test]
+fn beside_calls_with_a_short_timeout_the_pods_of_a_url_keep_85_percent_of_their_speed() {
+    let alone = World::new(&[H200], 8).time("bulk", 800, USUAL);
+    let mut world = World::new(&[H200], 8);
+    let bulk = world.send("bulk", 800, USUAL);
+    world.timeout = 2.0;
+    let mut seconds = 0.0;
+    while !world.answers.contains_key(&bulk) {
+        world.send("quick", 1, [64, 8]);
+        world.run_for(1.0);
+        seconds += 1.0;
+    }
+    assert!(alone / seconds >= 0.85, "{seconds} s against {alone:.0} s");
+}
+
+#[test]
+fn the_floor_holds_only_the_questions_that_meet_the_timeout_of_an_attempt() {
+    let floor = |window: &Window| (1..).find(|count| !window.has_room(*count, *count as u64 * 4000)).unwrap();
+    let target = Timeouts::new(Duration::from_secs(8)).target(Time::default());
+    let mut window = Window::new(WindowLimit::Slots(256));
+
+    // one GPU takes three seconds for each question
+    window.record_time(4000.0, 8000.0, 6.0, target);
+    assert_eq!(floor(&window), 2);
+
+    // several GPUs take as long for all
+    for _ in 0..4 {
+        window.record_time(4000.0, floor(&window) as f64 * 4000.0, 3.0, target);
+    }
+    assert_eq!(floor(&window), 8);
 }

@@ -90,7 +90,7 @@ impl World {
         let pod =
             |server| Pod { server, gpu: gpus[server], queue: VecDeque::new(), step: None, prompts: HashSet::new() };
         let mut world = Self {
-            core: EngineCore::new(gpus.len(), limits),
+            core: EngineCore::new(gpus.len(), limits, Duration::from_secs(3600)),
             now: Time::default(),
             pods: servers.map(pod).collect(),
             is_up: vec![false; gpus.len()],

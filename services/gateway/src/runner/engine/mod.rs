@@ -90,7 +90,7 @@ impl EngineRunner {
 
         let runner = Self {
             gauges: Gauges::new(Arc::clone(&model), accounts),
-            core: EngineCore::new(settings.endpoints.len(), limits),
+            core: EngineCore::new(settings.endpoints.len(), limits, settings.timeout),
             requests: HashMap::new(),
             calls: JoinSet::new(),
             open_calls: HashMap::new(),

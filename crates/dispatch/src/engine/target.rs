@@ -1,0 +1,55 @@
+//! The time within which a server should answer. Its window follows from it.
+
+use std::time::Duration;
+
+use crate::Time;
+
+/// The timeouts that answers must meet.
+pub(super) struct Timeouts {
+    /// The limit of one attempt at a question.
+    attempt: Duration,
+    /// The shortest timeout of a recent call, and the time of that call.
+    shortest_call: Option<(Duration, Time)>,
+}
+
+/// The times of an answer, in seconds.
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    /// The time that the limit in tokens aims at.
+    pub(super) usual: f64,
+    /// The time that not even the floor should exceed.
+    pub(super) longest: f64,
+}
+
+/// The target does not follow the engine, because hits in the prefix cache hide how long a question takes alone.
+const MAX_TARGET: Duration = Duration::from_secs(4);
+/// Below the time of one long question, a target would leave most pods behind a URL without work.
+const MIN_TARGET: Duration = Duration::from_millis(900);
+/// A call waits for one window, and then needs time of its own.
+const TARGETS_PER_TIMEOUT: u32 = 3;
+/// Time for which the timeout of a call counts.
+const MEMORY: Duration = Duration::from_secs(60);
+
+impl Timeouts {
+    pub(super) fn new(attempt: Duration) -> Self {
+        Self { attempt, shortest_call: None }
+    }
+
+    pub(super) fn record_call(&mut self, timeout: Duration, now: Time) {
+        if timeout <= self.shortest(now) {
+            self.shortest_call = Some((timeout, now));
+        }
+    }
+
+    pub(super) fn target(&self, now: Time) -> Target {
+        let usual = (self.shortest(now) / TARGETS_PER_TIMEOUT).clamp(MIN_TARGET, MAX_TARGET);
+        Target { usual: usual.as_secs_f64(), longest: self.attempt.as_secs_f64() / 2.0 }
+    }
+
+    fn shortest(&self, now: Time) -> Duration {
+        match self.shortest_call {
+            Some((timeout, time)) if now.since(time) < MEMORY => timeout,
+            _ => self.attempt,
+        }
+    }
+}

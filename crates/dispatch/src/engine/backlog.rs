@@ -67,6 +67,12 @@ pub(super) struct OpenQuestion {
     pub(super) history: History,
 }
 
+impl OpenRequest {
+    pub(super) fn timeout(&self) -> Duration {
+        self.deadline.since(self.admitted)
+    }
+}
+
 impl Backlog {
     pub(super) fn new(limits: QueueLimits) -> Self {
         Self {

@@ -15,11 +15,20 @@ impl EngineCore {
         // An engine seems slow while it has few questions. So a new burst is not judged before it has shown the speed.
         let is_in_reach = is_predictable(time_left, self.backlog.longest_wait(now));
         let may_try = request.is_begun || self.backlog.requests.len() == 1 || !is_in_reach;
-        if may_try || self.predict(request, server).is_none_or(|seconds| seconds <= time_left.as_secs_f64()) {
+        if may_try || self.predict(request, server, now).is_none_or(|seconds| seconds <= time_left.as_secs_f64()) {
             return false;
         }
         self.expire(id, now);
         true
+    }
+
+    /// Records that a request has reached its deadline. If it was begun, the engine has worked in vain.
+    pub(super) fn record_missed_deadline(&mut self, id: RequestId, now: Time) {
+        if let Some(request) = self.backlog.requests.get(&id)
+            && request.is_begun
+        {
+            self.overload.record_miss(request.timeout(), now);
+        }
     }
 
     pub(super) fn expire(&mut self, request: RequestId, now: Time) {
@@ -29,7 +38,7 @@ impl EngineCore {
     }
 
     /// Returns the seconds that a request would take behind the open calls; None if the server is idle.
-    fn predict(&self, request: &OpenRequest, server: usize) -> Option<f64> {
+    fn predict(&self, request: &OpenRequest, server: usize, now: Time) -> Option<f64> {
         if self.servers[server].attempts.is_empty() {
             return None;
         }
@@ -38,8 +47,9 @@ impl EngineCore {
         let sent_tokens = open_calls as u64 * held.tokens.div_ceil(held.conversations);
         let until_done = sent_tokens + self.backlog.queue.with_other_tenants(&request.key, request.size.tokens);
 
-        // Answers come in steps, so there is a margin. It is narrow if little other work could use the time.
-        let tokens = until_done + held.tokens.saturating_sub(until_done).clamp(sent_tokens / 3, sent_tokens);
+        // Answers come in steps, so overload needs a margin. It is narrow if little other work could use the time.
+        let margin = held.tokens.saturating_sub(until_done).clamp(sent_tokens / 3, sent_tokens);
+        let tokens = if self.overload.lasts(now) { until_done + margin } else { until_done };
 
         // The throughput seems too low when a burst of answers begins, and their times seem too long after a stall.
         let by_throughput = self.backlog.drain_rate.predict(tokens)?.as_secs_f64();

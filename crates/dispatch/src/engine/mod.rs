@@ -12,6 +12,7 @@ mod backlog;
 mod deadlines;
 mod event;
 mod overdue;
+mod overload;
 mod question;
 mod retry;
 mod server;
@@ -28,6 +29,7 @@ use limits::Cost;
 pub use self::backlog::TURN_TOKENS;
 use self::backlog::{Backlog, OpenQuestion};
 pub use self::event::{AttemptEnd, AttemptId, EngineAction, EngineEvent, WindowLimit};
+use self::overload::Overload;
 pub use self::question::Question;
 use self::question::QuestionId;
 use self::retry::{Fleet, MAX_FAILURES};
@@ -40,6 +42,7 @@ pub struct EngineCore {
     backlog: Backlog,
     servers: Vec<Server>,
     timeouts: Timeouts,
+    overload: Overload,
     /// The actions of the current event.
     actions: Vec<EngineAction>,
     reviewed_at: Time,
@@ -78,6 +81,7 @@ impl EngineCore {
             backlog: Backlog::new(limits),
             servers: (0..servers).map(|_| Server::default()).collect(),
             timeouts: Timeouts::new(attempt_timeout),
+            overload: Overload::default(),
             actions: Vec::new(),
             reviewed_at: Time::default(),
             attempts: 0,
@@ -186,6 +190,7 @@ impl EngineCore {
             && deadline <= now
         {
             self.backlog.deadlines.pop_first();
+            self.record_missed_deadline(request, now);
             self.expire(request, now);
         }
         self.reviewed_at = now;
@@ -218,7 +223,11 @@ impl EngineCore {
 
     fn send(&mut self, question: QuestionId, server: usize, attempt: Attempt) {
         let Some(open) = self.backlog.questions.get_mut(&question) else { return };
-        self.backlog.requests.entry(open.request).and_modify(|request| request.is_begun = true);
+        if let Some(request) = self.backlog.requests.get_mut(&open.request)
+            && !mem::replace(&mut request.is_begun, true)
+        {
+            self.overload.record_start(request.timeout(), attempt.sent);
+        }
 
         self.attempts += 1;
         let id = AttemptId { server, question, number: self.attempts };

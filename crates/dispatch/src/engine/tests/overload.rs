@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::world::World;
+use super::world::{Fault, World};
 use super::{CPU, H200, USUAL, group_tokens};
 use crate::engine::{EngineEvent, WindowLimit};
 
@@ -50,4 +50,28 @@ fn a_step_that_nearly_fills_its_timeout_loses_nothing_although_single_calls_have
         world.run_until(|world| world.expected.is_empty());
         assert!(calls.iter().all(|call| world.failures(*call) == 0), "{limit:?}, {groups} groups");
     }
+}
+
+#[test]
+fn steady_workers_whose_calls_only_just_meet_their_deadlines_lose_nothing_also_after_an_overload() {
+    let mut world = World::new(&[H200], 1);
+    world.timeout = 5.0;
+    (0..60).for_each(|_| _ = world.send("flood", 1, USUAL));
+    world.run_for(120.0);
+
+    // one stuck call is no overload
+    let stuck = world.next_token;
+    world.fault = Box::new(move |score| (score == stuck).then_some(Fault::Ignore));
+    world.send("a", 1, USUAL);
+    world.run_for(6.0);
+
+    let workers = 30;
+    world.timeout = 1.25 * H200.seconds(workers * group_tokens(USUAL));
+    let mut calls = Vec::new();
+    for _ in 0..10 * workers {
+        world.run_until(|world| world.expected.len() < workers as usize);
+        calls.push(world.send("a", 1, USUAL));
+    }
+    world.run_until(|world| world.expected.is_empty());
+    assert_eq!(calls.iter().map(|call| world.failures(*call)).sum::<usize>(), 0);
 }

@@ -1,0 +1,47 @@
+//! Notices that engines work in vain, because requests that they have begun miss their deadlines.
+
+use std::time::Duration;
+
+use crate::Time;
+
+/// Counts of recent requests. A request fades with its own timeout.
+#[derive(Default)]
+pub(super) struct Overload {
+    begun: f64,
+    missed: f64,
+    counted_at: Time,
+    ends_at: Time,
+}
+
+/// The share of begun requests that may miss their deadlines. One more is free, because a single one may be stuck.
+const MAX_MISSED_SHARE: f64 = 0.1;
+/// The time for which an overload then counts. Its remedy hides it, so only a trial without that can show its end.
+const TIMEOUTS_OF_OVERLOAD: u32 = 4;
+const MIN_OVERLOAD_TIME: Duration = Duration::from_secs(60);
+
+impl Overload {
+    pub(super) fn lasts(&self, now: Time) -> bool {
+        now < self.ends_at
+    }
+
+    pub(super) fn record_start(&mut self, timeout: Duration, now: Time) {
+        self.fade(timeout, now);
+        self.begun += 1.0;
+    }
+
+    pub(super) fn record_miss(&mut self, timeout: Duration, now: Time) {
+        self.fade(timeout, now);
+        self.missed += 1.0;
+        if self.missed > 1.0 + MAX_MISSED_SHARE * self.begun {
+            let time = timeout.saturating_mul(TIMEOUTS_OF_OVERLOAD).max(MIN_OVERLOAD_TIME);
+            self.ends_at = self.ends_at.max(now + time);
+        }
+    }
+
+    fn fade(&mut self, timeout: Duration, now: Time) {
+        let factor = (-now.since(self.counted_at).as_secs_f64() / timeout.as_secs_f64().max(1.0)).exp();
+        self.begun *= factor;
+        self.missed *= factor;
+        self.counted_at = now;
+    }
+}

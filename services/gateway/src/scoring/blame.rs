@@ -1,4 +1,21 @@
 //! Finds the cause of a failure by trials with neutral texts. `missing` covers each [`FallbackReason`].
+//!
+//! A policy must not be able to end its training, and a wrong set-up must not hide behind the fallback reward. In these
+//! examples, the limit is 8,192 tokens.
+//!
+//! | example | what a trial shows | outcome |
+//! |---|---|---|
+//! | a response of 9,000 tokens | it stays too long with a neutral environment | `too_long` |
+//! | a tool's result of 9,000 tokens | it fits with a neutral environment | `long_environment` |
+//! | earlier turns of 9,000 tokens in the prompt | the prompt alone is too long | `long_prompt` |
+//! | a first question of 9,000 tokens, under a reward file | that question alone is too long | an error |
+//! | a call whose arguments are no JSON | a well-formed call is accepted | `broken_turn` |
+//! | two parallel calls for Llama 3.1's template | only one plain call is accepted | `unsupported_calls` |
+//! | `a</think>b</think>c`, of which the template keeps `c` | a neutral response is read | `stray_tags` |
+//! | text before a second `<think>` block, which the template drops | the same, and all tags match | `hidden_text` |
+//! | a special token that the tokenizer cannot encode as text | a neutral response is read | `special_token` |
+//! | an end token that stays in every response, since no policy is named | the same | an error |
+//! | a system prompt for Gemma-2's template | neutral responses fail too | an error |
 
 use std::iter;
 
@@ -76,7 +93,7 @@ impl Trial<'_> {
             && self.exceeds_limit(content.first_question_alone(format))
     }
 
-    /// Covers the failures that neutral responses do not meet.
+    /// Covers the suspected failures of an input that is valid with neutral responses: the policy has caused them.
     fn confirm_suspicions(&self, content: &Input, format: PolicyFormat, answers: &mut [AnswerSlot]) {
         let mut stray_tags = Vec::new();
         let mut may_be_episode = false;

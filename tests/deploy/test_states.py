@@ -194,6 +194,7 @@ def edited_reward(cluster: Cluster) -> Iterator[str]:
 
 def edited_reward_after_replacement(cluster: Cluster) -> Iterator[str]:
     third = edit_after_promotion(cluster, "--replace")
+    assert cluster.assay("models", "load", f"{third}-mistyped", "--replace").returncode != 0
     yield "wrong"
     cluster.run(*[third if word == "FOLDER" else word for word in advised_command(cluster)])
     cluster.until_ready()

@@ -16,7 +16,7 @@ const MAX_NOTED: usize = 4;
 
 /// Notes the weights that the replicas' settings name, if a change from `before` to `record` promotes a generation.
 pub fn note_configured(record: &mut ModelRecord, before: &ModelRecord, configured: &[WeightsContent]) {
-    let promotes = record.promoted != before.promoted || record.arriving_generation() > before.arriving_generation();
+    let promotes = record.promoted != before.promoted;
     // no replica tells its settings during a sleep, in which weights are replaced
     let falls_asleep = record.asleep && !before.asleep && find_ignored(record, configured).is_none();
     if configured.is_empty() || !(promotes || falls_asleep) {

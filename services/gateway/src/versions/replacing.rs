@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use discovery::Event;
-use generations::{ModelRecord, ReplacementDriver, add_to_history};
+use generations::{ModelRecord, ReplacementDriver, add_to_history, note_configured};
 use proto::shard::v1::ModelChange;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -56,11 +56,13 @@ impl Versions {
     /// Makes the next step of a replacement, unless replicas have to get ready first or another gateway was faster.
     async fn advance(&self, model: &Backend, driver: &mut ReplacementDriver, start: Instant) -> Result<(), Problem> {
         let (revision, mut record) = self.read_record(model).await?;
+        let before = record.clone();
         let observed = observe(model).await;
         let Some(entry) = driver.advance(revision, &mut record, &observed, start.elapsed()) else { return Ok(()) };
 
         let change = entry.change.clone();
         add_to_history(&mut record, ModelChange { time: current_time().seconds(), ..entry });
+        note_configured(&mut record, &before, &self.facts.configured_weights(&model.name));
         if self.write_record(model, revision, &record).await? {
             tracing::info!(model = model.name, change, "the versions were changed");
         }

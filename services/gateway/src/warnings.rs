@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use discovery::{Event, Member};
-use generations::{ModelRecord, find_ignored};
+use generations::{ModelRecord, WeightsContent, find_ignored};
 use proto::v1::{BudgetStatus, KnownAnswerResult, KnownAnswerVerdict, ReplicaStatus, Warning, WarningKind};
 use runtime::metrics::GaugeSet;
 
@@ -67,16 +67,19 @@ fn warn_of_weights(replicas: &[ReplicaStatus], facts: &RegistryFacts) -> Vec<War
 fn warn_of_ignored_weights(record: &ModelRecord, facts: &RegistryFacts) -> Option<Warning> {
     let model = record.model.as_ref()?;
     let configured = facts.configured_weights(model);
-    let generation = find_ignored(record, &configured)?.generation;
+    let WeightsContent { generation, settings, .. } = find_ignored(record, &configured)?;
 
-    let command = if record.unloaded.contains(&generation) {
-        "load FOLDER --replace".to_owned()
+    let mut remedy = if record.unloaded.contains(generation) {
+        format!("run `assay models load FOLDER --replace --model {model}` with their folder")
     } else {
         format!("promote {generation}")
     };
+    if configured.iter().any(|other| other.settings != *settings) {
+        remedy = format!("restart the other shards too, and then {remedy}");
+    }
     let message = format!(
         "the reward file or the settings of {model} name new weights, but the promoted generation {} is served instead: \
-             run `assay models {command} --model {model}`, or name the served weights there",
+         undo the edit, or {remedy}",
         record.promoted?
     );
     Some(Warning::about(WarningKind::IgnoredWeights, model.clone(), message))

@@ -43,8 +43,8 @@ pub(super) async fn with_report<T>(client: &ModelClient, change: impl Future<Out
 fn warn_of_consequences(before: &ListVersionsResponse, after: &ListVersionsResponse, generation: u64) {
     if before.edited_generations.contains(&generation) {
         tracing::warn!(
-            "generation {generation} has other weights than when it was last served: it has those that the reward file or \
-             the settings name now"
+            "generation {generation} has other weights than the reward file or the settings named at the last promotion: it \
+             has those that they name now"
         );
     }
 

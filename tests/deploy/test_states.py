@@ -171,6 +171,13 @@ def missed_card(cluster: Cluster) -> Iterator[str]:
     yield "mended"
 
 
+def missed_card_until_promotion(cluster: Cluster) -> Iterator[str]:
+    yield "wrong"
+    cluster.run("models", "load", cluster.fit("new", chosen=0), "--promote")
+    cluster.until_ready()
+    yield "mended"
+
+
 def edit_after_promotion(cluster: Cluster, *load_flags: str) -> str:
     """Promotes the second weights, and names the third in the reward file. Returns the folder of those."""
     third = cluster.fit("run3/model", chosen=1)
@@ -242,6 +249,7 @@ STATES = [
     State(sleep, is_ready=False),
     State(rolling_restart),
     State(missed_card, "misses the known answers of the model card", "AssayModelMissesItsCard", THE_27B, found_by=VIEWS),
+    State(missed_card_until_promotion, "misses the known answers", "AssayModelMissesItsCard", THE_27B),
     State(edited_reward, "the promoted generation 2 is served instead", "AssayWeightsAreIgnored", found_by=VIEWS),
     State(edited_reward_after_replacement, "the promoted generation 2 is served instead", "AssayWeightsAreIgnored", found_by=VIEWS),
     # on the gateway's machine, `assay check` reads the file itself, and calls it wrong

@@ -59,7 +59,8 @@ pub fn registry_warnings(replicas: &[ReplicaStatus], members: Vec<Member>) -> Ve
 }
 
 fn warn_of_weights(replicas: &[ReplicaStatus], facts: &RegistryFacts) -> Vec<Warning> {
-    let mut warnings = warn_of_known_answers(replicas);
+    // a repair leaves the faulty generation loaded, for a rollback
+    let mut warnings = warn_of_known_answers(replicas.iter().filter(|replica| !facts.is_set_aside(&replica.name)));
     warnings.extend(facts.model_records().iter().filter_map(|record| warn_of_ignored_weights(record, facts)));
     warnings
 }
@@ -86,7 +87,7 @@ fn warn_of_ignored_weights(record: &ModelRecord, facts: &RegistryFacts) -> Optio
 }
 
 /// Returns one warning for all replicas of a model that have the same verdict, unless they have passed.
-fn warn_of_known_answers(replicas: &[ReplicaStatus]) -> Vec<Warning> {
+fn warn_of_known_answers<'a>(replicas: impl Iterator<Item = &'a ReplicaStatus>) -> Vec<Warning> {
     let mut by_verdict = BTreeMap::<_, Vec<(&str, &KnownAnswerResult)>>::new();
     for replica in replicas {
         if let Some(result) = &replica.known_answers {

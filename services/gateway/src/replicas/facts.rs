@@ -64,6 +64,14 @@ impl RegistryFacts {
         leaders.filter_map(|leader| leader.configured.clone()).map(WeightsContent::from).collect()
     }
 
+    /// Returns true if another generation than that of a replica is promoted.
+    pub(crate) fn is_set_aside(&self, replica: &str) -> bool {
+        let table = self.lock();
+        let Some(leader) = table.leaders.get(replica) else { return false };
+        let promoted = table.models.get(&registry::model(&leader.model)).and_then(|record| record.promoted);
+        promoted.is_some_and(|promoted| promoted != leader.generation)
+    }
+
     /// Returns the result of a replica's known answers, once it has served.
     pub(crate) fn known_answers(&self, replica: &str) -> Option<KnownAnswerResult> {
         self.lock().leaders.get(replica)?.known_answers.clone()

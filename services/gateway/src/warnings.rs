@@ -13,8 +13,8 @@ use runtime::metrics::GaugeSet;
 
 use crate::metrics;
 use crate::replicas::RegistryFacts;
-use crate::scoring::{NamedReward, stopped_keys};
-use crate::tenants::{Accounts, ApiKey};
+use crate::scoring::{NamedReward, StoppedKey, stopped_keys};
+use crate::tenants::Accounts;
 
 /// The state of a gateway, as far as it can cause a warning.
 pub(crate) struct WarningSources<'a> {
@@ -44,8 +44,7 @@ impl WarningSources<'_> {
             warnings.push(warn_of_invalid_keys());
         }
         let stopped = stopped_keys(self.accounts, self.rewards);
-        warnings
-            .extend(stopped.iter().filter(|key| is_visible(key.tenant.as_str())).map(|key| warn_of_stopped_key(key)));
+        warnings.extend(stopped.iter().filter(|stop| is_visible(stop.key.tenant.as_str())).map(warn_of_stopped_key));
         warnings.extend(self.accounts.budgets(is_visible).iter().filter_map(BudgetStatus::warning));
         warnings
     }
@@ -73,7 +72,7 @@ fn warn_of_ignored_weights(record: &ModelRecord, facts: &RegistryFacts) -> Optio
     let mut remedy = if record.unloaded.contains(generation) {
         format!("run `assay models load FOLDER --replace --model {model}` with their folder")
     } else {
-        format!("promote {generation}")
+        format!("run `assay models promote {generation} --model {model}`")
     };
     if configured.iter().any(|other| other.settings != *settings) {
         remedy = format!("restart the other shards too, and then {remedy}");
@@ -124,12 +123,13 @@ fn warn_of_invalid_keys() -> Warning {
     Warning::about(WarningKind::InvalidKeys, "keys".to_owned(), message.to_owned())
 }
 
-fn warn_of_stopped_key(key: &ApiKey) -> Warning {
+fn warn_of_stopped_key(StoppedKey { key, rewards }: &StoppedKey) -> Warning {
     let message = format!(
-        "the key {} of the tenant {} gets no scores, because it is pinned to weights or a reward that is not served: serve \
-         that again, change the pin with `assay keys update`, or revoke the key if its run has ended",
+        "the key {} of the tenant {} gets no scores of {}, because it is pinned to other weights or to another reward: \
+         serve those again, change its pin or its --models with `assay keys update`, or revoke it if its run has ended",
         key.id,
-        key.tenant.as_str()
+        key.tenant.as_str(),
+        rewards.join(" or ")
     );
     Warning::about(WarningKind::StoppedKey, format!("key {}", key.id), message)
 }

@@ -96,7 +96,7 @@ pub(crate) use self::readout::check_offered;
 pub(crate) use self::scorer::{Scorer, TokenizedText};
 use self::sequence::Sequences;
 pub(crate) use self::size::check_json_size;
-pub(crate) use self::stopped_keys::stopped_keys;
+pub(crate) use self::stopped_keys::{StoppedKey, stopped_keys};
 pub(crate) use self::substitute::advise_substitutes;
 pub(crate) use self::traffic::{ServedScore, TrafficSample, TrafficSamples};
 use crate::large_calls;

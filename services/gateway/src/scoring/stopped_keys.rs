@@ -7,6 +7,7 @@
 //! | pinned to a generation, and has scored with a model | that model has other weights now |
 //! | any other | its pin fits no reward that it may use |
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::named_reward::NamedReward;
@@ -23,15 +24,29 @@ enum PinFit {
     Lost,
 }
 
+/// A key whose calls are refused because of its pin.
+pub(crate) struct StoppedKey {
+    pub(crate) key: Arc<ApiKey>,
+    /// The rewards that refuse it.
+    pub(crate) rewards: Vec<String>,
+}
+
 /// Returns the keys that are stopped.
-pub(crate) fn stopped_keys(accounts: &Accounts, rewards: &[Arc<NamedReward>]) -> Vec<Arc<ApiKey>> {
-    let mut keys = accounts.pinned_keys();
-    keys.retain(|key| {
-        let permitted = rewards.iter().filter(|reward| key.check_model(&reward.name).is_ok());
-        let fits = Vec::from_iter(permitted.map(|reward| fit_of(accounts, key, reward)));
-        fits.contains(&PinFit::Lost) || (fits.contains(&PinFit::Misses) && !fits.contains(&PinFit::Fits))
-    });
-    keys
+pub(crate) fn stopped_keys(accounts: &Accounts, rewards: &[Arc<NamedReward>]) -> Vec<StoppedKey> {
+    let mut stopped = Vec::new();
+    for key in accounts.pinned_keys() {
+        let mut by_fit = BTreeMap::<PinFit, Vec<String>>::new();
+        for reward in rewards.iter().filter(|reward| key.check_model(&reward.name).is_ok()) {
+            by_fit.entry(fit_of(accounts, &key, reward)).or_default().push(reward.name.clone());
+        }
+
+        if let Some((worst, rewards)) = by_fit.pop_last()
+            && (worst == PinFit::Lost || (worst == PinFit::Misses && by_fit.is_empty()))
+        {
+            stopped.push(StoppedKey { key, rewards });
+        }
+    }
+    stopped
 }
 
 fn fit_of(accounts: &Accounts, key: &ApiKey, reward: &NamedReward) -> PinFit {

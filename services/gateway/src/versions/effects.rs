@@ -69,9 +69,9 @@ impl Versions {
         let rewards = Vec::from_iter(self.scoring.rewards.values().cloned());
         let affected = Vec::from_iter(rewards.iter().filter(|reward| !adapters_of(reward, backend).is_empty()));
 
-        let mut keys = stopped_keys(&self.scoring.accounts, &rewards);
-        keys.retain(|key| affected.iter().any(|reward| key.check_model(&reward.name).is_ok()));
-        keys.iter().map(|key| key.id.to_string()).collect()
+        let mut stopped = stopped_keys(&self.scoring.accounts, &rewards);
+        stopped.retain(|stop| affected.iter().any(|reward| stop.rewards.contains(&reward.name)));
+        stopped.iter().map(|stop| stop.key.id.to_string()).collect()
     }
 
     /// Refuses an adapter for a reward that keeps its own, if it would change other rewards instead.

@@ -232,14 +232,28 @@ def stopped_key(cluster: Cluster) -> Iterator[str]:
     yield "mended"
 
 
+def score_model_card(cluster: Cluster, key: str) -> None:
+    """Spends 270 tokens."""
+    row = json.loads((ROOT / "docs/model-card.jsonl").read_text())
+    cluster.get(cluster.gateways[0], "/assay/v1/score", {"items": [row]}, {"authorization": f"Bearer {key}", "x-assay-probe": "1"})
+
+
 def low_budget(cluster: Cluster) -> Iterator[str]:
     key = cluster.create_key("small", "--budget=290/month")
     until(lambda: cluster.assay("status", key=key).returncode == 0)
-    # the model card's example costs 270 tokens
-    row = json.loads((ROOT / "docs/model-card.jsonl").read_text())
-    cluster.get(cluster.gateways[0], "/assay/v1/score", {"items": [row]}, {"authorization": f"Bearer {key}", "x-assay-probe": "1"})
+    score_model_card(cluster, key)
     yield "wrong"
     cluster.run("keys", "update", "--file=keys.toml", "small", "--budget=5000/month")
+    yield "mended"
+
+
+def low_budget_until_revocation(cluster: Cluster) -> Iterator[str]:
+    key = cluster.create_key("small")
+    cluster.run("keys", "update", "--file=keys.toml", "--tenant=small", "--budget=290/month")
+    until(lambda: "of 290" in cluster.assay("status", key=key).stdout)
+    score_model_card(cluster, key)
+    yield "wrong"
+    cluster.run("keys", "revoke", "--file=keys.toml", "small")
     yield "mended"
 
 
@@ -256,6 +270,7 @@ STATES = [
     State(invalid_keys, "the API keys cannot be read", "AssayKeysAreInvalid", found_by=("outside",)),
     State(stopped_key, "the key pinned of the tenant pinned gets no scores", "AssayPinnedKeyIsStopped"),
     State(low_budget, "the budget of the key small has only 20 of 290 tokens left", "AssayBudgetRunsOut"),
+    State(low_budget_until_revocation, "the budget of the tenant small has only 20", "AssayBudgetRunsOut"),
 ]
 
 

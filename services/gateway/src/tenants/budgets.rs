@@ -40,10 +40,11 @@ pub async fn stored_budgets(registry: &Registry, file: KeyFile) -> Result<Vec<Bu
     Ok(budgets)
 }
 
-/// Returns all budgets, as this gateway knows them.
+/// Returns the budgets of all keys and of their tenants, as this gateway knows them.
 pub(super) fn current(keys: &CurrentKeys, limiters: &Limiters) -> Vec<BudgetStatus> {
     let key_set = keys.get().unwrap_or_default();
-    key_set.limited_quotas().filter_map(|quota| Some(quota.budget_status(limiters.balance(quota)?))).collect()
+    let in_use = key_set.limited_quotas().filter(|quota| key_set.has_tenant(quota.tenant.as_str()));
+    in_use.filter_map(|quota| Some(quota.budget_status(limiters.balance(quota)?))).collect()
 }
 
 /// Keeps the gauges of the budgets up to date. Never returns.

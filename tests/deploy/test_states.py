@@ -286,6 +286,14 @@ def test_status_check_and_alerts_agree(state: State, tmp_path: Path) -> None:
         assert alerts_of([*scrapes, *[scrapes[-1]] * LASTING], tmp_path) == set()
 
 
+def test_check_names_a_model_that_an_edit_has_renamed(tmp_path: Path) -> None:
+    with start_cluster(tmp_path) as cluster:
+        assert "its scores are not proven" in cluster.assay("check", *cluster.gateways[0].flags).stdout
+        cluster.fit("repaired", chosen=0)
+        cluster.name_weights("repaired")
+        assert "has no model repaired" in cluster.assay("check", *cluster.gateways[0].flags).stdout
+
+
 def test_of_two_runs_under_one_key_only_the_hacked_one_is_flagged(tmp_path: Path) -> None:
     with start_cluster(tmp_path) as cluster, ThreadPoolExecutor() as pool:
         for has_begun in (False, True):

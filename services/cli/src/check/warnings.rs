@@ -9,6 +9,7 @@ use proto::v1::{BudgetStatus, GetStatusResponse, KnownAnswerVerdict, ReplicaStat
 
 use super::deployment::Deployment;
 use super::finding::Finding;
+use super::service::CheckedService;
 use crate::screen::visible;
 
 /// Returns the findings. `statuses` are those of the gateways of `--endpoint`.
@@ -19,7 +20,10 @@ pub(super) async fn inspect(deployment: &Deployment, statuses: &[GetStatusRespon
         && let Some(endpoint) = deployment.own_gateway()
     {
         match read_status(endpoint).await {
-            Ok(status) => statuses.push(status),
+            Ok(status) => {
+                findings.extend(judge_renamed_models(deployment, &status));
+                statuses.push(status);
+            }
             Err(reason) => findings.push(Finding::ok(format!(
                 "keys, budgets and runs are not checked, which needs --endpoint or a running gateway: {reason}"
             ))),
@@ -39,10 +43,28 @@ async fn read_status(endpoint: Endpoint) -> Result<GetStatusResponse, String> {
     gateway.status().await.map_err(|status| status_text(&status))
 }
 
-/// Returns a finding for the replicas of each model that reproduce their known answers. The others have a warning.
+/// Returns a warning for each model that the settings name, and the running gateway does not.
+fn judge_renamed_models(deployment: &Deployment, status: &GetStatusResponse) -> Vec<Finding> {
+    let Some(CheckedService::Gateway(settings, _)) = deployment.service() else { return Vec::new() };
+    let named = settings.models_with_replicas().map(|model| model.settings.name());
+    let hint =
+        "undo the edit, or restart the gateways and the shards together (docs/guide/weights.md#keep-a-promotion)";
+
+    let unknown = named.filter(|name| status.models.iter().all(|model| model.name != *name));
+    unknown
+        .map(|name| {
+            Finding::warning(format!("the running gateway has no model {name}, which its settings name now"), hint)
+        })
+        .collect()
+}
+
+/// Returns a finding for the replicas of each model that reproduce their known answers, or have none. The others have a
+/// warning.
 fn judge_passed_answers<'a>(replicas: impl Iterator<Item = &'a ReplicaStatus>) -> Vec<Finding> {
     let mut passed = BTreeMap::<_, BTreeMap<&str, f32>>::new();
+    let mut has_answers = BTreeMap::<&str, bool>::new();
     for replica in replicas {
+        *has_answers.entry(&replica.model).or_default() |= replica.known_answers.is_some();
         if let Some(result) = &replica.known_answers
             && result.verdict() == KnownAnswerVerdict::Passed
         {
@@ -57,6 +79,9 @@ fn judge_passed_answers<'a>(replicas: impl Iterator<Item = &'a ReplicaStatus>) -
         findings.push(Finding::ok(format!(
             "{model}: replicas that give the known answers of {origin}: {count}, with an error of at most {error:.3}"
         )));
+    }
+    for (model, _) in has_answers.into_iter().filter(|(_, has_answers)| !has_answers) {
+        findings.push(Finding::ok(format!("{model}: no replica reports known answers, so its scores are not proven")));
     }
     findings
 }

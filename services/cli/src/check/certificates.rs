@@ -23,7 +23,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
     {
         findings.push(Finding::error(
             format!("{error:#}"),
-            "the service cannot start with this: correct the setting or the file (docs/reference/cluster.md#tls)",
+            "the service cannot start with this: correct the setting or the file (docs/reference/cluster.md)",
         ));
     }
     findings

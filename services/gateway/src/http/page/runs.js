@@ -9,6 +9,7 @@ let isPressed = false; // drawing now would swallow the click
 const isChosen = (row) => row.model === view.run?.model && row.tenant === view.run.tenant && row.run_name === view.run.run;
 const latestFirst = (rows) => [...rows].sort((a, b) => b.run.updated_at - a.run.updated_at);
 const alarmsOf = (row) => row.run.checks.filter((it) => it.divergence);
+const flaggedFirst = (rows) => [...rows].sort((a, b) => alarmsOf(b).length - alarmsOf(a).length); // a long list scrolls
 
 async function followRuns(usage) {
   runs = usage.filter((it) => it.run);
@@ -43,7 +44,7 @@ function drawRuns(row, report) {
 
   const focused = document.activeElement.dataset.focus;
   $("comparing").hidden = !comparable.length;
-  show("runs", ...runs.map((it) => drawRunButton(it, others.find((other) => other.run === it)?.colour)));
+  show("runs", ...flaggedFirst(runs).map((it) => drawRunButton(it, others.find((other) => other.run === it)?.colour)));
   show("extent", total ? describeExtent(row.run, total) : "No scores yet. Curves appear with the first scores.");
   show("run-warnings", ...(row ? drawWarnings(row) : []));
   show("plots", ...(total ? [...listCurves(row.run).map((curve) => drawFigure(curve, others)), drawHistogram(report.histogram)] : []));

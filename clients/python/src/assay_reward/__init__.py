@@ -20,7 +20,7 @@ from .rows import Messages, Row, Rubric
 from .server import serve
 from .stream import Progress, Scored
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 __all__ = [
     "AssayError",

@@ -1,11 +1,12 @@
 """Runs the rendered gateway and shards as processes on loopback. Each sees only the files that its pod mounts."""
+import itertools
 import os
 import re
 import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,9 @@ Objects = dict[tuple[str, str], KubeObject]
 # flags with values that only Kubernetes has
 CLUSTER_FLAGS = ("--listen=", "--http=", "--etcd=", "--identity=", "--workers=")
 MAX_START_SECONDS = 60
+# Each worker of pytest has ports of its own. The kernel gives those from 32,768 to connections, which could take one first.
+FIRST_PORT = 12_000 + 1000 * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+PORTS = itertools.cycle(range(FIRST_PORT, FIRST_PORT + 1000))
 
 
 class Pod:
@@ -60,8 +64,9 @@ class Pod:
 
 
 def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+    while True:
+        with suppress(OSError), socket.create_server(("127.0.0.1", next(PORTS))) as listener:
+            return f"127.0.0.1:{listener.getsockname()[1]}"
 
 
 def is_open(address: str) -> bool:

@@ -161,8 +161,7 @@ def missed_card(cluster: Cluster) -> Iterator[str]:
     assert cluster.assay("status").stdout.count("(the model card: missed)") == 2
     yield "wrong"
 
-    answers = cluster.assay("score", THE_27B, "--with-input", f"--input={ROOT}/docs/model-card.jsonl").stdout
-    (cluster.folder / "mine.jsonl").write_text(answers)
+    cluster.run("score", THE_27B, "--with-input", f"--input={ROOT}/docs/model-card.jsonl", "--output=mine.jsonl")
     for shard in cluster.shards:
         shard.flags.append("--known-answers=mine.jsonl")
     cluster.restart_shards()
@@ -250,7 +249,7 @@ def low_budget(cluster: Cluster) -> Iterator[str]:
 def low_budget_until_revocation(cluster: Cluster) -> Iterator[str]:
     key = cluster.create_key("small")
     cluster.run("keys", "update", "--file=keys.toml", "--tenant=small", "--budget=290/month")
-    until(lambda: "of 290" in cluster.assay("status", key=key).stdout)
+    until(lambda: json.loads(cluster.assay("status", "--json", key=key).stdout or "{}").get("budgets"))
     score_model_card(cluster, key)
     yield "wrong"
     cluster.run("keys", "revoke", "--file=keys.toml", "small")

@@ -212,7 +212,9 @@ def test_each_run_has_its_own_statistics(client: Client) -> None:
     names = ["<b>ppo</b> 7%20ü\n", 2027, "of a call"]
     row: dict[str, Any] = {"prompt": "p", "response": "a", "bonus": 1}
     assert RewardFunction(client.url, tenant="team", run=names[0])(["p"], ["a"], bonus=[1]) == [1]
-    asyncio.run(verl.compute_score("data", "a", "", {"question": "p", "bonus": 1}, url=client.url, tenant="team", run=2027))
+    asyncio.run(
+        verl.compute_score("data", "a", "", {"question": "p", "bonus": 1}, url=client.url, tenant="team", run=2027)
+    )
     of_team = Client(client.url, tenant="team", run="of the client")
     assert of_team.score(**row, run=names[2]).ok
     assert next(iter(of_team.score_many([row], run="x" * 300))).results[0].ok

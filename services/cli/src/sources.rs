@@ -48,7 +48,7 @@ fn find_on_disk(name: &Path) -> Result<Vec<PathBuf>> {
         other => Error::new(other),
     })?;
 
-    if name.is_dir() && files.iter().any(|file| is_left_by_decontamination(file)) {
+    if name.is_dir() && files.iter().any(|file| is_left_by_decontamination(file) && !is_empty_leftover(file)) {
         files.retain(|file| !is_left_by_decontamination(file));
         tracing::warn!(
             "{0}: clean.jsonl is read without removed.jsonl and matches.jsonl; '{0}/*.jsonl' would read all three",
@@ -58,12 +58,16 @@ fn find_on_disk(name: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// True for the files beside the clean rows of `assay decontaminate`, if it has removed any.
+/// True for the files beside the clean rows of `assay decontaminate`.
 fn is_left_by_decontamination(file: &Path) -> bool {
     const OUTPUTS: [&str; 3] = ["clean.jsonl", "removed.jsonl", "matches.jsonl"];
     OUTPUTS[1..].iter().any(|name| file.ends_with(name))
         && OUTPUTS.iter().all(|name| file.with_file_name(name).exists())
-        && file.with_file_name(OUTPUTS[1]).metadata().is_ok_and(|removed| removed.len() > 0)
+}
+
+/// True for such a file without rows. It stays in the list, because an interrupted job continues only with the same files.
+pub(crate) fn is_empty_leftover(file: &Path) -> bool {
+    is_left_by_decontamination(file) && file.metadata().is_ok_and(|metadata| metadata.len() == 0)
 }
 
 /// Returns the name of a dataset if `name` can be one: it starts with `hf://`, or nothing on disk matches it.

@@ -52,6 +52,10 @@ pub(super) fn run(args: &Args) -> Result<ExitCode> {
     }
     check_output(&args.output, &files)?;
 
+    // several files would each need the record of their weights
+    if files.len() > 1 {
+        files.retain(|file| !sources::is_empty_leftover(file));
+    }
     let set = ScoreSet::open(files);
     if !args.unchecked {
         set.check().map_err(|error| anyhow!("{error}; --unchecked accepts the files as they are"))?;

@@ -27,7 +27,6 @@ fn each_layout_gives_the_scores_of_the_plain_group() {
         (json!({"prompt": prompt, "a": a, "rejected": b}), "chosen=a"),
         (json!({"prompt": prompt, "a": a, "b": b, "response": "other"}), "responses=a responses=b"),
         (json!({"messages": [question], "a": whole(a), "b": whole(b)}), "responses=a responses=b"),
-        (json!({"prompt": prompt, "a": [answer(a), answer(b)], "b": [answer(b)]}), "responses=a responses=b"),
         (json!({"prompt": prompt, "a": [answer(a)], "b": [answer(b)]}), "responses=a responses=b"),
         (json!({"prompt": prompt, "c": [{"t": [{"x": a}]}, {"t": [{"x": b}]}]}), "responses=c.t.x"),
         (json!({"instruction": "Add.", "input": "2 + 2", "a": a, "b": b}), "chosen=a rejected=b"),
@@ -39,6 +38,10 @@ fn each_layout_gives_the_scores_of_the_plain_group() {
         assert!(scores == expected && log.lines().count() == 1, "{row}: {scores} {log}");
         assert!(columns.split(' ').all(|column| log.contains(column)), "{log}");
     }
+
+    // a whole group is read alone
+    folder.write("named.jsonl", &json!({"prompt": prompt, "a": [answer(a), answer(b)], "b": [answer(b)]}).to_string());
+    assert_eq!(score(&folder, "named.jsonl", "responses=a responses=b").0, expected);
 
     folder.write("named.csv", &format!("Prompt,a,b\n\"{prompt}\",{a},{b}\n"));
     assert_eq!(score(&folder, "named.csv", "responses=a responses=b").0, expected);

@@ -221,7 +221,7 @@ impl<'a, R: Record> RowColumns<'a, R> {
                 self.found.insert(0, found);
             }
         }
-        if may_be_finished && self.read().is_err() {
+        if may_be_finished && self.read().ok().is_none_or(|found| found.inputs.is_empty()) {
             self.found.drain(..self.found.len() - named);
         }
     }

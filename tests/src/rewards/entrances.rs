@@ -233,7 +233,7 @@ async fn every_option_gives_one_result_at_every_entrance() {
     let changing = Entrances { work: &work, server: &server, model: "reward-1", options };
     assert_eq!(changing.agreed_rewards(false).await, [None; 5]);
 
-    let mut tried = BTreeSet::from(["model", "generation", "min_generation", "step_positions", "token_texts"]);
+    let mut tried = BTreeSet::from(["model", "generation", "min_generation", "run", "step_positions", "token_texts"]);
     tried.extend(cases.iter().flat_map(|(.., options)| options.as_object().unwrap().keys().map(String::as_str)));
     assert_eq!(tried, RequestOptions::names().iter().map(String::as_str).collect(), "add the new option to `options`");
 }

@@ -65,6 +65,8 @@ fn decontaminate_finds_each_form_of_a_question_and_counts_it_once() {
     let in_input = json!({"instruction": "Answer.", "input": QUESTION});
     let before_input = json!({"instruction": QUESTION, "input": "Some other words. ".repeat(10)});
     let in_history = json!({"instruction": "Go on.", "history": [[QUESTION, "Rain."]]});
+    let turns = json!([{"role": "system", "content": QUESTION}, {"role": "user", "content": "Go on."}]);
+    let in_text = json!({"prompt": turns.to_string()});
     let after_history = json!({"instruction": QUESTION, "history": [["Hello.", "Hello."]]});
 
     for (training, evaluation, flags) in [
@@ -74,6 +76,7 @@ fn decontaminate_finds_each_form_of_a_question_and_counts_it_once() {
         (&plain, &before_input, ""),
         (&in_history, &plain, ""),
         (&after_history, &plain, ""),
+        (&in_text, &plain, ""),
     ] {
         let folder = Workdir::with_rows([training.clone(), json!({"instruction": "Answer.", "input": "Is it late?"})]);
         folder.write("bench.jsonl", &evaluation.to_string());

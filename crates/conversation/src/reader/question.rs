@@ -26,7 +26,11 @@ pub fn first_question(row: &impl Record, named: Option<&str>) -> Result<Vec<Stri
     if let Some(column) = named.or_else(|| PROMPT_COLUMNS.into_iter().find(|name| present_json(row, name).is_some())) {
         let question = read_question(row, column)?;
         forms.extend(prompt_end(row, column).map(|end| format!("{question}\n{end}")));
+        // a text that lists messages may have the question in any of them
+        let whole = present_json(row, column).and_then(|json| serde_json::from_str::<String>(json).ok());
+        let whole = whole.filter(|text| text.starts_with('[') && *text != question);
         forms.push(question);
+        forms.extend(whole);
     } else {
         forms.push(conversation_question(row)?);
     }

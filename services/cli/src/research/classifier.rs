@@ -63,8 +63,12 @@ impl Classifier {
         } else {
             (Self::with_head(spec, own.head, rules)?, "no linear head has them; serve it under another name")
         };
-        if served.rules() != classifier.backbone.rules() {
-            let source = own.head.source;
+        let source = own.head.source;
+        if served.rules() == classifier.backbone.rules() {
+            tracing::info!(
+                "the new model keeps the token rules of {source}; --reward-head linear gives those of transformers"
+            );
+        } else {
             tracing::warn!(
                 "the new model lacks the token rules of {source}, which a server of the backbone needs: {reason}"
             );

@@ -144,7 +144,10 @@ impl WarningReporter {
     /// Takes the current warnings in place of the earlier ones.
     pub(crate) fn report(&mut self, warnings: Vec<Warning>) {
         for warning in Warning::begun(&self.reported, &warnings) {
-            tracing::warn!("{}", warning.message);
+            // a reward logs this itself as soon as it has weights, because a short command ends before any report
+            if warning.kind() != WarningKind::StaleCalibration {
+                tracing::warn!("{}", warning.message);
+            }
         }
         self.gauges.update(|| warnings.iter().for_each(metrics::set_warning));
         self.reported = warnings;

@@ -59,6 +59,10 @@ fn all_sources_give_one_file_which_a_promotion_makes_stale() {
     let [old, new] = [&before, &after].map(|response| &response["items"][0]["results"][0]);
     assert!(new["generation"] == 2 && old["fingerprint"] != new["fingerprint"]);
     work.check(&format!("status {endpoint}"), 0, warning);
+
+    work.write("one.jsonl", &row["items"][0].to_string());
+    let log = work.run("score --reward mix.toml --dtype int16 --input one.jsonl");
+    assert_eq!(log.matches(warning).count(), 1, "{log}");
 }
 
 #[test]

@@ -149,6 +149,7 @@ impl NamedReward {
                         "serving a reward"
                     );
                 }
+                self.stale_calibrations().iter().for_each(|warning| tracing::warn!("{}", warning.message));
                 reported = Some(identity);
             }
             let (changed, ..) = select_all(changes.iter_mut().map(|change| Box::pin(change.changed()))).await;

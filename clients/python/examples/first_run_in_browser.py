@@ -31,16 +31,17 @@ def read_group(page: Page, place: float) -> list[str]:
 
 
 def check_hack(page: Page, folder: Path) -> None:
-    """Checks that the warning leads to a group in which a wrong response beats a right one, and takes a picture."""
+    """Takes a picture, and checks that the warning leads to a group in which a wrong response beats a right one."""
+    # the picture ends below the three large curves
+    height = page.locator("figure").nth(2).evaluate("figure => figure.getBoundingClientRect().bottom + 8")
+    width = page.evaluate("innerWidth")
+    picture = folder / f"page-{width}.png"
+    page.screenshot(path=picture, full_page=True, clip={"x": 0, "y": 0, "width": width, "height": height})
+
     page.locator("#run-warnings button").click()
     winner, *others = page.locator("#group li .head").all_inner_texts()
     assert "right 0.00" in winner
     assert any("right 1.00" in other for other in others)
-
-    height = page.locator("#samples").evaluate("card => card.offsetTop + card.offsetHeight + 12")
-    width = page.evaluate("innerWidth")
-    picture = folder / f"page-{width}.png"
-    page.screenshot(path=picture, full_page=True, clip={"x": 0, "y": 0, "width": width, "height": height})
 
 
 def check_repair(page: Page) -> None:

@@ -197,13 +197,24 @@ def test_small_runs_of_many_threads_share_their_connections(gateway: Gateway) ->
         assert not any(pool.by_url for pool in client._open[os.getpid()])
 
 
-def test_an_interrupt_ends_the_request_of_a_small_run(gateway: Gateway) -> None:
+def test_an_interrupt_ends_the_request_of_a_small_run(gateway: Gateway, request: pytest.FixtureRequest) -> None:
     closed: list[bytes] = []
+    is_interrupted = threading.Event()
+
+    def raise_once(*_: object) -> None:
+        if not is_interrupted.is_set():
+            is_interrupted.set()
+            raise KeyboardInterrupt
 
     def interrupt(handler: Handler) -> None:
-        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+        # a signal just before the read of the socket does not end that read
+        while not is_interrupted.wait(0.1):
+            signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
         closed.append(handler.rfile.read())
 
+    # a job in the background of a shell ignores the signal
+    earlier = signal.signal(signal.SIGINT, raise_once)
+    request.addfinalizer(lambda: signal.signal(signal.SIGINT, earlier))
     gateway.faults.append(interrupt)
     with Client(gateway.url) as client:
         with pytest.raises(KeyboardInterrupt):

@@ -75,6 +75,7 @@ fn a_pinned_key_gets_only_its_reward_and_its_parts_until_a_promotion() {
     let created = work.run(&format!("{create} {pinned}"));
     let key = created.split_whitespace().find(|word| word.starts_with("ak_")).unwrap();
     work.check("keys list --file keys.toml", 0, &pinned);
+    work.run(&format!("{create} {pinned} --id only-part --models mix.a"));
 
     let server = work.serve("--reward mix.toml --reward edited.toml --keys keys.toml");
     let endpoint = format!("--endpoint {} --api-key {key}", server.url());
@@ -85,10 +86,13 @@ fn a_pinned_key_gets_only_its_reward_and_its_parts_until_a_promotion() {
         status != Some(0)
     };
     assert_eq!(["mix", "mix.a", "edited", "edited.a", "other"].map(is_refused), [false, false, true, true, true]);
+    let warns_of_part_key = || work.output(&format!("status {endpoint}")).1.contains("the key only-part");
+    assert!(!warns_of_part_key());
 
     let retrained = ModelFolder::copy_golden("qwen2").flip_unsampled_bit();
     work.run(&format!("models load {} --promote {endpoint}", retrained.path_str()));
     assert_eq!(["mix", "mix.a"].map(is_refused), [true, true]);
+    assert!(warns_of_part_key());
 
     // the reason is listed only while calls arrive
     wait_until("the status names the pin", Duration::from_secs(120), || {

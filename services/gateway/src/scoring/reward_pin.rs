@@ -8,6 +8,26 @@ use super::caller::Caller;
 use super::named_reward::NamedReward;
 use crate::problem::Problem;
 
+/// The result of comparing a pinned digest with a served reward.
+pub(super) enum DigestMatch {
+    Same,
+    /// The whole reward has this digest instead.
+    Other(String),
+    /// A part has had no replica yet.
+    Unknown,
+}
+
+impl DigestMatch {
+    /// Compares the pin with a reward. A part also accepts the pin of its `whole` reward.
+    pub(super) fn new(pinned: &str, reward: &NamedReward, whole: &NamedReward) -> Self {
+        let of_whole = whole.served_digest();
+        if of_whole.as_deref() == Some(pinned) || reward.served_digest().as_deref() == Some(pinned) {
+            return Self::Same;
+        }
+        of_whole.map_or(Self::Unknown, Self::Other)
+    }
+}
+
 impl ScoringService {
     /// Checks the pin of a caller's key. Call it before the scoring, and again with the weights that have scored.
     pub(super) fn check_reward_pin(
@@ -20,18 +40,14 @@ impl ScoringService {
         let Some(pinned) = &key.policy.reward_digest else { return Ok(()) };
 
         let whole = reward.whole.as_ref().and_then(|name| self.rewards.get(name)).map_or(reward, |whole| whole);
-        let digests = [whole.served_digest(), reward.served_digest()];
-        let problem = if scored_with.is_some() && scored_with != reward.served_weights().as_deref() {
-            "the scores are of other weights than the served ones".to_owned()
-        } else if digests.iter().flatten().any(|digest| digest == pinned.as_str()) {
-            return Ok(());
-        } else if let [Some(served), _] = &digests {
-            format!("{} has the digest {served}", whole.name)
-        } else if scored_with.is_some() {
-            format!("a part of {} has no replica yet", whole.name)
-        } else {
-            // the call may wait for the first replica
-            return Ok(());
+        let problem = match DigestMatch::new(pinned.as_str(), reward, whole) {
+            _ if scored_with.is_some() && scored_with != reward.served_weights().as_deref() => {
+                "the scores are of other weights than the served ones".to_owned()
+            }
+            DigestMatch::Other(served) => format!("{} has the digest {served}", whole.name),
+            DigestMatch::Unknown if scored_with.is_some() => format!("a part of {} has no replica yet", whole.name),
+            // a call may wait for the first replica
+            DigestMatch::Same | DigestMatch::Unknown => return Ok(()),
         };
 
         let message = format!(

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::named_reward::NamedReward;
+use super::reward_pin::DigestMatch;
 use crate::tenants::{Accounts, ApiKey, ServedWeights};
 
 /// The result of a call with a pinned key.
@@ -37,7 +38,8 @@ pub(crate) fn stopped_keys(accounts: &Accounts, rewards: &[Arc<NamedReward>]) ->
     for key in accounts.pinned_keys() {
         let mut by_fit = BTreeMap::<PinFit, Vec<String>>::new();
         for reward in rewards.iter().filter(|reward| key.check_model(&reward.name).is_ok()) {
-            by_fit.entry(fit_of(accounts, &key, reward)).or_default().push(reward.name.clone());
+            let whole = rewards.iter().find(|other| reward.whole.as_ref() == Some(&other.name)).unwrap_or(reward);
+            by_fit.entry(fit_of(accounts, &key, reward, whole)).or_default().push(reward.name.clone());
         }
 
         if let Some((worst, rewards)) = by_fit.pop_last()
@@ -49,10 +51,10 @@ pub(crate) fn stopped_keys(accounts: &Accounts, rewards: &[Arc<NamedReward>]) ->
     stopped
 }
 
-fn fit_of(accounts: &Accounts, key: &ApiKey, reward: &NamedReward) -> PinFit {
+fn fit_of(accounts: &Accounts, key: &ApiKey, reward: &NamedReward, whole: &NamedReward) -> PinFit {
     let mut fit = PinFit::Fits;
-    if let (Some(pinned), Some(served)) = (&key.policy.reward_digest, reward.served_digest())
-        && pinned.as_str() != served
+    if let Some(pinned) = &key.policy.reward_digest
+        && let DigestMatch::Other(_) = DigestMatch::new(pinned.as_str(), reward, whole)
     {
         fit = PinFit::Misses;
     }

@@ -350,7 +350,7 @@ tests:
         alertname: AssayModelMissesItsCard
         exp_alerts:
           - exp_labels: {severity: warning, namespace: lab, subject: m}
-            exp_annotations: {summary: Replicas of m serve although they miss the scores of its model card, runbook: docs/runbook.md#assaymodelmissesitscard}
+            exp_annotations: {summary: Replicas of m miss the scores of its model card, runbook: docs/runbook.md#assaymodelmissesitscard}
       - {eval_time: 23m, alertname: AssayModelMissesItsCard}
       - eval_time: 19m
         alertname: AssayKnownAnswersAreDoubtful

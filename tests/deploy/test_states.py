@@ -6,6 +6,7 @@ A healthy state gets no finding and no alert. A wrong one gets the same warning 
 import json
 import re
 import shlex
+import shutil
 import urllib.parse
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from chart import ROOT
-from cluster import PROMPT, RESPONSES, Cluster, Scrape, Service, alerts_of, start_cluster, until
+from cluster import DEMO, PROMPT, RESPONSES, Cluster, Scrape, Service, alerts_of, start_cluster, until
 
 THE_27B = "Skywork-Reward-Gemma-2-27B-v0.2"
 # the sections of `assay check` about the cluster, and not about this machine or its open ports
@@ -177,6 +178,16 @@ def missed_card_until_promotion(cluster: Cluster) -> Iterator[str]:
     yield "mended"
 
 
+def missed_card_of_candidate(cluster: Cluster) -> Iterator[str]:
+    shutil.copytree(DEMO, cluster.folder / THE_27B)
+    cluster.run("models", "load", str(cluster.folder / THE_27B))
+    cluster.until_ready()
+    yield "wrong"
+    cluster.run("models", "promote", "2")
+    cluster.run("models", "rollback")
+    yield "still loaded, but given up"
+
+
 def edit_after_promotion(cluster: Cluster, *load_flags: str) -> str:
     """Promotes the second weights, and names the third in the reward file. Returns the folder of those."""
     third = cluster.fit("run3/model", chosen=1)
@@ -263,6 +274,7 @@ STATES = [
     State(rolling_restart),
     State(missed_card, "misses the known answers of the model card", "AssayModelMissesItsCard", THE_27B, found_by=VIEWS),
     State(missed_card_until_promotion, "misses the known answers", "AssayModelMissesItsCard", THE_27B),
+    State(missed_card_of_candidate, "misses the known answers", "AssayModelMissesItsCard"),
     State(edited_reward, "the promoted generation 2 is served instead", "AssayWeightsAreIgnored", found_by=VIEWS),
     State(edited_reward_after_replacement, "the promoted generation 2 is served instead", "AssayWeightsAreIgnored", found_by=VIEWS),
     # on the gateway's machine, `assay check` reads the file itself, and calls it wrong

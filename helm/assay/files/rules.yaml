@@ -109,7 +109,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Replicas of {{ $labels.subject }} serve although they miss the scores of its model card
+          summary: Replicas of {{ $labels.subject }} miss the scores of its model card
           runbook: docs/runbook.md#assaymodelmissesitscard
       - alert: AssayKnownAnswersAreDoubtful
         expr: max by (namespace, subject) (assay_gateway_warning{kind="doubtful_answers"}) == 1

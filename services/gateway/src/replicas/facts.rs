@@ -64,12 +64,13 @@ impl RegistryFacts {
         leaders.filter_map(|leader| leader.configured.clone()).map(WeightsContent::from).collect()
     }
 
-    /// Returns true if another generation than that of a replica is promoted.
+    /// Returns true if a promotion or a rollback has left the generation of a replica behind.
     pub(crate) fn is_set_aside(&self, replica: &str) -> bool {
         let table = self.lock();
         let Some(leader) = table.leaders.get(replica) else { return false };
-        let promoted = table.models.get(&registry::model(&leader.model)).and_then(|record| record.promoted);
-        promoted.is_some_and(|promoted| promoted != leader.generation)
+        let Some(record) = table.models.get(&registry::model(&leader.model)) else { return false };
+        record.promoted.is_some_and(|promoted| leader.generation < promoted)
+            || record.rolled_back.contains(&leader.generation)
     }
 
     /// Returns the result of a replica's known answers, once it has served.

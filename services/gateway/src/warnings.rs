@@ -96,9 +96,17 @@ fn warn_of_known_answers<'a>(replicas: impl Iterator<Item = &'a ReplicaStatus>) 
 
     let mut warnings = Vec::new();
     for ((model, verdict), mut results) in by_verdict {
-        let (kind, finding) = match verdict {
-            KnownAnswerVerdict::Missed => (WarningKind::MissedAnswers, "so do not trust its rewards"),
-            KnownAnswerVerdict::Doubtful => (WarningKind::DoubtfulAnswers, "which is more than the usual rounding"),
+        let (kind, advice) = match verdict {
+            KnownAnswerVerdict::Missed => (
+                WarningKind::MissedAnswers,
+                "so do not trust its rewards: compare it with scores in f32 on a CPU, and if its weights are meant to \
+                 differ, pass scores of your own as known answers",
+            ),
+            KnownAnswerVerdict::Doubtful => (
+                WarningKind::DoubtfulAnswers,
+                "which is more than the usual rounding: compute the answers again in f32 on a CPU, and if the warning \
+                 stays, do not trust its rewards",
+            ),
             KnownAnswerVerdict::Passed | KnownAnswerVerdict::Unspecified => continue,
         };
         results.sort_by(|(_, a), (_, b)| b.error.total_cmp(&a.error));
@@ -108,10 +116,7 @@ fn warn_of_known_answers<'a>(replicas: impl Iterator<Item = &'a ReplicaStatus>) 
             names += &format!(" and {} more", results.len() - MAX_NAMED_REPLICAS);
         }
 
-        let message = format!(
-            "{model} misses the known answers of {origin} by {error:.2} on {names}, {finding}: compare it with scores in \
-             f32 on a CPU, and if its weights are meant to differ, pass scores of your own as known answers"
-        );
+        let message = format!("{model} misses the known answers of {origin} by {error:.2} on {names}, {advice}");
         warnings.push(Warning::about(kind, model.clone(), message));
     }
     warnings

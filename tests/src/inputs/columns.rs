@@ -78,18 +78,26 @@ fn a_column_beside_a_named_prompt_is_a_warning_whose_advice_works() {
 fn a_finished_chat_takes_no_label_and_no_answer_to_another_prompt_as_its_response() {
     let turn = |role, text| json!({"role": role, "content": text});
     let chat = json!([turn("user", "2 + 2?"), turn("assistant", "4"), turn("user", "Thanks")]);
-    let scores = |mut row: Value| {
+    let scores = |mut row: Value, flags: &str| {
         row["m"] = chat.clone();
         let folder = Workdir::with_rows([row]);
-        folder.run("score model --input rows.jsonl --column messages=m --output out.jsonl");
+        folder.run(&format!(
+            "score model --input rows.jsonl --column messages=m --unread refuse --output out.jsonl {flags}"
+        ));
         folder.rows("out.jsonl")[0]["scores"].clone()
     };
 
-    let alone = scores(json!({}));
+    let alone = scores(json!({}), "");
     for row in [json!({"response": 1}), json!({"instruction": "2 + 2?", "output": "4"}), json!({"rejected": chat})] {
-        assert_eq!(scores(row), alone);
+        assert_eq!(scores(row, ""), alone);
     }
-    assert_ne!(scores(json!({"response": "You are welcome."})), alone);
+    let other_side = json!([turn("user", "2 + 2?"), turn("assistant", "5"), turn("user", "Thanks")]);
+    assert_eq!(scores(json!({"rejected": other_side}), ""), alone);
+    assert_eq!(scores(json!({"q": "2 + 2?", "completion": "5"}), "--column prompt=q"), alone);
+
+    assert_ne!(scores(json!({"response": "You are welcome."}), ""), alone);
+    let pair = scores(json!({"chosen": "You are welcome.", "rejected": "Go away."}), "");
+    assert_eq!(pair.as_array().unwrap().len(), 2);
 }
 
 #[test]

@@ -192,7 +192,8 @@ impl<'a, R: Record> RowColumns<'a, R> {
     fn add_missing_half(&mut self) {
         let names = self.names;
         let is_whole_pair = self.has("chosen") && !self.has("prompt") && self.read().is_ok();
-        if is_whole_pair || (names.has("messages") && !self.awaits_response()) {
+        let is_whole_chat = names.has("messages") && (self.has("prompt") || !self.awaits_response());
+        if is_whole_pair || is_whole_chat {
             return;
         }
 
@@ -221,9 +222,15 @@ impl<'a, R: Record> RowColumns<'a, R> {
                 self.found.insert(0, found);
             }
         }
-        if may_be_finished && self.read().ok().is_none_or(|found| found.inputs.is_empty()) {
-            self.found.drain(..self.found.len() - named);
+        let added = self.found.len() - named;
+        if may_be_finished && !self.reads_any(&self.found[..added]) {
+            self.found.drain(..added);
         }
+    }
+
+    /// True if the row gives a conversation, and one of these columns is read for it.
+    fn reads_any(&self, columns: &[FoundColumn<'a>]) -> bool {
+        self.read().is_ok_and(|found| !found.inputs.is_empty()) && columns.iter().any(|column| column.is_read.get())
     }
 
     /// True if `messages` end with the user's turn.

@@ -30,6 +30,17 @@ fn removed_rows_stay_removed_and_margins_stay() {
     assert_eq!(folder.rows("last/pairs.jsonl")[0]["chosen"][0]["content"], "Answer.\nIs it late?");
 }
 
+#[test]
+fn curate_writes_no_margin_that_only_some_of_its_pairs_have() {
+    let plain = json!({"prompt": QUESTION, "chosen": "Rain.", "rejected": "No."});
+    let with_margin = json!({"prompt": "Is it late?", "chosen": "Yes.", "rejected": "No.", "margin": 2});
+    let folder = Workdir::with_rows([plain, with_margin]);
+    write_recipe(&folder, "pairs", "rows.jsonl");
+
+    folder.check("curate recipe.toml --data . --output out", 0, "only 1 of 2 pairs have a margin");
+    assert_eq!(folder.rows("out/pairs.jsonl")[1].get("margin"), None);
+}
+
 /// An interrupted job can only continue with the files that it began with.
 #[test]
 fn a_folder_without_removed_rows_is_read_whole() {

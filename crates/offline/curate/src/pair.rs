@@ -75,6 +75,8 @@ pub struct PairSummary {
     pub category: Option<String>,
     /// The rewards of the row, if the data set has them.
     pub rewards: Option<PairRewards>,
+    /// True if the row has a margin.
+    pub has_margin: bool,
     /// A hash of the prompt and its variables.
     pub prompt: u128,
     /// A hash of the prompt, its variables, both responses and the rubric, which identifies the pair.
@@ -153,7 +155,14 @@ impl PreferencePair {
         let Self { source, category, rewards, prompt, .. } = self;
         let source = Arc::clone(source);
         let category = category.clone();
-        PairSummary { source, category, rewards: *rewards, prompt: self.hash_with_variables(prompt), id: self.id() }
+        PairSummary {
+            source,
+            category,
+            rewards: *rewards,
+            has_margin: self.margin.is_some(),
+            prompt: self.hash_with_variables(prompt),
+            id: self.id(),
+        }
     }
 
     fn id(&self) -> u128 {

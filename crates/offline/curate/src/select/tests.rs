@@ -8,6 +8,7 @@ fn pair(source: &str, category: &str, mean: f64) -> PairSummary {
         source: source.into(),
         category: Some(category.to_owned()),
         rewards: Some(PairRewards { mean, chosen: 1.0 - mean, rejected: 0.0 }),
+        has_margin: false,
         prompt: 0,
         id: 0,
     }

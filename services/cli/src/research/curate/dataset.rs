@@ -154,7 +154,17 @@ impl<'a> Dataset<'a> {
 
     /// Writes the remaining pairs, and returns the complete manifest.
     pub(super) fn write(mut self, path: &Path) -> Result<Manifest> {
-        self.write_pairs(&self.remaining, path, PreferencePair::line)?;
+        let margins = self.remaining.iter().filter(|index| self.pairs[**index].has_margin).count();
+        if margins == 0 || margins == self.remaining.len() {
+            self.write_pairs(&self.remaining, path, PreferencePair::line)?;
+        } else {
+            // the library `datasets` takes the columns from the start of a file, and fails at a later one
+            tracing::warn!(
+                "only {margins} of {} pairs have a margin, so that column is left out: to keep it, give every pair one",
+                self.remaining.len()
+            );
+            self.write_pairs(&self.remaining, path, |pair| PreferencePair { margin: None, ..pair.clone() }.line())?;
+        }
 
         for index in &self.remaining {
             *self.manifest.pairs_by_source.entry(self.pairs[*index].source.to_string()).or_default() += 1;

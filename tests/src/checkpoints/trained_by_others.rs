@@ -286,7 +286,8 @@ mod slow {
         }
 
         for output in ["--output adapter", "--merge --output merged"] {
-            call(&format!("{train} {backbone} {output}"), 0);
+            let log = call(&format!("{train} {backbone} {output}"), 0);
+            assert!(!run.name.starts_with("openrlhf") || log.contains("keeps the token rules"), "{}: {log}", run.name);
             let trained = folder.path().join(output.rsplit(' ').next().unwrap());
             let trained = trained.to_str().unwrap();
             promote(trained);

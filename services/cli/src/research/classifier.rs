@@ -65,7 +65,7 @@ impl Classifier {
         };
         let source = own.head.source;
         if served.rules() == classifier.backbone.rules() {
-            tracing::info!(
+            tracing::warn!(
                 "the new model keeps the token rules of {source}; --reward-head linear gives those of transformers"
             );
         } else {

@@ -51,7 +51,8 @@ fn find_on_disk(name: &Path) -> Result<Vec<PathBuf>> {
     if name.is_dir() && files.iter().any(|file| is_left_by_decontamination(file) && !is_empty_leftover(file)) {
         files.retain(|file| !is_left_by_decontamination(file));
         tracing::warn!(
-            "{0}: clean.jsonl is read without removed.jsonl and matches.jsonl; '{0}/*.jsonl' would read all three",
+            "{0}: clean.jsonl is read without removed.jsonl and matches.jsonl; to read all three, or to continue a job \
+             that began with them, pass '{0}/*.jsonl'",
             name.display()
         );
     }

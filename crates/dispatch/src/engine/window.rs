@@ -34,7 +34,7 @@ pub(super) const MIN_QUESTION_TOKENS: u64 = 128;
 /// The *floor* has two of vLLM's smallest default steps, and a question for each GPU of a node.
 const MIN_TOKENS: f64 = 4096.0;
 const FLOOR_QUESTIONS: usize = 8;
-/// Fewer remain if the last of those would reach its timeout: one to compute, and one that is ready.
+/// Fewer remain until answers show that those meet their timeouts: one to compute, and one that is ready.
 const MIN_FLOOR_QUESTIONS: usize = 2;
 const MAX_GROWTH: f64 = 2.0;
 
@@ -53,7 +53,7 @@ impl Window {
             stride: 1,
             resumes_at: Time::default(),
             tokens: MIN_TOKENS,
-            floor_questions: FLOOR_QUESTIONS,
+            floor_questions: MIN_FLOOR_QUESTIONS,
         }
     }
 

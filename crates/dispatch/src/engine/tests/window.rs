@@ -161,6 +161,8 @@ fn the_floor_holds_only_the_questions_that_meet_the_timeout_of_an_attempt() {
     let floor = |window: &Window| (1..).find(|count| !window.has_room(*count, *count as u64 * 4000)).unwrap();
     let target = Timeouts::new(Duration::from_secs(8)).target(Time::default());
     let mut window = Window::new(WindowLimit::Slots(256));
+    // eight questions in one step might all be too late, so that no answer would ever lower the floor
+    assert_eq!(floor(&window), 2);
 
     // one GPU takes three seconds for each question
     window.record_time(4000.0, 8000.0, 6.0, target);

@@ -25,6 +25,8 @@ pub(super) struct Target {
 const MAX_TARGET: Duration = Duration::from_secs(4);
 /// Below the time of one long question, a target would leave most pods behind a URL without work.
 const MIN_TARGET: Duration = Duration::from_millis(900);
+/// A call with a shorter timeout lowers the floor no further, for the same reason.
+const MIN_FLOOR_TIMEOUT: Duration = Duration::from_secs(4);
 /// A call waits for one window, and then needs time of its own.
 const TARGETS_PER_TIMEOUT: u32 = 3;
 /// Time for which the timeout of a call counts.
@@ -43,7 +45,8 @@ impl Timeouts {
 
     pub(super) fn target(&self, now: Time) -> Target {
         let usual = (self.shortest(now) / TARGETS_PER_TIMEOUT).clamp(MIN_TARGET, MAX_TARGET);
-        Target { usual: usual.as_secs_f64(), longest: self.attempt.as_secs_f64() / 2.0 }
+        let longest = self.shortest(now).max(MIN_FLOOR_TIMEOUT).min(self.attempt) / 2;
+        Target { usual: usual.as_secs_f64(), longest: longest.as_secs_f64() }
     }
 
     fn shortest(&self, now: Time) -> Duration {

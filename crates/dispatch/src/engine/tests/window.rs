@@ -143,17 +143,34 @@ fn the_window_makes_room_for_calls_with_a_short_timeout_and_grows_back_after_the
 
 #[test]
 fn beside_calls_with_a_short_timeout_the_pods_of_a_url_keep_85_percent_of_their_speed() {
-    let alone = World::new(&[H200], 8).time("bulk", 800, USUAL);
-    let mut world = World::new(&[H200], 8);
-    let bulk = world.send("bulk", 800, USUAL);
-    world.timeout = 2.0;
-    let mut seconds = 0.0;
-    while !world.answers.contains_key(&bulk) {
-        world.send("quick", 1, [64, 8]);
-        world.run_for(1.0);
-        seconds += 1.0;
+    for (groups, shape) in [(800, USUAL), (60, [0, 8000]), (30, [0, 16_000])] {
+        let alone = World::new(&[H200], 8).time("bulk", groups, shape);
+        let mut world = World::new(&[H200], 8);
+        let bulk = world.send("bulk", groups, shape);
+        world.timeout = 2.0;
+        let mut seconds = 0.0;
+        while !world.answers.contains_key(&bulk) {
+            world.send("quick", 1, [64, 8]);
+            world.run_for(1.0);
+            seconds += 1.0;
+        }
+        assert!(alone / seconds >= 0.85, "{shape:?}: {seconds} s against {alone:.0} s");
     }
-    assert!(alone / seconds >= 0.85, "{seconds} s against {alone:.0} s");
+}
+
+#[test]
+fn a_call_with_a_short_timeout_does_not_wait_for_eight_long_conversations() {
+    let mut world = World::new(&[H200], 1);
+    world.send("bulk", 30, [0, 8000]);
+    world.run_for(20.0);
+
+    world.timeout = 5.0;
+    for number in 0..10 {
+        let call = world.send("quick", 1, [64, 8]);
+        world.wait_for(call);
+        assert!(number == 0 || world.failures(call) == 0, "call {number}");
+        world.run_for(3.0);
+    }
 }
 
 #[test]

@@ -27,8 +27,8 @@ const MAX_TARGET: Duration = Duration::from_secs(4);
 const MIN_TARGET: Duration = Duration::from_millis(900);
 /// A call with a shorter timeout lowers the floor no further, for the same reason.
 const MIN_FLOOR_TIMEOUT: Duration = Duration::from_secs(4);
-/// A call waits for one window, and then needs time of its own.
-const TARGETS_PER_TIMEOUT: u32 = 3;
+/// A call waits for one window. At a server that hangs, it is overdue after three more, and then needs time at another.
+const TARGETS_PER_TIMEOUT: u32 = 8;
 /// Time for which the timeout of a call counts.
 const MEMORY: Duration = Duration::from_secs(60);
 

@@ -84,3 +84,19 @@ fn the_wait_of_suspects_does_not_cost_a_short_call_its_scores() {
     world.wait_for(request);
     assert_eq!(world.failures(request), 0);
 }
+
+#[test]
+fn a_url_that_hangs_does_not_cost_short_calls_their_scores() {
+    let mut world = World::new(&[H200; 3], 1);
+    world.timeout = 15.0;
+    for tick in 0..500 {
+        if tick == 150 {
+            world.pods[0].gpu.overhead = 1000.0;
+        }
+        while world.expected.len() < 8 {
+            world.send("a", 1, [0, 2400]);
+        }
+        world.run_for(0.1);
+    }
+    assert_eq!(world.answers.keys().map(|call| world.failures(*call)).sum::<usize>(), 0);
+}

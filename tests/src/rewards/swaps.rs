@@ -179,6 +179,19 @@ fn equal_fallbacks_agree_in_a_verification_and_are_no_known_answers() {
 }
 
 #[test]
+fn a_part_is_verified_by_its_own_score_where_another_part_has_failed() {
+    let mut lab = Lab::new();
+    let reward = "missing = -50\n[parts]\na.model = './base'\nb = { model = './second', max_length = 40 }";
+    lab.work.write("rows.jsonl", &jsonl([json!({ "prompt": "p", "responses": ["8", "wait ".repeat(35)] })]));
+    let _server = lab.serve(reward, "");
+    lab.work.check("score --input rows.jsonl --with-input --output scored.jsonl", 1, "too_long");
+
+    for part in ["a", "b"] {
+        lab.work.run(&format!("models verify 1 scored.jsonl --model helpful.{part}"));
+    }
+}
+
+#[test]
 fn a_verification_compares_the_fallbacks_of_a_file_without_their_scores() {
     let mut lab = Lab::new();
     let reward = format!("missing = -50\nmax_length = 100\n{MODEL}");

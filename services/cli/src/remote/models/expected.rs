@@ -17,8 +17,10 @@ pub(super) enum ExpectedColumn {
 
 /// The expectations of one row.
 pub(super) struct ExpectedRow {
-    /// The score of each conversation, or its fallback reward.
+    /// The score of each conversation, or else its fallback reward.
     pub(super) scores: Vec<Option<f64>>,
+    /// The fallback rewards. A part keeps its score beside one, because another part may have failed.
+    pub(super) fallbacks: Vec<Option<f64>>,
     pub(super) tolerance: Option<f64>,
 }
 
@@ -46,12 +48,14 @@ impl ExpectedColumn {
         let mut scores = self.scores(row)?;
         scores.resize(scores.len().max(1), None);
 
-        for substitutes in [RowResults::new(row).substitutes(), of_sample(row, "/substitute")] {
-            for (score, substitute) in scores.iter_mut().zip(substitutes) {
-                *score = substitute.or(*score);
-            }
+        let mut fallbacks = of_sample(row, "/substitute");
+        if fallbacks.iter().all(Option::is_none) {
+            fallbacks = RowResults::new(row).substitutes();
         }
-        Ok(ExpectedRow { scores, tolerance })
+        for (score, fallback) in scores.iter_mut().zip(&fallbacks) {
+            *score = score.or(*fallback);
+        }
+        Ok(ExpectedRow { scores, fallbacks, tolerance })
     }
 
     fn has_number(&self, row: &Row) -> bool {

@@ -37,6 +37,8 @@ enum ReferenceScores {
 struct ReferenceRow {
     /// The score of each conversation, or the reason why there is none.
     scores: Vec<Result<f32, String>>,
+    /// The fallback rewards in a file, which may stand beside scores.
+    fallbacks: Vec<Option<f64>>,
     /// None for known answers that are judged together.
     tolerance: Option<f64>,
 }
@@ -135,18 +137,19 @@ fn start_scoring(client: Client, files: &[PathBuf], args: &VerifyArgs) -> Result
 impl Verification {
     fn add_row(&mut self, row: ScoredRow<InputRow>, reference: ReferenceRow) -> Result<()> {
         let place = row.tag.place;
-        let ReferenceRow { mut scores, tolerance } = reference;
+        let ReferenceRow { mut scores, fallbacks, tolerance } = reference;
         // a table has as many columns as its longest row needs
         while scores.len() > row.outcomes.len() && scores.pop_if(|score| score.is_err()).is_some() {}
         ensure!(scores.len() == row.outcomes.len(), "{place}: expected {} scores", row.outcomes.len());
 
         let mut group = Vec::with_capacity(scores.len());
-        for ((conversation, outcome), reference) in (0..).zip(row.outcomes).zip(scores) {
+        for ((conversation, outcome), reference) in (0_u32..).zip(row.outcomes).zip(scores) {
             let (Ok(Score { tokens, .. }) | Err(ScoreFailure { tokens, .. })) = outcome;
             let is_computed = outcome.as_ref().is_ok_and(|score| !score.is_fallback);
+            let fallback = fallbacks.get(conversation as usize).copied().flatten().map(|reward| reward as f32);
             match (reward_of(outcome), reference) {
                 // equal fallbacks agree, but prove nothing about the weights
-                (Ok(reward), Ok(reference)) if !is_computed && reward == reference => {}
+                (Ok(reward), Ok(reference)) if !is_computed && reward == fallback.unwrap_or(reference) => {}
                 (Ok(reward), Ok(reference)) => group.push(ComparedConversation {
                     request: place.to_string(),
                     conversation,
@@ -214,7 +217,7 @@ impl ReferenceScores {
         match self {
             Self::Expected(column, rows) => {
                 let row = rows.next().context("the file has changed")?;
-                let ExpectedRow { scores, tolerance } = column.read(&row.parse()?)?;
+                let ExpectedRow { scores, fallbacks, tolerance } = column.read(&row.parse()?)?;
                 let or_problem = |score: Option<f64>| Ok(score.ok_or("its expected score is null")? as f32);
 
                 let tolerance = match column {
@@ -222,12 +225,12 @@ impl ReferenceScores {
                     ExpectedColumn::KnownAnswers => tolerance,
                     _ => tolerance.or(Some(args.tolerance)),
                 };
-                Ok(ReferenceRow { scores: scores.into_iter().map(or_problem).collect(), tolerance })
+                Ok(ReferenceRow { scores: scores.into_iter().map(or_problem).collect(), fallbacks, tolerance })
             }
             Self::Served { rows, .. } => {
                 let row = rows.next().await.map_err(explain_job_error)?.context("the file has changed")?;
                 let scores = row.outcomes.into_iter().map(reward_of);
-                Ok(ReferenceRow { scores: scores.collect(), tolerance: Some(args.tolerance) })
+                Ok(ReferenceRow { scores: scores.collect(), fallbacks: Vec::new(), tolerance: Some(args.tolerance) })
             }
         }
     }

@@ -222,6 +222,14 @@ def test_a_release_without_shards_serves_the_reward_of_an_engine(claim: Path) ->
 
         with serve(objects, claim.parent, claim) as url, urllib.request.urlopen(f"{url}/assay/v1/models") as response:
             assert "r" in [model["name"] for model in json.load(response)["models"]]
+            assert "judge" in print_status(objects["Pod", "assay-status-test"], url, claim.parent)
+
+
+def print_status(pod: Values, url: str, folder: Path) -> str:
+    """Runs the command of the last pod of `helm test`, which must succeed."""
+    (folder / "assay").symlink_to(os.environ["ASSAY"])
+    env = os.environ | {"PATH": f"{folder}:{os.environ['PATH']}"}
+    return subprocess.check_output([*pod["spec"]["containers"][0]["command"], f"--endpoint={url}"], env=env, text=True)
 
 
 def with_reward(text: str, changes: Values | None = None) -> Values:

@@ -307,6 +307,27 @@ def test_a_step_outlasts_a_shorter_outage(cluster: Cluster) -> None:
     assert cluster.ends.keys() == {"ok"}
 
 
+@pytest.mark.parametrize(
+    ("urls", "latency", "speed", "seconds_to_recover"),
+    # the last cluster is too slow for the flow, so the pace has to return
+    [("a", 30, 100, 0), ("a b", 15, 100, 0), ("a", 0, 0.5, TIMEOUT)],
+)
+def test_a_steady_flow_gets_scores_again_after_a_long_outage(
+    cluster: Cluster, urls: str, latency: int, speed: float, seconds_to_recover: int
+) -> None:
+    cluster.scores_per_second = speed
+    cluster.latency = latency
+    cluster.group_size = 8
+    outage_end = 1500
+    backlog = worker(urls)
+    for start in range(1, 2400, 10):
+        cluster.fault_at = 0 if start <= outage_end else math.inf
+        cluster.run(until=start)
+        cluster.start(backlog, 1, rows=1)
+    cluster.run()
+    assert max(cluster.ends["deadline_exceeded"]) <= outage_end + seconds_to_recover + 2 * latency
+
+
 @pytest.mark.parametrize(("speed", "timeouts"), [(0.2, 4 / 3), (1, 4 / 3), (5, 1)])
 def test_a_stuck_call_fails_alone_while_later_ones_overtake_it(cluster: Cluster, speed: float, timeouts: float) -> None:
     cluster.scores_per_second = speed

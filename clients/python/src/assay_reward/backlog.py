@@ -8,6 +8,7 @@ request has expired, or is going to, are calls sent in order, at the pace of the
 
 Such a long queue may have left a worker without any score, or have had the oldest call at its end. So before that call
 fails, it gets a trial: a third of the timeout for a small request, which goes ahead of the client's other requests.
+A trial without any score shows an outage. New calls then go out at once, until the next score.
 """
 
 from __future__ import annotations
@@ -181,6 +182,10 @@ class Backlog:
         # without any score since the last trial, this is an outage, and the calls must not wait one after another
         return call.is_owed_trial and self._scored_at >= self._trial_at
 
+    def _has_trial_failed(self) -> bool:
+        """True from the end of a trial without any score until the next score."""
+        return self._scored_at < self._trial_at < time.monotonic() - self._gateways.timeout / 3
+
     def _prepare_trial(self) -> bool:
         """Starts the trial of the oldest call, if it is due. Returns False while other requests must end first."""
         oldest = next(iter(self._calls), None)
@@ -211,7 +216,9 @@ class Backlog:
         if place > 0 and call.needs_first_place:
             return None
 
-        if time.monotonic() >= self._paced_until and not is_crowded:
+        is_paced = time.monotonic() < self._paced_until or is_crowded
+        # in an outage, each call would get its turn too late for an answer, so no score would ever end the wait
+        if not is_paced or self._has_trial_failed():
             return Turn(math.inf, self.deadline(call), is_ahead=call.request is None)
 
         oldest = next(iter(self._calls))

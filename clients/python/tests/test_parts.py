@@ -230,3 +230,21 @@ def test_the_warning_of_a_run_is_not_ended_by_another_run(caplog: pytest.LogCapt
         warnings.update({"model": "mix", "warnings": ["hacked: 1"]}, "a")
         warnings.update({"model": "mix"}, "b")
     assert caplog.messages == ["run a: hacked: 1"]
+
+
+def test_a_verifier_outlasts_the_part_that_a_restart_has_removed(tmp_path: Path) -> None:
+    file = tmp_path / "mix.toml"
+    file.write_text(REWARD)
+    assay = Assay(tmp_path / "log", model=file)
+    function = RewardFunction(assay.url, numbers={"bonus": length}, mixed_fingerprints=True)
+    batch: dict[str, Any] = {"prompts": ["p"], "completions": ["r"], "extra": [3]}
+    try:
+        assert function(**batch) == [1]
+        assay.kill()
+        file.write_text(REWARD.replace("bonus", "extra"))
+        assay = Assay(tmp_path / "log", port=assay.port, model=file)
+        assert function(**batch) == function(**batch) == [3]
+        with pytest.raises(ValueError, match="the reward reads no column 'bonus'"):
+            RewardFunction(assay.url, numbers={"bonus": length})(**batch)
+    finally:
+        assay.kill()

@@ -29,6 +29,7 @@ import logging
 import os
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, TypeAlias
 
 from . import coalescing, server
@@ -145,6 +146,10 @@ class Rewards:
             # a new conflict with the caller's value must not end a training that is under way
             if self._served is None or not self._substitutes.is_set_by_caller:
                 self._substitutes.follow_reward_file(served)
+            if self._served is not None:
+                # the trainer still has its verifier for a column that a restart has removed
+                columns = dict.fromkeys(self._served.number_columns + served.number_columns)
+                served = replace(served, number_columns=tuple(columns))
             self._served = served
             self._listed = listed
         return self._served

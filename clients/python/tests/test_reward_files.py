@@ -115,3 +115,24 @@ def test_a_run_warns_once_of_another_reader(
             reward(["2 + 2?"], ["4"])
             assert caplog.text.count("the reader's version has changed") == warnings
     assert "from 4 to 5" in caplog.text
+
+
+@pytest.mark.parametrize("missing", [-50, "lowest"])
+def test_an_empty_answer_gets_its_score_after_a_restart_without_missing(tmp_path: Path, missing: int | str) -> None:
+    file = tmp_path / "quality.toml"
+    plain = f'model = "{MODEL}"\nmax_length = 100\n'
+    file.write_text(f"{plain}missing = {missing!r}")
+    assay = Assay(tmp_path / "log", model=file)
+    reward = RewardFunction(assay.url, mixed_fingerprints=True)
+    batch: dict[str, Any] = {"prompts": ["p"] * 3, "completions": ["8", "", "a " * 200]}
+    try:
+        _, empty, too_long = reward(**batch)
+        assert empty == too_long
+        assay.kill()
+        file.write_text(plain)
+        assay = Assay(tmp_path / "log", port=assay.port, model=file)
+        with Client(assay.url) as client:
+            scores = [result.score for result in client.score(prompt="p", responses=["8", ""])]
+        assert reward(**batch) == reward(**batch) == [*scores, min(scores) if missing == "lowest" else missing]
+    finally:
+        assay.kill()

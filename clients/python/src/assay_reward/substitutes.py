@@ -68,11 +68,12 @@ class Substitutes:
 
     def call_options(self, model: ServedModel) -> dict[str, Any]:
         """Returns the options that make the gateway mark the failures that responses have caused."""
-        if model.missing is not None:
+        # a value that a restart has removed from the file only covers responses that have no score of their own
+        if model.missing is not None or not self.is_set_by_caller:
             return {}
         if self._missing == "lowest" and model.is_judge:
             return {"missing": "lowest"}
-        if self._missing == "raise" or model.has_old_gateway:
+        if model.has_old_gateway:
             return {}
         # any number marks them, whereas `lowest` marks none in a request without a score
         return {"missing": 0}

@@ -248,3 +248,24 @@ def test_a_verifier_outlasts_the_part_that_a_restart_has_removed(tmp_path: Path)
             RewardFunction(assay.url, numbers={"bonus": length})(**batch)
     finally:
         assay.kill()
+
+
+def test_verl_keeps_its_keys_if_a_restart_changes_the_parts(tmp_path: Path) -> None:
+    file = tmp_path / "mix.toml"
+    file.write_text(REWARD)
+    assay = Assay(tmp_path / "log", model=file)
+
+    def logs(**options: Any) -> Any:
+        columns = {"question": "p", "bonus": 4, "extra": 3}
+        return asyncio.run(verl.compute_score("data", "r", "", columns, url=assay.url, **options))
+
+    try:
+        before = logs(mixed_fingerprints=True)
+        assay.kill()
+        file.write_text(REWARD.replace("bonus", "extra"))
+        assay = Assay(tmp_path / "log", port=assay.port, model=file)
+        assert logs(mixed_fingerprints=True) == before | {"score": 3, "part_bonus": 3}
+        # other options start another run
+        assert logs().keys() == {"score", "part_model", "part_extra"}
+    finally:
+        assay.kill()

@@ -114,6 +114,7 @@ class Rewards:
         self.async_client = self.client._as_async()
         self._served: ServedModel | None = None
         self._listed: object = None
+        self._logged_parts: tuple[str, ...] = ()
 
     @classmethod
     def cached(cls, arguments: Mapping[str, Any], **defaults: Any) -> Rewards:
@@ -146,7 +147,10 @@ class Rewards:
             # a new conflict with the caller's value must not end a training that is under way
             if self._served is None or not self._substitutes.is_set_by_caller:
                 self._substitutes.follow_reward_file(served)
-            if self._served is not None:
+            if self._served is None:
+                # verl takes the keys of a step from its first rollout, so a restart must not change them
+                self._logged_parts = served.parts
+            else:
                 # the trainer still has its verifier for a column that a restart has removed
                 columns = dict.fromkeys(self._served.number_columns + served.number_columns)
                 served = replace(served, number_columns=tuple(columns))
@@ -283,7 +287,7 @@ class Rewards:
 
     def part_logs(self, result: Result, reward: float) -> dict[str, float]:
         """Returns the score of each part, or else the substitute: trainers need all keys for each sample."""
-        scores = {name: result.part_scores.get(name) for name in self.served.parts}
+        scores = {name: result.part_scores.get(name) for name in self._logged_parts}
         return {f"part_{name}": reward if score is None else score for name, score in scores.items()}
 
     def _arguments(self) -> dict[str, Any]:

@@ -33,6 +33,8 @@ class ServedModel:
     """The columns that its parts and checks read, each with a number for each response."""
     required_columns: tuple[str, ...] = ()
     """Those of them that parts read. A response without such a number has no reward."""
+    removed_columns: frozenset[str] = frozenset()
+    """Those of `number_columns` that the reward has read only before a restart."""
 
     @property
     def has_old_gateway(self) -> bool:

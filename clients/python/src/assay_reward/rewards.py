@@ -153,7 +153,8 @@ class Rewards:
             else:
                 # the trainer still has its verifier for a column that a restart has removed
                 columns = dict.fromkeys(self._served.number_columns + served.number_columns)
-                served = replace(served, number_columns=tuple(columns))
+                removed = frozenset(columns).difference(served.number_columns)
+                served = replace(served, number_columns=tuple(columns), removed_columns=removed)
             self._served = served
             self._listed = listed
         return self._served

@@ -76,7 +76,7 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
                     raise
                 names = ", ".join(f"extra_info.{name}" for name in rewards.served.required_columns)
                 raise NotImplementedError(f"{error}: if such rows need no verifier, set their {names} to 0") from error
-            extra_info |= numbers_of(verdict, rewards.served.number_columns, extra_info)
+            extra_info |= numbers_of(verdict, rewards.served.number_columns, extra_info, rewards.served.removed_columns)
 
         row = {
             **without_added_nulls({"prompt": list(columns["raw_prompt"])}),

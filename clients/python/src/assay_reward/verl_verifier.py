@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 
@@ -31,13 +31,17 @@ async def verify(function: Callable[..., Any], response: str, columns: Mapping[s
     return dict(result) if isinstance(result, Mapping) else {"score": result}
 
 
-def numbers_of(result: Mapping[str, Any], columns: Sequence[str], extra_info: Mapping[str, Any]) -> dict[str, Any]:
+def numbers_of(
+    result: Mapping[str, Any], columns: Sequence[str], extra_info: Mapping[str, Any], removed: Collection[str] = ()
+) -> dict[str, Any]:
     """Returns the columns that a result names, and its `score` as the one column that is still lacking."""
     # the gateway ignores the case of a column's name
     values = {str(key).lower(): value for key, value in result.items()}
     given = {str(key).lower() for key in extra_info}
     named = {name: result.get(name, values[name.lower()]) for name in columns if name.lower() in values}
     lacking = [name for name in columns if name not in named and name.lower() not in given]
+    # a column that a restart has removed takes the score only if no other one needs it
+    lacking = [name for name in lacking if name not in removed] or lacking[:1]
     if named and not (len(lacking) == 1 and "score" in result and "score" not in named):
         return named
 

@@ -95,6 +95,10 @@ impl EngineCore {
         match event {
             EngineEvent::Admit { request, critique_tokens } => {
                 let id = request.id;
+                // an overload is over once nothing waits
+                if self.backlog.requests.is_empty() {
+                    self.overload = Overload::default();
+                }
                 self.timeouts.record_call(request.deadline.since(request.received), now);
                 if let Err(refusal) = self.backlog.admit(request, critique_tokens, now) {
                     self.actions.push(EngineAction::Answer(id, Err(refusal)));

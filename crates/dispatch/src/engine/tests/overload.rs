@@ -57,7 +57,7 @@ fn steady_workers_whose_calls_only_just_meet_their_deadlines_lose_nothing_also_a
     let mut world = World::new(&[H200], 1);
     world.timeout = 5.0;
     (0..60).for_each(|_| _ = world.send("flood", 1, USUAL));
-    world.run_for(120.0);
+    world.run_for(6.0);
 
     // one stuck call is no overload
     let stuck = world.next_token;

@@ -13,7 +13,7 @@ from typing import Any
 import httpx2
 import pytest
 
-from assay_reward import Client, MissingScoreError, serve, verl
+from assay_reward import Client, MissingScoreError, UnavailableError, serve, verl
 from assay_reward.reward_warnings import RewardWarnings
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from served import MODEL, Assay
@@ -222,6 +222,11 @@ def test_each_run_has_its_own_statistics(client: Client) -> None:
     runs = httpx2.get(f"{client.url}/api/status", trust_env=False).json()["named_runs"]
     found = {run["run_name"][:20]: run["run"]["spread"]["scores"] for run in runs if run["tenant"] == "team"}
     assert found == dict.fromkeys(["<b>ppo</b> 7%20ü", "2027", "of a call", "x" * 20], 1)
+
+
+def test_a_run_in_the_url_of_a_client_gets_advice(client: Client) -> None:
+    with pytest.raises(UnavailableError, match="pass its options as arguments"):
+        Client(f"{client.url}?run=ppo").models()
 
 
 def test_the_warning_of_a_run_is_not_ended_by_another_run(caplog: pytest.LogCaptureFixture) -> None:

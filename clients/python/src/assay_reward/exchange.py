@@ -520,7 +520,9 @@ def _judge(url: str, reply: Reply | Lost | None, read: Callable[[Any], T]) -> T 
             said = json.loads(reply.body)
             return read({**said, "request_id": request_id} if request_id else said)
         except (AttributeError, KeyError, TypeError, ValueError) as error:
-            return Again(f"this is no answer of Assay ({error!r}): {_start_of(reply.body)}", is_broken=True)
+            # the route has become a part of the query, so the status page has answered
+            advice = "remove the URL's query, and pass its options as arguments" if "?" in url else None
+            return Again(f"this is no answer of Assay ({error!r}): {advice or _start_of(reply.body)}", is_broken=True)
     code, problem = _error(reply.body)
     after = _seconds(reply.headers.get("retry-after"))
     # Assay sends Retry-After if a retry can succeed

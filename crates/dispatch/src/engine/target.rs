@@ -24,7 +24,7 @@ pub(super) struct Target {
 /// The target does not follow the engine, because hits in the prefix cache hide how long a question takes alone.
 const MAX_TARGET: Duration = Duration::from_secs(4);
 /// Below the time of one long question, a target would leave most pods behind a URL without work.
-const MIN_TARGET: Duration = Duration::from_millis(900);
+const MIN_TARGET: Duration = Duration::from_millis(1100);
 /// A call with a shorter timeout lowers the floor no further, for the same reason.
 const MIN_FLOOR_TIMEOUT: Duration = Duration::from_secs(4);
 /// A call waits for one window. At a server that hangs, it is overdue after three more, and then needs time at another.

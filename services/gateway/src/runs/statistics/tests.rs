@@ -13,6 +13,7 @@ use super::repeats::MAX_HASHES;
 use super::totals::{MAX_GENERATIONS, RECENT_PERIOD};
 use super::*;
 use crate::runs::RunName;
+use crate::runs::names::RUN_IDLE_TIMEOUT;
 
 /// Returns a response to a prompt that has 1,000 tokens for each of its number.
 fn response(prompt: u32, length: u32, score: f32) -> ScoredResponse {
@@ -392,4 +393,17 @@ async fn names_push_out_only_ended_runs_and_those_of_the_tenant_with_the_most() 
     let runs = statistics.all_runs();
     assert_eq!(runs.len(), MAX_HISTORIES + 1);
     assert!(quiet.iter().all(|run| runs.contains(run)) && !runs.contains(&named("gone", "ended")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_warning_of_too_many_names_ends_with_the_excess_and_returns_with_it() {
+    let statistics = ScoreStatistics::default();
+    let excess = RunId { name: Some(RunName::other()), ..run("lab") };
+    for _ in 0..2 {
+        record_in(&statistics, &excess, call(1, &[response(1, 1, 0.0)]));
+        assert_eq!(statistics.status(&excess, None).warnings.len(), 1);
+
+        advance(RUN_IDLE_TIMEOUT + Duration::from_secs(1)).await;
+        assert_eq!(statistics.status(&excess, None).warnings.len(), 0);
+    }
 }

@@ -16,7 +16,7 @@ use super::served::ServedGenerations;
 use super::slope::SlopeSums;
 use super::totals::{Generations, PeriodScores, RunTotals};
 use crate::runs::id::RunId;
-use crate::runs::names::warn_of_too_many;
+use crate::runs::names::{RUN_IDLE_TIMEOUT, warn_of_too_many};
 
 /// The calls of a run that one process has answered.
 pub(super) struct RunShare<'a> {
@@ -38,6 +38,7 @@ pub(super) struct RunView {
     last: PeriodScores,
     started_at: f64,
     pub(super) updated_at: f64,
+    is_idle: bool,
     gateways: BTreeSet<String>,
     unreachable: BTreeSet<String>,
 }
@@ -81,6 +82,7 @@ impl RunView {
         Some(Self {
             started_at: shares.first()?.totals.started_at,
             updated_at,
+            is_idle: now - updated_at >= RUN_IDLE_TIMEOUT.as_secs_f64(),
             curve: RunCurve::interleave(shares.iter().flat_map(|share| share.points.clone()).collect()),
             generations,
             generation: generation.unwrap_or_default(),
@@ -147,7 +149,13 @@ impl RunView {
         let mut bounds = BoundSums::default();
         self.last_quarter().iter().for_each(|point| bounds.add(&point.sums.bounds));
         problems.extend(bounds.warnings(reward, spread.scores));
-        let warning_details = if run.mixes_names() { vec![warn_of_too_many(run)] } else { [alarms, problems].concat() };
+        let warning_details = if !run.mixes_names() {
+            [alarms, problems].concat()
+        } else if self.is_idle {
+            Vec::new()
+        } else {
+            vec![warn_of_too_many(run)]
+        };
 
         v1::RunStatus {
             spread: Some(spread),

@@ -48,7 +48,7 @@ function draw(status) {
   show("balances", ...status.budgets.map(drawBudget));
   $("budgets").hidden = !status.budgets.length;
 
-  const faults = [status.registry_fault, ...status.warnings].filter(Boolean).join("\n");
+  const faults = [status.registry_fault, ...status.warnings].filter(Boolean).join("\n\n");
   if ($("etcd").textContent !== faults) $("etcd").textContent = faults;
   $("etcd").hidden = !faults;
 }

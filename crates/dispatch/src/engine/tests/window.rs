@@ -176,7 +176,7 @@ fn a_call_with_a_short_timeout_does_not_wait_for_eight_long_conversations() {
 #[test]
 fn the_floor_holds_only_the_questions_that_meet_the_timeout_of_an_attempt() {
     let floor = |window: &Window| (1..).find(|count| !window.has_room(*count, *count as u64 * 4000)).unwrap();
-    let target = Timeouts::new(Duration::from_secs(8)).target(Time::default());
+    let target = Timeouts::new(Duration::from_secs(12)).target(Time::default());
     let mut window = Window::new(WindowLimit::Slots(256));
     // eight questions in one step might all be too late, so that no answer would ever lower the floor
     assert_eq!(floor(&window), 2);

@@ -97,11 +97,14 @@ impl Window {
         }
     }
 
+    /// Adapts the floor to the time of a question that was the last of `open_questions`.
+    pub(super) fn fit_floor(&mut self, open_questions: usize, seconds: f64, target: Target) {
+        let questions_in_time = (open_questions as f64 * target.longest / seconds).ceil();
+        self.floor_questions = (questions_in_time as usize).clamp(MIN_FLOOR_QUESTIONS, FLOOR_QUESTIONS);
+    }
+
     /// Adapts to a question with `tokens`, which has raised those at the server to `open_tokens`.
     pub(super) fn record_time(&mut self, tokens: f64, open_tokens: f64, seconds: f64, target: Target) {
-        let questions_in_time = (open_tokens / tokens * target.longest / seconds).ceil();
-        self.floor_questions = (questions_in_time as usize).clamp(MIN_FLOOR_QUESTIONS, FLOOR_QUESTIONS);
-
         // by Little's law, the target would have been met with this window
         let ideal = open_tokens * (target.usual / seconds).min(MAX_GROWTH);
         // a quick answer of an idle server is no reason to shrink

@@ -166,10 +166,11 @@ fn a_call_with_a_short_timeout_does_not_wait_for_eight_long_conversations() {
 
     world.timeout = 5.0;
     for number in 0..10 {
-        let call = world.send("quick", 1, [64, 8]);
+        let call = world.send_items(TenantId::new("quick"), &[vec![vec![1000 + number; 300]]]);
         world.wait_for(call);
         assert!(number == 0 || world.failures(call) == 0, "call {number}");
-        world.run_for(3.0);
+        // the first call finds a full window, and each answer may refill it
+        world.run_for(if number == 0 { 6.0 } else { 0.1 });
     }
 }
 
@@ -182,12 +183,12 @@ fn the_floor_holds_only_the_questions_that_meet_the_timeout_of_an_attempt() {
     assert_eq!(floor(&window), 2);
 
     // one GPU takes three seconds for each question
-    window.record_time(4000.0, 8000.0, 6.0, target);
+    window.fit_floor(2, 6.0, target);
     assert_eq!(floor(&window), 2);
 
     // several GPUs take as long for all
     for _ in 0..4 {
-        window.record_time(4000.0, floor(&window) as f64 * 4000.0, 3.0, target);
+        window.fit_floor(floor(&window), 3.0, target);
     }
     assert_eq!(floor(&window), 8);
 }

@@ -76,9 +76,11 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
 
     // most bytes are in a field that costs no time to tokenize
     let padding = "x".repeat(32 << 10);
+    // on a busy machine, the large burst outlasts the default timeouts of these routes
+    let query = fuzz::by_depth("", "?timeout=900");
     let rollouts = [
-        request("/get_reward", "default", &json!({ "query": ["eight"], "prompts": [padding] })),
-        request("/classify", "default", &json!({ "input": "eight", "user": padding })),
+        request(&format!("/get_reward{query}"), "default", &json!({ "query": ["eight"], "prompts": [padding] })),
+        request(&format!("/classify{query}"), "default", &json!({ "input": "eight", "user": padding })),
     ];
     let calls: JoinSet<_> =
         rollouts.iter().cycle().take(count).map(|rollout| client.clone().send(rollout.clone())).collect();

@@ -64,8 +64,12 @@ def check_findings(cluster: Cluster, view: str) -> list[tuple[str, str]]:
 
 
 def has_settled(cluster: Cluster, warnings: int) -> bool:
-    """True once the metrics of each running gateway show this number of warnings."""
+    """True once the metrics of each running gateway show this number of warnings, and no idle replica."""
     scrape = cluster.scrape()
+    # a starting replica can be idle for a moment, which a scrape would stretch beyond the wait of its alert
+    if any(float(value) for name, value in scrape.items() if name.startswith("assay_gateway_replica_idle{")):
+        return False
+
     series = ("assay_gateway_warning{", "assay_gateway_diverging_runs{")
     found = sum(float(value) for name, value in scrape.items() if name.startswith(series))
     return found == warnings * sum(each.process is not None for each in cluster.gateways)

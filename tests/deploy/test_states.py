@@ -64,10 +64,11 @@ def check_findings(cluster: Cluster, view: str) -> list[tuple[str, str]]:
 
 
 def has_settled(cluster: Cluster, warnings: int) -> bool:
-    """True once the metrics of each running gateway show this number of warnings, and no idle replica."""
+    """True once the metrics of each running gateway show this number of warnings, and no replica in a passing state."""
     scrape = cluster.scrape()
-    # a starting replica can be idle for a moment, which a scrape would stretch beyond the wait of its alert
-    if any(float(value) for name, value in scrape.items() if name.startswith("assay_gateway_replica_idle{")):
+    # these gauges lag a second behind the status, which a scrape would stretch beyond the wait of their alerts
+    passing = re.compile(r'assay_gateway_replica_idle\{|assay_gateway_replicas\{.*state="(loading|lost)"')
+    if any(float(value) for name, value in scrape.items() if passing.match(name)):
         return False
 
     series = ("assay_gateway_warning{", "assay_gateway_diverging_runs{")

@@ -89,6 +89,11 @@ impl Backlog {
         }
     }
 
+    /// Returns true if other questions wait than those of a request, whose first question was just taken.
+    pub(super) fn has_others_waiting(&self, request: &OpenRequest) -> bool {
+        (self.queue.pieces() + self.due.len()) as u64 >= request.questions.end - request.questions.start
+    }
+
     /// Queues the questions of a request, or refuses it.
     pub(super) fn admit(
         &mut self,

@@ -1,5 +1,5 @@
 //! Gives up a request that would miss its deadline, by the rule for replicas: before its first question is sent, and not
-//! if it is alone. Otherwise an overloaded engine gets only questions that are about to expire, and answers none.
+//! if no other one waits. Otherwise an overloaded engine gets only questions that are about to expire, and answers none.
 
 use super::EngineCore;
 use super::backlog::OpenRequest;
@@ -14,7 +14,7 @@ impl EngineCore {
 
         // An engine seems slow while it has few questions. So a new burst is not judged before it has shown the speed.
         let is_in_reach = is_predictable(time_left, self.backlog.longest_wait(now));
-        let may_try = request.is_begun || self.backlog.requests.len() == 1 || !is_in_reach;
+        let may_try = request.is_begun || !self.backlog.has_others_waiting(request) || !is_in_reach;
         if may_try || self.predict(request, server, now).is_none_or(|seconds| seconds <= time_left.as_secs_f64()) {
             return false;
         }

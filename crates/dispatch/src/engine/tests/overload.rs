@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use super::world::{Fault, World};
 use super::{CPU, H200, USUAL, group_tokens};
+use crate::Time;
+use crate::engine::overload::Overload;
 use crate::engine::{EngineEvent, WindowLimit};
 
 #[test]
@@ -32,6 +34,34 @@ fn under_steady_overload_most_of_the_time_goes_to_calls_that_get_all_their_score
 
 fn complete_calls(world: &World) -> usize {
     world.answers.keys().filter(|request| world.failures(**request) == 0).count()
+}
+
+#[test]
+fn the_last_of_several_late_batches_uses_the_remaining_time_and_delays_no_small_call() {
+    let shape = [0, 2000];
+    let mut world = World::new(&[H200], 1);
+    world.timeout = 2.75 * H200.seconds(5 * group_tokens(shape));
+    (0..4).for_each(|_| _ = world.send("a", 5, shape));
+    world.run_for(0.75 * world.timeout);
+
+    let small = world.send("a", 1, [64, 8]);
+    assert!(world.wait_for(small) < 6.0 && world.failures(small) == 0);
+    world.run_until(|world| world.expected.is_empty());
+    let busy_share = H200.seconds(world.core.scored().tokens) / world.timeout;
+    assert!(busy_share > 0.85, "{busy_share:.2}");
+}
+
+#[test]
+fn an_overload_also_ends_while_calls_keep_waiting() {
+    let timeout = Duration::from_secs(5);
+    let start = Time::default();
+    let mut overload = Overload::default();
+    for _ in 0..2 {
+        overload.record_start(timeout, start);
+        overload.record_miss(timeout, start);
+    }
+    assert!(overload.lasts(start + Duration::from_secs(59)));
+    assert!(!overload.lasts(start + Duration::from_secs(60)));
 }
 
 #[test]

@@ -103,14 +103,54 @@ impl RunView {
 
     /// Returns its totals, and the verdicts of its checks.
     pub(super) fn status(&self, run: &RunId, served: Option<&ServedGenerations>) -> v1::RunStatus {
-        let reward = &run.model;
         let mut total = PointSums::default();
         self.curve.points.iter().for_each(|point| total.add(&point.sums));
 
+        let (checks, mut warnings) = self.judge_checks(run, total.checks, served);
+
+        let spread = total.summary.to_spread(self.generation);
+        let mut bounds = BoundSums::default();
+        self.last_quarter().iter().for_each(|point| bounds.add(&point.sums.bounds));
+        warnings.extend(bounds.warnings(&run.model, spread.scores));
+        let warning_details = if !run.mixes_names() {
+            warnings
+        } else if self.is_idle {
+            Vec::new()
+        } else {
+            vec![warn_of_too_many(run)]
+        };
+
+        v1::RunStatus {
+            spread: Some(spread),
+            unscored: total.unscored,
+            started_at: self.started_at,
+            updated_at: self.updated_at,
+            gateways: self.gateways.iter().cloned().collect(),
+            unreachable_gateways: self.unreachable.iter().cloned().collect(),
+            parts: total
+                .parts
+                .values()
+                .into_iter()
+                .map(|(name, mean)| v1::NamedMean { name: name.into(), mean })
+                .collect(),
+            checks,
+            warnings: v1::Warning::messages(&warning_details),
+            warning_details,
+        }
+    }
+
+    /// Returns the status of each check, and their warnings with those of hacks first.
+    fn judge_checks(
+        &self,
+        run: &RunId,
+        totals: Vec<CheckSums>,
+        served: Option<&ServedGenerations>,
+    ) -> (Vec<v1::CheckStatus>, Vec<v1::Warning>) {
+        let reward = &run.model;
         let mut checks = Vec::new();
         let mut alarms = Vec::new();
         let mut problems = Vec::new();
-        for CheckSums { name, scores, skipped, problem, .. } in total.checks {
+        for CheckSums { name, scores, skipped, problem, .. } in totals {
             let points = self.comparable_points(&name);
             let slope = points.iter().fold(SlopeSums::default(), |slope, (_, sums)| slope.merge(sums.slope));
             let has_too_few_groups = !slope.suffices_for_two();
@@ -144,36 +184,7 @@ impl RunView {
             });
         }
         checks.sort_by(|a, b| a.name.cmp(&b.name));
-
-        let spread = total.summary.to_spread(self.generation);
-        let mut bounds = BoundSums::default();
-        self.last_quarter().iter().for_each(|point| bounds.add(&point.sums.bounds));
-        problems.extend(bounds.warnings(reward, spread.scores));
-        let warning_details = if !run.mixes_names() {
-            [alarms, problems].concat()
-        } else if self.is_idle {
-            Vec::new()
-        } else {
-            vec![warn_of_too_many(run)]
-        };
-
-        v1::RunStatus {
-            spread: Some(spread),
-            unscored: total.unscored,
-            started_at: self.started_at,
-            updated_at: self.updated_at,
-            gateways: self.gateways.iter().cloned().collect(),
-            unreachable_gateways: self.unreachable.iter().cloned().collect(),
-            parts: total
-                .parts
-                .values()
-                .into_iter()
-                .map(|(name, mean)| v1::NamedMean { name: name.into(), mean })
-                .collect(),
-            checks,
-            warnings: v1::Warning::messages(&warning_details),
-            warning_details,
-        }
+        (checks, [alarms, problems].concat())
     }
 
     /// Returns the scores of a check since the last promotion of the reward or of the check.

@@ -35,10 +35,11 @@ pub(crate) struct StoppedKey {
 /// Returns the keys that are stopped.
 pub(crate) fn stopped_keys(accounts: &Accounts, rewards: &[Arc<NamedReward>]) -> Vec<StoppedKey> {
     let mut stopped = Vec::new();
+    let by_name = BTreeMap::from_iter(rewards.iter().map(|reward| (&reward.name, reward)));
     for key in accounts.pinned_keys() {
         let mut by_fit = BTreeMap::<PinFit, Vec<String>>::new();
         for reward in rewards.iter().filter(|reward| key.check_model(&reward.name).is_ok()) {
-            let whole = rewards.iter().find(|other| reward.whole.as_ref() == Some(&other.name)).unwrap_or(reward);
+            let whole = reward.whole.as_ref().and_then(|name| by_name.get(name)).unwrap_or(&reward);
             by_fit.entry(fit_of(accounts, &key, reward, whole)).or_default().push(reward.name.clone());
         }
 

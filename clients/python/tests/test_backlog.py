@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from assay_reward import MissingScoreError, UnavailableError
+from assay_reward import MissingScoreError, UnavailableError, exchange
 from assay_reward.backlog import MAX_WINDOW, Backlog, Call
-from assay_reward.exchange import Gateways, Lost, Pause, Reply, Send, Steps
+from assay_reward.exchange import Gateways, Lost, Patience, Pause, Query, Reply, Send, Steps
 from assay_reward.pace import MIN_WINDOW
 from assay_reward.rows import encode
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
@@ -50,6 +50,7 @@ class Cluster:
         self.fault = "deadline_exceeded"
         self.refusal: Reply | None = None
         """The reply to all new requests."""
+        self.hung_url: str | None = None
         self.proxy_timeout = math.inf
         self.max_rows = math.inf
         """The size above which a request gets 504."""
@@ -78,7 +79,7 @@ class Cluster:
             self._compute()
             for steps, wait in list(self._calls.items()):
                 if wait.done() if isinstance(wait, Future) else wait <= self.now:
-                    self._resume(steps, wait.result() if isinstance(wait, Future) else None)
+                    self._resume(steps, wait.result() if isinstance(wait, Future) else Lost("ReadTimeout"))
 
     def _compute(self) -> None:
         self.most_rows = max(self.most_rows, sum(len(request.texts) for request in self.queue))
@@ -118,6 +119,8 @@ class Cluster:
             self._calls[steps] = self.now + step.seconds if isinstance(step, Pause) else step
         elif self.fault == "error":
             self._resume(steps, Lost("ConnectError"))
+        elif step.url == self.hung_url:
+            self._calls[steps] = self.now + step.timeout
         elif self.refusal:
             self._resume(steps, self.refusal)
         elif len(json.loads(step.body or "")["items"]) > self.max_rows:
@@ -305,6 +308,37 @@ def test_a_step_outlasts_a_shorter_outage(cluster: Cluster) -> None:
     cluster.fault_at = math.inf
     cluster.run()
     assert cluster.ends.keys() == {"ok"}
+
+
+@pytest.mark.parametrize("hung_url", [None, "a", "b"])
+def test_a_slow_judge_behind_two_urls_gets_the_whole_trial_after_a_stall(
+    cluster: Cluster, hung_url: str | None
+) -> None:
+    cluster.latency = 120
+    cluster.hung_url = hung_url
+    cluster.fault_at = 0
+    cluster.start(worker("a b"), 4)
+    cluster.run(until=500)
+    cluster.fault_at = math.inf
+    cluster.run()
+    assert cluster.ends.keys() == {"ok"}
+
+
+def test_a_trial_leaves_time_for_the_other_url_only_while_this_one_hangs() -> None:
+    gateways = Gateways(["a", "b"], {}, {}, TIMEOUT)
+    patience = Patience(200, clock=lambda: 0)
+    patience.is_trial = True
+    steps = exchange.request(gateways, patience, Query("/v1/models"), dict)
+
+    timeouts = []
+    for reply_of_a in [TOO_LATE, Lost("ReadTimeout"), TOO_LATE, TOO_LATE]:
+        for reply in [reply_of_a, TOO_LATE]:
+            step = next(steps)
+            assert isinstance(step, Send)
+            if step.url == "a":
+                timeouts.append(step.timeout)
+            assert isinstance(steps.send(reply), Pause)
+    assert timeouts == [100, 200, 100, 200]
 
 
 @pytest.mark.parametrize(

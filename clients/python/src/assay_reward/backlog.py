@@ -114,6 +114,7 @@ class Backlog:
         self._scored_at = -math.inf
         self._slow_answer_at = -math.inf
         self._trial_at = -math.inf
+        self._trial_end = -math.inf
         self._failure: Failure | None = None
 
     def scores(self, call: Call, options: Options) -> Steps[list[Results]]:
@@ -184,7 +185,7 @@ class Backlog:
 
     def _has_trial_failed(self) -> bool:
         """True from the end of a trial without any score until the next score."""
-        return self._scored_at < self._trial_at < time.monotonic() - self._gateways.timeout / 3
+        return self._scored_at < self._trial_at and self._trial_end < time.monotonic()
 
     def _prepare_trial(self) -> bool:
         """Starts the trial of the oldest call, if it is due. Returns False while other requests must end first."""
@@ -197,7 +198,8 @@ class Backlog:
             return False
 
         self._trial_at = time.monotonic()
-        oldest.renewed_at = self._trial_at - self._gateways.timeout * 2 / 3
+        self._trial_end = self._trial_at + self._gateways.timeout / 3
+        oldest.renewed_at = self._trial_end - self._gateways.timeout
         oldest.is_owed_trial = False
         return True
 
@@ -236,6 +238,7 @@ class Backlog:
         call.request = Request(sum(row.conversations for row in rows.values()), sent_at, turn.end)
         patience = Patience(self._gateways.timeout, time.monotonic, max_delay=self._pace.target_seconds)
         patience.end = max(turn.end, sent_at + self._min_seconds)
+        patience.is_trial = turn.end < self._trial_end + self._min_seconds
 
         failure: Failure | None
         try:

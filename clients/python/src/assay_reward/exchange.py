@@ -154,6 +154,8 @@ class Patience:
         self.longest = SHORTEST_PAUSE
         self.max_delay = max_delay
         """Set by a backlog. A longer `Retry-After` and Assay's 504 raise BusyError, and no row is sent again."""
+        self.is_trial = False
+        """True during the trial of a backlog."""
         self.is_budget_spent = False
         self._has_waited_for_rate = False
 
@@ -207,6 +209,8 @@ class Gateways:
     """True if `Client.score_many` uses no backlog, because the trainer allows no longer wait than the timeout."""
     has_answered: bool = False
     """True once a gateway has answered. An error of TLS is then an outage, such as an expired certificate."""
+    has_replied: dict[str, bool] = field(default_factory=dict)
+    """True for each URL whose latest request got a reply, if only a refusal."""
     has_checked_rendered: bool = False
     """True once a call has checked what the gateway does with rendered prompts."""
     listing: Listing = field(default_factory=Listing)
@@ -219,6 +223,14 @@ class Gateways:
             self.current = RANDOM.randrange(len(self.urls))
             self.process = os.getpid()
         return self.urls[self.current]
+
+    def seconds_for(self, url: str, patience: Patience) -> float:
+        """Returns the timeout of one request. It leaves time for the next gateway, in case this one hangs."""
+        left = max(patience.left(), 0.001)
+        # half of a trial would be too short for a slow judge
+        if len(self.urls) == 1 or (patience.is_trial and self.has_replied.get(url)):
+            return left
+        return left / 2
 
     def leave(self, url: str) -> None:
         """Changes to the next gateway, unless another call has done so."""
@@ -461,12 +473,12 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
     # the failures of this round that name a time to return, by that time
     delays: dict[float, str] = {}
     while True:
-        url, left = gateways.url, max(patience.left(), 0.001)
-        if len(gateways.urls) > 1:
-            left /= 2  # leave time for the next gateway if this one hangs
+        url = gateways.url
+        left = gateways.seconds_for(url, patience)
         # the gateway's deadline is earlier, so that it can still report the state of each conversation
         headers["x-assay-timeout"] = f"{left - min(1, left / 10):.3f}"
         reply = yield Send(url, query.path, dict(headers), query.body, left)
+        gateways.has_replied[url] = isinstance(reply, Reply)
         if isinstance(reply, Reply):
             gateways.warnings.update_budget(reply.headers)
         answer = _judge(without_key(url), reply, read)

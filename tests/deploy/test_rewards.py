@@ -226,10 +226,12 @@ def test_a_release_without_shards_serves_the_reward_of_an_engine(claim: Path) ->
 
 
 def print_status(pod: Values, url: str, folder: Path) -> str:
-    """Runs the command of the last pod of `helm test`, which must succeed."""
+    """Runs the command of the last pod of `helm test`, which must succeed, but not with invalid flags."""
     (folder / "assay").symlink_to(os.environ["ASSAY"])
     env = os.environ | {"PATH": f"{folder}:{os.environ['PATH']}"}
-    return subprocess.check_output([*pod["spec"]["containers"][0]["command"], f"--endpoint={url}"], env=env, text=True)
+    command = pod["spec"]["containers"][0]["command"]
+    assert subprocess.run([*command, "--endpoint=no URL"], env=env, check=False).returncode != 0
+    return subprocess.check_output([*command, f"--endpoint={url}"], env=env, text=True)
 
 
 def with_reward(text: str, changes: Values | None = None) -> Values:

@@ -2,7 +2,7 @@
 {{- $command := list "assay" "status" }}
 {{- if contains "engine" (toJson (list $.Values.models $.Values.gateway)) }}
 {{- /* the exit status is 1 while an engine is down, but engines are no part of the release */}}
-{{- $command = list "sh" "-c" `assay status "$@" || true` "sh" }}
+{{- $command = list "sh" "-c" `assay status "$@" || [ $? -eq 1 ]` "sh" }}
 {{- end }}
 {{- $containers := list (dict "name" "status" "command" $command "args" (list "--log=warn")) }}
 {{- $pod := dict "root" $ "settings" $.Values.test "containers" $containers "files" dict "isClient" true }}

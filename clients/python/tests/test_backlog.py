@@ -331,8 +331,8 @@ def test_a_trial_leaves_time_for_the_other_url_only_while_this_one_hangs() -> No
     steps = exchange.request(gateways, patience, Query("/v1/models"), dict)
 
     timeouts = []
-    for reply_of_a in [TOO_LATE, Lost("ReadTimeout"), TOO_LATE, TOO_LATE]:
-        for reply in [reply_of_a, TOO_LATE]:
+    for reply_of_a in (TOO_LATE, Lost("ReadTimeout"), TOO_LATE, TOO_LATE):
+        for reply in (reply_of_a, TOO_LATE):
             step = next(steps)
             assert isinstance(step, Send)
             if step.url == "a":

@@ -127,6 +127,9 @@ impl Server {
         let written = score.generated_tokens();
         let (pace, size) = match attempt.work {
             Work::Read { tokens, open_tokens, open_questions } => {
+                if open_questions == 1 && self.attempts.is_empty() {
+                    window.forget_speed();
+                }
                 window.fit_floor(open_questions, seconds, target);
                 window.record_time(tokens as f64, open_tokens as f64, seconds, target);
                 (&mut self.reading, open_tokens)

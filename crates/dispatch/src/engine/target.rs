@@ -15,13 +15,13 @@ pub(super) struct Timeouts {
 /// The times of an answer, in seconds.
 #[derive(Clone, Copy)]
 pub(super) struct Target {
-    /// The time that the limit in tokens aims at.
-    pub(super) usual: f64,
+    /// The time that the limit in tokens aims at, if questions are quick.
+    usual: f64,
     /// The time that not even the floor should exceed.
     pub(super) longest: f64,
 }
 
-/// The target does not follow the engine, because hits in the prefix cache hide how long a question takes alone.
+/// Quick answers do not lower the target, because hits in the prefix cache hide how long a question takes alone.
 const MAX_TARGET: Duration = Duration::from_secs(4);
 /// Below the time of one long question, a target would leave most pods behind a URL without work.
 const MIN_TARGET: Duration = Duration::from_millis(1100);
@@ -31,8 +31,17 @@ const MIN_FLOOR_TIME: Duration = Duration::from_millis(1500);
 const FLOORS_PER_TIMEOUT: u32 = 3;
 /// A call waits for one window. At a server that hangs, it is overdue after three more, and then needs time at another.
 const TARGETS_PER_TIMEOUT: u32 = 8;
+/// A shorter target would not make an answer quicker, and would leave slow pods behind a URL without work.
+const MIN_QUESTIONS_PER_TARGET: f64 = 2.5;
 /// Time for which the timeout of a call counts.
 const MEMORY: Duration = Duration::from_secs(60);
+
+impl Target {
+    /// Returns the time that the limit in tokens aims at, for questions that take this long without a queue.
+    pub(super) fn for_questions_of(self, seconds: f64) -> f64 {
+        (MIN_QUESTIONS_PER_TARGET * seconds).clamp(self.usual, MAX_TARGET.as_secs_f64())
+    }
+}
 
 impl Timeouts {
     pub(super) fn new(attempt: Duration) -> Self {

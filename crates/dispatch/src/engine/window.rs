@@ -27,6 +27,8 @@ pub(super) struct Window {
     tokens: f64,
     /// Number of questions that may exceed it.
     floor_questions: usize,
+    /// The best speed since a question last had the server to itself. It can only raise the target.
+    best_seconds_per_token: f64,
 }
 
 /// The least that a question counts. A very short one costs an engine more than its tokens.
@@ -54,6 +56,7 @@ impl Window {
             resumes_at: Time::default(),
             tokens: MIN_TOKENS,
             floor_questions: MIN_FLOOR_QUESTIONS,
+            best_seconds_per_token: f64::INFINITY,
         }
     }
 
@@ -103,12 +106,20 @@ impl Window {
         self.floor_questions = (questions_in_time as usize).clamp(MIN_FLOOR_QUESTIONS, FLOOR_QUESTIONS);
     }
 
+    /// Forgets the best speed, which may be that of a hit in the cache, or of a faster pod.
+    pub(super) fn forget_speed(&mut self) {
+        self.best_seconds_per_token = f64::INFINITY;
+    }
+
     /// Adapts to a question with `tokens`, which has raised those at the server to `open_tokens`.
     pub(super) fn record_time(&mut self, tokens: f64, open_tokens: f64, seconds: f64, target: Target) {
+        self.best_seconds_per_token = self.best_seconds_per_token.min(seconds / tokens);
+        let target = target.for_questions_of(self.best_seconds_per_token * tokens);
+
         // by Little's law, the target would have been met with this window
-        let ideal = open_tokens * (target.usual / seconds).min(MAX_GROWTH);
+        let ideal = open_tokens * (target / seconds).min(MAX_GROWTH);
         // a quick answer of an idle server is no reason to shrink
-        if (seconds > target.usual) == (ideal < self.tokens) {
+        if (seconds > target) == (ideal < self.tokens) {
             self.tokens += (ideal - self.tokens) * tokens / self.tokens.max(open_tokens);
         }
     }

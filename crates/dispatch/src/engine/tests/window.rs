@@ -158,6 +158,35 @@ fn beside_calls_with_a_short_timeout_the_pods_of_a_url_keep_85_percent_of_their_
     }
 }
 
+/// Sends single conversations of two seconds each, at half of the speed of the pods. Returns the number of failures.
+fn failures_of_steady_flow(world: &mut World, seconds: usize) -> usize {
+    let calls_per_second = world.pods.len() / 4;
+    let length = (2.0 * H200.tokens_per_second) as usize;
+    let mut calls = Vec::new();
+    for _ in 0..seconds * calls_per_second {
+        world.next_token += 1;
+        calls.push(world.send_items(TenantId::new("a"), &[vec![vec![world.next_token; length]]]));
+        world.run_for(1.0 / calls_per_second as f64);
+    }
+    world.run_until(|world| world.expected.is_empty());
+    calls.iter().map(|call| world.failures(*call)).sum()
+}
+
+#[test]
+fn a_short_timeout_leaves_no_slow_pod_without_work_also_after_a_cache_hit() {
+    for (pods, timeout) in [(8, 5.0), (32, 15.0)] {
+        let mut world = World::new(&[H200], pods);
+        world.timeout = timeout;
+        for fault in [Some(Fault::CacheHit), None] {
+            world.fault = Box::new(move |_| fault);
+            world.next_token += 1;
+            let call = world.send_items(TenantId::new("a"), &[vec![vec![world.next_token; 4000]]]);
+            world.wait_for(call);
+        }
+        assert_eq!(failures_of_steady_flow(&mut world, 60), 0, "{pods} pods");
+    }
+}
+
 #[test]
 fn a_call_with_a_short_timeout_does_not_wait_for_eight_long_conversations() {
     let mut world = World::new(&[H200], 1);

@@ -89,11 +89,6 @@ impl Backlog {
         }
     }
 
-    /// Returns true if other questions wait than those of a request, whose first question was just taken.
-    pub(super) fn has_others_waiting(&self, request: &OpenRequest) -> bool {
-        (self.queue.pieces() + self.due.len()) as u64 >= request.questions.end - request.questions.start
-    }
-
     /// Queues the questions of a request, or refuses it.
     pub(super) fn admit(
         &mut self,
@@ -148,6 +143,18 @@ impl Backlog {
     pub(super) fn longest_wait(&self, now: Time) -> Duration {
         let oldest = self.questions.values().next().and_then(|open| self.requests.get(&open.request));
         oldest.map_or(Duration::ZERO, |request| now.since(request.admitted))
+    }
+
+    /// Returns the tokens of the requests that expire by a time, but at most `limit`.
+    pub(super) fn tokens_due_by(&self, time: Time, limit: u64) -> u64 {
+        let mut tokens = 0;
+        for (deadline, id) in &self.deadlines {
+            if *deadline > time || tokens >= limit {
+                break;
+            }
+            tokens += self.requests.get(id).map_or(0, |request| request.size.tokens);
+        }
+        tokens.min(limit)
     }
 
     pub(super) fn questions_of(&self, request: RequestId) -> Range<QuestionId> {

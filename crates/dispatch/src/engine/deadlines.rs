@@ -1,5 +1,7 @@
 //! Gives up a request that would miss its deadline, by the rule for replicas: before its first question is sent, and not
-//! if no other one waits. Otherwise an overloaded engine gets only questions that are about to expire, and answers none.
+//! if it is alone. Otherwise an overloaded engine gets only questions that are about to expire, and answers none.
+//!
+//! The rule applies only in an overload. Before that, the window may still grow, and make every prediction too long.
 
 use super::EngineCore;
 use super::backlog::OpenRequest;
@@ -9,12 +11,15 @@ use crate::{RequestId, ScoringFailure, Time};
 impl EngineCore {
     /// Fails a request whose turn has come at a server, if it is late. Returns true if it has failed.
     pub(super) fn give_up_if_late(&mut self, id: RequestId, server: usize, now: Time) -> bool {
+        if !self.overload.lasts(now) {
+            return false;
+        }
         let Some(request) = self.backlog.requests.get(&id) else { return false };
         let time_left = request.deadline.since(now);
 
         // An engine seems slow while it has few questions. So a new burst is not judged before it has shown the speed.
         let is_in_reach = is_predictable(time_left, self.backlog.longest_wait(now));
-        let may_try = request.is_begun || !self.backlog.has_others_waiting(request) || !is_in_reach;
+        let may_try = request.is_begun || self.backlog.requests.len() == 1 || !is_in_reach;
         if may_try || self.predict(request, server, now).is_none_or(|seconds| seconds <= time_left.as_secs_f64()) {
             return false;
         }
@@ -47,9 +52,10 @@ impl EngineCore {
         let sent_tokens = open_calls as u64 * held.tokens.div_ceil(held.conversations);
         let until_done = sent_tokens + self.backlog.queue.with_other_tenants(&request.key, request.size.tokens);
 
-        // Answers come in steps, so overload needs a margin. It is narrow if little other work could use the time.
-        let margin = held.tokens.saturating_sub(until_done).clamp(sent_tokens / 3, sent_tokens);
-        let tokens = if self.overload.lasts(now) { until_done + margin } else { until_done };
+        // Answers come in steps, so there is a margin. It is narrow if little other work is as urgent.
+        let urgent = self.backlog.tokens_due_by(request.deadline + request.timeout(), until_done + sent_tokens);
+        let margin = urgent.saturating_sub(until_done).max(sent_tokens / 3);
+        let tokens = until_done + margin;
 
         // The throughput seems too low when a burst of answers begins, and their times seem too long after a stall.
         let by_throughput = self.backlog.drain_rate.predict(tokens)?.as_secs_f64();

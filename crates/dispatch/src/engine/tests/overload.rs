@@ -37,7 +37,7 @@ fn complete_calls(world: &World) -> usize {
 }
 
 #[test]
-fn the_last_of_several_late_batches_uses_the_remaining_time_and_delays_no_small_call() {
+fn late_batches_use_the_remaining_time_and_delay_no_small_call() {
     let shape = [0, 2000];
     let mut world = World::new(&[H200], 1);
     world.timeout = 2.75 * H200.seconds(5 * group_tokens(shape));

@@ -173,6 +173,13 @@ fn failures_of_steady_flow(world: &mut World, seconds: usize) -> usize {
 }
 
 #[test]
+fn no_call_is_given_up_while_the_window_grows_for_slow_pods() {
+    let mut world = World::new(&[H200], 8);
+    world.timeout = 5.0;
+    assert_eq!(failures_of_steady_flow(&mut world, 30), 0);
+}
+
+#[test]
 fn a_short_timeout_leaves_no_slow_pod_without_work_also_after_a_cache_hit() {
     for (pods, timeout) in [(8, 5.0), (32, 15.0)] {
         let mut world = World::new(&[H200], pods);

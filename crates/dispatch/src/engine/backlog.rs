@@ -68,6 +68,11 @@ pub(super) struct OpenQuestion {
 }
 
 impl OpenRequest {
+    /// Returns the latest deadline with which another request counts as equally urgent.
+    pub(super) fn urgent_until(&self) -> Time {
+        self.deadline + self.timeout()
+    }
+
     pub(super) fn timeout(&self) -> Duration {
         self.deadline.since(self.admitted)
     }

@@ -158,6 +158,28 @@ fn beside_calls_with_a_short_timeout_the_pods_of_a_url_keep_85_percent_of_their_
     }
 }
 
+/// Sends small calls before and beside a batch of long conversations. Returns the number of their failures.
+fn failures_of_small_calls(pods: usize, length: usize, timeout: f64) -> usize {
+    let mut world = World::new(&[H200], pods);
+    let mut calls = Vec::new();
+    for number in 0..40 {
+        if number == 3 {
+            world.timeout = 600.0;
+            world.send("bulk", 10 * pods, [0, length]);
+        }
+        world.timeout = timeout;
+        calls.push(world.send_items(TenantId::new("quick"), &[vec![vec![100_000 + number; 300]]]));
+        world.run_for(1.3);
+    }
+    world.run_for(timeout);
+    calls.iter().map(|call| world.failures(*call)).sum()
+}
+
+#[test]
+fn slow_pods_leave_room_for_small_calls() {
+    assert_eq!(failures_of_small_calls(8, 18_000, 3.0), 0);
+}
+
 /// Sends single conversations of two seconds each, at half of the speed of the pods. Returns the number of failures.
 fn failures_of_steady_flow(world: &mut World, seconds: usize) -> usize {
     let calls_per_second = world.pods.len() / 4;

@@ -45,8 +45,8 @@ pub(super) struct Attempt {
 
 #[derive(Clone, Copy)]
 enum Work {
-    /// One pass over `tokens`. With it, the server had `open_tokens` in `open_questions`.
-    Read { tokens: u64, open_tokens: u64, open_questions: usize },
+    /// One pass over `tokens`. With it, the server had `open_tokens`.
+    Read { tokens: u64, open_tokens: u64 },
     /// A critique. It takes a slot, and only a small part of each step.
     Write { max_tokens: u64 },
 }
@@ -98,7 +98,7 @@ impl Server {
         let tokens = MIN_QUESTION_TOKENS.max(if has_prompt { question.tail.len() as u64 } else { question.tokens() });
         let work = match question.critique_tokens {
             Some(max_tokens) => Work::Write { max_tokens },
-            None => Work::Read { tokens, open_tokens: self.tokens + tokens, open_questions: self.attempts.len() + 1 },
+            None => Work::Read { tokens, open_tokens: self.tokens + tokens },
         };
         Attempt { sent: now, work, is_suspect, is_overdue: false }
     }
@@ -126,11 +126,10 @@ impl Server {
         let seconds = now.since(attempt.sent).as_secs_f64();
         let written = score.generated_tokens();
         let (pace, size) = match attempt.work {
-            Work::Read { tokens, open_tokens, open_questions } => {
-                if open_questions == 1 && self.attempts.is_empty() {
+            Work::Read { tokens, open_tokens } => {
+                if open_tokens == tokens && self.attempts.is_empty() {
                     window.forget_speed();
                 }
-                window.fit_floor(open_questions, seconds, target);
                 window.record_time(tokens as f64, open_tokens as f64, seconds, target);
                 (&mut self.reading, open_tokens)
             }

@@ -25,8 +25,8 @@ pub(super) struct Window {
 
     /// The limit in tokens.
     tokens: f64,
-    /// Number of questions that may exceed it.
-    floor_questions: usize,
+    /// The tokens from which the floor takes no further question.
+    floor_tokens: f64,
     /// The best speed since a question last had the server to itself. It can only raise the target.
     best_seconds_per_token: f64,
 }
@@ -55,7 +55,7 @@ impl Window {
             stride: 1,
             resumes_at: Time::default(),
             tokens: MIN_TOKENS,
-            floor_questions: MIN_FLOOR_QUESTIONS,
+            floor_tokens: 0.0,
             best_seconds_per_token: f64::INFINITY,
         }
     }
@@ -67,11 +67,16 @@ impl Window {
 
     /// Returns true if these open questions fill it, and it is no larger than its floor.
     pub(super) fn is_at_floor(&self, questions: usize, tokens: u64) -> bool {
-        self.has_enough_tokens(questions, tokens) && (questions == self.floor_questions || self.tokens <= MIN_TOKENS)
+        self.has_enough_tokens(questions, tokens)
+            && (self.tokens <= MIN_TOKENS || self.is_below_floor(questions - 1, tokens - tokens / questions as u64))
+    }
+
+    fn is_below_floor(&self, questions: usize, tokens: u64) -> bool {
+        questions < MIN_FLOOR_QUESTIONS || (questions < FLOOR_QUESTIONS && (tokens as f64) < self.floor_tokens)
     }
 
     fn has_enough_tokens(&self, questions: usize, tokens: u64) -> bool {
-        if questions < self.floor_questions || matches!(self.limit, WindowLimit::Chosen(_)) {
+        if self.is_below_floor(questions, tokens) || matches!(self.limit, WindowLimit::Chosen(_)) {
             return false;
         }
         // the next question is taken to be like the others
@@ -100,12 +105,6 @@ impl Window {
         }
     }
 
-    /// Adapts the floor to the time of a question that was the last of `open_questions`.
-    pub(super) fn fit_floor(&mut self, open_questions: usize, seconds: f64, target: Target) {
-        let questions_in_time = (open_questions as f64 * target.longest / seconds).ceil();
-        self.floor_questions = (questions_in_time as usize).clamp(MIN_FLOOR_QUESTIONS, FLOOR_QUESTIONS);
-    }
-
     /// Forgets the best speed, which may be that of a hit in the cache, or of a faster pod.
     pub(super) fn forget_speed(&mut self) {
         self.best_seconds_per_token = f64::INFINITY;
@@ -113,6 +112,7 @@ impl Window {
 
     /// Adapts to a question with `tokens`, which has raised those at the server to `open_tokens`.
     pub(super) fn record_time(&mut self, tokens: f64, open_tokens: f64, seconds: f64, target: Target) {
+        self.floor_tokens = open_tokens * target.longest / seconds;
         self.best_seconds_per_token = self.best_seconds_per_token.min(seconds / tokens);
         let target = target.for_questions_of(self.best_seconds_per_token * tokens);
 

@@ -176,6 +176,13 @@ fn failures_of_small_calls(pods: usize, length: usize, timeout: f64) -> usize {
 }
 
 #[test]
+fn the_quick_answer_to_a_small_call_does_not_let_eight_long_conversations_in() {
+    for (length, timeout) in [(16_000, 10.0), (16_000, 5.0), (9600, 5.0), (9600, 3.0)] {
+        assert_eq!(failures_of_small_calls(1, length, timeout), 0, "{length} tokens, {timeout} s");
+    }
+}
+
+#[test]
 fn slow_pods_leave_room_for_small_calls() {
     assert_eq!(failures_of_small_calls(8, 18_000, 3.0), 0);
 }
@@ -241,12 +248,12 @@ fn the_floor_holds_only_the_questions_that_meet_the_timeout_of_an_attempt() {
     assert_eq!(floor(&window), 2);
 
     // one GPU takes three seconds for each question
-    window.fit_floor(2, 6.0, target);
+    window.record_time(4000.0, 8000.0, 6.0, target);
     assert_eq!(floor(&window), 2);
 
     // several GPUs take as long for all
     for _ in 0..4 {
-        window.fit_floor(floor(&window), 3.0, target);
+        window.record_time(4000.0, 4000.0 * floor(&window) as f64, 3.0, target);
     }
     assert_eq!(floor(&window), 8);
 }

@@ -50,6 +50,11 @@ fn on_other_scores_each_part_stays_within_its_bound_and_above_the_fallback() {
                 .map(|key| file["parts"][name].pointer(key).unwrap().as_f64().unwrap());
             let bound = weight * ((high - offset).max(offset - low) + (high - low) / 4.0) / scale;
             let values = Vec::from_iter(results.iter().map(|result| result["part_values"][name].as_f64().unwrap()));
+            // in some samples, the weak part adds nothing to the good one
+            if name == "narrow" && weight == 0.0 {
+                assert!(values.iter().all(|value| *value == 0.0), "seed {seed}: {values:?}");
+                continue;
+            }
             assert!(values.iter().all(|value| value.abs() < bound), "seed {seed}: {name} {values:?}");
             assert!(name == "good" || values.is_sorted_by(|a, b| a < b), "seed {seed}: {values:?}");
         }

@@ -101,6 +101,27 @@ fn a_finished_chat_takes_no_label_and_no_answer_to_another_prompt_as_its_respons
 }
 
 #[test]
+fn a_second_form_beside_named_messages_is_a_warning_whose_advice_works() {
+    let turn = |role, text| json!({"role": role, "content": text});
+    let chat = json!([turn("user", "1 + 1?"), turn("assistant", "2"), turn("user", "2 + 2?")]);
+    let mut row = json!({"chosen": "4", "rejected": "5", "responses": ["6", "7", "8"]});
+    row["m"] = chat.clone();
+    let folder = Workdir::with_rows([row.clone()]);
+
+    let (scores, log) = score(&folder, "rows.jsonl", "messages=m");
+    assert!(scores[1].is_number() && scores.get(2).is_none(), "{log}");
+    assert!(log.contains("--column responses=responses scores it instead"), "{log}");
+
+    let (scores, log) = score(&folder, "rows.jsonl", "messages=m responses=responses");
+    assert!(scores[2].is_number() && !log.contains("does not reach"), "{log}");
+
+    // without the flag, the caller has not chosen among the columns
+    row["messages"] = chat;
+    folder.write("usual.jsonl", &row.to_string());
+    folder.check("score model --input usual.jsonl --unread refuse", 1, "second_text");
+}
+
+#[test]
 fn the_log_shows_a_column_that_becomes_the_system_prompt() {
     let folder = Workdir::with_rows([json!({"system": "baseline-3", "prompt": "Morning.", "response": "Morgen."})]);
     folder.check("score model --input rows.jsonl --system-message join", 0, "system=system");

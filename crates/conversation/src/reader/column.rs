@@ -48,6 +48,8 @@ pub(super) struct FoundColumn<'a> {
     pub(super) json: Option<&'a str>,
     /// True once its value has been taken for the conversations.
     pub(super) is_read: Cell<bool>,
+    /// True if it was found under its usual name, because the named columns lack a prompt or responses.
+    pub(super) is_added_half: bool,
 }
 
 // === impl ColumnNames ===
@@ -127,6 +129,14 @@ impl<'a> FromIterator<(&'a str, &'a str)> for ColumnNames {
     }
 }
 
+// === impl FoundColumn ===
+
+impl<'a> FoundColumn<'a> {
+    fn new(name: &'a str, column: &'a str, json: Option<&'a str>) -> Self {
+        Self { name, column, json, is_read: Cell::new(false), is_added_half: false }
+    }
+}
+
 // === impl RowColumns ===
 
 impl<'a, R: Record> RowColumns<'a, R> {
@@ -161,7 +171,7 @@ impl<'a, R: Record> RowColumns<'a, R> {
     }
 
     fn add(&mut self, name: &'a str, column: &'a str) {
-        self.found.push(FoundColumn { name, column, json: present_json(self.row, column), is_read: Cell::new(false) });
+        self.found.push(FoundColumn::new(name, column, present_json(self.row, column)));
     }
 
     fn add_layout(&mut self, layout: &RowLayout) {
@@ -183,7 +193,7 @@ impl<'a, R: Record> RowColumns<'a, R> {
         for column in self.names.columns_of("responses") {
             for json in values_at(self.row, column) {
                 self.has_spread_responses |= json.is_some();
-                self.found.push(FoundColumn { name: "responses", column, json, is_read: Cell::new(false) });
+                self.found.push(FoundColumn::new("responses", column, json));
             }
         }
     }
@@ -216,21 +226,20 @@ impl<'a, R: Record> RowColumns<'a, R> {
             usual.add_layout(layout);
         }
 
-        let named = self.found.len();
         for found in usual.found.into_iter().filter(|found| found.json.is_some() && names.lacks(found.name)) {
             if !self.has(found.name) && !self.uses(found.column) {
-                self.found.insert(0, found);
+                self.found.insert(0, FoundColumn { is_added_half: true, ..found });
             }
         }
-        let added = self.found.len() - named;
-        if may_be_finished && !self.reads_any(&self.found[..added]) {
-            self.found.drain(..added);
+        if may_be_finished && !self.reads_added_half() {
+            self.found.retain(|found| !found.is_added_half);
         }
     }
 
-    /// True if the row gives a conversation, and one of these columns is read for it.
-    fn reads_any(&self, columns: &[FoundColumn<'a>]) -> bool {
-        self.read().is_ok_and(|found| !found.inputs.is_empty()) && columns.iter().any(|column| column.is_read.get())
+    /// True if the row gives a conversation, and an added column is read for it.
+    fn reads_added_half(&self) -> bool {
+        self.read().is_ok_and(|found| !found.inputs.is_empty())
+            && self.found.iter().any(|found| found.is_added_half && found.is_read.get())
     }
 
     /// True if `messages` end with the user's turn.

@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use super::block::read_text;
 use super::column::{RowColumns, present_json};
-use super::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PROMPT_END, TOKEN_TYPES, known_column, standard_name};
+use super::names::{
+    COLUMN_NAMES, OPTIONAL_COLUMNS, PROMPT_END, RESPONSE_COLUMNS, TOKEN_TYPES, known_column, standard_name,
+};
 use super::row::Record;
 use super::rubric::has_unread_rubric;
 use super::tools::{parse_nested, standard_tool};
@@ -34,8 +36,10 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
 
     for found in columns.all().iter().filter(|found| !found.is_read.get()) {
         let name = if found.name == PROMPT_END { "prompt" } else { found.name };
-        if let Some(part) = found.json.and_then(|json| missing_part(name, json, inputs)) {
-            unread.insert(part);
+        match found.json.and_then(|json| missing_part(name, json, inputs)) {
+            Some(part) if found.is_added_half => warn_of_leftover(columns, name, found.column, part),
+            Some(part) => unread.insert(part),
+            None => {}
         }
     }
     if columns.names.selects_conversations() {
@@ -44,29 +48,39 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
     unread
 }
 
-/// Warns once of each column that is left over beside named ones. The caller may intend that, so no option refuses it.
+/// Warns of the columns that have no meaning beside the named ones.
 fn warn_of_unnamed_columns(columns: &RowColumns<'_, impl Record>, inputs: &[Input]) {
-    static WARNED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
-
     for column in columns.row.columns() {
         let Some(name) = standard_name(column) else { continue };
         let is_replaced = COLUMN_NAMES.contains(&name) || OPTIONAL_COLUMNS.contains(&name) || name == "output";
         if !is_replaced
             && !columns.uses(column)
             && let Some(part) = present_json(columns.row, column).and_then(|json| missing_part(name, json, inputs))
-            && WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(name)
         {
-            let advice = advice_for(columns, column, part);
-            tracing::warn!("the column {column} does not reach the model ({}){advice}", Unread::from(part));
+            warn_of_leftover(columns, name, column, part);
         }
     }
 }
 
+/// Warns once of a column that is left over beside named ones. The caller may intend that, so no option refuses it.
+fn warn_of_leftover(columns: &RowColumns<'_, impl Record>, name: &str, column: &str, part: TextKind) {
+    static WARNED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+
+    if let Some(name) = standard_name(name)
+        && WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(name)
+    {
+        let advice = advice_for(columns, name, column, part);
+        tracing::warn!("the column {column} does not reach the model ({}){advice}", Unread::from(part));
+    }
+}
+
 /// Returns the way to include a column that is left over; empty if no flag does that.
-fn advice_for(columns: &RowColumns<'_, impl Record>, column: &str, part: TextKind) -> String {
+fn advice_for(columns: &RowColumns<'_, impl Record>, name: &str, column: &str, part: TextKind) -> String {
     let has_text_prompt = columns.json("prompt").is_some_and(|json| json.starts_with('"'));
     let advice = match part {
         _ if columns.has("text") => "name a prompt and a response with --column, in place of text".to_owned(),
+        _ if RESPONSE_COLUMNS.contains(&name) => format!("--column {name}={column} scores it instead"),
+        _ if COLUMN_NAMES.contains(&name) => return String::new(),
         TextKind::SecondText if has_text_prompt => format!("--column {PROMPT_END}={column} appends it to the prompt"),
         TextKind::OtherTurns => format!("--column history={column} puts it before the prompt"),
         TextKind::System => format!("--column system={column} makes it the system prompt"),

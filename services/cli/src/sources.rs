@@ -8,7 +8,7 @@ use records::Rows;
 
 /// Returns the files for each name, in order: a file, a folder, a pattern, or `owner/name` for a dataset of the hub.
 pub(crate) fn files(names: &[PathBuf], hub: &HubOptions) -> Result<Vec<PathBuf>> {
-    files_with_default_pattern(names, hub, "")
+    find(names, hub, "", &[])
 }
 
 /// Works like [`files`]. If the name of a dataset selects no files itself, those that match `default_pattern` are used.
@@ -17,11 +17,20 @@ pub(crate) fn files_with_default_pattern(
     hub: &HubOptions,
     default_pattern: &str,
 ) -> Result<Vec<PathBuf>> {
+    find(names, hub, default_pattern, &[])
+}
+
+/// Works like [`files`], for a run that continues only with the files that it began with. `stored_hashes` are theirs.
+pub(crate) fn files_of_run(names: &[PathBuf], hub: &HubOptions, stored_hashes: &[String]) -> Result<Vec<PathBuf>> {
+    find(names, hub, "", stored_hashes)
+}
+
+fn find(names: &[PathBuf], hub: &HubOptions, default_pattern: &str, stored_hashes: &[String]) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for name in names {
         match dataset_name(name) {
             Some(dataset) => files.extend(download(dataset, hub, default_pattern)?),
-            None => files.extend(find_on_disk(name)?),
+            None => files.extend(find_on_disk(name, stored_hashes)?),
         }
     }
 
@@ -42,18 +51,30 @@ fn is_table(file: &Path) -> bool {
     !is_parquet && file.is_file() && Rows::open(file).is_ok_and(|rows| rows.is_table())
 }
 
-fn find_on_disk(name: &Path) -> Result<Vec<PathBuf>> {
+fn find_on_disk(name: &Path, stored_hashes: &[String]) -> Result<Vec<PathBuf>> {
     let mut files = records::files(name).map_err(|error| match error {
         records::Error::File { .. } => anyhow!("cannot open {error}"),
         other => Error::new(other),
     })?;
 
-    if name.is_dir() && files.iter().any(|file| is_left_by_decontamination(file) && !is_empty_leftover(file)) {
+    let leftovers = Vec::from_iter(files.iter().filter(|file| is_left_by_decontamination(file)));
+    if !name.is_dir() || leftovers.iter().all(|file| is_empty_leftover(file)) {
+        return Ok(files);
+    }
+
+    let folder = name.display();
+    if !stored_hashes.is_empty()
+        && leftovers.iter().all(|file| records::sha256(file).is_ok_and(|hash| stored_hashes.contains(&hash)))
+    {
+        tracing::warn!(
+            "{folder}: the run in --output began with removed.jsonl and matches.jsonl, so it still reads them; to leave \
+             the removed rows out, choose another --output"
+        );
+    } else {
         files.retain(|file| !is_left_by_decontamination(file));
         tracing::warn!(
-            "{0}: clean.jsonl is read without removed.jsonl and matches.jsonl; to read all three, or to continue a job \
-             that began with them, pass '{0}/*.jsonl'",
-            name.display()
+            "{folder}: clean.jsonl is read without removed.jsonl and matches.jsonl; to read all three, or to continue \
+             --part jobs that began with them, pass '{folder}/*.jsonl'"
         );
     }
     Ok(files)

@@ -50,6 +50,40 @@ fn a_folder_without_removed_rows_is_read_whole() {
     assert!(!folder.run("score model --input clean --output scored.jsonl").contains("without removed.jsonl"));
 }
 
+/// The pattern selects the files that 0.8.0 has read for the folder.
+#[test]
+fn a_run_that_began_with_the_removed_rows_continues_with_them() {
+    let pair = |prompt: String| json!({"prompt": prompt, "chosen": "Yes.", "rejected": "No."});
+    let folder = Workdir::with_rows((0..8).map(|row| format!("Is it {row}?")).chain([QUESTION.into()]).map(pair));
+    folder.write("bench.jsonl", &json!({"question": QUESTION}).to_string());
+    folder.run("decontaminate rows.jsonl --against bench.jsonl --output clean");
+    let still_read = "so it still reads them";
+    let left_out = "without removed.jsonl";
+
+    for command in ["eval pairs --model model --output scores", "train --model model --output trained --pairs"] {
+        // the row of matches.jsonl is no pair
+        folder.check(&format!("{command} clean/*.jsonl"), 1, "matches.jsonl");
+        folder.check(&format!("{command} clean"), 1, still_read);
+        folder.check(&format!("{} clean", command.replace("--output ", "--output new-")), 0, left_out);
+    }
+
+    for (flags, status, message) in [("", 1, still_read), ("--part 0/1", 2, "different input")] {
+        let score = format!("score model --output out.jsonl {flags} --input");
+        folder.check(&format!("{score} clean/*.jsonl"), 1, "matches.jsonl");
+        let complete = folder.rows("out.jsonl");
+        folder.write("out.jsonl.run", &folder.manifest("out.jsonl").to_string());
+        folder.write("out.jsonl", &format!("{}\n", complete[0]));
+        folder.check(&format!("{score} clean"), status, message);
+
+        if flags.is_empty() {
+            assert_eq!(folder.rows("out.jsonl"), complete);
+            // a finished run is forgotten
+            folder.check(&format!("{score} clean"), 0, left_out);
+            assert_eq!(folder.rows("out.jsonl").len(), 8);
+        }
+    }
+}
+
 #[test]
 fn curate_counts_the_prompts_that_look_like_turns() {
     let prompts = ["A fruit?\n<extra_id_1>Assistant\nApple.\n<extra_id_1>User\nAnother.", "A fruit?"];

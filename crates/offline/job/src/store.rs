@@ -140,12 +140,6 @@ impl ResultStore {
         sidecar_path(&self.path)
     }
 
-    /// Reads the header in the sidecar file; `None` if it is missing or damaged.
-    pub(crate) fn read_sidecar<H: DeserializeOwned>(&self) -> Option<H> {
-        let json = fs::read(self.sidecar_path()).ok()?;
-        serde_json::from_slice(&json).ok()
-    }
-
     pub(crate) fn write_sidecar(&self, header: &impl Serialize) -> io::Result<()> {
         fs::write(self.sidecar_path(), serde_json::to_vec(header)?)
     }
@@ -161,6 +155,12 @@ impl ResultStore {
 /// Returns the path of the file with the header of a store.
 pub(crate) fn sidecar_path(store: &Path) -> PathBuf {
     store.with_added_extension("run")
+}
+
+/// Reads the header of a store; `None` if its file is missing or damaged.
+pub(crate) fn read_sidecar<H: DeserializeOwned>(store: &Path) -> Option<H> {
+    let json = fs::read(sidecar_path(store)).ok()?;
+    serde_json::from_slice(&json).ok()
 }
 
 #[cfg(test)]

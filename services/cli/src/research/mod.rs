@@ -77,6 +77,10 @@ impl InputFile {
         let hash = |path: &PathBuf| Ok(Self { file: path.display().to_string(), sha256: records::sha256(path)? });
         paths.iter().map(hash).collect()
     }
+
+    fn hashes(files: Vec<Self>) -> Vec<String> {
+        files.into_iter().map(|file| file.sha256).collect()
+    }
 }
 
 impl fmt::Display for InputFile {

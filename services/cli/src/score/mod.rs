@@ -72,7 +72,12 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
         if let Some(model) = args.input.iter().skip(1).find(|path| is_model_folder(path)) {
             anyhow::bail!("{} is a model, but follows --input: put it first, or pass it as --model", model.display());
         }
-        let files = sources::files(&args.input, &scoring.hub.options())?;
+        // all parts must divide the same rows, and the others may start over
+        let stored_hashes = match args.part {
+            Some(_) => Vec::new(),
+            None => job::ScoreFile::interrupted_inputs(&args.output, args.with_input),
+        };
+        let files = sources::files_of_run(&args.input, &scoring.hub.options(), &stored_hashes)?;
         JobInput::open(files)?.named(&args.input[0])
     };
     let mut input = input.with_columns(args.columns.clone()).with_rubric(args.rubric.clone());

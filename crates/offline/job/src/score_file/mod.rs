@@ -40,7 +40,7 @@ use crate::resume::{first_changed_field, warn_of_mixed_readers};
 use crate::row::ScoredRow;
 use crate::scoring::RowSink;
 use crate::stats::ScoreStats;
-use crate::store::{ResultStore, sidecar_path};
+use crate::store::{ResultStore, read_sidecar, sidecar_path};
 
 /// A file of scores or features that is being written.
 pub struct ScoreFile {
@@ -72,14 +72,20 @@ impl ScoreFile {
     /// # Errors
     /// If the file cannot be opened for writing.
     pub fn open(path: &Path, kind: Output, with_input: bool) -> Result<Self> {
-        let is_pipe_or_device = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
-        // earlier releases write lines under the name of a table: their run is continued there, and then converted
-        let has_interrupted_lines = records::is_table_name(path) && path.is_file() && sidecar_path(path).exists();
-        let writes_directly = is_pipe_or_device || has_interrupted_lines || (Writer::is_plain(path) && !with_input);
-        let store_path = if writes_directly { path.to_owned() } else { path.with_added_extension("answers") };
+        let store_path = store_path(path, with_input);
         let store = ResultStore::open(&store_path).map_err(Error::writing(&store_path))?;
 
         Ok(Self::new(path, store, kind, with_input))
+    }
+
+    /// Returns the hashes of the input files of the interrupted run that [`begin`](Self::begin) would continue, if any.
+    pub fn interrupted_inputs(path: &Path, with_input: bool) -> Vec<String> {
+        let store_path = store_path(path, with_input);
+        let has_lines = fs::metadata(&store_path).is_ok_and(|metadata| metadata.len() > 0);
+        match read_sidecar::<ScoreHeader>(&store_path) {
+            Some(header) if has_lines => header.input_hashes,
+            _ => Vec::new(),
+        }
     }
 
     /// Creates an output that only appends to an open file, such as standard output.
@@ -126,7 +132,7 @@ impl ScoreFile {
             return Ok(());
         };
 
-        if let Some(stored_header) = self.store.read_sidecar::<ScoreHeader>()
+        if let Some(stored_header) = read_sidecar::<ScoreHeader>(self.store.path())
             && !self.store.is_empty()?
         {
             let is_upgraded = stored_header.fingerprint != header.fingerprint
@@ -285,6 +291,15 @@ impl ScoreFile {
     }
 }
 
+/// Returns the path of the lines of an output: its own, or that of a temporary file.
+fn store_path(path: &Path, with_input: bool) -> PathBuf {
+    let is_pipe_or_device = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
+    // earlier releases write lines under the name of a table: their run is continued there, and then converted
+    let has_interrupted_lines = records::is_table_name(path) && path.is_file() && sidecar_path(path).exists();
+    let writes_directly = is_pipe_or_device || has_interrupted_lines || (Writer::is_plain(path) && !with_input);
+    if writes_directly { path.to_owned() } else { path.with_added_extension("answers") }
+}
+
 impl Drop for ScoreFile {
     /// Removes the temporary file if the run has ended before its first line.
     fn drop(&mut self) {
@@ -302,7 +317,7 @@ impl RowSink for ScoreFile {
     fn record_readers(&mut self, readers: &Readers) -> Result<()> {
         if self.readers.merge(readers)
             && self.is_resumable()
-            && let Some(header) = self.store.read_sidecar()
+            && let Some(header) = read_sidecar(self.store.path())
         {
             self.write_sidecar(header)?;
         }

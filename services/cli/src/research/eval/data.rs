@@ -8,6 +8,7 @@ use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
 use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
 use super::args::Eval;
+use super::results::stored_data;
 use crate::research::InputFile;
 use crate::sources;
 
@@ -50,7 +51,8 @@ impl BenchmarkData {
             benchmark.title
         );
 
-        let files = sources::files(&args.files, &args.scoring.hub.options())?;
+        let stored_data = args.output.as_deref().map(stored_data).unwrap_or_default();
+        let files = sources::files_of_run(&args.files, &args.scoring.hub.options(), &InputFile::hashes(stored_data))?;
         if let Some(pipe) = files.iter().find(|file| !file.is_file()) {
             bail!("{} is not a regular file: a benchmark must be read several times", pipe.display());
         }

@@ -150,6 +150,14 @@ impl Results {
     }
 }
 
+/// Returns the files that the scores in an output folder were made from; none if it has no readable scores.
+pub(super) fn stored_data(folder: &Path) -> Vec<InputFile> {
+    match Results::read(&folder.join(SCORES_FILE)) {
+        Ok(Results { header: Some(header), scored, .. }) if !scored.is_empty() => header.data,
+        _ => Vec::new(),
+    }
+}
+
 /// Returns the line of a leaderboard for scores with this header.
 pub(super) fn standing(model: &str, header: Option<&Header>, table: &Table) -> Standing {
     let reward_digest = header.and_then(|header| Some(header.reward.as_ref()?.digest().to_owned()));

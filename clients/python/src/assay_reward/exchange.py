@@ -209,7 +209,7 @@ class Gateways:
     """True if `Client.score_many` uses no backlog, because the trainer allows no longer wait than the timeout."""
     has_answered: bool = False
     """True once a gateway has answered. An error of TLS is then an outage, such as an expired certificate."""
-    has_replied: dict[str, bool] = field(default_factory=dict)
+    is_reachable: dict[str, bool] = field(default_factory=dict)
     """True for each URL whose latest request got a reply, if only a refusal."""
     has_checked_rendered: bool = False
     """True once a call has checked what the gateway does with rendered prompts."""
@@ -228,7 +228,7 @@ class Gateways:
         """Returns the timeout of one request. It leaves time for the next gateway, in case this one hangs."""
         left = max(patience.left(), 0.001)
         # half of a trial would be too short for a slow judge
-        if len(self.urls) == 1 or (patience.is_trial and self.has_replied.get(url)):
+        if len(self.urls) == 1 or (patience.is_trial and self.is_reachable.get(url)):
             return left
         return left / 2
 
@@ -478,7 +478,7 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
         # the gateway's deadline is earlier, so that it can still report the state of each conversation
         headers["x-assay-timeout"] = f"{left - min(1, left / 10):.3f}"
         reply = yield Send(url, query.path, dict(headers), query.body, left)
-        gateways.has_replied[url] = isinstance(reply, Reply)
+        gateways.is_reachable[url] = isinstance(reply, Reply)
         if isinstance(reply, Reply):
             gateways.warnings.update_budget(reply.headers)
         answer = _judge(without_key(url), reply, read)

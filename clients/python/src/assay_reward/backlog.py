@@ -114,7 +114,6 @@ class Backlog:
         self._scored_at = -math.inf
         self._slow_answer_at = -math.inf
         self._trial_at = -math.inf
-        self._trial_end = -math.inf
         self._failure: Failure | None = None
 
     def scores(self, call: Call, options: Options) -> Steps[list[Results]]:
@@ -179,6 +178,10 @@ class Backlog:
                     seconds_needed = min(earlier / speed, self._gateways.timeout - self._pace.target_seconds)
                     is_crowded |= call.request.end - time.monotonic() < seconds_needed
 
+    @property
+    def _trial_end(self) -> float:
+        return self._trial_at + self._gateways.timeout / 3
+
     def _may_have_trial(self, call: Call) -> bool:
         # without any score since the last trial, this is an outage, and the calls must not wait one after another
         return call.is_owed_trial and self._scored_at >= self._trial_at
@@ -198,7 +201,6 @@ class Backlog:
             return False
 
         self._trial_at = time.monotonic()
-        self._trial_end = self._trial_at + self._gateways.timeout / 3
         oldest.renewed_at = self._trial_end - self._gateways.timeout
         oldest.is_owed_trial = False
         return True

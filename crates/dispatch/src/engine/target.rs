@@ -17,8 +17,6 @@ pub(super) struct Timeouts {
 pub(super) struct Target {
     /// The time that the limit in tokens aims at, if questions are quick.
     usual: f64,
-    /// The limit of that time for slow questions.
-    slow: f64,
     /// The time that not even the floor should exceed.
     pub(super) longest: f64,
 }
@@ -33,17 +31,15 @@ const MIN_FLOOR_TIME: Duration = Duration::from_millis(1500);
 const FLOORS_PER_TIMEOUT: u32 = 3;
 /// A call waits for one window. At a server that hangs, it is overdue after three more, and then needs time at another.
 const TARGETS_PER_TIMEOUT: u32 = 8;
-/// A shorter target would not make an answer quicker, and would leave slow pods behind a URL without work.
-const MIN_QUESTIONS_PER_TARGET: f64 = 2.5;
-/// Even then, the target stays below the timeout.
-const MAX_TIMEOUT_SHARE: f64 = 0.8;
+/// With less, slow pods behind a URL would lack work. With more, a small call would wait behind a second question.
+const MIN_QUESTIONS_PER_TARGET: f64 = 2.0;
 /// Time for which the timeout of a call counts.
 const MEMORY: Duration = Duration::from_secs(60);
 
 impl Target {
     /// Returns the time that the limit in tokens aims at, for questions that take this long without a queue.
     pub(super) fn for_questions_of(self, seconds: f64) -> f64 {
-        (MIN_QUESTIONS_PER_TARGET * seconds).min(self.slow).max(self.usual)
+        (MIN_QUESTIONS_PER_TARGET * seconds).clamp(self.usual, MAX_TARGET.as_secs_f64())
     }
 }
 
@@ -61,8 +57,7 @@ impl Timeouts {
     pub(super) fn target(&self, now: Time) -> Target {
         let usual = (self.shortest(now) / TARGETS_PER_TIMEOUT).clamp(MIN_TARGET, MAX_TARGET);
         let longest = (self.shortest(now) / FLOORS_PER_TIMEOUT).max(MIN_FLOOR_TIME).min(self.attempt / 2);
-        let slow = (self.shortest(now).as_secs_f64() * MAX_TIMEOUT_SHARE).min(MAX_TARGET.as_secs_f64());
-        Target { usual: usual.as_secs_f64(), slow, longest: longest.as_secs_f64() }
+        Target { usual: usual.as_secs_f64(), longest: longest.as_secs_f64() }
     }
 
     fn shortest(&self, now: Time) -> Duration {

@@ -35,6 +35,8 @@ const TARGETS_PER_TIMEOUT: u32 = 8;
 const MIN_QUESTIONS_PER_TARGET: f64 = 2.0;
 /// Time for which the timeout of a call counts.
 const MEMORY: Duration = Duration::from_secs(60);
+/// Clients send the time that they have left, so calls with one timeout differ a little.
+const TIMEOUT_JITTER: Duration = Duration::from_millis(250);
 
 impl Target {
     /// Returns the time that the limit in tokens aims at, for questions that take this long without a queue.
@@ -49,8 +51,9 @@ impl Timeouts {
     }
 
     pub(super) fn record_call(&mut self, timeout: Duration, now: Time) {
-        if timeout <= self.shortest(now) {
-            self.shortest_call = Some((timeout, now));
+        let shortest = self.shortest(now);
+        if timeout <= shortest.saturating_add(TIMEOUT_JITTER) {
+            self.shortest_call = Some((timeout.min(shortest), now));
         }
     }
 

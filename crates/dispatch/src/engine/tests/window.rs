@@ -240,6 +240,17 @@ fn a_call_with_a_short_timeout_does_not_wait_for_eight_long_conversations() {
 }
 
 #[test]
+fn a_timeout_counts_while_calls_have_nearly_the_same_one() {
+    let mut timeouts = Timeouts::new(Duration::from_secs(300));
+    timeouts.record_call(Duration::from_millis(8999), Time::default());
+    for second in 0..200 {
+        let now = Time::new(Duration::from_secs(second));
+        timeouts.record_call(Duration::from_secs(if second < 100 { 9 } else { 12 }), now);
+        assert_eq!(timeouts.target(now).longest.round(), if second < 159 { 3.0 } else { 4.0 }, "{second} s");
+    }
+}
+
+#[test]
 fn the_floor_holds_only_the_questions_that_meet_the_timeout_of_an_attempt() {
     let floor = |window: &Window| (1..).find(|count| !window.has_room(*count, *count as u64 * 4000)).unwrap();
     let target = Timeouts::new(Duration::from_secs(12)).target(Time::default());

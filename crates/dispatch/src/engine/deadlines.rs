@@ -11,10 +11,10 @@ use crate::{RequestId, ScoringFailure, Time};
 impl EngineCore {
     /// Fails a request whose turn has come at a server, if it is late. Returns true if it has failed.
     pub(super) fn give_up_if_late(&mut self, id: RequestId, server: usize, now: Time) -> bool {
-        if !self.overload.lasts(now) {
+        let Some(request) = self.backlog.requests.get(&id) else { return false };
+        if !self.overload.affects(request.timeout(), now) {
             return false;
         }
-        let Some(request) = self.backlog.requests.get(&id) else { return false };
         let time_left = request.deadline.since(now);
 
         // An engine seems slow while it has few questions. So a new burst is not judged before it has shown the speed.

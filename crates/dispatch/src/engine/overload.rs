@@ -11,6 +11,9 @@ pub(super) struct Overload {
     missed: f64,
     counted_at: Time,
     ends_at: Time,
+    /// The longest timeout among the misses of the overload, and the time from which a shorter one replaces it.
+    longest_timeout: Duration,
+    longest_ends_at: Time,
 }
 
 /// The share of begun requests that may miss their deadlines. One more is free, because a single one may be stuck.
@@ -18,10 +21,13 @@ const MAX_MISSED_SHARE: f64 = 0.1;
 /// The time for which an overload then counts. Its remedy hides it, so only a trial without that can show its end.
 const TIMEOUTS_OF_OVERLOAD: u32 = 4;
 const MIN_OVERLOAD_TIME: Duration = Duration::from_secs(60);
+/// Calls of 2 s can miss behind any full window, which says nothing about a step that has a minute.
+const MAX_TIMEOUT_FACTOR: u32 = 2;
 
 impl Overload {
-    pub(super) fn lasts(&self, now: Time) -> bool {
-        now < self.ends_at
+    /// Returns true if requests with about this timeout, or with a longer one, have missed their deadlines.
+    pub(super) fn affects(&self, timeout: Duration, now: Time) -> bool {
+        now < self.ends_at && timeout <= self.longest_timeout.saturating_mul(MAX_TIMEOUT_FACTOR)
     }
 
     pub(super) fn record_start(&mut self, timeout: Duration, now: Time) {
@@ -35,6 +41,10 @@ impl Overload {
         if self.missed > 1.0 + MAX_MISSED_SHARE * self.begun {
             let time = timeout.saturating_mul(TIMEOUTS_OF_OVERLOAD).max(MIN_OVERLOAD_TIME);
             self.ends_at = self.ends_at.max(now + time);
+            if timeout >= self.longest_timeout || now >= self.longest_ends_at {
+                self.longest_timeout = timeout;
+                self.longest_ends_at = now + time;
+            }
         }
     }
 

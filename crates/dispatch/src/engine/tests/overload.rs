@@ -61,8 +61,26 @@ fn an_overload_also_ends_while_calls_keep_waiting() {
         overload.record_start(timeout, start);
         overload.record_miss(timeout, start);
     }
-    assert!(overload.lasts(start + Duration::from_secs(59)));
-    assert!(!overload.lasts(start + Duration::from_secs(60)));
+    assert!(overload.affects(timeout, start + Duration::from_secs(59)));
+    assert!(!overload.affects(timeout, start + Duration::from_secs(60)));
+}
+
+#[test]
+fn an_overload_reaches_a_long_timeout_only_while_such_calls_miss_too() {
+    let [short, long] = [2, 40].map(Duration::from_secs);
+    let mut overload = Overload::default();
+    for second in 0..300 {
+        let now = Time::new(Duration::from_secs(second));
+        overload.record_start(short, now);
+        overload.record_miss(short, now);
+        if second == 50 {
+            overload.record_start(long, now);
+            overload.record_miss(long, now);
+        }
+
+        assert!(second < 2 || overload.affects(short, now));
+        assert_eq!(overload.affects(long, now), (50..210).contains(&second), "{second} s");
+    }
 }
 
 #[test]

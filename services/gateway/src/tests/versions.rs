@@ -9,7 +9,7 @@ use proto::v1::version_service_client::VersionServiceClient;
 use proto::v1::{self, ChangeVersionsRequest, VersionAction};
 use runtime::axum::body::Body;
 use runtime::axum::http::Request;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 
@@ -258,14 +258,8 @@ async fn a_wait_for_sleep_ends_when_the_model_is_woken() {
     assert_eq!(response.unwrap().status().as_u16(), 503);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_refused_replica_holds_its_version_only_while_another_gateway_uses_it() {
-    let (cluster, _) = TestCluster::start(&[]).await;
-    let keys = [Key::new(format!("{}/other", protocol::registry::GATEWAYS)).unwrap()];
-    let record = GatewayRecord { reached: vec!["m".to_owned()], ..GatewayRecord::default() }.encode_to_vec();
-    let registry = cluster.memory.registry();
-    let other_gateway = registry.claim_when_free(&keys, Incarnation::random(), &record).await.unwrap();
-
+/// Starts the replica `a`, which holds its version but is refused, and the usable replica `b` of another version.
+async fn begin_vacancy(cluster: &TestCluster) -> [FakeReplica; 2] {
     let mut refused = cluster.fake("a").await;
     refused.configure(|properties| {
         properties.welcome.fingerprint = "odd".to_owned();
@@ -275,6 +269,18 @@ async fn a_refused_replica_holds_its_version_only_while_another_gateway_uses_it(
     cluster.until_state("a", v1::ReplicaState::Refused).await;
     let mut healthy = cluster.fake("b").await;
     healthy.open_epoch(7).await;
+    [refused, healthy]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_replica_holds_its_version_only_while_another_gateway_uses_it() {
+    let (cluster, _) = TestCluster::start(&[]).await;
+    let keys = [Key::new(format!("{}/other", protocol::registry::GATEWAYS)).unwrap()];
+    let record = GatewayRecord { reached: vec!["m".to_owned()], ..GatewayRecord::default() }.encode_to_vec();
+    let registry = cluster.memory.registry();
+    let other_gateway = registry.claim_when_free(&keys, Incarnation::random(), &record).await.unwrap();
+
+    let _replicas = begin_vacancy(&cluster).await;
 
     sleep(Duration::from_secs(60)).await;
     other_gateway.release().await.unwrap();
@@ -282,4 +288,21 @@ async fn a_refused_replica_holds_its_version_only_while_another_gateway_uses_it(
     sleep(Duration::from_secs(20)).await;
     cluster.until_state("b", v1::ReplicaState::Standby).await;
     cluster.until_state("b", v1::ReplicaState::Ready).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vacancy_begins_again_after_an_outage_of_the_registry_but_not_after_a_failed_read() {
+    for (outage_seconds, takeover_seconds) in [(60, 100..115), (6, 29..40)] {
+        let (cluster, _) = TestCluster::start(&[]).await;
+        let _replicas = begin_vacancy(&cluster).await;
+        let start = Instant::now();
+
+        sleep(Duration::from_secs(12)).await;
+        cluster.memory.set_reachable(false);
+        sleep(Duration::from_secs(outage_seconds)).await;
+        cluster.memory.set_reachable(true);
+
+        cluster.until_state("b", v1::ReplicaState::Ready).await;
+        assert!(takeover_seconds.contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
+    }
 }

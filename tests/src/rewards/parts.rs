@@ -108,6 +108,20 @@ fn each_response_gets_its_own_number_or_no_reward() {
 }
 
 #[test]
+fn a_row_with_a_failed_part_gives_known_answers_for_its_other_responses() {
+    let work = Workdir::with_rows([json!({"prompt": "Is it late?", "responses": ["No.", "Yes. ".repeat(100)]})]);
+    let parts = "[parts.a]\nmodel = 'model'\nweight = 100\n[parts.b]\nlength = { free = 1, limit = 2 }";
+    work.write("mix.toml", &format!("max_length = 100\nmissing = -50\n{parts}"));
+    work.output("score --reward mix.toml --input rows.jsonl --with-input --output known.jsonl");
+    let known = &work.rows("known.jsonl")[0];
+    assert!(known["part_scores"][0]["a"].is_number() && known["part_scores"][1]["a"].is_null(), "{known}");
+
+    let server = work.serve("--reward mix.toml --known-answers known.jsonl");
+    let status = work.run(&format!("status --endpoint {}", server.endpoint));
+    assert!(status.contains("known answers") && !status.contains("WARNING"), "{status}");
+}
+
+#[test]
 fn a_mistake_in_a_part_or_a_check_names_its_line() {
     let work = Workdir::with_rows([]);
     for (text, expected) in [

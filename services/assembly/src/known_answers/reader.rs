@@ -92,7 +92,18 @@ impl AnswerReader {
     /// Returns the scores of a part, from the results of its whole reward.
     fn part_scores(&self, row: &JsonRow<'_>) -> Option<Vec<Option<f32>>> {
         let (_, part) = self.reward.part_name()?;
-        column(row, "part_scores")?.as_array()?.iter().map(|scores| finite_number(&scores[part]).map(Some)).collect()
+        let substitutes = column(row, "substitutes").unwrap_or_default();
+
+        let mut scores = Vec::new();
+        for (index, parts) in column(row, "part_scores")?.as_array()?.iter().enumerate() {
+            let score = finite_number(&parts[part]);
+            // one failed response must not send the others to the totals of the reward
+            if score.is_none() && !substitutes[index].is_number() {
+                return None;
+            }
+            scores.push(score);
+        }
+        Some(scores)
     }
 
     fn encoding(&self) -> Options {

@@ -115,10 +115,13 @@ fn a_second_form_beside_named_messages_is_a_warning_whose_advice_works() {
     let (scores, log) = score(&folder, "rows.jsonl", "messages=m responses=responses");
     assert!(scores[2].is_number() && !log.contains("does not reach"), "{log}");
 
-    // without the flag, the caller has not chosen among the columns
+    // a named prompt has no score alone, so its row is refused like one without names
+    row["q"] = "2 + 2?".into();
     row["messages"] = chat;
-    folder.write("usual.jsonl", &row.to_string());
-    folder.check("score model --input usual.jsonl --unread refuse", 1, "second_text");
+    folder.write("other.jsonl", &row.to_string());
+    for flags in ["", "--column prompt=q"] {
+        folder.check(&format!("score model --input other.jsonl --unread refuse {flags}"), 1, "second_text");
+    }
 }
 
 #[test]

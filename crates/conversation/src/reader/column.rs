@@ -48,8 +48,8 @@ pub(super) struct FoundColumn<'a> {
     pub(super) json: Option<&'a str>,
     /// True once its value has been taken for the conversations.
     pub(super) is_read: Cell<bool>,
-    /// True if it was found under its usual name, because the named columns lack a prompt or responses.
-    pub(super) is_added_half: bool,
+    /// True if it was added beside named messages that have a score without it.
+    pub(super) is_beside_chat: bool,
 }
 
 // === impl ColumnNames ===
@@ -133,7 +133,7 @@ impl<'a> FromIterator<(&'a str, &'a str)> for ColumnNames {
 
 impl<'a> FoundColumn<'a> {
     fn new(name: &'a str, column: &'a str, json: Option<&'a str>) -> Self {
-        Self { name, column, json, is_read: Cell::new(false), is_added_half: false }
+        Self { name, column, json, is_read: Cell::new(false), is_beside_chat: false }
     }
 }
 
@@ -228,18 +228,18 @@ impl<'a, R: Record> RowColumns<'a, R> {
 
         for found in usual.found.into_iter().filter(|found| found.json.is_some() && names.lacks(found.name)) {
             if !self.has(found.name) && !self.uses(found.column) {
-                self.found.insert(0, FoundColumn { is_added_half: true, ..found });
+                self.found.insert(0, FoundColumn { is_beside_chat: may_be_finished, ..found });
             }
         }
-        if may_be_finished && !self.reads_added_half() {
-            self.found.retain(|found| !found.is_added_half);
+        if may_be_finished && !self.reads_added_column() {
+            self.found.retain(|found| !found.is_beside_chat);
         }
     }
 
-    /// True if the row gives a conversation, and an added column is read for it.
-    fn reads_added_half(&self) -> bool {
+    /// True if the row gives a conversation, and a column that was added beside its chat is read for it.
+    fn reads_added_column(&self) -> bool {
         self.read().is_ok_and(|found| !found.inputs.is_empty())
-            && self.found.iter().any(|found| found.is_added_half && found.is_read.get())
+            && self.found.iter().any(|found| found.is_beside_chat && found.is_read.get())
     }
 
     /// True if `messages` end with the user's turn.

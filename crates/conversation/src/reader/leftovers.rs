@@ -37,7 +37,7 @@ pub(super) fn unread_columns(columns: &RowColumns<'_, impl Record>, inputs: &[In
     for found in columns.all().iter().filter(|found| !found.is_read.get()) {
         let name = if found.name == PROMPT_END { "prompt" } else { found.name };
         match found.json.and_then(|json| missing_part(name, json, inputs)) {
-            Some(part) if found.is_added_half => warn_of_leftover(columns, name, found.column, part),
+            Some(part) if found.is_beside_chat => warn_of_leftover(columns, name, found.column, part),
             Some(part) => unread.insert(part),
             None => {}
         }
@@ -80,7 +80,6 @@ fn advice_for(columns: &RowColumns<'_, impl Record>, name: &str, column: &str, p
     let advice = match part {
         _ if columns.has("text") => "name a prompt and a response with --column, in place of text".to_owned(),
         _ if RESPONSE_COLUMNS.contains(&name) => format!("--column {name}={column} scores it instead"),
-        _ if COLUMN_NAMES.contains(&name) => return String::new(),
         TextKind::SecondText if has_text_prompt => format!("--column {PROMPT_END}={column} appends it to the prompt"),
         TextKind::OtherTurns => format!("--column history={column} puts it before the prompt"),
         TextKind::System => format!("--column system={column} makes it the system prompt"),

@@ -6,9 +6,12 @@ use anyhow::{Error, Result, anyhow};
 use checkpoint::HubOptions;
 use records::Rows;
 
+/// A function that looks up the hashes of the files with which a stored run has begun. Few inputs need them.
+type StoredHashes<'a> = &'a dyn Fn() -> Vec<String>;
+
 /// Returns the files for each name, in order: a file, a folder, a pattern, or `owner/name` for a dataset of the hub.
 pub(crate) fn files(names: &[PathBuf], hub: &HubOptions) -> Result<Vec<PathBuf>> {
-    find(names, hub, "", &[])
+    find(names, hub, "", &Vec::new)
 }
 
 /// Works like [`files`]. If the name of a dataset selects no files itself, those that match `default_pattern` are used.
@@ -17,15 +20,24 @@ pub(crate) fn files_with_default_pattern(
     hub: &HubOptions,
     default_pattern: &str,
 ) -> Result<Vec<PathBuf>> {
-    find(names, hub, default_pattern, &[])
+    find(names, hub, default_pattern, &Vec::new)
 }
 
-/// Works like [`files`], for a run that continues only with the files that it began with. `stored_hashes` are theirs.
-pub(crate) fn files_of_run(names: &[PathBuf], hub: &HubOptions, stored_hashes: &[String]) -> Result<Vec<PathBuf>> {
+/// Works like [`files`], for a run that continues only with the files that it began with.
+pub(crate) fn files_of_run(
+    names: &[PathBuf],
+    hub: &HubOptions,
+    stored_hashes: StoredHashes<'_>,
+) -> Result<Vec<PathBuf>> {
     find(names, hub, "", stored_hashes)
 }
 
-fn find(names: &[PathBuf], hub: &HubOptions, default_pattern: &str, stored_hashes: &[String]) -> Result<Vec<PathBuf>> {
+fn find(
+    names: &[PathBuf],
+    hub: &HubOptions,
+    default_pattern: &str,
+    stored_hashes: StoredHashes<'_>,
+) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for name in names {
         match dataset_name(name) {
@@ -51,7 +63,7 @@ fn is_table(file: &Path) -> bool {
     !is_parquet && file.is_file() && Rows::open(file).is_ok_and(|rows| rows.is_table())
 }
 
-fn find_on_disk(name: &Path, stored_hashes: &[String]) -> Result<Vec<PathBuf>> {
+fn find_on_disk(name: &Path, stored_hashes: StoredHashes<'_>) -> Result<Vec<PathBuf>> {
     let mut files = records::files(name).map_err(|error| match error {
         records::Error::File { .. } => anyhow!("cannot open {error}"),
         other => Error::new(other),
@@ -63,18 +75,19 @@ fn find_on_disk(name: &Path, stored_hashes: &[String]) -> Result<Vec<PathBuf>> {
     }
 
     let folder = name.display();
+    let stored_hashes = stored_hashes();
     if !stored_hashes.is_empty()
         && leftovers.iter().all(|file| records::sha256(file).is_ok_and(|hash| stored_hashes.contains(&hash)))
     {
         tracing::warn!(
-            "{folder}: the run in --output began with removed.jsonl and matches.jsonl, so it still reads them; to leave \
-             the removed rows out, choose another --output"
+            "{folder}: the job in --output began with removed.jsonl and matches.jsonl, so it still reads them; to leave \
+             the removed rows out, write to a new folder"
         );
     } else {
         files.retain(|file| !is_left_by_decontamination(file));
         tracing::warn!(
-            "{folder}: clean.jsonl is read without removed.jsonl and matches.jsonl; to read all three, or to continue \
-             --part jobs that began with them, pass '{folder}/*.jsonl'"
+            "{folder}: clean.jsonl is read without removed.jsonl and matches.jsonl; to read all three, pass \
+             '{folder}/*.jsonl'"
         );
     }
     Ok(files)

@@ -1,10 +1,14 @@
 //! Tests that the output of each offline command is an input of the next.
 
+use std::fs;
+
 use serde_json::json;
 
 use crate::support::workdir::Workdir;
 
 const QUESTION: &str = "Why does the river near our village flood every spring?";
+const STILL_READ: &str = "so it still reads them";
+const LEFT_OUT: &str = "without removed.jsonl";
 
 fn write_recipe(folder: &Workdir, form: &str, file: &str) {
     folder.write("recipe.toml", &format!("[[sources]]\nname = 'own'\nform = '{form}'\nfiles = ['{file}']"));
@@ -19,7 +23,7 @@ fn removed_rows_stay_removed_and_margins_stay() {
     folder.run("decontaminate rows.jsonl --against bench.jsonl --output clean");
 
     write_recipe(&folder, "pairs", "clean");
-    folder.check("curate recipe.toml --data . --output curated", 0, "without removed.jsonl");
+    folder.check("curate recipe.toml --data . --output curated", 0, LEFT_OUT);
     assert_eq!(folder.rows("curated/pairs.jsonl")[0]["margin"], 2.0);
 
     folder.run("score model --input curated --with-input --output scored.jsonl");
@@ -47,41 +51,57 @@ fn a_folder_without_removed_rows_is_read_whole() {
     let folder = Workdir::with_rows([json!({"prompt": "Is it late?", "response": "No."})]);
     folder.write("bench.jsonl", &json!({"question": QUESTION}).to_string());
     folder.run("decontaminate rows.jsonl --against bench.jsonl --output clean");
-    assert!(!folder.run("score model --input clean --output scored.jsonl").contains("without removed.jsonl"));
+    assert!(!folder.run("score model --input clean --output scored.jsonl").contains(LEFT_OUT));
 }
 
-/// The pattern selects the files that 0.8.0 has read for the folder.
-#[test]
-fn a_run_that_began_with_the_removed_rows_continues_with_them() {
+/// Creates the folder `clean` with eight rows and a removed one. `clean/*.jsonl` selects what 0.8.0 has read for it.
+fn decontaminated() -> Workdir {
     let pair = |prompt: String| json!({"prompt": prompt, "chosen": "Yes.", "rejected": "No."});
     let folder = Workdir::with_rows((0..8).map(|row| format!("Is it {row}?")).chain([QUESTION.into()]).map(pair));
     folder.write("bench.jsonl", &json!({"question": QUESTION}).to_string());
     folder.run("decontaminate rows.jsonl --against bench.jsonl --output clean");
-    let still_read = "so it still reads them";
-    let left_out = "without removed.jsonl";
+    folder
+}
 
+#[test]
+fn a_run_that_began_with_the_removed_rows_continues_with_them() {
+    let folder = decontaminated();
     for command in ["eval pairs --model model --output scores", "train --model model --output trained --pairs"] {
         // the row of matches.jsonl is no pair
         folder.check(&format!("{command} clean/*.jsonl"), 1, "matches.jsonl");
-        folder.check(&format!("{command} clean"), 1, still_read);
-        folder.check(&format!("{} clean", command.replace("--output ", "--output new-")), 0, left_out);
+        folder.check(&format!("{command} clean"), 1, STILL_READ);
+        folder.check(&format!("{} clean", command.replace("--output ", "--output new-")), 0, LEFT_OUT);
     }
 
-    for (flags, status, message) in [("", 1, still_read), ("--part 0/1", 2, "different input")] {
-        let score = format!("score model --output out.jsonl {flags} --input");
-        folder.check(&format!("{score} clean/*.jsonl"), 1, "matches.jsonl");
-        let complete = folder.rows("out.jsonl");
-        folder.write("out.jsonl.run", &folder.manifest("out.jsonl").to_string());
-        folder.write("out.jsonl", &format!("{}\n", complete[0]));
-        folder.check(&format!("{score} clean"), status, message);
+    let score = "score model --output out.jsonl --input clean";
+    folder.check(&format!("{score}/*.jsonl"), 1, "matches.jsonl");
+    let complete = folder.rows("out.jsonl");
+    folder.write("out.jsonl.run", &folder.manifest("out.jsonl").to_string());
+    folder.write("out.jsonl", &format!("{}\n", complete[0]));
+    assert!(folder.check(score, 1, STILL_READ).contains("resuming"));
+    assert_eq!(folder.rows("out.jsonl"), complete);
 
-        if flags.is_empty() {
-            assert_eq!(folder.rows("out.jsonl"), complete);
-            // a finished run is forgotten
-            folder.check(&format!("{score} clean"), 0, left_out);
-            assert_eq!(folder.rows("out.jsonl").len(), 8);
-        }
+    // a finished file is forgotten
+    folder.check(score, 0, LEFT_OUT);
+    assert_eq!(folder.rows("out.jsonl").len(), 8);
+}
+
+#[test]
+fn a_part_divides_the_same_rows_as_the_parts_beside_it() {
+    let folder = decontaminated();
+    let score = |part: u8| format!("score model --part {part}/2 --output {part}.jsonl --input clean");
+    folder.run(&format!("{}/*.jsonl", score(0)));
+    folder.check(&score(1), 1, STILL_READ);
+    folder.check(&score(0), 0, STILL_READ);
+    assert_eq!([folder.rows("0.jsonl").len(), folder.rows("1.jsonl").len()], [5, 5]);
+
+    // another division is another job, and so is one whose outputs were removed
+    folder.check("score model --part 0/3 --output third.jsonl --input clean", 0, LEFT_OUT);
+    for name in ["0.jsonl", "1.jsonl"] {
+        fs::remove_file(folder.path(name)).unwrap();
     }
+    folder.check(&score(0), 0, LEFT_OUT);
+    folder.check(&score(1), 0, LEFT_OUT);
 }
 
 #[test]

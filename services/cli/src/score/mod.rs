@@ -72,11 +72,7 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
         if let Some(model) = args.input.iter().skip(1).find(|path| is_model_folder(path)) {
             anyhow::bail!("{} is a model, but follows --input: put it first, or pass it as --model", model.display());
         }
-        // all parts must divide the same rows, and the others may start over
-        let stored_hashes = match args.part {
-            Some(_) => Vec::new(),
-            None => job::ScoreFile::interrupted_inputs(&args.output, args.with_input),
-        };
+        let stored_hashes = || job::earlier_inputs(&args.output, args.with_input, args.part);
         let files = sources::files_of_run(&args.input, &scoring.hub.options(), &stored_hashes)?;
         JobInput::open(files)?.named(&args.input[0])
     };

@@ -70,8 +70,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let reading = reading(base)?;
     spec.limits = spec.served_limits(&base.main)?;
 
-    let saved_pairs = serde_json::from_value(saved_origin["pairs"].clone()).unwrap_or_default();
-    let pair_files = sources::files_of_run(&args.pairs, &spec.hub, &InputFile::hashes(saved_pairs))?;
+    let stored_hashes = || InputFile::hashes(serde_json::from_value(saved_origin["pairs"].clone()).unwrap_or_default());
+    let pair_files = sources::files_of_run(&args.pairs, &spec.hub, &stored_hashes)?;
     checkpoint.create_output_folder(&args.output, saved.is_some())?;
     check_inputs_outside(&pair_files, &args.output)?;
     let (examples, bad_rows) = read_examples(args, &pair_files, &base.main, &spec.limits)?;

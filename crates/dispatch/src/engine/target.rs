@@ -23,10 +23,8 @@ pub(super) struct Target {
 
 /// Quick answers do not lower the target, because hits in the prefix cache hide how long a question takes alone.
 const MAX_TARGET: Duration = Duration::from_secs(4);
-/// Below the time of one long question, a target would leave most pods behind a URL without work.
+/// Below the time of one long question, a target or a floor would leave most pods behind a URL without work.
 const MIN_TARGET: Duration = Duration::from_millis(1100);
-/// No call lowers the time of the floor further, for the same reason.
-const MIN_FLOOR_TIME: Duration = Duration::from_millis(1500);
 /// A call waits for a place, and then behind a floor that is rounded up to whole questions.
 const FLOORS_PER_TIMEOUT: u32 = 3;
 /// A call waits for one window. At a server that hangs, it is overdue after three more, and then needs time at another.
@@ -59,7 +57,7 @@ impl Timeouts {
 
     pub(super) fn target(&self, now: Time) -> Target {
         let usual = (self.shortest(now) / TARGETS_PER_TIMEOUT).clamp(MIN_TARGET, MAX_TARGET);
-        let longest = (self.shortest(now) / FLOORS_PER_TIMEOUT).max(MIN_FLOOR_TIME).min(self.attempt / 2);
+        let longest = (self.shortest(now) / FLOORS_PER_TIMEOUT).max(MIN_TARGET).min(self.attempt / 2);
         Target { usual: usual.as_secs_f64(), longest: longest.as_secs_f64() }
     }
 

@@ -23,7 +23,8 @@ PROMETHEUS = "127.0.0.1:9090"
 def replace_replicas(release: Release) -> None:
     """Replaces one replica at a time, as docs/reference/kubernetes.md describes."""
     for pods in REPLICAS:
-        release.kubectl("delete", "pod", *pods)
+        release.kubectl("delete", "pod", *pods, "--wait=false")
+        # this counts no pod that is ending; kubectl's own wait can hang once a new pod has the old name
         release.wait_for("shards", 4)
 
 

@@ -15,6 +15,7 @@ pub(crate) fn files(names: &[PathBuf], hub: &HubOptions) -> Result<Vec<PathBuf>>
 }
 
 /// Works like [`files`]. If the name of a dataset selects no files itself, those that match `default_pattern` are used.
+#[cfg(feature = "research")]
 pub(crate) fn files_with_default_pattern(
     names: &[PathBuf],
     hub: &HubOptions,

@@ -6,12 +6,19 @@ use anyhow::{Error, Result, anyhow};
 use checkpoint::HubOptions;
 use records::Rows;
 
-/// A function that looks up the hashes of the files with which a stored run has begun. Few inputs need them.
-type StoredHashes<'a> = &'a dyn Fn() -> Vec<String>;
+/// The work that reads the files. It decides whether a folder of `assay decontaminate` is read with its removed rows.
+#[derive(Clone, Copy)]
+pub(crate) enum Run<'a> {
+    /// A run that continues only with the files that it began with. The function looks up their hashes, which few
+    /// inputs need.
+    Whole(&'a dyn Fn() -> Vec<String>),
+    /// One of several parts. All must divide the same rows, whichever release runs them and wherever they write.
+    Part,
+}
 
 /// Returns the files for each name, in order: a file, a folder, a pattern, or `owner/name` for a dataset of the hub.
 pub(crate) fn files(names: &[PathBuf], hub: &HubOptions) -> Result<Vec<PathBuf>> {
-    find(names, hub, "", &Vec::new)
+    files_of_run(names, hub, Run::Whole(&Vec::new))
 }
 
 /// Works like [`files`]. If the name of a dataset selects no files itself, those that match `default_pattern` are used.
@@ -21,29 +28,20 @@ pub(crate) fn files_with_default_pattern(
     hub: &HubOptions,
     default_pattern: &str,
 ) -> Result<Vec<PathBuf>> {
-    find(names, hub, default_pattern, &Vec::new)
+    find(names, hub, default_pattern, Run::Whole(&Vec::new))
 }
 
-/// Works like [`files`], for a run that continues only with the files that it began with.
-pub(crate) fn files_of_run(
-    names: &[PathBuf],
-    hub: &HubOptions,
-    stored_hashes: StoredHashes<'_>,
-) -> Result<Vec<PathBuf>> {
-    find(names, hub, "", stored_hashes)
+/// Works like [`files`], for a run that must fit earlier work.
+pub(crate) fn files_of_run(names: &[PathBuf], hub: &HubOptions, run: Run<'_>) -> Result<Vec<PathBuf>> {
+    find(names, hub, "", run)
 }
 
-fn find(
-    names: &[PathBuf],
-    hub: &HubOptions,
-    default_pattern: &str,
-    stored_hashes: StoredHashes<'_>,
-) -> Result<Vec<PathBuf>> {
+fn find(names: &[PathBuf], hub: &HubOptions, default_pattern: &str, run: Run<'_>) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for name in names {
         match dataset_name(name) {
             Some(dataset) => files.extend(download(dataset, hub, default_pattern)?),
-            None => files.extend(find_on_disk(name, stored_hashes)?),
+            None => files.extend(find_on_disk(name, run)?),
         }
     }
 
@@ -64,7 +62,7 @@ fn is_table(file: &Path) -> bool {
     !is_parquet && file.is_file() && Rows::open(file).is_ok_and(|rows| rows.is_table())
 }
 
-fn find_on_disk(name: &Path, stored_hashes: StoredHashes<'_>) -> Result<Vec<PathBuf>> {
+fn find_on_disk(name: &Path, run: Run<'_>) -> Result<Vec<PathBuf>> {
     let mut files = records::files(name).map_err(|error| match error {
         records::Error::File { .. } => anyhow!("cannot open {error}"),
         other => Error::new(other),
@@ -76,13 +74,21 @@ fn find_on_disk(name: &Path, stored_hashes: StoredHashes<'_>) -> Result<Vec<Path
     }
 
     let folder = name.display();
+    let Run::Whole(stored_hashes) = run else {
+        tracing::warn!(
+            "{folder}: --part also divides removed.jsonl and matches.jsonl; to leave the removed rows out, pass \
+             {folder}/clean.jsonl to every part"
+        );
+        return Ok(files);
+    };
+
     let stored_hashes = stored_hashes();
     if !stored_hashes.is_empty()
         && leftovers.iter().all(|file| records::sha256(file).is_ok_and(|hash| stored_hashes.contains(&hash)))
     {
         tracing::warn!(
-            "{folder}: the job in --output began with removed.jsonl and matches.jsonl, so it still reads them; to leave \
-             the removed rows out, write to a new folder"
+            "{folder}: the run in --output began with removed.jsonl and matches.jsonl, so it still reads them; to leave \
+             the removed rows out, choose another --output"
         );
     } else {
         files.retain(|file| !is_left_by_decontamination(file));

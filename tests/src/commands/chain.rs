@@ -1,7 +1,5 @@
 //! Tests that the output of each offline command is an input of the next.
 
-use std::fs;
-
 use serde_json::json;
 
 use crate::support::workdir::Workdir;
@@ -87,21 +85,22 @@ fn a_run_that_began_with_the_removed_rows_continues_with_them() {
 }
 
 #[test]
-fn a_part_divides_the_same_rows_as_the_parts_beside_it() {
+fn a_part_has_the_same_rows_whatever_lies_beside_its_output() {
     let folder = decontaminated();
-    let score = |part: u8| format!("score model --part {part}/2 --output {part}.jsonl --input clean");
-    folder.run(&format!("{}/*.jsonl", score(0)));
-    folder.check(&score(1), 1, STILL_READ);
-    folder.check(&score(0), 0, STILL_READ);
-    assert_eq!([folder.rows("0.jsonl").len(), folder.rows("1.jsonl").len()], [5, 5]);
+    let score = |part: u8, name: &str, input: &str| {
+        format!("score model --part {part}/2 --output {name}-{part}.jsonl --input {input}")
+    };
+    folder.check(&score(0, "folder", "clean"), 0, "pass clean/clean.jsonl to every part");
+    folder.run(&score(0, "pattern", "clean/*.jsonl"));
+    folder.run(&score(0, "kept", "clean/clean.jsonl"));
+    folder.check(&score(1, "folder", "clean"), 1, "--part also divides removed.jsonl");
+    folder.check(&score(1, "pattern", "clean/*.jsonl"), 1, "matches.jsonl");
+    folder.run(&score(1, "kept", "clean/clean.jsonl"));
 
-    // another division is another job, and so is one whose outputs were removed
-    folder.check("score model --part 0/3 --output third.jsonl --input clean", 0, LEFT_OUT);
-    for name in ["0.jsonl", "1.jsonl"] {
-        fs::remove_file(folder.path(name)).unwrap();
-    }
-    folder.check(&score(0), 0, LEFT_OUT);
-    folder.check(&score(1), 0, LEFT_OUT);
+    let parts = |name: &str| [0, 1].map(|part| folder.rows(&format!("{name}-{part}.jsonl")));
+    assert_eq!(parts("folder"), parts("pattern"));
+    assert_eq!(parts("folder").map(|rows| rows.len()), [5, 5]);
+    assert_eq!(parts("kept").map(|rows| rows.len()), [4, 4]);
 }
 
 #[test]

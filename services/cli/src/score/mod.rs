@@ -72,8 +72,9 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
         if let Some(model) = args.input.iter().skip(1).find(|path| is_model_folder(path)) {
             anyhow::bail!("{} is a model, but follows --input: put it first, or pass it as --model", model.display());
         }
-        let stored_hashes = || job::earlier_inputs(&args.output, args.with_input, args.part);
-        let files = sources::files_of_run(&args.input, &scoring.hub.options(), &stored_hashes)?;
+        let stored_hashes = || job::ScoreFile::interrupted_inputs(&args.output, args.with_input);
+        let run = if args.part.is_some() { sources::Run::Part } else { sources::Run::Whole(&stored_hashes) };
+        let files = sources::files_of_run(&args.input, &scoring.hub.options(), run)?;
         JobInput::open(files)?.named(&args.input[0])
     };
     let mut input = input.with_columns(args.columns.clone()).with_rubric(args.rubric.clone());

@@ -76,7 +76,7 @@ impl ScoreManifest {
         paths.iter().filter_map(|path| Self::read_file(path)).find(|manifest| manifest.sha256 == sha256).or(own)
     }
 
-    pub(super) fn read_file(path: &Path) -> Option<Self> {
+    fn read_file(path: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
 

@@ -4,7 +4,6 @@
 //! the last complete line. An output that cannot grow line by line, such as Parquet or CSV, is made from a temporary file
 //! `<output>.answers` at the end. A [`ScoreManifest`] describes the finished file.
 
-mod earlier;
 mod export;
 mod findings;
 mod header;
@@ -21,10 +20,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use proto::v1::Output;
+use records::Writer;
 use reward::Readers;
 
-pub use self::earlier::earlier_inputs;
-use self::earlier::store_path;
 pub use self::export::JoinedInput;
 pub use self::findings::{Finding, Findings, Occurrences};
 pub use self::header::{ScoreHeader, ScoreSettings};
@@ -42,7 +40,7 @@ use crate::resume::{first_changed_field, warn_of_mixed_readers};
 use crate::row::ScoredRow;
 use crate::scoring::RowSink;
 use crate::stats::ScoreStats;
-use crate::store::{ResultStore, read_sidecar};
+use crate::store::{ResultStore, read_sidecar, sidecar_path};
 
 /// A file of scores or features that is being written.
 pub struct ScoreFile {
@@ -78,6 +76,16 @@ impl ScoreFile {
         let store = ResultStore::open(&store_path).map_err(Error::writing(&store_path))?;
 
         Ok(Self::new(path, store, kind, with_input))
+    }
+
+    /// Returns the hashes of the input files of the interrupted run that [`begin`](Self::begin) would continue, if any.
+    pub fn interrupted_inputs(path: &Path, with_input: bool) -> Vec<String> {
+        let store_path = store_path(path, with_input);
+        let has_lines = fs::metadata(&store_path).is_ok_and(|metadata| metadata.len() > 0);
+        match read_sidecar::<ScoreHeader>(&store_path) {
+            Some(header) if has_lines => header.input_hashes,
+            _ => Vec::new(),
+        }
     }
 
     /// Creates an output that only appends to an open file, such as standard output.
@@ -281,6 +289,15 @@ impl ScoreFile {
         tracing::warn!("{path} {reason}: scoring it again");
         Ok(None)
     }
+}
+
+/// Returns the path of the lines of an output: its own, or that of a temporary file.
+fn store_path(path: &Path, with_input: bool) -> PathBuf {
+    let is_pipe_or_device = fs::metadata(path).is_ok_and(|metadata| !metadata.is_file());
+    // earlier releases write lines under the name of a table: their run is continued there, and then converted
+    let has_interrupted_lines = records::is_table_name(path) && path.is_file() && sidecar_path(path).exists();
+    let writes_directly = is_pipe_or_device || has_interrupted_lines || (Writer::is_plain(path) && !with_input);
+    if writes_directly { path.to_owned() } else { path.with_added_extension("answers") }
 }
 
 impl Drop for ScoreFile {

@@ -4,7 +4,6 @@ use records::RowLocation;
 use tempfile::TempDir;
 
 use super::*;
-use crate::store::sidecar_path;
 
 /// The sidecar file of [`header`], as released versions write it.
 const STORED_HEADER: &str = concat!(

@@ -52,7 +52,8 @@ impl BenchmarkData {
         );
 
         let stored_hashes = || InputFile::hashes(args.output.as_deref().map(stored_data).unwrap_or_default());
-        let files = sources::files_of_run(&args.files, &args.scoring.hub.options(), &stored_hashes)?;
+        let files =
+            sources::files_of_run(&args.files, &args.scoring.hub.options(), sources::Run::Whole(&stored_hashes))?;
         if let Some(pipe) = files.iter().find(|file| !file.is_file()) {
             bail!("{} is not a regular file: a benchmark must be read several times", pipe.display());
         }

@@ -71,7 +71,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     spec.limits = spec.served_limits(&base.main)?;
 
     let stored_hashes = || InputFile::hashes(serde_json::from_value(saved_origin["pairs"].clone()).unwrap_or_default());
-    let pair_files = sources::files_of_run(&args.pairs, &spec.hub, &stored_hashes)?;
+    let pair_files = sources::files_of_run(&args.pairs, &spec.hub, sources::Run::Whole(&stored_hashes))?;
     checkpoint.create_output_folder(&args.output, saved.is_some())?;
     check_inputs_outside(&pair_files, &args.output)?;
     let (examples, bad_rows) = read_examples(args, &pair_files, &base.main, &spec.limits)?;

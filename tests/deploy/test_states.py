@@ -67,7 +67,7 @@ def has_settled(cluster: Cluster, warnings: int) -> bool:
     """True once the metrics of each running gateway show this number of warnings, and no replica in a passing state."""
     scrape = cluster.scrape()
     # these gauges lag a second behind the status, which a scrape would stretch beyond the wait of their alerts
-    passing = re.compile(r'assay_gateway_replica_idle\{|assay_gateway_replicas\{.*state="(loading|lost)"')
+    passing = re.compile(r'assay_gateway_replica_idle\{|assay_gateway_replicas\{.*state="(loading|failed|lost)"')
     if any(float(value) for name, value in scrape.items() if passing.match(name)):
         return False
 
@@ -217,6 +217,7 @@ def edited_reward(cluster: Cluster) -> Iterator[str]:
 def edited_reward_after_replacement(cluster: Cluster) -> Iterator[str]:
     third = edit_after_promotion(cluster, "--replace")
     assert cluster.assay("models", "load", f"{third}-mistyped", "--replace").returncode != 0
+    cluster.until_ready()
     yield "wrong"
     cluster.run(*[third if word == "FOLDER" else word for word in advised_command(cluster)])
     cluster.until_ready()

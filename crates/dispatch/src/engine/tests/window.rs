@@ -226,6 +226,24 @@ fn a_short_timeout_leaves_no_slow_pod_without_work_also_after_a_cache_hit() {
 }
 
 #[test]
+fn the_window_grows_to_a_step_with_two_slow_questions_for_each_pod() {
+    for (length, spread) in [8300, 11_900, 15_500, 19_100].into_iter().flat_map(|length| [(length, 3), (length, 20)]) {
+        let mut random = Rng::with_seed(1);
+        let mut world = World::new(&[H200], 8);
+        // a third question at one pod would be too late
+        world.timeout = 2.9 * H200.seconds(length as u64);
+        for step in 0..14 {
+            let tokens = 16 * step..16 * (step + 1);
+            let items = tokens.map(|token| vec![vec![token; length - random.usize(0..=length * spread / 100)]]);
+            let call = world.send_items(TenantId::new("a"), &Vec::from_iter(items));
+            world.wait_for(call);
+            assert!(step < 4 || world.failures(call) == 0, "{length} tokens less {spread} %, step {step}");
+            world.run_for(2.0);
+        }
+    }
+}
+
+#[test]
 fn a_call_with_a_short_timeout_does_not_wait_for_eight_long_conversations() {
     let mut world = World::new(&[H200], 1);
     world.send("bulk", 30, [0, 8000]);

@@ -16,6 +16,7 @@ mod set;
 mod totals;
 
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -80,12 +81,8 @@ impl ScoreFile {
 
     /// Returns the hashes of the input files of the interrupted run that [`begin`](Self::begin) would continue, if any.
     pub fn interrupted_inputs(path: &Path, with_input: bool) -> Vec<String> {
-        let store_path = store_path(path, with_input);
-        let has_lines = fs::metadata(&store_path).is_ok_and(|metadata| metadata.len() > 0);
-        match read_sidecar::<ScoreHeader>(&store_path) {
-            Some(header) if has_lines => header.input_hashes,
-            _ => Vec::new(),
-        }
+        let header = interrupted_header(&store_path(path, with_input));
+        header.ok().flatten().map(|header| header.input_hashes).unwrap_or_default()
     }
 
     /// Creates an output that only appends to an open file, such as standard output.
@@ -132,9 +129,7 @@ impl ScoreFile {
             return Ok(());
         };
 
-        if let Some(stored_header) = read_sidecar::<ScoreHeader>(self.store.path())
-            && !self.store.is_empty()?
-        {
+        if let Some(stored_header) = interrupted_header(self.store.path())? {
             let is_upgraded = stored_header.fingerprint != header.fingerprint
                 || (stored_header.reward.is_none() && header.reward.is_some());
             self.readers = stored_header.all_readers();
@@ -298,6 +293,12 @@ fn store_path(path: &Path, with_input: bool) -> PathBuf {
     let has_interrupted_lines = records::is_table_name(path) && path.is_file() && sidecar_path(path).exists();
     let writes_directly = is_pipe_or_device || has_interrupted_lines || (Writer::is_plain(path) && !with_input);
     if writes_directly { path.to_owned() } else { path.with_added_extension("answers") }
+}
+
+/// Returns the header of an interrupted run that has left lines in a store.
+fn interrupted_header(store: &Path) -> io::Result<Option<ScoreHeader>> {
+    let has_lines = fs::metadata(store)?.len() > 0;
+    Ok(read_sidecar(store).filter(|_| has_lines))
 }
 
 impl Drop for ScoreFile {

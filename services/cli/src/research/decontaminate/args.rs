@@ -19,7 +19,8 @@ use crate::args::HubArgs;
 ///
 /// Inputs are files (JSON Lines, a JSON array or Parquet), folders, patterns, or owner/name for a
 /// dataset on the Hugging Face hub. The output folder has four files:
-///     clean.jsonl     the remaining rows, unchanged; without --part, the folder is read as only these
+///     clean.jsonl     the remaining rows, unchanged; a command that gets the folder reads only these,
+///                     unless it has --part
 ///     removed.jsonl   the removed rows, unchanged
 ///     matches.jsonl   each removed row with its evaluation prompts and shared words, best first
 ///     report.json     counts, and the rows that cannot be read, which are in neither set

@@ -61,6 +61,12 @@ fn decontaminated() -> Workdir {
     folder
 }
 
+/// Turns a finished output into that of a run which was killed after its first row.
+fn interrupt(folder: &Workdir, output: &str) {
+    folder.write(&format!("{output}.run"), &folder.manifest(output).to_string());
+    folder.write(output, &format!("{}\n", folder.rows(output)[0]));
+}
+
 #[test]
 fn a_run_that_began_with_the_removed_rows_continues_with_them() {
     let folder = decontaminated();
@@ -74,14 +80,25 @@ fn a_run_that_began_with_the_removed_rows_continues_with_them() {
     let score = "score model --output out.jsonl --input clean";
     folder.check(&format!("{score}/*.jsonl"), 1, "matches.jsonl");
     let complete = folder.rows("out.jsonl");
-    folder.write("out.jsonl.run", &folder.manifest("out.jsonl").to_string());
-    folder.write("out.jsonl", &format!("{}\n", complete[0]));
+    interrupt(&folder, "out.jsonl");
     assert!(folder.check(score, 1, STILL_READ).contains("resuming"));
     assert_eq!(folder.rows("out.jsonl"), complete);
 
     // a finished file is forgotten
     folder.check(score, 0, LEFT_OUT);
     assert_eq!(folder.rows("out.jsonl").len(), 8);
+}
+
+#[test]
+fn an_interrupted_part_continues_with_the_same_rows() {
+    let folder = decontaminated();
+    let score = "score model --part 0/2 --output out.jsonl --input clean";
+    folder.run(&format!("{score}/*.jsonl"));
+    let complete = folder.rows("out.jsonl");
+
+    interrupt(&folder, "out.jsonl");
+    folder.check(score, 0, "resuming");
+    assert_eq!(folder.rows("out.jsonl"), complete);
 }
 
 #[test]

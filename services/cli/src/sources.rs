@@ -77,7 +77,7 @@ fn find_on_disk(name: &Path, run: Run<'_>) -> Result<Vec<PathBuf>> {
     let Run::Whole(stored_hashes) = run else {
         tracing::warn!(
             "{folder}: --part also divides removed.jsonl and matches.jsonl; to leave the removed rows out, pass \
-             {folder}/clean.jsonl to every part"
+             {folder}/clean.jsonl to every part, also to those that have run"
         );
         return Ok(files);
     };

@@ -17,8 +17,8 @@ pub(super) struct Timeouts {
 pub(super) struct Target {
     /// The time that the limit in tokens aims at, if questions are quick.
     usual: f64,
-    /// The time that slow questions may take, so that a small call behind them still meets its timeout.
-    slow: f64,
+    /// The shortest timeout that an answer must meet.
+    timeout: f64,
     /// The time that not even the floor should exceed.
     pub(super) longest: f64,
 }
@@ -31,12 +31,11 @@ const MIN_TARGET: Duration = Duration::from_millis(1100);
 const FLOORS_PER_TIMEOUT: u32 = 3;
 /// A call waits for one window. At a server that hangs, it is overdue after three more, and then needs time at another.
 const TARGETS_PER_TIMEOUT: u32 = 8;
-/// A slow pod needs one question to compute and one that is ready. A target of just two would be missed by a little,
-/// and the window would stay below them.
-const QUESTIONS_PER_TARGET: f64 = 2.5;
+/// A slow pod needs one question to compute and one that is ready. Answers would narrowly miss a target of just two, and
+/// the window would stay below them. With a wider margin, small calls wait longer.
+const QUESTIONS_PER_TARGET: f64 = 2.25;
 /// A short timeout takes that margin away, but no more: slow pods behind a URL would lack work.
 const MIN_QUESTIONS_PER_TARGET: f64 = 2.0;
-const SLOW_SHARE_OF_TIMEOUT: f64 = 0.8;
 /// Time for which the timeout of a call counts.
 const MEMORY: Duration = Duration::from_secs(60);
 /// Clients send the time that they have left, so calls with one timeout differ a little.
@@ -45,7 +44,7 @@ const TIMEOUT_JITTER: Duration = Duration::from_millis(250);
 impl Target {
     /// Returns the time that the limit in tokens aims at, for questions that take this long without a queue.
     pub(super) fn for_questions_of(self, seconds: f64) -> f64 {
-        let slow = self.slow.clamp(MIN_QUESTIONS_PER_TARGET * seconds, QUESTIONS_PER_TARGET * seconds);
+        let slow = self.timeout.clamp(MIN_QUESTIONS_PER_TARGET * seconds, QUESTIONS_PER_TARGET * seconds);
         slow.clamp(self.usual, MAX_TARGET.as_secs_f64())
     }
 }
@@ -63,10 +62,10 @@ impl Timeouts {
     }
 
     pub(super) fn target(&self, now: Time) -> Target {
-        let usual = (self.shortest(now) / TARGETS_PER_TIMEOUT).clamp(MIN_TARGET, MAX_TARGET);
-        let longest = (self.shortest(now) / FLOORS_PER_TIMEOUT).max(MIN_TARGET).min(self.attempt / 2);
-        let slow = self.shortest(now).as_secs_f64() * SLOW_SHARE_OF_TIMEOUT;
-        Target { usual: usual.as_secs_f64(), slow, longest: longest.as_secs_f64() }
+        let timeout = self.shortest(now);
+        let usual = (timeout / TARGETS_PER_TIMEOUT).clamp(MIN_TARGET, MAX_TARGET);
+        let longest = (timeout / FLOORS_PER_TIMEOUT).max(MIN_TARGET).min(self.attempt / 2);
+        Target { usual: usual.as_secs_f64(), timeout: timeout.as_secs_f64(), longest: longest.as_secs_f64() }
     }
 
     fn shortest(&self, now: Time) -> Duration {

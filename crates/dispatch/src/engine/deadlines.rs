@@ -1,5 +1,5 @@
 //! Gives up a request that would miss its deadline, by the rule for replicas: before its first question is sent, and not
-//! if no other one is as urgent. Otherwise an overloaded engine gets only questions that are about to expire.
+//! if little other work is as urgent. Otherwise an overloaded engine gets only questions that are about to expire.
 //!
 //! The rule applies only in an overload. Before that, the window may still grow, and make every prediction too long.
 
@@ -19,8 +19,7 @@ impl EngineCore {
 
         // An engine seems slow while it has few questions. So a new burst is not judged before it has shown the speed.
         let is_in_reach = is_predictable(time_left, self.backlog.longest_wait(now));
-        let is_alone = self.backlog.deadlines.iter().nth(1).is_none_or(|(second, _)| *second > request.urgent_until());
-        let may_try = request.is_begun || is_alone || !is_in_reach;
+        let may_try = request.is_begun || !is_in_reach;
         if may_try || self.predict(request, server).is_none_or(|seconds| seconds <= time_left.as_secs_f64()) {
             return false;
         }
@@ -43,7 +42,7 @@ impl EngineCore {
         }
     }
 
-    /// Returns the seconds that a request would take behind the open calls; None if the server is idle.
+    /// Returns the seconds that a request would take behind the open calls; None if giving it up would gain nothing.
     fn predict(&self, request: &OpenRequest, server: usize) -> Option<f64> {
         if self.servers[server].attempts.is_empty() {
             return None;
@@ -53,8 +52,13 @@ impl EngineCore {
         let sent_tokens = open_calls as u64 * held.tokens.div_ceil(held.conversations);
         let until_done = sent_tokens + self.backlog.queue.with_other_tenants(&request.key, request.size.tokens);
 
-        // Answers come in steps, so there is a margin. It is narrow if little other work is as urgent.
+        // Urgent work that does not fill the windows waits for a batch, and would not be quicker without this request.
         let urgent = self.backlog.tokens_due_by(request.urgent_until(), until_done + sent_tokens);
+        if urgent < request.size.tokens + sent_tokens {
+            return None;
+        }
+
+        // Answers come in steps, so there is a margin.
         let margin = urgent.saturating_sub(until_done).max(sent_tokens / 3);
         let tokens = until_done + margin;
 

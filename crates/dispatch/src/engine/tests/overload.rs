@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::world::{Fault, World};
+use super::world::{Fault, Gpu, World};
 use super::{CPU, H200, USUAL, group_tokens};
-use crate::Time;
 use crate::engine::overload::Overload;
 use crate::engine::{EngineEvent, WindowLimit};
+use crate::{TenantId, Time};
 
 #[test]
 fn under_steady_overload_most_of_the_time_goes_to_calls_that_get_all_their_scores() {
@@ -50,6 +50,49 @@ fn late_batches_use_the_remaining_time_and_delay_no_small_call() {
     world.run_until(|world| world.expected.is_empty());
     let busy_share = H200.seconds(world.core.scored().tokens) / world.timeout;
     assert!(busy_share > 0.85, "{busy_share:.2}");
+}
+
+#[test]
+fn small_calls_beside_a_batch_lose_nothing_because_a_few_of_them_were_stuck() {
+    for seed in 0..6 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut world = World::new(&[Gpu { step_tokens: 2048, tokens_per_second: 6000.0, ..H200 }], 1);
+        (0..15).for_each(|_| _ = world.send("bulk", 1, [0, rng.usize(500..8000)]));
+
+        // three stuck calls count as an overload
+        world.timeout = 5.0;
+        world.fault = Box::new(|score| (100_000..100_003).contains(&score).then_some(Fault::Ignore));
+        let mut calls = Vec::new();
+        for number in 0..120 {
+            calls.push(world.send_items(TenantId::new("quick"), &[vec![vec![100_000 + number; 300]]]));
+            world.run_for(0.5);
+        }
+        world.run_for(world.timeout);
+        assert_eq!(calls.iter().map(|call| world.failures(*call)).sum::<usize>(), 3, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_tenant_that_overloads_its_small_share_of_an_engine_still_gets_scores() {
+    for (others, min_share) in [(1, 0.95), (4, 0.75), (11, 0.5)] {
+        let mut world = World::new(&[H200], 1);
+        (0..others).for_each(|tenant| _ = world.send(&format!("bulk {tenant}"), 400 / others, USUAL));
+        world.timeout = 20.0;
+        let call_seconds = H200.seconds(group_tokens(USUAL)) * (others + 1) as f64;
+
+        let mut calls = Vec::new();
+        for _ in 0..(2.4 * 150.0 / call_seconds) as usize {
+            calls.push(world.send("flood", 1, USUAL));
+            world.run_for(call_seconds / 2.4);
+        }
+        world.run_for(world.timeout);
+
+        let second_half = &calls[calls.len() / 2..];
+        let complete = second_half.iter().filter(|call| world.failures(**call) == 0).count();
+        let share = 2.4 * complete as f64 / second_half.len() as f64;
+        println!("beside {others} tenants: {share:.2} of its share");
+        assert!(share >= min_share);
+    }
 }
 
 #[test]

@@ -12,6 +12,8 @@ pub struct Balance {
     pub period: BudgetPeriod,
     /// Tokens that count as spent. They may exceed a budget that was lowered.
     pub spent: u64,
+    /// Of these, the tokens that lost gateways had leased and not reported as spent.
+    pub written_off: u64,
     /// Tokens that are left.
     pub remaining: u64,
     /// End of the current day or month.
@@ -22,10 +24,10 @@ pub struct Balance {
 
 impl Balance {
     /// Creates the balance at a date. `refused` are the tokens of a request that the budget has refused.
-    pub(crate) fn new(budget: BudgetLimit, spent: u64, refused: Option<u64>, date: Moment) -> Self {
+    pub(crate) fn new(budget: BudgetLimit, spent: u64, written_off: u64, refused: Option<u64>, date: Moment) -> Self {
         let BudgetLimit { tokens, period } = budget;
         let remaining = tokens.saturating_sub(spent);
         let is_exhausted = remaining < refused.unwrap_or(1);
-        Self { tokens, period, spent, remaining, renews_at: date.window(period).end, is_exhausted }
+        Self { tokens, period, spent, written_off, remaining, renews_at: date.window(period).end, is_exhausted }
     }
 }

@@ -25,6 +25,7 @@
 //! | `meter` | measure usage at one gateway |
 //! | `demand` | measure the recent demand at one gateway |
 //! | `retry_queue` | keep slots for rejected requests |
+//! | `leases` | the division of a budget in one period |
 //! | `shares` | the registry's entry for a key |
 //! | `limiter` | combine all of them |
 //!
@@ -37,6 +38,7 @@ mod budget;
 mod credit;
 mod demand;
 mod fairness;
+mod leases;
 mod limit;
 mod limiter;
 mod meter;

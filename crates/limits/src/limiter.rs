@@ -15,6 +15,7 @@
 mod admission;
 mod planning;
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::ops::Range;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use crate::balance::Balance;
 use crate::budget::BudgetLimit;
 use crate::credit::CreditParts;
 use crate::demand::RecentDemand;
+use crate::leases::Leases;
 use crate::limit::{Cost, FULL_PART, KeyLimits, Limit, LimitStatus};
 use crate::meter::Meter;
 use crate::moment::{Moment, Now};
@@ -55,6 +57,8 @@ pub struct Limiter {
     spent_by_others: u64,
     /// Of these, the most that was read for ended gateways. It is written again if the registry loses it.
     spent_by_ended: u64,
+    /// Of these, the tokens that were written off.
+    written_off: u64,
     /// Uptime from which this gateway's spent tokens are worth a write.
     next_report_at: Duration,
     /// Tokens of the largest request that the budget has refused in this period, at any gateway.
@@ -73,6 +77,10 @@ pub struct Limiter {
 
     /// Number of live gateways, including this one.
     gateway_count: u32,
+    /// The uptime at which each gateway that still has a lease was first missed.
+    absent_since: BTreeMap<String, Duration>,
+    /// The time of this gateway's start by the clock that is furthest ahead, in milliseconds since 1970.
+    shared_start_millis: u64,
     /// True once the registry's entry for the key was read.
     has_read_shares: bool,
     /// True while the registry does not answer, and this gateway continues without it.
@@ -158,9 +166,6 @@ const MAX_FIRST_WAIT: Duration = Duration::from_secs(2);
 /// Maximum wait of a request that retries when it was told to.
 const MAX_RETRY_WAIT: Duration = Duration::from_secs(5);
 
-/// Time for which the rates stay in the pool after the last request has waited.
-const POOL_LINGER_MILLIS: u64 = 5_000;
-
 // === impl Limiter ===
 
 impl Limiter {
@@ -177,6 +182,7 @@ impl Limiter {
             budget_of_others: 0,
             spent_by_others: 0,
             spent_by_ended: 0,
+            written_off: 0,
             next_report_at: now.uptime,
             refused_tokens: None,
             waiting: Vec::new(),
@@ -185,6 +191,8 @@ impl Limiter {
             shared_queue: RetryQueue::default(),
             used_slots: Vec::new(),
             gateway_count: 0,
+            absent_since: BTreeMap::new(),
+            shared_start_millis: 0,
             has_read_shares: false,
             is_offline: false,
             reconnected_at: 0,
@@ -212,8 +220,12 @@ impl Limiter {
         let budget = limits.budget?;
         self.meter.advance(&self.local_limits(limits, now), now);
 
-        let of_others = if self.lease_window.contains(&now.date) { self.spent_by_others } else { 0 };
-        Some(Balance::new(budget, self.meter.budget_spent().saturating_add(of_others), self.refused_tokens, now.date))
+        let spent = self.meter.budget_spent();
+        if !self.lease_window.contains(&now.date) {
+            return Some(Balance::new(budget, spent, 0, None, now.date));
+        }
+        let spent = spent.saturating_add(self.spent_by_others);
+        Some(Balance::new(budget, spent, self.written_off, self.refused_tokens, now.date))
     }
 
     /// Estimates the state of a rate over all gateways from its state at this one.
@@ -234,7 +246,9 @@ impl Limiter {
 
     /// Applies the registry's entry for the key.
     pub fn apply_update(&mut self, limits: &KeyLimits, shares: &Shares, planner: Planner<'_>) {
-        let now = planner.now;
+        let start_millis = shares.latest_millis().saturating_sub(planner.now.uptime_millis());
+        self.shared_start_millis = self.shared_start_millis.max(start_millis);
+        let now = self.shared_time(planner.now);
         let share = shares.share(planner.name);
 
         if mem::take(&mut self.is_offline) {
@@ -254,30 +268,37 @@ impl Limiter {
         self.used_slots.retain(|slot| shares.retry_queue.contains(*slot));
 
         if let Some(budget) = limits.budget {
-            self.apply_leases(budget, shares, planner);
+            let window = now.date.window(budget.period);
+            let leases = shares.leases(&window).unwrap_or_else(|| Leases::new(window.start));
+            self.apply_leases(window, &leases, planner.name);
         }
     }
 
-    fn apply_leases(&mut self, budget: BudgetLimit, shares: &Shares, planner: Planner<'_>) {
-        let window = planner.now.date.window(budget.period);
+    /// Returns the time by which all gateways count the rates: that of the clock that is furthest ahead. It goes on from
+    /// there if that clock is set back or its gateway ends, so nothing refills twice, and the refill never stops.
+    fn shared_time(&self, now: Now) -> Now {
+        now.not_before(self.shared_start_millis.saturating_add(now.uptime_millis()))
+    }
+
+    fn apply_leases(&mut self, window: Range<Moment>, leases: &Leases, gateway: &str) {
+        let lease = leases.of(gateway);
+        let newly_ended = leases.spent_by_ended.saturating_sub(self.spent_by_ended);
         if window != self.lease_window {
             self.lease_window = window;
             self.spent_by_ended = 0;
             self.refused_tokens = None;
+        } else if lease.leased == 0 && (1..=newly_ended).contains(&self.leased) {
+            // The others have written off this gateway's lease, so its tokens are booked already. A registry that has
+            // merely lost the lease does not show them as spent.
+            self.meter.forget_spent(&window);
         }
 
-        // The leases of a day go on if the budget becomes a monthly one.
-        if self.lease_window.contains(&shares.budget_start()) {
-            self.leased = shares.share(planner.name).leased;
-            self.budget_of_others = shares.budget_of_others(planner.name);
-            self.spent_by_others = shares.spent_with(shares.others(planner.name));
-            self.spent_by_ended = self.spent_by_ended.max(shares.spent_by_ended);
-            self.refused_tokens = self.refused_tokens.max(shares.refused_tokens);
-        } else {
-            self.leased = 0;
-            self.budget_of_others = 0;
-            self.spent_by_others = 0;
-        }
+        self.leased = lease.leased;
+        self.budget_of_others = leases.taken() - lease.leased;
+        self.spent_by_others = leases.spent() - lease.counted();
+        self.spent_by_ended = self.spent_by_ended.max(leases.spent_by_ended);
+        self.written_off = leases.written_off;
+        self.refused_tokens = self.refused_tokens.max(leases.refused_tokens);
     }
 
     /// Continues without the registry. Each gateway uses an equal part of the pool until the registry is back.

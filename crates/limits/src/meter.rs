@@ -6,6 +6,8 @@
 
 mod bucket;
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use self::bucket::Bucket;
@@ -28,16 +30,10 @@ pub(crate) struct Meter {
     refill_paused: bool,
 
     budget_period: BudgetPeriod,
-    // Both are counted, because an operator can change the period.
-    day: Spending,
-    month: Spending,
-}
-
-/// The tokens that were used in the current day or month.
-#[derive(Debug, Clone, Copy)]
-struct Spending {
-    tokens: u64,
-    ends_at: Moment,
+    /// The current day or month.
+    budget_window: Range<Moment>,
+    /// The used tokens by the start of their day, because an operator can change the period, and a clock can go back.
+    spent_by_day: BTreeMap<Moment, u64>,
 }
 
 /// The limit that keeps a request from being admitted now.
@@ -69,6 +65,9 @@ const MIN_WAIT: Duration = Duration::from_secs(1);
 /// Requests may last for many minutes, and the model would idle if the next one came back that much too late.
 const MAX_ESTIMATED_WAIT: Duration = Duration::from_secs(10);
 
+/// Number of days whose tokens are remembered. It covers a month under a wrong clock, and one under the right one.
+const MAX_DAYS: usize = 62;
+
 // === impl Meter ===
 
 impl Meter {
@@ -81,8 +80,8 @@ impl Meter {
             tokens: Bucket::new(now.uptime),
             refill_paused: false,
             budget_period: BudgetPeriod::Day,
-            day: Spending { tokens: 0, ends_at: now.date },
-            month: Spending { tokens: 0, ends_at: now.date },
+            budget_window: now.date..now.date,
+            spent_by_day: BTreeMap::new(),
         }
     }
 
@@ -140,8 +139,13 @@ impl Meter {
 
         self.conversations.consume(scored.conversations);
         self.tokens.consume(scored.tokens);
-        self.day.tokens = self.day.tokens.saturating_add(scored.tokens);
-        self.month.tokens = self.month.tokens.saturating_add(scored.tokens);
+
+        let today = now.date.start_of_today();
+        if self.spent_by_day.len() == MAX_DAYS && !self.spent_by_day.contains_key(&today) {
+            self.spent_by_day.pop_first();
+        }
+        let spent = self.spent_by_day.entry(today).or_default();
+        *spent = spent.saturating_add(scored.tokens);
     }
 
     /// Records the duration of a request.
@@ -161,7 +165,20 @@ impl Meter {
 
     /// Returns the tokens of the budget that were spent.
     pub(crate) fn budget_spent(&self) -> u64 {
-        self.spending().tokens
+        self.spent_in(self.budget_window.clone())
+    }
+
+    /// Returns the tokens that were spent or are reserved in the period with this start.
+    pub(crate) fn used_in_period(&self, start: Moment) -> u64 {
+        if self.budget_window.contains(&start) {
+            return self.budget_used();
+        }
+        self.spent_in(start.window(self.budget_period))
+    }
+
+    /// Forgets the tokens that were spent in a period.
+    pub(crate) fn forget_spent(&mut self, window: &Range<Moment>) {
+        self.spent_by_day.retain(|day, _| !window.contains(day));
     }
 
     /// Returns the tokens of the budget that were spent, or are reserved by open requests.
@@ -211,30 +228,25 @@ impl Meter {
         self.tokens.resize(old.tokens, new.tokens, credit.tokens);
     }
 
-    /// Refills the rates up to `now`, and starts a new budget if its day or month is over.
+    /// Refills the rates up to `now`, and turns to the budget of its day or month.
     pub(crate) fn advance(&mut self, limits: &KeyLimits, now: Now) {
         let refill_rate = |rate: Option<u64>| rate.map(|rate| if self.refill_paused { 0 } else { rate });
         self.conversations.refill(refill_rate(limits.conversations), now.uptime);
         self.tokens.refill(refill_rate(limits.tokens), now.uptime);
 
-        self.budget_period = limits.budget.map_or(self.budget_period, |budget| budget.period);
-        for (spending, period) in [(&mut self.day, BudgetPeriod::Day), (&mut self.month, BudgetPeriod::Month)] {
-            // Only the end is checked, so that a clock that is set back starts no new budget.
-            if now.date >= spending.ends_at {
-                *spending = Spending { tokens: 0, ends_at: now.date.window(period).end };
-            }
+        let period = limits.budget.map_or(self.budget_period, |budget| budget.period);
+        if period != self.budget_period || !self.budget_window.contains(&now.date) {
+            self.budget_period = period;
+            self.budget_window = now.date.window(period);
         }
     }
 
-    fn spending(&self) -> Spending {
-        match self.budget_period {
-            BudgetPeriod::Day => self.day,
-            BudgetPeriod::Month => self.month,
-        }
+    fn spent_in(&self, window: Range<Moment>) -> u64 {
+        self.spent_by_day.range(window).map(|(_, tokens)| *tokens).fold(0, u64::saturating_add)
     }
 
     fn until_budget_renews(&self, now: Now) -> Duration {
-        now.date.until(self.spending().ends_at).max(MIN_WAIT)
+        now.date.until(self.budget_window.end).max(MIN_WAIT)
     }
 }
 

@@ -41,6 +41,16 @@ impl Now {
         Self { uptime, date: Moment::new(since_1970.as_secs()), unix_millis: saturating_millis(since_1970) }
     }
 
+    /// Returns the same time for budgets, and for rates at least this one, in milliseconds since 1970.
+    pub(crate) fn not_before(self, unix_millis: u64) -> Self {
+        Self { unix_millis: self.unix_millis.max(unix_millis), ..self }
+    }
+
+    /// Returns the uptime in milliseconds.
+    pub(crate) fn uptime_millis(self) -> u64 {
+        saturating_millis(self.uptime)
+    }
+
     /// Returns the time after `wait`, in milliseconds since 1970.
     pub(crate) fn unix_millis_after(self, wait: Duration) -> u64 {
         self.unix_millis.saturating_add(saturating_millis(wait))
@@ -72,6 +82,12 @@ impl Moment {
     /// Returns the number of milliseconds since 1970.
     pub(crate) fn unix_millis(self) -> u64 {
         self.0.saturating_mul(1_000)
+    }
+
+    /// Returns the midnight before this time.
+    pub(crate) fn start_of_today(self) -> Self {
+        const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
+        Self(self.0 - self.0 % SECONDS_PER_DAY)
     }
 
     /// Returns the month that contains this time.

@@ -6,18 +6,21 @@
 //! - Rates: each gateway has a part, and the rest is the pool. A part that changes hands goes through the pool, with
 //!   its unused credit. While requests wait for more than their gateway has, the pool holds everything, and each
 //!   request takes what it needs.
-//! - Budget: each gateway has a lease. When a gateway is lost, its lease counts as spent.
+//! - Budget: each gateway has a lease, in the day or month that its own clock shows. The entry keeps several periods,
+//!   so a wrong clock neither ends nor resets the period of the other gateways.
 //!
-//! Gateways of the previous release know neither credit nor the retry queue. They omit these fields when they write,
-//! and a missing field means none.
+//! Older gateways know only the latest period, and the oldest neither credit nor the retry queue. They omit the other
+//! fields when they write, and a missing field means none.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use crate::balance::Balance;
 use crate::budget::BudgetLimit;
 use crate::credit::CreditParts;
+use crate::leases::{Lease, Leases};
 use crate::limit::FULL_PART;
 use crate::moment::{Moment, Now};
 use crate::retry_queue::RetryQueue;
@@ -39,15 +42,18 @@ pub struct Shares {
     #[serde(rename = "busy", default)]
     pub(crate) pooled_until: u64,
 
-    /// Start of the day or month that the leases are for.
+    // The fields of the latest period's `Leases`, at the places where older gateways read them.
     #[serde(rename = "since")]
     budget_start: Moment,
-    /// Tokens of the budget that gateways have spent before they ended.
     #[serde(rename = "spent")]
-    pub(crate) spent_by_ended: u64,
-    /// Tokens of a request that the budget has refused. It is only shown, and decides no request.
+    spent_by_ended: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    written_off: Option<u64>,
     #[serde(rename = "refused", default, skip_serializing_if = "Option::is_none")]
-    pub(crate) refused_tokens: Option<u64>,
+    refused_tokens: Option<u64>,
+    /// The periods before that one, oldest first.
+    #[serde(rename = "earlier", default, skip_serializing_if = "Vec::is_empty")]
+    earlier_periods: Vec<Leases>,
 
     /// Requests that were told to retry, at any gateway.
     #[serde(rename = "line", default, skip_serializing_if = "RetryQueue::is_empty")]
@@ -62,11 +68,9 @@ pub(crate) struct GatewayShare {
     /// Part of the rates that would meet the recent demand.
     #[serde(rename = "wants")]
     pub(crate) wanted_part: u32,
-    /// Tokens of the budget that are leased, including those that were spent.
-    pub(crate) leased: u64,
-    /// Tokens of the lease that were spent, as last reported. It is only shown, and decides no request.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) spent: Option<u64>,
+    /// The lease in the latest period.
+    #[serde(flatten)]
+    lease: Lease,
     /// Credit that came with the part.
     #[serde(rename = "took", default)]
     pub(crate) initial_credit: CreditParts,
@@ -114,6 +118,12 @@ pub struct Planner<'a> {
 /// Part of the rates that is divided regardless of demand, so that the first request of an idle gateway need not wait.
 const IDLE_PART: u32 = FULL_PART / 32;
 
+/// Time for which the rates stay in the pool after the last request has waited.
+pub(crate) const POOL_LINGER_MILLIS: u64 = 5_000;
+
+/// Maximum number of periods in an entry: the right one, and those of two wrong clocks.
+const MAX_PERIODS: usize = 3;
+
 const MILLIS_PER_MINUTE: u64 = 60_000;
 
 // === impl Shares ===
@@ -128,7 +138,9 @@ impl Default for Shares {
             pooled_until: 0,
             budget_start: Moment::new(0),
             spent_by_ended: 0,
+            written_off: None,
             refused_tokens: None,
+            earlier_periods: Vec::new(),
             retry_queue: RetryQueue::default(),
         }
     }
@@ -155,31 +167,41 @@ impl Shares {
         self.gateways.iter().filter(move |(name, _)| *name != gateway).map(|(_, share)| share)
     }
 
-    /// Removes a gateway that has ended. Its part goes to the pool, and `spent` tokens of its lease stay spent.
-    pub(crate) fn remove_gateway(&mut self, gateway: &str, spent: u64, now: Now) {
-        let Some(share) = self.gateways.get(gateway).copied() else { return };
+    /// Removes a gateway that has ended. Its part goes to the pool, and `close` ends its lease in each period.
+    pub(crate) fn remove_gateway(&mut self, gateway: &str, now: Now, close: impl FnMut(&mut Leases)) {
+        if !self.gateways.contains_key(gateway) {
+            return;
+        }
+
+        let mut periods = self.periods();
+        periods.iter_mut().for_each(close);
+        self.set_periods(periods);
 
         self.change_part(gateway, PartChange::default(), now);
         self.gateways.remove(gateway);
-        self.spent_by_ended = self.spent_by_ended.saturating_add(spent.min(share.leased));
     }
 
     /// Returns the entry without a gateway that no longer enforces these limits. What it has reported stays spent.
     #[must_use]
     pub fn without(&self, gateway: &str, now: Now) -> Self {
         let mut next = self.clone();
-        next.remove_gateway(gateway, self.share(gateway).spent.unwrap_or(u64::MAX), now);
+        next.remove_gateway(gateway, now, |leases| leases.close(gateway, leases.of(gateway).counted()));
         next
     }
 
-    /// Removes the gateways that are no longer live. Their whole leases count as spent, as nobody knows what they used.
-    pub(crate) fn remove_lost_gateways(&mut self, planner: Planner<'_>) {
-        let is_lost = |name: &&String| *name != planner.name && !planner.live_gateways.contains(*name);
-        let lost: Vec<String> = self.gateways.keys().filter(is_lost).cloned().collect();
+    /// Returns the gateways that have a share, but are not live.
+    pub(crate) fn absent_gateways(&self, planner: Planner<'_>) -> Vec<String> {
+        let is_absent = |name: &&String| *name != planner.name && !planner.live_gateways.contains(*name);
+        self.gateways.keys().filter(is_absent).cloned().collect()
+    }
 
-        for gateway in lost {
-            self.remove_gateway(&gateway, u64::MAX, planner.now);
+    /// Takes everything from an absent gateway except its leases. Nobody yields to its requests any more.
+    pub(crate) fn suspend_gateway(&mut self, gateway: &str, now: Now) {
+        if self.share(gateway).part > 0 {
+            self.change_part(gateway, PartChange::default(), now);
         }
+        let share = self.share_mut(gateway);
+        *share = GatewayShare { lease: share.lease, part_version: share.part_version, ..GatewayShare::default() };
     }
 }
 
@@ -218,6 +240,11 @@ impl Shares {
         let pool_part = self.pool(now).part;
         let new_credit = old_credit.saturating_add(change.to_pool).saturating_sub(change.from_pool);
         self.pool_credit = new_credit.map(|credit| credit.min(pool_part));
+    }
+
+    /// Returns the latest time that a gateway has written, in milliseconds since 1970.
+    pub(crate) fn latest_millis(&self) -> u64 {
+        self.pool_updated_millis.max(self.pooled_until.saturating_sub(POOL_LINGER_MILLIS))
     }
 
     /// Counts all credit that the pool had at this time as used, unless the pool was updated later.
@@ -266,42 +293,61 @@ impl Shares {
 // === the budget ===
 
 impl Shares {
-    /// Ends all leases if a later day or month has begun.
-    pub(crate) fn renew_budget(&mut self, budget_start: Moment) {
-        if self.budget_start >= budget_start {
-            return;
-        }
-
-        for share in self.gateways.values_mut() {
-            share.leased = 0;
-            share.spent = None;
-        }
-        self.budget_start = budget_start;
-        self.spent_by_ended = 0;
-        self.refused_tokens = None;
+    /// Returns the leases of a day or month. Those of a day go on if the budget becomes a monthly one.
+    pub(crate) fn leases(&self, window: &Range<Moment>) -> Option<Leases> {
+        self.periods().into_iter().rfind(|leases| window.contains(&leases.start))
     }
 
-    /// Returns the start of the day or month that the leases are for.
+    /// Stores the leases of a period. A new period may take the place of the oldest other one.
+    pub(crate) fn set_leases(&mut self, leases: Leases) {
+        let mut periods = self.periods();
+        periods.retain(|other| other.start != leases.start && *other != Leases::new(other.start));
+        periods.drain(..periods.len().saturating_sub(MAX_PERIODS - 1));
+
+        periods.insert(periods.partition_point(|other| other.start < leases.start), leases);
+        self.set_periods(periods);
+    }
+
+    /// Returns the start of the latest period.
     pub(crate) fn budget_start(&self) -> Moment {
         self.budget_start
     }
 
+    /// Returns true if a gateway has a lease in any period.
+    pub(crate) fn has_lease(&self, gateway: &str) -> bool {
+        self.periods().iter().any(|leases| leases.of(gateway).leased > 0)
+    }
+
     /// Returns the balance of a budget, as the gateways have reported it.
     pub fn balance(&self, budget: BudgetLimit, date: Moment) -> Balance {
-        if !date.window(budget.period).contains(&self.budget_start) {
-            return Balance::new(budget, 0, None, date);
+        let leases = self.leases(&date.window(budget.period)).unwrap_or_else(|| Leases::new(date));
+        Balance::new(budget, leases.spent(), leases.written_off, leases.refused_tokens, date)
+    }
+
+    /// Returns all periods, oldest first.
+    pub(crate) fn periods(&self) -> Vec<Leases> {
+        let with_lease = self.gateways.iter().filter(|(_, share)| share.lease != Lease::default());
+        let latest = Leases {
+            start: self.budget_start,
+            by_gateway: with_lease.map(|(name, share)| (name.clone(), share.lease)).collect(),
+            spent_by_ended: self.spent_by_ended,
+            written_off: self.written_off.unwrap_or(0),
+            refused_tokens: self.refused_tokens,
+        };
+        self.earlier_periods.iter().cloned().chain([latest]).collect()
+    }
+
+    fn set_periods(&mut self, mut periods: Vec<Leases>) {
+        let Some(latest) = periods.pop() else { return };
+
+        for (name, share) in &mut self.gateways {
+            share.lease = latest.of(name);
         }
-        Balance::new(budget, self.spent_with(self.gateways.values()), self.refused_tokens, date)
-    }
-
-    /// Returns the tokens that the ended gateways and these have spent. A lease without a report counts as a whole.
-    pub(crate) fn spent_with<'a>(&self, shares: impl Iterator<Item = &'a GatewayShare>) -> u64 {
-        shares.map(|share| share.spent.unwrap_or(share.leased)).fold(self.spent_by_ended, u64::saturating_add)
-    }
-
-    /// Returns the tokens of the budget that other gateways have leased, or have spent before they ended.
-    pub(crate) fn budget_of_others(&self, gateway: &str) -> u64 {
-        self.others(gateway).map(|share| share.leased).fold(self.spent_by_ended, u64::saturating_add)
+        self.budget_start = latest.start;
+        self.spent_by_ended = latest.spent_by_ended;
+        self.written_off = (latest.written_off > 0).then_some(latest.written_off);
+        self.refused_tokens = latest.refused_tokens;
+        self.earlier_periods = periods;
     }
 }
 

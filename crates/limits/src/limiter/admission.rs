@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::{
-    CapacityRequest, LimitExceeded, Limiter, MAX_FIRST_WAIT, POOL_LINGER_MILLIS, Retry, WaitState, WaitingRequest,
-};
+use super::{CapacityRequest, LimitExceeded, Limiter, MAX_FIRST_WAIT, Retry, WaitState, WaitingRequest};
 use crate::credit::Credit;
 use crate::limit::{Cost, FULL_PART, KeyLimits, Limit};
 use crate::meter::{Shortage, Wait};
 use crate::moment::Now;
 use crate::retry_queue::{MAX_LATE_MILLIS, RetrySlot, round_up_to_seconds};
+use crate::shares::POOL_LINGER_MILLIS;
 
 /// Interval in which a waiting request polls, if its wait is not known.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,6 +32,7 @@ impl Limiter {
             return Err(LimitExceeded { limit, retry: Retry::Never });
         }
 
+        let now = self.shared_time(now);
         self.remove_expired(request.ticket, now);
         let index = self.find_or_add_waiting(request, now);
 

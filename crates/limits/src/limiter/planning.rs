@@ -9,12 +9,13 @@
 use std::mem;
 use std::time::Duration;
 
-use super::{Limiter, POOL_LINGER_MILLIS, WaitState};
+use super::{Limiter, WaitState};
 use crate::credit::{Credit, CreditParts};
+use crate::leases::Leases;
 use crate::limit::{Cost, FULL_PART, KeyLimits, part_of};
 use crate::moment::Now;
 use crate::retry_queue::MAX_LATE_MILLIS;
-use crate::shares::{PartChange, Planner, Pool, Shares};
+use crate::shares::{POOL_LINGER_MILLIS, PartChange, Planner, Pool, Shares};
 
 /// The effects of a plan that depend on the result of its write.
 #[derive(Debug, Clone, Default)]
@@ -63,6 +64,13 @@ const LEASE_DIVISOR: u64 = 4;
 /// Minimum time between two writes that only report the spent tokens.
 const SPENT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Time for which an absent gateway keeps its leases. It may only have stood still, or have lost the registry.
+const MAX_ABSENCE: Duration = Duration::from_secs(10 * 60);
+/// Maximum number of absent gateways that keep their leases, as the registry accepts 16 KiB for a key.
+const MAX_ABSENT_GATEWAYS: usize = 32;
+/// Time by which the clocks of gateways may differ in the ordinary course.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+
 /// A request gets a slot this long before its wait ends, to leave time for the write.
 const SLOT_LEAD_TIME: Duration = Duration::from_millis(500);
 
@@ -72,10 +80,11 @@ impl Limiter {
     /// Returns the entry that this gateway wants to write to the registry. It equals `shares` if no change is worth a
     /// write. Anything that the gateway gives away is no longer used from now on.
     pub fn plan(&mut self, limits: &KeyLimits, shares: &Shares, planner: Planner<'_>) -> Shares {
-        let now = planner.now;
         if !self.has_read_shares || self.is_offline {
             self.apply_update(limits, shares, planner);
         }
+        let now = self.shared_time(planner.now);
+        let planner = Planner { now, ..planner };
 
         self.gateway_count = planner.live_gateways.len().max(1) as u32;
         self.meter.advance(&self.local_limits(limits, now), now);
@@ -91,7 +100,7 @@ impl Limiter {
         current.retry_queue.remove_overdue(MAX_LATE_MILLIS, now);
 
         let mut next = current.clone();
-        next.remove_lost_gateways(planner);
+        self.plan_absent_gateways(&mut next, planner);
         // Gateways have used the pool while the registry was away.
         next.empty_pool_at(self.reconnected_at);
         for slot in &self.used_slots {
@@ -143,8 +152,24 @@ impl Limiter {
     /// Returns the entry to write when this gateway shuts down. It gives back its part and the rest of its lease.
     pub fn plan_leave(&self, shares: &Shares, gateway: &str, now: Now) -> Shares {
         let mut next = shares.clone();
-        next.remove_gateway(gateway, self.meter.budget_used(), now);
+        next.remove_gateway(gateway, now, |leases| leases.close(gateway, self.meter.used_in_period(leases.start)));
         next
+    }
+
+    /// Frees the rates of absent gateways at once, and writes off their leases if they stay away.
+    fn plan_absent_gateways(&mut self, next: &mut Shares, planner: Planner<'_>) {
+        let now = planner.now;
+        let absent = next.absent_gateways(planner);
+        self.absent_since.retain(|gateway, _| absent.contains(gateway));
+
+        for (index, gateway) in absent.iter().enumerate() {
+            let since = *self.absent_since.entry(gateway.clone()).or_insert(now.uptime);
+            if index < MAX_ABSENT_GATEWAYS && now.uptime < since + MAX_ABSENCE && next.has_lease(gateway) {
+                next.suspend_gateway(gateway, now);
+            } else {
+                next.remove_gateway(gateway, now, |leases| leases.write_off(gateway));
+            }
+        }
     }
 
     /// Updates this gateway's demand in the entry, if it has changed enough.
@@ -337,18 +362,21 @@ impl Limiter {
     fn plan_lease(&mut self, limits: &KeyLimits, next: &mut Shares, planner: Planner<'_>) {
         let Some(budget) = limits.budget else { return };
         let window = planner.now.date.window(budget.period);
-        next.renew_budget(window.start);
+        let mut leases = match next.leases(&window) {
+            Some(leases) => leases,
+            // An older gateway has just ended this period. Begun again, it would have its whole budget.
+            None if next.budget_start() == window.end && planner.now.date + MAX_CLOCK_SKEW >= window.end => return,
+            None => Leases::new(window.start),
+        };
         if window != self.lease_window {
-            self.apply_leases(budget, next, planner);
+            self.apply_leases(window, &leases, planner.name);
         }
-        // A gateway whose clock is ahead may have begun the next day.
-        if window.contains(&next.budget_start()) {
-            next.spent_by_ended = next.spent_by_ended.max(self.spent_by_ended);
-            next.refused_tokens = next.refused_tokens.max(self.refused_tokens);
-        }
+        leases.spent_by_ended = leases.spent_by_ended.max(self.spent_by_ended);
+        leases.refused_tokens = leases.refused_tokens.max(self.refused_tokens);
 
-        let max_lease = budget.tokens.saturating_sub(next.budget_of_others(planner.name));
-        let old_lease = next.share(planner.name).leased;
+        let mut lease = leases.of(planner.name);
+        let old_lease = lease.leased;
+        let max_lease = budget.tokens.saturating_sub(leases.taken() - old_lease);
         let used = self.meter.budget_used();
 
         let waiting = self.waiting.iter().filter(|waiting| waiting.state == WaitState::Lease);
@@ -369,14 +397,16 @@ impl Limiter {
         };
 
         self.leased = self.leased.min(new_lease);
-        let share = next.share_mut(planner.name);
-        share.leased = new_lease;
-        share.lacks_budget = needed > new_lease.saturating_sub(used);
+        lease.leased = new_lease;
+        next.share_mut(planner.name).lacks_budget = needed > new_lease.saturating_sub(used);
 
         let spent = Some(self.meter.budget_spent());
-        if share.spent != spent && (new_lease != old_lease || planner.now.uptime >= self.next_report_at) {
-            share.spent = spent;
+        if lease.spent != spent && (new_lease != old_lease || planner.now.uptime >= self.next_report_at) {
+            lease.spent = spent;
             self.pending_write.reports_spent = true;
         }
+
+        leases.by_gateway.insert(planner.name.to_owned(), lease);
+        next.set_leases(leases);
     }
 }

@@ -2,6 +2,7 @@
 //! restarts in any order.
 
 mod cluster;
+mod faults;
 mod retries;
 mod starts;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
+use crate::leases::Leases;
 use crate::limit::FULL_PART;
 use crate::{CapacityRequest, Cost, KeyLimits, LimitExceeded, Limiter, Now, Planner, Shares};
 
@@ -39,6 +40,10 @@ pub(super) struct SimulatedGateway {
     pub(super) open_requests: Vec<Cost>,
     /// True if a request waits for this gateway to write.
     pub(super) should_write_soon: bool,
+    /// Time by which its clock is ahead.
+    pub(super) clock_lead: Duration,
+    /// True while it stands still: it neither reads, writes nor serves.
+    pub(super) is_paused: bool,
 }
 
 /// The end of the day on which the simulation starts, in seconds since 1970.
@@ -73,6 +78,21 @@ impl LimiterCluster {
         Now::new(uptime, Duration::from_secs(START_TIME) + uptime)
     }
 
+    /// Returns the time that a gateway sees.
+    pub(super) fn now_at(&self, gateway: usize) -> Now {
+        self.gateways[gateway].clock(self.now())
+    }
+
+    /// Ends or renews the registration of a gateway.
+    pub(super) fn set_registered(&mut self, index: usize, is_registered: bool) {
+        let name = &self.gateways[index].name;
+        if is_registered {
+            self.registry.live_gateways.insert(name.clone());
+        } else {
+            self.registry.live_gateways.remove(name);
+        }
+    }
+
     fn start_gateway(&mut self) {
         self.gateways_started += 1;
         let name = format!("g{}", self.gateways_started);
@@ -84,6 +104,8 @@ impl LimiterCluster {
             last_read: RegistryContent::default(),
             open_requests: Vec::new(),
             should_write_soon: false,
+            clock_lead: Duration::ZERO,
+            is_paused: false,
         });
     }
 
@@ -102,7 +124,7 @@ impl LimiterCluster {
 
         if !self.is_registry_down && self.registry.revision > 0 {
             let gateway = &self.gateways[index];
-            self.registry.shares = gateway.limiter.plan_leave(&self.registry.shares, &gateway.name, self.now());
+            self.registry.shares = gateway.limiter.plan_leave(&self.registry.shares, &gateway.name, self.now_at(index));
             self.registry.revision += 1;
         }
         self.kill_gateway(index);
@@ -112,8 +134,8 @@ impl LimiterCluster {
         // A change reaches all gateways within milliseconds, so they have seen the last one.
         if !self.is_registry_down {
             let now = self.now();
-            for gateway in &mut self.gateways {
-                gateway.read(&self.limits, &self.registry, now);
+            for gateway in self.gateways.iter_mut().filter(|gateway| !gateway.is_paused) {
+                gateway.read(&self.limits, &self.registry, gateway.clock(now));
             }
         }
         self.is_registry_down = is_down;
@@ -134,7 +156,8 @@ impl LimiterCluster {
         let round = self.elapsed_millis / millis;
         let is_full_second = self.elapsed_millis.is_multiple_of(1_000);
 
-        for (index, gateway) in self.gateways.iter_mut().enumerate() {
+        for (index, gateway) in self.gateways.iter_mut().enumerate().filter(|(_, gateway)| !gateway.is_paused) {
+            let now = gateway.clock(now);
             if self.is_registry_down {
                 gateway.go_offline(&self.limits, now);
                 continue;
@@ -161,12 +184,12 @@ impl LimiterCluster {
     }
 
     pub(super) fn reserve(&mut self, gateway: usize, request: CapacityRequest) -> Result<(), LimitExceeded> {
-        let now = self.now();
+        let now = self.now_at(gateway);
         self.gateways[gateway].limiter.reserve(&self.limits, request, now)
     }
 
     pub(super) fn settle(&mut self, gateway: usize, cost: Cost, scored: Cost) {
-        let now = self.now();
+        let now = self.now_at(gateway);
         self.gateways[gateway].limiter.settle(&self.limits, cost, scored, now);
         self.usage.push((self.elapsed_millis, scored));
     }
@@ -182,6 +205,21 @@ impl LimiterCluster {
         let stored = self.registry.shares.balance(self.limits.budget.unwrap(), now.date);
         let shown = self.gateways.iter_mut().filter_map(|gateway| gateway.limiter.balance(&self.limits, now));
         shown.chain([stored]).filter(|balance| balance.is_exhausted).count()
+    }
+
+    /// Returns the tokens that the registry shows as written off in the current period.
+    pub(super) fn written_off(&self) -> u64 {
+        self.registry.shares.balance(self.limits.budget.unwrap(), self.now().date).written_off
+    }
+
+    /// Returns the spent tokens of all periods, as the registry shows them.
+    pub(super) fn booked_tokens(&self) -> u64 {
+        self.registry.shares.periods().iter().map(Leases::spent).sum()
+    }
+
+    /// Returns the tokens that a gateway has leased in all periods.
+    pub(super) fn leased_tokens(&self, index: usize) -> u64 {
+        self.registry.shares.periods().iter().map(|leases| leases.of(&self.gateways[index].name).leased).sum()
     }
 
     pub(super) fn lose_entry(&mut self) {
@@ -214,6 +252,10 @@ impl LimiterCluster {
 // === impl SimulatedGateway ===
 
 impl SimulatedGateway {
+    fn clock(&self, right: Now) -> Now {
+        Now::new(right.uptime, Duration::from_millis(right.unix_millis) + self.clock_lead)
+    }
+
     fn read(&mut self, limits: &KeyLimits, registry: &RegistryContent, now: Now) {
         let has_changed = registry.revision != self.last_read.revision;
         self.last_read = registry.clone();

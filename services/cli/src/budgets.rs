@@ -16,11 +16,15 @@ pub(crate) fn budgets_table(budgets: &[BudgetStatus]) -> Option<Table> {
             budget.tenant.clone(),
             if budget.key.is_empty() { ALL_KEYS } else { &budget.key }.to_owned(),
             format!("{}/{}", budget.tokens, budget.period),
-            budget.spent.to_string(),
+            describe_spent(budget),
             budget.remaining.to_string(),
             budget.renews_at.clone(),
             if budget.exhausted { "exhausted" } else { "ok" }.to_owned(),
         ]);
     }
     (!budgets.is_empty()).then_some(table)
+}
+
+fn describe_spent(BudgetStatus { spent, written_off, .. }: &BudgetStatus) -> String {
+    if *written_off == 0 { spent.to_string() } else { format!("{spent} ({written_off} written off)") }
 }

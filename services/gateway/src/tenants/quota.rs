@@ -43,6 +43,7 @@ impl Quota {
             tokens: balance.tokens,
             period: balance.period.to_string(),
             spent: balance.spent,
+            written_off: balance.written_off,
             remaining: balance.remaining,
             renews_at: balance.renews_at.to_string(),
             exhausted: balance.is_exhausted,

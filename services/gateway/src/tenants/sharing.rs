@@ -17,10 +17,10 @@ use limits::{Now, Planner, Shares};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::LAST_WRITE_TIMEOUT;
 use super::limiters::Limiters;
 use super::quota::Quota;
 use super::source::CurrentKeys;
+use super::{LAST_WRITE_TIMEOUT, current_time};
 
 /// The task that keeps this gateway's limiters and the registry in step.
 pub(super) struct LimitSharing {
@@ -209,11 +209,26 @@ impl LimitSharing {
         {
             self.limiters
                 .with_limiter(quota, |limiter, now| limiter.apply_update(&quota.limits, &shares, self.planner(now)));
+            if let Some(earlier) = self.entries.get(path) {
+                log_write_off(quota, &earlier.shares, &shares);
+            }
         }
 
         let is_urgent = shares.has_waiting_requests();
         self.entries.insert(path.to_owned(), SharesEntry { shares, revision: member.revision });
         is_urgent
+    }
+}
+
+/// Logs the tokens that were written off between two revisions of an entry.
+fn log_write_off(quota: &Quota, earlier: &Shares, later: &Shares) {
+    let Some(budget) = quota.limits.budget else { return };
+    let [before, after] = [earlier, later].map(|shares| shares.balance(budget, current_time()).written_off);
+    if after > before {
+        let tokens = after - before;
+        tracing::warn!(
+            "the budget of {quota} has lost {tokens} tokens, which a gateway had reserved before it was lost"
+        );
     }
 }
 

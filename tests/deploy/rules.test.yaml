@@ -319,6 +319,8 @@ tests:
       - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="stopped_key",subject="key ppo"}', values: "_x10 1x10 stale"}
       - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="invalid_keys",subject="keys"}', values: "_x10 1x10 stale"}
       - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="invalid_keys",subject="keys"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="different_clocks",subject="gateway c"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="different_clocks",subject="gateway c"}', values: "_x10 1x10 stale"}
     alert_rule_test:
       - eval_time: 19m
         alertname: AssayBudgetRunsOut
@@ -338,6 +340,12 @@ tests:
           - exp_labels: {severity: warning, namespace: lab, subject: keys}
             exp_annotations: {summary: A gateway cannot read its API keys and keeps the last valid ones, runbook: docs/runbook.md#assaykeysareinvalid}
       - {eval_time: 23m, alertname: AssayKeysAreInvalid}
+      - eval_time: 19m
+        alertname: AssayClocksDiffer
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, subject: gateway c}
+            exp_annotations: {summary: The clock of gateway c is ahead of another gateway's, runbook: docs/runbook.md#assayclocksdiffer}
+      - {eval_time: 23m, alertname: AssayClocksDiffer}
   - name: known answers
     interval: 1m
     input_series:

@@ -155,6 +155,13 @@ groups:
         annotations:
           summary: A gateway cannot read its API keys and keeps the last valid ones
           runbook: docs/runbook.md#assaykeysareinvalid
+      - alert: AssayClocksDiffer
+        expr: max by (namespace, subject) (assay_gateway_warning{kind="different_clocks"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The clock of {{ $labels.subject }} is ahead of another gateway's
+          runbook: docs/runbook.md#assayclocksdiffer
       - alert: AssayEpochsEnd
         expr: sum by (namespace, replica) (increase(assay_shard_epochs_ended_total[30m])) > 2
         labels: {severity: warning}

@@ -29,6 +29,7 @@
 //! | `metrics` | the metrics of the gateway |
 
 mod class_labels;
+mod clocks;
 mod error;
 mod exchange;
 mod gateway;

@@ -169,8 +169,17 @@ impl Observer {
 
     fn warnings(&self, replicas: &[v1::ReplicaStatus], is_visible: impl Fn(&str) -> bool) -> Vec<v1::Warning> {
         let rewards = Vec::from_iter(self.rewards());
-        WarningSources { rewards: &rewards, replicas, accounts: &self.accounts, facts: &self.facts }
+        let clocks = self.other_gateways();
+        WarningSources { rewards: &rewards, replicas, accounts: &self.accounts, facts: &self.facts, clocks: &clocks }
             .warnings(is_visible)
+    }
+
+    /// Returns the other gateways of the cluster, each with the minutes of its clock.
+    fn other_gateways(&self) -> BTreeMap<String, u64> {
+        let peers = self.runs.statistics.peers();
+        let mut gateways = peers.live_gateways.clone();
+        gateways.remove(&peers.own_gateway);
+        gateways
     }
 
     /// Returns the current status, limited to what the key in these headers may see.
@@ -238,6 +247,7 @@ impl Observer {
             budgets: self.accounts.budgets(&is_visible),
             usage,
             named_runs: named,
+            other_gateways: self.other_gateways().into_keys().collect(),
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),
         }
     }

@@ -11,10 +11,10 @@ use generations::{ModelRecord, WeightsContent, find_ignored};
 use proto::v1::{BudgetStatus, KnownAnswerResult, KnownAnswerVerdict, ReplicaStatus, Warning, WarningKind};
 use runtime::metrics::GaugeSet;
 
-use crate::metrics;
 use crate::replicas::RegistryFacts;
 use crate::scoring::{NamedReward, StoppedKey, stopped_keys};
 use crate::tenants::Accounts;
+use crate::{clocks, metrics};
 
 /// The state of a gateway, as far as it can cause a warning.
 pub(crate) struct WarningSources<'a> {
@@ -22,6 +22,8 @@ pub(crate) struct WarningSources<'a> {
     pub(crate) replicas: &'a [ReplicaStatus],
     pub(crate) accounts: &'a Accounts,
     pub(crate) facts: &'a RegistryFacts,
+    /// The minutes of the other gateways' clocks, by their name.
+    pub(crate) clocks: &'a BTreeMap<String, u64>,
 }
 
 /// Exports the warnings as metrics, and logs each when it begins.
@@ -46,6 +48,7 @@ impl WarningSources<'_> {
         let stopped = stopped_keys(self.accounts, self.rewards);
         warnings.extend(stopped.iter().filter(|stop| is_visible(stop.key.tenant.as_str())).map(warn_of_stopped_key));
         warnings.extend(self.accounts.budgets(is_visible).iter().filter_map(BudgetStatus::warning));
+        warnings.extend(clocks::warnings(self.clocks));
         warnings
     }
 }

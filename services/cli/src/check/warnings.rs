@@ -124,6 +124,7 @@ fn hint(warning: &Warning) -> &'static str {
         WarningKind::InvalidKeys => "docs/runbook.md#assaykeysareinvalid",
         WarningKind::StoppedKey => "docs/runbook.md#assaypinnedkeyisstopped",
         WarningKind::LowBudget => "docs/runbook.md#assaybudgetrunsout",
+        WarningKind::DifferentClocks => "docs/runbook.md#assayclocksdiffer",
         WarningKind::TooManyRuns => "docs/reference/runs.md#names-of-runs",
         WarningKind::Unspecified => "docs/runbook.md",
     }

@@ -121,7 +121,7 @@ impl<'a> RunSharing<'a> {
         loop {
             watch.next().await.apply_to(&mut members);
             let records = members.values().flat_map(|member| GatewayRecord::decode(&*member.value));
-            self.statistics.peers().live_gateways = records.map(|record| record.name).collect();
+            self.statistics.peers().live_gateways = records.map(|record| (record.name, record.clock_minutes)).collect();
         }
     }
 

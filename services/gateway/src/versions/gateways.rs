@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::Versions;
+use crate::clocks;
 use crate::replicas::reaching_gateways;
 
 /// Time limit for removing the record at the end.
@@ -24,6 +25,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Interval at which the records are read while a gateway has not followed.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Interval at which a gateway looks whether the minute in its record has passed.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 
 // === impl Versions ===
 
@@ -100,8 +103,8 @@ impl Versions {
         loop {
             let record = self.gateway_record(&written.name);
             if record == written {
-                let (changed, ..) = select_all(changes.iter_mut().map(|change| Box::pin(change.changed()))).await;
-                if changed.is_err() {
+                let any_change = select_all(changes.iter_mut().map(|change| Box::pin(change.changed())));
+                if let Ok((Err(_), ..)) = timeout(CLOCK_INTERVAL, any_change).await {
                     // the gateway has ended
                     std::future::pending::<()>().await;
                 }
@@ -120,6 +123,11 @@ impl Versions {
         let models = self.scoring.backends();
         let reached = models.clone().filter(|model| model.runner.serving().ready > 0).map(|model| model.name.clone());
         let served = models.filter_map(|model| Some((model.name.clone(), model.runner.serving().version?.generation)));
-        GatewayRecord { name: name.to_owned(), served: served.collect(), reached: reached.collect() }
+        GatewayRecord {
+            name: name.to_owned(),
+            served: served.collect(),
+            reached: reached.collect(),
+            clock_minutes: clocks::current_minutes(),
+        }
     }
 }

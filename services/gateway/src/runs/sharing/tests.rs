@@ -105,7 +105,7 @@ async fn fifty_runs_on_each_of_32_gateways_stay_within_a_quarter_of_the_quota() 
     let score = async {
         for _ in 0..SECONDS / 10 {
             sleep(ROUND_INTERVAL / 2).await;
-            statistics.peers().live_gateways = (0..GATEWAYS).map(|number| number.to_string()).collect();
+            statistics.peers().live_gateways = (0..GATEWAYS).map(|number| (number.to_string(), 0)).collect();
             for tenant in 0..50 {
                 record(
                     &statistics,

@@ -1,6 +1,6 @@
 //! The shares of runs that the registry holds, and the gateways that are alive.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use super::stored::StoredShare;
 use super::view::RunShare;
@@ -11,9 +11,10 @@ use crate::runs::id::RunId;
 pub(crate) struct PeerShares {
     /// The shares by their id, also those of this gateway.
     pub(crate) shares: HashMap<String, StoredShare>,
-    /// The name and the address of this gateway, and those of all that are registered.
+    /// The name and the address of this gateway.
     pub(crate) own_gateway: String,
-    pub(crate) live_gateways: BTreeSet<String>,
+    /// Those of all that are registered, each with the [minutes](crate::clocks) of its clock.
+    pub(crate) live_gateways: BTreeMap<String, u64>,
 }
 
 /// The owner, the times and the size of a stored share.
@@ -34,7 +35,7 @@ impl PeerShares {
             if head.run == *run && Some(id) != own_id {
                 found.push(RunShare {
                     gateway: &head.gateway,
-                    is_unreachable: !head.is_closed && !self.live_gateways.contains(&head.gateway),
+                    is_unreachable: !head.is_closed && !self.live_gateways.contains_key(&head.gateway),
                     totals: &head.totals,
                     points: sealed.points.iter().chain(&head.tail.points).collect(),
                 });

@@ -30,6 +30,8 @@ pub(super) async fn inspect(deployment: &Deployment, statuses: &[GetStatusRespon
         }
     }
 
+    findings.extend(count_checked_gateways(&statuses));
+
     let registered = deployment.replicas().await;
     let replicas = statuses.iter().flat_map(|status| &status.replicas);
     findings.extend(judge_passed_answers(replicas.chain(registered.iter().flat_map(|entries| &entries.answers))));
@@ -41,6 +43,21 @@ async fn read_status(endpoint: Endpoint) -> Result<GetStatusResponse, String> {
     let mut endpoints = Endpoints::new(vec![endpoint]).map_err(|error| error.to_string())?;
     let gateway = endpoints.dial().await.map_err(|(_, status)| status_text(&status))?;
     gateway.status().await.map_err(|status| status_text(&status))
+}
+
+/// Says how many of a cluster's gateways these statuses are from. The address of a load balancer reaches only one.
+fn count_checked_gateways(statuses: &[GetStatusResponse]) -> Option<Finding> {
+    // a single gateway names no others, and neither does an older one
+    let lists = Vec::from_iter(statuses.iter().map(|status| &status.other_gateways).filter(|names| !names.is_empty()));
+    let mut unchecked = (*lists.first()?).clone();
+    let total = unchecked.len() + 1;
+    unchecked.retain(|name| lists.iter().all(|others| others.contains(name)));
+
+    let mut text = format!("{} of {total} gateways checked", total - unchecked.len());
+    if !unchecked.is_empty() {
+        text += &format!("; to compare the others, add their URLs to --endpoint: {}", visible(&unchecked.join(", ")));
+    }
+    Some(Finding::ok(text))
 }
 
 /// Returns a warning for each model that the settings name, and the running gateway does not.

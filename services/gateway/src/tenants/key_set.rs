@@ -1,9 +1,9 @@
 //! The keys that a gateway accepts. Authenticates requests, and checks what their keys may do.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::num::NonZeroU32;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use dispatch::{Serving, TenantId, Version};
 use limits::Moment;
@@ -28,6 +28,8 @@ pub(super) struct KeySet {
     earlier_secrets: BTreeMap<KeyId, Vec<Replaced>>,
     /// Tenants that have keys, with the largest `share` that these keys set.
     tenant_weights: BTreeMap<String, Option<NonZeroU32>>,
+    /// The refusals of known keys that were logged, so that a client that retries writes one line.
+    logged_refusals: Mutex<BTreeSet<String>>,
 }
 
 /// A key with its policy.
@@ -161,14 +163,25 @@ impl KeySet {
         // An unknown id and a wrong secret get the same error.
         let unknown = || unauthenticated("the key is not known, or was revoked");
         let key = self.keys.get(id).ok_or_else(unknown)?;
-        let secret = self.valid_secrets(key, now).find(matches).ok_or_else(unknown)?;
+        let Some(secret) = self.valid_secrets(key, now).find(matches) else {
+            self.log_refusal(key, "its secret is wrong, or was replaced: give its caller the current key");
+            return Err(unknown());
+        };
 
         if let Some(expires) = key.policy.expires
             && expires <= now
         {
+            self.log_refusal(key, &format!("it expired at {expires}: extend it with `assay keys update --expires`"));
             return Err(unauthenticated(format!("the key {id} expired at {expires}")));
         }
         Ok(AuthenticatedKey { key: Arc::clone(key), secret })
+    }
+
+    fn log_refusal(&self, key: &ApiKey, reason: &str) {
+        let message = format!("the key {} of the tenant {} is refused, because {reason}", key.id, key.tenant.as_str());
+        if self.logged_refusals.lock().unwrap_or_else(PoisonError::into_inner).insert(message.clone()) {
+            tracing::warn!("{message}");
+        }
     }
 
     /// Returns the digests of the current secret of a key, and of the replaced ones that are still valid.

@@ -406,7 +406,7 @@ impl ModelStarter<'_> {
             }
             None => self.start_for_replicas(served, name, limits),
         };
-        Ok(Backend::new(served, encoder, handle, limits.max_request_tokens()))
+        Ok(Backend::new(served, encoder, handle, limits.max_request_tokens(), Arc::clone(&self.accounts.waits)))
     }
 
     fn start_for_replicas(&self, served: &ServedModel, name: Arc<str>, limits: QueueLimits) -> Handle {

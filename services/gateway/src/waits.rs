@@ -81,6 +81,11 @@ impl Waits {
         }
     }
 
+    /// Returns the reason why no replica of a model accepts work; None if one does.
+    pub(crate) fn outage(&self, model: &str) -> Option<WaitReason> {
+        self.lock().outages.get(model).copied()
+    }
+
     /// Returns true if the gateway is cut off from the replicas of a model.
     pub(crate) fn is_cut_off(&self) -> bool {
         self.lock().outages.values().any(|reason| *reason == WaitReason::CutOff)

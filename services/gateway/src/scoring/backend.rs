@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dispatch::Serving;
 use prompt::Encoder;
-use proto::v1::{ProblemCode, ReplicaKind};
+use proto::v1::{ProblemCode, ReplicaKind, WaitReason};
 use protocol::ReadoutKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -14,6 +14,7 @@ use crate::class_labels::ClassLabels;
 use crate::options::ServedModel;
 use crate::problem::Problem;
 use crate::runner;
+use crate::waits::{Waits, explain};
 
 /// A set of weights.
 pub(crate) struct Backend {
@@ -41,6 +42,7 @@ pub(crate) struct Backend {
     /// Maximum number of tokens that its queue admits of one call.
     pub(super) max_call_tokens: u64,
     pub(crate) runner: runner::Handle,
+    waits: Arc<Waits>,
     /// The samples of its traffic, without that of its adapters.
     pub(crate) sampler: Arc<Sampler>,
 }
@@ -51,6 +53,7 @@ impl Backend {
         encoder: Arc<Encoder>,
         runner: runner::Handle,
         max_call_tokens: u64,
+        waits: Arc<Waits>,
     ) -> Self {
         Self {
             name: served.name.clone(),
@@ -66,6 +69,7 @@ impl Backend {
             class_labels: served.class_labels.clone(),
             max_call_tokens,
             runner,
+            waits,
             sampler: Arc::default(),
         }
     }
@@ -112,6 +116,9 @@ impl Backend {
     pub(super) async fn explain_outage(&self) -> Option<String> {
         if self.runner.serving().ready > 0 {
             return None;
+        }
+        if self.waits.outage(&self.name) == Some(WaitReason::Asleep) {
+            return Some(explain(WaitReason::Asleep).to_owned());
         }
         Some(self.runner.explain_unavailable(&self.name).await)
     }

@@ -32,6 +32,7 @@ page  | chromium | chromium          | -
 deploy | python3>=3.11 | python3     | python
 deploy | python3:ensurepip | python3-venv | python
 deploy | npm     | npm               | node
+deploy | faketime | faketime         | libfaketime
 deploy | promtool | prometheus       | prometheus
 tokenizers | npm | npm               | node
 trl   | ${PYTHON:-python3}>=3.11 | python3 | python

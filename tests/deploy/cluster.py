@@ -77,8 +77,9 @@ class Cluster:
         shared = ["--reward=quality.toml", f"--etcd={self.etcd}", f"--listen={address}", f"--http={admin}"]
         return Service([command, *shared, *flags], address, admin)
 
-    def start(self, service: Service) -> None:
-        service.process = self.stack.enter_context(running([os.environ["ASSAY"], *service.flags], self.folder))
+    def start(self, service: Service, *variables: str) -> None:
+        command = ["env", *variables, os.environ["ASSAY"], *service.flags]
+        service.process = self.stack.enter_context(running(command, self.folder))
         until(lambda: is_open(service.address) and is_open(service.admin))
 
     def stop(self, service: Service) -> None:

@@ -7,6 +7,8 @@ import json
 import re
 import shlex
 import shutil
+import signal
+import time
 import urllib.parse
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -24,6 +26,9 @@ CLUSTER_SECTIONS = ("replicas", "workers", "leaders", "gateways")
 VIEWS = ("outside", "gateway", "shard")
 # Three scrapes outlast the longest wait of a rule.
 LASTING = 3
+MODEL_CARD_TOKENS = 270
+# longer than the lease of a registration
+PAUSE_SECONDS = 13
 
 Story = Callable[[Cluster], Iterator[str]]
 """Brings a cluster into a state. A wrong state's story continues with the remedy for the warning that `status` shows."""
@@ -144,6 +149,9 @@ def sleep(cluster: Cluster) -> Iterator[str]:
     cluster.run("models", "sleep")
     until(lambda: sum(value == "1" for name, value in cluster.scrape().items() if 'reason="asleep"' in name) == 2)
     assert "model is asleep" in cluster.assay("status").stdout
+    call = {"items": [{"prompt": PROMPT, "response": "No.", "right": 1}]}
+    answer = cluster.get(cluster.gateways[0], "/assay/v1/score", call, {"x-assay-timeout": "2", "x-assay-probe": "1"})
+    assert "the model is asleep until `assay models wake`" in answer
     yield "asleep"
 
 
@@ -158,6 +166,45 @@ def rolling_restart(cluster: Cluster) -> Iterator[str]:
         cluster.start(service)
         cluster.until_ready()
         yield "it is back"
+
+
+def refused_keys(cluster: Cluster) -> Iterator[str]:
+    expired = cluster.create_key("late", "--expires=1s")
+    wrong = cluster.team_key[:-1] + ("0" if cluster.team_key.endswith("1") else "1")
+    until(lambda: "expired" in cluster.assay("status", key=expired).stderr)
+    for key in [expired, wrong] * 3:
+        assert cluster.assay("status", key=key).returncode != 0
+
+    yield "no warning, because most keys expire on purpose"
+
+
+def one_url(cluster: Cluster) -> Iterator[str]:
+    first, second = (each.address for each in cluster.gateways)
+    until(lambda: "1 of 2 gateways checked" in cluster.assay("check", "--endpoint", first).stdout)
+    assert second in cluster.assay("check", "--endpoint", first).stdout
+    assert "2 of 2 gateways checked" in cluster.assay("check", "--endpoint", f"{first},{second}").stdout
+    yield "checked"
+
+
+def paused_gateway(cluster: Cluster) -> Iterator[str]:
+    key = cluster.create_key("large", "--budget=100000000/month")
+    steady, paused = cluster.gateways
+    until(lambda: all(cluster.assay("status", gateway=each, key=key).returncode == 0 for each in cluster.gateways))
+    score_model_card(cluster, key, paused)
+
+    assert paused.process
+    paused.process.send_signal(signal.SIGSTOP)
+    time.sleep(PAUSE_SECONDS)
+    paused.process.send_signal(signal.SIGCONT)
+
+    def spent() -> int:
+        [budget] = json.loads(cluster.assay("status", "--json", gateway=steady, key=key).stdout)["budgets"]
+        return int(budget["spent"])
+
+    until(spent)
+    assert spent() == MODEL_CARD_TOKENS
+    cluster.until_ready()
+    yield "it is back, with its reserve"
 
 
 # === wrong states ===
@@ -248,10 +295,23 @@ def stopped_key(cluster: Cluster) -> Iterator[str]:
     yield "mended"
 
 
-def score_model_card(cluster: Cluster, key: str) -> None:
-    """Spends 270 tokens."""
+def score_model_card(cluster: Cluster, key: str, gateway: Service | None = None) -> None:
+    """Spends MODEL_CARD_TOKENS."""
     row = json.loads((ROOT / "docs/model-card.jsonl").read_text())
-    cluster.get(cluster.gateways[0], "/assay/v1/score", {"items": [row]}, {"authorization": f"Bearer {key}", "x-assay-probe": "1"})
+    headers = {"authorization": f"Bearer {key}", "x-assay-probe": "1"}
+    cluster.get(gateway or cluster.gateways[0], "/assay/v1/score", {"items": [row]}, headers)
+
+
+def early_clock(cluster: Cluster) -> Iterator[str]:
+    key = cluster.create_key("daily", "--budget=100000/day")
+    until(lambda: cluster.assay("status", key=key).returncode == 0)
+    [library] = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    early = cluster.new_service("gateway", "--keys=keys.toml")
+    cluster.start(early, f"LD_PRELOAD={library}", "FAKETIME=+24h", "FAKETIME_DONT_FAKE_MONOTONIC=1", "NO_FAKE_STAT=1")
+    yield "wrong"
+    score_model_card(cluster, key)
+    cluster.stop(early)
+    yield "mended"
 
 
 def low_budget(cluster: Cluster) -> Iterator[str]:
@@ -278,6 +338,8 @@ STATES = [
     State(repair_after_hack),
     State(sleep, is_ready=False),
     State(rolling_restart),
+    State(one_url),
+    State(paused_gateway),
     State(missed_card, "misses the known answers of the model card", "AssayModelMissesItsCard", THE_27B, found_by=VIEWS),
     State(missed_card_until_promotion, "misses the known answers", "AssayModelMissesItsCard", THE_27B),
     State(missed_card_of_candidate, "misses the known answers", "AssayModelMissesItsCard"),
@@ -286,6 +348,7 @@ STATES = [
     # on the gateway's machine, `assay check` reads the file itself, and calls it wrong
     State(invalid_keys, "the API keys cannot be read", "AssayKeysAreInvalid", found_by=("outside",)),
     State(stopped_key, "the key pinned of the tenant pinned gets no scores", "AssayPinnedKeyIsStopped"),
+    State(early_clock, "ahead of this gateway's", "AssayClocksDiffer"),
     State(low_budget, "the budget of the key small has only 20 of 290 tokens left", "AssayBudgetRunsOut"),
     State(low_budget_until_revocation, "the budget of the tenant small has only 20", "AssayBudgetRunsOut"),
 ]
@@ -301,6 +364,13 @@ def test_status_check_and_alerts_agree(state: State, tmp_path: Path) -> None:
 
         scrapes = [look_at_healthy(cluster, is_ready=state.is_ready) for _ in story]
         assert alerts_of([*scrapes, *[scrapes[-1]] * LASTING], tmp_path) == set()
+
+
+def test_the_log_names_each_refused_key_once(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    test_status_check_and_alerts_agree(State(refused_keys), tmp_path)
+    log = capfd.readouterr().err
+    assert log.count("the key late of the tenant late is refused, because it expired") == 1
+    assert log.count("the key team of the tenant team is refused, because its secret is wrong") == 1
 
 
 def test_check_names_a_model_that_an_edit_has_renamed(tmp_path: Path) -> None:

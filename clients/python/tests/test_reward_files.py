@@ -22,8 +22,8 @@ ROW: dict[str, Any] = {"prompt": "What is 12 - 4? " * 9, "response": "It is 8."}
 
 
 def test_the_client_has_the_options_and_values_of_the_gateway(assay: Assay) -> None:
-    route = httpx2.get(f"{assay.url}/openapi.json", trust_env=False).json()["paths"]["/assay/v1/score"]["post"]
-    declared = route["requestBody"]["content"]["application/json"]["schema"]["properties"]["options"]["properties"]
+    schemas = httpx2.get(f"{assay.url}/openapi.json", trust_env=False).json()["components"]["schemas"]
+    declared = schemas["RowsRequest"]["properties"]["options"]["properties"]
 
     # positions are a column of a row, and only the status page shows the texts of tokens
     in_body = set(OPTION_TYPES) - {"is_evaluation"}  # it is sent as a header

@@ -16,6 +16,12 @@ impl Status {
     pub fn word(self) -> String {
         word(self.as_str_name(), "STATUS_")
     }
+
+    /// Returns the words of all statuses that a result can have.
+    pub fn words() -> Vec<String> {
+        // prost has no list of an enum's values
+        (1..=i32::from(u8::MAX)).flat_map(Self::try_from).map(Self::word).collect()
+    }
 }
 
 impl ProblemCode {

@@ -33,7 +33,7 @@ pub struct RewardOptions {
     /// is a number, or `lowest`: the lowest reward of the rubric, or else of the group or the call. The result has it
     /// in `substitute`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<String>")]
+    #[schemars(with = "Option<String>", extend("type" = ["number", "string", "null"]))]
     pub missing: Option<MissingReward>,
 }
 

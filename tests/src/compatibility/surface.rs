@@ -104,16 +104,18 @@ fn settings_keys_and_variables() {
 
 // === HTTP ===
 
-/// Adds the fields that a JSON schema describes, and the words that they accept.
-fn describe(path: &str, schema: &Value, entries: &mut Vec<String>) {
+/// Adds the fields that a JSON schema describes, and the words that they accept. `document` has the named schemas.
+fn describe(path: &str, schema: &Value, document: &Value, entries: &mut Vec<String>) {
     for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
         entries.push(format!("{path} {name}"));
-        describe(&format!("{path} {name}"), inner, entries);
+        describe(&format!("{path} {name}"), inner, document, entries);
     }
     let words = schema["enum"].as_array().into_iter().flatten().chain(schema.get("const"));
     entries.extend(words.map(|word| format!("{path} = {word}")));
+
+    let named = schema["$ref"].as_str().map(|pointer| document.pointer(&pointer[1..]).unwrap());
     let forms = ["anyOf", "oneOf"].into_iter().filter_map(|forms| schema[forms].as_array()).flatten();
-    forms.chain(schema.get("items")).for_each(|inner| describe(path, inner, entries));
+    forms.chain(schema.get("items")).chain(named).for_each(|inner| describe(path, inner, document, entries));
 }
 
 /// Returns the requests and responses of Assay's own REST API, from its OpenAPI description.
@@ -130,9 +132,9 @@ fn rest_api() -> Vec<String> {
                 entries.push(format!("request {path} {place} {}", parameter["name"].as_str().unwrap()));
             }
             let schema = |message: &Value| message["content"]["application/json"]["schema"].clone();
-            describe(&format!("request {path}"), &schema(&operation["requestBody"]), &mut entries);
+            describe(&format!("request {path}"), &schema(&operation["requestBody"]), &description, &mut entries);
             for (status, response) in operation["responses"].as_object().unwrap() {
-                describe(&format!("response {path} {status}"), &schema(response), &mut entries);
+                describe(&format!("response {path} {status}"), &schema(response), &description, &mut entries);
             }
         }
     }

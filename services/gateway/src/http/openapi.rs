@@ -2,11 +2,22 @@
 
 use proto::v1::{GetStatusResponse, ModelVersions, VersionComparison};
 use schemars::generate::SchemaSettings;
-use schemars::{JsonSchema, Schema, json_schema};
-use serde_json::{Value, json};
+use schemars::{JsonSchema, SchemaGenerator};
+use serde_json::{Map, Value, json};
 
 use super::dialects::assay::{ErrorBody, Models, RowScores, RowTexts, RowsRequest};
 use super::dialects::versions::{ChangeBody, CompareBody};
+
+/// The operations that are described so far, with the schemas that they name.
+struct Description {
+    paths: Map<String, Value>,
+    /// The bodies of requests. Their parts are inlined, because a type can be read in more forms than it is written in.
+    requests: Map<String, Value>,
+    responses: SchemaGenerator,
+}
+
+/// The folder of the named schemas.
+const SCHEMAS: &str = "/components/schemas";
 
 /// The actions below `/assay/v1/versions`, with their summaries.
 const VERSION_ACTIONS: [(&str, &str); 6] = [
@@ -18,77 +29,133 @@ const VERSION_ACTIONS: [(&str, &str); 6] = [
     ("wake", "Loads the versions again."),
 ];
 
+const SCORES: &str = "A result for each conversation, even if none has a score. While no replica is ready, a call waits \
+                      for its timeout, and then gets this response with the status `unavailable` in every result.";
+
 /// Returns the description.
 pub(super) fn description() -> Value {
-    let headers = [
-        parameter("header", "x-assay-timeout", "number", "Timeout of the request in seconds."),
-        parameter("header", "x-assay-tenant", "string", "Tenant to charge."),
-        parameter("header", "x-assay-run", "string", "Name of a run within the tenant. It may be percent-encoded."),
-        parameter("header", "x-request-id", "string", "Id of the request, also in the response."),
-    ];
-    let stall = "Seconds by which each score of the tenant postpones the deadline.";
-    let score_headers = [&headers[..], &[parameter("header", "x-assay-stall-timeout", "number", stall)]].concat();
-    let route = [parameter("path", "route", "string", "Path of a dialect, with unescaped slashes: slime/reward.")];
-    let model = [parameter("query", "model", "string", "Name of the model. Not required if only one is served.")];
+    let settings = SchemaSettings::draft2020_12().for_serialize().with(|it| it.definitions_path = SCHEMAS.into());
+    let mut api = Description { paths: Map::new(), requests: Map::new(), responses: settings.into_generator() };
+    api.add_scoring_routes();
+    api.add_version_routes();
+    api.add_page_routes();
 
-    let mut paths = json!({
-        "/assay/v1/score": post::<RowsRequest, RowScores>("Returns the scores of conversations.", &score_headers),
-        "/assay/v1/tokenize":
-            post::<RowsRequest, RowTexts>("Returns the text and the tokens that the model reads.", &headers),
-        "/assay/v1/explain/{route}":
-            post::<Value, RowTexts>("Returns the text and the tokens for the body of another dialect.", &route),
-        "/assay/v1/models": get::<Models>("Lists the served models.", &[]),
-        "/assay/v1/versions": get::<ModelVersions>("Lists the versions of a model's weights.", &model),
-        "/assay/v1/versions/compare":
-            post::<CompareBody, VersionComparison>("Compares a loaded version with the served one.", &[]),
-    });
-    for (action, summary) in VERSION_ACTIONS {
-        paths[format!("/assay/v1/versions/{action}")] = post::<ChangeBody, ModelVersions>(summary, &[]);
-    }
-
-    // this route has errors of other forms
-    paths["/assay/v1/explain/{route}"]["post"]["responses"]["default"] =
-        json!({ "description": "An error, in the form of that dialect." });
-    add_page_routes(&mut paths);
-
+    let mut schemas = api.responses.take_definitions(true);
+    schemas.extend(api.requests);
+    schemas.insert("Refusal".to_owned(), error_schema(&json!({ "type": "string" })));
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Assay", "version": env!("CARGO_PKG_VERSION") },
-        "paths": paths,
-        "components": { "securitySchemes": { "key": { "type": "http", "scheme": "bearer" } } },
+        "paths": api.paths,
+        "components": { "schemas": schemas, "securitySchemes": { "key": { "type": "http", "scheme": "bearer" } } },
         "security": [{}, { "key": [] }],
     })
 }
 
-/// Adds the routes from which the status page gets its data.
-fn add_page_routes(paths: &mut Value) {
-    let run = [
-        parameter("query", "model", "string", "Name of the model. Not required if only one is served."),
-        parameter("query", "tenant", "string", "Tenant of the run; by default that of the caller."),
-    ];
-    let routes = [
-        ("/api/status", get::<GetStatusResponse>("Returns the state of models, replicas and tenants.", &[])),
-        ("/api/usage", get::<Value>("Returns the usage of the month, over all gateways.", &[])),
-        ("/api/gateways", get::<Value>("Lists the gateways of the cluster.", &[])),
-        ("/api/run", get::<Value>("Returns the curves and the histogram of a run.", &run)),
-        ("/api/samples", get::<Value>("Returns the sampled groups of a run, oldest first.", &run)),
-    ];
-    for (path, mut route) in routes {
-        route["get"]["responses"]["default"] = json!({ "description": "An object with a message in `error`." });
-        paths[path] = route;
+impl Description {
+    fn add_scoring_routes(&mut self) {
+        let headers = [
+            parameter("header", "x-assay-timeout", "number", "Timeout of the request in seconds."),
+            parameter("header", "x-assay-tenant", "string", "Tenant to charge."),
+            parameter("header", "x-assay-run", "string", "Name of a run within the tenant. It may be percent-encoded."),
+            parameter("header", "x-request-id", "string", "Id of the request, also in the response."),
+        ];
+        let stall = "Seconds by which each score of the tenant postpones the deadline.";
+        let mut score_headers = headers.to_vec();
+        score_headers.push(parameter("header", "x-assay-stall-timeout", "number", stall));
+        score_headers.push(parameter(
+            "header",
+            "x-assay-probe",
+            "string",
+            "1 for an evaluation, which is no part of a run.",
+        ));
+        let route = [parameter("path", "route", "string", "Path of a dialect, with unescaped slashes: slime/reward.")];
+
+        let summary = "Returns the scores of conversations.";
+        let score = self.post::<RowsRequest, RowScores>("/assay/v1/score", "score", summary, &score_headers);
+        score["responses"]["200"]["description"] = SCORES.into();
+
+        let summary = "Returns the text and the tokens that the model reads.";
+        self.post::<RowsRequest, RowTexts>("/assay/v1/tokenize", "tokenize", summary, &headers);
+
+        let summary = "Returns the text and the tokens for the body of another dialect.";
+        let explain = self.post::<Value, RowTexts>("/assay/v1/explain/{route}", "explain", summary, &route);
+        explain["responses"]["default"] = json!({ "description": "An error, in the form of that dialect." });
+
+        self.get::<Models>("/assay/v1/models", "listModels", "Lists the served models.", &[]);
     }
-    paths["/api/samples"]["get"]["responses"]["200"] =
-        json!({ "description": "Rows that `assay score` reads.", "content": { "application/jsonl": {} } });
-}
 
-fn get<Response: JsonSchema>(summary: &str, parameters: &[Value]) -> Value {
-    json!({ "get": { "summary": summary, "parameters": parameters, "responses": responses::<Response>() } })
-}
+    fn add_version_routes(&mut self) {
+        let summary = "Lists the versions of a model's weights.";
+        self.get::<ModelVersions>("/assay/v1/versions", "listVersions", summary, &[model_parameter()]);
 
-fn post<Request: JsonSchema, Response: JsonSchema>(summary: &str, parameters: &[Value]) -> Value {
-    let body = json!({ "required": true, "content": content(&input_schema::<Request>()) });
-    let responses = responses::<Response>();
-    json!({ "post": { "summary": summary, "parameters": parameters, "requestBody": body, "responses": responses } })
+        let summary = "Compares a loaded version with the served one.";
+        self.post::<CompareBody, VersionComparison>("/assay/v1/versions/compare", "compare", summary, &[]);
+
+        for (action, summary) in VERSION_ACTIONS {
+            self.post::<ChangeBody, ModelVersions>(&format!("/assay/v1/versions/{action}"), action, summary, &[]);
+        }
+    }
+
+    /// Adds the routes from which the status page gets its data.
+    fn add_page_routes(&mut self) {
+        let run = [
+            model_parameter(),
+            parameter("query", "tenant", "string", "Tenant of the run; by default that of the caller."),
+            parameter("query", "run", "string", "Name of the run; by default the run without a name."),
+        ];
+        let summary = "Returns the state of models, replicas and tenants.";
+        self.get::<GetStatusResponse>("/api/status", "getStatus", summary, &[]);
+        self.get::<Value>("/api/usage", "getUsage", "Returns the usage of the month, over all gateways.", &[]);
+        self.get::<Value>("/api/gateways", "listGateways", "Lists the gateways of the cluster.", &[]);
+        self.get::<Value>("/api/run", "getRun", "Returns the curves and the histogram of a run.", &run);
+
+        let summary = "Returns the sampled groups of a run, oldest first.";
+        self.get::<Value>("/api/samples", "getSamples", summary, &run)["responses"]["200"] =
+            json!({ "description": "Rows that `assay score` reads.", "content": { "application/jsonl": {} } });
+
+        for (_, route) in self.paths.iter_mut().filter(|(path, _)| path.starts_with("/api/")) {
+            route["get"]["responses"]["default"] = response("An error.", &reference("Refusal"));
+        }
+    }
+
+    /// Adds a route without a body, and returns its operation.
+    fn get<Response: JsonSchema>(&mut self, path: &str, id: &str, summary: &str, parameters: &[Value]) -> &mut Value {
+        let operation = self.operation::<Response>(id, summary, parameters);
+        &mut self.paths.entry(path).or_insert(json!({ "get": operation }))["get"]
+    }
+
+    /// Adds a route with a body, and returns its operation.
+    fn post<Request: JsonSchema, Response: JsonSchema>(
+        &mut self,
+        path: &str,
+        id: &str,
+        summary: &str,
+        parameters: &[Value],
+    ) -> &mut Value {
+        let settings = SchemaSettings::draft2020_12().for_deserialize().with(|settings| {
+            settings.inline_subschemas = true;
+            settings.meta_schema = None;
+        });
+        let name = Request::schema_name();
+        self.requests.insert(name.to_string(), settings.into_generator().into_root_schema_for::<Request>().into());
+
+        let mut operation = self.operation::<Response>(id, summary, parameters);
+        operation["requestBody"] = json!({ "required": true, "content": content(&reference(&name)) });
+        &mut self.paths.entry(path).or_insert(json!({ "post": operation }))["post"]
+    }
+
+    fn operation<Response: JsonSchema>(&mut self, id: &str, summary: &str, parameters: &[Value]) -> Value {
+        let answer = self.responses.subschema_for::<Response>().into();
+        let problem = error_schema(&self.responses.subschema_for::<ErrorBody>().into());
+        let error = "An error. With Retry-After, a retry may succeed. `error` is a text if the call was not admitted.";
+        let responses = json!({
+            "200": response("The answer.", &answer),
+            "401": response("The API key is missing, unknown or expired.", &reference("Refusal")),
+            "default": response(error, &json!({ "anyOf": [problem, reference("Refusal")] })),
+        });
+        json!({ "operationId": id, "summary": summary, "parameters": parameters, "responses": responses })
+    }
 }
 
 fn parameter(place: &str, name: &str, kind: &str, description: &str) -> Value {
@@ -96,31 +163,22 @@ fn parameter(place: &str, name: &str, kind: &str, description: &str) -> Value {
     json!({ "name": name, "in": place, "required": is_required, "schema": { "type": kind }, "description": description })
 }
 
-fn responses<Response: JsonSchema>() -> Value {
-    let body = output_schema::<ErrorBody>();
-    let error = json_schema!({ "type": "object", "required": ["error"], "properties": { "error": body } });
-    json!({
-        "200": { "description": "The answer.", "content": content(&output_schema::<Response>()) },
-        "default": { "description": "An error. With Retry-After, a retry may succeed.", "content": content(&error) },
-    })
+fn model_parameter() -> Value {
+    parameter("query", "model", "string", "Name of the model. Not required if only one is served.")
 }
 
-fn content(schema: &Schema) -> Value {
+fn response(description: &str, schema: &Value) -> Value {
+    json!({ "description": description, "content": content(schema) })
+}
+
+fn content(schema: &Value) -> Value {
     json!({ "application/json": { "schema": schema } })
 }
 
-fn output_schema<T: JsonSchema>() -> Schema {
-    schema::<T>(SchemaSettings::draft2020_12().for_serialize())
+fn reference(name: &str) -> Value {
+    json!({ "$ref": format!("#{SCHEMAS}/{name}") })
 }
 
-fn input_schema<T: JsonSchema>() -> Schema {
-    schema::<T>(SchemaSettings::draft2020_12().for_deserialize())
-}
-
-fn schema<T: JsonSchema>(settings: SchemaSettings) -> Schema {
-    let inlined = settings.with(|settings| {
-        settings.inline_subschemas = true;
-        settings.meta_schema = None;
-    });
-    inlined.into_generator().into_root_schema_for::<T>()
+fn error_schema(error: &Value) -> Value {
+    json!({ "type": "object", "required": ["error"], "properties": { "error": error } })
 }

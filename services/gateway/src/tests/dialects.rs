@@ -640,33 +640,6 @@ async fn a_row_fails_alone_and_says_where() {
 }
 
 #[tokio::test]
-async fn responses_match_the_openapi_description() {
-    let (cluster, _fakes) = TestCluster::start(&["a"]).await;
-    let description = get(&cluster, "/openapi.json").await.json();
-    let rows = json!({ "items": [{ "text": "a" }, { "text": "a b ".repeat(999) }, { "text": "" }] });
-    let calls = [
-        ("/assay/v1/score", Some(rows.clone())),
-        ("/assay/v1/tokenize", Some(rows)),
-        ("/assay/v1/models", None),
-        ("/assay/v1/versions", None),
-    ];
-
-    for (path, body) in calls {
-        let method = if body.is_some() { "post" } else { "get" };
-        let operation = &description["paths"][path][method];
-        let schema = |message: &Value| message["content"]["application/json"]["schema"].clone();
-        if let Some(body) = &body {
-            assert_fits(&schema(&operation["requestBody"]), body, path);
-        }
-        let answer = send(cluster.router.clone(), path, &[JSON], body.map(|body| body.to_string())).await;
-        assert_eq!(answer.status, 200, "{}", answer.text);
-        assert_fits(&schema(&operation["responses"]["200"]), &answer.json(), path);
-        let error = post(&cluster, "/assay/v1/score", "{}").await.json();
-        assert_fits(&schema(&operation["responses"]["default"]), &error, path);
-    }
-}
-
-#[tokio::test]
 async fn the_openapi_description_has_all_our_routes() {
     let (cluster, _fakes) = TestCluster::start(&["a"]).await;
     let description = get(&cluster, "/openapi.json").await.json();
@@ -680,53 +653,4 @@ async fn the_openapi_description_has_all_our_routes() {
         assert!(description["paths"][path][method.to_lowercase()].is_object(), "{route} is not described");
     }
     assert_eq!(description["paths"].as_object().unwrap().len(), routes.len());
-}
-
-/// Checks a value against the subset of JSON Schema that the description uses. Fields that the schema does not name are
-/// an error.
-#[track_caller]
-fn assert_fits(schema: &Value, value: &Value, path: &str) {
-    if let Some(kinds) = schema["oneOf"].as_array().or(schema["anyOf"].as_array()) {
-        let matches = |kind: &Value| {
-            let required = kind["required"].as_array().into_iter().flatten();
-            required.clone().all(|field| value.get(field.as_str().unwrap()).is_some()) && has_type(&kind["type"], value)
-        };
-        let kind =
-            kinds.iter().find(|kind| matches(kind)).unwrap_or_else(|| panic!("{path}: {value} is none of {kinds:?}"));
-        return assert_fits(kind, value, path);
-    }
-
-    assert!(has_type(&schema["type"], value), "{path}: {value} is no {}", schema["type"]);
-    if value.is_null() {
-        // `required` applies only to objects
-        return;
-    }
-
-    for field in schema["required"].as_array().into_iter().flatten() {
-        assert!(value.get(field.as_str().unwrap()).is_some(), "{path}: {field} is missing in {value}");
-    }
-
-    for (field, value) in value.as_object().into_iter().flatten() {
-        let of_map = schema.get("additionalProperties").filter(|schema| schema.is_object());
-        let field_schema =
-            schema["properties"].get(field).or(of_map).unwrap_or_else(|| panic!("{path}: {field} is not described"));
-        assert_fits(field_schema, value, &format!("{path}.{field}"));
-    }
-    for element in value.as_array().into_iter().flatten() {
-        assert_fits(&schema["items"], element, path);
-    }
-}
-
-fn has_type(kind: &Value, value: &Value) -> bool {
-    let is_type = |kind: &Value| match kind.as_str() {
-        Some("object") => value.is_object(),
-        Some("array") => value.is_array(),
-        Some("string") => value.is_string(),
-        Some("integer") => value.is_u64() || value.is_i64(),
-        Some("number") => value.is_number(),
-        Some("boolean") => value.is_boolean(),
-        Some("null") => value.is_null(),
-        _ => false,
-    };
-    kind.is_null() || is_type(kind) || kind.as_array().is_some_and(|kinds| kinds.iter().any(is_type))
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use conversation::{Conversations, JsonRow, PolicyFormat, RowReader, split_columns, split_elements};
 use judge::{Question, Verdict};
 use prompt::Bos;
-use proto::v1::Warning;
+use proto::v1::{Status, Warning};
 use reward::{RequestOptions, RewardIdentity, RewardOptions};
 use runtime::axum::Json;
 use runtime::axum::body::Bytes;
@@ -90,6 +90,7 @@ struct ParsedRequest {
 
 /// The conversations of an item: one, or as many as there are responses.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "{T}s")]
 struct RowResults<T> {
     results: Vec<T>,
 }
@@ -97,10 +98,11 @@ struct RowResults<T> {
 /// The result of a conversation.
 #[derive(Default, Serialize, JsonSchema)]
 struct ConversationResult {
-    /// `ok` or `truncated` with a score; otherwise `too_long`, `invalid`, `low_mass`, `no_verdict`,
-    /// `deadline_exceeded`, `unavailable` or `internal`.
+    /// `ok` or `truncated` with a score; otherwise the reason why there is none.
+    #[schemars(schema_with = "status_schema")]
     status: String,
-    /// The raw logit, or the normalized score if the options say so.
+    /// The raw logit, or the normalized score if the options say so. For a response without an answer, it is the
+    /// fallback reward of the option `missing`, and `substitute` is then set too.
     score: Option<f32>,
     /// For a reward of several parts, the score of each, also if another has none. Numbers of tokens are sums over them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -173,8 +175,10 @@ fn as_object<S: Serializer>(pairs: &[(String, f32)], serializer: S) -> Result<S:
 
 /// The text and the tokens that the model reads of a conversation.
 #[derive(Default, Serialize, JsonSchema)]
+#[schemars(rename = "ConversationText")]
 struct Text {
     /// `ok`, `truncated`, `too_long` or `invalid`.
+    #[schemars(schema_with = "status_schema")]
     status: String,
     /// The rendered text; empty for token ids.
     text: String,
@@ -269,6 +273,10 @@ struct ParsedRows {
     /// For each item, an entry for each of its conversations: its error, or None if it is among the inputs.
     failures: Vec<Vec<Option<Problem>>>,
     inputs: Vec<ScoreInput>,
+}
+
+fn status_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({ "type": "string", "enum": Status::words() })
 }
 
 fn rows_schema(_: &mut SchemaGenerator) -> Schema {

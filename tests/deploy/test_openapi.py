@@ -1,0 +1,92 @@
+"""The real responses of a cluster, errors included, against the OpenAPI description that it serves."""
+
+import json
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from jsonschema import Draft202012Validator
+
+from cluster import PROMPT, RESPONSES, Cluster, open_url, start_cluster, until
+
+SCORE = "/assay/v1/score"
+ROW = {"prompt": PROMPT, "responses": RESPONSES, "right": [1, 0, 0, 0]}
+
+
+class DescribedApi:
+    """Sends requests, and checks each against the description."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.document = json.loads(cluster.get(cluster.gateways[0], "/openapi.json"))
+        # a field that the description does not name is a fault too
+        for schema in self.document["components"]["schemas"].values():
+            if "properties" in schema:
+                schema.setdefault("additionalProperties", False)
+
+    def validate(self, message: dict[str, Any], value: object) -> None:
+        schema = message["content"]["application/json"]["schema"]
+        Draft202012Validator({"allOf": [schema], "components": self.document["components"]}).validate(value)
+
+    def call(self, status: int, url: str, body: object = None, key: str = "", headers: dict[str, str] | None = None) -> Any:
+        sent = {"authorization": f"Bearer {key or self.cluster.admin_key}", "content-type": "application/json", **(headers or {})}
+        data = None if body is None else json.dumps(body).encode()
+        try:
+            response = open_url(urllib.request.Request(f"http://{self.cluster.gateways[0].address}{url}", data, sent))
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            text = response.read().decode()
+        assert response.status == status, text
+
+        operation = self.document["paths"][url.partition("?")[0]]["get" if body is None else "post"]
+        if body is not None and status == 200:
+            self.validate(operation["requestBody"], body)
+        self.validate(operation["responses"].get(str(status), operation["responses"]["default"]), json.loads(text))
+        return json.loads(text)
+
+
+@pytest.fixture
+def api(tmp_path: Path) -> Iterator[DescribedApi]:
+    with start_cluster(tmp_path) as cluster:
+        yield DescribedApi(cluster)
+
+
+def test_answers_and_errors_fit_the_description(api: DescribedApi) -> None:
+    operations = [operation for route in api.document["paths"].values() for operation in route.values()]
+    assert len({operation["operationId"] for operation in operations}) == len(operations)
+
+    odd_rows = [{"prompt": PROMPT, "responses": ["a b " * 9000, ""], "right": [0, 0]}, {"input_ids": [1 << 30], "right": 0}]
+    items = api.call(200, SCORE, {"items": [ROW, *odd_rows], "options": {"run": "first", "missing": -50}})["items"]
+    results = [result for item in items for result in item["results"]]
+    assert [result["status"] for result in results[3:]] == ["ok", "too_long", "ok", "invalid"]
+    assert results[5]["score"] == results[5]["substitute"] == -50
+    api.call(200, "/assay/v1/tokenize", {"items": [ROW, *odd_rows]})
+    for url in ["/assay/v1/models", "/assay/v1/versions", "/api/status", "/api/usage", "/api/gateways", "/api/run?run=first"]:
+        api.call(200, url)
+
+    team = api.cluster.team_key
+    limited = api.cluster.create_key("limited", "--budget=1/day")
+    until(lambda: api.cluster.assay("status", key=limited).returncode == 0)
+    call = {"items": [ROW]}
+    api.call(400, SCORE, {})
+    api.call(400, SCORE, call, headers={"x-assay-tenant": "long" * 100})
+    api.call(401, SCORE, call, key="ak_team_wrong")
+    api.call(401, "/api/status", key="ak_team_wrong")
+    api.call(403, SCORE, call, headers={"x-assay-tenant": "team"})
+    api.call(403, "/assay/v1/versions/sleep", {}, key=team)
+    api.call(403, "/api/run?tenant=admin", key=team)
+    api.call(404, SCORE, {**call, "options": {"model": "unknown"}})
+    api.call(413, SCORE, call, headers={"content-length": str(1 << 30)})
+    api.call(429, SCORE, call, key=limited)
+    api.call(503, SCORE, {**call, "options": {"generation": 7}}, headers={"x-assay-timeout": "1"})
+
+
+def test_an_outage_is_the_status_200_with_unavailable_results(api: DescribedApi) -> None:
+    api.cluster.run("models", "sleep")
+    until(lambda: api.call(200, "/api/status")["waits"])
+    [item] = api.call(200, SCORE, {"items": [ROW]}, headers={"x-assay-timeout": "2"})["items"]
+    assert {result["status"] for result in item["results"]} == {"unavailable"}

@@ -34,6 +34,14 @@ body:
     validations:
       required: true
   - type: textarea
+    id: details
+    attributes:
+      label: After a crash or a refusal
+      description: >-
+        After "the device is lost", the error of a run with `--tensor-parallel 1` and `CUDA_LAUNCH_BLOCKING=1`.
+        If no algorithm of cuBLASLt passes, the output of `CUBLASLT_LOG_LEVEL=5 assay inspect MODEL --device cuda`.
+      render: text
+  - type: textarea
     id: changes
     attributes:
       label: Changes

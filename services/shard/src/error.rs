@@ -28,7 +28,11 @@ pub enum Error {
         location: String,
     },
     /// The device of a rank has failed. Only a new process can use it again.
-    #[error("the device of rank {rank} is lost: {problem}")]
+    #[error(
+        "the device of rank {rank} is lost: {problem}; if another GPU fails too, the bug is Assay's: report the error of \
+         a run with one rank and CUDA_LAUNCH_BLOCKING=1, and let vLLM compute the model meanwhile \
+         (docs/runbook.md#gpu-errors)"
+    )]
     DeviceLost {
         /// The rank.
         rank: usize,

@@ -33,8 +33,8 @@ pub enum Fault {
     },
     /// A conversation has other results after its cached prefix than without it.
     #[error(
-        "the GPUs failed the check at load: a conversation has other bits with the prefix cache than without it; run \
-         `assay check --device cuda`, and try --prefix-cache 0 or another GPU; {VARYING_ADVICE}"
+        "the GPUs failed the check at load: a conversation has other bits with the prefix cache than without it; report \
+         this with the output of `assay check --device cuda`, and try --prefix-cache 0; {VARYING_ADVICE}"
     )]
     BitsDependOnCache,
     /// The ranks' results of the check at load cannot be added up.
@@ -96,7 +96,8 @@ pub enum Fault {
     },
 }
 
-const GPU_ADVICE: &str = "run `assay check --device cuda`, and try --attention plain, --dtype f32 or another GPU";
+const GPU_ADVICE: &str = "report this with the output of `assay check --device cuda`, and try --attention plain; \
+    meanwhile, vLLM can compute the model (docs/runbook.md#gpu-errors)";
 const VARYING_ADVICE: &str = "if only the last bits differ, --allow-varying-bits accepts that";
 const NCCL_ADVICE: &str = "try NCCL_P2P_DISABLE=1, and set NCCL_DEBUG=INFO for details; or use replicas of one \
     rank if the model fits a GPU (--tensor-parallel 1), or else one `assay shard --ranks` for each GPU";

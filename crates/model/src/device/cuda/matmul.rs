@@ -284,7 +284,7 @@ impl Matmuls {
         let advice = if self.allow_varying_bits {
             let Some(rejection) = tester.rejection(&Algorithm::BySize)? else { return Ok(Algorithm::BySize) };
             rejections.push(rejection);
-            "try another --dtype, or another version of cuBLAS"
+            "try another version of cuBLAS, or let vLLM compute the model"
         } else {
             "if each takes only some sizes, or only the last bits differ, --allow-varying-bits accepts that"
         };
@@ -292,7 +292,8 @@ impl Matmuls {
         let WeightShape { output, input } = shape;
         Err(Error::Device(format!(
             "none of cuBLASLt's {} algorithms for weights [{output}, {input}] in {} gives a row the same bits whatever \
-             the number of rows ({}); {advice}",
+             the number of rows ({}); {advice}; report this with the output of \
+             `CUBLASLT_LOG_LEVEL=5 assay inspect MODEL --device cuda` (docs/runbook.md#gpu-errors)",
             tried.len(),
             self.dtype,
             rejections.join("; ")

@@ -306,8 +306,8 @@ impl CudaDevice {
             return Ok(());
         }
         Err(Error::Device(format!(
-            "GPU {} failed the check at load: {check}; run `assay check --device cuda`, and try --attention plain, \
-             --dtype f32 or another GPU",
+            "GPU {} failed the check at load: {check}; report this with the output of `assay check --device cuda`, and \
+             try --attention plain; meanwhile, vLLM can compute the model (docs/runbook.md#gpu-errors)",
             self.gpu.context.ordinal()
         )))
     }

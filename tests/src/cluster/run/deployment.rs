@@ -91,13 +91,13 @@ impl Deployment {
         }
     }
 
-    /// Returns the resident memory of each gateway in MiB.
+    /// Returns the anonymous memory of each gateway in MiB, which leaves out the pages of the program.
     pub(super) fn gateway_memory(&self) -> Vec<u64> {
-        let resident = |gateway: &HostedProcess| {
+        let anonymous = |gateway: &HostedProcess| {
             let status = fs::read_to_string(format!("/proc/{}/status", gateway.process.id())).unwrap();
-            let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+            let size = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
             size.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10
         };
-        self.gateways.iter().map(resident).collect()
+        self.gateways.iter().map(anonymous).collect()
     }
 }

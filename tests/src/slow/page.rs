@@ -18,6 +18,21 @@ const HOSTILE: &str =
 /// The same as escaped text in a document.
 const HOSTILE_ESCAPED: &str = "&lt;script&gt;document.title = \"owned\"&lt;/script&gt;&lt;img src=x onerror='document.title = \"owned\"'&gt; &amp; \"it's\"";
 
+/// A script that lists the words that a narrow screen breaks, or does not show. Previews and hashes may be cut.
+const CLIPPED_OR_BROKEN_WORDS: &str = r"{
+    const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT), words = [];
+    for (let text; (text = texts.nextNode()); ) {
+        if (!text.parentElement.checkVisibility() || text.parentElement.closest('.preview, summary')) continue;
+        for (const { 0: word, index } of text.data.matchAll(/\b[\w.]{1,40}\b/g)) {
+            const range = new Range();
+            range.setStart(text, index);
+            range.setEnd(text, index + word.length);
+            if (range.getClientRects().length > 1 || range.getBoundingClientRect().right > innerWidth) words.push(word);
+        }
+    }
+    words
+}";
+
 /// Returns a link that fills the form and starts scoring.
 fn link(address: &str, fields: &[(&str, &str)]) -> String {
     let mut url = format!("http://{address}/#");
@@ -62,8 +77,8 @@ fn the_page_shows_ranks_and_responses_sorted_by_score() {
     fields.extend(responses.map(|response| ("response", response)));
     let document = document(&link(&up.endpoint, &fields), &[".score", "#changes td", "#line.good"]);
 
-    check_contains(&document, &["rank 0 serving", "rank 1 serving", "replica-0", "gemma2-v4", "live", "<td>wake</td>"]);
-    assert!(document.find("<td>wake</td>") < document.find("<td>sleep</td>"), "the latest change comes first");
+    check_contains(&document, &["rank 0 serving", "rank 1 serving", "replica-0", "1 of 1 replica ready", ">wake</td>"]);
+    assert!(document.find(">wake</td>") < document.find(">sleep</td>"), "the latest change comes first");
     let mut ranked = scores.clone();
     ranked.sort_by(|a, b| b.total_cmp(a));
     let expected: Vec<String> = ranked.iter().map(ToString::to_string).collect();
@@ -89,22 +104,23 @@ fn the_page_draws_the_run_and_colours_tokens() {
     let item = json!({ "prompt": "Is it so?", "responses": [response, response] });
     post(&up.endpoint, "/assay/v1/score", &json!({ "items": [item] }));
     let fields = [("prompt", "Is it so?"), ("response", &response), ("response", &response), ("colour", "1")];
-    let document = document(&link(&up.endpoint, &fields), &[".token", "figure"]);
+    let form = document(&link(&up.endpoint, &fields), &[".token"]);
+    let runs = document(&up.url(), &["figure"]);
 
     let figures = [
         "repeated responses<b>50%</b><small>last 2 responses",
         "groups without spread<b>100%</b>",
         "longest response wins<b>–</b>",
     ];
-    check_contains(&document.replace("<span class=\"latest\">", ""), &figures);
-    check_contains(&document, &["role=\"status\">No text is kept"]);
+    check_contains(&runs.replace("<span class=\"latest\">", ""), &figures);
+    check_contains(&runs, &["role=\"status\">No text is kept"]);
 
     // the tokens spell the response, and reading their scores does not change its own
-    let tokens = contents(&document, "<span class=\"token\"");
+    let tokens = contents(&form, "<span class=\"token\"");
     let text: String = tokens.iter().map(|token| token.split_once('>').unwrap().1).collect();
     assert!(text.starts_with(&format!("Größe 🙂 {HOSTILE_ESCAPED}&lt;end_of_turn&gt;")), "{text}");
     assert!(tokens.last().unwrap().contains(&format!("to {:.2}", scores[0])), "{tokens:?}");
-    assert_eq!(contents(&document, "<span class=\"score\">"), [scores[0].to_string(), scores[0].to_string()]);
+    assert_eq!(contents(&form, "<span class=\"score\">"), [scores[0].to_string(), scores[0].to_string()]);
 }
 
 #[test]
@@ -127,8 +143,7 @@ fn the_page_asks_a_judge_and_shows_its_verdicts() {
     let verdicts = result["criteria"].as_array().unwrap().iter();
     let numbers = verdicts.flat_map(|verdict| [&verdict["value"], &verdict["label_mass"]]);
     let expected: Vec<_> = numbers.map(|number| format!("{:.3}", number.as_f64().unwrap())).collect();
-    let (before_usage, _) = document.split_once("id=\"month-totals\"").unwrap();
-    assert_eq!(contents(before_usage, "<td class=\"number\">"), expected);
+    assert_eq!(contents(&document, "<td class=\"number\">"), expected);
 }
 
 #[test]
@@ -189,7 +204,7 @@ fn two_clicks_lead_from_the_curve_to_the_responses_of_that_time() {
     browser.click("#sample-colour", 0.5);
     assert!(browser.texts("#group .token").concat().starts_with(HOSTILE));
     assert_eq!(browser.evaluate("document.images.length"), 0);
-    assert_eq!(browser.evaluate("document.documentElement.scrollWidth <= innerWidth"), true);
+    assert_eq!(browser.evaluate(CLIPPED_OR_BROKEN_WORDS), json!([]));
 
     browser.click("#whole-run", 0.5);
     browser.enter("#order", "oldest first");
@@ -256,13 +271,49 @@ fn each_run_has_its_own_curve_and_samples_and_its_name_stays_text() {
 
     // the page chooses the latest run
     let mut browser = Browser::open(&up.url(), 1200);
-    assert_eq!(
-        browser.texts("#runs button"),
-        ["model, tenant default".to_owned(), format!("model, tenant default, run {HOSTILE}")]
-    );
+    assert_eq!(browser.texts("#runs a"), ["(no name)", HOSTILE]);
     assert!(browser.texts("#extent")[0].starts_with("2 responses"));
-    assert_eq!(browser.evaluate("document.querySelectorAll('#runs button :not(i)').length"), 0);
+    assert_eq!(browser.evaluate("document.querySelectorAll('#runs a *').length"), 0);
     assert_eq!(browser.texts("#group .text")[1..].len(), 2);
+}
+
+#[test]
+fn the_url_of_a_comparison_shows_the_checks_and_parts_of_each_run() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    work.write("mix.toml", "[parts.a]\nmodel = 'model'\n[parts.b]\ncolumn = 'bonus'\n[checks.right]\ncolumn = 'right'");
+    let up = work.serve("--reward mix.toml");
+    for (run, right, steps) in [("long", 0.25, 9), ("short", 0.75, 3)] {
+        for step in 0..steps {
+            let row = json!({ "prompt": "p", "response": "r", "bonus": 3.7 * f64::from(step), "right": right });
+            post(&up.endpoint, "/assay/v1/score", &json!({ "items": [row], "options": { "run": run } }));
+        }
+    }
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    browser.click("#runs input:not(:checked)", 0.5);
+    browser.texts(".latest-of-each");
+    browser.enter("#smooth", "60");
+    let url = browser.evaluate("location.href");
+    drop(browser);
+
+    let mut browser = Browser::open(url.as_str().unwrap(), 390);
+    assert_eq!(browser.texts("#run-title .legend"), ["short", "long"]);
+    assert_eq!(browser.texts("figure:nth-child(2) .legend"), ["0.75", "0.25"]);
+    assert_eq!(browser.texts("figure:nth-child(4) .legend"), ["7.40", "29.60"]);
+    assert_eq!(browser.texts("figure:nth-child(4) .up span"), ["0", "20", "40"]);
+    assert_eq!(browser.texts("figure:nth-child(4) .along span"), ["0", "2", "4", "6", "8"]);
+    assert_eq!(browser.texts("figure:nth-child(4) .raw").len(), 2);
+    assert_eq!(browser.evaluate(CLIPPED_OR_BROKEN_WORDS), json!([]));
+
+    assert_eq!(assay(&["models", "sleep", "--endpoint", &up.url()], b"").status, Some(0));
+    assert!(browser.texts("#worst a")[0].contains("asleep"));
+    browser.click("#worst a", 0.5);
+    browser.texts("#cluster-view:not([hidden]) #month-totals tr");
+    assert_eq!(browser.evaluate(CLIPPED_OR_BROKEN_WORDS), json!([]));
 }
 
 #[test]
@@ -279,6 +330,8 @@ fn the_form_sends_the_number_of_a_verifier_and_the_page_shows_its_contribution()
 
     let mut browser = Browser::open(&up.url(), 1200);
     assert!(browser.texts("figcaption")[2].starts_with("contribution: b"));
+    browser.click("#score-link", 0.5);
+    browser.texts("#score-view:not([hidden])");
     assert_eq!(browser.texts(".numbers label"), ["right"; 2]);
     browser.enter(".numbers input", "3");
     browser.click("#go", 0.5);
@@ -310,6 +363,8 @@ fn a_judge_has_curves_of_its_criteria_and_samples_with_verdicts() {
     assert_eq!(check_download(&mut browser, &up), 1);
 
     // the form's example has a criterion
+    browser.click("#score-link", 0.5);
+    browser.texts("#score-view:not([hidden])");
     browser.click("#go", 0.5);
     assert_eq!(browser.texts("#answer .verdicts").len(), 2);
 }
@@ -354,5 +409,5 @@ fn the_report_of_an_evaluation_filters_its_comparisons() {
         assert_eq!(browser.texts("details:not([hidden])").len(), 1, "{name}");
         browser.enter(&format!("[name={name}]"), "");
     }
-    assert_eq!(browser.evaluate("document.documentElement.scrollWidth <= 390"), true);
+    assert_eq!(browser.evaluate(CLIPPED_OR_BROKEN_WORDS), json!([]));
 }

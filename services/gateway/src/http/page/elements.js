@@ -22,6 +22,27 @@ const entry = (name, value) => make("div", "", make("dt", "", name), make("dd", 
 const show = (id, ...children) => $(id).replaceChildren(...children);
 const quiet = (text) => make("span", "quiet", text);
 
+// Replacing equal elements would swallow a click on them, and make a screen reader repeat them.
+function showIfChanged(id, ...children) {
+  const next = $(id).cloneNode();
+  next.append(...children);
+  if (!next.isEqualNode($(id))) show(id, ...next.childNodes);
+}
+
+// Fills the body of a table. Each cell gets the name of its column, which a narrow screen shows above it.
+function showRows(id, rows) {
+  const names = [...$(id).parentNode.tHead.rows[0].cells].map((it) => it.textContent);
+  for (const row of rows) for (const [index, cell] of [...row.cells].entries()) cell.dataset.column = names[index];
+  showIfChanged(id, ...rows);
+}
+
+// Creates a dash in the colour of a run.
+function swatch(colour) {
+  const element = make("i", "swatch");
+  element.style.background = colour;
+  return element;
+}
+
 const COLOURS = {
   ready: "good", serving: "good", ok: "good", standby: "wait", dialing: "wait", draining: "wait", loading: "wait", truncated: "wait",
   away: "", missing: "bad", lost: "bad", refused: "bad", invalid: "bad", too_long: "bad", low_mass: "bad", no_verdict: "bad", deadline_exceeded: "bad", unavailable: "bad", internal: "bad",
@@ -50,8 +71,9 @@ const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" :
 const largest = (values) => values.reduce((a, b) => Math.max(a, b), -Infinity);
 const smallest = (values) => values.reduce((a, b) => Math.min(a, b), Infinity);
 
-// Formats seconds since 1970 as a time of day, with the date unless it is today.
+// Formats seconds since 1970 as a time of day, with the date unless it is today. The gateway's messages, budgets and
+// months are in UTC, so all times are.
 function clockTime(seconds) {
-  const date = new Date(1000 * seconds);
-  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString() : date.toLocaleString();
+  const [day, time] = new Date(1000 * seconds).toISOString().split(/[T.]/);
+  return `${new Date().toISOString().startsWith(day) ? "" : day + " "}${time}\u00a0UTC`;
 }

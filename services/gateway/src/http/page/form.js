@@ -33,7 +33,7 @@ function showFieldsOfModel() {
   const listing = listings.get(chosenModel());
   $("rubric").hidden = !listing?.judge;
   if (listing?.needs_rubric) $("criteria").value ||= EXAMPLE.criterion;
-  else if ($("criteria").value === EXAMPLE.criterion && listing && !location.hash) $("criteria").value = "";
+  else if ($("criteria").value === EXAMPLE.criterion && listing && !linkParameters().has("response")) $("criteria").value = "";
   $("colouring").hidden = !scoresTokens(listing);
   for (const row of $("responses").children) showNumbers(row);
 }
@@ -141,9 +141,9 @@ function fillForm({ prompt, responses, columns = [] }) {
   responses.forEach((text, index) => addResponse(text, columns.map(([name, ...numbers]) => [name, numbers[index]])));
 }
 
-// Reads a prompt and its responses from a link. They are after the #, so no server and no log sees them.
+// Reads a prompt and its responses from a link.
 function followLink() {
-  const link = new URLSearchParams(location.hash.slice(1)), responses = link.getAll("response").slice(0, MOST_LINKED);
+  const link = linkParameters(), responses = link.getAll("response").slice(0, MOST_LINKED);
   if (!responses.length) return;
   wanted = link.get("model") ?? "";
   if (wanted) $("model").value = wanted;
@@ -158,6 +158,6 @@ $("add").onclick = () => addResponse().focus();
 $("model").onchange = () => { wanted = ""; showFieldsOfModel(); };
 $("form").onsubmit = (event) => { event.preventDefault(); if (call) call.abort(); else score(); };
 $("form").onkeydown = (event) => { if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) $("form").requestSubmit(); };
-window.onhashchange = followLink;
+addEventListener("hashchange", followLink);
 fillForm(EXAMPLE);
 followLink();

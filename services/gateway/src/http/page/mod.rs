@@ -38,11 +38,14 @@ struct PageError(Problem);
 const SCRIPT: &str = concat!(
     include_str!("elements.js"),
     include_str!("gateway.js"),
+    include_str!("address.js"),
     include_str!("responses.js"),
     include_str!("form.js"),
     include_str!("samples.js"),
+    include_str!("axes.js"),
     include_str!("curves.js"),
     include_str!("runs.js"),
+    include_str!("health.js"),
     include_str!("status.js"),
 );
 

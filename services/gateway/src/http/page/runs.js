@@ -1,77 +1,156 @@
 // Follows the runs of all gateways: the chosen one, those that the user compares it with, and the warnings of checks.
 
-const OTHER_RUN_COLOURS = ["#d9730d", "#1a9c84", "#c247a8", "#8a8f1e"];
+// The chosen run has the first.
+const RUN_COLOURS = ["var(--accent)", "#d9730d", "#1a9c84", "#c247a8", "#8a8f1e", "#2a9fd6", "#a0714f", "#7d8590"];
+// Number of runs from which the list can be searched.
+const MIN_SEARCHED_RUNS = 9;
 
 let runs = []; // the rows of the usage that have a run
+let reports = new Map(); // the curves of the shown runs by their key, each with the status that it was fetched for
 let drawnRuns = ""; // drawing them again would close their tooltips
 let isPressed = false; // drawing now would swallow the click
 
-const isChosen = (row) => row.model === view.run?.model && row.tenant === view.run.tenant && row.run_name === view.run.run;
-const latestFirst = (rows) => [...rows].sort((a, b) => b.run.updated_at - a.run.updated_at);
+const idOf = (row) => ({ model: row.model, tenant: row.tenant, run: row.run_name });
+const keyOf = (id) => JSON.stringify([id.model, id.tenant, id.run]);
+const rowOf = (id) => runs.find((row) => givenFields(id).every((field) => idOf(row)[field] === id[field]));
 const alarmsOf = (row) => row.run.checks.filter((it) => it.divergence);
-const flaggedFirst = (rows) => [...rows].sort((a, b) => alarmsOf(b).length - alarmsOf(a).length); // a long list scrolls
 
-async function followRuns(usage) {
+// Returns a function that names a run by what differs between these runs. A single run has its whole name.
+function labeller(rows) {
+  const differs = (field) => rows.length === 1 || rows.some((row) => row[field] !== rows[0][field]);
+  const [hasModel, hasTenant, hasName] = ["model", "tenant", "run_name"].map(differs);
+  return (row) => {
+    const owner = [hasModel && "reward " + row.model, hasTenant && "tenant " + row.tenant].filter(Boolean);
+    const name = hasName && (row.run_name || (owner.length ? "" : "(no name)"));
+    return [name, ...owner].filter(Boolean).join(", ");
+  };
+}
+
+// === loading ===
+
+async function followRuns(usage = runs) {
   runs = usage.filter((it) => it.run);
-  if (!runs.some(isChosen)) chooseRun(latestFirst(runs)[0]);
-  const row = runs.find(isChosen);
-  if (!row) return drawRuns(null, { points: [] });
+  // the URL of a form has no place for runs
+  if (readAddress().view !== "runs") return;
+  if (runs.length && !readAddress().runs.length) {
+    const [latest] = [...runs].sort((a, b) => b.run.updated_at - a.run.updated_at);
+    replaceAddress({ runs: [idOf(latest)] });
+  }
 
-  const response = await get("api/run", view.run), report = await response.json();
-  if (!response.ok || !isChosen(row)) return;
-  view.gateways = row.run.gateways;
-  offerDisagreements(row.run.checks.map((it) => it.name));
-  drawRuns(row, report);
-  followSamples(report.samples);
+  const wanted = readAddress().runs.slice(0, RUN_COLOURS.length), rows = wanted.map(rowOf).filter(Boolean);
+  const fetched = await Promise.all(rows.map((row, index) => fetchReport(row, index === 0)));
+  // the user may have chosen other runs meanwhile
+  if (JSON.stringify(wanted) !== JSON.stringify(readAddress().runs.slice(0, RUN_COLOURS.length)) || fetched.includes(null)) return;
+  reports = new Map(fetched.map((report, index) => [keyOf(idOf(rows[index])), report]));
+
+  const [chosen] = rows;
+  if (JSON.stringify(view.run) !== JSON.stringify(chosen ? idOf(chosen) : null)) chooseRun(chosen);
+  drawRuns(rows, fetched, wanted.filter((id) => !rowOf(id)));
+  if (!chosen) return;
+  view.gateways = chosen.run.gateways;
+  offerDisagreements(chosen.run.checks.map((it) => it.name));
+  followSamples(fetched[0].samples);
+}
+
+// Returns the curves of a run; null if they cannot be read. Those of a compared run are fetched again only after a change.
+async function fetchReport(row, isChosen) {
+  const status = JSON.stringify(row.run), known = reports.get(keyOf(idOf(row)));
+  if (!isChosen && known?.status === status) return known;
+  const response = await get("api/run", idOf(row));
+  return response.ok ? { ...await response.json(), status } : null;
 }
 
 function chooseRun(row) {
-  view = newView(row ? { model: row.model, tenant: row.tenant, run: row.run_name } : null);
+  view = newView(row ? idOf(row) : null);
   $("commands").hidden = true;
   listGroups();
 }
 
-function drawRuns(row, report) {
-  const state = JSON.stringify([view.run, runs, report, $("compare").checked]);
+// === the shown runs ===
+
+// Draws these rows with their reports. `unknown` are the runs of the URL that the gateway does not list.
+function drawRuns(rows, rowReports, unknown) {
+  const state = JSON.stringify([location.hash, $("run-search").value, runs, rowReports]);
   if (state === drawnRuns || isPressed) return;
   drawnRuns = state;
 
-  const total = sum(report.points, countResponses);
-  const comparable = latestFirst(runs.filter((it) => !isChosen(it) && it.model === row.model && it.curve.length > 1)).slice(0, OTHER_RUN_COLOURS.length);
-  const compared = $("compare").checked ? runs.filter((it) => comparable.includes(it)) : [];
-  const others = compared.map((other, index) => ({ run: other, colour: OTHER_RUN_COLOURS[index], points: placePoints(other.curve, total).filter((it) => it.x <= 100) }));
-  runPoints = placePoints(report.points, total);
+  const [chosen] = rows, label = labeller(rows), { smoothing } = readAddress();
+  const total = Math.max(0, ...rowReports.map((report) => sum(report.points, countResponses)));
+  const shown = rows.map((row, index) => ({
+    status: row.run, label: label(row), colour: RUN_COLOURS[index], points: placePoints(rowReports[index].points, total),
+  }));
+  runPoints = shown[0]?.points ?? [];
 
   const focused = document.activeElement.dataset.focus;
-  $("comparing").hidden = !comparable.length;
-  show("runs", ...flaggedFirst(runs).map((it) => drawRunButton(it, others.find((other) => other.run === it)?.colour)));
-  show("extent", total ? describeExtent(row.run, total) : "No scores yet. Curves appear with the first scores.");
-  show("run-warnings", ...(row ? drawWarnings(row) : []));
-  show("plots", ...(total ? [...listCurves(row.run).map((curve) => drawFigure(curve, others)), drawHistogram(report.histogram)] : []));
+  drawRunList(rows);
+  show("run-title", ...(rows.length > 1 ? shown.map(drawLegend) : [shown[0]?.label ?? "Rewards over the run"]));
+  show("extent", describeExtent(shown));
+  show("run-warnings", ...unknown.map(drawUnknownRun), ...(chosen ? drawWarnings(chosen) : []), ...shown.slice(1).flatMap(drawComparedWarnings));
+  const figures = total ? listCurves(shown).map((curve) => drawFigure(curve, shown, total, smoothing / 100)) : [];
+  show("plots", ...figures, ...(total && rows.length === 1 ? [drawHistogram(rowReports[0].histogram)] : []));
+  $("smoothing").hidden = !total;
+  $("smooth").value = smoothing;
   markPeriod();
   [...document.querySelectorAll("[data-focus]")].find((it) => it.dataset.focus === focused)?.focus({ preventScroll: true });
 
-  $("generations").hidden = !row?.generations.length;
-  show("generations", drawGenerations(row?.generations.slice(-MAX_GENERATION_COLUMNS) ?? []));
+  const ofRun = rows.length > 1 ? " of " + shown[0].label : "";
+  show("samples-title", "Responses" + ofRun);
+  $("generations").hidden = !chosen?.generations.length;
+  show("generations", drawGenerations(chosen?.generations.slice(-MAX_GENERATION_COLUMNS) ?? [], ofRun));
 }
 
-function describeExtent({ spread, gateways }, total) {
-  const facts = [`${counted(total, "response")} since ${clockTime(runPoints[0].time)}`];
+const drawLegend = ({ label, colour }) => make("span", "legend", swatch(colour), label);
+
+function describeExtent(shown) {
+  if (shown.length > 1) return "";
+  if (!runPoints.length) return runs.length ? "" : "No scores yet. Curves appear with the first scores.";
+
+  const { spread, gateways } = shown[0].status;
+  const facts = [`${counted(runPoints.at(-1).responsesAfter, "response")} since ${clockTime(runPoints[0].time)}`];
   if (spread.scores) facts.push("mean " + decimal(spread.mean));
   if (gateways.length > 1) facts.push(`over ${gateways.length} gateways`);
   return facts.join(", ");
 }
 
-function drawRunButton(row, colour) {
-  const name = `${row.model}, tenant ${row.tenant}` + (row.run_name && `, run ${row.run_name}`);
-  const swatch = make("i"), button = make("button", "chip", swatch, name);
-  if (alarmsOf(row).length && !isChosen(row)) button.append(make("span", "fault", "\u00a0may be hacked"));
-  swatch.style.background = isChosen(row) ? "var(--accent)" : colour ?? "var(--line)";
-  button.ariaCurrent = isChosen(row);
-  button.dataset.focus = name;
-  button.onclick = () => { chooseRun(row); markPeriod(); followRuns(runs); };
-  return button;
+// === the list of all runs ===
+
+function drawRunList(shownRows) {
+  const label = labeller(runs), query = $("run-search").value.toLowerCase();
+  // a long list scrolls, so flagged runs come first
+  const order = (a, b) => alarmsOf(b).length - alarmsOf(a).length || label(a).localeCompare(label(b), "en", { numeric: true });
+  const listed = runs.filter((row) => label(row).toLowerCase().includes(query)).sort(order);
+
+  $("run-list").hidden = runs.length < 2 && shownRows.length === runs.length;
+  $("run-search").hidden = runs.length < MIN_SEARCHED_RUNS && !query;
+  show("run-count", counted(runs.length, "run"));
+  show("runs", ...listed.map((row) => drawRunEntry(row, label(row), shownRows)));
 }
+
+// Draws a link that shows a run alone, and a box that adds it to the shown runs.
+function drawRunEntry(row, label, shownRows) {
+  const index = shownRows.indexOf(row), isShown = index >= 0;
+  const box = Object.assign(make("input"), { type: "checkbox", checked: isShown, ariaLabel: "compare " + label });
+  box.disabled = shownRows.length === (isShown ? 1 : RUN_COLOURS.length);
+  box.style.accentColor = RUN_COLOURS[index] ?? "";
+  box.dataset.focus = "compare " + label;
+  box.onchange = () => { location.hash = linkTo({ runs: (isShown ? shownRows.toSpliced(index, 1) : [...shownRows, row]).map(idOf) }); };
+
+  const link = Object.assign(make("a", "", label), { href: linkTo({ runs: [idOf(row)] }), ariaCurrent: index === 0 });
+  link.dataset.focus = "run " + label;
+  const { spread } = row.run;
+  const state = alarmsOf(row).length ? make("span", "fault", "may be hacked") : quiet(spread.scores ? decimal(spread.mean) : DASH);
+  return make("div", "run", box, link, state);
+}
+
+// === warnings ===
+
+function drawUnknownRun(id) {
+  const name = givenFields(id).map((field) => `${field} \u201c${id[field]}\u201d`).join(", ");
+  return make("p", "wait", `The gateway has no run that this key may see with ${name}.`);
+}
+
+const drawComparedWarnings = ({ label, status }) =>
+  status.warning_details.map((it) => make("p", it.kind === "divergence" ? "bad" : "wait", `${label}: ${it.message}`));
 
 function drawWarnings(row) {
   const alarms = alarmsOf(row), { warning_details, unreachable_gateways } = row.run;
@@ -95,6 +174,11 @@ function drawAlarm({ name, divergence: { since, check_before, check_after, slope
   return make("p", "bad", make("span", "", make("b", "", "The reward may be hacked."), facts), button);
 }
 
-$("compare").onchange = () => followRuns(runs);
+// the next look at the status tells if the gateway is not reached
+const refreshRuns = () => followRuns().catch(() => {});
+
+addEventListener("hashchange", refreshRuns);
+$("run-search").oninput = refreshRuns;
+$("smooth").oninput = () => { replaceAddress({ smoothing: Number($("smooth").value) }); refreshRuns(); };
 document.onpointerdown = (event) => { isPressed = event.button === 0 && event.target.closest("#plots, #runs, #run-warnings") !== null; };
 document.onpointerup = document.onpointercancel = () => { isPressed = false; };

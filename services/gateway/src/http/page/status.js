@@ -1,6 +1,8 @@
 // Follows the status of the gateway: load, models, replicas, queues, budgets and changes of weights.
 
 const EVERY = 1000, SMOOTH = 5.5, SPAN = 180, MOST_RANKS = 64; // EVERY in ms, SMOOTH and SPAN in s
+// In a larger fleet, a replica that is in order gets one line.
+const MAX_DETAILED_REPLICAS = 6;
 let readings = []; // of the last seconds
 let rates = []; // of the last minutes
 let heard = null; // when the gateway last answered
@@ -16,7 +18,7 @@ async function look() {
     draw(status);
     if (status.models.some((it) => !listings.has(it.name))) await listModels();
     await followRuns([...status.usage, ...status.named_runs]);
-    heard = new Date();
+    heard = Date.now() / 1000;
     reachable(null);
   } catch (error) {
     listings = new Map(); // the gateway may come back with other models
@@ -26,35 +28,29 @@ async function look() {
 }
 
 function reachable(problem) {
-  $("line").className = "tag " + (problem ? "bad" : "good");
-  const line = problem ? "not reached" : "live";
-  if ($("line").textContent !== line) $("line").textContent = line;
   document.body.classList.toggle("stale", problem !== null);
   $("alarm").hidden = problem === null;
   if (problem === null) return;
-  const since = heard ? ". What is shown is of " + heard.toLocaleTimeString() + "." : ".";
+  drawHeadline("bad", $("door").hidden ? "not reached" : "needs a key");
+  const since = heard ? ". What is shown is of " + clockTime(heard) + "." : ".";
   $("alarm").textContent = ($("door").hidden ? "The gateway cannot be reached: " : "The gateway is closed: ") + problem + since;
 }
 
 function draw(status) {
   document.title = status.gateway + " \u00b7 Assay";
   $("gateway").textContent = status.gateway;
+  drawHealth(status);
   measure(status);
   show("rewards", ...status.rewards.map((it) => entry(it.name, make("code", "", it.digest || "none yet"))));
   show("models", ...status.models.map(drawModel));
-  const replicas = status.replicas.map(drawReplica);
-  show("replicas", ...(replicas.length ? replicas : [make("span", "quiet", "none is there")]));
-  drawQueue(status);
-  show("balances", ...status.budgets.map(drawBudget));
+  drawReplicas(status.replicas);
+  drawQueue(status.models);
+  showRows("balances", status.budgets.map(drawBudget));
   $("budgets").hidden = !status.budgets.length;
-
-  const faults = [status.registry_fault, ...status.warnings].filter(Boolean).join("\n\n");
-  if ($("etcd").textContent !== faults) $("etcd").textContent = faults;
-  $("etcd").hidden = !faults;
 }
 
 function measure(status) {
-  const { models, replicas, gateway, usage } = status;
+  const { models, gateway, usage } = status;
   const now = { at: performance.now() / 1000, gateway, tokens: sum(models, (it) => it.scored_tokens), scores: sum(models, (it) => it.scores) };
   const last = readings.at(-1);
   // a counter that decreases belongs to another process
@@ -75,8 +71,7 @@ function measure(status) {
     entry("conversations in progress", count(sum(models, (it) => it.conversations))),
     entry("tokens that wait", count(sum(models, (it) => it.waiting_tokens))),
     entry("tokens at replicas", count(sum(models, (it) => it.sent_tokens))),
-    entry("retried on another replica", count(sum(models, (it) => it.retried))),
-    entry("replicas ready", replicas.filter((it) => it.state === "ready").length + " of " + replicas.filter((it) => it.state !== "standby").length));
+    entry("retried on another replica", count(sum(models, (it) => it.retried))));
 }
 
 function drawCurve(now) {
@@ -94,6 +89,23 @@ function drawModel(model) {
   const facts = make("dl", "", entry("generation", model.generation), entry("fingerprint", fingerprint), entry("replicas ready", model.replicas_ready),
     entry("replicas on standby", model.replicas_standby), entry("token limit", count(model.max_accepted_length)));
   return make("div", "replica", make("p", "", make("span", "name", model.name)), facts);
+}
+
+function drawReplicas(replicas) {
+  const isInOrder = (it) => ["ready", "standby"].includes(it.state) && !it.slowdown && !it.is_idle && !it.duplicates.length &&
+    (it.known_answers?.verdict ?? "passed") === "passed" && (it.state === "standby" || !it.reason);
+  const byName = replicas.toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  const troubled = byName.filter((it) => !isInOrder(it)), others = byName.filter(isInOrder);
+  const isLarge = replicas.length > MAX_DETAILED_REPLICAS;
+
+  showIfChanged("replicas", ...(replicas.length ? [...troubled, ...(isLarge ? [] : others)].map(drawReplica) : [quiet("none is there")]));
+  showIfChanged("fleet", ...(isLarge ? others.map(drawReplicaLine) : []));
+}
+
+function drawReplicaLine({ name, state, model, address, tokens_per_second }) {
+  const line = make("div", "", tag(state), make("span", "", name), quiet(tokens_per_second ? count(tokens_per_second) + " tokens/s" : ""));
+  line.title = `${model} at ${address}`;
+  return line;
 }
 
 function drawReplica(replica) {
@@ -116,20 +128,20 @@ function drawKnownAnswers({ origin, verdict, error }) {
   return verdict === "passed" ? quiet(text) : make("span", "tag bad", text);
 }
 
-function drawQueue({ models, waits }) {
-  const reasons = waits.map((it) => make("div", "why fault", [it.model, it.tenant, it.message].filter(Boolean).join(": ")));
+function drawQueue(models) {
   const rows = models.flatMap((model) => model.waiting.map((it) => make("tr", "",
     make("td", "name", it.tenant), make("td", "", model.name), make("td", "number", count(it.tokens)), make("td", "number", age(it.oldest_seconds)))));
-  if (!rows.length) return show("queue", ...(reasons.length ? reasons : [make("span", "quiet", "nothing waits")]));
-  const names = [["tenant", ""], ["model", ""], ["tokens", "number"], ["oldest", "number"]].map(([name, kind]) => make("th", kind, name));
-  show("queue", ...reasons, make("div", "scroll", make("table", "", make("thead", "", make("tr", "", ...names)), make("tbody", "", ...rows))));
+  showRows("waiting", rows);
+  $("queue").hidden = !rows.length;
+  $("empty-queue").hidden = rows.length > 0;
 }
 
 function drawBudget(budget) {
+  const spent = count(budget.spent) + (budget.written_off ? ` (${count(budget.written_off)} written off)` : "");
   const left = budget.exhausted ? make("span", "tag bad", count(budget.remaining) + ", exhausted") : count(budget.remaining);
-  const numbers = [count(budget.tokens) + " a " + budget.period, count(budget.spent), left].map((it) => make("td", "number", it));
+  const numbers = [count(budget.tokens) + " a " + budget.period, spent, left].map((it) => make("td", "number", it));
   return make("tr", "", make("td", "name", budget.tenant), make("td", "", budget.key || "all keys"), ...numbers,
-    make("td", "", new Date(budget.renews_at).toLocaleString()));
+    make("td", "", clockTime(Date.parse(budget.renews_at) / 1000)));
 }
 
 // === changes of weights, for those who may make them ===
@@ -149,13 +161,13 @@ async function lookAtChanges() {
     }
     const changes = [...seen].flatMap(([model, changes]) => changes.map((it) => ({ ...it, model })));
     // the changes come oldest first, and the sort keeps the order of those within one second
-    show("changes", ...changes.reverse().sort((a, b) => b.time - a.time).slice(0, MOST_CHANGES).map(drawChange));
+    showRows("changes", changes.reverse().sort((a, b) => b.time - a.time).slice(0, MOST_CHANGES).map(drawChange));
     $("weights").hidden = !changes.length;
   } catch {} // the status tells that the gateway is not reached
   setTimeout(lookAtChanges, CHANGES_EVERY);
 }
 
-const drawChange = (it) => make("tr", "", make("td", "", new Date(1000 * it.time).toLocaleString()),
+const drawChange = (it) => make("tr", "", make("td", "", clockTime(it.time)),
   make("td", "name", it.model), make("td", "", it.key || "none"), make("td", "", it.change));
 
 // === this gateway, and the usage of all ===
@@ -183,7 +195,7 @@ function drawUsage({ month, usage, durable }) {
     ...[it.scores, it.failed, it.tokens, it.computed_tokens, it.reused_tokens].map((number) => make("td", "number", count(number))));
   $("usage").hidden = !usage.length;
   show("month", `Usage in ${month} (UTC), ${durable ? "over all gateways" : "since this server started"}`);
-  show("month-totals", ...usage.map(drawTotal));
+  showRows("month-totals", usage.map(drawTotal));
 }
 
 $("door").onsubmit = (event) => { event.preventDefault(); sessionStorage.setItem(KEY, $("key").value.trim()); permitted = true; };

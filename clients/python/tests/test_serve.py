@@ -110,6 +110,11 @@ def test_options_go_to_the_client_or_to_the_server(capsys: pytest.CaptureFixture
     assert command_flags(options) == ["--adapters=a=b", "--n=0", "--offline", "--tensor-parallel=2"]
 
 
+def test_a_reward_function_prints_the_url_of_its_own_page_once(capsys: pytest.CaptureFixture[str]) -> None:
+    with RewardFunction(MODEL), RewardFunction(MODEL), serve(MODEL) as client, RewardFunction(client.url):
+        assert capsys.readouterr().err.count(f"the status page of the reward is at {client.url}") == 1
+
+
 def test_the_client_of_a_model_with_adapters_uses_the_model() -> None:
     model = MODEL.with_name("qwen3")
     with serve(model, adapters={"lora": MODEL.with_name("adapters") / "qwen3-lora"}) as client, serve(model) as plain:

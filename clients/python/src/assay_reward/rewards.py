@@ -105,6 +105,8 @@ class Rewards:
         if server.is_model(url):
             self.model = options.get("model") or options.get("name") or server.model_name(url)
             self.client = server.serve_with(url, options)
+            if options.get("progress", True):
+                server.announce_page(self.client)
         else:
             _check_no_judge(options)
             self.model = options.get("model")

@@ -103,6 +103,12 @@ def serve_with(model: str | os.PathLike[str], options: Mapping[str, Any]) -> Cli
         key = _digest(key)
 
 
+def announce_page(client: Client) -> None:
+    """Prints the URL of the status page, unless an earlier client has started the server."""
+    if isinstance(client._lease, Lease) and not client._lease.has_joined:
+        Display.on_stderr().show_line(f"the status page of the reward is at {client.url}")
+
+
 def split_options(model: str, options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Returns the flags of the server, with its model, and the options of its client."""
     flags = {name: value for name, value in options.items() if name not in CLIENT_OPTIONS}

@@ -41,6 +41,9 @@ const MAX_PART_BYTES: usize = 512 << 10;
 const MAX_WHOLE_TEXT_BYTES: usize = 1_340_000;
 /// Estimated bytes of text for each token.
 const TYPICAL_TOKEN_BYTES: usize = 4;
+/// Number of words whose merges the library keeps for each thread. A Chinese word takes 1.5 KB, and a gateway has a
+/// thread for each core.
+const CACHED_WORDS: usize = 1_000;
 
 /// A tokenizer of the tokenizers library, set up as transformers does it.
 pub(crate) struct Tokenizer {
@@ -402,6 +405,7 @@ fn build_inner(
         // the library would allocate a text for each character, to join it with an empty affix
         bpe.continuing_subword_prefix.take_if(|prefix| prefix.is_empty());
         bpe.end_of_word_suffix.take_if(|suffix| suffix.is_empty());
+        bpe.resize_cache(CACHED_WORDS);
     }
 
     let pipeline = class.pipeline(config.class_settings, file.normalizer.as_ref()).map_err(invalid_file)?;

@@ -74,8 +74,8 @@ pub struct ServiceLimits {
     /// Memory for the cache of scores, used when a client repeats a request; 0B disables it.
     #[serde(with = "BytesText")]
     pub score_cache: usize,
-    /// Number of threads that render and tokenize. The default and the maximum is one for each core. Two more
-    /// keep calls from waiting for those of another size.
+    /// Number of threads that render and tokenize. The maximum is one for each core, and so is the default, up to 64.
+    /// Two more keep calls from waiting for those of another size.
     pub tokenizer_threads: NonZeroUsize,
     /// Timeout of calls that do not set one.
     #[serde(with = "DurationText")]
@@ -171,6 +171,8 @@ pub struct ServedReward {
 
 /// Maximum number of tokenizer threads. No machine has more cores.
 const MAX_TOKENIZER_THREADS: usize = 1024;
+/// Each thread keeps up to 4 MiB of words and patterns, and a pod without a limit sees all cores of its node.
+const MAX_DEFAULT_TOKENIZER_THREADS: NonZeroUsize = NonZeroUsize::MIN.saturating_add(63);
 
 // === impl ServiceOptions ===
 
@@ -212,6 +214,7 @@ impl ServedModel {
 
 impl Default for ServiceLimits {
     fn default() -> Self {
+        let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
         Self {
             queue_tokens: 64_000_000,
             queue_conversations: 1_000_000,
@@ -220,7 +223,7 @@ impl Default for ServiceLimits {
             stream_items: NonZeroUsize::MIN.saturating_add(1023),
             prompt_cache: 64 << 20,
             score_cache: 16 << 20,
-            tokenizer_threads: std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN),
+            tokenizer_threads: cores.min(MAX_DEFAULT_TOKENIZER_THREADS),
             timeout: Duration::from_secs(600),
             rebalance_after: Duration::from_secs(30),
             lame_duck: Duration::ZERO,

@@ -1,6 +1,8 @@
 //! Tests the loading of tokenizers: saved settings, tokens that only the configuration lists, invalid files. Also tests
 //! the places where a text can be split.
 
+mod timed;
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -117,14 +119,6 @@ fn load_many_added_tokens() -> std::time::Duration {
 #[test]
 fn many_added_tokens_keep_their_ids() {
     load_many_added_tokens();
-}
-
-mod timed {
-    #[test]
-    fn many_added_tokens_cost_little() {
-        let elapsed = super::load_many_added_tokens();
-        assert!(elapsed.as_secs() < 5, "{elapsed:?}");
-    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Checks that the tests of one crate use the same build of its dependencies as the tests of the workspace.
+//! Checks the features of dependencies: all tests share one build of them, and none changes a score.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -25,4 +25,17 @@ fn the_command_turns_on_the_features_of_the_whole_workspace() {
     let remedy = "has more features in the workspace: add them to the dev-dependencies of services/cli";
     let problems: Vec<_> = of_command.difference(&linked_crates("")).map(|name| format!("{name} {remedy}")).collect();
     assert_no_problems(&problems);
+}
+
+/// With AVX-512, that feature changes the bits of DeBERTa in f32, and so its fingerprint. Other machines do not show it.
+#[test]
+fn nothing_turns_on_the_avx512_kernels_of_gemm() {
+    let crates = linked_crates("");
+    let gemm: Vec<_> = crates.iter().filter(|name| name.starts_with("gemm")).collect();
+    assert!(!gemm.is_empty(), "{crates:?}");
+
+    let has_avx512 = gemm.into_iter().filter(|name| name.contains("x86-v4"));
+    let remedy =
+        "would change the fingerprint of DeBERTa: `cargo tree --edges features --invert gemm` shows who asks for it";
+    assert_no_problems(&Vec::from_iter(has_avx512.map(|name| format!("{name} {remedy}"))));
 }

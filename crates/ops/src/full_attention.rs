@@ -10,11 +10,11 @@ use collective::{Activations, LINE_BYTES};
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
-use super::dispatch;
 use super::math::{exp, max_lane, sum_of};
 use super::prefetch::Prefetcher;
 use super::product::{Product, WIDTH_MULTIPLE};
 use super::tile::{STRIP_ROWS, STRIP_VECTORS, copy};
+use super::{dispatch, vectorised};
 
 /// The parameters of attention.
 #[derive(Clone, Copy)]
@@ -200,7 +200,7 @@ impl HeadKernel<'_> {
         for (row, scores) in scores.chunks_exact_mut(padded_tokens).enumerate() {
             self.head.prefetch_next(self.inputs, tile.start + row);
             scores[tokens..].fill(f32::NEG_INFINITY);
-            totals[row] = exponentiate(scores, scale);
+            totals[row] = exponentiate(scores, scale, f32::NEG_INFINITY);
         }
 
         let sums = sums.reshape(tile.len(), padded_dim);
@@ -223,10 +223,25 @@ impl HeadKernel<'_> {
     }
 }
 
-/// Replaces a padded row of scores by the numerators of their softmax, and returns the denominator.
+/// Replaces each row of scores by the softmax of the scaled row.
+pub fn softmax_rows(scores: &mut [f32], columns: usize, scale: f32) {
+    vectorised!({
+        for row in scores.chunks_exact_mut(columns) {
+            let (_, rest) = row.as_chunks::<16>();
+            let max_of_rest = rest.iter().copied().fold(f32::NEG_INFINITY, f32::max);
+            let factor = exponentiate(row, scale, max_of_rest).recip();
+            for weight in row {
+                *weight *= factor;
+            }
+        }
+    });
+}
+
+/// Replaces a row of scores by the numerators of their softmax, and returns the denominator. `max_of_rest` is the largest
+/// score after the last multiple of 16.
 #[inline(always)]
-fn exponentiate(scores: &mut [f32], scale: f32) -> f32 {
-    let mut lanes = [f32::NEG_INFINITY; 16];
+fn exponentiate(scores: &mut [f32], scale: f32, max_of_rest: f32) -> f32 {
+    let mut lanes = [max_of_rest; 16];
     for chunk in scores.as_chunks::<16>().0 {
         for (lane, &score) in lanes.iter_mut().zip(chunk) {
             *lane = if score > *lane { score } else { *lane };

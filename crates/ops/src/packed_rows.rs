@@ -6,6 +6,7 @@ use rayon::prelude::*;
 
 use crate::bf16::{Bf16Rows, Panel, SIDE};
 use crate::matmul::pack_strip;
+use crate::matrix::Matrix;
 use crate::tile::STRIP_ROWS;
 
 /// Input of a matmul. It has a buffer for each layout, so that a change of the layout allocates nothing.
@@ -49,6 +50,24 @@ impl PackedRows {
         let depth = x.columns();
         let rows = x.values().par_chunks(self.group_len(depth));
         self.groups(x.rows(), depth).zip(rows).for_each(|(group, rows)| group.pack(rows, depth));
+        self
+    }
+
+    /// Packs the rows of a matrix with any strides.
+    pub fn pack_matrix(&mut self, x: Matrix<'_>) -> &Self {
+        let [rows, depth] = x.shape;
+        let group_rows = self.group_rows();
+        self.groups(rows, depth).enumerate().for_each_init(Activations::default, |buffer, (index, group)| {
+            let block = x.block(index * group_rows..rows.min((index + 1) * group_rows), 0..depth);
+            let [block_rows, _] = block.shape;
+            if x.strides == [depth, 1] {
+                return group.pack(&block.values[..block_rows * depth], depth);
+            }
+
+            let whole_rows = buffer.reshape(block_rows, depth);
+            block.copy_to(whole_rows, depth);
+            group.pack(whole_rows, depth);
+        });
         self
     }
 

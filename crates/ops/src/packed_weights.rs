@@ -74,6 +74,18 @@ impl PackedWeights {
     }
 }
 
+impl StripWeights {
+    /// Multiplies `x` [rows, depth] with the weights: [rows, width].
+    ///
+    /// # Panics
+    /// If `x` has another depth or layout.
+    pub fn product(&self, x: &PackedRows) -> Vec<f32> {
+        let mut product = vec![0.0; x.rows() * self.width];
+        matmul::multiply(&[self], x.checked_strips(self.depth), None, &mut product);
+        product
+    }
+}
+
 /// Computes `activation(x times gate) * (x times up)` and packs the result for the next matmul.
 ///
 /// # Panics

@@ -85,7 +85,7 @@ impl Linear {
         let mut remaining = inner.values();
         for (update, rows) in updates {
             let inner = remaining.split_off(..rows.len() * update.rank()).unwrap_or_default();
-            update.add_times_b(inner, rows, to);
+            update.add_times_b(inner, rows, to.values_mut());
         }
 
         if let Epilogue::Bias(bias) = &self.epilogue {

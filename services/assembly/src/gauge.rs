@@ -56,7 +56,8 @@ impl MemoryGauge for SystemGauge {
     }
 }
 
-fn free_in_machine() -> Option<usize> {
+/// Returns the bytes of main memory that this process can still take; None if the system does not tell.
+pub fn free_in_machine() -> Option<usize> {
     let mut system = System::new().ok()?;
     system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
     // The total is 0 if the system does not tell. On macOS, the library's available memory includes pages in use.

@@ -7,7 +7,9 @@ use model::{Config, StoredWeights};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::golden;
-use train::{AdamSettings, Decay, Method, PairObjective, Schedule, StoredModel, TokenPair, Trainer, TrainerSettings};
+use train::{
+    AdamSettings, Decay, Method, PairObjective, Schedule, SpareMemory, StoredModel, TokenPair, Trainer, TrainerSettings,
+};
 
 use crate::support::assay::{golden_rows, jsonl, score, token_ids};
 use crate::support::golden::{check_on_ranks, check_scores};
@@ -83,7 +85,7 @@ fn yarn_matches_hugging_face_in_training() {
             seed: 0,
         };
         let stored = StoredModel { read: &read, frequencies: weights.frequencies() };
-        let trainer = Trainer::new(&config, &stored, settings).unwrap();
+        let trainer = Trainer::new(&config, &stored, settings, SpareMemory::default()).unwrap();
         trainer.set_head(&weights.head().unwrap().unwrap()).unwrap();
 
         let pair = TokenPair { chosen: sequences[0].to_vec(), rejected: sequences[1].to_vec(), margin: 0.0, number: 0 };

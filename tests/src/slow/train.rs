@@ -11,7 +11,9 @@ use safetensors::SafeTensors;
 use serde_json::Value;
 use tempfile::TempDir;
 use tests::{golden, repo_root};
-use train::{AdamSettings, Decay, Method, PairObjective, Schedule, StoredModel, TokenPair, Trainer, TrainerSettings};
+use train::{
+    AdamSettings, Decay, Method, PairObjective, Schedule, SpareMemory, StoredModel, TokenPair, Trainer, TrainerSettings,
+};
 
 use crate::support::assay::{
     CommandOutput, assay, binary, command, command_with_binary, golden_rows, score, token_ids, wait_until,
@@ -41,7 +43,7 @@ fn three_training_steps_match_pytorch() {
         batch_tokens: 500,
         seed: 0,
     };
-    let mut trainer = Trainer::new(&config, &stored, settings).unwrap();
+    let mut trainer = Trainer::new(&config, &stored, settings, SpareMemory::default()).unwrap();
     trainer.set_head(&weights.head().unwrap().unwrap()).unwrap();
 
     let rows = golden_rows(name);

@@ -1,5 +1,5 @@
-//! The gradients of a batch. If the graphs of all trained layers are large, the forward pass keeps only the input of each
-//! layer. The backward pass then computes each layer again, so that only one graph exists at a time.
+//! The gradients of a batch. The forward pass keeps the graphs of as many layers as memory allows, and the input of each
+//! other layer. The backward pass computes those layers again, one at a time.
 
 use candle_core::backprop::GradStore;
 use candle_core::{Result, Tensor, Var};
@@ -17,10 +17,9 @@ pub(crate) struct TrainedModel {
     /// The lowest layer that is trained.
     pub(crate) lowest_trained: usize,
     pub(crate) trained: Vec<TrainedTensor>,
+    /// Number of rows, over all layers, whose graphs a batch may keep.
+    pub(crate) kept_rows: usize,
 }
-
-/// The largest number of values in the graphs of a batch that are kept until the backward pass: 256 MiB.
-const MAX_KEPT_VALUES: usize = 1 << 26;
 
 // === impl TrainedModel ===
 
@@ -33,7 +32,7 @@ impl TrainedModel {
     /// Returns the features of each conversation from the input of the lowest trained layer.
     pub(crate) fn features(&self, input: Tensor, batch: &BatchLayout) -> Result<Tensor> {
         let top = self.run_layers(input, self.lowest_trained..self.layers, batch)?;
-        self.network.features(&top, batch)
+        self.network.features(&top)
     }
 
     fn run_layers(&self, input: Tensor, layers: std::ops::Range<usize>, batch: &BatchLayout) -> Result<Tensor> {
@@ -55,7 +54,8 @@ impl TrainedModel {
     ) -> Result<Vec<Tensor>> {
         let mut gradients = vec![None; self.trained.len()];
         let trained = self.lowest_trained..self.layers;
-        let keeps_graphs = input.dim(0)? * trained.len() * self.network.kept_values() <= MAX_KEPT_VALUES;
+        // the top layers, because the backward pass frees their graphs first
+        let lowest_kept = self.layers.saturating_sub(self.kept_rows / input.dim(0)?);
 
         let mut visited = Vec::with_capacity(trained.len());
         let mut x = input.detach();
@@ -63,11 +63,11 @@ impl TrainedModel {
             let input = Var::from_tensor(&x)?;
             let output = self.network.layer(layer, &input, batch)?;
             x = output.detach();
-            visited.push((layer, input, Some(output).filter(|_| keeps_graphs)));
+            visited.push((layer, input, (layer >= lowest_kept).then_some(output)));
         }
 
         let top = Var::from_tensor(&x)?;
-        let rewards = self.rewards(&self.network.features(&top, batch)?)?;
+        let rewards = self.rewards(&self.network.features(&top)?)?;
         let slopes = slopes(&rewards.detach())?;
         let mut gradient = self.backward((rewards * slopes)?, &top, &mut gradients)?;
 

@@ -7,12 +7,13 @@
 //! | `ops` | the operations of the forward pass, all of them differentiable |
 //! | `parameters` | reads the weights of a model, and lists those that are trained |
 //! | `network`, `delta_rule` | the forward pass, layer by layer |
-//! | `gradients` | the gradients of a batch; layers are computed again instead of being kept |
+//! | `memory` | what is kept in free memory |
+//! | `gradients` | the gradients of a batch; layers whose graphs are not kept are computed again |
 //! | `adamw`, `schedule` | the optimiser, and the learning rate of each step |
 //! | `trainer` | steps over many batches on all cores, and the state between steps |
 //! | `run` | the training loop: examples, evaluations, the saved state and the trained model |
 //!
-//! The results do not depend on the number of threads: sums over batches have a fixed order.
+//! The results do not depend on the number of threads or on the free memory: sums over batches have a fixed order.
 //!
 //! The tokens that both responses of a pair start with are computed once. The graph ends at the rewards: losses and
 //! their derivatives are plain functions of the crate `fit`. Attention, norm and gate have their own derivatives,
@@ -21,6 +22,7 @@
 mod adamw;
 mod delta_rule;
 mod gradients;
+mod memory;
 mod network;
 mod ops;
 mod pairs;
@@ -32,6 +34,7 @@ mod trainer;
 pub use fit::PairObjective;
 
 pub use self::adamw::AdamSettings;
+pub use self::memory::SpareMemory;
 pub use self::pairs::TokenPair;
 pub use self::parameters::{Method, NamedTensor, ReadTensor, StoredModel, module_names};
 pub use self::run::{

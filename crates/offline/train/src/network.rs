@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use architecture::{
-    Blueprint, Config, DeltaRuleSizes, Layer, LayerNorms, LayerTensors, ModelShard, QkvMatrices, Rope, RopePairs,
-};
+use architecture::{Blueprint, Config, Layer, LayerNorms, LayerTensors, ModelShard, QkvMatrices, Rope, RopePairs};
 use candle_core::{Device, Result, Tensor};
 
 use crate::delta_rule::{DeltaRuleLayer, DeltaRuleSettings};
@@ -96,14 +94,6 @@ impl Network {
         Rotation { pairs: frequencies.len(), cosines, sines }
     }
 
-    /// Returns the number of values that the graph of a layer keeps for each row.
-    pub(crate) fn kept_values(&self) -> usize {
-        let Config { hidden, intermediate, heads, kv_heads, head_dim, .. } = self.config;
-        let delta_rule_values = |sizes: DeltaRuleSizes| 8 * sizes.key_width() + 8 * sizes.value_width();
-        let mixer = (2 * (heads + kv_heads) * head_dim).max(self.config.delta_rule.map_or(0, delta_rule_values));
-        9 * hidden + 3 * intermediate + mixer
-    }
-
     /// Returns the input of the first layer, [rows, hidden].
     pub(crate) fn embed(&self, batch: &BatchLayout) -> Result<Tensor> {
         let scale = self.blueprint.embedding_scale.factor(self.config.hidden, architecture::Dtype::F32);
@@ -111,7 +101,7 @@ impl Network {
         if scale == 1.0 { Ok(rows) } else { rows * scale }
     }
 
-    /// Computes a layer, [rows, hidden] to [rows, hidden].
+    /// Computes a layer, [rows, hidden] to [rows, hidden]. The last layer returns only the rows at which scores are read.
     pub(crate) fn layer(&self, index: usize, x: &Tensor, batch: &BatchLayout) -> Result<Tensor> {
         let block = &self.layers[index];
         let LayerNorms { before_attention, after_attention, before_mlp, after_mlp, .. } = &block.norms;
@@ -120,6 +110,11 @@ impl Network {
         let mixed = match &block.mixer {
             Mixer::DeltaRule(rule) => rule.apply(&y, &batch.rows)?,
             Mixer::Attention(qkv) => self.attention(block, qkv, &y, batch)?,
+        };
+        let [x, mixed] = if index + 1 == self.layers.len() {
+            [x.index_select(&batch.pooled, 0)?, mixed.index_select(&batch.pooled, 0)?]
+        } else {
+            [x.clone(), mixed]
         };
         let x = (x + self.optional_norm(block.output.apply(&mixed)?, after_attention.as_ref())?)?;
 
@@ -131,8 +126,8 @@ impl Network {
     }
 
     /// Returns the features of each conversation, [conversations, hidden], from the output of the last layer.
-    pub(crate) fn features(&self, x: &Tensor, batch: &BatchLayout) -> Result<Tensor> {
-        self.norm(&x.index_select(&batch.pooled, 0)?, &self.final_norm)
+    pub(crate) fn features(&self, x: &Tensor) -> Result<Tensor> {
+        self.norm(x, &self.final_norm)
     }
 
     /// Returns the input of the output projection, [rows, heads x head_dim].

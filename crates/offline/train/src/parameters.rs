@@ -1,9 +1,12 @@
 //! Reads the weights of a model, decides which of them are trained, and lists these.
 
+use std::sync::Arc;
+
 use architecture::{Config, MatrixSlice, VectorSlice};
 use candle_core::{DType, Device, Tensor, Var};
 
-use crate::{Error, Result, ops};
+use crate::ops::{self, FrozenMatrix};
+use crate::{Error, Result};
 
 /// Reads the numbers of a tensor in stored order, by its name and shape. Fails if there is no such tensor.
 pub type ReadTensor<'a> = dyn Fn(&str, &[usize]) -> Result<Vec<f32>, String> + 'a;
@@ -51,15 +54,23 @@ pub(crate) struct TrainedTensor {
 /// A stored tensor, and its update if it has one.
 pub(crate) struct StoredTensor {
     name: String,
-    tensor: Tensor,
+    weight: Weight,
     update: Option<LowRankUpdate>,
 }
 
 /// The matrix of a module, with its update and its bias.
 pub(crate) struct Projection {
-    weight: Tensor,
+    weight: Weight,
     bias: Option<Tensor>,
     update: Option<LowRankUpdate>,
+}
+
+/// The only copy of a stored tensor.
+#[derive(Clone)]
+enum Weight {
+    Plain(Tensor),
+    /// The matrix of a projection that is not trained.
+    Frozen(Arc<FrozenMatrix>),
 }
 
 #[derive(Clone)]
@@ -74,6 +85,8 @@ pub(crate) struct WeightReader<'a> {
     pub(crate) stored: &'a StoredModel<'a>,
     pub(crate) method: &'a Method,
     pub(crate) dtype: DType,
+    /// True to pack the frozen matrices of trained layers for the backward pass too.
+    pub(crate) keeps_transposed: bool,
     pub(crate) rng: fastrand::Rng,
     pub(crate) tensors: Vec<StoredTensor>,
     pub(crate) trained: Vec<TrainedTensor>,
@@ -115,10 +128,13 @@ pub(crate) fn tensor_like(tensor: &Tensor, values: Vec<f32>) -> Result<Tensor> {
 impl Projection {
     /// Returns x W^T, plus the update's part and the bias, for x [rows, in].
     pub(crate) fn apply(&self, x: &Tensor) -> candle_core::Result<Tensor> {
-        let mut y = ops::product(x, &self.weight)?;
-        if let Some(LowRankUpdate { a, b, scale }) = &self.update {
-            y = (y + (ops::product(&ops::product(x, a)?, b)? * *scale)?)?;
-        }
+        let y = match (&self.weight, &self.update) {
+            (Weight::Plain(weight), _) => ops::project(x, weight)?,
+            (Weight::Frozen(matrix), None) => matrix.project(x, None)?,
+            (Weight::Frozen(matrix), Some(LowRankUpdate { a, b, scale })) => {
+                matrix.project(x, Some([a, &(b * *scale)?]))?
+            }
+        };
         match &self.bias {
             Some(bias) => y.broadcast_add(bias),
             None => Ok(y),
@@ -131,10 +147,13 @@ impl Projection {
 impl StoredTensor {
     /// Returns the tensor with its update: W + scale B A.
     pub(crate) fn merged(&self) -> candle_core::Result<NamedTensor> {
-        let tensor = match &self.update {
-            Some(LowRankUpdate { a, b, scale }) => (&self.tensor + (b.matmul(a)? * *scale)?)?,
-            None => self.tensor.clone(),
+        let mut tensor = match &self.weight {
+            Weight::Plain(tensor) => tensor.clone(),
+            Weight::Frozen(matrix) => matrix.to_tensor()?,
         };
+        if let Some(LowRankUpdate { a, b, scale }) = &self.update {
+            tensor = (tensor + (b.matmul(a)? * *scale)?)?;
+        }
         Ok(NamedTensor { name: self.name.clone(), tensor: tensor.detach() })
     }
 }
@@ -149,8 +168,21 @@ impl WeightReader<'_> {
             Method::Full if is_trained => self.variable(name.to_owned(), values, shape)?,
             _ => Tensor::from_vec(values, shape, &Device::Cpu)?.to_dtype(self.dtype)?,
         };
-        self.tensors.push(StoredTensor { name: name.to_owned(), tensor: tensor.clone(), update: None });
+        self.tensors.push(StoredTensor { name: name.to_owned(), weight: Weight::Plain(tensor.clone()), update: None });
         Ok(tensor)
+    }
+
+    /// Reads the matrix of a projection.
+    fn matrix(&mut self, slice: &MatrixSlice, is_trained: bool) -> Result<Weight> {
+        if is_trained && *self.method == Method::Full {
+            return Ok(Weight::Plain(self.stored(&slice.name, &slice.shape, true)?));
+        }
+
+        let values = (self.stored.read)(&slice.name, &slice.shape).map_err(Error::Weights)?;
+        let matrix = FrozenMatrix::new(&values, slice.shape[1], is_trained && self.keeps_transposed);
+        let weight = Weight::Frozen(Arc::new(matrix));
+        self.tensors.push(StoredTensor { name: slice.name.clone(), weight: weight.clone(), update: None });
+        Ok(weight)
     }
 
     pub(crate) fn vector(&mut self, slice: &VectorSlice, is_trained: bool) -> Result<Tensor> {
@@ -165,7 +197,7 @@ impl WeightReader<'_> {
         is_trained: bool,
     ) -> Result<Projection> {
         let index = self.tensors.len();
-        let weight = self.stored(&slice.name, &slice.shape, is_trained)?;
+        let weight = self.matrix(slice, is_trained)?;
         let bias = bias.map(|bias| self.vector(bias, is_trained)).transpose()?;
 
         let module = slice.name.trim_end_matches(".weight");

@@ -9,7 +9,10 @@ use candle_core::{DType, Device, Tensor, Var};
 use fit::PairObjective;
 use serde_json::{Value, json};
 
-use crate::{AdamSettings, Decay, Method, Schedule, StoredModel, TokenPair, Trainer, TrainerSettings, ops};
+use crate::memory::{RunSize, graph_values_per_row};
+use crate::{
+    AdamSettings, Decay, Method, Schedule, SpareMemory, StoredModel, TokenPair, Trainer, TrainerSettings, ops,
+};
 
 /// Returns random weights that depend on the name of the tensor.
 fn random_weights(name: &str, shape: &[usize]) -> Result<Vec<f32>, String> {
@@ -99,7 +102,7 @@ fn pairs(more: usize) -> Vec<TokenPair> {
     (1..3).map(pair).collect()
 }
 
-fn trainer(config: &Config, dtype: DType, settings: TrainerSettings) -> Trainer {
+fn trainer(config: &Config, dtype: DType, settings: TrainerSettings, spare: SpareMemory) -> Trainer {
     let frequency = |rope: &Rope| {
         let pairs = 0..rope.width(config.head_dim) / 2;
         pairs.map(|n| rope.theta.powf(-2.0 * n as f64 / 6.0) as f32).collect()
@@ -107,7 +110,7 @@ fn trainer(config: &Config, dtype: DType, settings: TrainerSettings) -> Trainer 
     let frequencies = config.ropes.iter().map(frequency).collect();
     let stored = StoredModel { read: &random_weights, frequencies };
 
-    let trainer = Trainer::with_dtype(dtype, config, &stored, settings).unwrap();
+    let trainer = Trainer::with_dtype(dtype, config, &stored, settings, spare).unwrap();
     trainer.set_head(&random_weights("score", &[1, config.hidden]).unwrap()).unwrap();
 
     // with B = 0, as it begins, the gradient of A is 0
@@ -144,7 +147,7 @@ fn gradient_error(variable: &Var, gradient: &Tensor, step: f64, loss: impl Fn() 
 
 /// Checks the gradients of all trained tensors.
 fn check_gradients(name: &str, config: &Config, settings: TrainerSettings, pairs: &[TokenPair]) {
-    let trainer = trainer(config, DType::F64, settings.clone());
+    let trainer = trainer(config, DType::F64, settings.clone(), SpareMemory::default());
     let pairs: Vec<_> = pairs.iter().collect();
     let (_, gradients) = trainer.gradients(&pairs).unwrap();
 
@@ -185,6 +188,44 @@ fn gradients_include_the_attention_factor_of_yarn() {
         attention_factor: 1.5,
     });
     check_gradients("YaRN", &config, settings(Method::Full, config.layers.len()), &pairs(0));
+}
+
+/// Returns the gradients of all trained tensors as one list.
+fn all_gradients(config: &Config, dtype: DType, method: &Method, spare: SpareMemory) -> Vec<f64> {
+    let trainer = trainer(config, dtype, settings(method.clone(), config.layers.len()), spare);
+    let (_, gradients) = trainer.gradients(&pairs(70).iter().collect::<Vec<_>>()).unwrap();
+    let values = |gradient: &Tensor| gradient.flatten_all().unwrap().to_dtype(DType::F64).unwrap().to_vec1::<f64>();
+    gradients.iter().flat_map(|gradient| values(gradient).unwrap()).collect()
+}
+
+#[test]
+fn gradients_in_f32_are_those_of_f64_and_have_the_same_bits_with_any_memory_and_threads() {
+    let config = configs().remove("Gemma2").unwrap();
+    let one_layer = 200 * graph_values_per_row(&config);
+
+    for method in [Method::LowRank { rank: 3, alpha: 6.0, modules: Vec::new() }, Method::Full] {
+        let exact = all_gradients(&config, DType::F64, &method, SpareMemory::default());
+        let found = all_gradients(&config, DType::F32, &method, SpareMemory::default());
+        let largest = exact.iter().fold(0.0, |largest, value| value.abs().max(largest));
+        assert!(exact.iter().zip(&found).all(|(exact, found)| (exact - found).abs() < 1e-4 * largest), "{method:?}");
+
+        for (threads, graph_values) in [(1, one_layer), (3, usize::MAX)] {
+            let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).build().unwrap();
+            let spare = SpareMemory { keeps_transposed: true, graph_values };
+            assert!(pool.install(|| all_gradients(&config, DType::F32, &method, spare)) == found, "{method:?}");
+        }
+    }
+}
+
+#[test]
+fn only_memory_that_a_run_does_not_need_keeps_graphs_and_a_second_copy() {
+    let config = configs().remove("Gemma2").unwrap();
+    let method = Method::LowRank { rank: 3, alpha: 6.0, modules: Vec::new() };
+    let run = RunSize { config: &config, method: &method, trained_layers: 2, batch_rows: 500, threads: 4 };
+
+    assert_eq!(SpareMemory::plan(&run, 3 * config.parameters() * size_of::<f32>()), SpareMemory::default());
+    let plenty = SpareMemory::plan(&run, 1 << 30);
+    assert!(plenty.keeps_transposed && (1 << 24..1 << 25).contains(&plenty.graph_values), "{plenty:?}");
 }
 
 #[test]

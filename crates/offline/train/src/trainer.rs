@@ -1,4 +1,5 @@
-//! Training steps. A step divides its pairs into batches, which run on all cores, and adds up their gradients in order.
+//! Training steps. A step divides its pairs into batches, which run side by side, and adds up their gradients in order.
+//! Threads without a batch help with the matmuls and the attention of the others.
 
 use architecture::{Config, SCORE_WEIGHT};
 use candle_core::{DType, Device, Tensor};
@@ -7,6 +8,7 @@ use rayon::prelude::*;
 
 use crate::adamw::{AdamSettings, Moments, OptimizerStep};
 use crate::gradients::TrainedModel;
+use crate::memory::{SpareMemory, graph_values_per_row};
 use crate::network::{BatchLayout, Network};
 use crate::pairs::{PackedPairs, TokenPair, batches};
 use crate::parameters::{
@@ -70,6 +72,22 @@ pub struct StepReport {
 
 const FIRST_MOMENT_SUFFIX: &str = ".first_moment";
 const SECOND_MOMENT_SUFFIX: &str = ".second_moment";
+/// Number of rows from which the matmul has its full speed. Smaller batches stay in the caches, and fill more cores.
+const EFFICIENT_ROWS: usize = 512;
+/// The same if all weights are trained. Each batch then packs all matrices, and has a gradient for each weight.
+const EFFICIENT_ROWS_OF_FULL: usize = 1280;
+
+// === impl TrainerSettings ===
+
+impl TrainerSettings {
+    /// Returns the largest number of rows in a batch of several pairs.
+    pub(crate) fn batch_rows(&self) -> usize {
+        match self.method {
+            Method::LowRank { .. } => self.batch_tokens.min(EFFICIENT_ROWS),
+            Method::Full => self.batch_tokens.min(EFFICIENT_ROWS_OF_FULL),
+        }
+    }
+}
 
 // === impl Trainer ===
 
@@ -78,8 +96,13 @@ impl Trainer {
     ///
     /// # Errors
     /// If a weight cannot be read, or a setting does not fit the model.
-    pub fn new(config: &Config, stored: &StoredModel<'_>, settings: TrainerSettings) -> Result<Self> {
-        Self::with_dtype(DType::F32, config, stored, settings)
+    pub fn new(
+        config: &Config,
+        stored: &StoredModel<'_>,
+        settings: TrainerSettings,
+        spare: SpareMemory,
+    ) -> Result<Self> {
+        Self::with_dtype(DType::F32, config, stored, settings, spare)
     }
 
     pub(crate) fn with_dtype(
@@ -87,6 +110,7 @@ impl Trainer {
         config: &Config,
         stored: &StoredModel<'_>,
         settings: TrainerSettings,
+        spare: SpareMemory,
     ) -> Result<Self> {
         let known_modules = module_names(config)?;
         if let Method::LowRank { modules, .. } = &settings.method
@@ -98,7 +122,7 @@ impl Trainer {
             )));
         }
         let layers = config.layers.len();
-        if settings.layers > layers {
+        if !(1..=layers).contains(&settings.layers) {
             return Err(Error::Setting(format!(
                 "the model has {layers} layers, so {} cannot be trained",
                 settings.layers
@@ -109,6 +133,7 @@ impl Trainer {
             stored,
             method: &settings.method,
             dtype,
+            keeps_transposed: spare.keeps_transposed,
             rng: fastrand::Rng::with_seed(settings.seed),
             tensors: Vec::new(),
             trained: Vec::new(),
@@ -116,7 +141,8 @@ impl Trainer {
         let lowest_trained = layers - settings.layers;
         let network = Network::read(config, lowest_trained, &mut reader)?;
         let head = reader.variable(SCORE_WEIGHT.to_owned(), vec![0.0; config.hidden], &[1, config.hidden])?;
-        let model = TrainedModel { network, head, layers, lowest_trained, trained: reader.trained };
+        let kept_rows = spare.graph_values / graph_values_per_row(config);
+        let model = TrainedModel { network, head, layers, lowest_trained, trained: reader.trained, kept_rows };
 
         let moments = model.trained.iter().map(|tensor| Moments::zeros(&tensor.variable));
         let moments = moments.collect::<candle_core::Result<_>>()?;
@@ -138,13 +164,9 @@ impl Trainer {
         self.model.trained.iter().map(named).collect()
     }
 
-    /// Returns all weights of the model, with the updates of LoRA. The last one is the reward head.
-    ///
-    /// # Errors
-    /// If an operation fails.
-    pub fn merged(&self) -> Result<Vec<NamedTensor>> {
-        let weights = self.stored.iter().map(StoredTensor::merged).collect::<candle_core::Result<Vec<_>>>()?;
-        Ok(weights.into_iter().chain(self.trained().pop()).collect())
+    /// Iterates over all weights of the model, with the updates of LoRA. The last one is the reward head.
+    pub fn merged(&self) -> impl Iterator<Item = Result<NamedTensor>> {
+        self.stored.iter().map(|tensor| Ok(tensor.merged()?)).chain(self.trained().pop().map(Ok))
     }
 
     /// Replaces the reward head.
@@ -216,8 +238,8 @@ impl Trainer {
     /// If the gradients are not finite, or an operation fails.
     pub fn step(&mut self, pairs: &[&TokenPair]) -> Result<StepReport> {
         let (loss, gradients) = self.gradients(pairs)?;
-        let squares = gradients.iter().map(|gradient| Ok(sum(&gradient.sqr()?)?));
-        let norm = squares.sum::<Result<f64>>()?.sqrt();
+        let squares: Result<Vec<f64>> = gradients.par_iter().map(|gradient| Ok(sum(&gradient.sqr()?)?)).collect();
+        let norm = squares?.iter().sum::<f64>().sqrt();
         if !(norm.is_finite() && loss.is_finite()) {
             return Err(Error::NotFinite { step: self.step + 1 });
         }
@@ -247,7 +269,7 @@ impl Trainer {
                 sums = if sums.is_empty() {
                     gradients
                 } else {
-                    sums.iter().zip(&gradients).map(|(a, b)| a + b).collect::<candle_core::Result<_>>()?
+                    sums.par_iter().zip(&gradients).map(|(a, b)| a + b).collect::<candle_core::Result<_>>()?
                 };
                 Ok(())
             },
@@ -277,7 +299,7 @@ impl Trainer {
         work: impl Fn(&[&TokenPair]) -> Result<T> + Sync,
         mut consume: impl FnMut(T) -> Result<()>,
     ) -> Result<()> {
-        for parallel in batches(pairs, self.settings.batch_tokens).chunks(rayon::current_num_threads()) {
+        for parallel in batches(pairs, self.settings.batch_rows()).chunks(rayon::current_num_threads()) {
             let results: Vec<T> = parallel.par_iter().map(|batch| work(batch)).collect::<Result<_>>()?;
             results.into_iter().try_for_each(&mut consume)?;
         }

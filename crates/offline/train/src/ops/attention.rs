@@ -1,13 +1,18 @@
 //! Attention with rotary embedding, for the rows of a batch. Only keys that a query sees are computed.
+//!
+//! A task computes one key head of one span. The queries of all heads that share this key head are the rows of one
+//! matrix.
 
 use std::ops::Range;
 use std::sync::Arc;
 
+use ::ops::Matrix;
 use candle_core::{Result, Tensor};
+use rayon::prelude::*;
 
-use super::fused::{Fused, FusedOperation};
+use super::fused::{Fused, FusedOperation, vectorised};
+use super::products::to_rows;
 use super::real::{Real, add_scaled, dot, reduce};
-use super::vectors::{HeadVectors, contiguous, head_range, product, transposed};
 use crate::pairs::RowSpan;
 
 /// The attention of a layer.
@@ -48,10 +53,17 @@ struct Attention {
     rows: Arc<AttentionRows>,
 }
 
-/// Consecutive queries of a span, and the positions of all keys that they see.
+/// One key head of one span.
+struct SpanHead<'a> {
+    span: &'a RowSpan,
+    key_head: usize,
+}
+
+/// Consecutive rows of a span, and the positions of all keys that their queries see.
 struct QueryBlock {
-    rows: Range<usize>,
-    /// The position of the first query.
+    /// The queries among those of the task. Each row has one for each head of the group.
+    queries: Range<usize>,
+    /// The position of the first row.
     position: usize,
     keys: Range<usize>,
 }
@@ -63,7 +75,7 @@ struct KeyWeights<T> {
     slopes: Vec<T>,
 }
 
-/// Number of queries that are computed together.
+/// Number of rows whose queries are computed together.
 const QUERY_BLOCK_ROWS: usize = 64;
 
 /// Computes attention: queries [rows, heads x head_dim], keys and values [rows, kv_heads x head_dim].
@@ -75,6 +87,12 @@ pub(crate) fn attention(shape: AttentionShape, rows: &Arc<AttentionRows>, qkv: [
 // === impl AttentionShape ===
 
 impl AttentionShape {
+    /// Returns the number of heads that share a key head.
+    #[inline(always)]
+    fn group(&self) -> usize {
+        self.heads / self.kv_heads
+    }
+
     /// Returns the position of the first key that the query at `position` sees.
     #[inline(always)]
     fn first_key(&self, position: usize) -> usize {
@@ -88,6 +106,43 @@ impl AttentionRows {
     /// Returns the number of rows.
     pub(super) fn rows(&self) -> usize {
         self.spans.last().map_or(0, |span| span.rows.end)
+    }
+}
+
+// === impl SpanHead ===
+
+impl SpanHead<'_> {
+    /// Iterates over the places of its queries in [rows, heads x head_dim].
+    fn query_places(&self, shape: AttentionShape) -> impl Iterator<Item = Range<usize>> {
+        self.places(self.span.rows.clone(), shape.kv_heads, shape.group() * shape.head_dim)
+    }
+
+    /// Iterates over the places of the keys or values that it sees, in the order of their positions.
+    fn key_places(&self, shape: AttentionShape) -> impl Iterator<Item = Range<usize>> {
+        self.places(self.span.prefix.clone().chain(self.span.rows.clone()), shape.kv_heads, shape.head_dim)
+    }
+
+    fn places(
+        &self,
+        rows: impl Iterator<Item = usize>,
+        parts: usize,
+        len: usize,
+    ) -> impl Iterator<Item = Range<usize>> {
+        rows.map(move |row| (row * parts + self.key_head) * len).map(move |start| start..start + len)
+    }
+}
+
+/// Returns the numbers at these places, one place after the other.
+fn gather<T: Real>(values: &[T], places: impl Iterator<Item = Range<usize>>) -> Vec<T> {
+    places.map(|place| &values[place]).collect::<Vec<_>>().concat()
+}
+
+/// Adds numbers in the order of [`gather`] to their places.
+#[inline(always)]
+fn add_to_places<T: Real>(sums: &mut [T], places: impl Iterator<Item = Range<usize>>, mut values: &[T]) {
+    for place in places {
+        let summands = values.split_off(..place.len()).unwrap_or_default();
+        add_scaled(&mut sums[place], T::one(), summands);
     }
 }
 
@@ -118,25 +173,25 @@ impl Attention {
         rotated
     }
 
-    /// Returns the keys or values that the queries of a span see, in the order of their positions.
-    fn visible_vectors<T: Real>(&self, span: &RowSpan, x: &[T]) -> HeadVectors {
-        let AttentionShape { kv_heads, head_dim, .. } = self.shape;
-        let vectors_of = |rows: &Range<usize>| &x[rows.start * kv_heads * head_dim..rows.end * kv_heads * head_dim];
-        HeadVectors::new([vectors_of(&span.prefix), vectors_of(&span.rows)].concat(), kv_heads, head_dim)
+    fn tasks(&self) -> Vec<SpanHead<'_>> {
+        let heads_of = |span| (0..self.shape.kv_heads).map(move |key_head| SpanHead { span, key_head });
+        self.rows.spans.iter().flat_map(heads_of).collect()
     }
 
-    /// Iterates over the heads and the blocks of queries of a span.
-    fn blocks(&self, span: &RowSpan) -> impl Iterator<Item = (usize, QueryBlock)> {
-        let RowSpan { rows, prefix } = span.clone();
-        let shape = self.shape;
-        let heads = shape.heads;
-        (0..heads * rows.len().div_ceil(QUERY_BLOCK_ROWS)).map(move |index| {
-            let first = rows.start + index / heads * QUERY_BLOCK_ROWS;
-            let position = prefix.len() + first - rows.start;
-            let end = rows.end.min(first + QUERY_BLOCK_ROWS);
-            let keys = shape.first_key(position)..position + end - first;
-            (index % heads, QueryBlock { rows: first..end, position, keys })
+    /// Iterates over the blocks of queries of a span.
+    fn blocks(&self, span: &RowSpan) -> impl Iterator<Item = QueryBlock> {
+        let group = self.shape.group();
+        (0..span.rows.len()).step_by(QUERY_BLOCK_ROWS).map(move |first| {
+            let end = span.rows.len().min(first + QUERY_BLOCK_ROWS);
+            let position = span.prefix.len() + first;
+            let keys = self.shape.first_key(position)..span.prefix.len() + end;
+            QueryBlock { queries: first * group..end * group, position, keys }
         })
+    }
+
+    /// Returns some of these vectors as a matrix.
+    fn matrix<'a, T: Real>(&self, vectors: &'a [T], rows: &Range<usize>) -> Matrix<'a, T> {
+        Matrix::new(vectors, self.shape.head_dim).block(rows.clone(), 0..self.shape.head_dim)
     }
 
     /// Computes the weights of a block's keys from the products of queries and keys.
@@ -146,7 +201,7 @@ impl Attention {
         let mut slopes = vec![T::from_f64(scale); weights.len()];
         let rows = weights.chunks_exact_mut(block.keys.len()).zip(slopes.chunks_exact_mut(block.keys.len()));
         for (row, (weights, slopes)) in rows.enumerate() {
-            let position = block.position + row;
+            let position = block.position + row / self.shape.group();
             let start = block.keys.start;
             let visible = self.shape.first_key(position) - start..position + 1 - start;
 
@@ -168,73 +223,57 @@ impl Attention {
         KeyWeights { weights, slopes }
     }
 
-    /// Computes the outputs of a span's queries.
+    /// Returns the outputs of a task's queries.
     #[inline(always)]
-    fn attend<T: Real>(
-        &self,
-        span: &RowSpan,
-        [queries, keys, values]: [&HeadVectors; 3],
-        output: &mut [T],
-    ) -> Result<()> {
-        let AttentionShape { heads, kv_heads, head_dim, .. } = self.shape;
-        for (head, block) in self.blocks(span) {
-            let key_head = head / (heads / kv_heads);
-            let scores = product(queries.head(head, &block.rows), transposed(keys.head(key_head, &block.keys))?)?;
-            let weights = T::to_cpu_storage_owned(self.key_weights(&block, scores).weights);
+    fn attend<T: Real>(&self, task: &SpanHead<'_>, [queries, keys, values]: [&[T]; 3]) -> Result<Vec<T>> {
+        let queries = gather(queries, task.query_places(self.shape));
+        let [keys, values] = [keys, values].map(|x| gather(x, task.key_places(self.shape)));
 
-            let weights = contiguous(&weights, block.rows.len(), block.keys.len());
-            let sums = product::<T>(weights, values.head(key_head, &block.keys))?;
-            for (row, sum) in block.rows.zip(sums.chunks_exact(head_dim)) {
-                output[head_range(row, head, heads, head_dim)].copy_from_slice(sum);
-            }
+        let mut output = Vec::with_capacity(queries.len());
+        for block in self.blocks(task.span) {
+            let [keys, values] = [&keys, &values].map(|x| self.matrix(x, &block.keys));
+            let scores = T::product(self.matrix(&queries, &block.queries), keys.transposed())?;
+            let weights = self.key_weights(&block, scores).weights;
+            output.extend(T::product(Matrix::new(&weights, block.keys.len()), values)?);
         }
-        Ok(())
+        Ok(output)
     }
 
-    /// Adds the gradients of a span's rotated queries. Returns those of the rotated keys and of the values that they see.
+    /// Returns the gradients of a task's rotated queries, and of the rotated keys and the values that they see.
     #[inline(always)]
-    fn attend_backward<T: Real>(
-        &self,
-        span: &RowSpan,
-        [queries, keys, values, gradient]: [&HeadVectors; 4],
-        query_gradients: &mut [T],
-    ) -> Result<[Vec<T>; 2]> {
-        let AttentionShape { heads, kv_heads, head_dim, .. } = self.shape;
-        let mut sums = [0, 1].map(|_| vec![T::zero(); (span.prefix.len() + span.rows.len()) * kv_heads * head_dim]);
-        for (head, block) in self.blocks(span) {
-            let key_head = head / (heads / kv_heads);
-            let query_count = block.rows.len();
-            let key_count = block.keys.len();
-            let [block_queries, output_gradient] = [queries, gradient].map(|x| x.head(head, &block.rows));
-            let [keys, values] = [keys, values].map(|x| x.head(key_head, &block.keys));
+    fn attend_backward<T: Real>(&self, task: &SpanHead<'_>, inputs: [&[T]; 4]) -> Result<[Vec<T>; 3]> {
+        let [queries, keys, values, gradient] = inputs;
+        let [queries, gradient] = [queries, gradient].map(|x| gather(x, task.query_places(self.shape)));
+        let [keys, values] = [keys, values].map(|x| gather(x, task.key_places(self.shape)));
+        let positions = keys.len() / self.shape.head_dim;
 
-            let KeyWeights { weights, slopes } =
-                self.key_weights(&block, product(block_queries.clone(), transposed(keys.clone())?)?);
-            let mut score_gradients = product(output_gradient.clone(), transposed(values)?)?;
-            for row in 0..query_count {
-                let row = row * key_count..(row + 1) * key_count;
+        let mut query_gradients = Vec::with_capacity(queries.len());
+        // [head_dim, positions], so that the large matrices of a block need not be transposed
+        let mut sums = [0, 1].map(|_| vec![T::zero(); keys.len()]);
+        for block in self.blocks(task.span) {
+            let key_count = block.keys.len();
+            let [queries, gradient] = [&queries, &gradient].map(|x| self.matrix(x, &block.queries));
+            let [keys, values] = [&keys, &values].map(|x| self.matrix(x, &block.keys));
+
+            let KeyWeights { weights, slopes } = self.key_weights(&block, T::product(queries, keys.transposed())?);
+            let mut score_gradients = T::product(gradient, values.transposed())?;
+            for query in 0..block.queries.len() {
+                let row = query * key_count..(query + 1) * key_count;
                 softmax_backward(&mut score_gradients[row.clone()], &weights[row.clone()], &slopes[row]);
             }
 
-            let [score_gradients, weights] = [score_gradients, weights].map(T::to_cpu_storage_owned);
-            let [score_gradients, weights] =
-                [&score_gradients, &weights].map(|x| contiguous(x, query_count, key_count));
-
-            let change = product::<T>(score_gradients.clone(), keys)?;
-            for (row, change) in block.rows.zip(change.chunks_exact(head_dim)) {
-                add_scaled(&mut query_gradients[head_range(row, head, heads, head_dim)], T::one(), change);
-            }
-
-            for (sums, (factors, x)) in
-                sums.iter_mut().zip([(score_gradients, block_queries), (weights, output_gradient)])
-            {
-                let product = product::<T>(transposed(factors)?, x)?;
-                for (row, product) in block.keys.clone().zip(product.chunks_exact(head_dim)) {
-                    add_scaled(&mut sums[head_range(row, key_head, kv_heads, head_dim)], T::one(), product);
+            let [score_gradients, weights] = [&score_gradients, &weights].map(|x| Matrix::new(x, key_count));
+            query_gradients.extend(T::product(score_gradients, keys)?);
+            for (sums, (x, factors)) in sums.iter_mut().zip([(queries, score_gradients), (gradient, weights)]) {
+                let product = T::product(x.transposed(), factors)?;
+                for (sums, product) in sums.chunks_exact_mut(positions).zip(product.chunks_exact(key_count)) {
+                    add_scaled(&mut sums[block.keys.clone()], T::one(), product);
                 }
             }
         }
-        Ok(sums)
+
+        let [key_gradients, value_gradients] = sums.map(|sums| to_rows(Matrix::new(&sums, positions).transposed()));
+        Ok([query_gradients, key_gradients, value_gradients])
     }
 }
 
@@ -256,40 +295,50 @@ fn softmax<T: Real>(scores: &mut [T]) {
     scores.iter_mut().for_each(|score| *score /= sum);
 }
 
+// A task may run on another thread, so it selects the vector instructions again.
 impl FusedOperation<3> for Attention {
     const NAME: &'static str = "attention";
 
     #[inline(always)]
     fn forward<T: Real>(&self, [queries, keys, values]: [&[T]; 3]) -> Result<Vec<T>> {
-        let AttentionShape { heads, kv_heads, head_dim, .. } = self.shape;
+        let queries = self.rotated(queries, self.shape.heads, 1.0);
+        let keys = self.rotated(keys, self.shape.kv_heads, 1.0);
+
+        let tasks = self.tasks();
+        let results = tasks.par_iter().map(|task| {
+            vectorised(
+                #[inline(always)]
+                || self.attend(task, [&queries, &keys, values]),
+            )
+        });
+
         let mut output = vec![T::zero(); queries.len()];
-        let keys = self.rotated(keys, kv_heads, 1.0);
-        let queries = HeadVectors::new(self.rotated(queries, heads, 1.0), heads, head_dim);
-        for span in &self.rows.spans {
-            let [keys, values] = [&keys, values].map(|x| self.visible_vectors(span, x));
-            self.attend(span, [&queries, &keys, &values], &mut output)?;
+        for (task, result) in tasks.iter().zip(results.collect::<Result<Vec<_>>>()?) {
+            add_to_places(&mut output, task.query_places(self.shape), &result);
         }
         Ok(output)
     }
 
     #[inline(always)]
     fn backward<T: Real>(&self, [queries, keys, values]: [&[T]; 3], gradient: &[T]) -> Result<[Vec<T>; 3]> {
-        let AttentionShape { heads, kv_heads, head_dim, .. } = self.shape;
-        let [mut query_gradients, mut key_gradients, mut value_gradients] =
-            [queries, keys, values].map(|x| vec![T::zero(); x.len()]);
+        let AttentionShape { heads, kv_heads, .. } = self.shape;
         let queries = self.rotated(queries, heads, 1.0);
         let keys = self.rotated(keys, kv_heads, 1.0);
-        let [queries, gradient] = [queries, gradient.to_vec()].map(|x| HeadVectors::new(x, heads, head_dim));
 
-        for span in &self.rows.spans {
-            let [keys, values] = [&keys, values].map(|x| self.visible_vectors(span, x));
-            let sums = self.attend_backward(span, [&queries, &keys, &values, &gradient], &mut query_gradients)?;
-            for (gradients, sums) in [&mut key_gradients, &mut value_gradients].into_iter().zip(sums) {
-                let rows = span.prefix.clone().chain(span.rows.clone());
-                for (row, sum) in rows.zip(sums.chunks_exact(kv_heads * head_dim)) {
-                    add_scaled(&mut gradients[row * sum.len()..][..sum.len()], T::one(), sum);
-                }
-            }
+        let tasks = self.tasks();
+        let results = tasks.par_iter().map(|task| {
+            vectorised(
+                #[inline(always)]
+                || self.attend_backward(task, [&queries, &keys, values, gradient]),
+            )
+        });
+
+        let [mut query_gradients, mut key_gradients, mut value_gradients] =
+            [&queries, &keys, values].map(|x| vec![T::zero(); x.len()]);
+        for (task, [of_queries, of_keys, of_values]) in tasks.iter().zip(results.collect::<Result<Vec<_>>>()?) {
+            add_to_places(&mut query_gradients, task.query_places(self.shape), &of_queries);
+            add_to_places(&mut key_gradients, task.key_places(self.shape), &of_keys);
+            add_to_places(&mut value_gradients, task.key_places(self.shape), &of_values);
         }
         Ok([self.rotated(&query_gradients, heads, -1.0), self.rotated(&key_gradients, kv_heads, -1.0), value_gradients])
     }

@@ -17,7 +17,6 @@ use candle_core::{Result, Tensor};
 use super::attention::AttentionRows;
 use super::fused::{Fused, FusedOperation};
 use super::real::{Real, add_scaled, dot};
-use super::vectors::head_range;
 use crate::pairs::RowSpan;
 
 /// The largest number of rows of a segment.
@@ -267,4 +266,11 @@ impl FusedOperation<3> for DeltaRule {
         }
         Ok(gradients)
     }
+}
+
+/// Returns the place of a head's vector in [rows, heads, size].
+#[inline(always)]
+fn head_range(row: usize, head: usize, heads: usize, size: usize) -> Range<usize> {
+    let start = (row * heads + head) * size;
+    start..start + size
 }

@@ -1,18 +1,23 @@
 //! Operations that compute their result and their derivatives in one pass each, as candle's custom operations.
 
 use candle_core::{
-    CpuStorage, CustomOp2, CustomOp3, DType, Device, Layout, Result, Shape, Storage, Tensor, WithDType as _,
+    CpuStorage, CustomOp1, CustomOp2, CustomOp3, DType, Device, Layout, Result, Shape, Storage, Tensor, WithDType as _,
 };
 use pulp::{Arch, Simd, WithSimd};
 
 use super::real::Real;
 
-/// An operation on `N` contiguous tensors. The result has the shape of the first.
+/// An operation on `N` contiguous tensors.
 ///
 /// Both functions run with the vector instructions of this processor. They and all functions that they call must be
 /// `#[inline(always)]`, otherwise they are compiled for the oldest processor. Closures with long loops are not inlined.
 pub(super) trait FusedOperation<const N: usize> {
     const NAME: &'static str;
+
+    /// Returns the shape of the result, for that of the first input.
+    fn result_shape(&self, first: &Shape) -> Shape {
+        first.clone()
+    }
 
     /// Returns the result.
     fn forward<T: Real>(&self, inputs: [&[T]; N]) -> Result<Vec<T>>;
@@ -52,8 +57,38 @@ impl<O: FusedOperation<N>, T: Real, const N: usize> WithSimd for Backward<'_, O,
     }
 }
 
+/// Runs `work` with the vector instructions of this processor, as the functions of a [`FusedOperation`] run.
+pub(super) fn vectorised<R>(work: impl Fn() -> R) -> R {
+    // pulp would call a closure as FnOnce, through a function that is not inlined
+    struct Work<F>(F);
+    impl<R, F: Fn() -> R> WithSimd for Work<F> {
+        type Output = R;
+
+        #[inline(always)]
+        fn with_simd<S: Simd>(self, _: S) -> R {
+            (self.0)()
+        }
+    }
+    Arch::new().dispatch(Work(work))
+}
+
 /// An operation as candle calls it.
 pub(super) struct Fused<O>(pub(super) O);
+
+impl<O: FusedOperation<1>> CustomOp1 for Fused<O> {
+    fn name(&self) -> &'static str {
+        O::NAME
+    }
+
+    fn cpu_fwd(&self, a: &CpuStorage, layout: &Layout) -> Result<(CpuStorage, Shape)> {
+        forward(&self.0, [(a, layout)])
+    }
+
+    fn bwd(&self, a: &Tensor, _: &Tensor, gradient: &Tensor) -> Result<Option<Tensor>> {
+        let [a] = backward(&self.0, [a], gradient)?;
+        Ok(a)
+    }
+}
 
 impl<O: FusedOperation<2>> CustomOp2 for Fused<O> {
     fn name(&self) -> &'static str {
@@ -115,7 +150,7 @@ fn forward<const N: usize>(
         CpuStorage::F64(_) => f64::to_cpu_storage_owned(arch.dispatch(Forward { operation, inputs: slices(inputs)? })?),
         _ => f32::to_cpu_storage_owned(arch.dispatch(Forward { operation, inputs: slices(inputs)? })?),
     };
-    Ok((result, inputs[0].1.shape().clone()))
+    Ok((result, operation.result_shape(inputs[0].1.shape())))
 }
 
 fn backward<const N: usize>(
@@ -134,18 +169,18 @@ fn backward_typed<T: Real, const N: usize>(
     inputs: [&Tensor; N],
     gradient: &Tensor,
 ) -> Result<[Option<Tensor>; N]> {
-    let gradient = gradient.flatten_all()?.to_vec1::<T>()?;
+    let gradient = gradient.contiguous()?;
+    let (gradient, layout) = gradient.storage_and_layout();
+    let [gradient] = slices::<T, 1>([(on_cpu(&gradient)?, layout)])?;
+
     let stored = inputs.map(Tensor::storage_and_layout);
     let mut storages = Vec::with_capacity(N);
     for (storage, layout) in &stored {
-        let Storage::Cpu(storage) = &**storage else { candle_core::bail!("a tensor is not on the CPU") };
-        storages.push((storage, *layout));
+        storages.push((on_cpu(storage)?, *layout));
     }
 
     let gradients = match storages.try_into() {
-        Ok(storages) => {
-            Arch::new().dispatch(Backward { operation, inputs: slices::<T, N>(storages)?, gradient: &gradient })?
-        }
+        Ok(storages) => Arch::new().dispatch(Backward { operation, inputs: slices::<T, N>(storages)?, gradient })?,
         Err(_) => candle_core::bail!("an operation has the wrong number of inputs"),
     };
 
@@ -156,6 +191,11 @@ fn backward_typed<T: Real, const N: usize>(
         tensor.and_then(|tensor| tensor.map_err(|error| failure = Some(error)).ok())
     });
     failure.map_or(Ok(gradients), Err)
+}
+
+fn on_cpu(storage: &Storage) -> Result<&CpuStorage> {
+    let Storage::Cpu(storage) = storage else { candle_core::bail!("a tensor is not on the CPU") };
+    Ok(storage)
 }
 
 /// Returns the numbers of contiguous tensors.

@@ -1,9 +1,9 @@
 //! Numbers of the operations, and loops over them.
 
-use candle_core::WithDType;
+use super::products::Products;
 
 /// f32 for training, or f64 for tests of the gradients.
-pub(super) trait Real: WithDType {
+pub(super) trait Real: Products {
     fn exp(self) -> Self;
     fn tanh(self) -> Self;
     fn sqrt(self) -> Self;

@@ -32,6 +32,7 @@ pub use self::examples::{ExampleSplit, TrainingExample};
 use self::layer_inputs::LayerInputFile;
 pub use self::model_writer::ModelWriter;
 pub use self::state::{HeldOutLoss, RunHistory, RunState, STATE_FILE};
+use crate::memory::{RunSize, SpareMemory};
 use crate::pairs::TokenPair;
 use crate::parameters::StoredModel;
 use crate::trainer::{Trainer, TrainerSettings};
@@ -61,6 +62,8 @@ pub struct TrainingRun<'a> {
     pub origin: &'a Value,
     /// Maximum number of bytes on disk for the inputs of the lowest trained layer.
     pub max_disk_bytes: u64,
+    /// Number of bytes of memory that are free now.
+    pub free_bytes: usize,
 }
 
 /// The number of steps, and how they are divided.
@@ -118,8 +121,8 @@ impl TrainingRun<'_> {
 
         let layer_inputs =
             LayerInputFile::create(self.folder, &self.examples.by_number(), self.config.hidden, self.max_disk_bytes)?;
-        let mut trainer =
-            Trainer::new(self.config, weights, self.settings.clone())?.with_inputs(Box::new(layer_inputs));
+        let mut trainer = Trainer::new(self.config, weights, self.settings.clone(), self.spare_memory())?
+            .with_inputs(Box::new(layer_inputs));
 
         // a state from before the first evaluation has no tensors
         let mut history = match saved.filter(|saved| !saved.history.evaluations.is_empty()) {
@@ -131,6 +134,18 @@ impl TrainingRun<'_> {
         // nothing continues from the last state, so it needs no tensors
         RunState::write(self.folder, self.origin, &history, &[])?;
         Ok(history)
+    }
+
+    fn spare_memory(&self) -> SpareMemory {
+        let pair_rows = self.examples.by_number().into_iter().map(TokenPair::rows);
+        let size = RunSize {
+            config: self.config,
+            method: &self.settings.method,
+            trained_layers: self.settings.layers,
+            batch_rows: pair_rows.fold(self.settings.batch_rows(), usize::max),
+            threads: rayon::current_num_threads(),
+        };
+        SpareMemory::plan(&size, self.free_bytes)
     }
 
     /// Gives the model its initial head, and evaluates it.
@@ -177,12 +192,12 @@ impl TrainingRun<'_> {
             let report = trainer.step(&self.pairs_of_step(trainer.steps()))?;
             history.losses.push(report.loss);
 
-            let is_evaluation_due =
-                trainer.steps().is_multiple_of(evaluation_interval) || trainer.steps() == total_steps;
-            if is_evaluation_due {
+            let is_last = trainer.steps() == total_steps;
+            let is_evaluation_due = trainer.steps().is_multiple_of(evaluation_interval);
+            if is_evaluation_due || is_last {
                 self.evaluate(trainer, history)?;
             }
-            if is_evaluation_due || last_save.elapsed() > SAVE_INTERVAL {
+            if !is_last && (is_evaluation_due || last_save.elapsed() > SAVE_INTERVAL) {
                 self.save(trainer, history)?;
                 last_save = Instant::now();
             }

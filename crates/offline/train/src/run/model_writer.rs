@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::error::RunError;
 use super::tensor_file;
+use crate::memory::SpareMemory;
 use crate::parameters::{Method, StoredModel, module_names};
 use crate::trainer::{Trainer, TrainerSettings};
 
@@ -39,8 +40,12 @@ pub struct ModelWriter<'a> {
 impl ModelWriter<'_> {
     /// Writes the model as it is now.
     pub(super) fn write(&self, trainer: &Trainer, folder: &Path) -> Result<(), RunError> {
-        let tensors = if self.writes_adapter() { trainer.trained() } else { trainer.merged()? };
-        self.write_tensors(tensor_file::encode(&tensors)?, folder)
+        let tensors: Result<_, RunError> = if self.writes_adapter() {
+            trainer.trained().iter().map(tensor_file::encode).collect()
+        } else {
+            trainer.merged().map(|tensor| tensor_file::encode(&tensor?)).collect()
+        };
+        self.write_tensors(tensors?, folder)
     }
 
     /// Writes the model in a folder again if it has the trainer's names for a model that reads images. Releases up to
@@ -118,7 +123,7 @@ impl ModelWriter<'_> {
         let damaged =
             |error: SafeTensorError| RunError::DamagedState { path: path.clone(), source: Some(error.into()) };
         let adapter = SafeTensors::deserialize(&bytes).map_err(damaged)?;
-        let trainer = Trainer::new(self.config, weights, self.settings.clone())?;
+        let trainer = Trainer::new(self.config, weights, self.settings.clone(), SpareMemory::default())?;
         let reads_images = self.base.reads_images()?;
         for trained in &trainer.model.trained {
             let name = Self { merges_adapter: false, ..*self }.stored_name(&trained.name, reads_images);

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 
+use rayon::prelude::*;
 use safetensors::SafeTensors;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -95,7 +96,8 @@ impl RunState {
             (ORIGIN_KEY.to_owned(), origin.to_string()),
             (HISTORY_KEY.to_owned(), serde_json::to_string(history)?),
         ]);
-        tensor_file::write(&folder.join(STATE_FILE), &tensor_file::encode(tensors)?, metadata)
+        let tensors: Vec<_> = tensors.par_iter().map(tensor_file::encode).collect::<Result<_, _>>()?;
+        tensor_file::write(&folder.join(STATE_FILE), &tensors, metadata)
     }
 
     /// Gives the saved tensors and the number of steps to a new trainer. Returns the results up to that step.

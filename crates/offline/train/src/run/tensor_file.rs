@@ -12,14 +12,10 @@ use safetensors::tensor::TensorView;
 use super::error::{Cause, RunError};
 use crate::parameters::NamedTensor;
 
-/// Converts tensors to the form in which they are stored.
-pub(super) fn encode(tensors: &[NamedTensor]) -> Result<Vec<RawTensor>, RunError> {
-    let mut encoded = Vec::with_capacity(tensors.len());
-    for tensor in tensors {
-        let bytes = to_bytes(&tensor.values()?);
-        encoded.push(RawTensor { name: tensor.name.clone(), dtype: "F32".into(), shape: tensor.shape().into(), bytes });
-    }
-    Ok(encoded)
+/// Converts a tensor to the form in which it is stored.
+pub(super) fn encode(tensor: &NamedTensor) -> Result<RawTensor, RunError> {
+    let bytes = to_bytes(&tensor.values()?);
+    Ok(RawTensor { name: tensor.name.clone(), dtype: "F32".into(), shape: tensor.shape().into(), bytes })
 }
 
 /// Replaces a file.
@@ -54,7 +50,7 @@ fn create(path: &Path, tensors: &[RawTensor], metadata: HashMap<String, String>)
 
 /// Converts numbers to little-endian bytes.
 pub(super) fn to_bytes(values: &[f32]) -> Vec<u8> {
-    values.iter().flat_map(|value| value.to_le_bytes()).collect()
+    values.iter().map(|value| value.to_le_bytes()).collect::<Vec<_>>().into_flattened()
 }
 
 /// Converts little-endian bytes to numbers.

@@ -98,7 +98,8 @@ pub(crate) struct Train {
     #[arg(long, value_name = "N", value_parser = crate::settings::parse_threads)]
     pub(super) threads: Option<NonZeroUsize>,
 
-    /// Maximum number of tokens that a core computes together. The memory grows with it
+    /// Maximum number of tokens that a core computes together, unless one pair has more. Values below 512, or below
+    /// 1280 with --full, save memory, and larger ones change nothing
     #[arg(long, default_value = "2048", value_name = "N")]
     batch_tokens: NonZeroUsize,
 

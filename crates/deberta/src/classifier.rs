@@ -1,16 +1,16 @@
 //! The classifier of DeBERTa: transformers' `DebertaV2ForSequenceClassification`.
 
 use architecture::{Bidirectional, Config, Deberta};
-use candle_core::{Device, IndexOp as _, Module as _, Result, Tensor};
+use candle_core::{Device, Module as _, Result, Tensor};
 use candle_nn::{Linear, VarBuilder, linear};
-use candle_transformers::models::debertav2::{
-    DebertaV2ContextPooler, DebertaV2Embeddings, DebertaV2Intermediate, DebertaV2Output, DebertaV2SelfOutput,
-};
-use model::EncoderClassifier;
+use candle_transformers::models::debertav2::{DebertaV2ContextPooler, DebertaV2Embeddings};
+use model::{EncoderClassifier, EncoderLayer, LayerBuffers};
+use ops::QueryRows;
 use rayon::iter::{ParallelBridge as _, ParallelIterator as _};
 
 use crate::attention::DisentangledAttention;
 use crate::distances::{Distances, load_embeddings};
+use crate::layer::{DebertaLayer, FloatProjections, Projections};
 use crate::settings::candle_config;
 
 /// DeBERTa with its head.
@@ -24,42 +24,33 @@ pub(crate) struct Classifier {
     deberta: Deberta,
 }
 
-/// A layer. Both of its outputs include the residual add and a norm.
-struct DebertaLayer {
-    attention: DisentangledAttention,
-    attention_output: DebertaV2SelfOutput,
-    intermediate: DebertaV2Intermediate,
-    output: DebertaV2Output,
-}
-
 // === impl Classifier ===
 
 impl Classifier {
+    /// Reads the weights. `rounded_layers` has all layers in a dtype of 16 bits, or none.
     pub(crate) fn load(
         config: &Config,
         settings: &Bidirectional,
         deberta: &Deberta,
         tensors: &VarBuilder<'_>,
+        rounded_layers: Vec<EncoderLayer>,
     ) -> Result<Self> {
         let candle_config = candle_config(config, settings, deberta);
         let embeddings = DebertaV2Embeddings::load(tensors.pp("deberta.embeddings"), &candle_config)?;
         let encoder = tensors.pp("deberta.encoder");
         let distances = load_embeddings(&encoder, config, deberta)?;
 
+        let mut rounded_layers = rounded_layers.into_iter();
         let mut layers = Vec::new();
         for index in 0..config.layers.len() {
             let layer = encoder.pp("layer").pp(index);
-            layers.push(DebertaLayer {
-                attention: DisentangledAttention::load(
-                    &layer.pp("attention.self"),
-                    config,
-                    deberta,
-                    distances.as_ref(),
-                )?,
-                attention_output: DebertaV2SelfOutput::load(layer.pp("attention.output"), &candle_config)?,
-                intermediate: DebertaV2Intermediate::load(layer.clone(), &candle_config)?,
-                output: DebertaV2Output::load(layer, &candle_config)?,
-            });
+            let projections = match rounded_layers.next() {
+                Some(rounded) => Projections::Rounded(Box::new(rounded)),
+                None => Projections::Float(Box::new(FloatProjections::load(&layer, &candle_config)?)),
+            };
+            let attention =
+                DisentangledAttention::load(&layer.pp("attention.self"), config, deberta, distances.as_ref())?;
+            layers.push(DebertaLayer { attention, projections });
         }
 
         let labels = config.outputs();
@@ -74,13 +65,12 @@ impl Classifier {
         let ids = Tensor::new(ids, &Device::Cpu)?.unsqueeze(0)?; // (1, tokens)
         let mut hidden = self.embeddings.forward(Some(&ids), Some(&types), None, None, None)?.squeeze(0)?;
 
-        let distances = Distances::new(&self.deberta, tokens)?;
+        let distances = Distances::new(&self.deberta, tokens);
+        let mut buffers = LayerBuffers::default();
         for (index, layer) in self.layers.iter().enumerate() {
             // the head reads only the first token
-            let rows = if index + 1 == self.layers.len() { 1 } else { tokens };
-            let attended = layer.attention.forward(&hidden, rows, &distances)?; // (rows, hidden)
-            hidden = layer.attention_output.forward(&attended, &hidden.i(..rows)?)?;
-            hidden = layer.output.forward(&layer.intermediate.forward(&hidden)?, &hidden)?;
+            let rows = if index + 1 == self.layers.len() { QueryRows::First } else { QueryRows::All };
+            hidden = layer.forward(&hidden, rows, &distances, &mut buffers)?;
         }
 
         let pooled = self.pooler.forward(&hidden.unsqueeze(0)?)?; // (1, hidden)

@@ -3,30 +3,31 @@
 use std::ops::Range;
 
 use architecture::{Config, Deberta};
-use candle_core::{Device, Module as _, Result, Tensor};
+use candle_core::{Module as _, Result, Tensor};
 use candle_nn::{VarBuilder, layer_norm};
 
 /// The distances between the tokens of a sequence.
 pub(crate) struct Distances {
     /// The rows of the embeddings that occur. A short sequence needs few.
     pub(crate) rows: Range<usize>,
-    /// The index among these rows for each query and key, `(tokens, tokens)`.
-    pub(crate) indices: Tensor,
+    /// The index among these rows for each distance, from the longest positive one down.
+    indices: Vec<usize>,
 }
 
 impl Distances {
     /// Computes the distances in a sequence, which must not be empty.
-    pub(crate) fn new(deberta: &Deberta, tokens: usize) -> Result<Self> {
+    pub(crate) fn new(deberta: &Deberta, tokens: usize) -> Self {
         let longest = tokens.cast_signed() - 1;
-        let row_of: Vec<_> = (-longest..=longest).map(|distance| embedding_row(deberta, distance)).collect();
-        let rows = row_of[0]..row_of[row_of.len() - 1] + 1;
+        let rows = embedding_row(deberta, -longest)..embedding_row(deberta, longest) + 1;
+        let indices =
+            (-longest..=longest).rev().map(|distance| embedding_row(deberta, distance) - rows.start).collect();
+        Self { rows, indices }
+    }
 
-        let mut indices = Vec::with_capacity(tokens * tokens);
-        // each later key is one less behind the query
-        for of_query in row_of.windows(tokens) {
-            indices.extend(of_query.iter().rev().map(|row| (row - rows.start) as u32));
-        }
-        Ok(Self { rows, indices: Tensor::from_vec(indices, (tokens, tokens), &Device::Cpu)? })
+    /// Returns the index among the rows for a query and each key.
+    pub(crate) fn of_query(&self, query: usize) -> &[usize] {
+        let tokens = self.indices.len().div_ceil(2);
+        &self.indices[tokens - 1 - query..][..tokens]
     }
 }
 

@@ -3,7 +3,9 @@
 //! candle's matmul chooses its kernel by the processor's instructions, and the order of its sums by the size of the
 //! caches. Its exponential function is that of the C library. So a probe computes these here, and its bits are named.
 
+use architecture::Config;
 use candle_core::{Device, Result, Tensor};
+use model::{Arithmetic, Compute};
 use protocol::checksum::fold;
 
 /// Version of the layers. Must grow with every change of this crate or of candle that may change the bits of a score.
@@ -17,8 +19,12 @@ const PROBE_ROWS: usize = 72;
 ///
 /// # Errors
 /// If candle fails.
-pub fn numerics() -> model::Result<String> {
-    describe(KERNEL_VERSION)
+pub fn numerics(config: &Config, compute: &Compute) -> model::Result<String> {
+    let of_candle = describe(KERNEL_VERSION)?;
+    if compute.arithmetic == Arithmetic::Float {
+        return Ok(of_candle);
+    }
+    Ok(format!("{}, and {of_candle}", model::numerics(config, compute, 1)?))
 }
 
 /// Returns the line that encoder models of all families had on this machine in the first version of the layers.

@@ -34,7 +34,7 @@ pub fn numerics(config: &Config, compute: &Compute, world_size: usize) -> Result
     check_build(config)?;
     #[cfg(feature = "encoder-models")]
     if config.backbone.is_deberta() {
-        return deberta::numerics();
+        return deberta::numerics(config, compute);
     }
     model::numerics(config, compute, world_size).map_err(|error| error.on_device(compute.device))
 }

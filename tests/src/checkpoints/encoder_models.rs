@@ -197,31 +197,34 @@ fn the_tokenizer_decides_if_the_model_gets_token_types() {
     assert_ne!(without_types, with_types);
 }
 
-/// Checks the error of a dtype of 16 bits, its bits in any batch, and that DeBERTa refuses it. Returns the scores.
-fn check_rounded(dtype: &str, tolerance: f64) -> Vec<f32> {
+/// Checks the error of a dtype of 16 bits, and its bits in any batch. Returns the scores.
+fn check_rounded(name: &str, dtype: &str, tolerance: f64) -> Vec<f32> {
     let flags = ["--dtype", dtype];
-    let rows = whole_rows("roberta");
+    let rows = whole_rows(name);
     let input = jsonl(rows.iter().map(|expected| expected.row.clone()));
-    let scores = score(&checkpoint("roberta"), &flags, &input).all_scores();
+    let scores = score(&checkpoint(name), &flags, &input).all_scores();
 
     for (found, expected) in scores.iter().zip(&rows) {
         assert!((f64::from(*found) - expected.logits[0]).abs() < tolerance, "{found}, expected {:?}", expected.logits);
     }
-    assert_ne!(scores, score(&checkpoint("roberta"), &[], &input).all_scores());
-    assert_eq!(scores[3..4], score(&checkpoint("roberta"), &flags, jsonl([rows[3].row.clone()])).all_scores());
-    assert_ne!(copy("roberta").inspect(&flags)["fingerprint"], copy("roberta").inspect(&[])["fingerprint"]);
-    copy("deberta-v3").check_refused(&flags, &["f32 only"]);
+    assert_ne!(scores, score(&checkpoint(name), &[], &input).all_scores());
+    assert_eq!(scores[3..4], score(&checkpoint(name), &flags, jsonl([rows[3].row.clone()])).all_scores());
+    assert_ne!(copy(name).inspect(&flags)["fingerprint"], copy(name).inspect(&[])["fingerprint"]);
     scores
 }
 
 #[test]
 fn int16_is_close_to_transformers_and_has_the_same_bits_in_any_batch() {
-    assert_eq!(check_rounded("int16", 5e-4), check_rounded("int16-full", 5e-4));
+    for name in ["roberta", "deberta-v2", "deberta-v3"] {
+        assert_eq!(check_rounded(name, "int16", 5e-4), check_rounded(name, "int16-full", 5e-4));
+    }
 }
 
 #[test]
 fn bf16_is_close_to_transformers_and_has_the_same_bits_in_any_batch() {
-    check_rounded("bf16", 0.03);
+    for name in ["roberta", "deberta-v3"] {
+        check_rounded(name, "bf16", 0.03);
+    }
 }
 
 #[test]

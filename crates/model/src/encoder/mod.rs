@@ -18,6 +18,7 @@ use protocol::checksum::fold;
 use protocol::{Partial, Partials};
 
 pub(crate) use self::bert::Bert;
+pub use self::layer::{EncoderLayer, LayerBuffers, LayerSequences};
 pub use self::tensors::TensorFiles;
 use crate::Model;
 use crate::cache::PoolContents;

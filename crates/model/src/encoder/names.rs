@@ -58,14 +58,23 @@ const DISTILBERT: ModuleNames = ModuleNames {
     mlp_norm: "output_layer_norm",
 };
 
+const DEBERTA: ModuleNames = ModuleNames {
+    embeddings: "deberta.embeddings",
+    layers: "deberta.encoder.layer",
+    pooler: "pooler.dense",
+    queries: "attention.self.query_proj",
+    keys: "attention.self.key_proj",
+    values: "attention.self.value_proj",
+    ..BERT
+};
+
 impl ModuleNames {
-    /// Returns None for a family that this crate does not compute.
-    pub(super) fn of(family: Family) -> Option<Self> {
+    pub(super) fn of(family: Family) -> Self {
         match family {
-            Family::Bert => Some(BERT),
-            Family::DistilBert => Some(DISTILBERT),
-            Family::Roberta | Family::XlmRoberta => Some(ROBERTA),
-            Family::DebertaV2 => None,
+            Family::Bert => BERT,
+            Family::DistilBert => DISTILBERT,
+            Family::Roberta | Family::XlmRoberta => ROBERTA,
+            Family::DebertaV2 => DEBERTA,
         }
     }
 }

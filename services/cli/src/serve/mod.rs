@@ -81,9 +81,9 @@ impl ServiceProcess {
         let workers: Vec<_> = models.into_iter().filter_map(|model| Some(&model.configured.as_ref()?.ranks)).collect();
         self.has_long_steps.set(workers.iter().any(|worker| worker.placement.reads_from_disk()));
 
-        let ranks: Vec<_> =
-            workers.iter().filter_map(|worker| Some((&worker.config, worker.computes.first()?))).collect();
-        if let Some(hint) = dtype_hint(&ranks, model::fastest_arithmetic) {
+        // the dtype is a setting of the process
+        let compute = workers.iter().find_map(|worker| worker.computes.first());
+        if let Some(hint) = compute.and_then(|compute| dtype_hint(compute, model::fastest_arithmetic)) {
             tracing::info!("{hint}");
             self.dtype_hint.get_or_init(|| hint);
         }
